@@ -134,6 +134,8 @@ pub struct Trying {
     version: u64,
     tries: u64,
     sights: usize,
+    /// The leader may lose sight of who settles, and hand it to somebody else before the settlement arrives.
+    may_be_overtaken: bool,
     before: BTreeSet<Spot>,
     after: BTreeSet<Spot>,
 }
@@ -384,8 +386,9 @@ impl Oracle {
     /// The connection of somebody broke who was handed a message. That may have counted as a delivery.
     pub fn abandoned(&mut self, id: Id) {
         let Some(message) = self.messages.get_mut(&id) else { return };
-        let after: BTreeSet<Spot> =
+        let mut after: BTreeSet<Spot> =
             message.possible.iter().flat_map(|spot| message.sent.may_be_after(*spot, Settle::Nack)).collect();
+        after.extend(message.counted_beyond_its_limit());
         message.possible.extend(&after);
         // That, too, may be told late. No try has this number.
         message.under_way.entry(0).or_default().extend(after);
@@ -417,7 +420,8 @@ impl Oracle {
         message.possible.extend(&after);
         message.under_way.insert(message.tries, after.clone());
         let (version, tries) = (message.version, message.tries);
-        Some(Trying { id, version, tries, sights: message.seen.len(), before, after })
+        let may_be_overtaken = message.is_far && message.handed_out < self.calm_from;
+        Some(Trying { id, version, tries, sights: message.seen.len(), may_be_overtaken, before, after })
     }
 
     /// The one who settled was told how it ended.
@@ -437,6 +441,7 @@ impl Oracle {
         match told {
             Told::Done => {
                 self.tally.confirmed += 1;
+                let next = next.filter(|spot| !(trying.may_be_overtaken && trying.before.contains(spot)));
                 if let Some(spot) = next.filter(|spot| !trying.after.contains(spot) && !late.contains(spot)) {
                     return Err(format!("message {id:x} was settled, and handed out as {spot:?} meanwhile"));
                 }
@@ -552,6 +557,20 @@ impl Message {
         had
     }
 
+    /// Returns where it may be when clients on both sides of a cut had it with the same count, and the connections of both
+    /// broke. Each node compares the limit with the count that it showed, and both deliveries are counted.
+    fn counted_beyond_its_limit(&self) -> Vec<Spot> {
+        let had_by_several = self.seen.chunk_by(|one, next| one == next).filter(|same| same.len() > 1);
+        let counted = had_by_several.filter_map(|same| match same[0] {
+            Spot::At { channel, count, cleared: false } if count < self.sent.max_receive => {
+                let beyond = self.sent.max_receive + 1..=count + u32::try_from(same.len()).ok()?;
+                Some(beyond.map(move |count| Spot::At { channel, count, cleared: false }))
+            }
+            _ => None,
+        });
+        counted.flatten().collect()
+    }
+
     fn may_be_in(&self, channel: ChannelNumber) -> bool {
         self.possible.iter().any(|spot| matches!(spot, Spot::At { channel: at, .. } if *at == channel))
     }
@@ -662,6 +681,29 @@ mod tests {
         let trying = oracle.settling(7, Settle::Ack, 10, HERE).unwrap();
         oracle.delivered(&sight(1), THERE).unwrap();
         assert!(oracle.settled(trying, Told::Done).is_err());
+    }
+
+    #[test]
+    fn a_settlement_is_overtaken_only_on_its_way_from_another_node_during_a_fault() {
+        for (is_far, calm_from, may) in [(true, 20, true), (true, 5, false), (false, 20, false)] {
+            let mut oracle = Oracle { calm_from, ..stored(Sent::default()) };
+            oracle.delivered(&Sight { is_far, ..sight(1) }, HERE).unwrap();
+            let trying = oracle.settling(7, Settle::Ack, 10, HERE).unwrap();
+            oracle.delivered(&sight(1), HERE).unwrap();
+            assert_eq!(oracle.settled(trying, Told::Done).is_ok(), may);
+        }
+    }
+
+    #[test]
+    fn a_count_passes_its_limit_only_by_deliveries_that_there_were() {
+        for (holders, count, may) in [(&[HERE][..], 3, false), (&[HERE, THERE], 3, true), (&[HERE, THERE], 4, false)] {
+            let mut oracle = stored(Sent { max_receive: 2, ..Sent::default() });
+            for leadership in holders {
+                oracle.delivered(&sight(1), *leadership).unwrap();
+                oracle.abandoned(7);
+            }
+            assert_eq!(oracle.delivered(&sight(count), (3, 3)).is_ok(), may, "{holders:?}, {count}");
+        }
     }
 
     #[test]
