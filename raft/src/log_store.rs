@@ -63,6 +63,11 @@ impl<R> LogStore<R> {
         }
     }
 
+    /// Returns whether the entry at `index` is neither purged nor cut off.
+    fn has(&self, index: u64) -> bool {
+        self.first() <= index && self.log.state().last.is_some_and(|last| index <= last.index)
+    }
+
     /// The indexes of `range`, as far as there are entries.
     fn bounds(&self, range: &impl RangeBounds<u64>) -> (u64, u64) {
         let from = match range.start_bound() {
@@ -97,17 +102,15 @@ impl<R: AsyncRuntime> RaftLogReader<Types<R>> for LogStore<R> {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        let (from, to) = self.bounds(&range);
-        // What is not there is left out.
-        let mut from = from.max(self.first());
-        let mut entries = self.entries(from, to, u64::MAX).await?;
-        while let Some(last) = entries.last().map(|entry| entry.log_id.index)
-            && last + 1 < to
-        {
-            from = last + 1;
-            entries.extend(self.entries(from, to, u64::MAX).await?);
+        loop {
+            let (from, to) = self.bounds(&range);
+            // What is not there is left out, also when it goes while it is read.
+            let from = from.max(self.first());
+            let entries = self.entries(from, to, u64::MAX).await;
+            if entries.is_ok() || self.has(from) {
+                return entries;
+            }
         }
-        Ok(entries)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
@@ -115,6 +118,8 @@ impl<R: AsyncRuntime> RaftLogReader<Types<R>> for LogStore<R> {
             // No reason to stop: a node with damaged files hands over, and has what is wrong from the others. openraft
             // asks again.
             Err(error) if storage_error(&error).is_some_and(storage::Error::is_damage) => Ok(Vec::new()),
+            // Nor is it one when this node leads no more, and the next leader had them cut off or replaced by a snapshot.
+            Err(_) if !self.has(start) => Ok(Vec::new()),
             entries => entries,
         }
     }

@@ -247,13 +247,30 @@ impl Log {
     }
 
     /// Returns the entries from `from` up to `to`, exclusively: all of them, or fewer when they have more than
-    /// `max_bytes` bytes, but at least one.
+    /// `max_bytes` bytes, but at least one. Where the log is cut meanwhile, all are from before the cut or all from after it.
     ///
     /// # Errors
     ///
     /// [`Error::Purged`] below the purge point, [`Error::NotFound`] behind the last entry, [`Error::Damaged`]
     /// when an entry is not what was written.
     pub async fn entries(&self, from: u64, to: u64, max_bytes: u64) -> Result<Vec<Entry>, Error> {
+        // Only a change of leaders cuts the log, so a second turn is rare.
+        loop {
+            let epoch = self.0.shared.index.lock().epoch;
+            let entries = self.gather_entries(from, to, max_bytes).await;
+            let index = self.0.shared.index.lock();
+            if entries.is_err() && index.state.purged.is_some_and(|purged| purged.index >= from) {
+                // Their file may have gone while it was read.
+                return Err(Error::Purged { index: from });
+            }
+            if index.epoch == epoch {
+                return entries;
+            }
+        }
+    }
+
+    /// Takes entries from memory and from files, each as it is when its turn comes.
+    async fn gather_entries(&self, from: u64, to: u64, max_bytes: u64) -> Result<Vec<Entry>, Error> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         let (mut next, mut to) = (from, to);
         while next < to && (entries.is_empty() || bytes < max_bytes) {

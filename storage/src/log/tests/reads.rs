@@ -203,3 +203,24 @@ fn a_small_part_keeps_nothing_else_in_memory() {
     bench.log.applied(65);
     assert!(read(&bench, 7, 1).is_unique(), "of what was read from a file");
 }
+
+#[test]
+fn a_read_beside_a_cut_has_no_entry_of_the_old_end_before_one_of_the_new() {
+    let bench = filled(small(), 64, 77).restart(small());
+    let mut reading = pin!(bench.log.entries(1, 65, u64::MAX));
+    assert!(reading.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    // The first file is read, and the others are not yet.
+    bench.world.settle();
+    bench.run(bench.log.truncate_after(Some(id(1, 1)))).unwrap();
+    bench.run(bench.log.append_synced(entries(2, 2..65, 77))).unwrap();
+    assert_eq!(bench.run(reading).unwrap(), [entries(1, 1..2, 77), entries(2, 2..65, 77)].concat());
+}
+
+#[test]
+fn a_read_beside_a_purge_says_that_its_beginning_is_gone() {
+    let bench = filled(small(), 64, 77).restart(small());
+    let mut reading = pin!(bench.log.entries(1, 65, u64::MAX));
+    assert!(reading.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    free_all(&bench, 60);
+    assert!(matches!(bench.run(reading), Err(Error::Purged { index: 1 })));
+}
