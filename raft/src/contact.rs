@@ -38,6 +38,11 @@ impl Contact {
         *latest = sent.max(*latest);
     }
 
+    /// Returns whether `follower` answered something that was sent at `since` or later.
+    pub(crate) fn hears(&self, follower: u64, since: Instant) -> bool {
+        self.answered.lock().get(&follower).is_some_and(|sent| sent.at >= since)
+    }
+
     /// Returns whether a majority of each set of voters, this node being with itself, answered something that was sent
     /// in the term of `since`, then or later.
     pub(crate) fn has_quorum(&self, voters: &[BTreeSet<u64>], since: Sent) -> bool {
@@ -78,6 +83,9 @@ mod tests {
         contact.answered(2, sent(1, 9));
         contact.answered(2, sent(1, 5));
         assert!(contact.has_quorum(&three, sent(1, 9)), "an answer that comes late takes nothing back");
+        assert!(
+            contact.hears(2, sent(1, 9).at) && !contact.hears(2, sent(1, 10).at) && !contact.hears(3, sent(1, 0).at)
+        );
         assert!(!contact.has_quorum(&three, sent(3, 8)), "it followed in term 1");
         contact.answered(2, sent(3, 10));
         assert!(contact.has_quorum(&three, sent(3, 10)) && !contact.has_quorum(&three, sent(1, 9)));

@@ -77,6 +77,8 @@ pub(crate) trait Engine: Send + Sync + 'static {
     fn digest(&self) -> (u64, u64);
     /// Returns whether this node leads and holds the lease.
     fn leads(&self) -> bool;
+    /// Returns whether `follower` answered something that this node sent at `since` or later.
+    fn hears(&self, follower: u64, since: Instant) -> bool;
     /// Has this node neither vote nor stand, or do both again.
     fn abstain(&self, abstains: bool);
     /// Returns the index of the last entry applied.
@@ -445,6 +447,10 @@ impl<R: AsyncRuntime, M: StateMachine> Engine for Core<R, M> {
 
     fn applied(&self) -> u64 {
         self.machine.state.lock().meta.index()
+    }
+
+    fn hears(&self, follower: u64, since: Instant) -> bool {
+        self.contact.hears(follower, since)
     }
 
     fn leads(&self) -> bool {

@@ -350,6 +350,12 @@ impl Node {
         self.0.engine.has_lease()
     }
 
+    /// Returns whether `follower` answered something that this node, as its leader, sent within the last `time`.
+    #[must_use]
+    pub fn hears(&self, follower: u64, time: Duration) -> bool {
+        self.0.engine.hears(follower, self.0.runtime.clock.now() - time)
+    }
+
     /// Returns whether this node surely leads at this moment: nobody else can have become leader within its lease.
     /// Cheap, and asks nobody.
     #[must_use]

@@ -26,6 +26,8 @@ pub use self::sockets::Sockets;
 
 /// How long a connection may take from its first byte to the end of the greetings.
 const GREETINGS: Duration = Duration::from_secs(2);
+/// How long another machine may acknowledge nothing before its connections are ended.
+const VANISHED: Duration = Duration::from_secs(10);
 /// What is gathered before it is handed to the system. Larger pieces pass by it.
 const BUFFER: usize = 64 * 1024;
 
@@ -49,5 +51,9 @@ pub struct Cluster {
 fn prepare(connection: &TcpStream) -> std::io::Result<()> {
     connection.set_nodelay(true)?;
     let alive = socket2::TcpKeepalive::new().with_time(Duration::from_secs(5)).with_interval(Duration::from_secs(2));
-    socket2::SockRef::from(connection).set_tcp_keepalive(&alive)
+    let socket = socket2::SockRef::from(connection);
+    // Probes are sent only while nothing else is under way. What is, the system would repeat for a quarter of an hour, and
+    // for so long a leader would keep messages for the clients of a node that is gone.
+    socket.set_tcp_user_timeout(Some(VANISHED))?;
+    socket.set_tcp_keepalive(&alive)
 }

@@ -1,6 +1,7 @@
 //! The leader within this process: its desk, and consensus.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kubemq_broker::{ChannelId, Kind, Name, Operation};
@@ -26,6 +27,11 @@ impl Local {
     /// Returns whether it surely leads, and has begun to hand out.
     pub(crate) fn hands_out(&self) -> bool {
         self.raft.leads() && self.core.lock().desk.hands_out()
+    }
+
+    /// Returns whether it hands out, and `node` has not answered it for `time`.
+    pub(crate) fn leads_without(&self, node: u64, time: Duration) -> bool {
+        self.hands_out() && !self.raft.hears(node, time)
     }
 }
 

@@ -387,14 +387,16 @@ impl Serving {
         let runtime = server.0.runtime.clone();
         let give_back = async move {
             // A leader that is cut off itself knows nothing of the other node, which claims what it has once they hear each
-            // other again: only the time counts in which this one surely led.
+            // other again: only the time counts in which this one surely led. And a node that answers heartbeats is
+            // about to come back: its attempt from when it was cut off has to run out first.
             let mut looks_as_leader = 0;
             for _ in 0..MOST_LOOKS {
                 server.0.runtime.clock.sleep(COMES_BACK / LOOKS).await;
                 if server.0.attendance.is_linked(peer.node) {
                     return;
                 }
-                looks_as_leader = if server.0.leader.hands_out() { looks_as_leader + 1 } else { 0 };
+                let is_missed = server.0.leader.leads_without(peer.node, COMES_BACK / LOOKS);
+                looks_as_leader = if is_missed { looks_as_leader + 1 } else { 0 };
                 if looks_as_leader == LOOKS {
                     break;
                 }
