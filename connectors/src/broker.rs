@@ -9,40 +9,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+/// How messages of a channel are passed on. Among bindings a "kind" is that of a source or a target.
+pub use kubemq_broker::Kind as Pattern;
 
 use crate::{Failure, Message};
-
-/// How messages of a channel are passed on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Pattern {
-    /// Stored, and given to one of those who receive, until he has settled it.
-    Queue,
-    /// Given to everybody who is there, and not stored.
-    Events,
-    /// Stored, and given to everybody from where he is.
-    EventsStore,
-    /// Asked of one responder, who says whether it was done.
-    Command,
-    /// Asked of one responder, who answers.
-    Query,
-}
-
-impl Pattern {
-    /// All of them.
-    pub const ALL: [Self; 5] = [Self::Queue, Self::Events, Self::EventsStore, Self::Command, Self::Query];
-
-    /// Returns its name, as in `kind: kubemq.queue`.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Queue => "queue",
-            Self::Events => "events",
-            Self::EventsStore => "events-store",
-            Self::Command => "command",
-            Self::Query => "query",
-        }
-    }
-}
 
 /// What a queue message is sent with, and was sent with. Nothing of it holds for other patterns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

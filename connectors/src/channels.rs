@@ -188,7 +188,7 @@ pub fn on_error(pattern: Pattern) -> &'static [OnError] {
         Pattern::Queue => &[OnError::DeadLetter, OnError::Block, OnError::Requeue, OnError::Skip],
         Pattern::EventsStore => &[OnError::DeadLetter, OnError::Block, OnError::Skip],
         Pattern::Events => &[OnError::Skip, OnError::DeadLetter],
-        Pattern::Command | Pattern::Query => &[],
+        Pattern::Commands | Pattern::Queries => &[],
     }
 }
 
@@ -203,8 +203,8 @@ fn place(pattern: Pattern) -> usize {
         Pattern::Queue => 0,
         Pattern::Events => 1,
         Pattern::EventsStore => 2,
-        Pattern::Command => 3,
-        Pattern::Query => 4,
+        Pattern::Commands => 3,
+        Pattern::Queries => 4,
     }
 }
 
@@ -213,11 +213,11 @@ fn place(pattern: Pattern) -> usize {
 pub fn pattern(kind: &str) -> Option<Pattern> {
     let kind = kind.to_ascii_lowercase();
     let kind = kind.strip_prefix("source.").or_else(|| kind.strip_prefix("target.")).unwrap_or(&kind);
-    let name = kind.strip_prefix("kubemq.").unwrap_or(kind).replace('_', "-");
+    let name = kind.strip_prefix("kubemq.").unwrap_or(kind).replace('-', "_");
     match name.as_str() {
-        "queue-stream" | "queues" => Some(Pattern::Queue),
-        "commands" => Some(Pattern::Command),
-        "queries" => Some(Pattern::Query),
+        "queue" | "queue_stream" => Some(Pattern::Queue),
+        "command" => Some(Pattern::Commands),
+        "query" => Some(Pattern::Queries),
         name => Pattern::ALL.into_iter().find(|pattern| pattern.name() == name),
     }
 }

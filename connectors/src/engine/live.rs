@@ -81,7 +81,7 @@ fn json(answer: &Result<Response, Failure>) -> bytes::Bytes {
 fn told(work: &Work, answer: Result<Response, Failure>) -> Answer {
     let executed = Answer { executed: true, ..Answer::default() };
     match answer {
-        Err(failure) if work.pattern == Pattern::Command || work.answers_plainly => {
+        Err(failure) if work.pattern == Pattern::Commands || work.answers_plainly => {
             Answer { error: failure.to_string(), ..Answer::default() }
         }
         Ok(mut response) if work.answers_plainly => Answer {
@@ -89,7 +89,7 @@ fn told(work: &Work, answer: Result<Response, Failure>) -> Answer {
             body: response.data.unwrap_or_default(),
             ..executed
         },
-        Ok(_) if work.pattern == Pattern::Command => executed,
+        Ok(_) if work.pattern == Pattern::Commands => executed,
         answer => Answer { body: json(&answer), ..executed },
     }
 }

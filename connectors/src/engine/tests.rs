@@ -341,16 +341,16 @@ async fn who_asks_is_answered_with_what_the_target_said() {
     };
     let bench = Bench::start("query", &[], AT_ONCE, answers);
     let said = |answer: &Answer| String::from_utf8_lossy(&answer.body).into_owned();
-    let answer = bench.memory.ask(Pattern::Query, "in", "yes").await;
+    let answer = bench.memory.ask(Pattern::Queries, "in", "yes").await;
     assert_eq!(said(&answer), r#"{"metadata":{},"data":"eA==","is_error":false,"error":""}"#);
-    let answer = bench.memory.ask(Pattern::Query, "in", "no").await;
+    let answer = bench.memory.ask(Pattern::Queries, "in", "no").await;
     assert!(
         answer.executed && said(&answer).contains(r##""is_error":true,"error":"All attempts fail:\n#1: not now""##)
     );
     bench.end().await;
     let bench = Bench::start("command", &[], AT_ONCE, answers);
-    assert_eq!(bench.memory.ask(Pattern::Command, "in", "yes").await, Answer { executed: true, ..Answer::default() });
-    let answer = bench.memory.ask(Pattern::Command, "in", "no").await;
+    assert_eq!(bench.memory.ask(Pattern::Commands, "in", "yes").await, Answer { executed: true, ..Answer::default() });
+    let answer = bench.memory.ask(Pattern::Commands, "in", "no").await;
     assert_eq!((answer.executed, answer.error.as_str()), (false, "All attempts fail:\n#1: not now"));
     bench.end().await;
 }

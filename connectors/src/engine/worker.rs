@@ -231,7 +231,7 @@ impl Worker {
         broker: &Arc<dyn Broker>,
     ) -> Result<Work, Failure> {
         let binding = &self.binding;
-        let asks = matches!(pattern, Pattern::Command | Pattern::Query);
+        let asks = matches!(pattern, Pattern::Commands | Pattern::Queries);
         let sources = values.has("sources").then(|| values.count("sources")).filter(|sources| *sources > 1);
         let concurrency = binding.concurrency.or(sources);
         let order = binding.order.clone().unwrap_or(match concurrency {

@@ -177,7 +177,7 @@ impl Broker for Remote {
         }
         let Message { id, channel, client, metadata, body, mut tags, .. } = message;
         path::leave(&mut tags, &self.id);
-        let kind = if pattern == Pattern::Query { RequestType::Query } else { RequestType::Command };
+        let kind = if pattern == Pattern::Queries { RequestType::Query } else { RequestType::Command };
         let request = wire::Request {
             request_id: id,
             request_type_data: kind.into(),
@@ -210,7 +210,7 @@ impl Broker for Remote {
                 Box::new(Events { stream, id: Arc::clone(&self.id) })
             }
             _ => {
-                let kind = if pattern == Pattern::Query { SubscribeType::Queries } else { SubscribeType::Commands };
+                let kind = if pattern == Pattern::Queries { SubscribeType::Queries } else { SubscribeType::Commands };
                 let subscribe = self.subscribe_to(kind, subscription);
                 Box::new(Requests(self.call(Duration::ZERO, client.subscribe_to_requests(subscribe)).await?))
             }

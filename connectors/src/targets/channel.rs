@@ -54,7 +54,7 @@ impl Channel {
     pub(crate) fn new(broker: Arc<dyn Broker>, pattern: Pattern, values: &Values) -> Result<Self, Failure> {
         let is_queue = pattern == Pattern::Queue;
         let number = |name: &str| if is_queue { u32::try_from(values.number(name)).unwrap_or(0) } else { 0 };
-        let asks = matches!(pattern, Pattern::Command | Pattern::Query);
+        let asks = matches!(pattern, Pattern::Commands | Pattern::Queries);
         Ok(Self {
             broker,
             pattern,
@@ -134,7 +134,7 @@ impl Target for Channel {
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
-        if !matches!(self.pattern, Pattern::Command | Pattern::Query) {
+        if !matches!(self.pattern, Pattern::Commands | Pattern::Queries) {
             let policy = self.policy(&request)?;
             let mut response = Response::done();
             for name in &self.names {
@@ -162,7 +162,7 @@ impl Target for Channel {
         if !answer.executed {
             return Err(Failure::refused(answer.error));
         }
-        if self.pattern == Pattern::Command {
+        if self.pattern == Pattern::Commands {
             return Ok(Response::done());
         }
         Ok(Response::with(answer.body).and(METADATA, answer.metadata))

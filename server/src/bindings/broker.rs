@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::poll_fn;
-use kubemq_broker::Kind;
 use kubemq_connectors::broker::{
     Answer, Arrival, Asked, Broker, Home, Live, Pattern, Policy, Start, Stored, Subscription, Tokens, Verifier,
 };
@@ -97,15 +96,8 @@ impl Client {
         if message.client.is_empty() {
             return Ok((&self.session, self.name.clone()));
         }
-        let kind = match pattern {
-            Pattern::Queue => Kind::Queue,
-            Pattern::Events => Kind::Events,
-            Pattern::EventsStore => Kind::EventsStore,
-            Pattern::Command => Kind::Commands,
-            Pattern::Query => Kind::Queries,
-        };
         for channel in [&message.channel, &policy.dead_letter_queue].into_iter().filter(|channel| !channel.is_empty()) {
-            self.session.check(&self.name, kind, channel, Action::Write).map_err(refused)?;
+            self.session.check(&self.name, pattern, channel, Action::Write).map_err(refused)?;
         }
         Ok((&self.anybody, std::mem::take(&mut message.client)))
     }
@@ -161,7 +153,7 @@ impl Broker for Client {
                 };
                 if result.sent { String::new() } else { result.error }
             }
-            Pattern::Command | Pattern::Query => return Err(Failure::invalid("a request is asked, not sent")),
+            Pattern::Commands | Pattern::Queries => return Err(Failure::invalid("a request is asked, not sent")),
         };
         if error.is_empty() { Ok(()) } else { Err(told(error)) }
     }
@@ -169,7 +161,7 @@ impl Broker for Client {
     async fn request(&self, pattern: Pattern, mut message: Message, timeout: Duration) -> Result<Answer, Failure> {
         let (session, client_id) = self.sender(pattern, &mut message, &Policy::default())?;
         let Message { id, channel, metadata, body, tags, .. } = message;
-        let kind = if pattern == Pattern::Query { RequestType::Query } else { RequestType::Command };
+        let kind = if pattern == Pattern::Queries { RequestType::Query } else { RequestType::Command };
         let request = Request {
             request_id: id,
             request_type_data: kind.into(),
@@ -187,7 +179,7 @@ impl Broker for Client {
 
     async fn open(&self, pattern: Pattern, subscription: &Subscription) -> Result<Box<dyn Stored>, Failure> {
         if pattern == Pattern::Queue {
-            self.session.check(&self.name, Kind::Queue, &subscription.channel, Action::Read).map_err(refused)?;
+            self.session.check(&self.name, pattern, &subscription.channel, Action::Read).map_err(refused)?;
             let (gateway, session) = (self.gateway.clone(), self.session.clone());
             return Ok(Box::new(Queue::new(gateway, session, &subscription.channel, &self.name)));
         }
@@ -201,8 +193,8 @@ impl Broker for Client {
 
     async fn subscribe(&self, pattern: Pattern, subscription: &Subscription) -> Result<Box<dyn Live>, Failure> {
         let kind = match pattern {
-            Pattern::Command => SubscribeType::Commands,
-            Pattern::Query => SubscribeType::Queries,
+            Pattern::Commands => SubscribeType::Commands,
+            Pattern::Queries => SubscribeType::Queries,
             _ => SubscribeType::Events,
         };
         let subscribe = self.subscribe(kind, subscription);
