@@ -33,6 +33,9 @@ const SETTLE: Duration = Duration::from_millis(200);
 #[must_use]
 pub fn start(here: Here, bindings: Bindings, replica: &Replica, members: Option<Members>) -> Arc<Engine> {
     let (engine, runtime) = (Arc::new(Engine::new(Arc::new(here))), replica.runtime());
+    if let Some(members) = &members {
+        members.offer(&engine);
+    }
     if bindings.all.is_empty() && !bindings.may_change() {
         return engine;
     }

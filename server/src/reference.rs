@@ -2,7 +2,7 @@
 //!
 //! `kubemq config reference` prints it. Two pages of the manual are its parts, and a test tells when one is stale.
 
-use crate::config::keys::KEYS;
+use crate::config::keys;
 use crate::limits;
 
 /// Returns the page with every key of the configuration.
@@ -17,7 +17,7 @@ pub fn configuration() -> String {
          from.\n\n\
          | Key | Default | Takes | Environment | Meaning |\n|---|---|---|---|---|\n",
     );
-    for key in KEYS {
+    for key in keys::all() {
         let names: Vec<String> = key.env.iter().map(|name| format!("`{name}`")).collect();
         let default = if key.default.is_empty() { String::new() } else { format!("`{}`", key.default) };
         text.push_str(&format!(

@@ -52,7 +52,7 @@ pub(super) async fn request(State(shared): State<Shared>, parts: Parts, body: By
     }
 }
 
-/// Pauses a binding, or has it go on.
+/// Pauses a binding, or has it go on, at whichever nodes it runs.
 pub(super) async fn pause(
     State(shared): State<Shared>,
     parts: Parts,
@@ -67,9 +67,15 @@ pub(super) async fn pause(
         "resume" => false,
         _ => return refused(StatusCode::NOT_FOUND, "a binding can be told to `pause` or to `resume`"),
     };
-    match engine.pause(&name, is_paused) {
-        true => answer(StatusCode::OK, &json!({"binding": name, "paused": is_paused})),
-        false => refused(StatusCode::NOT_FOUND, &format!("no such binding, {name}")),
+    let is_here = engine.pause(&name, is_paused);
+    let elsewhere = match shared.published.members.get() {
+        Some(members) => members.pause_elsewhere(&name, is_paused).await,
+        None => Ok(false),
+    };
+    match (is_here, elsewhere) {
+        (true, _) | (_, Ok(true)) => answer(StatusCode::OK, &json!({"binding": name, "paused": is_paused})),
+        (false, Ok(false)) => refused(StatusCode::NOT_FOUND, &format!("no such binding, {name}")),
+        (false, Err(why)) => refused(StatusCode::NOT_FOUND, &format!("no such binding, {name}, at this node; {why}")),
     }
 }
 

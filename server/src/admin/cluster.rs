@@ -43,6 +43,8 @@ pub(super) async fn change(
     };
     let change = if what == "snapshot" { Value::from(what) } else { Map::from_iter([(what, details)]).into() };
     match serde_json::from_value::<Change>(change) {
+        // That takes the permission for the binding.
+        Ok(Change::Pause { .. }) => refused(StatusCode::BAD_REQUEST, "bindings are paused under /bindings"),
         Ok(change) => told(members.ask(change).await),
         Err(error) => refused(StatusCode::BAD_REQUEST, &format!("invalid request, {error}")),
     }

@@ -9,6 +9,7 @@ mod authority;
 mod certificates;
 mod issue;
 mod origins;
+mod provider;
 mod refusals;
 mod reload;
 mod signatures;
@@ -322,7 +323,7 @@ async fn start_policy(permissions: &Permissions, runtime: &Runtime) -> Result<Ac
         Source::Text(_) => None,
         Source::File(_) => Some(LOOK),
         // One that was not read yet is asked for in any case.
-        Source::Url(_) => every.or(seen.is_none().then_some(Duration::MAX)),
+        Source::Url(_) | Source::Provider(_) => every.or(seen.is_none().then_some(Duration::MAX)),
     };
     if let Some(every) = every {
         let held = access.clone();
@@ -348,7 +349,7 @@ impl Verifier {
         let what = "the key for tokens";
         let (keys, seen) = match (source.read(runtime).await, &source) {
             (Ok(text), _) => (read_keys(&text, signed).map_err(SecurityError::Key)?, Some(vec![text])),
-            (Err(reason), Source::Url(_)) => {
+            (Err(reason), Source::Url(_) | Source::Provider(_)) => {
                 tracing::error!("the keys for tokens cannot be read, nobody is let in until they can: {reason}");
                 (Keys::default(), None)
             }
@@ -358,7 +359,7 @@ impl Verifier {
         let every = match &source {
             Source::Text(_) => None,
             Source::File(_) => Some(LOOK),
-            Source::Url(_) => Some(KEYS_EVERY),
+            Source::Url(_) | Source::Provider(_) => Some(KEYS_EVERY),
         };
         let reload = every.map(|every| {
             let held = Arc::clone(&keys);

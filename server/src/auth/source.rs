@@ -8,6 +8,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_runtime::{Runtime, chain};
 
+use super::provider::keys_url;
+
 /// The most that one source may hold.
 const LARGEST: u64 = 4 * 1024 * 1024;
 /// How long a web server may take.
@@ -22,6 +24,8 @@ pub enum Source {
     File(PathBuf),
     /// A web server tells it, to whoever asks with GET.
     Url(String),
+    /// An identity provider tells at this address where its keys are.
+    Provider(String),
 }
 
 impl fmt::Debug for Source {
@@ -30,7 +34,7 @@ impl fmt::Debug for Source {
         match self {
             Self::Text(_) => f.write_str("Text(…)"),
             Self::File(path) => f.debug_tuple("File").field(path).finish(),
-            Self::Url(url) => f.debug_tuple("Url").field(&host(url)).finish(),
+            Self::Url(url) | Self::Provider(url) => f.debug_tuple("Url").field(&host(url)).finish(),
         }
     }
 }
@@ -40,7 +44,7 @@ impl fmt::Display for Source {
         match self {
             Self::Text(_) => f.write_str("the configuration"),
             Self::File(path) => path.display().fmt(f),
-            Self::Url(url) => f.write_str(host(url)),
+            Self::Url(url) | Self::Provider(url) => f.write_str(host(url)),
         }
     }
 }
@@ -69,10 +73,21 @@ impl Source {
                 let reading = runtime.tasks.compute("read-a-secret", move || read_file(&path));
                 reading.await.unwrap_or_else(|_| Err("the node stops".to_owned()))
             }
-            Self::Url(url) => match runtime.clock.timeout(PATIENCE, fetch(url)).await {
-                Ok(fetched) => fetched.map_err(|reason| format!("{self}: {reason}")),
-                Err(_) => Err(format!("{self} did not answer within {} s", PATIENCE.as_secs())),
-            },
+            Self::Url(url) => self.in_time(fetch(url), runtime).await,
+            Self::Provider(url) => {
+                self.in_time(async { fetch(&keys_url(url, &fetch(url).await?)?).await }, runtime).await
+            }
+        }
+    }
+
+    async fn in_time(
+        &self,
+        fetching: impl Future<Output = Result<String, String>>,
+        runtime: &Runtime,
+    ) -> Result<String, String> {
+        match runtime.clock.timeout(PATIENCE, Box::pin(fetching)).await {
+            Ok(fetched) => fetched.map_err(|reason| format!("{self}: {reason}")),
+            Err(_) => Err(format!("{self} did not answer within {} s", PATIENCE.as_secs())),
         }
     }
 }

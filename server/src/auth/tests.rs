@@ -20,7 +20,7 @@ async fn serve(runtime: &Runtime, page: &Page) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let page = Arc::clone(page);
-    let routes = Router::new().route("/page", get(async move || page.read().clone()));
+    let routes = Router::new().route("/{*any}", get(async move || page.read().clone()));
     drop(runtime.tasks.spawn("web", OnFailure::Log, async move { axum::serve(listener, routes).await }));
     format!("http://{address}/page")
 }
@@ -139,6 +139,25 @@ async fn keys_of_a_provider_change_while_the_node_runs() {
     let identity = security.identify(&new, &Peer::default()).unwrap();
     assert_eq!(identity.client.as_deref(), Some("second"));
     assert!(security.identify(&token, &Peer::default()).is_err(), "the first key is withdrawn");
+}
+
+#[tokio::test]
+async fn a_provider_of_openid_connect_is_asked_where_its_keys_are() {
+    cryptography().install_default().ok();
+    let runtime = Runtime::real();
+    let (key, keys) = set("first");
+    let document = serde_json::json!({"jwks_uri": serve(&runtime, &page(&keys)).await}).to_string();
+    let issuer = serve(&runtime, &page(&document)).await;
+    let tokens = Tokens::of_provider(&format!(r#"{{"issuer": "{issuer}", "clientID": "broker"}}"#), false).unwrap();
+    let security = Security::start(&Options { tokens: Some(tokens), ..Options::default() }, &runtime).await.unwrap();
+    let is_taken = |issuer: &str, audience: &str, key: &str| {
+        let token = issue::sign(&serde_json::json!({"iss": issuer, "aud": audience}), Signed(Algorithm::ES256), key);
+        security.identify(&headers(&token.unwrap()), &Peer::default()).is_ok()
+    };
+    assert!(is_taken(&issuer, "broker", &key));
+    assert!(!is_taken(&issuer, "shop", &key) && !is_taken("another", "broker", &key));
+    assert!(!is_taken(&issuer, "broker", &set("first").0));
+    assert!(provider::keys_url("https://a", &document).is_err(), "keys must not come in the clear then");
 }
 
 #[tokio::test]

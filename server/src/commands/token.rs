@@ -88,7 +88,9 @@ impl Create {
             Source::Text(text) => text,
             Source::File(path) => std::fs::read_to_string(&path)
                 .map_err(|error| Failure::Refused(format!("{} cannot be read: {error}", path.display())))?,
-            Source::Url(_) => return Err(Failure::Usage("--key-file has to name the key that signs".to_owned())),
+            Source::Url(_) | Source::Provider(_) => {
+                return Err(Failure::Usage("--key-file has to name the key that signs".to_owned()));
+            }
         };
         let rules = tokens.map(|tokens| tokens.rules).unwrap_or_default();
         let mut id = [0; 16];

@@ -13,7 +13,7 @@ use kubemq_storage::log::Flush;
 
 use super::bindings::Bindings;
 use super::key::{Key, Value};
-use super::keys::{self, KEYS};
+use super::keys;
 use super::load::{Origin, Problem, Raw};
 use super::{Api, Config, Grpc, Invalid, LogFormat, Logging, Memory, Rest, Setting, cluster, retention, security};
 use crate::auth::{self, Origins};
@@ -22,8 +22,8 @@ use crate::rest;
 /// Returns the configuration that `raw` means. `machine` is the name of the machine.
 pub(super) fn check(raw: Raw, machine: &str) -> Result<Config, Invalid> {
     let Raw { values, warnings, mut problems, file } = raw;
-    let mut settings = Vec::with_capacity(KEYS.len());
-    for key in KEYS {
+    let mut settings = Vec::new();
+    for key in keys::all() {
         let given = values.get(key.name);
         let (value, origin) = match given {
             Some(given) => (key.read(&given.tree), given.origin.clone()),
@@ -257,7 +257,7 @@ mod tests {
         assert_eq!(config.log, Logging { level: "info".to_owned(), format: LogFormat::Auto });
         assert_eq!(config.grace, Duration::from_secs(10));
         assert!(config.settings.iter().all(|setting| setting.origin == Origin::Default));
-        assert_eq!(config.settings.len(), KEYS.len());
+        assert_eq!(config.settings.len(), keys::all().count());
     }
 
     #[test]

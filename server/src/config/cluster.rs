@@ -8,7 +8,7 @@ use super::key::Key;
 use super::keys;
 use super::load::{Origin, Problem};
 use crate::auth::{Certificates, Source};
-use crate::peers::{Cluster, Plan, Protection};
+use crate::peers::{Cluster, Plan, Protection, versions};
 
 /// Nodes of a cluster when nobody says how many.
 const NODES: u64 = 3;
@@ -50,6 +50,7 @@ fn read(checked: &Checked) -> Result<Option<Cluster>, (&'static Key, String)> {
         name: checked.text(&keys::CLUSTER),
         protection: protection(checked, is_local)?,
         plan,
+        version: u32::try_from(checked.number(&keys::PROTOCOL)).unwrap_or(versions::FIRST),
         address: SocketAddr::new(interface, port),
         is_asked_for,
     }))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::keys::KEYS;
+use super::keys;
 use super::legacy;
 use super::load::{CONFIG, NEAR};
 
@@ -57,7 +57,7 @@ pub(super) fn misspelt(environment: &Environment) -> Vec<String> {
 
 /// Returns the names of all variables that mean something.
 fn names() -> impl Iterator<Item = &'static str> {
-    let keys = KEYS.iter().flat_map(|key| key.env.iter().copied());
+    let keys = keys::all().flat_map(|key| key.env.iter().copied());
     keys.chain(legacy::ENVIRONMENT.iter().copied()).chain([CONFIG]).chain(kubemq_cli::client::VARIABLES)
 }
 

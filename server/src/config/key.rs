@@ -10,6 +10,9 @@ use super::retention;
 pub(super) const KIB: u64 = 1024;
 pub(super) const MIB: u64 = 1024 * KIB;
 pub(super) const GIB: u64 = 1024 * MIB;
+/// The most that the numbers of the API hold.
+pub(super) const I32: u64 = i32::MAX as u64;
+pub(super) const I64: u64 = i64::MAX as u64;
 
 /// One configuration key.
 #[derive(Debug)]

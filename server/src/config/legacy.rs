@@ -18,8 +18,6 @@ pub(super) static KEYS: &[&str] = &[
     "log.filePath",
     "api.enable",
     "api.allowOrigins",
-    "authentication.type",
-    "authentication.config",
     "configData",
     "apiPort",
     "logLevel",

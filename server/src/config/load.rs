@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::environment;
 use super::file::{self, Entry, Tree};
 use super::key::Key;
-use super::keys::KEYS;
+use super::keys;
 use super::legacy;
 
 /// Files that are looked for when none is named.
@@ -131,7 +131,7 @@ impl Raw {
             }
             is_text
         });
-        for key in KEYS {
+        for key in keys::all() {
             // The first that is given wins, the others are known all the same.
             for path in key.paths().collect::<Vec<_>>().into_iter().rev() {
                 match found.remove(&path.to_ascii_lowercase()) {
@@ -157,7 +157,7 @@ impl Raw {
 
     fn take_environment(&mut self, environment: &BTreeMap<String, String>) {
         let given = |name: &str| environment.get(name).map(String::as_str).filter(|text| !text.trim().is_empty());
-        for key in KEYS {
+        for key in keys::all() {
             if let Some((name, text)) = key.env.iter().find_map(|&name| Some((name, given(name)?))) {
                 let origin = Origin::Environment(name.to_owned());
                 self.values.insert(key.name, Given { tree: Tree::Value(text.to_owned()), origin });
@@ -221,7 +221,7 @@ impl Keys {
 }
 
 fn is_key(path: &str) -> bool {
-    KEYS.iter().any(|key| key.paths().any(|name| name.eq_ignore_ascii_case(path)))
+    keys::all().any(|key| key.paths().any(|name| name.eq_ignore_ascii_case(path)))
 }
 
 /// Returns what to say about a path that names nothing.
@@ -235,7 +235,7 @@ fn unknown(path: &str) -> String {
 /// Returns the name of the key that was most likely meant by `path`.
 pub(super) fn nearest(path: &str) -> Option<&'static str> {
     let leaf = |path: &str| path.rsplit('.').next().unwrap_or_default().to_owned();
-    let names = KEYS.iter().flat_map(|key| key.paths());
+    let names = keys::all().flat_map(|key| key.paths());
     // The right word in the wrong section is near too.
     let near = names.map(|name| (likeness(path, name).max(likeness(&leaf(path), &leaf(name)) * 0.9), name));
     near.filter(|(likeness, _)| *likeness >= NEAR).max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, name)| name)
@@ -297,7 +297,7 @@ fn is_named_like_ours(path: &Path) -> bool {
 fn is_ours(tree: &Tree) -> bool {
     let mut keys = Keys::default();
     keys.gather("", tree);
-    let names = || KEYS.iter().flat_map(|key| key.paths());
+    let names = || keys::all().flat_map(|key| key.paths());
     let is_ours = |path: &String| names().any(|name| likeness(path, name) >= OURS);
     keys.lines.is_empty() || keys.lines.keys().any(is_ours)
 }
@@ -305,7 +305,7 @@ fn is_ours(tree: &Tree) -> bool {
 /// Returns whether a line of a text that cannot be read begins with a section or key of ours.
 fn mentions_ours(text: &str) -> bool {
     let head = |path: &str| path.split('.').next().unwrap_or_default().to_ascii_lowercase();
-    let names: Vec<String> = KEYS.iter().flat_map(|key| key.paths()).map(head).collect();
+    let names: Vec<String> = keys::all().flat_map(|key| key.paths()).map(head).collect();
     let is_mark = |letter: char| letter.is_whitespace() || "[{\"'".contains(letter);
     text.lines().any(|line| {
         let line = line.trim_start_matches(is_mark);

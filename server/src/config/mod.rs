@@ -255,7 +255,7 @@ impl Sources {
         };
         // Without the value, which may be a secret.
         let place = format!("`{flag} {name}`");
-        let found = keys::KEYS.iter().find(|key| key.paths().any(|path| path.eq_ignore_ascii_case(name.trim())));
+        let found = keys::all().find(|key| key.paths().any(|path| path.eq_ignore_ascii_case(name.trim())));
         match found {
             Some(key) if matches!(key.kind, key::Kind::Secret) => {
                 let variable = key.env.first().unwrap_or(&"a file");

@@ -71,6 +71,10 @@ fn tokens(checked: &Checked) -> Checking<Tokens> {
         name => Some(Signed::named(name).map_err(|text| (&keys::SIGNATURE, text))?),
     };
     let key = source(checked, &keys::TOKEN_KEY, &keys::TOKEN_KEY_FILE, Some(&keys::TOKEN_KEY_URL));
+    if key.is_none() && checked.text(&keys::TOKEN_TYPE).eq_ignore_ascii_case("oidc") {
+        let tokens = Tokens::of_provider(&checked.text(&keys::PROVIDER), checked.is_on(&keys::TOKENS_NAME));
+        return tokens.map(Some).map_err(|text| (&keys::PROVIDER, text.to_owned()));
+    }
     let Some(key) = key else {
         let text = "bad jwt configuration: no verification key provided";
         let missing = "missing jwt configuration parameters: a key (authentication.jwtConfig.key, .filePath or .jwksUrl) and \
@@ -149,6 +153,23 @@ mod tests {
             let said = with(given).unwrap_err();
             assert!(said.contains(expected) && !said.contains("hush"), "{given}: {said}");
         }
+    }
+
+    #[test]
+    fn a_provider_needs_its_address_and_an_audience() {
+        let provider =
+            |text| with(&format!("AUTHENTICATION_ENABLE=1 AUTHENTICATION_TYPE=oidc AUTHENTICATION_CONFIG={text}"));
+        let rows = [
+            ("", "is not of the form"),
+            (r#"{"clientID":"a"}"#, "issuer is required"),
+            (r#"{"issuer":"https://a"}"#, "client_id is required"),
+            (r#"{"issuer":"https://a","clientID":"b","insecureSkipSignatureCheck":true}"#, "always checked"),
+        ];
+        for (text, expected) in rows {
+            assert!(provider(text).is_err_and(|said| said.contains(expected)), "{text}");
+        }
+        let tokens = provider(r#"{"issuer":"https://a/","clientID":"b"}"#).unwrap().tokens.unwrap();
+        assert_eq!(tokens.key, Source::Provider("https://a/.well-known/openid-configuration".to_owned()));
     }
 
     #[test]

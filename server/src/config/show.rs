@@ -1,7 +1,7 @@
 //! The configuration as people and programs read it: what holds now, and what could be said.
 
 use super::key::{AUTO, Key, Kind, size};
-use super::keys::KEYS;
+use super::keys;
 use super::{Config, Value};
 use crate::auth::Source;
 
@@ -51,7 +51,7 @@ pub fn example() -> String {
          # 90s, 15m, 12h, 7d, 1h30m; 512KiB, 64MiB, 2GiB.\n",
     );
     let mut sections: Vec<&str> = Vec::new();
-    for key in KEYS {
+    for key in keys::all() {
         let section = key.name.split_once('.').map_or("", |(section, _)| section);
         if !sections.contains(&section) {
             sections.push(section);
@@ -63,7 +63,7 @@ pub fn example() -> String {
         if !section.is_empty() {
             text.push_str(&format!("\n{section}:\n"));
         }
-        for key in KEYS {
+        for key in keys::all() {
             let (head, leaf) = key.name.split_once('.').unwrap_or(("", key.name));
             if head != section {
                 continue;
@@ -122,7 +122,7 @@ mod tests {
         let values = |config: &Config| -> Vec<_> { listing(config).into_iter().map(|line| line.value).collect() };
         assert_eq!(values(&read), values(&bare));
         let from_file = listing(&read).iter().filter(|line| line.origin.starts_with("file ")).count();
-        assert_eq!(from_file, KEYS.iter().filter(|key| !key.default.is_empty()).count());
+        assert_eq!(from_file, keys::all().filter(|key| !key.default.is_empty()).count());
     }
 
     #[test]
@@ -169,6 +169,6 @@ mod tests {
         assert_eq!(find("limits.tailCache"), Some(("1GiB".into(), "environment LIMITS_TAIL_CACHE".into())));
         assert_eq!(find("grpc.port"), Some(("0".into(), "flag --set grpc.port".into())));
         assert_eq!(find("api.port"), Some(("8080".into(), "default".into())));
-        assert_eq!(lines.len(), KEYS.len());
+        assert_eq!(lines.len(), keys::all().count());
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::*;
 use crate::config::key::Kind;
-use crate::config::keys::KEYS;
+use crate::config::keys;
 
 /// Where a bound may stand. The commands of the program that are clients bound nobody but themselves.
 const CRATES: [&str; 7] = [
@@ -82,7 +82,6 @@ const OTHERS: &[(&str, &str)] = &[
     ("server/broker/src/queue.rs", "NANOS_PER_MS"),
     ("server/broker/src/timer.rs", "SECOND BUCKET IN_SECONDS"),
     ("server/src/config/key.rs", "*"),
-    ("server/src/config/keys.rs", "*"),
     ("server/node/src/gateway/management.rs", "MOST ACTIVE_FOR"),
     ("server/node/src/outbox/lanes.rs", "COMMON"),
     ("server/src/grpc/management.rs", "NANOS_PER_SECOND"),
@@ -189,11 +188,12 @@ const OTHERS: &[(&str, &str)] = &[
     ("server/src/config/cluster.rs", "NODES"),
     ("server/src/peers/forming.rs", "AGAIN SURE"),
     ("server/src/peers/listener.rs", "AGAIN CONNECTIONS"),
-    ("server/src/peers/mod.rs", "GREETINGS BUFFER"),
+    ("server/src/peers/mod.rs", "GREETINGS VANISHED BUFFER"),
     ("server/src/peers/roster.rs", "*"),
     ("server/src/peers/secret.rs", "SHORTEST"),
     ("server/src/peers/sockets.rs", "KEPT CHANGE"),
-    ("server/src/peers/wire.rs", "VERSION ROOM FRAME REFUSED"),
+    ("server/src/peers/wire.rs", "ROOM FRAME REFUSED"),
+    ("server/src/peers/versions.rs", "*"),
     // How often files are looked at.
     ("server/src/bindings.rs", "LOOK SETTLE"),
     ("server/src/bindings/share.rs", "HEARD"),
@@ -362,7 +362,7 @@ fn every_key_that_bounds_is_listed() {
             Value::Fixed { .. } => None,
         })
         .collect();
-    for key in KEYS {
+    for key in keys::all() {
         let bounds = matches!(key.kind, Kind::Number { .. } | Kind::Bytes { .. } | Kind::BytesOrAuto { .. })
             && !DEFAULTS.contains(&key.name);
         assert_eq!(listed.iter().filter(|name| **name == key.name).count(), usize::from(bounds), "{}", key.name);

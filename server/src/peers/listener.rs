@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use super::members::Members;
 use super::secret::{Secret, Secured};
 use super::sockets::{Sockets, called, replies, send};
-use super::wire::{self, Done, FRAME, Hello, Purpose, REFUSED, VERSION, Welcome};
+use super::wire::{self, Done, FRAME, Hello, Purpose, REFUSED, Welcome};
 use super::{BUFFER, GREETINGS, prepare};
 use crate::auth::Refusals;
 
@@ -177,7 +177,7 @@ async fn greet(
         String::new()
     };
     let is_welcome = refused.is_empty();
-    let welcome = Welcome { version: hello.version.min(VERSION), refused, ..own };
+    let welcome = Welcome { version: hello.version.min(own.version), refused, ..own };
     wire::greet(&mut writer, &welcome).await?;
     Ok(is_welcome.then_some((hello, reader, writer)))
 }

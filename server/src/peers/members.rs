@@ -1,9 +1,10 @@
 //! Looking after the members of a cluster: any node takes what is asked for, and has the leader do it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::future::join_all;
+use kubemq_connectors::Engine;
 use kubemq_node::node::Endpoint;
 use kubemq_raft::{Error, Member, Node, Status};
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,7 @@ use serde_json::{Value, json};
 use super::forming::{self, Admission, Plan};
 use super::roster::Roster;
 use super::sockets::Sockets;
+use super::versions::PAUSES_BINDINGS;
 use super::wire::{Newcomer, Welcome};
 
 /// What an operator may ask for.
@@ -44,6 +46,13 @@ pub enum Change {
         /// Its id.
         node: u64,
     },
+    /// The node that is asked, leader or not, pauses a binding or resumes it, and says whether it runs there.
+    Pause {
+        /// Its name.
+        binding: String,
+        /// Whether it is to rest.
+        is_paused: bool,
+    },
 }
 
 /// The members of this node's cluster. Clones are the same.
@@ -54,13 +63,45 @@ pub struct Members {
     sockets: Arc<Sockets>,
     admission: Admission,
     roster: Arc<Roster>,
+    /// The bindings of this node, once they run.
+    engine: Arc<OnceLock<Arc<Engine>>>,
 }
 
 impl Members {
     /// Returns the members as `node` knows them, which is one of `plan`.
     #[must_use]
     pub fn new(node: Node, plan: Plan, sockets: Arc<Sockets>) -> Self {
-        Self { node, plan, sockets, admission: Admission::default(), roster: Arc::default() }
+        Self { node, plan, sockets, admission: Admission::default(), roster: Arc::default(), engine: Arc::default() }
+    }
+
+    /// Lets the other members pause and resume the bindings of this node.
+    pub fn offer(&self, engine: &Arc<Engine>) {
+        self.engine.get_or_init(|| Arc::clone(engine));
+    }
+
+    /// Pauses a binding or resumes it at the other members. Returns whether it runs at any of those that answer.
+    ///
+    /// # Errors
+    ///
+    /// Why they were not asked.
+    pub async fn pause_elsewhere(&self, binding: &str, is_paused: bool) -> Result<bool, &'static str> {
+        let status = self.node.status();
+        if self.version(&status) < PAUSES_BINDINGS {
+            return Err("other nodes are asked once all are known to be upgraded: until then ask the one that runs it");
+        }
+        let change = Change::Pause { binding: binding.to_owned(), is_paused };
+        let answers = join_all(self.others(&status).map(|address| self.sockets.ask_for(address, change.clone()))).await;
+        Ok(answers.contains(&Ok(Value::Bool(true))))
+    }
+
+    /// Returns the newest version of the protocol that all members speak.
+    fn version(&self, status: &Status) -> u32 {
+        self.sockets.versions().common(self.others(status))
+    }
+
+    /// Returns the addresses of all members but this one.
+    fn others<'a>(&self, status: &'a Status) -> impl Iterator<Item = &'a str> {
+        self.all(status).filter(|(id, _)| **id != status.node).map(|(_, member)| member.address.as_str())
     }
 
     /// Says that this member is at work, and returns all that are; nothing as long as the leader does not know.
@@ -79,7 +120,7 @@ impl Members {
 
     /// Says what this node is to whoever greets it.
     pub(super) fn welcome(&self, node: &Endpoint) -> Welcome {
-        Welcome { is_replica: self.plan.is_replica, ..forming::welcome(node) }
+        Welcome { version: self.sockets.versions().own(), is_replica: self.plan.is_replica, ..forming::welcome(node) }
     }
 
     /// Takes in who asks for it, in the place of the member that had its address.
@@ -102,7 +143,7 @@ impl Members {
         }
         let leader = status.leader.and_then(|leader| status.voters.get(&leader));
         let seen = match leader {
-            Some(leader) => self.sockets.ask_leader(&leader.address, change.clone()).await,
+            Some(leader) => self.sockets.ask_for(&leader.address, change.clone()).await,
             None => {
                 Err("there is no leader now: more than half of the nodes have to be up and reach each other".to_owned())
             }
@@ -118,13 +159,14 @@ impl Members {
         }
     }
 
-    /// Does it here, where this node leads.
+    /// Does it here.
     pub(super) async fn carry_out(&self, change: Change) -> Result<Value, String> {
         let status = self.node.status();
-        if !status.leads() {
-            return Err("leadership has just moved, try again".to_owned());
-        }
         let done = match change {
+            Change::Pause { binding, is_paused } => {
+                return Ok(json!(self.engine.get().is_some_and(|engine| engine.pause(&binding, is_paused))));
+            }
+            _ if !status.leads() => return Err("leadership has just moved, try again".to_owned()),
             Change::Status => return Ok(self.shown(&status).await),
             Change::Attend { node } => {
                 if !status.quorum_contact || !status.voters.contains_key(&node) {
@@ -161,10 +203,14 @@ impl Members {
                     return Err("it is the last one".to_owned());
                 }
                 let behind = |id: &u64| *id != status.node && status.matched.get(id).copied().flatten().is_none();
-                let up = voters.iter().filter(|id| !behind(id)).count();
+                // How far a node once was does not say that it is still there.
+                let ails = self.ails(&status).await;
+                let is_well = |id: &u64| *id == status.node || ails.get(id).is_some_and(|(ails, _)| ails.is_empty());
+                let up = voters.iter().filter(|id| is_well(id) && !behind(id)).count();
                 if up <= voters.len() / 2 {
                     return Err(
-                        "of those that are left too few have the log: nothing could be stored any more".to_owned()
+                        "of those that are left too few are up and have the log: nothing could be stored any more"
+                            .to_owned(),
                     );
                 }
                 self.node.change_voters(voters, false).await
@@ -180,7 +226,7 @@ impl Members {
             Change::Transfer { to } => Change::Transfer { to: to.map(address) },
             Change::Add { address: at, replaces } => Change::Add { address: at, replaces: replaces.map(address) },
             Change::Remove { member } => Change::Remove { member: address(member) },
-            other @ (Change::Status | Change::Snapshot | Change::Attend { .. }) => other,
+            other @ (Change::Status | Change::Snapshot | Change::Attend { .. } | Change::Pause { .. }) => other,
         }
     }
 
@@ -238,6 +284,7 @@ impl Members {
         });
         json!({
             "term": status.term,
+            "protocol": self.version(status),
             "last": last,
             "committed": status.committed.map_or(0, |id| id.index),
             "quorum": !status.leads() || status.quorum_contact,

@@ -12,6 +12,7 @@ pub mod members;
 pub mod roster;
 pub mod secret;
 mod sockets;
+pub mod versions;
 mod wire;
 
 use std::net::SocketAddr;
@@ -40,6 +41,8 @@ pub struct Cluster {
     pub plan: Plan,
     /// Where this node listens for the others.
     pub address: SocketAddr,
+    /// The newest version of their protocol that this node speaks.
+    pub version: u32,
     /// What they know each other by.
     pub protection: Protection,
     /// Whether somebody said that this node is to be part of it, and not only in what kind of place it runs: a node that has

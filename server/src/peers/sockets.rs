@@ -21,7 +21,8 @@ use tokio::net::TcpStream;
 use super::forming;
 use super::members::Change;
 use super::secret::{Secret, Secured};
-use super::wire::{self, Done, FRAME, Hello, Newcomer, Purpose, VERSION, Welcome};
+use super::versions::Versions;
+use super::wire::{self, Done, FRAME, Hello, Newcomer, Purpose, Welcome};
 use super::{BUFFER, GREETINGS, prepare};
 
 /// Connections for calls that are kept for one peer. There are heartbeats, votes and reads, one each at a time.
@@ -34,6 +35,7 @@ const CHANGE: Duration = Duration::from_secs(30);
 pub struct Sockets {
     cluster: String,
     secret: Secret,
+    versions: Versions,
     runtime: Runtime,
     kept: Mutex<Kept>,
     early: watch::Sender<Option<Welcome>>,
@@ -49,20 +51,33 @@ struct Line {
 }
 
 impl Sockets {
-    /// Returns how a node of `cluster` reaches the others, who know the same `secret`.
+    /// Returns how a node of `cluster` reaches the others, who know the same `secret`. It speaks `version` at most.
     #[must_use]
-    pub fn new(cluster: impl Into<String>, secret: Secret, runtime: Runtime) -> Self {
-        Self { cluster: cluster.into(), secret, runtime, kept: Mutex::default(), early: watch::channel(None).0 }
+    pub fn new(cluster: impl Into<String>, secret: Secret, version: u32, runtime: Runtime) -> Self {
+        let versions = Versions::new(version);
+        Self {
+            cluster: cluster.into(),
+            secret,
+            versions,
+            runtime,
+            kept: Mutex::default(),
+            early: watch::channel(None).0,
+        }
     }
 
     /// Has others who greet this node before it is up be told this.
     pub(super) fn say_early(&self, welcome: Welcome) {
-        self.early.send(Some(welcome));
+        self.early.send(Some(Welcome { version: self.versions.own(), ..welcome }));
     }
 
     /// Returns what they are told; as long as that is nothing, they wait.
     pub(super) fn early(&self) -> watch::Receiver<Option<Welcome>> {
         self.early.subscribe()
+    }
+
+    /// Returns what is known of the versions of this node and the others.
+    pub(super) fn versions(&self) -> &Versions {
+        &self.versions
     }
 
     /// Returns the clock that it waits by.
@@ -81,19 +96,19 @@ impl Sockets {
         self.connect(address, hello).await.map(|_| ())
     }
 
-    /// Has the leader, who is at this address, do something.
-    pub(super) async fn ask_leader(&self, address: &str, change: Change) -> Result<serde_json::Value, String> {
+    /// Has the node at this address do something.
+    pub(super) async fn ask_for(&self, address: &str, change: Change) -> Result<serde_json::Value, String> {
         let hello = Hello { change: Some(change), ..self.hello(0, Purpose::Change) };
         let (mut line, _) = self.connect(address, hello).await.map_err(|error| error.to_string())?;
         let done = self.runtime.clock.timeout(CHANGE, wire::read_greeting::<_, Done>(&mut line.reader)).await;
-        let done = done.map_err(|_| "the leader did not answer in time".to_owned())?;
-        let done = done.map_err(|error| format!("the leader did not answer: {error}"))?;
+        let done = done.map_err(|_| format!("{address} did not answer in time"))?;
+        let done = done.map_err(|error| format!("{address} did not answer: {error}"))?;
         if done.refused.is_empty() { Ok(done.value) } else { Err(done.refused) }
     }
 
     fn hello(&self, expects: u64, purpose: Purpose) -> Hello {
         let cluster = self.cluster.clone();
-        Hello { version: VERSION, cluster, expects, newcomer: None, change: None, purpose }
+        Hello { version: self.versions.own(), cluster, expects, newcomer: None, change: None, purpose }
     }
 
     async fn reach(&self, peer: &Peer, purpose: Purpose) -> Result<Line, PeerError> {
@@ -124,6 +139,7 @@ impl Sockets {
             Ok(Err(error)) => return Err(unreachable(error.to_string())),
             Err(_) => return Err(unreachable("no greeting in time".to_owned())),
         };
+        self.versions.note(address, welcome.version);
         if welcome.refused.is_empty() { Ok((line, welcome)) } else { Err(unreachable(welcome.refused)) }
     }
 

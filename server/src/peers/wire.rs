@@ -12,9 +12,6 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use super::members::Change;
 
-/// The version of this protocol. Nodes of neighbouring releases talk in the lower of theirs.
-pub(super) const VERSION: u32 = 1;
-
 /// The longest greeting.
 const GREETING: usize = 16 * 1024;
 /// The longest message: an entry that holds the largest body there can be, and the pieces around it.
@@ -33,7 +30,7 @@ pub(super) const REFUSED: u8 = 1;
 pub(super) enum Purpose {
     /// To learn who is there, or to be taken in; nothing follows the greetings.
     Greet,
-    /// To have the leader look after the cluster; the outcome follows the greetings.
+    /// To have a [`Change`] carried out; the outcome follows the greetings.
     Change,
     /// Calls, one after the other, each with its answer.
     Calls,
@@ -196,7 +193,7 @@ mod tests {
         let frame = Frame { head: Bytes::from_static(b"head"), bodies: vec![Bytes::new(), vec![7; 3 << 20].into()] };
         let (mut here, mut there) = tokio::io::duplex(64 * 1024);
         let hello = Hello {
-            version: VERSION,
+            version: 1,
             cluster: "kubemq".into(),
             expects: 1 << 60,
             newcomer: None,

@@ -30,7 +30,7 @@ pub(super) async fn start(
              keeps others out"
         );
     }
-    let sockets = Arc::new(Sockets::new(cluster.name.clone(), secret.clone(), runtime.clone()));
+    let sockets = Arc::new(Sockets::new(cluster.name.clone(), secret.clone(), cluster.version, runtime.clone()));
     // Until everything is here again, the next start is to know of it, too.
     let running = if was_cut_off { None } else { Some(place.begin().await?) };
     let mut options = Options { formation: Formation::Join, ..options };

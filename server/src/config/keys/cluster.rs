@@ -1,161 +1,167 @@
 //! The keys of a cluster: which nodes it has, and how they know each other.
 
-use super::super::key::{Key, Kind};
+use crate::config::key::Kind;
+use crate::peers::versions::{FIRST, NEWEST};
 
-/// All nodes of the cluster.
-pub static PEERS: Key = cluster(
-    "cluster.peers",
-    &["cluster.replication.peers"],
-    &["KUBEMQ_PEERS", "CLUSTER_PEERS", "CLUSTER_REPLICATION_PEERS"],
-    Kind::List,
-    "",
-    "The nodes of the cluster, this one among them, as name=host:port with commas between them; the same on each. A node finds \
-     itself by its name, which is `host`.",
-);
+keys! {
+    PEERS {
+        name: "cluster.peers",
+        aliases: &["cluster.replication.peers"],
+        env: &["KUBEMQ_PEERS", "CLUSTER_PEERS", "CLUSTER_REPLICATION_PEERS"],
+        kind: Kind::List,
+        default: "",
+        doc: "The nodes of the cluster, this one among them, as name=host:port with commas between them; the same on \
+              each. A node finds itself by its name, which is `host`.",
+        since: "0.3",
+    }
 
-/// Whether the node has no vote.
-pub static REPLICA: Key = cluster(
-    "cluster.replica",
-    &[],
-    &["CLUSTER_REPLICA"],
-    Kind::Switch,
-    "false",
-    "Whether this node is one more copy without a vote: it serves clients as the others do, and nobody waits for it.",
-);
+    REPLICA {
+        name: "cluster.replica",
+        aliases: &[],
+        env: &["CLUSTER_REPLICA"],
+        kind: Kind::Switch,
+        default: "false",
+        doc: "Whether this node is one more copy without a vote: it serves clients as the others do, and nobody waits \
+              for it.",
+        since: "0.3",
+    }
 
-/// The service that stands for all nodes.
-pub static ROUTES: Key = cluster(
-    "cluster.routes",
-    &[],
-    &["CLUSTER_ROUTES"],
-    Kind::List,
-    "",
-    "Instead of `cluster.peers`, on Kubernetes: the headless service of the StatefulSet, as name:port. The nodes are then the \
-     pods with the numbers from 0 on, `cluster.size` of them.",
-);
+    ROUTES {
+        name: "cluster.routes",
+        aliases: &[],
+        env: &["CLUSTER_ROUTES"],
+        kind: Kind::List,
+        default: "",
+        doc: "Instead of `cluster.peers`, on Kubernetes: the headless service of the StatefulSet, as name:port. The \
+              nodes are then the pods with the numbers from 0 on, `cluster.size` of them.",
+        since: "0.3",
+    }
 
-/// How many nodes a cluster has.
-pub static SIZE: Key = cluster(
-    "cluster.size",
-    &[],
-    &["CLUSTER_SIZE"],
-    Kind::Number { min: 0, max: 9, unit: "nodes" },
-    "0",
-    "How many nodes the cluster has where `cluster.routes` stands for them all; 0: three. With 1 the node works by itself.",
-);
+    SIZE {
+        name: "cluster.size",
+        aliases: &[],
+        env: &["CLUSTER_SIZE"],
+        kind: Kind::Number { min: 0, max: 9, unit: "nodes" },
+        default: "0",
+        doc: "How many nodes the cluster has where `cluster.routes` stands for them all; 0: three. With 1 the node \
+              works by itself.",
+        since: "0.3",
+    }
 
-/// Whether there is a cluster.
-pub static ENABLE: Key = cluster(
-    "cluster.enable",
-    &[],
-    &["CLUSTER_ENABLE"],
-    Kind::Switch,
-    "true",
-    "Whether the node is part of a cluster where other keys name one.",
-);
+    ENABLE {
+        name: "cluster.enable",
+        aliases: &[],
+        env: &["CLUSTER_ENABLE"],
+        kind: Kind::Switch,
+        default: "true",
+        doc: "Whether the node is part of a cluster where other keys name one.",
+        since: "0.3",
+    }
 
-/// The name of the cluster.
-pub static CLUSTER: Key = cluster(
-    "cluster.name",
-    &[],
-    &["CLUSTER_NAME"],
-    Kind::Text,
-    "kubemq",
-    "The name of the cluster. Nodes of another one are refused, and so is a data directory of another one.",
-);
+    CLUSTER {
+        name: "cluster.name",
+        aliases: &[],
+        env: &["CLUSTER_NAME"],
+        kind: Kind::Text,
+        default: "kubemq",
+        doc: "The name of the cluster. Nodes of another one are refused, and so is a data directory of another one.",
+        since: "0.3",
+    }
 
-/// Where the other nodes connect.
-pub static CLUSTER_PORT: Key = cluster(
-    "cluster.port",
-    &[],
-    &["CLUSTER_PORT"],
-    Kind::Port,
-    "5228",
-    "Port on which the other nodes of the cluster connect. Where `cluster.peers` names another one for this node, that counts.",
-);
+    CLUSTER_PORT {
+        name: "cluster.port",
+        aliases: &[],
+        env: &["CLUSTER_PORT"],
+        kind: Kind::Port,
+        default: "5228",
+        doc: "Port on which the other nodes of the cluster connect. Where `cluster.peers` names another one for this \
+              node, that counts.",
+        since: "0.3",
+    }
 
-/// On which interfaces the other nodes connect.
-pub static CLUSTER_BIND: Key = cluster(
-    "cluster.bindAddress",
-    &[],
-    &["CLUSTER_BIND_ADDRESS"],
-    Kind::Address,
-    "::",
-    "Address of the network interface on which the other nodes connect. Where all of them are on this machine, it is left to \
-     them.",
-);
+    CLUSTER_BIND {
+        name: "cluster.bindAddress",
+        aliases: &[],
+        env: &["CLUSTER_BIND_ADDRESS"],
+        kind: Kind::Address,
+        default: "::",
+        doc: "Address of the network interface on which the other nodes connect. Where all of them are on this \
+              machine, it is left to them.",
+        since: "0.3",
+    }
 
-/// What the nodes know each other by.
-pub static SECRET: Key = cluster(
-    "cluster.secret",
-    &[],
-    &["CLUSTER_SECRET"],
-    Kind::Secret,
-    "",
-    "What the nodes know each other by, the same on each: at least 16 characters, such as `openssl rand -hex 32` makes. It \
-     also encrypts what they say.",
-);
+    SECRET {
+        name: "cluster.secret",
+        aliases: &[],
+        env: &["CLUSTER_SECRET"],
+        kind: Kind::Secret,
+        default: "",
+        doc: "What the nodes know each other by, the same on each: at least 16 characters, such as `openssl rand -hex \
+              32` makes. It also encrypts what they say.",
+        since: "0.3",
+    }
 
-/// The same in a file.
-pub static SECRET_FILE: Key = cluster(
-    "cluster.secretFile",
-    &[],
-    &["CLUSTER_SECRET_FILE"],
-    Kind::File,
-    "",
-    "A file with the secret, instead of `cluster.secret`.",
-);
+    SECRET_FILE {
+        name: "cluster.secretFile",
+        aliases: &[],
+        env: &["CLUSTER_SECRET_FILE"],
+        kind: Kind::File,
+        default: "",
+        doc: "A file with the secret, instead of `cluster.secret`.",
+        since: "0.3",
+    }
 
-/// The certificate of this node.
-pub static NODE_CERTIFICATE: Key = cluster(
-    "cluster.tls.cert",
-    &[],
-    &["CLUSTER_TLS_CERT"],
-    Kind::File,
-    "",
-    "Instead of a secret: a file with the certificate of this node, in PEM, by which the others know it. It is one for a \
-     server, under any name. The three files are read again when they change.",
-);
+    NODE_CERTIFICATE {
+        name: "cluster.tls.cert",
+        aliases: &[],
+        env: &["CLUSTER_TLS_CERT"],
+        kind: Kind::File,
+        default: "",
+        doc: "Instead of a secret: a file with the certificate of this node, in PEM, by which the others know it. It \
+              is one for a server, under any name. The three files are read again when they change.",
+        since: "0.3",
+    }
 
-/// Its private key.
-pub static NODE_KEY: Key = cluster(
-    "cluster.tls.key",
-    &[],
-    &["CLUSTER_TLS_KEY"],
-    Kind::File,
-    "",
-    "The file with the private key of `cluster.tls.cert`, in PEM.",
-);
+    NODE_KEY {
+        name: "cluster.tls.key",
+        aliases: &[],
+        env: &["CLUSTER_TLS_KEY"],
+        kind: Kind::File,
+        default: "",
+        doc: "The file with the private key of `cluster.tls.cert`, in PEM.",
+        since: "0.3",
+    }
 
-/// Who signs the certificates of nodes.
-pub static NODE_AUTHORITY: Key = cluster(
-    "cluster.tls.ca",
-    &[],
-    &["CLUSTER_TLS_CA"],
-    Kind::File,
-    "",
-    "The file with the authority of the cluster, in PEM: every server whose certificate it signed is taken for a node, so it \
-     should sign for nothing else.",
-);
+    NODE_AUTHORITY {
+        name: "cluster.tls.ca",
+        aliases: &[],
+        env: &["CLUSTER_TLS_CA"],
+        kind: Kind::File,
+        default: "",
+        doc: "The file with the authority of the cluster, in PEM: every server whose certificate it signed is taken \
+              for a node, so it should sign for nothing else.",
+        since: "0.3",
+    }
 
-/// Whether the nodes go without a secret.
-pub static INSECURE: Key = cluster(
-    "cluster.insecure",
-    &[],
-    &["CLUSTER_INSECURE"],
-    Kind::Switch,
-    "false",
-    "Whether the nodes do without a secret and encryption although they are on several machines: whoever reaches the port reads \
-     and changes every message.",
-);
+    INSECURE {
+        name: "cluster.insecure",
+        aliases: &[],
+        env: &["CLUSTER_INSECURE"],
+        kind: Kind::Switch,
+        default: "false",
+        doc: "Whether the nodes do without a secret and encryption although they are on several machines: whoever \
+              reaches the port reads and changes every message.",
+        since: "0.3",
+    }
 
-const fn cluster(
-    name: &'static str,
-    aliases: &'static [&'static str],
-    env: &'static [&'static str],
-    kind: Kind,
-    default: &'static str,
-    doc: &'static str,
-) -> Key {
-    Key { name, aliases, env, kind, default, doc, since: "0.3" }
+    PROTOCOL {
+        name: "cluster.protocol",
+        aliases: &[],
+        env: &["CLUSTER_PROTOCOL"],
+        kind: Kind::Number { min: FIRST as u64, max: NEWEST as u64, unit: "(a version)" },
+        default: "2",
+        doc: "The newest version of the protocol between nodes that this one speaks. What a version brings is used \
+              once all members speak it, so a lower one here keeps the whole cluster from using it.",
+        since: "0.3",
+    }
 }

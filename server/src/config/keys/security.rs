@@ -1,289 +1,249 @@
-//! The keys of what protects a node: certificates, tokens, the policy, and pages in browsers.
+//! The keys of what protects a node: certificates, tokens and the policy.
 
-use super::super::key::{Key, Kind};
+use crate::config::key::Kind;
 
-/// Which pages may call from a browser.
-pub static CORS_ORIGINS: Key = cors(
-    "rest.cors.allowOrigins",
-    &["connectors.rest.cors.allowOrigins"],
-    &["CONNECTORS_REST_CORS_ALLOW_ORIGINS", "REST_CORS_ALLOW_ORIGINS"],
-    Kind::List,
-    "local",
-    "The pages that may call REST and open WebSockets from a browser, such as https://shop.example. local: pages that come \
-     from this machine, on any port. *: all pages that anybody in the network opens. Programs that are no browsers are not \
-     concerned.",
-);
+keys! {
+    CERTIFICATE_FILE {
+        name: "security.cert.filename",
+        aliases: &[],
+        env: &["SECURITY_CERT_FILENAME"],
+        kind: Kind::File,
+        default: "",
+        doc: "The certificate that the server shows, in PEM, followed by those between it and its authority. With it \
+              and its key every port speaks TLS and nothing else. The file is read again when it changes.",
+        since: "0.3",
+    }
 
-/// By which methods pages may call.
-pub static CORS_METHODS: Key = cors(
-    "rest.cors.allowMethods",
-    &["connectors.rest.cors.allowMethods"],
-    &["CONNECTORS_REST_CORS_ALLOW_METHODS", "REST_CORS_ALLOW_METHODS"],
-    Kind::List,
-    "GET,POST",
-    "The methods by which such pages may call.",
-);
+    CERTIFICATE {
+        name: "security.cert.data",
+        aliases: &[],
+        env: &["SECURITY_CERT_DATA"],
+        kind: Kind::Secret,
+        default: "",
+        doc: "The same as text, in PEM or in base64. It is taken before the file.",
+        since: "0.3",
+    }
 
-/// Which headers pages may send.
-pub static CORS_HEADERS: Key = cors(
-    "rest.cors.allowHeaders",
-    &["connectors.rest.cors.allowHeaders"],
-    &["CONNECTORS_REST_CORS_ALLOW_HEADERS", "REST_CORS_ALLOW_HEADERS"],
-    Kind::List,
-    "",
-    "The headers that such pages may send; without any, all.",
-);
+    KEY_FILE {
+        name: "security.key.filename",
+        aliases: &[],
+        env: &["SECURITY_KEY_FILENAME"],
+        kind: Kind::File,
+        default: "",
+        doc: "The private key of the certificate, in PEM.",
+        since: "0.3",
+    }
 
-/// Whether pages may send what the browser knows of its user.
-pub static CORS_CREDENTIALS: Key = cors(
-    "rest.cors.allowCredentials",
-    &["connectors.rest.cors.allowCredentials"],
-    &["CONNECTORS_REST_CORS_ALLOW_CREDENTIALS", "REST_CORS_ALLOW_CREDENTIALS"],
-    Kind::Switch,
-    "false",
-    "Whether browsers add cookies and client certificates to what such pages send.",
-);
+    KEY {
+        name: "security.key.data",
+        aliases: &[],
+        env: &["SECURITY_KEY_DATA"],
+        kind: Kind::Secret,
+        default: "",
+        doc: "The same as text, in PEM or in base64. It is taken before the file.",
+        since: "0.3",
+    }
 
-/// Which headers of answers pages may read.
-pub static CORS_EXPOSED: Key = cors(
-    "rest.cors.exposeHeaders",
-    &["connectors.rest.cors.exposeHeaders"],
-    &["CONNECTORS_REST_CORS_EXPOSE_HEADERS", "REST_CORS_EXPOSE_HEADERS"],
-    Kind::List,
-    "",
-    "The headers of answers that such pages may read, beside the common ones.",
-);
+    CLIENTS_FILE {
+        name: "security.ca.filename",
+        aliases: &[],
+        env: &["SECURITY_CA_FILENAME"],
+        kind: Kind::File,
+        default: "",
+        doc: "The authorities whose clients may connect, in PEM. With it each client needs a certificate that one of \
+              them signed; only /health and /ready answer without.",
+        since: "0.3",
+    }
 
-/// How long browsers remember all this.
-pub static CORS_AGE: Key = cors(
-    "rest.cors.maxAge",
-    &["connectors.rest.cors.maxAge"],
-    &["CONNECTORS_REST_CORS_MAX_AGE", "REST_CORS_MAX_AGE"],
-    Kind::Number { min: 0, max: 86_400, unit: "seconds" },
-    "0",
-    "How long browsers remember what such pages may do; 0: as they like.",
-);
+    CLIENTS {
+        name: "security.ca.data",
+        aliases: &[],
+        env: &["SECURITY_CA_DATA"],
+        kind: Kind::Secret,
+        default: "",
+        doc: "The same as text, in PEM or in base64. It is taken before the file.",
+        since: "0.3",
+    }
 
-const fn cors(
-    name: &'static str,
-    aliases: &'static [&'static str],
-    env: &'static [&'static str],
-    kind: Kind,
-    default: &'static str,
-    doc: &'static str,
-) -> Key {
-    Key { name, aliases, env, kind, default, doc, since: "0.3" }
-}
+    CERTIFICATES_NAME {
+        name: "security.certificatesNameClients",
+        aliases: &[],
+        env: &["SECURITY_CERTIFICATES_NAME_CLIENTS"],
+        kind: Kind::Switch,
+        default: "true",
+        doc: "Whether a client may state no other ClientID than the common name (CN) in its certificate. false: a \
+              certificate lets it connect and says no more.",
+        since: "0.3",
+    }
 
-/// The certificate that the server shows.
-pub static CERTIFICATE_FILE: Key = security(
-    "security.cert.filename",
-    &["SECURITY_CERT_FILENAME"],
-    Kind::File,
-    "",
-    "The certificate that the server shows, in PEM, followed by those between it and its authority. With it and its key \
-     every port speaks TLS and nothing else. The file is read again when it changes.",
-);
+    TOKENS {
+        name: "authentication.enable",
+        aliases: &[],
+        env: &["AUTHENTICATION_ENABLE"],
+        kind: Kind::Switch,
+        default: "false",
+        doc: "Whether every call needs a token (JWT). Without one only /health, /ready, the gRPC method Ping and \
+              gRPC's own health service answer.",
+        since: "0.3",
+    }
 
-/// The same, in the configuration itself.
-pub static CERTIFICATE: Key = security(
-    "security.cert.data",
-    &["SECURITY_CERT_DATA"],
-    Kind::Secret,
-    "",
-    "The same as text, in PEM or in base64. It is taken before the file.",
-);
+    TOKEN_TYPE {
+        name: "authentication.type",
+        aliases: &[],
+        env: &["AUTHENTICATION_TYPE"],
+        kind: Kind::List,
+        default: "",
+        doc: "oidc: tokens are those of the OpenID Connect provider that `authentication.config` names, unless \
+              `authentication.jwtConfig` has a key.",
+        since: "0.3",
+    }
 
-/// The key of that certificate.
-pub static KEY_FILE: Key = security(
-    "security.key.filename",
-    &["SECURITY_KEY_FILENAME"],
-    Kind::File,
-    "",
-    "The private key of the certificate, in PEM.",
-);
+    PROVIDER {
+        name: "authentication.config",
+        aliases: &[],
+        env: &["AUTHENTICATION_CONFIG"],
+        kind: Kind::Secret,
+        default: "",
+        doc: "That provider, as JSON or that in base64, with the fields issuer (its address) and clientID (the \
+              audience of its tokens).",
+        since: "0.3",
+    }
 
-/// The same, in the configuration itself.
-pub static KEY: Key = security(
-    "security.key.data",
-    &["SECURITY_KEY_DATA"],
-    Kind::Secret,
-    "",
-    "The same as text, in PEM or in base64. It is taken before the file.",
-);
+    TOKEN_KEY {
+        name: "authentication.jwtConfig.key",
+        aliases: &[],
+        env: &["AUTHENTICATION_JWT_CONFIG_KEY"],
+        kind: Kind::Secret,
+        default: "",
+        doc: "The key by which tokens are verified: the secret for HS256, HS384 and HS512, for all others the public \
+              key in PEM. It is taken before the file.",
+        since: "0.3",
+    }
 
-/// Whose clients may connect.
-pub static CLIENTS_FILE: Key = security(
-    "security.ca.filename",
-    &["SECURITY_CA_FILENAME"],
-    Kind::File,
-    "",
-    "The authorities whose clients may connect, in PEM. With it each client needs a certificate that one of them signed; \
-     only /health and /ready answer without.",
-);
+    TOKEN_KEY_FILE {
+        name: "authentication.jwtConfig.filePath",
+        aliases: &[],
+        env: &["AUTHENTICATION_JWT_CONFIG_FILE_PATH"],
+        kind: Kind::File,
+        default: "",
+        doc: "The file with that key, or with a set of keys (JWKS). It is read again when it changes.",
+        since: "0.3",
+    }
 
-/// The same, in the configuration itself.
-pub static CLIENTS: Key = security(
-    "security.ca.data",
-    &["SECURITY_CA_DATA"],
-    Kind::Secret,
-    "",
-    "The same as text, in PEM or in base64. It is taken before the file.",
-);
+    TOKEN_KEY_URL {
+        name: "authentication.jwtConfig.jwksUrl",
+        aliases: &[],
+        env: &["AUTHENTICATION_JWT_CONFIG_JWKS_URL"],
+        kind: Kind::Url,
+        default: "",
+        doc: "Where an identity provider tells its public keys (JWKS). They are asked for every five minutes, and at \
+              once when a token names a new one.",
+        since: "0.3",
+    }
 
-/// Whether certificates say who a client is.
-pub static CERTIFICATES_NAME: Key = security(
-    "security.certificatesNameClients",
-    &["SECURITY_CERTIFICATES_NAME_CLIENTS"],
-    Kind::Switch,
-    "true",
-    "Whether a client may state no other ClientID than the common name (CN) in its certificate. false: a certificate lets \
-     it connect and says no more.",
-);
+    SIGNATURE {
+        name: "authentication.jwtConfig.signatureType",
+        aliases: &[],
+        env: &["AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE"],
+        kind: Kind::List,
+        default: "",
+        doc: "How tokens are signed: HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 or \
+              EdDSA. A set of keys says it by itself.",
+        since: "0.3",
+    }
 
-/// Whether callers need a token.
-pub static TOKENS: Key = security(
-    "authentication.enable",
-    &["AUTHENTICATION_ENABLE"],
-    Kind::Switch,
-    "false",
-    "Whether every call needs a token (JWT). Without one only /health, /ready, the gRPC method Ping and gRPC's own health \
-     service answer.",
-);
+    AUDIENCE {
+        name: "authentication.jwtConfig.audience",
+        aliases: &[],
+        env: &["AUTHENTICATION_JWT_CONFIG_AUDIENCE"],
+        kind: Kind::List,
+        default: "",
+        doc: "Audiences (aud) of which a token has to name one; without any, nobody asks.",
+        since: "0.3",
+    }
 
-/// The key by which tokens are verified.
-pub static TOKEN_KEY: Key = security(
-    "authentication.jwtConfig.key",
-    &["AUTHENTICATION_JWT_CONFIG_KEY"],
-    Kind::Secret,
-    "",
-    "The key by which tokens are verified: the secret for HS256, HS384 and HS512, for all others the public key in PEM. It \
-     is taken before the file.",
-);
+    ISSUER {
+        name: "authentication.jwtConfig.issuer",
+        aliases: &[],
+        env: &["AUTHENTICATION_JWT_CONFIG_ISSUER"],
+        kind: Kind::List,
+        default: "",
+        doc: "Issuers (iss) of which a token has to name one; without any, nobody asks.",
+        since: "0.3",
+    }
 
-/// The same, in a file.
-pub static TOKEN_KEY_FILE: Key = security(
-    "authentication.jwtConfig.filePath",
-    &["AUTHENTICATION_JWT_CONFIG_FILE_PATH"],
-    Kind::File,
-    "",
-    "The file with that key, or with a set of keys (JWKS). It is read again when it changes.",
-);
+    TOKENS_NAME {
+        name: "authentication.requireClientId",
+        aliases: &[],
+        env: &["AUTHENTICATION_REQUIRE_CLIENT_ID"],
+        kind: Kind::Switch,
+        default: "false",
+        doc: "Whether a token has to name its client with the claim ClientID, which is then the only one that the \
+              caller may state. false: one that names nobody is good for any ClientID, and with that for what the \
+              policy allows any client.",
+        since: "0.3",
+    }
 
-/// The same, from an identity provider.
-pub static TOKEN_KEY_URL: Key = security(
-    "authentication.jwtConfig.jwksUrl",
-    &["AUTHENTICATION_JWT_CONFIG_JWKS_URL"],
-    Kind::Url,
-    "",
-    "Where an identity provider tells its public keys (JWKS). They are asked for every five minutes, and at once when a \
-     token names a new one.",
-);
+    POLICY {
+        name: "authorization.enable",
+        aliases: &[],
+        env: &["AUTHORIZATION_ENABLE"],
+        kind: Kind::Switch,
+        default: "false",
+        doc: "Whether a policy says which client may read and write which channels. What it does not allow is \
+              refused.",
+        since: "0.3",
+    }
 
-/// How tokens are signed.
-pub static SIGNATURE: Key = security(
-    "authentication.jwtConfig.signatureType",
-    &["AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE"],
-    Kind::List,
-    "",
-    "How tokens are signed: HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 or EdDSA. A set of \
-     keys says it by itself.",
-);
+    POLICY_DATA {
+        name: "authorization.policyData",
+        aliases: &[],
+        env: &["AUTHORIZATION_POLICY_DATA"],
+        kind: Kind::Secret,
+        default: "",
+        doc: "The policy: a list of records in JSON, or that in base64. It is taken before the file, and the file \
+              before the address.",
+        since: "0.3",
+    }
 
-/// Whom tokens are made for.
-pub static AUDIENCE: Key = security(
-    "authentication.jwtConfig.audience",
-    &["AUTHENTICATION_JWT_CONFIG_AUDIENCE"],
-    Kind::List,
-    "",
-    "Audiences (aud) of which a token has to name one; without any, nobody asks.",
-);
+    POLICY_FILE {
+        name: "authorization.filePath",
+        aliases: &[],
+        env: &["AUTHORIZATION_FILE_PATH"],
+        kind: Kind::File,
+        default: "",
+        doc: "The file with the policy. It is read again when it changes; one that cannot be used changes nothing.",
+        since: "0.3",
+    }
 
-/// Who makes tokens.
-pub static ISSUER: Key = security(
-    "authentication.jwtConfig.issuer",
-    &["AUTHENTICATION_JWT_CONFIG_ISSUER"],
-    Kind::List,
-    "",
-    "Issuers (iss) of which a token has to name one; without any, nobody asks.",
-);
+    POLICY_URL {
+        name: "authorization.url",
+        aliases: &[],
+        env: &["AUTHORIZATION_URL"],
+        kind: Kind::Url,
+        default: "",
+        doc: "Where a web server tells the policy.",
+        since: "0.3",
+    }
 
-/// Whether tokens have to say who they are for.
-pub static TOKENS_NAME: Key = security(
-    "authentication.requireClientId",
-    &["AUTHENTICATION_REQUIRE_CLIENT_ID"],
-    Kind::Switch,
-    "false",
-    "Whether a token has to name its client with the claim ClientID, which is then the only one that the caller may state. \
-     false: one that names nobody is good for any ClientID, and with that for what the policy allows any client.",
-);
+    POLICY_RELOAD {
+        name: "authorization.autoReload",
+        aliases: &[],
+        env: &["AUTHORIZATION_AUTO_RELOAD"],
+        kind: Kind::Number { min: 0, max: 86_400, unit: "seconds" },
+        default: "0",
+        doc: "How often the web server is asked for the policy; 0: only at the start.",
+        since: "0.3",
+    }
 
-/// Whether there is a policy.
-pub static POLICY: Key = security(
-    "authorization.enable",
-    &["AUTHORIZATION_ENABLE"],
-    Kind::Switch,
-    "false",
-    "Whether a policy says which client may read and write which channels. What it does not allow is refused.",
-);
-
-/// The policy itself.
-pub static POLICY_DATA: Key = security(
-    "authorization.policyData",
-    &["AUTHORIZATION_POLICY_DATA"],
-    Kind::Secret,
-    "",
-    "The policy: a list of records in JSON, or that in base64. It is taken before the file, and the file before the \
-     address.",
-);
-
-/// The same, in a file.
-pub static POLICY_FILE: Key = security(
-    "authorization.filePath",
-    &["AUTHORIZATION_FILE_PATH"],
-    Kind::File,
-    "",
-    "The file with the policy. It is read again when it changes; one that cannot be used changes nothing.",
-);
-
-/// The same, from a web server.
-pub static POLICY_URL: Key =
-    security("authorization.url", &["AUTHORIZATION_URL"], Kind::Url, "", "Where a web server tells the policy.");
-
-/// How often it is asked for.
-pub static POLICY_RELOAD: Key = security(
-    "authorization.autoReload",
-    &["AUTHORIZATION_AUTO_RELOAD"],
-    Kind::Number { min: 0, max: 86_400, unit: "seconds" },
-    "0",
-    "How often the web server is asked for the policy; 0: only at the start.",
-);
-
-/// How the expressions of the policy match.
-pub static POLICY_MATCHING: Key = security(
-    "authorization.legacyRegex",
-    &["AUTHORIZATION_LEGACY_REGEX"],
-    Kind::Switch,
-    "false",
-    "Whether the expressions of the policy match any part of a name, as in the original, where foo.bar also allows \
-     xfoo.bar9. false: they match whole names.",
-);
-
-/// Whether strangers may read metrics.
-pub static METRICS_OPEN: Key = security(
-    "metrics.open",
-    &["METRICS_OPEN"],
-    Kind::Switch,
-    "false",
-    "Whether /metrics answers without token and certificate where others need them.",
-);
-
-const fn security(
-    name: &'static str,
-    env: &'static [&'static str],
-    kind: Kind,
-    default: &'static str,
-    doc: &'static str,
-) -> Key {
-    Key { name, aliases: &[], env, kind, default, doc, since: "0.3" }
+    POLICY_MATCHING {
+        name: "authorization.legacyRegex",
+        aliases: &[],
+        env: &["AUTHORIZATION_LEGACY_REGEX"],
+        kind: Kind::Switch,
+        default: "false",
+        doc: "Whether the expressions of the policy match any part of a name, as in the original, where foo.bar also \
+              allows xfoo.bar9. false: they match whole names.",
+        since: "0.3",
+    }
 }

@@ -1,0 +1,58 @@
+//! An identity provider that speaks OpenID Connect: its address is enough to find its keys.
+
+use serde::Deserialize;
+
+use super::source::{Source, decoded};
+use super::{Rules, Tokens};
+
+/// As KubeMQ's operator writes it.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Provider {
+    issuer: String,
+    #[serde(rename = "clientID", alias = "clientId", alias = "client_id")]
+    client: String,
+    #[serde(rename = "skipClientIDCheck")]
+    skip_client_check: bool,
+    skip_issuer_check: bool,
+    skip_expiry_check: bool,
+    insecure_skip_signature_check: bool,
+}
+
+impl Tokens {
+    /// Returns how the tokens of a provider are verified, which `text` describes in JSON or that in base64.
+    ///
+    /// # Errors
+    ///
+    /// What is wrong with the description.
+    pub fn of_provider(text: &str, must_name_a_client: bool) -> Result<Self, &'static str> {
+        let provider: Provider = serde_json::from_str(&decoded(text, &["{"]))
+            .map_err(|_| r#"is not of the form {"issuer": "https://…", "clientID": "…"}"#)?;
+        if !["http://", "https://"].iter().any(|scheme| provider.issuer.starts_with(scheme)) {
+            return Err("issuer is required, as an address that begins with https://");
+        }
+        if provider.client.is_empty() && !provider.skip_client_check {
+            return Err("client_id is required");
+        }
+        if provider.skip_expiry_check || provider.insecure_skip_signature_check {
+            return Err(
+                "signature and expiry are always checked: leave skipExpiryCheck and insecureSkipSignatureCheck out",
+            );
+        }
+        let key =
+            Source::Provider(format!("{}/.well-known/openid-configuration", provider.issuer.trim_end_matches('/')));
+        let audience = Vec::from_iter((!provider.skip_client_check).then_some(provider.client));
+        let issuer = Vec::from_iter((!provider.skip_issuer_check).then_some(provider.issuer));
+        Ok(Self { key, signed: None, rules: Rules { audience, issuer, must_name_a_client } })
+    }
+}
+
+/// Returns where the keys are, by the `document` in which a provider describes itself at `url`.
+pub(super) fn keys_url(url: &str, document: &str) -> Result<String, String> {
+    let document: serde_json::Value = serde_json::from_str(document).unwrap_or_default();
+    let keys = document["jwks_uri"].as_str().ok_or("it is no provider of OpenID Connect: it names no jwks_uri")?;
+    if url.starts_with("https://") && !keys.starts_with("https://") {
+        return Err("its jwks_uri is not encrypted".to_owned());
+    }
+    Ok(keys.to_owned())
+}
