@@ -8,7 +8,11 @@ use tokio::net::TcpSocket;
 use crate::client::Client;
 use crate::http::http_get;
 use crate::process::{Options, Server, free_port};
+use crate::proxy::Proxy;
 use crate::wait::{SOON, now, wait_until};
+
+/// What the nodes are called.
+pub const NAMES: [&str; 3] = ["a", "b", "c"];
 
 /// The nodes of a cluster.
 pub struct Cluster {
@@ -28,16 +32,36 @@ impl Cluster {
 
     /// Starts three nodes alike, and waits until all of them serve.
     pub async fn start_with(options: &Options) -> Self {
-        let names = ["a", "b", "c"];
-        let (kept, ports): (Vec<TcpSocket>, Vec<u16>) = names.iter().map(|_| free_port()).unzip();
-        let peers: Vec<String> =
-            names.iter().zip(&ports).map(|(name, port)| format!("{name}=127.0.0.1:{port}")).collect();
-        let start = |name: &&str| {
-            let mut arguments = options.arguments.clone();
-            arguments.extend(["--name", name, "--peers", &peers.join(",")].map(str::to_owned));
-            Server::start_without_waiting(Options { arguments, ..options.clone() })
+        Self::start_each(|_| options.clone()).await
+    }
+
+    /// Starts three nodes, each with the options for its number, and waits until all of them serve.
+    pub async fn start_each(options: impl Fn(usize) -> Options) -> Self {
+        let (kept, ports): (Vec<TcpSocket>, Vec<u16>) = NAMES.iter().map(|_| free_port()).unzip();
+        Self::start_at(&ports, kept, options).await
+    }
+
+    /// The same with a proxy before each node, through which the others reach it.
+    pub async fn start_behind_proxies(options: impl Fn(usize) -> Options) -> (Self, Vec<Proxy>) {
+        let (kept, ports): (Vec<TcpSocket>, Vec<u16>) = NAMES.iter().map(|_| free_port()).unzip();
+        let proxies: Vec<Proxy> = ports.iter().copied().map(Proxy::before).collect();
+        let behind = |node: usize| {
+            let mut options = options(node);
+            options.environment.insert("CLUSTER_PORT".to_owned(), ports[node].to_string());
+            options
         };
-        let mut nodes: Vec<Server> = names.iter().map(start).collect();
+        (Self::start_at(&proxies.iter().map(Proxy::port).collect::<Vec<_>>(), kept, behind).await, proxies)
+    }
+
+    async fn start_at(ports: &[u16], kept: Vec<TcpSocket>, options: impl Fn(usize) -> Options) -> Self {
+        let peers: Vec<String> =
+            NAMES.iter().zip(ports).map(|(name, port)| format!("{name}=127.0.0.1:{port}")).collect();
+        let start = |(node, name)| {
+            let mut options = options(node);
+            options.arguments.extend(["--name", name, "--peers", &peers.join(",")].map(str::to_owned));
+            Server::start_without_waiting(options)
+        };
+        let mut nodes: Vec<Server> = NAMES.into_iter().enumerate().map(start).collect();
         for node in &mut nodes {
             node.wait_ready().await;
         }
@@ -52,7 +76,7 @@ impl Cluster {
                 serde_json::from_str::<serde_json::Value>(&text).ok().filter(|status| status["problem"].is_null())
             })?;
             let leader = status["members"].as_array()?.iter().find(|member| member["role"] == "leader")?;
-            let number = ["a", "b", "c"].iter().position(|name| leader["name"] == *name)?;
+            let number = NAMES.iter().position(|name| leader["name"] == *name)?;
             self.nodes.get(number).filter(|node| node.is_running()).map(|_| number)
         })
         .await
@@ -61,15 +85,19 @@ impl Cluster {
     /// Returns what the node with number `at` shows of the member with number `of`; nothing when it shows none of that name.
     #[must_use]
     pub fn member(&self, at: usize, of: usize) -> Option<serde_json::Value> {
-        self.members(at)?.into_iter().find(|member| member["name"] == ["a", "b", "c"][of])
+        self.members(at)?.into_iter().find(|member| member["name"] == NAMES[of])
     }
 
     /// Returns all members that the node with number `at` shows; those that leave are among them until that is done.
     #[must_use]
     pub fn members(&self, at: usize) -> Option<Vec<serde_json::Value>> {
-        let (_, text) = http_get(&self.nodes[at].http(), "/cluster").ok()?;
-        let status: serde_json::Value = serde_json::from_str(&text).ok()?;
-        status["members"].as_array().cloned()
+        self.status(at)?["members"].as_array().cloned()
+    }
+
+    /// Returns what the node with number `at` shows of the cluster.
+    #[must_use]
+    pub fn status(&self, at: usize) -> Option<serde_json::Value> {
+        serde_json::from_str(&http_get(&self.nodes[at].http(), "/cluster").ok()?.1).ok()
     }
 
     /// Returns how long a node may be gone before those that are left must serve: tests wait for states, and fail beyond it.

@@ -309,10 +309,26 @@ impl Server {
         forget(child.id());
     }
 
+    /// Returns how it is started, to be changed for the next start.
+    pub fn options(&mut self) -> &mut Options {
+        &mut self.options
+    }
+
+    /// Has the process stand still for `time`.
+    pub async fn freeze(&self, time: Duration) {
+        self.signal("-STOP");
+        crate::wait::sleep(time).await;
+        self.signal("-CONT");
+    }
+
     /// Sends SIGTERM.
     pub fn terminate(&self) {
-        let status = Command::new("kill").arg("-TERM").arg(self.id().to_string()).status().expect("to run kill");
-        assert!(status.success(), "kill -TERM failed: {status}");
+        self.signal("-TERM");
+    }
+
+    fn signal(&self, name: &str) {
+        let sent = Command::new("kill").args([name, &self.id().to_string()]).status();
+        assert!(sent.is_ok_and(|status| status.success()), "could not send {name}");
     }
 
     /// Waits until the process has ended and returns its status.

@@ -1,11 +1,13 @@
 //! Promise: in a cluster each binding runs on one node, all nodes have some, and when one dies the others go on where it was.
+//! Nodes of two versions work together, and use what is new once all have it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kubemq_tests::client::bodies;
-use kubemq_tests::cluster::Cluster;
+use kubemq_tests::cluster::{Cluster, send_until, take_sent};
 use kubemq_tests::http::http_get;
+use kubemq_tests::process::binary;
 use kubemq_tests::wait::SOON;
 use kubemq_tests::{Client, Options, sleep, wait_until};
 use serde_json::Value;
@@ -107,4 +109,40 @@ async fn each_binding_runs_on_one_node_and_goes_on_at_another() {
     let back = async || running(&cluster).filter(|all| nodes(all).len() == 3);
     assert_eq!(wait_until("its bindings to be back", SOON, back).await, all);
     all_work(&lives, "third").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_node_pauses_a_binding_once_all_are_upgraded() {
+    let list = bindings().replacen("bindings:\n  -", "-", 1).replace("\n  ", "\n");
+    let environment = [("KUBEMQ_BINDINGS".to_owned(), list), ("CLUSTER_PROTOCOL".to_owned(), "1".to_owned())].into();
+    let mut cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
+    let spread = |cluster: &Cluster| running(cluster).filter(|all| all.values().collect::<BTreeSet<_>>().len() == 3);
+    let all = wait_until("all bindings", SOON, async || spread(&cluster)).await;
+    let (binding, _) = all.iter().find(|(_, node)| **node == 1).expect("a binding at the second node");
+    let first = cluster.nodes[0].http();
+    let tell_first = |what: &str| {
+        let mut command = std::process::Command::new(binary());
+        command.args(["bindings", "--management", &first, what, binding]).output().expect("to run the program")
+    };
+    for node in 0..3 {
+        assert_eq!(cluster.status(0).expect("a status")["protocol"], 1);
+        let refused = tell_first("pause");
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("upgraded"), "{refused:?}");
+        let client = Client::connect(&cluster.nodes[(node + 1) % 3].grpc()).await;
+        let upgraded = &mut cluster.nodes[node];
+        let upgrade = async {
+            upgraded.terminate();
+            assert!(upgraded.wait_exit(SOON).await.success());
+            upgraded.options().environment.remove("CLUSTER_PROTOCOL");
+            upgraded.restart().await;
+        };
+        let (count, _) = send_until(&client, upgrade).await;
+        take_sent(&client, count).await;
+        wait_until("all bindings", SOON, async || spread(&cluster).filter(|now| *now == all)).await;
+    }
+    assert_eq!(cluster.status(0).expect("a status")["protocol"], 2);
+    wait_until("the pause to be taken", SOON, async || tell_first("pause").status.success().then_some(())).await;
+    wait_until("the binding to rest", SOON, async || running(&cluster).is_none().then_some(())).await;
+    assert!(tell_first("resume").status.success());
+    wait_until("the binding to run", SOON, async || running(&cluster)).await;
 }

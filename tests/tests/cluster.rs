@@ -12,7 +12,7 @@ use kubemq_proto::kubemq::{
     QueuesDownstreamRequestType as Kind, Request, Response, Subscribe,
 };
 use kubemq_runtime::{OnFailure, Random};
-use kubemq_tests::cluster::{Cluster, send_until, take_all, take_sent};
+use kubemq_tests::cluster::{Cluster, NAMES, send_until, take_all, take_sent};
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::{Options, binary, free_port};
 use kubemq_tests::wait::{SOON, now, runtime, timeout, wait_until};
@@ -462,6 +462,46 @@ async fn an_empty_node_is_taken_in_and_takes_the_place_of_a_dead_one() {
     // This one knows the others by their addresses.
     let (done, said) = look_after(&fourth, &["remove", &cluster.peers[1]["b=".len()..]]);
     assert!(!done && said.contains("too few"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_is_not_removed_while_another_one_is_dead() {
+    let mut cluster = Cluster::start().await;
+    let leader = cluster.leader().await;
+    cluster.nodes[(leader + 1) % 3].kill();
+    let (done, said) = look_after(&cluster.nodes[leader], &["remove", NAMES[(leader + 2) % 3]]);
+    assert!(!done && said.contains("too few"), "{said}");
+    Client::connect(&cluster.nodes[leader].grpc()).await.fill("queue", ["it still stores"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_nodes_become_five_and_three_again_under_load() {
+    let cluster = Cluster::start().await;
+    let client = Client::connect(&cluster.nodes[0].grpc()).await;
+    let voters = async |count: usize| {
+        let votes = |member: &serde_json::Value| member["role"] == "leader" || member["role"] == "follower";
+        let are_there = async || cluster.members(0).filter(|all| all.len() == count && all.iter().all(votes));
+        wait_until("the voters", SOON, are_there).await;
+    };
+    let changes = async {
+        let mut more = Vec::new();
+        for name in ["d", "e"] {
+            let (kept, port) = free_port();
+            let peers = format!("{},{name}=127.0.0.1:{port}", cluster.peers.join(","));
+            let arguments = ["--name", name, "--peers", &peers].map(str::to_owned).into();
+            more.push((Server::start_with(Options { arguments, ..Options::default() }).await, kept, port));
+        }
+        voters(5).await;
+        for (_, _, port) in &more {
+            // The change before may not be committed yet.
+            let removed =
+                async || look_after(&cluster.nodes[1], &["remove", &format!("127.0.0.1:{port}")]).0.then_some(());
+            wait_until("the node to be removed", SOON, removed).await;
+        }
+        voters(3).await;
+    };
+    let (count, _) = send_until(&client, changes).await;
+    take_sent(&client, count).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,13 +1,12 @@
 //! Promise: whatever the network between the nodes does, clients of the others wait for a moment, nothing is lost, and
 //! leadership does not go back and forth.
 
-use std::process::Command;
 use std::time::Duration;
 
-use kubemq_tests::cluster::{send_until, take_sent};
+use kubemq_tests::cluster::{send_until, take_all, take_sent};
 use kubemq_tests::network::{Network, Seen};
 use kubemq_tests::wait::SOON;
-use kubemq_tests::{sleep, wait_until};
+use kubemq_tests::{get, sleep, wait_until};
 
 /// How long a fault lasts that is to change little.
 const FAULT: Duration = Duration::from_secs(10);
@@ -74,15 +73,9 @@ async fn a_leader_that_stands_still_for_a_second_costs_one_election() {
     let network = Network::start().await;
     let before = agreed(&network).await;
     let client = network.client((before.leader + 1) % 3).await;
-    let signal = |name: &str| {
-        let id = network.nodes[before.leader].id().to_string();
-        assert!(Command::new("kill").args([name, &id]).status().is_ok_and(|status| status.success()));
-    };
     let fault = async {
         sleep(Duration::from_millis(300)).await;
-        signal("-STOP");
-        sleep(Duration::from_secs(1)).await;
-        signal("-CONT");
+        network.nodes[before.leader].freeze(Duration::from_secs(1)).await;
         sleep(Duration::from_secs(1)).await;
     };
     let (count, longest) = send_until(&client, fault).await;
@@ -90,4 +83,22 @@ async fn a_leader_that_stands_still_for_a_second_costs_one_election() {
     eprintln!("a second of a stopped leader: {count} sends, the longest took {longest:?}, {before:?}, {after:?}");
     assert!(after.term <= before.term + 1, "{before:?}, {after:?}");
     take_sent(&client, count).await;
+}
+
+#[tokio::test]
+#[ignore = "needs root and a network of its own: tests/run"]
+async fn what_was_on_its_way_to_a_node_that_vanished_goes_to_others() {
+    let mut network = Network::start().await;
+    let leader = agreed(&network).await.leader;
+    let vanishes = (leader + 1) % 3;
+    let (client, far) = (network.client(leader).await, network.client(vanishes).await);
+    client.fill("queue", ["held"]).await;
+    let mut stream = far.downstream().await;
+    stream.send(get("other", 1, 600_000)).await;
+    // Once this is answered the leader knows of the Get before it, too.
+    stream.hold("queue", 1).await;
+    network.set(&format!("cut {vanishes}"));
+    client.fill("other", ["on its way"]).await;
+    take_all(&client, "other", &["on its way"]).await;
+    take_all(&client, "queue", &["held"]).await;
 }

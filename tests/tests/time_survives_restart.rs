@@ -9,9 +9,9 @@ use kubemq_proto::kubemq::QueueMessagePolicy;
 use kubemq_proto::kubemq::subscribe::EventsStoreType as From;
 use kubemq_tests::client::{attributes, message, message_with, unique};
 use kubemq_tests::process::Options;
+use kubemq_tests::shim::wall_clock;
 use kubemq_tests::stored::{from, stored};
 use kubemq_tests::wait::{SOON, wall};
-use kubemq_tests::wall_clock::WallClock;
 use kubemq_tests::{Client, Server, now, sleep, wait_until};
 
 const SECOND: i64 = 1_000_000_000;
@@ -111,7 +111,7 @@ async fn receive_counts_survive_a_kill() {
 /// As on a laptop or a virtual machine that slept: its wall clock is hours late, and is put right while the server runs.
 #[tokio::test]
 async fn a_wall_clock_that_is_put_right_ends_no_life_and_no_delay() {
-    let clock = WallClock::off_by(-8 * 3600);
+    let clock = wall_clock(-8 * 3600);
     let mut server = Server::start_with(Options { environment: clock.environment(), ..Options::default() }).await;
     let client = Client::connect(&server.grpc()).await;
     let before = client.send(message("times", "before")).await.sent_at;

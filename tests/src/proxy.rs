@@ -1,0 +1,105 @@
+//! A proxy for TCP on the loopback interface, which fails as a test tells it.
+#![expect(clippy::disallowed_types, reason = "it stands outside the program, on real sockets")]
+
+use std::io;
+use std::time::Duration;
+
+use kubemq_runtime::OnFailure;
+use kubemq_runtime::sync::watch;
+use kubemq_runtime::task::AbortOnDrop;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+
+use crate::process::free_port;
+use crate::wait::{runtime, sleep};
+
+/// What goes wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// Nothing passes, and nobody is told.
+    Cut,
+    /// The server hears, and its answers wait.
+    OneWay,
+    /// Whatever is read waits so long.
+    Delay(Duration),
+    /// Connections are reset.
+    Reset,
+}
+
+/// See the module. It takes no more connections once it is dropped.
+pub struct Proxy {
+    port: u16,
+    fault: watch::Sender<Option<Fault>>,
+    _accepting: AbortOnDrop<()>,
+}
+
+impl Proxy {
+    /// Starts one before the port of a `server`.
+    ///
+    /// # Panics
+    ///
+    /// Panics when no port is free.
+    #[must_use]
+    pub fn before(server: u16) -> Self {
+        let ((socket, port), (fault, faults)) = (free_port(), watch::channel(None));
+        let listener = socket.listen(128).expect("to listen");
+        let accepting = runtime().tasks.spawn("proxy", OnFailure::Log, async move {
+            while let Ok((client, _)) = listener.accept().await {
+                runtime().tasks.spawn("proxied", OnFailure::Log, carry(client, server, faults.clone()));
+            }
+        });
+        Self { port, fault, _accepting: accepting.abort_on_drop() }
+    }
+
+    /// Returns where it listens.
+    #[must_use]
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Fails for `time`.
+    pub async fn fail(&self, fault: Fault, time: Duration) {
+        self.fault.send(Some(fault));
+        sleep(time).await;
+        self.fault.send(None);
+    }
+}
+
+async fn carry(mut client: TcpStream, server: u16, mut faults: watch::Receiver<Option<Fault>>) -> io::Result<()> {
+    let mut server = TcpStream::connect(("127.0.0.1", server)).await?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
+    let requests = copy(from_client, to_server, faults.clone(), &[Fault::Cut]);
+    let answers = copy(from_server, to_client, faults.clone(), &[Fault::Cut, Fault::OneWay]);
+    tokio::select! {
+        biased;
+        _ = faults.wait_for(|fault| *fault == Some(Fault::Reset)) => {}
+        ended = async { tokio::try_join!(requests, answers) } => return ended.map(drop),
+    }
+    client.set_zero_linger()?;
+    server.set_zero_linger()
+}
+
+/// Carries one direction, which stands still during the faults that are `blocking`.
+async fn copy(
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    mut faults: watch::Receiver<Option<Fault>>,
+    blocking: &[Fault],
+) -> io::Result<()> {
+    let mut bytes = vec![0; 64 * 1024];
+    loop {
+        let read = from.read(&mut bytes).await?;
+        faults.wait_for(|fault| fault.is_none_or(|fault| !blocking.contains(&fault))).await.ok();
+        let fault = *faults.borrow();
+        if let Some(Fault::Delay(time)) = fault {
+            sleep(time).await;
+        }
+        if read == 0 {
+            return to.shutdown().await;
+        }
+        to.write_all(&bytes[..read]).await?;
+    }
+}
