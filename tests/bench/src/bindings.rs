@@ -17,7 +17,6 @@ use kubemq_cli::bench::grouped_rate;
 use kubemq_connectors::{Field, Message, OnError, Request, Settings, Target, Values, registry};
 use kubemq_proto::kubemq::request::RequestType;
 use kubemq_runtime::{Clock, Runtime};
-use kubemq_tests::Client;
 use kubemq_tests::http::http_get;
 use kubemq_tests::live::request;
 use serde_json::Value;
@@ -165,7 +164,7 @@ async fn drained(
 ) -> anyhow::Result<String> {
     let messages = plan.systems.messages;
     let bound = Bound::start(plan, &runtime.clock)?;
-    let client = Client::connect(&bound.server.address.replace("[::]", "127.0.0.1")).await;
+    let client = bound.server.client().await;
     let body = "x".repeat(BODY_BYTES);
     for _ in 0..messages.div_ceil(1000) {
         client.fill("work", std::iter::repeat_n(body.clone(), 1000)).await;
@@ -228,7 +227,7 @@ async fn asked(plan: &Plan<'_>, url: &str, at_once: usize, runtime: &Runtime) ->
     while bound.stats()?.len() < 2 {
         runtime.clock.sleep(Duration::from_millis(20)).await;
     }
-    let client = Client::connect(&bound.server.address.replace("[::]", "127.0.0.1")).await;
+    let client = bound.server.client().await;
     let set = r#"{"metadata":{"method":"set","key":"kubemq-bench"},"data":"eA=="}"#;
     client.ask(request(RequestType::Query, "redis", set, 10_000)).await?;
     let get = r#"{"metadata":{"method":"get","key":"kubemq-bench"}}"#;

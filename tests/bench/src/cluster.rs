@@ -1,70 +1,83 @@
 //! What three nodes on this machine reach together, beside one of them alone. They share its processors and its disk.
 
+mod scale;
+mod snapshot;
+
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use kubemq_cli::bench::process::{cpu_time, resident_bytes};
-use kubemq_cli::bench::{Mode, grouped_rate, time};
+use kubemq_cli::bench::{Load, Mode, Report, grouped_rate, time};
+use kubemq_cli::client::endpoint;
 use kubemq_cli::output;
 use kubemq_runtime::Runtime;
-use kubemq_tests::Client;
+use kubemq_tests::cluster::NAMES;
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::free_port;
 use tempfile::TempDir;
 
 use crate::machine::conditions;
-use crate::process::{Server, serving};
-use crate::table::{Plan, median, middle};
-use crate::work::{NONE, Sample, Work, work};
-
-const NAMES: [&str; 3] = ["a", "b", "c"];
+use crate::peers;
+use crate::process::{Launched, Server, serving};
+use crate::table::{Plan, median};
+use crate::work::{NONE, Work, work};
 
 /// How long idle nodes settle, and how long they are watched.
 const SETTLE: Duration = Duration::from_secs(3);
 const IDLE: Duration = Duration::from_secs(10);
 
-const WORKS: [Work; 4] = [
+const PUBLISH: Work = work("upstream stream, 1024 in flight", Mode::Upstream, 1024, NONE);
+const END_TO_END: Work = work("publish + get + ack, 1024 in flight", Mode::EndToEnd, 1024, NONE);
+const WORKS: [Work; 5] = [
     work("one synchronous sender", Mode::Upstream, 1, NONE),
-    work("upstream stream, 1024 in flight", Mode::Upstream, 1024, NONE),
-    work("publish + get + ack, 1024 in flight", Mode::EndToEnd, 1024, NONE),
+    PUBLISH,
+    END_TO_END,
+    Work { body: 128, ..work("events 1→1, 4096 in flight, 128 B", Mode::Events, 4096, NONE) },
     Work { body: 256, ..work("commands, one after another, 256 B", Mode::Commands, 1, NONE) },
 ];
 
 /// Three nodes, and what the first message of the cluster took.
 struct Cluster {
     nodes: Vec<Server>,
+    /// As `--peers` takes them.
+    peers: String,
     /// From the start of the processes until a message was stored.
     first: Duration,
+}
+
+/// Starts an empty node.
+fn launch(name: &str, peers: &str, plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<Launched> {
+    let data = TempDir::new_in(plan.directory).context("could not make a data directory")?;
+    let mut command = serving(Command::new(plan.broker), &data.path().join("data"));
+    command.args(["--name", name, "--peers", peers]);
+    Server::launch(command, Some(data), &runtime.clock)
+}
+
+/// Returns the role of each member, by name, as `node` shows them.
+fn roles(node: &Server) -> anyhow::Result<Vec<[String; 2]>> {
+    let status: serde_json::Value = serde_json::from_str(&http_get(&node.http, "/cluster")?.1)?;
+    let members = status["members"].as_array().context("no members are shown")?;
+    Ok(members.iter().map(|member| ["name", "role"].map(|key| member[key].as_str().unwrap_or("").to_owned())).collect())
 }
 
 impl Cluster {
     async fn start(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<Self> {
         let begin = runtime.clock.now();
         let (_kept, ports): (Vec<_>, Vec<u16>) = NAMES.iter().map(|_| free_port()).unzip();
-        let peers: Vec<String> =
-            NAMES.iter().zip(&ports).map(|(name, port)| format!("{name}=127.0.0.1:{port}")).collect();
-        let mut launched = Vec::new();
-        for name in NAMES {
-            let data = TempDir::new_in(plan.directory).context("could not make a data directory")?;
-            let mut command = serving(Command::new(plan.broker), &data.path().join("data"));
-            command.args(["--name", name, "--peers", &peers.join(",")]);
-            launched.push(Server::launch(command, Some(data), &runtime.clock)?);
-        }
-        let nodes = launched.into_iter().map(|node| node.ready(&runtime.clock)).collect::<anyhow::Result<Vec<_>>>()?;
-        let client = Client::connect(&nodes[0].address.replace("[::]", "127.0.0.1")).await;
-        client.fill("first", ["x"]).await;
-        Ok(Self { nodes, first: runtime.clock.now().since(begin) })
+        let peers = NAMES.iter().zip(&ports).map(|(name, port)| format!("{name}=127.0.0.1:{port}"));
+        let peers = peers.collect::<Vec<_>>().join(",");
+        let launched = NAMES.map(|name| launch(name, &peers, plan, runtime));
+        let nodes = launched.into_iter().map(|node| node?.ready(&runtime.clock)).collect::<anyhow::Result<Vec<_>>>()?;
+        nodes[0].client().await.fill("first", ["x"]).await;
+        Ok(Self { nodes, peers, first: runtime.clock.now().since(begin) })
     }
 
-    /// Returns the node that leads, and one that follows.
-    fn leader_and_follower(&self) -> anyhow::Result<[&Server; 2]> {
-        let (_, text) = http_get(&self.nodes[0].http, "/cluster")?;
-        let status: serde_json::Value = serde_json::from_str(&text)?;
-        let members = status["members"].as_array().context("no members are shown")?;
-        let leader = members.iter().find(|member| member["role"] == "leader").context("nobody leads")?;
-        let leader = NAMES.iter().position(|name| leader["name"] == *name).context("a stranger leads")?;
-        Ok([&self.nodes[leader], &self.nodes[(leader + 1) % NAMES.len()]])
+    /// Returns the numbers of the nodes, that of the leader first.
+    fn leader_first(&self) -> anyhow::Result<[usize; 3]> {
+        let roles = roles(&self.nodes[0])?;
+        let leader = NAMES.iter().position(|name| roles.iter().any(|role| *role == [*name, "leader"]));
+        leader.map(|leader| [0, 1, 2].map(|behind| (leader + behind) % NAMES.len())).context("nobody leads")
     }
 }
 
@@ -80,28 +93,36 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
     for (name, value) in conditions(plan.directory, plan.broker) {
         text.push_str(&format!("- {name}: {value}\n"));
     }
-    text.push_str("\n| Work | One node | Through the leader | Through a follower |\n|---|---|---|---|\n");
+    text.push_str("\n| Work | One node | Through the leader | Through a follower | From one follower to the other |\n");
+    text.push_str("|---|---|---|---|---|\n");
     let mut firsts = Vec::new();
     for work in WORKS.iter().filter(|work| work.name.contains(plan.only)) {
         output::note(format_args!("{}", work.name));
-        let mut samples: [Vec<Sample>; 3] = Default::default();
+        let mut reports: [Vec<Report>; 4] = Default::default();
         for _ in 0..rounds {
             let one = Server::broker(plan.broker, plan.directory, "group", &runtime.clock)?;
-            samples[0].push(work.measure(&one, plan.directory, times, runtime).await?);
+            reports[0].push(work.run(&work.load(&one, times)?, runtime, |_| {}).await?);
             drop(one);
             let cluster = Cluster::start(plan, runtime).await?;
             firsts.push(cluster.first.as_secs_f64() * 1e3);
-            for (server, samples) in cluster.leader_and_follower()?.into_iter().zip(&mut samples[1..]) {
-                samples.push(work.measure(server, plan.directory, times, runtime).await?);
+            let [leader, follower, other] = cluster.leader_first()?.map(|node| &cluster.nodes[node]);
+            let mut loads = vec![work.load(leader, times)?, work.load(follower, times)?];
+            if work.mode != Mode::Upstream {
+                loads.push(Load { receivers_at: Some(endpoint(&other.address)?), ..work.load(follower, times)? });
+            }
+            for (load, reports) in loads.iter().zip(&mut reports[1..]) {
+                reports.push(work.run(load, runtime, |_| {}).await?);
             }
         }
-        let [one, leader, follower] = samples.map(|samples| middle(&samples));
-        let told = |sample: &Sample| {
-            let share = sample.rate / one.rate;
-            format!("{}/s, p50 {} = {share:.2} ×", grouped_rate(sample.rate), time(sample.p50_us))
-        };
-        let alone = format!("{}/s, p50 {}", grouped_rate(one.rate), time(one.p50_us));
-        text.push_str(&format!("| {} | {alone} | {} | {} |\n", work.name, told(&leader), told(&follower)));
+        let rate = |reports: &[Report]| median(reports.iter().map(|report| report.rate));
+        let cells = reports.each_ref().map(|own| {
+            if own.is_empty() {
+                return "–".to_owned();
+            }
+            let p50 = time(median(own.iter().map(|report| report.latency.p50_us)));
+            format!("{}/s = {:.2} ×, p50 {p50}", grouped_rate(rate(own)), rate(own) / rate(&reports[0]))
+        });
+        text.push_str(&format!("| {} | {} |\n", work.name, cells.join(" | ")));
     }
     if !firsts.is_empty() {
         let first = median(firsts.into_iter());
@@ -109,6 +130,15 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
     }
     if "idle".contains(plan.only) {
         text.push_str(&idle(plan, runtime).await?);
+    }
+    if "snapshot".contains(plan.only) {
+        text.push_str(&snapshot::run(plan, runtime).await?);
+    }
+    if "scale".contains(plan.only) {
+        text.push_str(&scale::run(plan, runtime).await?);
+    }
+    if "other brokers".contains(plan.only) {
+        text.push_str(&peers::as_three_nodes(plan)?);
     }
     Ok(text)
 }

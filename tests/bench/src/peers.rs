@@ -40,6 +40,7 @@ struct Peer {
     durability: &'static str,
     /// How long it runs before it is measured, in seconds: Java compiles what is hot at first.
     warm_up: u64,
+    nodes: u8,
 }
 
 const PEERS: [Peer; 7] = [
@@ -53,7 +54,7 @@ const PEERS: [Peer; 7] = [
 ];
 
 const fn peer(name: &'static str, system: &'static str, synced: bool, durability: &'static str) -> Peer {
-    Peer { name, system, synced, durability, warm_up: 1 }
+    Peer { name, system, synced, durability, warm_up: 1, nodes: 1 }
 }
 
 /// One line: a broker under one work.
@@ -116,6 +117,25 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
     Ok(render(&conditions, &versions(&place), plan, &sections))
 }
 
+/// Measures NATS and RabbitMQ with three copies of each message, and returns a table of the results.
+pub(crate) fn as_three_nodes(plan: &Plan<'_>) -> anyhow::Result<String> {
+    let place = installed()?;
+    let mut text = format!(
+        "\n## Other brokers as three nodes\n\nWith 1024 in flight, and the clients that stand under Peers. {}.\n\n\
+         | Broker | Durability | publish | publish + get + ack |\n|---|---|---|---|\n",
+        versions(&place)[..2].join("; ")
+    );
+    for peer in PEERS.into_iter().filter(|peer| ["nats", "rabbitmq"].contains(&peer.system)) {
+        let peer = Peer { nodes: 3, ..peer };
+        let cells = ["publish", "end-to-end"].map(|word| match measure(&peer, &place, word, 1024, 1, plan) {
+            Ok(sample) => format!("{}/s, p50 {}", grouped_rate(sample.rate), time(sample.p50_us)),
+            Err(error) => format!("{error:#}"),
+        });
+        writeln!(text, "| {} | {} | {} |", peer.name, peer.durability, cells.join(" | "))?;
+    }
+    Ok(text)
+}
+
 /// Measures this broker as often as is planned, each time in a fresh process, and returns the medians.
 async fn broker(work: &Work, durability: &str, plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<Sample> {
     let mut samples = Vec::new();
@@ -146,7 +166,7 @@ fn measure(
         let mut command = Command::new(program(place));
         command.args([peer.system, word, "--in-flight", &in_flight.to_string(), "--channels", &channels.to_string()]);
         command.args(["--seconds", &plan.times.duration.as_secs().to_string()]);
-        command.args(["--warm-up", &peer.warm_up.to_string()]);
+        command.args(["--warm-up", &peer.warm_up.to_string(), "--nodes", &peer.nodes.to_string()]);
         command.arg("--directory").arg(plan.directory).arg("--servers").arg(place);
         if peer.synced {
             command.arg("--synced");

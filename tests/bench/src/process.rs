@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use kubemq_runtime::{Clock, Instant};
+use kubemq_tests::Client;
 use kubemq_tests::http::http_get;
 use tempfile::TempDir;
 
@@ -60,6 +61,11 @@ impl Server {
         let [address, http, rest] = [const { String::new() }; 3];
         let server = Self { child, address, http, rest, start_up: Duration::ZERO, _data: data };
         Ok(Launched { server, stdout: stdout.context("the server has no standard output")?, begin })
+    }
+
+    /// Opens a connection to it.
+    pub(crate) async fn client(&self) -> Client {
+        Client::connect(&self.address.replace("[::]", "127.0.0.1")).await
     }
 
     /// The number of the process.

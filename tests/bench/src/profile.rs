@@ -24,7 +24,8 @@ use crate::table::Plan;
 use crate::work::{NONE, Work, work};
 
 /// The hot paths.
-const WORKS: [Work; 4] = [
+const WORKS: [Work; 5] = [
+    work("one synchronous sender", Mode::Upstream, 1, NONE),
     work("upstream stream, 1024 in flight", Mode::Upstream, 1024, NONE),
     work("publish + get + ack, 1024 in flight", Mode::EndToEnd, 1024, NONE),
     work("unary send, 64 in flight", Mode::Unary, 64, NONE),
@@ -133,7 +134,7 @@ async fn watched(work: &Work, plan: &Plan<'_>, runtime: &Runtime, arguments: &[&
             perf = Some(start_perf(arguments, server.id(), seconds));
         }
     };
-    let report = work.run(&server, plan.times, runtime, look).await?;
+    let report = work.run(&work.load(&server, plan.times)?, runtime, look).await?;
     let perf: Child = perf.context("the load had no warm-up")??;
     let said = perf.wait_with_output().context("perf is gone")?;
     let said = String::from_utf8_lossy(&said.stderr).into_owned();

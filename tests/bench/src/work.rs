@@ -214,18 +214,12 @@ impl Counted {
 }
 
 impl Work {
-    /// Runs this load at `server`; `look` is called about every second, at the end of the warm-up and at the end. A
-    /// message that is refused or lost makes the measurement void.
-    pub(crate) async fn run(
-        &self,
-        server: &Server,
-        times: Times,
-        runtime: &Runtime,
-        look: impl FnMut(&Progress),
-    ) -> anyhow::Result<Report> {
-        let load = Load {
+    /// Returns this load for `server`.
+    pub(crate) fn load(&self, server: &Server, times: Times) -> anyhow::Result<Load> {
+        Ok(Load {
             address: server.address.clone(),
             endpoint: endpoint(&server.address)?,
+            receivers_at: None,
             token: Token::default(),
             client_id: "kubemq-bench".to_owned(),
             mode: self.mode,
@@ -243,7 +237,17 @@ impl Work {
             duration: times.duration,
             warm_up: times.warm_up,
             broker_process: Some(server.id()),
-        };
+        })
+    }
+
+    /// Runs a load; `look` is called about every second, at the end of the warm-up and at the end. A message that is refused
+    /// or lost makes the measurement void.
+    pub(crate) async fn run(
+        &self,
+        load: &Load,
+        runtime: &Runtime,
+        look: impl FnMut(&Progress),
+    ) -> anyhow::Result<Report> {
         let report = load.run(runtime, look).await.map_err(|failure| anyhow!("{}: {failure}", self.name))?;
         if report.refused > 0 || report.unanswered > 0 {
             bail!("{}: {} refused, {} unanswered", self.name, report.refused, report.unanswered);
@@ -264,7 +268,7 @@ impl Work {
         }
         let mut counted = Counted::default();
         let look = |progress: &Progress| counted.look(progress, server, directory);
-        let report = self.run(server, times, runtime, look).await?;
+        let report = self.run(&self.load(server, times)?, runtime, look).await?;
         let per_message = |used: Option<f64>| used.unwrap_or(f64::NAN) / (report.rate * report.seconds);
         #[expect(clippy::cast_precision_loss, reason = "bytes of a run are far below 2^52")]
         let written = report.broker_written_bytes.map(|bytes| bytes as f64);

@@ -92,6 +92,8 @@ pub struct Load {
     pub address: String,
     /// How it is reached.
     pub endpoint: Endpoint,
+    /// Another node of its cluster, for those who receive and respond.
+    pub receivers_at: Option<Endpoint>,
     /// Access token.
     pub token: Token,
     /// The client's name.
@@ -298,7 +300,9 @@ impl Running {
         let tag = runtime.random.u64();
         let mut services = Vec::new();
         for _ in 0..load.connections {
-            services.push((connect(load).await?, if load.has_receivers() { Some(connect(load).await?) } else { None }));
+            let receivers_at = load.receivers_at.as_ref().unwrap_or(&load.endpoint);
+            let receiver = if load.has_receivers() { Some(connect(load, receivers_at).await?) } else { None };
+            services.push((connect(load, &load.endpoint).await?, receiver));
         }
         if load.mode == Mode::Replay {
             for (number, (service, _)) in services.iter().enumerate() {
@@ -508,8 +512,8 @@ impl Load {
     }
 }
 
-async fn connect(load: &Load) -> Result<Service, Failure> {
-    let channel = client::connect(&load.endpoint, &load.address).await?;
+async fn connect(load: &Load, endpoint: &Endpoint) -> Result<Service, Failure> {
+    let channel = client::connect(endpoint, &load.address).await?;
     Ok(Service::new(channel, load.token.clone()))
 }
 

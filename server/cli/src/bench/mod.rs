@@ -245,6 +245,7 @@ impl Pace {
         Ok(Load {
             address: connection.address(),
             endpoint: connection.endpoint()?,
+            receivers_at: None,
             token: connection.token()?,
             client_id: connection.client_id(),
             mode,

@@ -43,6 +43,9 @@ struct Arguments {
     /// Streams, queues or topics that the messages go to in turn
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     channels: u32,
+    /// Nodes of NATS or RabbitMQ, each with a copy of every message; clients talk to the first
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=5))]
+    nodes: u8,
     /// Bytes of a message
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(16..=1 << 20))]
     size: u32,
@@ -114,14 +117,15 @@ fn main() -> ExitCode {
 }
 
 async fn measure(arguments: &Arguments) -> anyhow::Result<Sample> {
-    let start = match arguments.system {
+    let nodes = match arguments.system {
         System::Nats => nats::start(arguments)?,
         System::Rabbitmq => rabbitmq::start(arguments)?,
-        System::Redis => redis_streams::start(arguments)?,
-        System::Kafka => kafka::start(arguments)?,
+        _ if arguments.nodes > 1 => anyhow::bail!("only NATS and RabbitMQ are started as several nodes"),
+        System::Redis => vec![redis_streams::start(arguments)?],
+        System::Kafka => vec![kafka::start(arguments)?],
     };
     let meter = Meter::new(arguments.in_flight)?;
-    let (address, load) = (start.address(), Load { arguments, meter: meter.clone() });
+    let (address, load) = (nodes[0].address(), Load { arguments, meter: meter.clone() });
     let running = async {
         match arguments.system {
             System::Nats => nats::run(&address, &load).await,
@@ -132,7 +136,7 @@ async fn measure(arguments: &Arguments) -> anyhow::Result<Sample> {
     };
     tokio::select! {
         biased;
-        sample = watch(arguments, &start, &meter) => sample,
+        sample = watch(arguments, &nodes[0], &meter) => sample,
         ended = running => match ended {
             Ok(()) => anyhow::bail!("the load ended by itself"),
             Err(error) => Err(error),

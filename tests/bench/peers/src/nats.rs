@@ -2,25 +2,49 @@
 //! work-queue streams with a pull consumer each when messages are consumed.
 
 use std::process::Command;
+use std::time::Duration;
 
 use async_nats::jetstream::{self, consumer::AckPolicy, consumer::pull, stream};
 use futures_util::StreamExt as _;
 
-use crate::server::Server;
+use crate::server::{Server, free_port};
 use crate::{Arguments, Load};
 
-pub(crate) fn start(arguments: &Arguments) -> anyhow::Result<Server> {
-    let mut server = Server::prepare(&arguments.directory)?;
+pub(crate) fn start(arguments: &Arguments) -> anyhow::Result<Vec<Server>> {
+    let ports = (0..arguments.nodes).map(|_| free_port()).collect::<anyhow::Result<Vec<_>>>()?;
+    let routes: Vec<String> = ports.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect();
     let sync = if arguments.synced { "sync_interval: always" } else { "" };
-    let text = format!(
-        "listen: \"127.0.0.1:{}\"\njetstream {{\n store_dir: \"{}\"\n max_file_store: 20GB\n {sync}\n}}\n",
-        server.port(),
-        server.directory().join("data").display()
-    );
-    let file = server.file("nats.conf", &text)?;
-    server.spawn(Command::new(arguments.servers.join("nats/nats-server")).arg("-c").arg(file))?;
-    server.wait()?;
-    Ok(server)
+    let mut nodes = Vec::new();
+    for port in ports {
+        let mut server = Server::prepare(&arguments.directory)?;
+        let mut text = format!(
+            "listen: \"127.0.0.1:{}\"\njetstream {{\n store_dir: \"{}\"\n max_file_store: 20GB\n {sync}\n}}\n",
+            server.port(),
+            server.directory().join("data").display()
+        );
+        if arguments.nodes > 1 {
+            text += &format!(
+                "server_name: n{port}\ncluster {{\n name: bench\n listen: \"127.0.0.1:{port}\"\n routes: {routes:?}\n}}\n"
+            );
+        }
+        let file = server.file("nats.conf", &text)?;
+        server.spawn(Command::new(arguments.servers.join("nats/nats-server")).arg("-c").arg(file))?;
+        server.wait()?;
+        nodes.push(server);
+    }
+    Ok(nodes)
+}
+
+/// Makes a stream as soon as the nodes have found each other.
+async fn create(context: &jetstream::Context, config: stream::Config) -> anyhow::Result<stream::Stream> {
+    const PAUSE: Duration = Duration::from_millis(500);
+    for _ in 0..30 {
+        if let Ok(Ok(stream)) = tokio::time::timeout(PAUSE, context.create_stream(config.clone())).await {
+            return Ok(stream);
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(context.create_stream(config).await?)
 }
 
 pub(crate) async fn run(address: &str, load: &Load<'_>) -> anyhow::Result<()> {
@@ -30,15 +54,15 @@ pub(crate) async fn run(address: &str, load: &Load<'_>) -> anyhow::Result<()> {
     let retention = if load.consumes() { stream::RetentionPolicy::WorkQueue } else { stream::RetentionPolicy::Limits };
     let channels = load.channels();
     for channel in &channels {
-        let stream = consumer
-            .create_stream(stream::Config {
-                name: channel.clone(),
-                subjects: vec![channel.clone()],
-                storage: stream::StorageType::File,
-                retention,
-                ..stream::Config::default()
-            })
-            .await?;
+        let config = stream::Config {
+            num_replicas: load.arguments.nodes.into(),
+            name: channel.clone(),
+            subjects: vec![channel.clone()],
+            storage: stream::StorageType::File,
+            retention,
+            ..stream::Config::default()
+        };
+        let stream = create(&consumer, config).await?;
         if load.consumes() {
             let meter = load.meter.clone();
             let (share, config) = (load.share(), settings(load));

@@ -17,15 +17,32 @@ use crate::{Arguments, Load};
 /// A message that the broker writes to its disk.
 const PERSISTENT: u8 = 2;
 
-pub(crate) fn start(arguments: &Arguments) -> anyhow::Result<Server> {
+pub(crate) fn start(arguments: &Arguments) -> anyhow::Result<Vec<Server>> {
+    let names = free_port()?;
+    let mut nodes = Vec::new();
+    for _ in 0..arguments.nodes {
+        nodes.push(start_node(arguments, names, nodes.first())?);
+    }
+    Ok(nodes)
+}
+
+/// Starts a node, which joins the `first` where there is one. Nodes find each other at the port `names`.
+fn start_node(arguments: &Arguments, names: u16, first: Option<&Server>) -> anyhow::Result<Server> {
     let mut server = Server::prepare(&arguments.directory)?;
     let root = arguments.servers.join("rabbitmq").canonicalize()?;
     let erlang = root.join("usr/lib/erlang");
-    let (names, distribution) = (free_port()?, free_port()?);
+    let distribution = free_port()?;
     let home = server.directory().to_owned();
-    // The daemon that knows the names of nodes; left to itself the node would start one that outlives it.
-    let daemon = root.join("runtime/epmd");
-    server.spawn(Command::new(daemon).args(["-port", &names.to_string(), "-address", "127.0.0.1"]))?;
+    let mut settings = String::new();
+    if let Some(first) = first {
+        std::fs::copy(first.directory().join(".erlang.cookie"), home.join(".erlang.cookie"))?;
+        settings = format!("cluster_formation.classic_config.nodes.1 = peer{}@localhost\n", first.port());
+    } else {
+        // The daemon that knows the names of nodes; left to itself the node would start one that outlives it.
+        let daemon = root.join("runtime/epmd");
+        server.spawn(Command::new(daemon).args(["-port", &names.to_string(), "-address", "127.0.0.1"]))?;
+    }
+    let settings = server.file("rabbitmq.conf", &settings)?;
     let path = format!("{}:{}", erlang.join("bin").display(), std::env::var("PATH").unwrap_or_default());
     let port = server.port();
     server.spawn(
@@ -37,6 +54,7 @@ pub(crate) fn start(arguments: &Arguments) -> anyhow::Result<Server> {
             .env("RABBITMQ_ALLOW_INPUT", "1")
             .env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", "-noinput -kernel inet_dist_use_interface {127,0,0,1}")
             .env("RABBITMQ_CONF_ENV_FILE", home.join("none"))
+            .env("RABBITMQ_CONFIG_FILE", settings)
             .env("RABBITMQ_NODENAME", format!("peer{port}@localhost"))
             .env("RABBITMQ_NODE_IP_ADDRESS", "127.0.0.1")
             .env("RABBITMQ_NODE_PORT", port.to_string())

@@ -131,6 +131,7 @@ impl Stage {
         Ok(Load {
             address: server.address.clone(),
             endpoint: endpoint(&server.address)?,
+            receivers_at: None,
             token: Token::default(),
             client_id: "kubemq-bench".to_owned(),
             mode,
