@@ -74,7 +74,7 @@ const PARTS: [&str; 6] = ["name", "properties", "source", "sources", "target", "
 ///
 /// Everything that is wrong with them, a sentence each.
 pub fn read(list: &Tree, elsewhere: &Elsewhere) -> Result<Vec<Binding>, Vec<String>> {
-    let mut reader = Reader { elsewhere, problems: Vec::new(), at: String::new() };
+    let mut reader = ConfigReader { elsewhere, problems: Vec::new(), at: String::new() };
     let items = match list {
         Tree::Nothing => &[][..],
         Tree::List(items) => items,
@@ -94,14 +94,14 @@ pub fn read(list: &Tree, elsewhere: &Elsewhere) -> Result<Vec<Binding>, Vec<Stri
     if reader.problems.is_empty() { Ok(bindings) } else { Err(reader.problems) }
 }
 
-struct Reader<'a> {
+struct ConfigReader<'a> {
     elsewhere: &'a Elsewhere,
     problems: Vec<String>,
     /// What is being read, for what is said of it.
     at: String,
 }
 
-impl Reader<'_> {
+impl ConfigReader<'_> {
     fn problem(&mut self, what: impl std::fmt::Display) {
         self.problems.push(format!("{}: {what}", self.at));
     }

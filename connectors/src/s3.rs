@@ -39,12 +39,12 @@ pub(crate) struct S3 {
 }
 
 /// What the service answered.
-pub(crate) struct Told {
+pub(crate) struct S3Answer {
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
 }
 
-impl Told {
+impl S3Answer {
     /// Returns the tag that names the content of an object, without its quotes.
     pub(crate) fn etag(&self) -> String {
         self.text(ETAG).trim_matches('"').to_owned()
@@ -118,13 +118,13 @@ impl S3 {
     }
 
     /// Makes a bucket, where it is to be in this region.
-    pub(crate) async fn create(&self, bucket: &Bucket) -> Result<Told, Failure> {
+    pub(crate) async fn create(&self, bucket: &Bucket) -> Result<S3Answer, Failure> {
         let action = bucket.create_bucket(&self.credentials);
         let body = action.body();
         self.act(&action, body.into()).await
     }
 
-    pub(crate) async fn delete_bucket(&self, bucket: &Bucket) -> Result<Told, Failure> {
+    pub(crate) async fn delete_bucket(&self, bucket: &Bucket) -> Result<S3Answer, Failure> {
         self.act(&bucket.delete_bucket(&self.credentials), Bytes::new()).await
     }
 
@@ -159,7 +159,7 @@ impl S3 {
     }
 
     /// Returns an object that has at most `most` bytes.
-    pub(crate) async fn get(&self, bucket: &Bucket, key: &str, most: usize) -> Result<Told, Failure> {
+    pub(crate) async fn get(&self, bucket: &Bucket, key: &str, most: usize) -> Result<S3Answer, Failure> {
         let url = bucket.get_object(Some(&self.credentials), checked(key)?).sign(SIGNED);
         self.call(Method::Get, url, HeaderMap::new(), Bytes::new(), most).await
     }
@@ -169,12 +169,12 @@ impl S3 {
         Ok(self.act(&bucket.head_object(Some(&self.credentials), checked(key)?), Bytes::new()).await?.etag())
     }
 
-    pub(crate) async fn put(&self, bucket: &Bucket, key: &str, data: Bytes) -> Result<Told, Failure> {
+    pub(crate) async fn put(&self, bucket: &Bucket, key: &str, data: Bytes) -> Result<S3Answer, Failure> {
         self.act(&bucket.put_object(Some(&self.credentials), checked(key)?), data).await
     }
 
     /// Makes an object of another one, `BUCKET/KEY` with its signs escaped.
-    pub(crate) async fn copy(&self, bucket: &Bucket, key: &str, source: &str) -> Result<Told, Failure> {
+    pub(crate) async fn copy(&self, bucket: &Bucket, key: &str, source: &str) -> Result<S3Answer, Failure> {
         let mut action = PutObject::new(bucket, Some(&self.credentials), checked(key)?);
         action.headers_mut().insert("x-amz-copy-source", source);
         let url = action.sign(SIGNED);
@@ -194,7 +194,7 @@ impl S3 {
         self.act(&bucket.delete_object(Some(&self.credentials), checked(key)?), Bytes::new()).await.map(drop)
     }
 
-    async fn act<'a, A: S3Action<'a>>(&self, action: &A, body: Bytes) -> Result<Told, Failure> {
+    async fn act<'a, A: S3Action<'a>>(&self, action: &A, body: Bytes) -> Result<S3Answer, Failure> {
         self.call(A::METHOD, action.sign(SIGNED), HeaderMap::new(), body, MOST_TOLD).await
     }
 
@@ -205,7 +205,7 @@ impl S3 {
         mut headers: HeaderMap,
         body: Bytes,
         most: usize,
-    ) -> Result<Told, Failure> {
+    ) -> Result<S3Answer, Failure> {
         if !body.is_empty() {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         }
@@ -223,7 +223,7 @@ impl S3 {
             }
             http::check(status, error(&text).as_bytes(), false)?;
         }
-        Ok(Told { headers, body })
+        Ok(S3Answer { headers, body })
     }
 }
 

@@ -95,10 +95,10 @@ impl Part {
 
 /// A text with parts of a message in it, as `customers/{body.id}`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Template(Vec<Piece>);
+pub struct Template(Vec<TemplatePiece>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Piece {
+enum TemplatePiece {
     Text(String),
     Part(Part),
 }
@@ -127,14 +127,14 @@ impl Template {
                 )));
             };
             if !plain.is_empty() {
-                pieces.push(Piece::Text(std::mem::take(&mut plain)));
+                pieces.push(TemplatePiece::Text(std::mem::take(&mut plain)));
             }
-            pieces.push(Piece::Part(Part::read(name.trim())?));
+            pieces.push(TemplatePiece::Part(Part::read(name.trim())?));
             rest = after;
         }
         plain.push_str(rest);
         if !plain.is_empty() {
-            pieces.push(Piece::Text(plain));
+            pieces.push(TemplatePiece::Text(plain));
         }
         Ok(Self(pieces))
     }
@@ -148,8 +148,8 @@ impl Template {
         let mut written = String::new();
         for piece in &self.0 {
             match piece {
-                Piece::Text(text) => written.push_str(text),
-                Piece::Part(part) => match part.of(message)? {
+                TemplatePiece::Text(text) => written.push_str(text),
+                TemplatePiece::Part(part) => match part.of(message)? {
                     Value::Null => return Err(Failure::invalid(format_args!("the message has no {part}"))),
                     Value::String(text) => written.push_str(&escape(&text)),
                     other => written.push_str(&escape(&other.to_string())),

@@ -19,12 +19,12 @@ pub(crate) struct Memory(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    state: Mutex<State>,
+    state: Mutex<MemoryState>,
     changed: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct MemoryState {
     /// What is stored, by channel and sequence, and who holds it.
     stored: BTreeMap<String, BTreeMap<u64, (Delivery, bool)>>,
     sequence: u64,
@@ -35,7 +35,7 @@ struct State {
 }
 
 impl Memory {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, MemoryState> {
         self.0.state.lock().unwrap()
     }
 
@@ -143,7 +143,11 @@ impl Broker for Memory {
     }
 
     async fn open(&self, _: Pattern, subscription: &Subscription) -> Result<Box<dyn Stored>, Failure> {
-        Ok(Box::new(Reader { memory: self.clone(), channel: subscription.channel.clone(), held: Mutex::default() }))
+        Ok(Box::new(MemoryReader {
+            memory: self.clone(),
+            channel: subscription.channel.clone(),
+            held: Mutex::default(),
+        }))
     }
 
     async fn subscribe(&self, pattern: Pattern, subscription: &Subscription) -> Result<Box<dyn Live>, Failure> {
@@ -184,14 +188,14 @@ impl Live for Arrivals {
     }
 }
 
-struct Reader {
+struct MemoryReader {
     memory: Memory,
     channel: String,
     held: Mutex<Vec<u64>>,
 }
 
 #[async_trait]
-impl Stored for Reader {
+impl Stored for MemoryReader {
     async fn take(&self, most: usize, wait: Duration) -> Result<Vec<Delivery>, Failure> {
         let until = tokio::time::Instant::now() + wait;
         loop {
@@ -237,7 +241,7 @@ impl Stored for Reader {
     }
 }
 
-impl Drop for Reader {
+impl Drop for MemoryReader {
     fn drop(&mut self) {
         let mut state = self.memory.state();
         let channel = state.stored.entry(self.channel.clone()).or_default();

@@ -66,7 +66,7 @@ struct Waiting {
     place: u64,
 }
 
-struct State {
+struct BatcherState {
     queue: VecDeque<Waiting>,
     in_flight: usize,
     /// Somebody hands an entry over at this moment.
@@ -79,8 +79,8 @@ struct State {
     last: Instant,
 }
 
-struct Shared {
-    state: Mutex<State>,
+struct BatcherInner {
+    state: Mutex<BatcherState>,
     proposer: Box<dyn Proposer>,
     time: ClusterTime,
     runtime: Runtime,
@@ -88,7 +88,7 @@ struct Shared {
 
 /// See the module.
 #[derive(Clone)]
-pub(crate) struct Batcher(Arc<Shared>);
+pub(crate) struct Batcher(Arc<BatcherInner>);
 
 /// The end of one entry, told once. Dropping it says that consensus has stopped.
 pub(crate) struct Done {
@@ -114,7 +114,7 @@ impl Drop for Done {
 
 impl Batcher {
     pub(crate) fn new(proposer: Box<dyn Proposer>, time: ClusterTime, runtime: Runtime) -> Self {
-        let state = State {
+        let state = BatcherState {
             queue: VecDeque::new(),
             in_flight: 0,
             proposing: false,
@@ -123,7 +123,7 @@ impl Batcher {
             next_place: 0,
             last: runtime.clock.now(),
         };
-        Self(Arc::new(Shared { state: Mutex::new(state), proposer, time, runtime }))
+        Self(Arc::new(BatcherInner { state: Mutex::new(state), proposer, time, runtime }))
     }
 
     /// Takes a batch, behind all that were taken before.
@@ -282,7 +282,7 @@ impl Batcher {
     }
 }
 
-impl State {
+impl BatcherState {
     /// Returns how many operations wait for an entry, and their bytes. The senders have few batches under way each.
     fn waiting(&self) -> (usize, usize) {
         let sum = |(operations, bytes), waiting: &Waiting| {

@@ -10,10 +10,10 @@ use kubemq_storage::LogId;
 
 /// See the module. Clones are the same.
 #[derive(Clone, Default)]
-pub(crate) struct Candidacy(Arc<Inner>);
+pub(crate) struct Candidacy(Arc<CandidacyInner>);
 
 #[derive(Default)]
-struct Inner {
+struct CandidacyInner {
     /// A leader's log has to reach so far.
     least: Option<LogId>,
     abstains: AtomicBool,
@@ -22,7 +22,7 @@ struct Inner {
 impl Candidacy {
     /// Returns the rules of a node that votes for nobody whose log ends before `least`.
     pub(crate) fn of(least: Option<LogId>) -> Self {
-        Self(Arc::new(Inner { least, abstains: AtomicBool::default() }))
+        Self(Arc::new(CandidacyInner { least, abstains: AtomicBool::default() }))
     }
 
     /// Has this node neither vote nor stand, or do both again.

@@ -25,7 +25,7 @@ use crate::network::{Call, Frame, Replies, frame};
 use crate::snapshot::Install;
 use crate::state_machine::StateMachine;
 use crate::status::{Member, Role, Status};
-use crate::types::{self, Callback, Proposal, Types, Vote, Written};
+use crate::types::{self, Callback, Proposal, Types, Vote, WriteResult};
 
 /// How far a node is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -160,7 +160,7 @@ fn changed<R: AsyncRuntime, T>(
     }
 }
 
-fn outcome<R: AsyncRuntime>(written: Written<R>) -> Outcome {
+fn outcome<R: AsyncRuntime>(written: WriteResult<R>) -> Outcome {
     match written {
         Ok(response) => Outcome::Committed(types::stored_id(&response.log_id)),
         Err(ClientWriteError::ForwardToLeader(ForwardToLeader { reason: ForwardReason::LeaseExpired, .. })) => {
@@ -177,7 +177,7 @@ pub(crate) struct Proposals<R: AsyncRuntime, M: StateMachine>(pub(crate) Arc<Cor
 
 impl<R: AsyncRuntime, M: StateMachine> Proposer for Proposals<R, M> {
     fn propose(&self, proposal: Proposal, done: Done) -> Option<BoxFuture<'static, ()>> {
-        let responder = Callback::new(move |written: Written<R>| done.tell(outcome::<R>(written)));
+        let responder = Callback::new(move |written: WriteResult<R>| done.tell(outcome::<R>(written)));
         let raft = self.0.raft.clone();
         // An error means that consensus has stopped; `done` was dropped with the message, which says so.
         let mut write = async move {

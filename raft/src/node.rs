@@ -60,9 +60,9 @@ const LOOK_BACK: u64 = 4;
 
 /// One node of the group. Cheap to clone.
 #[derive(Clone)]
-pub struct Node(Arc<Inner>);
+pub struct Node(Arc<NodeInner>);
 
-struct Inner {
+struct NodeInner {
     engine: Arc<dyn Engine>,
     shared: Arc<Shared>,
     batcher: Batcher,
@@ -233,7 +233,7 @@ fn assemble(parts: Parts) -> Node {
         runtime.tasks.spawn("raft-status", OnFailure::StopNode, follower).abort_on_drop(),
         runtime.tasks.spawn("raft-maintenance", OnFailure::StopNode, maintenance.run()).abort_on_drop(),
     ];
-    Node(Arc::new(Inner {
+    Node(Arc::new(NodeInner {
         engine,
         shared,
         batcher,
@@ -470,7 +470,7 @@ impl Node {
     ///
     /// When the node has stopped.
     pub async fn lost(&self, leader: u64) -> Result<(), Error> {
-        let Inner { engine, runtime, .. } = &*self.0;
+        let NodeInner { engine, runtime, .. } = &*self.0;
         if !engine.forget_lease(leader).await? {
             return Ok(());
         }
@@ -618,7 +618,7 @@ impl Node {
     }
 }
 
-impl Inner {
+impl NodeInner {
     async fn pass_barriers(&self) {
         loop {
             let waiting = {

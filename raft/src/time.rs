@@ -69,9 +69,9 @@ pub(crate) struct Stamp {
 /// Cluster time, in nanoseconds, as this node knows it. A new group begins with the nanoseconds since the Unix epoch.
 /// Cheap to clone.
 #[derive(Clone)]
-pub struct ClusterTime(Arc<Shared>);
+pub struct ClusterTime(Arc<TimeInner>);
 
-struct Shared {
+struct TimeInner {
     clock: Clock,
     line: Mutex<Line>,
     /// See [`Offset`]: as it was heard or given last.
@@ -116,7 +116,7 @@ impl ClusterTime {
             kept: goes_on.map(|time| (time, heard)),
         };
         let (line, offset) = (Mutex::new(line), AtomicI64::new(last.offset.0));
-        Self(Arc::new(Shared { clock, line, offset, moved: Notify::new() }))
+        Self(Arc::new(TimeInner { clock, line, offset, moved: Notify::new() }))
     }
 
     /// Returns the present cluster time. It goes back only where another leader's time lies behind what this node

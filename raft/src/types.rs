@@ -124,7 +124,7 @@ impl<R: AsyncRuntime, T: Send + 'static> Responder<Types<R>, T> for Callback<T> 
     }
 }
 
-pub(crate) type Written<R> = ClientWriteResult<Types<R>>;
+pub(crate) type WriteResult<R> = ClientWriteResult<Types<R>>;
 
 impl fmt::Display for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

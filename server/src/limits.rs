@@ -19,7 +19,7 @@ pub struct Limit {
     /// What is bounded.
     pub what: &'static str,
     /// Where its value is from.
-    pub value: Value,
+    pub value: BoundValue,
     /// What happens when it is reached.
     pub reached: &'static str,
     /// The metric that shows how near it is, with the label where one metric shows several; where there is nothing to
@@ -31,7 +31,7 @@ pub struct Limit {
 
 /// Where the value of a bound is from.
 #[derive(Debug)]
-pub enum Value {
+pub enum BoundValue {
     /// It is configured.
     Configured(&'static Key),
     /// It is fixed.
@@ -51,7 +51,7 @@ impl Limit {
         metric: &'static str,
         test: (&'static str, &'static str),
     ) -> Self {
-        Self { what, value: Value::Configured(key), reached, metric, test }
+        Self { what, value: BoundValue::Configured(key), reached, metric, test }
     }
 
     const fn fixed(
@@ -62,7 +62,7 @@ impl Limit {
         metric: &'static str,
         test: (&'static str, &'static str),
     ) -> Self {
-        Self { what, value: Value::Fixed { place, is }, reached, metric, test }
+        Self { what, value: BoundValue::Fixed { place, is }, reached, metric, test }
     }
 
     /// Returns whether a metric shows how near it is, and not words why none does.
@@ -76,13 +76,13 @@ impl Limit {
 #[must_use]
 pub fn markdown() -> String {
     let mut text = String::from("| Bound | Value | At the bound | Metric |\n|---|---|---|---|\n");
-    let configured = |limit: &&Limit| matches!(limit.value, Value::Configured(_));
+    let configured = |limit: &&Limit| matches!(limit.value, BoundValue::Configured(_));
     for limit in LIMITS.iter().filter(configured).chain(LIMITS.iter().filter(|limit| !configured(limit))) {
         let value = match &limit.value {
-            Value::Configured(key) => {
+            BoundValue::Configured(key) => {
                 format!("`{}`, {}", key.name, if key.default == "0" { "none" } else { key.default })
             }
-            Value::Fixed { is, .. } => (*is).to_owned(),
+            BoundValue::Fixed { is, .. } => (*is).to_owned(),
         };
         let metric = if limit.has_metric() { format!("`{}`", limit.metric) } else { limit.metric.to_owned() };
         text.push_str(&format!("| {} | {value} | {} | {metric} |\n", limit.what, limit.reached));

@@ -147,12 +147,12 @@ struct Counters {
 #[derive(Clone)]
 pub struct Metrics {
     /// None for a node that has done nothing.
-    sources: Option<Arc<Sources>>,
+    sources: Option<Arc<MetricSources>>,
     host: Arc<str>,
 }
 
 /// Where numbers come from.
-struct Sources {
+struct MetricSources {
     gateway: Gateway,
     raft: Raft,
     log: Log,
@@ -169,8 +169,8 @@ struct Sources {
 impl Metrics {
     /// Returns the metrics of `node`, whose clients are served as `grpc` says, and which logs lines and refuses callers.
     #[must_use]
-    pub fn new(node: &Node, grpc: &grpc::Options, (lines, refusals): (&Lines, &Refusals)) -> Self {
-        let sources = Sources {
+    pub fn new(node: &Node, grpc: &grpc::GrpcOptions, (lines, refusals): (&Lines, &Refusals)) -> Self {
+        let sources = MetricSources {
             gateway: node.gateway().clone(),
             raft: node.raft().clone(),
             log: node.log().clone(),
@@ -210,7 +210,7 @@ impl Metrics {
     }
 }
 
-impl Sources {
+impl MetricSources {
     async fn read(&self) -> Numbers {
         let Self { gateway, raft, log, index, ingest, .. } = self;
         let mut numbers = Numbers::default();

@@ -172,7 +172,7 @@ async fn names_come_back_and_only_those_of_channels_that_nobody_needs() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     let (phase, phases) = watch::channel(Phase::Serving(node.gateway().clone()));
-    let serving = grpc::serve(listener, grpc::Options::default(), runtime.clone(), phases);
+    let serving = grpc::serve(listener, grpc::GrpcOptions::default(), runtime.clone(), phases);
     let serving = runtime.tasks.spawn("grpc", OnFailure::Log, serving);
     let client = KubemqClient::new(Endpoint::from_shared(address).unwrap().connect().await.unwrap());
     runtime.clock.timeout(PATIENCE, play(&node, &runtime, Client(client))).await.expect("in time");

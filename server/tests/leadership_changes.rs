@@ -68,7 +68,7 @@ async fn start(id: u64, network: &MemoryNetwork) -> Node {
 async fn serve(node: &Node, runtime: &Runtime, phase: watch::Receiver<Phase>) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
-    let serving = grpc::serve(listener, grpc::Options::default(), runtime.clone(), phase);
+    let serving = grpc::serve(listener, grpc::GrpcOptions::default(), runtime.clone(), phase);
     runtime.tasks.spawn("grpc", OnFailure::Log, async move { serving.await.unwrap() });
     node.ready().await;
     address

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tokio::net::TcpSocket;
 
 use crate::http::http_get;
-use crate::wait::{SOON, now, wait_until};
+use crate::wait::{SOON, now, sleep, wait_until};
 
 /// How to start the program.
 #[derive(Clone, Debug, Default)]
@@ -317,7 +317,7 @@ impl Server {
     /// Has the process stand still for `time`.
     pub async fn freeze(&self, time: Duration) {
         self.signal("-STOP");
-        crate::wait::sleep(time).await;
+        sleep(time).await;
         self.signal("-CONT");
     }
 

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 
-use super::work::{Item, Work};
+use super::work::{Job, Work};
 use crate::binding::{Binding, OnError};
 use crate::broker::{Pattern, Policy, Stored};
 use crate::request::failure_to_json;
@@ -54,9 +54,9 @@ impl Settler {
     }
 
     /// The target has confirmed a message.
-    pub(super) fn confirmed(&mut self, item: Item, response: &Response) {
+    pub(super) fn confirmed(&mut self, job: Job, response: &Response) {
         let work = &self.work;
-        let sequence = item.message.sequence;
+        let sequence = job.message.sequence;
         if work.response_channel.is_empty() && work.resend.is_empty() {
             self.done.push(sequence);
             return;
@@ -65,12 +65,12 @@ impl Settler {
         self.under_way.push(
             async move {
                 if !work.response_channel.is_empty() {
-                    work.respond(&item.message, response).await;
+                    work.respond(&job.message, response).await;
                 }
                 if !work.resend.is_empty() {
                     let client = String::new();
-                    let message = Message { channel: work.resend.clone(), client, ..(*item.message).clone() };
-                    work.send_for_sure(Pattern::Queue, message, &item.policy).await;
+                    let message = Message { channel: work.resend.clone(), client, ..(*job.message).clone() };
+                    work.send_for_sure(Pattern::Queue, message, &job.policy).await;
                 }
                 Ended::Other(sequence)
             }
@@ -79,27 +79,27 @@ impl Settler {
     }
 
     /// The target will never take a message: it goes to the dead letters, unless it is to be lost.
-    pub(super) fn dead(&mut self, item: Item, failure: &Failure) {
+    pub(super) fn dead(&mut self, job: Job, failure: &Failure) {
         let (work, reason) = (Arc::clone(&self.work), failure.to_string());
         work.metrics.dead();
-        let queue = match item.on_error(&work.binding) {
+        let queue = match job.on_error(&work.binding) {
             OnError::Skip => None,
-            _ if item.policy.dead_letter_queue.is_empty() => Some(work.binding.dead_letter_queue.clone()),
-            _ => Some(item.policy.dead_letter_queue.clone()),
+            _ if job.policy.dead_letter_queue.is_empty() => Some(work.binding.dead_letter_queue.clone()),
+            _ => Some(job.policy.dead_letter_queue.clone()),
         };
-        let (binding, id) = (&*work.binding.name, &item.message.id);
+        let (binding, id) = (&*work.binding.name, &job.message.id);
         match &queue {
             Some(queue) => tracing::warn!(binding, id, queue, reason, "a message is a dead letter"),
             None => tracing::warn!(binding, id, reason, "a message is lost, the target did not take it"),
         }
         self.under_way.push(
             async move {
-                let sequence = item.message.sequence;
+                let sequence = job.message.sequence;
                 if !work.response_channel.is_empty() {
-                    work.respond(&item.message, failure_to_json(&reason)).await;
+                    work.respond(&job.message, failure_to_json(&reason)).await;
                 }
                 if let Some(queue) = queue {
-                    let letter = letter(&work.binding, &item.message, queue, item.attempts(), &reason);
+                    let letter = letter(&work.binding, &job.message, queue, job.attempts(), &reason);
                     work.send_for_sure(Pattern::Queue, letter, &Policy::default()).await;
                 }
                 Ended::Other(sequence)

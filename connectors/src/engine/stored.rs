@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::settle::Settler;
-use super::work::{Item, Pause, Work, rest};
+use super::work::{Job, Pause, Work, rest};
 use crate::binding::{OnError, Order};
 use crate::broker::{Delivery, Stored};
 use crate::{Class, Failure, Response};
@@ -33,7 +33,7 @@ const LONGEST: Duration = Duration::from_secs(600);
 /// How often a target may be gone over the same message, and there when asked, before it is the message's fault.
 const STALLS: u32 = 10;
 
-type Tried = (Item, Result<Response, Failure>);
+type Tried = (Job, Result<Response, Failure>);
 
 /// Carries messages until `stop`. Then it begins with no further ones, ends what is under way, and returns.
 ///
@@ -46,7 +46,7 @@ pub(super) async fn carry(
     (batch, wait): (usize, Duration),
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
-    let mut hands = Hands {
+    let mut pipeline = Pipeline {
         work: Arc::clone(work),
         settler: Settler::new(Arc::clone(work), Arc::clone(&reader)),
         ahead: VecDeque::new(),
@@ -61,41 +61,41 @@ pub(super) async fn carry(
     let mut is_stopping = false;
     loop {
         if is_stopping {
-            if hands.at_target.is_empty() && hands.settler.len() == 0 {
+            if pipeline.at_target.is_empty() && pipeline.settler.len() == 0 {
                 return Ok(());
             }
         } else {
-            hands.begin();
-            if taking.is_none() && hands.ahead.len() <= window / 2 && hands.have_room() {
-                let (reader, most) = (Arc::clone(&reader), window - hands.ahead.len());
+            pipeline.begin();
+            if taking.is_none() && pipeline.ahead.len() <= window / 2 && pipeline.has_room() {
+                let (reader, most) = (Arc::clone(&reader), window - pipeline.ahead.len());
                 taking = Some(async move { reader.take(most, wait).await }.boxed());
             }
         }
-        hands.settler.flush();
+        pipeline.settler.flush();
         tokio::select! {
             biased;
             () = &mut stopped, if !is_stopping => {
                 is_stopping = true;
                 taking = None;
-                hands.let_go();
+                pipeline.let_go();
             }
-            Some(tried) = hands.at_target.next(), if !hands.at_target.is_empty() => {
-                hands.tried(tried);
+            Some(tried) = pipeline.at_target.next(), if !pipeline.at_target.is_empty() => {
+                pipeline.tried(tried);
                 // What ended meanwhile is settled with it.
-                while let Some(Some(tried)) = hands.at_target.next().now_or_never() {
-                    hands.tried(tried);
+                while let Some(Some(tried)) = pipeline.at_target.next().now_or_never() {
+                    pipeline.tried(tried);
                 }
             }
-            () = hands.settler.next() => {}
-            () = rested(&hands.resting), if !hands.resting.is_empty() => {
-                if let Some((_, item)) = hands.resting.pop_first() {
-                    hands.has_rested(item);
+            () = pipeline.settler.next() => {}
+            () = rested(&pipeline.resting), if !pipeline.resting.is_empty() => {
+                if let Some((_, job)) = pipeline.resting.pop_first() {
+                    pipeline.has_rested(job);
                 }
             }
-            () = next(&mut hands.held_back) => hands.held_back = None,
+            () = next(&mut pipeline.held_back) => pipeline.held_back = None,
             taken = next(&mut taking) => {
                 taking = None;
-                hands.ahead.extend(taken?.into_iter().map(Item::new));
+                pipeline.ahead.extend(taken?.into_iter().map(Job::new));
             }
         }
     }
@@ -109,7 +109,7 @@ async fn next<T>(future: &mut Option<BoxFuture<'static, T>>) -> T {
 }
 
 /// Waits until the first message has rested.
-async fn rested(resting: &BTreeMap<(Instant, u64), Item>) {
+async fn rested(resting: &BTreeMap<(Instant, u64), Job>) {
     match resting.first_key_value() {
         Some(((until, _), _)) => tokio::time::sleep_until(*until).await,
         None => pending().await,
@@ -117,41 +117,41 @@ async fn rested(resting: &BTreeMap<(Instant, u64), Item>) {
 }
 
 /// Everything that the binding has in its hands.
-struct Hands {
+struct Pipeline {
     work: Arc<Work>,
     settler: Settler,
     /// Taken and not begun, in their order.
-    ahead: VecDeque<Item>,
+    ahead: VecDeque<Job>,
     at_target: FuturesUnordered<BoxFuture<'static, Tried>>,
     /// Refused, by when they are tried again.
-    resting: BTreeMap<(Instant, u64), Item>,
+    resting: BTreeMap<(Instant, u64), Job>,
     /// What the messages that are begun are in order with.
     busy: BTreeSet<String>,
     /// While the target is gone: ends when it is there again.
     held_back: Option<BoxFuture<'static, ()>>,
 }
 
-impl Hands {
+impl Pipeline {
     /// Returns whether more may be taken.
-    fn have_room(&self) -> bool {
+    fn has_room(&self) -> bool {
         let aside = self.resting.len() + self.settler.len();
-        let ahead: usize = self.ahead.iter().map(|item| item.message.body.len()).sum();
+        let ahead: usize = self.ahead.iter().map(|job| job.message.body.len()).sum();
         aside < ASIDE && ahead < AHEAD_BYTES
     }
 
     /// Begins with as many messages as may be at the target at the same time.
     fn begin(&mut self) {
         while self.held_back.is_none() && self.at_target.len() < self.work.concurrency {
-            let Some(item) = self.next_item() else { return };
+            let Some(job) = self.next_job() else { return };
             let work = Arc::clone(&self.work);
             self.at_target.push(
                 async move {
-                    let request = match work.request_of(&item) {
+                    let request = match work.request_of(&job) {
                         Ok(request) => request,
-                        Err(failure) => return (item, Err(failure)),
+                        Err(failure) => return (job, Err(failure)),
                     };
                     let answer = tokio::time::timeout(LONGEST, work.chain.execute(request)).await;
-                    (item, answer.unwrap_or_else(|_| Err(Failure::refused("the target did not answer in ten minutes"))))
+                    (job, answer.unwrap_or_else(|_| Err(Failure::refused("the target did not answer in ten minutes"))))
                 }
                 .boxed(),
             );
@@ -159,71 +159,71 @@ impl Hands {
     }
 
     /// Returns the first message that need not wait for another one.
-    fn next_item(&mut self) -> Option<Item> {
+    fn next_job(&mut self) -> Option<Job> {
         match &self.work.order {
             Order::Free => self.ahead.pop_front(),
             Order::Strict if !self.busy.is_empty() => None,
             _ => {
                 let busy = &self.busy;
-                let at = self.ahead.iter().position(|item| !busy.contains(key(&self.work.order, item)))?;
-                let item = self.ahead.remove(at)?;
-                self.busy.insert(key(&self.work.order, &item).to_owned());
-                Some(item)
+                let at = self.ahead.iter().position(|job| !busy.contains(key(&self.work.order, job)))?;
+                let job = self.ahead.remove(at)?;
+                self.busy.insert(key(&self.work.order, &job).to_owned());
+                Some(job)
             }
         }
     }
 
-    fn tried(&mut self, (mut item, answer): Tried) {
+    fn tried(&mut self, (mut job, answer): Tried) {
         let failure = match answer {
             Ok(response) => {
-                self.free(&item);
-                return self.settler.confirmed(item, &response);
+                self.free(&job);
+                return self.settler.confirmed(job, &response);
             }
             Err(failure) => failure,
         };
         if failure.class() == Class::Unavailable {
-            item.stalls += 1;
-            if item.stalls <= STALLS {
+            job.stalls += 1;
+            if job.stalls <= STALLS {
                 self.hold_back(&failure);
-                return self.again(item);
+                return self.again(job);
             }
         }
-        item.refusals += 1;
+        job.refusals += 1;
         let binding = &self.work.binding;
-        let (on_error, mut tries) = (item.on_error(binding), item.refusals);
-        if failure.class() != Class::Refused || item.is_over(binding) {
+        let (on_error, mut tries) = (job.on_error(binding), job.refusals);
+        if failure.class() != Class::Refused || job.is_over(binding) {
             if matches!(on_error, OnError::Skip | OnError::DeadLetter) {
-                self.free(&item);
-                return self.settler.dead(item, &failure);
+                self.free(&job);
+                return self.settler.dead(job, &failure);
             }
-            tracing::warn!(binding = &*binding.name, id = item.message.id, %failure, "a message waits to be taken");
+            tracing::warn!(binding = &*binding.name, id = job.message.id, %failure, "a message waits to be taken");
         }
         if on_error == OnError::Requeue {
-            tries = item.attempts();
-            self.free(&item);
+            tries = job.attempts();
+            self.free(&job);
         }
-        self.resting.insert((Instant::now() + rest(tries), item.message.sequence), item);
+        self.resting.insert((Instant::now() + rest(tries), job.message.sequence), job);
     }
 
     /// Has a message tried again, by whoever receives it next where it is to go back.
-    fn has_rested(&mut self, item: Item) {
-        match item.on_error(&self.work.binding) {
-            OnError::Requeue => self.settler.give_back(item.message.sequence),
-            _ => self.again(item),
+    fn has_rested(&mut self, job: Job) {
+        match job.on_error(&self.work.binding) {
+            OnError::Requeue => self.settler.give_back(job.message.sequence),
+            _ => self.again(job),
         }
     }
 
     /// Puts a message back where it was among those that are to come.
-    fn again(&mut self, item: Item) {
-        self.free(&item);
-        let sequence = item.message.sequence;
+    fn again(&mut self, job: Job) {
+        self.free(&job);
+        let sequence = job.message.sequence;
         let at = self.ahead.partition_point(|other| other.message.sequence < sequence);
-        self.ahead.insert(at, item);
+        self.ahead.insert(at, job);
     }
 
-    fn free(&mut self, item: &Item) {
+    fn free(&mut self, job: &Job) {
         if self.work.order != Order::Free {
-            self.busy.remove(key(&self.work.order, item));
+            self.busy.remove(key(&self.work.order, job));
         }
     }
 
@@ -256,16 +256,16 @@ impl Hands {
     fn let_go(&mut self) {
         self.held_back = None;
         let resting = std::mem::take(&mut self.resting).into_values();
-        for item in resting.chain(self.ahead.drain(..)).filter(|item| item.refusals > 0) {
-            self.settler.give_back(item.message.sequence);
+        for job in resting.chain(self.ahead.drain(..)).filter(|job| job.refusals > 0) {
+            self.settler.give_back(job.message.sequence);
         }
     }
 }
 
 /// Returns what a message is in order with.
-fn key<'a>(order: &Order, item: &'a Item) -> &'a str {
+fn key<'a>(order: &Order, job: &'a Job) -> &'a str {
     match order {
-        Order::Key(tag) => item.message.tags.get(tag).map_or("", String::as_str),
+        Order::Key(tag) => job.message.tags.get(tag).map_or("", String::as_str),
         Order::Strict | Order::Free => "",
     }
 }

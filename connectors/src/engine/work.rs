@@ -50,10 +50,10 @@ pub(super) struct Work {
 
 impl Work {
     /// Returns the request that a stored message is to the target.
-    pub(super) fn request_of(&self, item: &Item) -> Result<Request, Failure> {
-        let mut request = self.request(Arc::clone(&item.message))?;
+    pub(super) fn request_of(&self, job: &Job) -> Result<Request, Failure> {
+        let mut request = self.request(Arc::clone(&job.message))?;
         if self.keeps_policy {
-            item.add_policy(&mut request);
+            job.add_policy(&mut request);
         }
         Ok(request)
     }
@@ -117,7 +117,7 @@ impl Work {
 }
 
 /// A stored message in the binding's hands.
-pub(super) struct Item {
+pub(super) struct Job {
     pub(super) message: Arc<Message>,
     pub(super) policy: Policy,
     expires_at: i64,
@@ -128,7 +128,7 @@ pub(super) struct Item {
     pub(super) stalls: u32,
 }
 
-impl Item {
+impl Job {
     pub(super) fn new(delivery: Delivery) -> Self {
         let Delivery { message, receive_count, policy, expires_at } = delivery;
         Self { message: Arc::new(message), policy, expires_at, receive_count, refusals: 0, stalls: 0 }

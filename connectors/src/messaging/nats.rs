@@ -31,13 +31,13 @@ const WAITING: usize = 1024;
 const MOST_REFUSED: usize = 1024;
 
 /// A connection that comes back by itself.
-pub(crate) struct Connection {
+pub(crate) struct NatsConnection {
     pub(crate) client: Client,
     refused: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// Connects, and returns once a server has let us in.
-pub(crate) async fn connect(settings: &Settings, answers_within: Duration) -> Result<Connection, Failure> {
+pub(crate) async fn connect(settings: &Settings, answers_within: Duration) -> Result<NatsConnection, Failure> {
     let values = &settings.values;
     let servers: Result<Vec<ServerAddr>, _> = values.list("url").into_iter().map(str::parse).collect();
     let servers = servers.map_err(|_| {
@@ -80,7 +80,7 @@ pub(crate) async fn connect(settings: &Settings, answers_within: Duration) -> Re
             _ => Failure::unavailable(text),
         }
     })?;
-    Ok(Connection { client, refused })
+    Ok(NatsConnection { client, refused })
 }
 
 /// Reads a part of an address, where some signs stand as their numbers.
@@ -110,7 +110,7 @@ fn note(binding: &str, refused: &Mutex<BTreeSet<String>>, event: Event) {
     }
 }
 
-impl Connection {
+impl NatsConnection {
     /// Returns which stream keeps the messages of a subject, if there is one.
     pub(crate) async fn stream_of(&self, subject: &str) -> Result<Option<String>, Failure> {
         let question = json!({ "subject": subject }).to_string();

@@ -28,7 +28,7 @@ pub(super) struct Log {
 }
 
 /// What is told of a request once it is over.
-pub(super) struct Told {
+pub(super) struct RequestSummary {
     metadata: BTreeMap<String, String>,
     data: Option<String>,
 }
@@ -45,14 +45,14 @@ impl Log {
     }
 
     /// Returns what to keep of a request for its line.
-    pub(super) fn wants(&self, request: &Request) -> Option<Told> {
-        (self.level > Level::None).then(|| Told {
+    pub(super) fn wants(&self, request: &Request) -> Option<RequestSummary> {
+        (self.level > Level::None).then(|| RequestSummary {
             metadata: secret::masked(&request.metadata),
             data: (self.level == Level::Debug).then(|| shown(&request.data)),
         })
     }
 
-    pub(super) fn tell(&self, told: &Told, answer: &Result<Response, Failure>) {
+    pub(super) fn tell(&self, told: &RequestSummary, answer: &Result<Response, Failure>) {
         let (binding, request) = (&*self.binding, &told.metadata);
         match answer {
             Err(error) => tracing::error!(binding, ?request, data = told.data, %error, "error processing request"),

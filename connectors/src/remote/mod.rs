@@ -34,11 +34,11 @@ const CALL: Duration = Duration::from_secs(30);
 /// How often a silent connection is asked whether it is still there, and how long it may take to say so.
 const ALIVE: Duration = Duration::from_secs(10);
 
-type Client = KubemqClient<InterceptedService<Channel, Token>>;
+type GrpcClient = KubemqClient<InterceptedService<Channel, Token>>;
 
 /// A client of another broker.
 pub struct Remote {
-    client: Client,
+    client: GrpcClient,
     address: String,
     name: String,
     binding: Arc<str>,
@@ -207,7 +207,7 @@ impl Broker for Remote {
             Pattern::Events | Pattern::EventsStore => {
                 let subscribe = self.subscribe_to(SubscribeType::Events, subscription);
                 let stream = self.call(Duration::ZERO, client.subscribe_to_events(subscribe)).await?;
-                Box::new(Events { stream, id: Arc::clone(&self.id) })
+                Box::new(RemoteEvents { stream, id: Arc::clone(&self.id) })
             }
             _ => {
                 let kind = if pattern == Pattern::Queries { SubscribeType::Queries } else { SubscribeType::Commands };
@@ -238,14 +238,14 @@ impl Broker for Remote {
     }
 }
 
-struct Events {
+struct RemoteEvents {
     stream: Streaming<EventReceive>,
     /// What this broker is called.
     id: Arc<str>,
 }
 
 #[async_trait]
-impl Live for Events {
+impl Live for RemoteEvents {
     async fn next(&mut self) -> Result<Arrival, Failure> {
         loop {
             let message = to_message(next(&mut self.stream).await?);

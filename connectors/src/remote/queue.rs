@@ -32,13 +32,13 @@ pub(super) struct Queue {
     /// What this broker is called.
     id: Arc<str>,
     requests: mpsc::Sender<QueuesDownstreamRequest>,
-    reading: tokio::sync::Mutex<Reading>,
+    reading: tokio::sync::Mutex<Downstream>,
     /// In which transaction each message was taken.
     held: Mutex<BTreeMap<u64, Arc<str>>>,
     runtime: Runtime,
 }
 
-struct Reading {
+struct Downstream {
     /// Nothing once this is closed.
     answers: Option<Streaming<QueuesDownstreamResponse>>,
     /// How many messages were asked for and have not come yet.
@@ -58,7 +58,7 @@ impl Queue {
             client: remote.name.clone(),
             id: Arc::clone(&remote.id),
             requests,
-            reading: tokio::sync::Mutex::new(Reading { answers: Some(answers), asked: None, pace: 1 }),
+            reading: tokio::sync::Mutex::new(Downstream { answers: Some(answers), asked: None, pace: 1 }),
             held: Mutex::default(),
             runtime: remote.runtime.clone(),
         })

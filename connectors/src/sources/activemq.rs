@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::binding::OnError;
 use crate::describe::About;
 use crate::messaging::feed::{self, Feed};
-use crate::messaging::stomp::{self, Client, Frame};
+use crate::messaging::stomp::{self, Frame, StompClient};
 use crate::messaging::{DYNAMIC_MAPPING, MAX_INFLIGHT, tags, tls};
 use crate::{Failure, Field, Item, Settings, Sink, Source, SourceKind};
 
@@ -29,7 +29,7 @@ pub const KIND: SourceKind = SourceKind {
         example: "host: localhost:61613\nusername: user\npassword: password\ndestination: /queue/orders\n",
     },
     on_error: &[OnError::Block, OnError::Skip, OnError::DeadLetter],
-    open: |settings| async move { Ok(Box::new(ActiveMq::open(&settings).await?) as Box<dyn Source>) }.boxed(),
+    open: |settings| async move { Ok(Box::new(ActiveMqSource::open(&settings).await?) as Box<dyn Source>) }.boxed(),
 };
 
 const FIELDS: &[Field] = &[
@@ -63,19 +63,19 @@ const ABOUT: &[&str] = &[
     "timestamp",
 ];
 
-struct ActiveMq {
-    client: Client,
+struct ActiveMqSource {
+    client: StompClient,
     messages: mpsc::Receiver<Frame>,
     is_mapped: bool,
     most: usize,
 }
 
-impl ActiveMq {
+impl ActiveMqSource {
     async fn open(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
         let (destination, most) = (values.text("destination"), values.count(MAX_INFLIGHT.name));
         let (sender, messages) = mpsc::channel(most);
-        let client = Client::connect(settings, sender).await?;
+        let client = StompClient::connect(settings, sender).await?;
         let subscription = Frame::new("SUBSCRIBE")
             .with("id", 1)
             .with("destination", destination)
@@ -112,7 +112,7 @@ impl ActiveMq {
     }
 }
 
-impl Feed for ActiveMq {
+impl Feed for ActiveMqSource {
     type Receipt = String;
 
     async fn next(&mut self) -> Result<(Item, String), Failure> {
@@ -130,7 +130,7 @@ impl Feed for ActiveMq {
 }
 
 #[async_trait]
-impl Source for ActiveMq {
+impl Source for ActiveMqSource {
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         let most = self.most;
         let end = feed::run(self, most, &sink, &stop).await;

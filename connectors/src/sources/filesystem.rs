@@ -42,10 +42,10 @@ pub const KIND: SourceKind = SourceKind {
         example: "folders: /tmp/incoming\nbackup_folder: /tmp/taken",
     },
     on_error: &[OnError::Requeue, OnError::Skip, OnError::DeadLetter],
-    open: |settings| async move { Ok(Box::new(Filesystem::open(&settings).await?) as Box<dyn Source>) }.boxed(),
+    open: |settings| async move { Ok(Box::new(FilesystemSource::open(&settings).await?) as Box<dyn Source>) }.boxed(),
 };
 
-struct Filesystem {
+struct FilesystemSource {
     folders: Vec<(String, Folder)>,
     backup: Option<Folder>,
     form: String,
@@ -54,22 +54,22 @@ struct Filesystem {
     concurrency: usize,
     most: u64,
     clock: Clock,
-    seen: BTreeMap<Place, Seen>,
+    seen: BTreeMap<FileKey, Sighting>,
 }
 
 /// A file: the number of its folder, and its path in it.
-type Place = (usize, PathBuf);
+type FileKey = (usize, PathBuf);
 
 /// What tells that a file has changed.
-type State = (u64, Option<SystemTime>);
+type FileVersion = (u64, Option<SystemTime>);
 
-struct Seen {
-    state: State,
+struct Sighting {
+    state: FileVersion,
     /// Nothing more is done with it as long as it stays as it is.
     is_settled: bool,
 }
 
-impl Filesystem {
+impl FilesystemSource {
     async fn open(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
         let backup = values.optional("backup_folder");
@@ -100,7 +100,7 @@ impl Filesystem {
     }
 
     /// Looks into the folders, and returns the files that have not changed since the last look, the oldest first.
-    async fn look(&mut self) -> Result<Vec<(Place, State)>, Failure> {
+    async fn look(&mut self) -> Result<Vec<(FileKey, FileVersion)>, Failure> {
         let mut found = BTreeMap::new();
         let mut ready = Vec::new();
         for (number, (_, folder)) in self.folders.iter().enumerate() {
@@ -111,7 +111,7 @@ impl Filesystem {
                 if before.as_ref().is_some_and(|seen| !seen.is_settled) {
                     ready.push((place.clone(), state));
                 }
-                found.insert(place, before.unwrap_or(Seen { state, is_settled: false }));
+                found.insert(place, before.unwrap_or(Sighting { state, is_settled: false }));
             }
         }
         self.seen = found;
@@ -120,7 +120,7 @@ impl Filesystem {
     }
 
     /// Delivers a file and takes it away. Returns whether there is nothing more to be done with it as it is.
-    async fn take(&self, sink: &Sink, place: &Place, before: State) -> Result<bool, Failure> {
+    async fn take(&self, sink: &Sink, place: &FileKey, before: FileVersion) -> Result<bool, Failure> {
         let ((name, folder), path) = (&self.folders[place.0], &place.1);
         let shown = Path::new(name).join(path);
         let shown = shown.display();
@@ -152,7 +152,7 @@ impl Filesystem {
 }
 
 #[async_trait]
-impl Source for Filesystem {
+impl Source for FilesystemSource {
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         while !stop.is_cancelled() {
             let ready = self.look().await?;
@@ -178,7 +178,7 @@ impl Source for Filesystem {
     }
 }
 
-fn state(metadata: &Metadata) -> State {
+fn state(metadata: &Metadata) -> FileVersion {
     (metadata.len(), metadata.modified().ok())
 }
 

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::binding::OnError;
 use crate::describe::About;
 use crate::messaging::kafka::fetcher::{self, Reading};
-use crate::messaging::kafka::group::{Member, Place, REBALANCE, Standing};
+use crate::messaging::kafka::group::{Member, REBALANCE, Standing, TopicPartition};
 use crate::messaging::kafka::lane::{self, Lane, Way};
 use crate::messaging::kafka::{self, Cluster};
 use crate::messaging::{DYNAMIC_MAPPING, MAX_INFLIGHT, tls};
@@ -35,7 +35,7 @@ pub const KIND: SourceKind = SourceKind {
         example: "brokers: localhost:9092\nconsumer_group: kubemq\ntopics: orders\ninitial_offset: oldest\n",
     },
     on_error: &[OnError::Block, OnError::Skip, OnError::DeadLetter],
-    open: |settings| async move { Ok(Box::new(Kafka::open(settings).await?) as Box<dyn Source>) }.boxed(),
+    open: |settings| async move { Ok(Box::new(KafkaSource::open(settings).await?) as Box<dyn Source>) }.boxed(),
 };
 
 const FIELDS: &[Field] = &[
@@ -74,7 +74,7 @@ const FIELDS: &[Field] = &[
 /// How often topics are looked at for new partitions.
 const LOOK: Duration = Duration::from_secs(60);
 
-struct Kafka {
+struct KafkaSource {
     cluster: Cluster,
     topics: Topics,
     start: i64,
@@ -88,12 +88,12 @@ enum Topics {
 }
 
 /// Why the members share anew, or why not.
-enum End {
+enum GenerationEnd {
     Stopped,
     Rejoin,
 }
 
-impl Kafka {
+impl KafkaSource {
     async fn open(settings: Settings) -> Result<Self, Failure> {
         let values = &settings.values;
         let topics =
@@ -141,7 +141,7 @@ impl Kafka {
     }
 
     /// Joins the group, and returns what is ours, where it goes on, and how many partitions each topic has.
-    async fn join(&self, member: &mut Member<'_>) -> Result<(Vec<(Place, i64)>, Vec<usize>), Failure> {
+    async fn join(&self, member: &mut Member<'_>) -> Result<(Vec<(TopicPartition, i64)>, Vec<usize>), Failure> {
         let (topics, counts) = self.look().await?;
         let places = member.join(&topics).await?;
         tracing::info!(binding = %self.settings.binding, partitions = places.len(), "reads partitions of Kafka");
@@ -149,7 +149,11 @@ impl Kafka {
     }
 
     /// Finds where each partition goes on. Where a group begins is committed at once: what comes from now on is not missed.
-    async fn starts(&self, member: &mut Member<'_>, places: Vec<Place>) -> Result<Vec<(Place, i64)>, Failure> {
+    async fn starts(
+        &self,
+        member: &mut Member<'_>,
+        places: Vec<TopicPartition>,
+    ) -> Result<Vec<(TopicPartition, i64)>, Failure> {
         let committed = member.committed(&places).await?;
         let mut starts = Vec::with_capacity(places.len());
         let mut new = Vec::new();
@@ -176,11 +180,11 @@ impl Kafka {
     async fn read(
         &self,
         member: &mut Member<'_>,
-        starts: Vec<(Place, i64)>,
+        starts: Vec<(TopicPartition, i64)>,
         counts: &[usize],
         sink: &Sink,
         stop: &CancellationToken,
-    ) -> Result<End, Failure> {
+    ) -> Result<GenerationEnd, Failure> {
         let values = &self.settings.values;
         let way = Way {
             sink: sink.clone(),
@@ -215,11 +219,11 @@ impl Kafka {
             loop {
                 let standing = tokio::select! {
                     biased;
-                    () = stop.cancelled() => break Ok(End::Stopped),
+                    () = stop.cancelled() => break Ok(GenerationEnd::Stopped),
                     failure = &mut fetching => break Err(failure),
                     Some(_) = feeds.join_next() => break Err(Failure::unavailable("a partition of Kafka was given up")),
                     _ = look.tick() => match self.look().await {
-                        Ok((_, now)) if now != counts => break Ok(End::Rejoin),
+                        Ok((_, now)) if now != counts => break Ok(GenerationEnd::Rejoin),
                         _ => continue,
                     },
                     _ = beat.tick() => member.beat().await,
@@ -227,8 +231,8 @@ impl Kafka {
                 };
                 match standing {
                     Ok(Standing::Member) => heard = Instant::now(),
-                    Ok(Standing::Called) => break Ok(End::Rejoin),
-                    Ok(Standing::Gone) => return Ok(End::Rejoin),
+                    Ok(Standing::Called) => break Ok(GenerationEnd::Rejoin),
+                    Ok(Standing::Gone) => return Ok(GenerationEnd::Rejoin),
                     Err(failure) if heard.elapsed() > session => break Err(failure),
                     Err(failure) => tracing::debug!(%failure, "the group is asked again"),
                 }
@@ -256,7 +260,7 @@ impl Kafka {
 async fn commit_done(member: &mut Member<'_>, lanes: &[Arc<Lane>], committed: &mut [i64]) -> Result<Standing, Failure> {
     let now: Vec<i64> = lanes.iter().map(|lane| lane.done()).collect();
     let changed = lanes.iter().zip(&now).zip(committed.iter()).filter(|((_, now), before)| now != before);
-    let changed: Vec<(Place, i64)> =
+    let changed: Vec<(TopicPartition, i64)> =
         changed.map(|((lane, now), _)| ((lane.topic.clone(), lane.partition), *now)).collect();
     let standing = member.commit(&changed).await?;
     if standing == Standing::Member {
@@ -266,7 +270,7 @@ async fn commit_done(member: &mut Member<'_>, lanes: &[Arc<Lane>], committed: &m
 }
 
 #[async_trait]
-impl Source for Kafka {
+impl Source for KafkaSource {
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         let group = self.settings.values.text("consumer_group");
         let mut member = Member::new(&self.cluster, group, self.settings.values.milliseconds("session_timeout_ms"));
@@ -281,8 +285,8 @@ impl Source for Kafka {
                 Err(failure) => Err(failure),
             };
             match read {
-                Ok(End::Rejoin) => {}
-                Ok(End::Stopped) => break Ok(()),
+                Ok(GenerationEnd::Rejoin) => {}
+                Ok(GenerationEnd::Stopped) => break Ok(()),
                 Err(failure) => break Err(failure),
             }
         };

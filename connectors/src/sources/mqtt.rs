@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use crate::binding::OnError;
 use crate::describe::About;
 use crate::messaging::feed::{self, Feed};
-use crate::messaging::mqtt::connection::{Client, Events, Message, Receipt, Told};
+use crate::messaging::mqtt::connection::{Client, Events, MqttMessage, Receipt, Told};
 use crate::messaging::mqtt::properties;
 use crate::messaging::{DYNAMIC_MAPPING, FAREWELL, MAX_INFLIGHT, mqtt, tls};
 use crate::{Failure, Field, Item, Settings, Sink, Source, SourceKind};
@@ -29,7 +29,7 @@ pub const KIND: SourceKind = SourceKind {
         example: "host: localhost:1883\ntopic: devices/+/orders\n",
     },
     on_error: &[OnError::Block, OnError::Skip, OnError::DeadLetter],
-    open: |settings| async move { Ok(Box::new(Mqtt::open(&settings).await?) as Box<dyn Source>) }.boxed(),
+    open: |settings| async move { Ok(Box::new(MqttSource::open(&settings).await?) as Box<dyn Source>) }.boxed(),
 };
 
 const FIELDS: &[Field] = &[
@@ -48,14 +48,14 @@ const FIELDS: &[Field] = &[
     tls::FIELDS[3],
 ];
 
-struct Mqtt {
+struct MqttSource {
     client: Client,
-    messages: mpsc::Receiver<Result<Message, Failure>>,
+    messages: mpsc::Receiver<Result<MqttMessage, Failure>>,
     is_mapped: bool,
     most: usize,
 }
 
-impl Mqtt {
+impl MqttSource {
     async fn open(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
         let most = values.count(MAX_INFLIGHT.name);
@@ -69,8 +69,8 @@ impl Mqtt {
         Ok(Self { client, messages, is_mapped: values.flag(DYNAMIC_MAPPING.name), most })
     }
 
-    fn item(&self, message: Message) -> Item {
-        let Message { topic, data, is_retained, is_duplicate, receipt, properties } = message;
+    fn item(&self, message: MqttMessage) -> Item {
+        let MqttMessage { topic, data, is_retained, is_duplicate, receipt, properties } = message;
         let metadata = json!({
             "message_id": receipt.number.to_string(),
             "topic": topic,
@@ -89,7 +89,7 @@ impl Mqtt {
 }
 
 /// Reads until the connection ends. While nobody takes messages it is not read, and the broker keeps what comes.
-async fn receive(mut events: Events, messages: mpsc::Sender<Result<Message, Failure>>) {
+async fn receive(mut events: Events, messages: mpsc::Sender<Result<MqttMessage, Failure>>) {
     loop {
         let message = match events.next().await {
             Ok(Told::Message(message)) => Ok(message),
@@ -105,7 +105,7 @@ async fn receive(mut events: Events, messages: mpsc::Sender<Result<Message, Fail
     }
 }
 
-impl Feed for Mqtt {
+impl Feed for MqttSource {
     type Receipt = Receipt;
 
     async fn next(&mut self) -> Result<(Item, Receipt), Failure> {
@@ -123,7 +123,7 @@ impl Feed for Mqtt {
 }
 
 #[async_trait]
-impl Source for Mqtt {
+impl Source for MqttSource {
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         let most = self.most;
         let end = feed::run(self, most, &sink, &stop).await;

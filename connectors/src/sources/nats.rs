@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::binding::OnError;
 use crate::describe::About;
 use crate::messaging::feed::{self, Feed};
-use crate::messaging::nats::Connection;
+use crate::messaging::nats::NatsConnection;
 use crate::messaging::{AGAIN, DYNAMIC_MAPPING, MAX_INFLIGHT, nats, tags, tls};
 use crate::{Class, Failure, Field, Item, Settings, Sink, Source, SourceKind};
 
@@ -33,7 +33,7 @@ pub const KIND: SourceKind = SourceKind {
         example: "url: nats://localhost:4222\nsubject: orders.>\n",
     },
     on_error: &[OnError::Block, OnError::Requeue, OnError::Skip, OnError::DeadLetter],
-    open: |settings| async move { Ok(Box::new(Nats::open(&settings).await?) as Box<dyn Source>) }.boxed(),
+    open: |settings| async move { Ok(Box::new(NatsSource::open(&settings).await?) as Box<dyn Source>) }.boxed(),
 };
 
 const FIELDS: &[Field] = &[
@@ -64,8 +64,8 @@ const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(30);
 const REST: Duration = Duration::from_millis(50);
 const SOON: Duration = Duration::from_millis(200);
 
-struct Nats {
-    connection: Connection,
+struct NatsSource {
+    connection: NatsConnection,
     messages: Messages,
     is_mapped: bool,
     most: usize,
@@ -78,7 +78,7 @@ enum Messages {
     Live(Subscriber),
 }
 
-impl Nats {
+impl NatsSource {
     async fn open(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
         let connection = nats::connect(settings, ANSWER).await?;
@@ -161,7 +161,7 @@ fn name(binding: &str) -> String {
     format!("kubemq-{}", binding.chars().map(plain).collect::<String>())
 }
 
-impl Feed for Nats {
+impl Feed for NatsSource {
     type Receipt = Option<Acker>;
 
     async fn next(&mut self) -> Result<(Item, Self::Receipt), Failure> {
@@ -208,7 +208,7 @@ impl Feed for Nats {
 }
 
 #[async_trait]
-impl Source for Nats {
+impl Source for NatsSource {
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         let most = self.most;
         let end = feed::run(self, most, &sink, &stop).await;

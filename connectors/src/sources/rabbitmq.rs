@@ -30,7 +30,7 @@ pub const KIND: SourceKind = SourceKind {
         example: "url: amqp://guest:guest@localhost:5672/\nqueue: orders\n",
     },
     on_error: &[OnError::Block, OnError::Requeue, OnError::Skip, OnError::DeadLetter],
-    open: |settings| async move { Ok(Box::new(RabbitMq::open(&settings).await?) as Box<dyn Source>) }.boxed(),
+    open: |settings| async move { Ok(Box::new(RabbitMqSource::open(&settings).await?) as Box<dyn Source>) }.boxed(),
 };
 
 const FIELDS: &[Field] = &[
@@ -52,7 +52,7 @@ const FIELDS: &[Field] = &[
     tls::FIELDS[3],
 ];
 
-struct RabbitMq {
+struct RabbitMqSource {
     connection: Connection,
     channel: Channel,
     messages: Consumer,
@@ -62,7 +62,7 @@ struct RabbitMq {
     most: u16,
 }
 
-impl RabbitMq {
+impl RabbitMqSource {
     async fn open(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
         let connection = rabbitmq::connect(settings).await?;
@@ -120,7 +120,7 @@ impl RabbitMq {
     }
 }
 
-impl Feed for RabbitMq {
+impl Feed for RabbitMqSource {
     type Receipt = Acker;
 
     async fn next(&mut self) -> Result<(Item, Acker), Failure> {
@@ -160,7 +160,7 @@ impl Feed for RabbitMq {
 }
 
 #[async_trait]
-impl Source for RabbitMq {
+impl Source for RabbitMqSource {
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         let most = usize::from(self.most);
         let end = feed::run(self, most, &sink, &stop).await;

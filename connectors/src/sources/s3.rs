@@ -115,11 +115,11 @@ struct Objects {
     most: usize,
     clock: Clock,
     /// Those that there is nothing more to be done with, by their keys and tags.
-    settled: BTreeSet<Found>,
+    settled: BTreeSet<ListedObject>,
 }
 
 /// An object: its key, the tag of its content, and its size.
-type Found = (String, String, u64);
+type ListedObject = (String, String, u64);
 
 impl Objects {
     fn new(s3: S3, values: &Values) -> Result<Self, Failure> {
@@ -152,7 +152,7 @@ impl Objects {
             // What ends with a slash stands for a folder.
             let found = objects.filter(|object| !object.0.ends_with('/') && !self.settled.contains(object)).collect();
             let this = &*self;
-            let (settled, ended) = file::take_each(found, self.concurrency, stop, |object: &Found| {
+            let (settled, ended) = file::take_each(found, self.concurrency, stop, |object: &ListedObject| {
                 let (sink, object) = (sink.clone(), object.clone());
                 async move { this.take(&sink, &object).await }
             })
@@ -170,7 +170,7 @@ impl Objects {
     }
 
     /// Delivers an object and deletes it. Returns whether it stays, and there is nothing more to be done with it as it is.
-    async fn take(&self, sink: &Sink, (key, etag, size): &Found) -> Result<bool, Failure> {
+    async fn take(&self, sink: &Sink, (key, etag, size): &ListedObject) -> Result<bool, Failure> {
         if *size > self.most as u64 {
             tracing::warn!(key, bytes = size, most = self.most, "an object is too large to be taken, and stays");
             return Ok(true);

@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::{Mutex, mpsc};
 
 use crate::describe::About;
-use crate::messaging::stomp::{self, Client, Frame};
+use crate::messaging::stomp::{self, Frame, StompClient};
 use crate::messaging::{CONFIRM, body, tags, tls};
 use crate::template::Template;
 use crate::{Failure, Field, Operation, Request, Response, Settings, Takes, Target, TargetKind};
@@ -70,7 +70,7 @@ const OURS: &[&str] = &[
 struct ActiveMq {
     settings: Settings,
     destination: Option<Template>,
-    client: Mutex<Arc<Client>>,
+    client: Mutex<Arc<StompClient>>,
 }
 
 impl ActiveMq {
@@ -80,7 +80,7 @@ impl ActiveMq {
         Ok(Self { settings, destination, client: Mutex::new(Arc::new(client)) })
     }
 
-    async fn client(&self) -> Result<Arc<Client>, Failure> {
+    async fn client(&self) -> Result<Arc<StompClient>, Failure> {
         let mut client = self.client.lock().await;
         if !client.is_open() {
             *client = Arc::new(open(&self.settings).await?);
@@ -117,9 +117,9 @@ impl ActiveMq {
     }
 }
 
-async fn open(settings: &Settings) -> Result<Client, Failure> {
+async fn open(settings: &Settings) -> Result<StompClient, Failure> {
     // Nothing is subscribed to, and nothing comes.
-    Client::connect(settings, mpsc::channel(1).0).await
+    StompClient::connect(settings, mpsc::channel(1).0).await
 }
 
 #[async_trait]

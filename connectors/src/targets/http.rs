@@ -85,11 +85,11 @@ struct Http {
     authorization: Option<HeaderValue>,
     most: usize,
     /// What is done with each message; nothing where the sender says it.
-    call: Option<Call>,
+    call: Option<CallTemplate>,
 }
 
 /// The call that a binding makes of each message.
-struct Call {
+struct CallTemplate {
     method: Method,
     url: Template,
     headers: Vec<(String, Template)>,
@@ -98,7 +98,7 @@ struct Call {
 impl Http {
     fn new(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
-        let call = values.optional("url").map(|url| Call::read(url, values)).transpose()?;
+        let call = values.optional("url").map(|url| CallTemplate::read(url, values)).transpose()?;
         let headers = if call.is_some() { BTreeMap::new() } else { values.map("default_headers") };
         Ok(Self {
             client: client(values)?,
@@ -115,7 +115,7 @@ impl Http {
         url: &str,
         headers: &BTreeMap<String, String>,
         data: Bytes,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<HttpAnswer, Failure> {
         let url = address(url)?;
         let mut sent = HeaderMap::new();
         if let Some(authorization) = &self.authorization {
@@ -127,7 +127,7 @@ impl Http {
         http::set_content_type(&mut sent, &data);
         let answer = self.follow(method, url, sent, &data).await?;
         let (status, headers) = (answer.status(), answer.headers().clone());
-        Ok(Answer { status, headers, body: http::read(answer, self.most).await? })
+        Ok(HttpAnswer { status, headers, body: http::read(answer, self.most).await? })
     }
 
     /// Makes a call, and goes where it is sent on to. What has a body is sent on only where it is to stay what it is: the
@@ -191,7 +191,7 @@ impl Target for Http {
     }
 
     async fn probe(&self) -> Result<(), Failure> {
-        let Some(service) = self.call.as_ref().and_then(Call::service) else {
+        let Some(service) = self.call.as_ref().and_then(CallTemplate::service) else {
             return Ok(());
         };
         // Whatever it says to this, it is there.
@@ -199,7 +199,7 @@ impl Target for Http {
     }
 }
 
-impl Call {
+impl CallTemplate {
     fn read(url: &str, values: &Values) -> Result<Self, Failure> {
         if !["http://", "https://"].iter().any(|scheme| url.starts_with(scheme)) {
             return Err(Failure::invalid("`url` does not begin with http:// or https://"));
@@ -241,13 +241,13 @@ impl Call {
 }
 
 /// What a service answered; no body where it was too large to be read.
-struct Answer {
+struct HttpAnswer {
     status: StatusCode,
     headers: HeaderMap,
     body: Option<Bytes>,
 }
 
-impl Answer {
+impl HttpAnswer {
     fn into_response(self) -> Response {
         let mut headers: BTreeMap<String, String> = BTreeMap::new();
         for (name, value) in &self.headers {

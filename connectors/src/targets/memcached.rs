@@ -81,11 +81,11 @@ const MONTH: i64 = 30 * 86_400;
 const LARGEST: usize = 1 << 30;
 
 /// Both ways of a connection, plain or encrypted.
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Transport for S {}
 
-type Connection = BufStream<Box<dyn Stream>>;
+type MemcachedConnection = BufStream<Box<dyn Transport>>;
 
 struct Memcached {
     hosts: Vec<Host>,
@@ -97,7 +97,7 @@ struct Host {
     address: String,
     #[cfg(feature = "messaging")]
     tls: Option<Arc<rustls::ClientConfig>>,
-    idle: Mutex<Vec<Connection>>,
+    idle: Mutex<Vec<MemcachedConnection>>,
     most_idle: usize,
     open: Semaphore,
 }
@@ -141,14 +141,14 @@ impl Memcached {
         let value = if let Action::Set { value, .. } = action { Some(value) } else { None };
         let answer = within(self.timeout, &host.address, host.ask(&line, value)).await?;
         match answer {
-            Answer::Value(value) => Ok(Response { data: Some(value), ..done }),
-            Answer::Done => Ok(done.and("result", "ok")),
-            Answer::Nothing => Err(Failure::refused("no data found for this key")),
+            MemcachedReply::Value(value) => Ok(Response { data: Some(value), ..done }),
+            MemcachedReply::Done => Ok(done.and("result", "ok")),
+            MemcachedReply::Nothing => Err(Failure::refused("no data found for this key")),
         }
     }
 }
 
-enum Answer {
+enum MemcachedReply {
     Value(Bytes),
     Done,
     Nothing,
@@ -157,7 +157,7 @@ enum Answer {
 impl Host {
     /// Asks on a connection that is there, and on a new one where that turns out to be dead. Each command does the same
     /// when it is done twice.
-    async fn ask(&self, line: &str, value: Option<Bytes>) -> Result<Answer, Failure> {
+    async fn ask(&self, line: &str, value: Option<Bytes>) -> Result<MemcachedReply, Failure> {
         let _place = self.open.acquire().await.map_err(Failure::unavailable)?;
         let idle = self.idle.lock().pop();
         if let Some(connection) = idle
@@ -168,7 +168,7 @@ impl Host {
         self.ask_on(self.connect().await?, line, value.as_ref()).await.map_err(|error| self.away(&error))?
     }
 
-    async fn connect(&self) -> Result<Connection, Failure> {
+    async fn connect(&self) -> Result<MemcachedConnection, Failure> {
         #[cfg(feature = "messaging")]
         if self.tls.is_some() {
             let (host, port) = stream::address(&self.address, 11211)?;
@@ -186,10 +186,10 @@ impl Host {
     /// Returns an error where the connection is of no use any more.
     async fn ask_on(
         &self,
-        mut connection: Connection,
+        mut connection: MemcachedConnection,
         line: &str,
         value: Option<&Bytes>,
-    ) -> std::io::Result<Result<Answer, Failure>> {
+    ) -> std::io::Result<Result<MemcachedReply, Failure>> {
         connection.write_all(line.as_bytes()).await?;
         if let Some(value) = value {
             connection.write_all(value).await?;
@@ -208,11 +208,11 @@ impl Host {
 }
 
 /// Reads an answer. After one that says no the connection is given up: a value may be on it that was not read.
-async fn read(connection: &mut Connection) -> std::io::Result<Result<Answer, Failure>> {
+async fn read(connection: &mut MemcachedConnection) -> std::io::Result<Result<MemcachedReply, Failure>> {
     let line = read_line(connection).await?;
     Ok(match line.split(' ').collect::<Vec<_>>()[..] {
-        ["STORED" | "DELETED" | "NOT_FOUND"] | ["VERSION", ..] => Ok(Answer::Done),
-        ["END"] => Ok(Answer::Nothing),
+        ["STORED" | "DELETED" | "NOT_FOUND"] | ["VERSION", ..] => Ok(MemcachedReply::Done),
+        ["END"] => Ok(MemcachedReply::Nothing),
         ["VALUE", _, _, length] => {
             let length = length.parse().ok().filter(|length| *length <= LARGEST);
             let length = length.ok_or(std::io::ErrorKind::InvalidData)?;
@@ -222,7 +222,7 @@ async fn read(connection: &mut Connection) -> std::io::Result<Result<Answer, Fai
             if read_line(connection).await? != "END" {
                 return Err(std::io::ErrorKind::InvalidData.into());
             }
-            Ok(Answer::Value(value.into()))
+            Ok(MemcachedReply::Value(value.into()))
         }
         ["CLIENT_ERROR" | "ERROR", ..] | ["SERVER_ERROR", "object", ..] => Err(Failure::invalid(&line)),
         ["SERVER_ERROR", ..] => Err(Failure::unavailable(&line)),
@@ -231,7 +231,7 @@ async fn read(connection: &mut Connection) -> std::io::Result<Result<Answer, Fai
 }
 
 /// Reads a line, which no server makes longer than this.
-async fn read_line(connection: &mut Connection) -> std::io::Result<String> {
+async fn read_line(connection: &mut MemcachedConnection) -> std::io::Result<String> {
     let mut line = Vec::new();
     connection.take(4096).read_until(b'\n', &mut line).await?;
     match line.strip_suffix(b"\r\n").map(std::str::from_utf8) {

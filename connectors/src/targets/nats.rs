@@ -13,7 +13,7 @@ use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 
 use crate::describe::About;
-use crate::messaging::nats::Connection;
+use crate::messaging::nats::NatsConnection;
 use crate::messaging::{CONFIRM, body, nats, tags, tls};
 use crate::template::Template;
 use crate::{Failure, Field, Operation, Request, Response, Settings, Takes, Target, TargetKind};
@@ -67,16 +67,16 @@ const KNOWN_FOR: Duration = Duration::from_secs(30);
 const MOST_KNOWN: usize = 1024;
 
 struct Nats {
-    connection: Connection,
+    connection: NatsConnection,
     streams: Context,
     subject: Option<Template>,
     body_mode: String,
     deduplicate_by: Option<Template>,
-    known: Mutex<HashMap<String, Known>>,
+    known: Mutex<HashMap<String, StreamLookup>>,
 }
 
 #[derive(Clone, Copy)]
-struct Known {
+struct StreamLookup {
     since: Instant,
     connects: u64,
     is_kept: bool,
@@ -161,7 +161,7 @@ impl Nats {
         if known.len() >= MOST_KNOWN {
             known.clear();
         }
-        known.insert(subject.to_owned(), Known { since: Instant::now(), connects, is_kept });
+        known.insert(subject.to_owned(), StreamLookup { since: Instant::now(), connects, is_kept });
         Ok((is_kept, true))
     }
 }

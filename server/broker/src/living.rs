@@ -35,7 +35,7 @@ pub struct LivingRange {
 
 /// Where the walk goes on.
 #[derive(Debug)]
-enum Stage {
+enum WalkStage {
     /// The first channel behind this one.
     After(Option<ChannelId>),
     /// Sealed blocks of a channel from this sequence on.
@@ -49,14 +49,14 @@ enum Stage {
 #[derive(Debug)]
 pub struct LivingWalk {
     state: State,
-    stage: Stage,
+    stage: WalkStage,
     previous: Previous,
     out: Vec<LivingRange>,
 }
 
 impl LivingWalk {
     pub(crate) fn new(state: State) -> Self {
-        Self { state, stage: Stage::After(None), previous: Previous::default(), out: Vec::new() }
+        Self { state, stage: WalkStage::After(None), previous: Previous::default(), out: Vec::new() }
     }
 
     /// The next ranges.
@@ -66,23 +66,23 @@ impl LivingWalk {
     /// What left the memory is not in the chunks that were handed over.
     pub fn next_piece(&mut self) -> Result<Piece<Vec<LivingRange>>, RestoreError> {
         while self.out.len() < PER_PIECE {
-            match std::mem::replace(&mut self.stage, Stage::Done) {
-                Stage::After(before) => self.stage = self.channel_after(before),
-                Stage::Runs(channel, from) => {
+            match std::mem::replace(&mut self.stage, WalkStage::Done) {
+                WalkStage::After(before) => self.stage = self.channel_after(before),
+                WalkStage::Runs(channel, from) => {
                     let (stage, needs_more) = self.runs(channel, from)?;
                     self.stage = stage;
                     if needs_more {
                         return Ok(Piece::Previous);
                     }
                 }
-                Stage::Timers(bucket, from) => {
+                WalkStage::Timers(bucket, from) => {
                     let (stage, needs_more) = self.timers(bucket, from)?;
                     self.stage = stage;
                     if needs_more {
                         return Ok(Piece::Previous);
                     }
                 }
-                Stage::Done => break,
+                WalkStage::Done => break,
             }
         }
         if self.out.is_empty() { Ok(Piece::End) } else { Ok(Piece::Next(std::mem::take(&mut self.out))) }
@@ -109,30 +109,30 @@ impl LivingWalk {
         }
     }
 
-    fn channel_after(&mut self, before: Option<ChannelId>) -> Stage {
+    fn channel_after(&mut self, before: Option<ChannelId>) -> WalkStage {
         let from = before.map_or(0, |id| id.0.saturating_add(1));
         match self.state.channels.range(ChannelId(from)..).next() {
-            Some((_, channel)) => Stage::Runs(Arc::clone(channel), 0),
-            None => Stage::Timers(0, Reference::default()),
+            Some((_, channel)) => WalkStage::Runs(Arc::clone(channel), 0),
+            None => WalkStage::Timers(0, Reference::default()),
         }
     }
 
     /// Lists the next block of a channel; says what comes next, and whether more of the snapshot before is needed first.
-    fn runs(&mut self, channel: Arc<Channel>, from: u64) -> Result<(Stage, bool), RestoreError> {
+    fn runs(&mut self, channel: Arc<Channel>, from: u64) -> Result<(WalkStage, bool), RestoreError> {
         let Some((first, block)) = channel.runs.sealed_from(from).next() else {
             self.list(&channel, channel.runs.open().0);
             self.out.extend(channel.copies.iter().map(|copy| range(copy.body, 1, u64::from(copy.bytes), &channel)));
-            return Ok((Stage::After(Some(channel.id())), false));
+            return Ok((WalkStage::After(Some(channel.id())), false));
         };
         let next = first + 1;
         match block.runs() {
             Some(runs) => self.list(&channel, runs),
             None => match self.previous.runs(channel.id(), *first, block.sum())? {
                 Some(runs) => self.list(&channel, &runs),
-                None => return Ok((Stage::Runs(channel, from), true)),
+                None => return Ok((WalkStage::Runs(channel, from), true)),
             },
         }
-        Ok((Stage::Runs(channel, next), false))
+        Ok((WalkStage::Runs(channel, next), false))
     }
 
     fn list(&mut self, channel: &Channel, runs: &[Run]) {
@@ -145,23 +145,23 @@ impl LivingWalk {
 
     /// Lists the next block of delayed messages; says what comes next, and whether more of the snapshot before is needed
     /// first.
-    fn timers(&mut self, wanted: u64, from: Reference) -> Result<(Stage, bool), RestoreError> {
+    fn timers(&mut self, wanted: u64, from: Reference) -> Result<(WalkStage, bool), RestoreError> {
         let none = Reference::default();
-        let Some((number, bucket)) = self.state.timers.bucket_from(wanted) else { return Ok((Stage::Done, false)) };
+        let Some((number, bucket)) = self.state.timers.bucket_from(wanted) else { return Ok((WalkStage::Done, false)) };
         let (bucket, from) = (Arc::clone(bucket), if number == wanted { from } else { none });
         let Some((first, block)) = bucket.sealed_from(from).next() else {
             self.list_timers(bucket.open_alive());
-            let next = number.checked_add(1).map_or(Stage::Done, |next| Stage::Timers(next, none));
+            let next = number.checked_add(1).map_or(WalkStage::Done, |next| WalkStage::Timers(next, none));
             return Ok((next, false));
         };
         match block.timers() {
             Some(timers) => self.list_timers(block.alive(timers)),
             None => match self.previous.timers(number, *first, block.sum())? {
                 Some(timers) => self.list_timers(block.alive(&timers)),
-                None => return Ok((Stage::Timers(number, from), true)),
+                None => return Ok((WalkStage::Timers(number, from), true)),
             },
         }
-        Ok((Stage::Timers(number, Reference::from_word(first.word().saturating_add(1))), false))
+        Ok((WalkStage::Timers(number, Reference::from_word(first.word().saturating_add(1))), false))
     }
 
     fn list_timers<'a>(&mut self, timers: impl Iterator<Item = &'a Timer>) {

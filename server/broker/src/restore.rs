@@ -91,7 +91,7 @@ struct BuildingOrigin {
 }
 
 /// What was read so far.
-struct Reader {
+struct Restorer {
     version: u8,
     state: State,
     building: Option<Building>,
@@ -114,7 +114,7 @@ pub struct Restoring {
     sum: Checksum,
     room: u64,
     /// Once the header was read.
-    reader: Option<Reader>,
+    reader: Option<Restorer>,
     ended: bool,
 }
 
@@ -159,7 +159,7 @@ impl Restoring {
             }
             content.advance(MAGIC.len());
             let (version, state) = read_header(&mut content)?;
-            self.reader = Some(Reader {
+            self.reader = Some(Restorer {
                 version,
                 state,
                 building: None,
@@ -222,7 +222,7 @@ fn read_header(header: &mut Bytes) -> Result<(u8, State), RestoreError> {
     Ok((version, state))
 }
 
-impl Reader {
+impl Restorer {
     fn record(&mut self, tag: u8, record: &mut Bytes) -> Result<(), RestoreError> {
         if tag != RESULTS {
             self.finish_origin()?;

@@ -35,7 +35,7 @@ const RELEASED_BYTES: u64 = size_of::<Reference>() as u64;
 
 /// A block of timers that is full.
 #[derive(Clone, Debug)]
-pub(crate) struct Sealed {
+pub(crate) struct SealedTimers {
     /// Its timers, while they are in memory.
     timers: Option<Arc<TimerBlock>>,
     /// The body of its last timer.
@@ -50,7 +50,7 @@ pub(crate) struct Sealed {
     sum: u32,
 }
 
-impl Sealed {
+impl SealedTimers {
     fn new(timers: &TimerBlock) -> Self {
         let dues = || timers.iter().map(|timer| timer.due);
         let last = timers.last().map_or(Reference::default(), |timer| timer.body);
@@ -88,7 +88,7 @@ fn alive<'a>(timers: &'a [Timer], released: &[Reference]) -> impl Iterator<Item 
 pub(crate) struct Bucket {
     /// Full blocks, by the body of the first timer of each. Bodies come in the order of the log, so what they span does
     /// not overlap.
-    sealed: BTreeMap<Reference, Sealed>,
+    sealed: BTreeMap<Reference, SealedTimers>,
     /// The same blocks by their earliest due time: none of their timers comes before that.
     order: BTreeSet<Key>,
     /// Fewer than 64 behind them. Those that are released stay, so that what a block spans tells which timers were in it.
@@ -100,14 +100,14 @@ pub(crate) struct Bucket {
 }
 
 /// Where a timer lies.
-enum Place {
+enum TimerPlace {
     Open(usize),
     Sealed(Reference),
 }
 
 impl Bucket {
     /// The sealed blocks from the one on that begins at `first` or behind it.
-    pub(crate) fn sealed_from(&self, first: Reference) -> btree_map::Range<'_, Reference, Sealed> {
+    pub(crate) fn sealed_from(&self, first: Reference) -> btree_map::Range<'_, Reference, SealedTimers> {
         self.sealed.range(first..)
     }
 
@@ -128,15 +128,15 @@ impl Bucket {
 
     /// Where the timer with this key is, if it is not released. A key that never was may be taken for one of a sealed
     /// block.
-    fn find(&self, (due, body): Key) -> Option<Place> {
+    fn find(&self, (due, body): Key) -> Option<TimerPlace> {
         if self.open.first().is_some_and(|first| first.body <= body) {
             let place = self.open.binary_search_by_key(&body, |timer| timer.body).ok()?;
             let is_it = self.open.get(place).is_some_and(|timer| timer.due == due);
-            return (is_it && self.open_released.binary_search(&body).is_err()).then_some(Place::Open(place));
+            return (is_it && self.open_released.binary_search(&body).is_err()).then_some(TimerPlace::Open(place));
         }
         let (first, block) = self.sealed.range(..=body).next_back()?;
         let within = body <= block.last && (block.earliest..=block.latest).contains(&due);
-        (within && block.released.binary_search(&body).is_err()).then_some(Place::Sealed(*first))
+        (within && block.released.binary_search(&body).is_err()).then_some(TimerPlace::Sealed(*first))
     }
 
     fn seal(&mut self) -> Option<(Reference, Bytes)> {
@@ -144,11 +144,11 @@ impl Bucket {
         let timers: Arc<TimerBlock> = timers.try_into().ok()?;
         let (block, _) = encode_timer_block(&timers);
         let released = std::mem::take(&mut self.open_released);
-        let sealed = Sealed { timers: Some(Arc::clone(&timers)), released, ..Sealed::new(&timers) };
+        let sealed = SealedTimers { timers: Some(Arc::clone(&timers)), released, ..SealedTimers::new(&timers) };
         Some((self.insert(timers.first()?.body, sealed), block))
     }
 
-    fn insert(&mut self, first: Reference, block: Sealed) -> Reference {
+    fn insert(&mut self, first: Reference, block: SealedTimers) -> Reference {
         self.here += u32::from(block.timers.is_some());
         self.order.insert((block.earliest, first));
         self.sealed.insert(first, block);
@@ -304,7 +304,7 @@ impl Timers {
         let number = wanted.due / BUCKET;
         let shared = self.buckets.get_mut(&number)?;
         let (timer, dropped) = match shared.find(key)? {
-            Place::Open(place) => {
+            TimerPlace::Open(place) => {
                 let bucket = Arc::make_mut(shared);
                 let timer = *bucket.open.get(place)?;
                 let count = bucket.open.len() as u64;
@@ -316,7 +316,7 @@ impl Timers {
                 }
                 (timer, None)
             }
-            Place::Sealed(first) => {
+            TimerPlace::Sealed(first) => {
                 let scheduled = match wanted.scheduled {
                     Some(scheduled) => scheduled,
                     // Only a release of version 1 does not say it, and no block leaves the memory of a state that may
@@ -395,7 +395,7 @@ impl Timers {
                 let end = number.saturating_add(1).saturating_mul(BUCKET) - 1;
                 return (gone, Some(before.min((end, Reference::from_word(u64::MAX)))));
             }
-            let can = |block: &Sealed| block.timers.is_some() && block.last.entry() <= durable;
+            let can = |block: &SealedTimers| block.timers.is_some() && block.last.entry() <= durable;
             if shared.here > 0 && shared.sealed.values().any(can) {
                 let (left, next) = Arc::make_mut(shared).let_go(durable, most - gone, before, &self.soon);
                 gone += left;
@@ -501,7 +501,7 @@ impl Timers {
         self.sealed += 1;
         self.here += u64::from(stays);
         self.released += released.len() as u64;
-        let sealed = Sealed { timers: kept, released, ..Sealed::new(&timers) };
+        let sealed = SealedTimers { timers: kept, released, ..SealedTimers::new(&timers) };
         sealed.alive(&timers).for_each(|timer| self.count_in(timer));
         Arc::make_mut(self.buckets.entry(bucket).or_default()).insert(first, sealed);
         Some(())

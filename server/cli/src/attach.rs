@@ -57,7 +57,7 @@ pub(super) struct Attach {
 }
 
 /// What was seen: a channel, and what went through it, as JSON.
-type Seen = Result<(String, String), Failure>;
+type Observation = Result<(String, String), Failure>;
 
 impl Attach {
     /// Shows what goes through channels of `kind` until there was enough, or for ever.
@@ -65,7 +65,7 @@ impl Attach {
         let Session { client, connection, runtime } = session;
         let (client, runtime, client_id) = (client.clone(), runtime.clone(), connection.client_id());
         let watcher = Watcher { kind, client, runtime, client_id };
-        let mut seen: SelectAll<LocalBoxStream<'static, Seen>> = SelectAll::new();
+        let mut seen: SelectAll<LocalBoxStream<'static, Observation>> = SelectAll::new();
         for channel in watcher.channels(&self.channels).await? {
             seen.push(watcher.clone().watch(channel).await?);
         }
@@ -113,7 +113,7 @@ impl Watcher {
         channels::names(&mut client, runtime, &self.client_id, self.kind).await
     }
 
-    async fn watch(mut self, channel: String) -> Result<LocalBoxStream<'static, Seen>, Failure> {
+    async fn watch(mut self, channel: String) -> Result<LocalBoxStream<'static, Observation>, Failure> {
         let (kind, events_store_type_data) = match self.kind {
             Kind::Queue => return Ok(self.look_at(channel)),
             Kind::Events => (SubscribeType::Events, EventsStoreType::Undefined),
@@ -150,7 +150,7 @@ impl Watcher {
 
     /// Looks at a queue again and again. What is new was stored behind what was seen; sequences alone do not tell, they
     /// begin anew with a queue that was deleted.
-    fn look_at(self, channel: String) -> LocalBoxStream<'static, Seen> {
+    fn look_at(self, channel: String) -> LocalBoxStream<'static, Observation> {
         let looks = stream::try_unfold((self, channel, None), async |(mut watcher, channel, before)| {
             let messages = match before {
                 None => watcher.look(&channel).await?,
@@ -192,7 +192,7 @@ impl Watcher {
     }
 }
 
-fn seen(channel: &str, known: &impl Serialize, body: &[u8]) -> Seen {
+fn seen(channel: &str, known: &impl Serialize, body: &[u8]) -> Observation {
     let json = message_json::text(Format::Json, known, body).map_err(|error| Failure::Refused(error.to_string()))?;
     Ok((channel.to_owned(), json))
 }

@@ -31,13 +31,13 @@ const TIMEOUT_MILLIS: i32 = 10_000;
 Exit codes: 0 done, 1 refused or unreachable, 2 wrong usage.")]
 pub struct Channels {
     #[command(subcommand)]
-    command: Command,
+    command: ChannelsCommand,
     #[command(flatten)]
     connection: Connection,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum ChannelsCommand {
     /// List channels and what went through them
     #[command(visible_alias = "l")]
     List {
@@ -128,11 +128,11 @@ impl Channels {
         output::finish(client::run(|runtime| async move {
             let mut client = self.connection.connect(&runtime).await?;
             match &self.command {
-                Command::List { kind, filter } => {
+                ChannelsCommand::List { kind, filter } => {
                     let kinds = kind.as_ref().map_or(&TYPES[..], std::slice::from_ref);
                     list(&mut client, &runtime, &self.connection, kinds, filter).await
                 }
-                Command::Create { channel, kind } => {
+                ChannelsCommand::Create { channel, kind } => {
                     let tags = [("channel_type", kind.name()), ("channel", channel)];
                     manage(&mut client, &runtime, &self.connection.client_id(), "create-channel", &tags).await?;
                     match self.connection.output {
@@ -141,7 +141,7 @@ impl Channels {
                     }
                     Ok(Ending::Done)
                 }
-                Command::Delete { channel, kind, yes } => {
+                ChannelsCommand::Delete { channel, kind, yes } => {
                     delete(&mut client, &runtime, &self.connection, (*kind, channel), *yes).await
                 }
             }

@@ -31,17 +31,17 @@ Exit codes: 0 done, 1 refused or unreachable, 2 wrong usage, 3 nothing was
 received in time.")]
 pub struct Events {
     #[command(subcommand)]
-    command: Command,
+    command: EventsCommand,
     #[command(flatten)]
     connection: Connection,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum EventsCommand {
     #[command(visible_alias = "s")]
-    Send(Send),
+    Send(SendEvent),
     #[command(visible_aliases = ["r", "rec", "subscribe", "sub"])]
-    Receive(Receive),
+    Receive(ReceiveEvents),
     #[command(visible_aliases = ["a", "att", "at"])]
     Attach(Attach),
 }
@@ -54,7 +54,7 @@ enum Command {
   echo hello | kubemq events send orders -
   kubemq events send orders hello --messages 1000 --stream
   tail -f log | kubemq events send log - --lines")]
-struct Send {
+struct SendEvent {
     #[command(flatten)]
     event: EventFlags,
     /// Send them on one stream instead of one call each
@@ -70,7 +70,7 @@ struct Send {
   kubemq events receive orders --messages 1 --timeout 30 --raw
 
 Exit code 3 when --timeout passed before as many came as --messages says.")]
-struct Receive {
+struct ReceiveEvents {
     /// The channel, or a pattern: * stands for one part of a name, > for the rest of it
     channel: String,
     /// Share the events with the other members of this group
@@ -92,18 +92,18 @@ impl Events {
     #[must_use]
     pub fn run(self) -> ExitCode {
         let bodies = match &self.command {
-            Command::Send(send) => send.event.bodies().map(Some),
+            EventsCommand::Send(send) => send.event.bodies().map(Some),
             _ => Ok(None),
         };
         session::run(self.connection, bodies, async |session, bodies| match self.command {
-            Command::Send(send) => send.run(session, bodies.into_iter().flatten()).await,
-            Command::Receive(receive) => receive.run(session).await,
-            Command::Attach(attach) => attach.run(Kind::Events, &session).await,
+            EventsCommand::Send(send) => send.run(session, bodies.into_iter().flatten()).await,
+            EventsCommand::Receive(receive) => receive.run(session).await,
+            EventsCommand::Attach(attach) => attach.run(Kind::Events, &session).await,
         })
     }
 }
 
-impl Send {
+impl SendEvent {
     async fn run(
         &self,
         mut session: Session,
@@ -144,7 +144,7 @@ async fn send_stream(session: &mut Session, events: Vec<proto::Event>) -> Result
     }
 }
 
-impl Receive {
+impl ReceiveEvents {
     async fn run(self, session: Session) -> Result<Ending, Failure> {
         let subscribe = proto::Subscribe {
             subscribe_type_data: SubscribeType::Events.into(),
@@ -180,18 +180,18 @@ impl Receive {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Command {
+    fn parse(line: &str) -> EventsCommand {
         crate::flags::tests::parse::<Events>(line).unwrap().command
     }
 
     #[test]
     fn every_alias_of_the_kubemq_tool_is_understood() {
         for alias in ["receive", "r", "rec", "subscribe", "sub"] {
-            assert!(matches!(parse(&format!("events {alias} a.* -g g")), Command::Receive(_)));
+            assert!(matches!(parse(&format!("events {alias} a.* -g g")), EventsCommand::Receive(_)));
         }
         for alias in ["attach", "a", "att", "at"] {
-            assert!(matches!(parse(&format!("events {alias} all -e x")), Command::Attach(_)));
+            assert!(matches!(parse(&format!("events {alias} all -e x")), EventsCommand::Attach(_)));
         }
-        assert!(matches!(parse("events s a b -m 3 --metadata meta -s"), Command::Send(_)));
+        assert!(matches!(parse("events s a b -m 3 --metadata meta -s"), EventsCommand::Send(_)));
     }
 }

@@ -33,17 +33,17 @@ use crate::spelling;
 Exit codes: 0 done, 1 refused or unreachable, 2 wrong usage, 3 no event came.")]
 pub struct EventsStore {
     #[command(subcommand)]
-    command: Command,
+    command: EventsStoreCommand,
     #[command(flatten)]
     connection: Connection,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum EventsStoreCommand {
     #[command(visible_alias = "s")]
-    Send(Send),
+    Send(StoreEvent),
     #[command(visible_aliases = ["r", "rec", "subscribe", "sub"])]
-    Receive(Receive),
+    Receive(ReceiveStoredEvents),
     #[command(visible_aliases = ["a", "att", "at"])]
     Attach(Attach),
     /// List channels of stored events and what went through them
@@ -62,7 +62,7 @@ enum Command {
   kubemq events_store send orders @order.json --metadata application/json
   echo hello | kubemq events_store send orders -
   kubemq events_store send orders @orders.csv --lines")]
-struct Send {
+struct StoreEvent {
     #[command(flatten)]
     event: EventFlags,
 }
@@ -78,7 +78,7 @@ The broker remembers how far each --client-id, or each --group, came: it goes
 on there, and the start counts only for one that was never here. Without
 --client-id and --group each run is a new reader.
 Exit code 3 when --wait-timeout passed and no event came.")]
-struct Receive {
+struct ReceiveStoredEvents {
     /// The channel
     channel: String,
     /// Share the events with the other members of this group
@@ -139,14 +139,14 @@ impl EventsStore {
     #[must_use]
     pub fn run(self) -> ExitCode {
         let bodies = match &self.command {
-            Command::Send(send) => send.event.bodies().map(Some),
+            EventsStoreCommand::Send(send) => send.event.bodies().map(Some),
             _ => Ok(None),
         };
         session::run(self.connection, bodies, async |mut session, bodies| match self.command {
-            Command::Send(send) => send.run(session, bodies.into_iter().flatten()).await,
-            Command::Receive(receive) => Box::pin(receive.run(session)).await,
-            Command::Attach(attach) => attach.run(Kind::EventsStore, &session).await,
-            Command::List { filter } => {
+            EventsStoreCommand::Send(send) => send.run(session, bodies.into_iter().flatten()).await,
+            EventsStoreCommand::Receive(receive) => Box::pin(receive.run(session)).await,
+            EventsStoreCommand::Attach(attach) => attach.run(Kind::EventsStore, &session).await,
+            EventsStoreCommand::List { filter } => {
                 let Session { client, connection, runtime } = &mut session;
                 channels::list(client, runtime, connection, &[Kind::EventsStore], &filter).await
             }
@@ -154,7 +154,7 @@ impl EventsStore {
     }
 }
 
-impl Send {
+impl StoreEvent {
     async fn run(
         &self,
         mut session: Session,
@@ -178,7 +178,7 @@ impl Send {
     }
 }
 
-impl Receive {
+impl ReceiveStoredEvents {
     async fn run(self, session: Session) -> Result<Ending, Failure> {
         let (start, value) = self.start.position();
         let client_id = match session.connection.client_id().as_str() {
@@ -260,7 +260,7 @@ fn parse_seconds(text: &str) -> Result<i64, String> {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<Command, clap::Error> {
+    fn parse(line: &str) -> Result<EventsStoreCommand, clap::Error> {
         crate::flags::tests::parse::<EventsStore>(line).map(|store| store.command)
     }
 
@@ -276,17 +276,19 @@ mod tests {
         ];
         for (flags, expected) in rows {
             for alias in ["receive", "r", "rec", "subscribe", "sub"] {
-                let Ok(Command::Receive(receive)) = parse(&format!("es {alias} a{flags}")) else { panic!("{flags}") };
+                let Ok(EventsStoreCommand::Receive(receive)) = parse(&format!("es {alias} a{flags}")) else {
+                    panic!("{flags}")
+                };
                 assert_eq!(receive.start.position(), expected, "{flags}");
             }
         }
         assert!(parse("es receive a --start-first --start-last").is_err(), "one start only");
         assert!(parse("es receive a --start-sequence 0").is_err());
         for alias in ["attach", "a", "att", "at"] {
-            assert!(matches!(parse(&format!("es {alias} all -i x")), Ok(Command::Attach(_))));
+            assert!(matches!(parse(&format!("es {alias} all -i x")), Ok(EventsStoreCommand::Attach(_))));
         }
-        assert!(matches!(parse("es l -f a"), Ok(Command::List { filter }) if filter == "a"));
-        assert!(matches!(parse("es s a b -m 3 --metadata x --tag k=v"), Ok(Command::Send(_))));
+        assert!(matches!(parse("es l -f a"), Ok(EventsStoreCommand::List { filter }) if filter == "a"));
+        assert!(matches!(parse("es s a b -m 3 --metadata x --tag k=v"), Ok(EventsStoreCommand::Send(_))));
     }
 
     #[test]

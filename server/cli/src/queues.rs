@@ -39,15 +39,15 @@ const MOST_AT_ONCE: i32 = 1024;
 Exit codes: 0 done, 1 refused or unreachable, 2 wrong usage, 3 no message there.")]
 pub struct Queues {
     #[command(subcommand)]
-    command: Command,
+    command: QueuesCommand,
     #[command(flatten)]
     connection: Connection,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum QueuesCommand {
     #[command(visible_alias = "s")]
-    Send(Send),
+    Send(SendMessage),
     #[command(visible_aliases = ["r", "rec", "subscribe", "sub"])]
     Receive(Receive),
     #[command(visible_alias = "p")]
@@ -73,7 +73,7 @@ enum Command {
   kubemq queues send orders @orders.csv --lines
   kubemq queues send orders hello --delay 60 --expiration 3600
   kubemq queues send orders hello --max-receive 3 --dead-letter-queue dead")]
-struct Send {
+struct SendMessage {
     /// The queue
     channel: String,
     #[command(flatten)]
@@ -137,22 +137,22 @@ impl Queues {
     #[must_use]
     pub fn run(self) -> ExitCode {
         let bodies = match &self.command {
-            Command::Send(send) => send.body.open(send.messages).map(Some),
+            QueuesCommand::Send(send) => send.body.open(send.messages).map(Some),
             _ => Ok(None),
         };
         session::run(self.connection, bodies, async |session, bodies| match self.command {
-            Command::Send(send) => send.run(session, bodies.into_iter().flatten()).await,
-            Command::Receive(receive) => receive.run(&session).await,
-            Command::Peek(peek) => peek.run(session).await,
-            Command::Purge(purge) => purge.run(&session).await,
-            Command::Ack(mut purge) => {
+            QueuesCommand::Send(send) => send.run(session, bodies.into_iter().flatten()).await,
+            QueuesCommand::Receive(receive) => receive.run(&session).await,
+            QueuesCommand::Peek(peek) => peek.run(session).await,
+            QueuesCommand::Purge(purge) => purge.run(&session).await,
+            QueuesCommand::Ack(mut purge) => {
                 purge.yes = true;
                 purge.run(&session).await
             }
-            Command::Info(info) => info.run(&session).await,
-            Command::Delete(delete) => delete.run(&session).await,
-            Command::List(list) => list.run(session).await,
-            Command::Attach(attach) => attach.run(Kind::Queue, &session).await,
+            QueuesCommand::Info(info) => info.run(&session).await,
+            QueuesCommand::Delete(delete) => delete.run(&session).await,
+            QueuesCommand::List(list) => list.run(session).await,
+            QueuesCommand::Attach(attach) => attach.run(Kind::Queue, &session).await,
         })
     }
 }
@@ -167,7 +167,7 @@ impl Session {
     }
 }
 
-impl Send {
+impl SendMessage {
     async fn run(
         self,
         mut session: Session,
@@ -292,16 +292,16 @@ mod tests {
     #[test]
     fn every_alias_of_the_kubemq_tool_is_understood() {
         for alias in ["receive", "r", "rec", "subscribe", "sub"] {
-            assert!(matches!(parse(&format!("queues {alias} a -m 3 -t 5 -w")).command, Command::Receive(_)));
+            assert!(matches!(parse(&format!("queues {alias} a -m 3 -t 5 -w")).command, QueuesCommand::Receive(_)));
         }
-        assert!(matches!(parse("queues s a b -e 1 -d 2 -r 3 -q dead -i 2 -m meta").command, Command::Send(_)));
-        assert!(matches!(parse("queues p a -m 2 -w 1").command, Command::Peek(_)));
-        assert!(matches!(parse("queues ac a -w 1").command, Command::Ack(_)));
-        assert!(matches!(parse("queues purge a -w 1 --yes").command, Command::Purge(_)));
-        assert!(matches!(parse("queues l -f a").command, Command::List(_)));
+        assert!(matches!(parse("queues s a b -e 1 -d 2 -r 3 -q dead -i 2 -m meta").command, QueuesCommand::Send(_)));
+        assert!(matches!(parse("queues p a -m 2 -w 1").command, QueuesCommand::Peek(_)));
+        assert!(matches!(parse("queues ac a -w 1").command, QueuesCommand::Ack(_)));
+        assert!(matches!(parse("queues purge a -w 1 --yes").command, QueuesCommand::Purge(_)));
+        assert!(matches!(parse("queues l -f a").command, QueuesCommand::List(_)));
         for alias in ["attach", "a", "att", "at"] {
             let line = format!("queues {alias} a b -i x -i y -e z");
-            assert!(matches!(parse(&line).command, Command::Attach(_)));
+            assert!(matches!(parse(&line).command, QueuesCommand::Attach(_)));
         }
     }
 

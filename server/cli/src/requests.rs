@@ -53,9 +53,9 @@ pub struct Queries {
 #[derive(Debug, clap::Subcommand)]
 enum CommandsCommand {
     #[command(visible_alias = "s")]
-    Send(Send),
+    Send(SendRequest),
     #[command(visible_aliases = ["r", "rec", "subscribe", "sub"])]
-    Receive(Receive),
+    Receive(ReceiveRequests),
     #[command(visible_aliases = ["a", "att", "at"])]
     Attach(Attach),
 }
@@ -65,14 +65,14 @@ enum QueriesCommand {
     #[command(visible_alias = "s")]
     Send(SendQuery),
     #[command(visible_aliases = ["r", "rec", "subscribe", "sub"])]
-    Receive(Receive),
+    Receive(ReceiveRequests),
     #[command(visible_aliases = ["a", "att", "at"])]
     Attach(Attach),
 }
 
 /// Ask, and print the first answer
 #[derive(Debug, clap::Args)]
-struct Send {
+struct SendRequest {
     /// The channel
     channel: String,
     /// The body: text, @FILE for a file, - for standard input (@@ for a text that begins with @)
@@ -95,7 +95,7 @@ struct Send {
 #[derive(Debug, clap::Args)]
 struct SendQuery {
     #[command(flatten)]
-    send: Send,
+    send: SendRequest,
     /// Take a kept answer to this key, or have the answer kept under it
     #[arg(short, long, value_name = "KEY", default_value = "", hide_default_value = true)]
     cache_key: String,
@@ -108,7 +108,7 @@ struct SendQuery {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Without --auto-response each request is shown and a line is read: y says that
 it was executed, anything else that it was not.")]
-struct Receive {
+struct ReceiveRequests {
     /// The channel, or a pattern: * stands for one part of a name, > for the rest of it
     channel: String,
     /// Share the requests with the other members of this group
@@ -174,8 +174,8 @@ impl RequestKind {
 
 enum Work {
     /// With the key and the life of a kept answer.
-    Send(Send, Option<(String, i32)>),
-    Receive(Receive),
+    Send(SendRequest, Option<(String, i32)>),
+    Receive(ReceiveRequests),
     Attach(Attach),
 }
 
@@ -197,7 +197,7 @@ fn run(kind: RequestKind, work: Work, connection: Connection) -> ExitCode {
     })
 }
 
-impl Send {
+impl SendRequest {
     async fn run(
         self,
         kind: RequestKind,
@@ -252,7 +252,7 @@ impl Send {
     }
 }
 
-impl Receive {
+impl ReceiveRequests {
     async fn run(self, kind: RequestKind, mut session: Session) -> Result<Ending, Failure> {
         let subscribe_type = match kind {
             RequestKind::Command => SubscribeType::Commands,

@@ -16,7 +16,7 @@ use crate::grpc::server as grpc;
 async fn ask(phase: &Phase, path: &str) -> (StatusCode, String) {
     let (_sender, phases) = watch::channel(phase.clone());
     let runtime = Runtime::real();
-    let door = grpc::door(&grpc::Options::default(), (runtime.clone(), Security::open(&runtime)), phases);
+    let door = grpc::door(&grpc::GrpcOptions::default(), (runtime.clone(), Security::open(&runtime)), phases);
     let published = Published { metrics: Arc::new(OnceLock::from(Metrics::for_tests())), ..Published::default() };
     let request = Request::get(path).body(Body::empty()).unwrap();
     let response = routes(door, published, 50_001).oneshot(request).await.unwrap();
@@ -61,7 +61,7 @@ async fn health_and_readiness_follow_the_phase() {
 async fn pages_of_others_have_nothing_done_by_the_browser_of_an_operator() {
     let runtime = Runtime::real();
     let (_sender, phases) = watch::channel(Phase::Starting);
-    let door = grpc::door(&grpc::Options::default(), (runtime.clone(), Security::open(&runtime)), phases);
+    let door = grpc::door(&grpc::GrpcOptions::default(), (runtime.clone(), Security::open(&runtime)), phases);
     let routes = routes(door, Published::default(), 50_001);
     for (origin, is_refused) in [("http://evil.example", true), ("null", true), ("http://localhost:3000", false)] {
         let request = Request::post("/bindings/request").header(header::ORIGIN, origin).body(Body::empty()).unwrap();

@@ -87,13 +87,13 @@ impl Pair {
 }
 
 /// The server's side of TLS on each port.
-pub(super) struct Server {
+pub(super) struct ServerSide {
     grpc: Arc<ServerConfig>,
     rest: Arc<ServerConfig>,
     management: Arc<ServerConfig>,
 }
 
-impl Server {
+impl ServerSide {
     /// Returns the server's side that `texts` describe: certificate, key, and authorities of clients if there are any.
     pub(super) fn read(texts: &[String]) -> Result<Self, CertificateError> {
         let Pair { chain, key, authorities } = Pair::read(texts)?;
@@ -142,14 +142,14 @@ fn build(
 
 /// The server's side of TLS, which may change while connections are open: these go on as they began. Clones are the same.
 #[derive(Clone)]
-pub(crate) struct Tls(Arc<RwLock<Server>>);
+pub(crate) struct Tls(Arc<RwLock<ServerSide>>);
 
 impl Tls {
-    pub(super) fn new(server: Server) -> Self {
+    pub(super) fn new(server: ServerSide) -> Self {
         Self(Arc::new(RwLock::new(server)))
     }
 
-    pub(super) fn replace(&self, server: Server) {
+    pub(super) fn replace(&self, server: ServerSide) {
         *self.0.write() = server;
     }
 

@@ -142,9 +142,9 @@ pub(crate) struct Proof {
 
 /// What protects a node. Clones are the same.
 #[derive(Clone)]
-pub(crate) struct Security(Arc<Inner>);
+pub(crate) struct Security(Arc<SecurityInner>);
 
-struct Inner {
+struct SecurityInner {
     runtime: Runtime,
     tls: Option<Tls>,
     wants_certificates: bool,
@@ -165,7 +165,7 @@ struct Verifier {
 impl Security {
     /// Returns no protection at all.
     pub(crate) fn open(runtime: &Runtime) -> Self {
-        Self(Arc::new(Inner {
+        Self(Arc::new(SecurityInner {
             runtime: runtime.clone(),
             tls: None,
             wants_certificates: false,
@@ -196,7 +196,7 @@ impl Security {
             Some(permissions) => start_policy(permissions, runtime).await?,
             None => Access::default(),
         };
-        Ok(Self(Arc::new(Inner {
+        Ok(Self(Arc::new(SecurityInner {
             runtime: runtime.clone(),
             tls,
             wants_certificates: options
@@ -291,12 +291,12 @@ async fn start_tls(certificates: &Certificates, runtime: &Runtime) -> Result<Tls
     let sources = certificates.sources();
     let what = "the certificate of the server";
     let texts = read(&sources, runtime).await.map_err(|reason| SecurityError::Unreadable { what, reason })?;
-    let tls = Tls::new(certificates::Server::read(&texts)?);
+    let tls = Tls::new(certificates::ServerSide::read(&texts)?);
     if sources.iter().any(|source| matches!(source, Source::File(_))) {
         let held = tls.clone();
         let looked = Looked { what, sources, seen: Some(texts), every: LOOK };
         Reload::start(runtime, looked, move |texts| {
-            held.replace(certificates::Server::read(texts).map_err(|error| error.to_string())?);
+            held.replace(certificates::ServerSide::read(texts).map_err(|error| error.to_string())?);
             Ok(())
         });
     }

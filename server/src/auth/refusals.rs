@@ -18,9 +18,9 @@ const TOLD_EVERY: Duration = Duration::from_secs(10);
 
 /// Callers who were refused. Clones count the same.
 #[derive(Clone)]
-pub struct Refusals(Arc<Inner>);
+pub struct Refusals(Arc<RefusalsInner>);
 
-struct Inner {
+struct RefusalsInner {
     clock: Clock,
     count: AtomicU64,
     slowed: Semaphore,
@@ -31,7 +31,7 @@ struct Inner {
 impl Refusals {
     pub(crate) fn new(clock: Clock) -> Self {
         let slowed = Semaphore::new(MOST_SLOWED);
-        Self(Arc::new(Inner { clock, count: AtomicU64::new(0), slowed, told: Mutex::default() }))
+        Self(Arc::new(RefusalsInner { clock, count: AtomicU64::new(0), slowed, told: Mutex::default() }))
     }
 
     /// Returns how many there were.

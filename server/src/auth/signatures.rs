@@ -95,7 +95,7 @@ impl JwtVerifier for Verifying {
     }
 }
 
-enum Pair {
+enum SigningKey {
     Hmac(hmac::Key),
     Rsa(RsaKeyPair, &'static dyn signature::RsaEncoding),
     Ecdsa(EcdsaKeyPair),
@@ -104,7 +104,7 @@ enum Pair {
 
 struct Signing {
     algorithm: Algorithm,
-    pair: Pair,
+    pair: SigningKey,
 }
 
 impl Signing {
@@ -113,7 +113,7 @@ impl Signing {
         let wrong = |_| new_error(ErrorKind::InvalidKeyFormat);
         let pair = match algorithm.family() {
             AlgorithmFamily::Hmac => match way(algorithm)? {
-                Way::Hmac(algorithm) => Pair::Hmac(hmac::Key::new(algorithm, bytes)),
+                Way::Hmac(algorithm) => SigningKey::Hmac(hmac::Key::new(algorithm, bytes)),
                 _ => return Err(new_error(ErrorKind::InvalidAlgorithm)),
             },
             AlgorithmFamily::Rsa => {
@@ -125,16 +125,16 @@ impl Signing {
                     Algorithm::PS512 => &RSA_PSS_SHA512,
                     _ => &RSA_PKCS1_SHA256,
                 };
-                Pair::Rsa(RsaKeyPair::from_der(bytes).map_err(wrong)?, encoding)
+                SigningKey::Rsa(RsaKeyPair::from_der(bytes).map_err(wrong)?, encoding)
             }
             AlgorithmFamily::Ec => {
                 let curve = match algorithm {
                     Algorithm::ES384 => &ECDSA_P384_SHA384_FIXED_SIGNING,
                     _ => &ECDSA_P256_SHA256_FIXED_SIGNING,
                 };
-                Pair::Ecdsa(EcdsaKeyPair::from_pkcs8(curve, bytes, &SystemRandom::new()).map_err(wrong)?)
+                SigningKey::Ecdsa(EcdsaKeyPair::from_pkcs8(curve, bytes, &SystemRandom::new()).map_err(wrong)?)
             }
-            AlgorithmFamily::Ed => Pair::Ed(Ed25519KeyPair::from_pkcs8_maybe_unchecked(bytes).map_err(wrong)?),
+            AlgorithmFamily::Ed => SigningKey::Ed(Ed25519KeyPair::from_pkcs8_maybe_unchecked(bytes).map_err(wrong)?),
         };
         Ok(Self { algorithm, pair })
     }
@@ -144,16 +144,16 @@ impl Signer<Vec<u8>> for Signing {
     fn try_sign(&self, message: &[u8]) -> std::result::Result<Vec<u8>, Error> {
         let random = SystemRandom::new();
         match &self.pair {
-            Pair::Hmac(key) => Ok(hmac::sign(key, message).as_ref().to_vec()),
-            Pair::Rsa(pair, encoding) => {
+            SigningKey::Hmac(key) => Ok(hmac::sign(key, message).as_ref().to_vec()),
+            SigningKey::Rsa(pair, encoding) => {
                 let mut signature = vec![0; pair.public().modulus_len()];
                 pair.sign(*encoding, &random, message, &mut signature).map_err(|_| Error::new())?;
                 Ok(signature)
             }
-            Pair::Ecdsa(pair) => {
+            SigningKey::Ecdsa(pair) => {
                 pair.sign(&random, message).map(|signed| signed.as_ref().to_vec()).map_err(|_| Error::new())
             }
-            Pair::Ed(pair) => Ok(pair.sign(message).as_ref().to_vec()),
+            SigningKey::Ed(pair) => Ok(pair.sign(message).as_ref().to_vec()),
         }
     }
 }

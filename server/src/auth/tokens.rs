@@ -76,12 +76,12 @@ pub(super) enum Reason {
 /// Keys by which tokens are verified.
 #[derive(Default)]
 pub(super) struct Keys {
-    keys: Vec<Key>,
+    keys: Vec<VerifyingKey>,
     /// The digests of tokens that are genuine, with what they say.
     remembered: Mutex<BTreeMap<[u8; 32], Claims>>,
 }
 
-struct Key {
+struct VerifyingKey {
     /// The name by which tokens may refer to it.
     id: Option<String>,
     algorithms: Vec<Algorithm>,
@@ -130,7 +130,7 @@ impl Keys {
         if !keys.iter().all(is_point) {
             return Err("it is a key for another signature type");
         }
-        let keys = keys.into_iter().map(|key| Key { id: None, algorithms: vec![algorithm], key });
+        let keys = keys.into_iter().map(|key| VerifyingKey { id: None, algorithms: vec![algorithm], key });
         Ok(Self { keys: keys.collect(), ..Self::default() })
     }
 
@@ -147,7 +147,8 @@ impl Keys {
         signatures::provide();
         let set: Set = serde_json::from_str(text).map_err(|_| "it is no set of keys in JSON")?;
         // One that is of no use here spoils no other.
-        let keys = set.keys.into_iter().filter_map(|key| Key::read(serde_json::from_value(key).ok()?, algorithm));
+        let keys =
+            set.keys.into_iter().filter_map(|key| VerifyingKey::read(serde_json::from_value(key).ok()?, algorithm));
         let keys: Vec<_> = keys.take(MOST_KEYS).collect();
         if keys.is_empty() {
             return Err("it has no public key that could verify a token");
@@ -192,7 +193,7 @@ impl Keys {
         if keys.peek().is_none() {
             return Err(unexpected());
         }
-        let is_meant = |key: &&Key| key.id.is_none() || head.kid.is_none() || key.id == head.kid;
+        let is_meant = |key: &&VerifyingKey| key.id.is_none() || head.kid.is_none() || key.id == head.kid;
         let mut keys = keys.filter(is_meant).peekable();
         if keys.peek().is_none() {
             return Err(Reason::UnknownKey);
@@ -206,7 +207,7 @@ impl Keys {
     }
 }
 
-impl Key {
+impl VerifyingKey {
     fn read(jwk: Jwk, wanted: Option<Algorithm>) -> Option<Self> {
         if matches!(jwk.common.public_key_use, Some(PublicKeyUse::Encryption)) {
             return None;

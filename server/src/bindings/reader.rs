@@ -124,12 +124,12 @@ fn delivery(message: QueueMessage) -> Delivery {
 pub(super) struct StoredEvents {
     events: tokio::sync::Mutex<StoredSubscription>,
     written: Written,
-    taken: Mutex<Taken>,
+    taken: Mutex<Progress>,
     clock: Clock,
 }
 
 #[derive(Default)]
-struct Taken {
+struct Progress {
     /// Sequences that were taken, and whether they are settled.
     open: VecDeque<(u64, bool)>,
     /// How many were settled before them.

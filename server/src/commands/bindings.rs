@@ -25,15 +25,15 @@ use crate::config::bindings::Bindings as Configured;
   kubemq bindings pause prices
 
 Exit codes: 0 done, 1 refused or wrong, 2 wrong usage.")]
-pub struct Bindings {
+pub struct BindingsArguments {
     #[command(subcommand)]
-    command: Command,
+    command: BindingsCommand,
     #[command(flatten)]
     management: Management,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum BindingsCommand {
     /// Show all bindings of a broker, and what they do
     #[command(visible_alias = "l")]
     List,
@@ -72,14 +72,14 @@ enum Command {
     },
 }
 
-impl Bindings {
+impl BindingsArguments {
     /// Runs the command and returns the exit code of the process.
     #[must_use]
     pub fn run(self) -> ExitCode {
         let Self { command, management } = self;
         let output = management.output();
         match command {
-            Command::Check { file } => match Configured::of_file(&file) {
+            BindingsCommand::Check { file } => match Configured::of_file(&file) {
                 Ok(bindings) => {
                     output::finish(told(&format!("{}: {} bindings can be used", file.display(), bindings.all.len())))
                 }
@@ -88,14 +88,14 @@ impl Bindings {
                     ExitCode::FAILURE
                 }
             },
-            Command::Kinds { reference: true, .. } => output::finish(told(catalogue::reference().trim_end())),
-            Command::Kinds { kind, .. } => output::finish(kinds(kind.as_deref(), output)),
+            BindingsCommand::Kinds { reference: true, .. } => output::finish(told(catalogue::reference().trim_end())),
+            BindingsCommand::Kinds { kind, .. } => output::finish(kinds(kind.as_deref(), output)),
             command => output::finish(client::run(|runtime| async move { command.ask(&management, &runtime).await })),
         }
     }
 }
 
-impl Command {
+impl BindingsCommand {
     /// Carries out what only a broker that runs can do.
     async fn ask(&self, management: &Management, runtime: &Runtime) -> Result<Ending, Failure> {
         let of = |name: &str, what: &str| {

@@ -26,15 +26,15 @@ comes back the same way. `add` and `replace` are for nodes that the others do
 not name.
 
 Exit codes: 0 done, 1 refused or wrong, 2 wrong usage.")]
-pub struct Cluster {
+pub struct ClusterArguments {
     #[command(subcommand)]
-    command: Command,
+    command: ClusterCommand,
     #[command(flatten)]
     management: Management,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum ClusterCommand {
     /// Show the nodes, who leads, and how far the others are behind
     #[command(visible_alias = "s")]
     Status,
@@ -81,19 +81,19 @@ enum Command {
     },
 }
 
-impl Cluster {
+impl ClusterArguments {
     /// Runs the command and returns the exit code of the process.
     #[must_use]
     pub fn run(self) -> ExitCode {
         let Self { command, management } = self;
-        if let Command::Dev { data, grpc_port, http_port, cluster_port } = command {
+        if let ClusterCommand::Dev { data, grpc_port, http_port, cluster_port } = command {
             return local_cluster::run(&data, (grpc_port, http_port, cluster_port));
         }
         output::finish(client::run(|runtime| async move { command.ask(&management, &runtime).await }))
     }
 }
 
-impl Command {
+impl ClusterCommand {
     async fn ask(self, management: &Management, runtime: &Runtime) -> Result<Ending, Failure> {
         let (what, details, told) = match self {
             Self::Status | Self::Dev { .. } => {

@@ -22,11 +22,11 @@ use crate::reference;
 Exit codes: 0 the configuration can be used, 1 it cannot, 2 wrong usage.")]
 pub struct Configuration {
     #[command(subcommand)]
-    command: Command,
+    command: ConfigCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum ConfigCommand {
     /// Show each key with the value that holds and where it came from
     #[command(visible_alias = "p")]
     Print {
@@ -65,14 +65,14 @@ impl Configuration {
     #[must_use]
     pub fn run(self) -> ExitCode {
         match self.command {
-            Command::Print { settings, output } => match settings.load() {
+            ConfigCommand::Print { settings, output } => match settings.load() {
                 Ok(config) => output::finish(print(&listing(&config), &config.warnings, output)),
                 Err(invalid) => {
                     settings::complain(&invalid);
                     ExitCode::FAILURE
                 }
             },
-            Command::Check { file, settings } => match settings.with_file(file).load() {
+            ConfigCommand::Check { file, settings } => match settings.with_file(file).load() {
                 Ok(config) => {
                     warn(&config.warnings);
                     let place = config.file.unwrap_or_else(|| "without a file, the configuration".to_owned());
@@ -83,10 +83,10 @@ impl Configuration {
                     ExitCode::FAILURE
                 }
             },
-            Command::Example => text(&example()),
-            Command::Reference { page: Some(Page::Configuration) } => text(&reference::configuration()),
-            Command::Reference { page: Some(Page::Limits) } => text(&reference::limits()),
-            Command::Reference { page: None } => {
+            ConfigCommand::Example => text(&example()),
+            ConfigCommand::Reference { page: Some(Page::Configuration) } => text(&reference::configuration()),
+            ConfigCommand::Reference { page: Some(Page::Limits) } => text(&reference::limits()),
+            ConfigCommand::Reference { page: None } => {
                 text(&format!("{}\n{}", reference::configuration(), reference::limits()))
             }
         }

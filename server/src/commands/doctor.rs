@@ -22,7 +22,7 @@ use serde::Serialize;
 
 use self::advice::Free;
 use self::disk_speed::Speed;
-use self::export::Line;
+use self::export::ExportLine;
 use self::files::Files;
 use self::holdings::Holdings;
 use super::settings::{self, Settings};
@@ -155,7 +155,7 @@ async fn write_out(runtime: &Runtime, data: PathBuf, channels: Vec<String>) -> R
                 if !wanted(item.channel) {
                     return Ok(());
                 }
-                let line = Line::new(&item);
+                let line = ExportLine::new(&item);
                 let count = if line.is_readable() { &mut written } else { &mut unreadable };
                 *count += 1;
                 output::json(&line)

@@ -62,13 +62,13 @@ enum Command {
     #[command(visible_aliases = ["channel", "ch"])]
     Channels(channels::Channels),
     #[command(visible_aliases = ["binding", "b"])]
-    Bindings(bindings::Bindings),
-    Cluster(cluster::Cluster),
+    Bindings(bindings::BindingsArguments),
+    Cluster(cluster::ClusterArguments),
     Ping(ping::Ping),
     Bench(bench::Bench),
     Config(config::Configuration),
     Doctor(doctor::Doctor),
-    Tls(tls::Tls),
+    Tls(tls::TlsArguments),
     Token(token::Token),
     Completion(completion::Completion),
     Man(man::Man),

@@ -17,14 +17,14 @@ const SECRET: usize = 32;
 
 /// Make certificates for trying out TLS
 #[derive(Debug, clap::Args)]
-pub struct Tls {
+pub struct TlsArguments {
     #[command(subcommand)]
-    command: Command,
+    command: TlsCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
-    Create(Create),
+enum TlsCommand {
+    Create(CreateCertificates),
 }
 
 /// Make an authority, a certificate for the server, and a configuration with them
@@ -45,7 +45,7 @@ With --client the server asks clients for certificates: server.yaml says so if
 it is made now. A certificate is for one ClientID.
 
 Exit codes: 0 they are made, 1 they could not be, 2 wrong usage.")]
-struct Create {
+struct CreateCertificates {
     /// Where the files go
     #[arg(long, value_name = "DIR", default_value = "tls")]
     directory: PathBuf,
@@ -57,16 +57,16 @@ struct Create {
     client: Vec<String>,
 }
 
-impl Tls {
+impl TlsArguments {
     /// Runs the command and returns the exit code of the process.
     #[must_use]
     pub fn run(self) -> ExitCode {
-        let Command::Create(create) = self.command;
+        let TlsCommand::Create(create) = self.command;
         output::finish(create.run())
     }
 }
 
-impl Create {
+impl CreateCertificates {
     fn run(self) -> Result<Ending, Failure> {
         for name in &self.client {
             let is_file = name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.@".contains(letter));
@@ -188,7 +188,7 @@ mod tests {
 
     fn create(directory: &Path, client: &[&str]) -> Result<Ending, Failure> {
         let client = client.iter().map(|name| (*name).to_owned()).collect();
-        Create { directory: directory.to_owned(), host: vec!["broker.example".to_owned()], client }.run()
+        CreateCertificates { directory: directory.to_owned(), host: vec!["broker.example".to_owned()], client }.run()
     }
 
     #[test]

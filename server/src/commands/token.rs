@@ -15,12 +15,12 @@ use crate::auth::{Grant, Signed, Source, issue};
 #[derive(Debug, clap::Args)]
 pub struct Token {
     #[command(subcommand)]
-    command: Command,
+    command: TokenCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
-    Create(Create),
+enum TokenCommand {
+    Create(CreateToken),
 }
 
 /// Make a token for one client and print it
@@ -35,7 +35,7 @@ Key, signature type, audience and issuer are those of the server's
 configuration. Where it has a public key, --key-file names the private one.
 
 Exit codes: 0 it is printed, 1 it could not be made, 2 wrong usage.")]
-struct Create {
+struct CreateToken {
     /// The client that the token is for: the only ClientID that its bearer may state
     name: String,
     /// How long it holds, such as 90s, 12h or 30d
@@ -55,12 +55,12 @@ impl Token {
     /// Runs the command and returns the exit code of the process.
     #[must_use]
     pub fn run(self) -> ExitCode {
-        let Command::Create(create) = self.command;
+        let TokenCommand::Create(create) = self.command;
         output::finish(create.run())
     }
 }
 
-impl Create {
+impl CreateToken {
     fn run(self) -> Result<Ending, Failure> {
         let name = self.name.trim();
         if name.is_empty() {

@@ -15,7 +15,9 @@ use super::bindings::Bindings;
 use super::key::{Key, Value};
 use super::keys;
 use super::load::{Origin, Problem, Raw};
-use super::{Api, Config, Grpc, Invalid, LogFormat, Logging, Memory, Rest, Setting, cluster, retention, security};
+use super::{
+    Api, Config, Grpc, Invalid, LogFormat, Logging, Memory, RestListener, Setting, cluster, retention, security,
+};
 use crate::auth::{self, Origins};
 use crate::rest;
 
@@ -104,13 +106,13 @@ impl Checked {
         if self.text(key) == "strict" { Manner::Strict } else { Manner::Lenient }
     }
 
-    fn rest(&self) -> Rest {
+    fn rest(&self) -> RestListener {
         let port = self.settings.iter().find(|setting| setting.key.name == keys::REST_PORT.name);
-        Rest {
+        RestListener {
             enable: self.text(&keys::REST_ENABLE) == "true",
             address: self.address(&keys::GRPC_BIND, &keys::REST_PORT),
             is_asked_for: port.is_some_and(|setting| setting.origin != Origin::Default),
-            options: rest::Options {
+            options: rest::RestOptions {
                 body_limit: self.size(&keys::REST_BODY),
                 read_timeout: Duration::from_secs(60),
                 write_timeout: Duration::from_secs(60),
@@ -247,7 +249,7 @@ mod tests {
         assert_eq!(config.grpc.address.to_string(), "[::]:50000");
         assert_eq!(config.api.address.to_string(), "[::]:8080");
         assert_eq!(config.grpc.body_limit, 104_857_600);
-        assert_eq!(config.grpc.version, crate::grpc::server::Options::default().version);
+        assert_eq!(config.grpc.version, crate::grpc::server::GrpcOptions::default().version);
         assert_eq!((config.subscriptions, config.compatibility), (Manner::default(), Manner::default()));
         assert_eq!(config.queue, QueueLimits::default());
         assert_eq!(config.live, live::Limits::default());

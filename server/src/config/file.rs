@@ -140,7 +140,7 @@ pub(super) fn yaml_value(text: &str) -> Result<Tree, String> {
             _ => return Err("this is not valid YAML: there is more than one document in it".to_owned()),
         }
     }
-    number_lines(&mut whole, &mut Lines { text, at: 0, line: 1 });
+    number_lines(&mut whole, &mut LineSearch { text, at: 0, line: 1 });
     Ok(whole)
 }
 
@@ -283,13 +283,13 @@ impl<'de> Visitor<'de> for Read<'_> {
 }
 
 /// Where the search for the lines of keys is in a text: keys come in the order in which they stand there.
-struct Lines<'a> {
+struct LineSearch<'a> {
     text: &'a str,
     at: usize,
     line: usize,
 }
 
-impl Lines<'_> {
+impl LineSearch<'_> {
     /// Returns the line of the next key `name`, or where the search is when it is written in another way.
     fn next(&mut self, name: &str) -> usize {
         let rest = &self.text[self.at..];
@@ -308,7 +308,7 @@ impl Lines<'_> {
     }
 }
 
-fn number_lines(tree: &mut Tree, lines: &mut Lines<'_>) {
+fn number_lines(tree: &mut Tree, lines: &mut LineSearch<'_>) {
     match tree {
         Tree::Section(entries) => {
             for entry in entries {

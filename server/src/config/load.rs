@@ -118,13 +118,13 @@ pub(super) fn load(sources: &Sources) -> Raw {
 
 impl Raw {
     fn take_file(&mut self, name: &str, tree: &Tree) {
-        let mut keys = Keys::default();
+        let mut keys = FileKeys::default();
         keys.gather("", tree);
         for (path, [first, second]) in keys.repeated {
             self.problem(name, &path, format!("is given twice, in lines {first} and {second}"));
         }
         let mut found = keys.found;
-        found.retain(|_, Found { path, line, tree }| {
+        found.retain(|_, FileValue { path, line, tree }| {
             let is_text = ![&*path, &tree.text()].into_iter().any(|text| text.contains('\u{fffd}'));
             if !is_text {
                 self.problem(name, path, format!("is not in UTF-8 in line {line}, save the file in that encoding"));
@@ -135,18 +135,18 @@ impl Raw {
             // The first that is given wins, the others are known all the same.
             for path in key.paths().collect::<Vec<_>>().into_iter().rev() {
                 match found.remove(&path.to_ascii_lowercase()) {
-                    Some(Found { path, tree: Tree::Section(_), .. }) => {
+                    Some(FileValue { path, tree: Tree::Section(_), .. }) => {
                         let wanted = if key.is_list() { "a list" } else { "one value" };
                         self.problem(name, &path, format!("is {wanted}, not a section"));
                     }
-                    Some(Found { tree, .. }) => {
+                    Some(FileValue { tree, .. }) => {
                         self.values.insert(key.name, Given { tree, origin: Origin::File(name.to_owned()) });
                     }
                     None => {}
                 }
             }
         }
-        for Found { path, line, .. } in found.into_values() {
+        for FileValue { path, line, .. } in found.into_values() {
             if legacy::is_known(&path) {
                 self.has_no_effect(&path, name);
             } else {
@@ -178,7 +178,7 @@ impl Raw {
 }
 
 /// A key of a file with what was given for it.
-struct Found {
+struct FileValue {
     path: String,
     line: usize,
     tree: Tree,
@@ -186,14 +186,14 @@ struct Found {
 
 /// The keys of a file, by their paths in small letters.
 #[derive(Default)]
-struct Keys {
-    found: BTreeMap<String, Found>,
+struct FileKeys {
+    found: BTreeMap<String, FileValue>,
     /// The first line of everything that has a name, sections too.
     lines: BTreeMap<String, usize>,
     repeated: Vec<(String, [usize; 2])>,
 }
 
-impl Keys {
+impl FileKeys {
     /// Collects what stands in `tree`, which is found at `path`. What has no value was not given.
     fn gather(&mut self, path: &str, tree: &Tree) {
         let Tree::Section(entries) = tree else { return };
@@ -212,7 +212,7 @@ impl Keys {
                 Tree::Nothing => false,
             };
             if is_given {
-                self.found.insert(lower, Found { path, line: *line, tree: tree.clone() });
+                self.found.insert(lower, FileValue { path, line: *line, tree: tree.clone() });
             } else {
                 self.gather(&path, tree);
             }
@@ -295,7 +295,7 @@ fn is_named_like_ours(path: &Path) -> bool {
 
 /// Returns whether a file has a key of ours, well or nearly well spelt, or nothing at all.
 fn is_ours(tree: &Tree) -> bool {
-    let mut keys = Keys::default();
+    let mut keys = FileKeys::default();
     keys.gather("", tree);
     let names = || keys::all().flat_map(|key| key.paths());
     let is_ours = |path: &String| names().any(|name| likeness(path, name) >= OURS);

@@ -57,7 +57,7 @@ pub struct Config {
     /// The gRPC interface.
     pub grpc: Grpc,
     /// The REST interface.
-    pub rest: Rest,
+    pub rest: RestListener,
     /// The HTTP interface.
     pub api: Api,
     /// Log lines.
@@ -109,7 +109,7 @@ pub struct Api {
 
 /// The REST interface.
 #[derive(Clone, Debug)]
-pub struct Rest {
+pub struct RestListener {
     /// Whether it is there.
     pub enable: bool,
     /// Where it listens.
@@ -117,7 +117,7 @@ pub struct Rest {
     /// Whether somebody named its port, so that the node does not start without it.
     pub is_asked_for: bool,
     /// How it is set up.
-    pub options: rest::Options,
+    pub options: rest::RestOptions,
 }
 
 /// Log lines.

@@ -68,22 +68,22 @@ impl Ingest {
     /// Takes the bytes of a message, once there are so many.
     pub(crate) async fn take(self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         let units = u32::try_from(bytes.div_ceil(UNIT).min(self.0.total)).unwrap_or(u32::MAX);
-        let _waiting = Waiting::count(&self.0);
+        let _waiting = WaitingCall::count(&self.0);
         Arc::clone(&self.0.units).acquire_many_owned(units).await.ok()
     }
 }
 
 /// One call that waits for bytes.
-struct Waiting(Arc<Budget>);
+struct WaitingCall(Arc<Budget>);
 
-impl Waiting {
+impl WaitingCall {
     fn count(budget: &Arc<Budget>) -> Self {
         budget.waiting.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(budget))
     }
 }
 
-impl Drop for Waiting {
+impl Drop for WaitingCall {
     fn drop(&mut self) {
         self.0.waiting.fetch_sub(1, Ordering::Relaxed);
     }

@@ -22,7 +22,7 @@ async fn guarded(runtime: &Runtime) -> Arc<Door> {
     let tokens = Some(Tokens { key, signed, rules: Rules::default() });
     let security = Security::start(&Options { tokens, ..Options::default() }, runtime).await.unwrap();
     let (_, phases) = watch::channel(Phase::Starting);
-    grpc::door(&grpc::Options::default(), (runtime.clone(), security), phases)
+    grpc::door(&grpc::GrpcOptions::default(), (runtime.clone(), security), phases)
 }
 
 #[tokio::test]
@@ -59,8 +59,12 @@ async fn strangers_reach_no_method_of_grpc_but_those_that_are_for_them() {
 async fn strangers_reach_no_route_but_health_and_readiness() {
     let door = guarded(&Runtime::real()).await;
     let second = std::time::Duration::from_secs(1);
-    let options =
-        rest::Options { body_limit: 1 << 20, read_timeout: second, write_timeout: second, origins: Origins::default() };
+    let options = rest::RestOptions {
+        body_limit: 1 << 20,
+        read_timeout: second,
+        write_timeout: second,
+        origins: Origins::default(),
+    };
     let rest = rest::routes(Arc::clone(&door), options);
     let management = admin::routes(door, Published::default(), 50_000);
     let of_rest = rest::calls().map(|(path, ..)| path).into_iter().chain(["/none"]).map(|path| (&rest, path, false));

@@ -14,9 +14,12 @@ use crate::door::Door;
 /// Answers that may wait for the connection: each may hold many messages.
 const ANSWERS: usize = 4;
 
-type Answers = WithMessages<QueuesDownstreamResponse>;
+type DownstreamAnswers = WithMessages<QueuesDownstreamResponse>;
 
-pub(crate) fn open(door: &Arc<Door>, mut request: Request<Streaming<QueuesDownstreamRequest>>) -> Answer<Answers> {
+pub(crate) fn open(
+    door: &Arc<Door>,
+    mut request: Request<Streaming<QueuesDownstreamRequest>>,
+) -> Answer<DownstreamAnswers> {
     let (session, durations) = (reader(&mut request)?, Arc::clone(&door.durations.downstream));
     let requests = watched(request.into_inner(), &session.caller);
     let drive = |answers| async move { downstream::serve(&session, requests, answers, durations).await };

@@ -15,10 +15,10 @@ use tonic::codegen::http::HeaderMap;
 /// The body of an answer until its caller's token ends.
 pub(super) struct Expiring {
     body: Body,
-    end: End,
+    end: Expiry,
 }
 
-enum End {
+enum Expiry {
     /// Most answers are written at once and need no timer.
     At(Instant, Clock),
     Waiting(BoxFuture<'static, ()>),
@@ -27,7 +27,7 @@ enum End {
 
 impl Expiring {
     pub(super) fn new(body: Body, until: Instant, clock: Clock) -> Self {
-        Self { body, end: End::At(until, clock) }
+        Self { body, end: Expiry::At(until, clock) }
     }
 }
 
@@ -36,19 +36,19 @@ impl HttpBody for Expiring {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if let End::Over = self.end {
+        if let Expiry::Over = self.end {
             return Poll::Ready(None);
         }
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
             return Poll::Ready(frame);
         }
-        if let End::At(until, clock) = &self.end {
-            self.end = End::Waiting(clock.sleep_until(*until));
+        if let Expiry::At(until, clock) = &self.end {
+            self.end = Expiry::Waiting(clock.sleep_until(*until));
         }
-        if let End::Waiting(end) = &mut self.end {
+        if let Expiry::Waiting(end) = &mut self.end {
             ready!(end.as_mut().poll(cx));
         }
-        self.end = End::Over;
+        self.end = Expiry::Over;
         // Whatever serves the stream learns that nobody reads it any more.
         self.body = Body::empty();
         let mut trailers = HeaderMap::new();
@@ -57,7 +57,7 @@ impl HttpBody for Expiring {
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(self.end, End::Over) || self.body.is_end_stream()
+        matches!(self.end, Expiry::Over) || self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

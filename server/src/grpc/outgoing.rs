@@ -76,12 +76,12 @@ impl<T> Stream for Outgoing<T> {
 pub(crate) struct Unwritten(Arc<Mutex<Share>>);
 
 /// Bytes of answers with messages, and the memory that they take until they are written.
-struct Kept {
+struct AnswerBytes {
     bytes: Bytes,
     _share: Share,
 }
 
-impl AsRef<[u8]> for Kept {
+impl AsRef<[u8]> for AnswerBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -95,7 +95,7 @@ impl Unwritten {
     /// Has `bytes`, in which are all answers so far, keep their memory until nobody needs them any more.
     pub(crate) fn keep_with(&self, bytes: Bytes) -> Bytes {
         let share = std::mem::take(&mut *self.0.lock());
-        if share.is_empty() { bytes } else { Bytes::from_owner(Kept { bytes, _share: share }) }
+        if share.is_empty() { bytes } else { Bytes::from_owner(AnswerBytes { bytes, _share: share }) }
     }
 }
 

@@ -14,9 +14,12 @@ use crate::door::Door;
 /// Answers that may wait for the connection: one message and small ones.
 const ANSWERS: usize = 4;
 
-type Answers = WithMessages<StreamQueueMessagesResponse>;
+type QueueStreamAnswers = WithMessages<StreamQueueMessagesResponse>;
 
-pub(crate) fn open(door: &Arc<Door>, mut request: Request<Streaming<StreamQueueMessagesRequest>>) -> Answer<Answers> {
+pub(crate) fn open(
+    door: &Arc<Door>,
+    mut request: Request<Streaming<StreamQueueMessagesRequest>>,
+) -> Answer<QueueStreamAnswers> {
     let (session, durations) = (reader(&mut request)?, Arc::clone(&door.durations.queue_stream));
     let requests = watched(request.into_inner(), &session.caller);
     let drive = |answers| async move { queue_stream::serve(&session, requests, answers, durations).await };

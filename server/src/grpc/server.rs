@@ -58,7 +58,7 @@ const CLOSE: Duration = Duration::from_secs(2);
 
 /// How the server is set up.
 #[derive(Clone)]
-pub struct Options {
+pub struct GrpcOptions {
     /// The largest request or answer, in bytes.
     pub max_message_bytes: usize,
     /// What requests pay for before they are buffered.
@@ -73,7 +73,7 @@ pub struct Options {
     pub version: String,
 }
 
-impl Default for Options {
+impl Default for GrpcOptions {
     fn default() -> Self {
         Self {
             max_message_bytes: 100 * 1024 * 1024,
@@ -106,7 +106,7 @@ pub enum ServeError {
 /// [`ServeError`] when the server could not be set up or its listener failed.
 pub async fn serve(
     listener: TcpListener,
-    options: Options,
+    options: GrpcOptions,
     runtime: Runtime,
     phase: watch::Receiver<Phase>,
 ) -> Result<(), ServeError> {
@@ -118,7 +118,7 @@ pub async fn serve(
 
 /// Returns the door through which clients come in, to be shared with other interfaces.
 pub(crate) fn door(
-    options: &Options,
+    options: &GrpcOptions,
     (runtime, security): (Runtime, Security),
     phase: watch::Receiver<Phase>,
 ) -> Arc<Door> {
@@ -132,7 +132,7 @@ pub(crate) fn door(
 }
 
 /// Serves as [`serve`] does, and closes `door` when the node stops.
-pub(crate) async fn serve_through(incoming: Incoming, options: Options, door: Arc<Door>) -> Result<(), ServeError> {
+pub(crate) async fn serve_through(incoming: Incoming, options: GrpcOptions, door: Arc<Door>) -> Result<(), ServeError> {
     let clock = door.runtime.clock.clone();
     let service = KubemqServer::new(Service { door: Arc::clone(&door) })
         .max_decoding_message_size(options.max_message_bytes)

@@ -20,13 +20,13 @@ use tonic::body::Body;
 
 /// The frames of one subscription. Dropping it ends the subscription.
 pub(crate) struct Frames {
-    source: Source,
+    source: FrameSource,
     signal: Stop,
     stop: Option<BoxFuture<'static, ()>>,
 }
 
 /// Where they come from.
-enum Source {
+enum FrameSource {
     Live(Subscription),
     Stored(StoredSubscription),
 }
@@ -34,16 +34,16 @@ enum Source {
 impl Frames {
     /// Streams a subscription to what is not stored, until `stop` is raised.
     pub(crate) fn live(subscription: Subscription, stop: Stop) -> Self {
-        Self::new(Source::Live(subscription), stop)
+        Self::new(FrameSource::Live(subscription), stop)
     }
 
     /// Returns the response that streams a subscription to stored events, until `stop` is raised.
     pub(crate) fn stored(subscription: StoredSubscription, stop: Stop) -> (Self, Option<Written>) {
         let written = subscription.written();
-        (Self::new(Source::Stored(subscription), stop), Some(written))
+        (Self::new(FrameSource::Stored(subscription), stop), Some(written))
     }
 
-    fn new(source: Source, stop: Stop) -> Self {
+    fn new(source: FrameSource, stop: Stop) -> Self {
         let signal = stop.clone();
         Self { source, signal, stop: Some(Box::pin(async move { stop.raised().await })) }
     }
@@ -55,13 +55,13 @@ impl Stream for Frames {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
         let frame = match &mut this.source {
-            Source::Live(subscription) => match subscription.poll_next(cx) {
+            FrameSource::Live(subscription) => match subscription.poll_next(cx) {
                 Poll::Ready(Some(frame)) => Poll::Ready(Ok(frame)),
                 Poll::Ready(None) | Poll::Pending => Poll::Pending,
             },
             // Of these there may be more for a long time.
-            Source::Stored(_) if this.signal.is_raised() => Poll::Pending,
-            Source::Stored(subscription) => subscription.poll_next(cx).map_err(Status::from),
+            FrameSource::Stored(_) if this.signal.is_raised() => Poll::Pending,
+            FrameSource::Stored(subscription) => subscription.poll_next(cx).map_err(Status::from),
         };
         if let Poll::Ready(frame) = frame {
             return Poll::Ready(Some(frame));

@@ -12,9 +12,12 @@ use crate::door::Door;
 /// Answers that may wait for the connection.
 const ANSWERS: usize = 1024;
 
-type Answers = Outgoing<kubemq_proto::kubemq::QueuesUpstreamResponse>;
+type UpstreamAnswers = Outgoing<kubemq_proto::kubemq::QueuesUpstreamResponse>;
 
-pub(crate) fn open(door: &Arc<Door>, mut request: Request<Streaming<QueuesUpstreamRequest>>) -> Answer<Answers> {
+pub(crate) fn open(
+    door: &Arc<Door>,
+    mut request: Request<Streaming<QueuesUpstreamRequest>>,
+) -> Answer<UpstreamAnswers> {
     let (session, durations) = (session(&mut request)?, Arc::clone(&door.durations.upstream));
     let requests = request.into_inner();
     let drive = |answers| async move { upstream::serve(&session, requests, answers, durations).await };

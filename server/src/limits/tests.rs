@@ -287,7 +287,7 @@ fn read(is: &str) -> Option<u64> {
 #[test]
 fn values_are_those_of_the_sources() {
     for limit in LIMITS {
-        if let Value::Fixed { place: (file, name), is } = limit.value {
+        if let BoundValue::Fixed { place: (file, name), is } = limit.value {
             let text = source(file);
             let expression = expression(&text, name).unwrap_or_else(|| panic!("there is no {name} in {file}"));
             let value = evaluate(&text, &expression);
@@ -300,7 +300,7 @@ fn values_are_those_of_the_sources() {
 fn every_constant_that_may_be_a_bound_is_listed_or_named_as_something_else() {
     let mut listed: BTreeSet<(String, String)> = BTreeSet::new();
     for limit in LIMITS {
-        if let Value::Fixed { place: (file, name), .. } = limit.value {
+        if let BoundValue::Fixed { place: (file, name), .. } = limit.value {
             assert!(listed.insert((file.to_owned(), name.to_owned())), "{name} of {file} is listed twice");
         }
     }
@@ -358,8 +358,8 @@ fn every_key_that_bounds_is_listed() {
     let listed: Vec<&str> = LIMITS
         .iter()
         .filter_map(|limit| match limit.value {
-            Value::Configured(key) => Some(key.name),
-            Value::Fixed { .. } => None,
+            BoundValue::Configured(key) => Some(key.name),
+            BoundValue::Fixed { .. } => None,
         })
         .collect();
     for key in keys::all() {

@@ -13,10 +13,10 @@ use prometheus::proto::{MetricFamily, MetricType};
 use super::families::{family, histogram, metric};
 
 /// The end of a name, what it means, whether it only grows, and the number.
-type Row = (&'static str, &'static str, MetricType, fn(&Status) -> u64);
+type BindingMetric = (&'static str, &'static str, MetricType, fn(&Status) -> u64);
 
 /// What is told of each binding.
-const ROWS: [Row; 9] = [
+const ROWS: [BindingMetric; 9] = [
     ("requests_count", "requests to the target", MetricType::COUNTER, |of| of.numbers.requests.0),
     ("requests_volume", "bytes of their data", MetricType::COUNTER, |of| of.numbers.requests.1),
     ("responses_count", "answers of the target", MetricType::COUNTER, |of| of.numbers.responses.0),

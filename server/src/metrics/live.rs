@@ -16,7 +16,7 @@ pub(super) struct LiveNumbers {
 }
 
 /// What is shown of a channel.
-struct Row {
+struct ChannelMetric {
     name: &'static str,
     help: &'static str,
     kind: MetricType,
@@ -30,15 +30,15 @@ pub(super) const ERRORS: &str = "kubemq_errors_count";
 pub(super) const ERRORS_HELP: &str = "counts errors per node,type,side,channel: requests that nobody answered in time \
                                       or executed, and, without a channel, messages and requests that were refused";
 
-const ROWS: [Row; 2] = [
-    Row {
+const ROWS: [ChannelMetric; 2] = [
+    ChannelMetric {
         name: "kubemq_clients_count",
         help: "holds amount of connected clients per node,type,side,channel: subscriptions, by channel or pattern",
         kind: MetricType::GAUGE,
         side: "receive",
         read: |counted| counted.subscribers,
     },
-    Row {
+    ChannelMetric {
         name: "kubemq_subscribers_dropped_total",
         help: "copies of messages that did not fit into a subscriber's queue",
         kind: MetricType::COUNTER,

@@ -14,7 +14,7 @@ use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
 
-use super::secret::Keys;
+use super::secret::PeerTls;
 use crate::auth::{Pair, cryptography};
 
 /// Knows nodes by who signed their certificates.
@@ -109,7 +109,7 @@ impl ClientCertVerifier for Nodes {
 }
 
 /// Returns what a node with these texts proves and asks for: its certificate, the key, and the authorities of the cluster.
-pub(super) fn keys(texts: &[String]) -> Result<Keys, String> {
+pub(super) fn keys(texts: &[String]) -> Result<PeerTls, String> {
     let Pair { chain, key, authorities } = Pair::read(texts).map_err(|error| error.to_string())?;
     let provider = Arc::new(cryptography());
     let nodes = Arc::new(Nodes { authorities, algorithms: provider.signature_verification_algorithms });
@@ -128,5 +128,5 @@ pub(super) fn keys(texts: &[String]) -> Result<Keys, String> {
         .with_client_auth_cert(chain, key)
         .map_err(unusable)?;
     let proof = "certificates of the cluster's authority";
-    Ok(Keys { acceptor: Arc::new(server).into(), connector: Arc::new(client).into(), proof })
+    Ok(PeerTls { acceptor: Arc::new(server).into(), connector: Arc::new(client).into(), proof })
 }

@@ -208,9 +208,9 @@ pub(super) fn welcome(node: &Endpoint) -> Welcome {
 
 /// Takes newcomers in, one at a time, while this node leads.
 #[derive(Clone, Default)]
-pub(super) struct Admission(Arc<Mutex<()>>);
+pub(super) struct MemberAdmission(Arc<Mutex<()>>);
 
-impl Admission {
+impl MemberAdmission {
     /// Takes a newcomer in, in the place of the member that had its address, and of `replaces`; without one, as a further
     /// member. It has most of the log before it has a vote, unless it is to have none.
     ///

@@ -10,7 +10,7 @@ use kubemq_raft::{Error, Member, Node, Status};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::forming::{self, Admission, Plan};
+use super::forming::{self, MemberAdmission, Plan};
 use super::roster::Roster;
 use super::sockets::Sockets;
 use super::versions::PAUSES_BINDINGS;
@@ -61,7 +61,7 @@ pub struct Members {
     node: Node,
     plan: Plan,
     sockets: Arc<Sockets>,
-    admission: Admission,
+    admission: MemberAdmission,
     roster: Arc<Roster>,
     /// The bindings of this node, once they run.
     engine: Arc<OnceLock<Arc<Engine>>>,
@@ -71,7 +71,14 @@ impl Members {
     /// Returns the members as `node` knows them, which is one of `plan`.
     #[must_use]
     pub fn new(node: Node, plan: Plan, sockets: Arc<Sockets>) -> Self {
-        Self { node, plan, sockets, admission: Admission::default(), roster: Arc::default(), engine: Arc::default() }
+        Self {
+            node,
+            plan,
+            sockets,
+            admission: MemberAdmission::default(),
+            roster: Arc::default(),
+            engine: Arc::default(),
+        }
     }
 
     /// Lets the other members pause and resume the bindings of this node.

@@ -20,10 +20,10 @@ const FIRST: Duration = Duration::from_secs(2);
 
 /// Who is at work, as this node knows it.
 #[derive(Default)]
-pub(super) struct Roster(Mutex<Inner>);
+pub(super) struct Roster(Mutex<RosterState>);
 
 #[derive(Default)]
-struct Inner {
+struct RosterState {
     /// What the last leader said.
     heard: BTreeSet<u64>,
     /// The term in which this node leads, and since when it has counted who asks.

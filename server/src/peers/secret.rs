@@ -53,18 +53,18 @@ pub enum Protection {
 
 /// What nodes prove to each other. Clones are the same.
 #[derive(Clone)]
-pub struct Secret(Option<Arc<RwLock<Keys>>>);
+pub struct Secret(Option<Arc<RwLock<PeerTls>>>);
 
 /// What a node shows, and what it asks for.
 #[derive(Clone)]
-pub(super) struct Keys {
+pub(super) struct PeerTls {
     pub(super) acceptor: TlsAcceptor,
     pub(super) connector: TlsConnector,
     /// By what they know each other, in words.
     pub(super) proof: &'static str,
 }
 
-impl Keys {
+impl PeerTls {
     /// Says what it means where the other end proved nothing, or took this one's proof for none.
     fn explain(&self, error: io::Error) -> io::Error {
         if error.kind() != io::ErrorKind::InvalidData {
@@ -157,7 +157,7 @@ impl Secret {
         Ok(Secured::Tls(Box::new(accepted.map_err(|error| keys.explain(error))?.into())))
     }
 
-    fn keys(&self) -> Option<Keys> {
+    fn keys(&self) -> Option<PeerTls> {
         self.0.as_ref().map(|keys| keys.read().clone())
     }
 }
@@ -168,7 +168,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-fn keys(text: &str, cluster: &str) -> Result<Keys, Box<dyn std::error::Error + Send + Sync>> {
+fn keys(text: &str, cluster: &str) -> Result<PeerTls, Box<dyn std::error::Error + Send + Sync>> {
     let mut seed = [0; 32];
     let salt = format!("kubemq peers of {cluster}");
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ROUNDS, salt.as_bytes(), text.as_bytes(), &mut seed);
@@ -199,7 +199,7 @@ fn keys(text: &str, cluster: &str) -> Result<Keys, Box<dyn std::error::Error + S
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, private())?;
     let proof = "the secret of the cluster";
-    Ok(Keys { acceptor: Arc::new(server).into(), connector: Arc::new(client).into(), proof })
+    Ok(PeerTls { acceptor: Arc::new(server).into(), connector: Arc::new(client).into(), proof })
 }
 
 /// A connection between two nodes.

@@ -37,15 +37,15 @@ pub struct Sockets {
     secret: Secret,
     versions: Versions,
     runtime: Runtime,
-    kept: Mutex<Kept>,
+    kept: Mutex<IdleConnections>,
     early: watch::Sender<Option<Welcome>>,
 }
 
 /// Connections for calls that are not in use, by the node and its address.
-type Kept = BTreeMap<(u64, Arc<str>), Vec<Line>>;
+type IdleConnections = BTreeMap<(u64, Arc<str>), Vec<PeerConnection>>;
 
 /// A connection after the greetings.
-struct Line {
+struct PeerConnection {
     reader: BufReader<ReadHalf<Secured>>,
     writer: BufWriter<WriteHalf<Secured>>,
 }
@@ -111,17 +111,17 @@ impl Sockets {
         Hello { version: self.versions.own(), cluster, expects, newcomer: None, change: None, purpose }
     }
 
-    async fn reach(&self, peer: &Peer, purpose: Purpose) -> Result<Line, PeerError> {
+    async fn reach(&self, peer: &Peer, purpose: Purpose) -> Result<PeerConnection, PeerError> {
         Ok(self.connect(&peer.address, self.hello(peer.id, purpose)).await?.0)
     }
 
-    async fn connect(&self, address: &str, hello: Hello) -> Result<(Line, Welcome), PeerError> {
+    async fn connect(&self, address: &str, hello: Hello) -> Result<(PeerConnection, Welcome), PeerError> {
         let connecting = async {
             let connection = TcpStream::connect(address).await?;
             prepare(&connection)?;
             let connection = self.secret.connect(connection).await?;
             let (reader, writer) = tokio::io::split(connection);
-            let mut line = Line {
+            let mut line = PeerConnection {
                 reader: BufReader::with_capacity(BUFFER, reader),
                 writer: BufWriter::with_capacity(BUFFER, writer),
             };
@@ -143,11 +143,11 @@ impl Sockets {
         if welcome.refused.is_empty() { Ok((line, welcome)) } else { Err(unreachable(welcome.refused)) }
     }
 
-    fn kept(&self, peer: &Peer) -> Option<Line> {
+    fn kept(&self, peer: &Peer) -> Option<PeerConnection> {
         self.kept.lock().get_mut(&(peer.id, Arc::clone(&peer.address)))?.pop()
     }
 
-    fn keep(&self, peer: &Peer, line: Line) {
+    fn keep(&self, peer: &Peer, line: PeerConnection) {
         let mut kept = self.kept.lock();
         let lines = kept.entry((peer.id, Arc::clone(&peer.address))).or_default();
         if lines.len() < KEPT {
@@ -187,7 +187,7 @@ impl Peers for Sockets {
             Channel::Snapshot => Purpose::Snapshot,
             Channel::Link => Purpose::Link,
         };
-        let Line { reader, writer } = self.reach(peer, purpose).await?;
+        let PeerConnection { reader, writer } = self.reach(peer, purpose).await?;
         let sending = async move {
             if let Err(error) = send(writer, requests.map(Ok)).await {
                 // Whoever reads the replies sees it, too.
@@ -204,7 +204,7 @@ impl Peers for Sockets {
 }
 
 /// Makes a call and waits for its answer.
-async fn ask(line: &mut Line, call: Call, request: &Frame) -> Result<Frame, PeerError> {
+async fn ask(line: &mut PeerConnection, call: Call, request: &Frame) -> Result<Frame, PeerError> {
     let asked = async {
         wire::write(&mut line.writer, tag(call), request).await?;
         line.writer.flush().await?;

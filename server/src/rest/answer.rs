@@ -14,7 +14,7 @@ use super::settling::Settling;
 use crate::grpc::Unwritten;
 
 /// What a handler returns.
-pub(super) type Answer = Result<Response, Failure>;
+pub(super) type RestAnswer = Result<Response, Failure>;
 
 /// Why a call was not carried out.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{Event, EventReceive, Result as EventResult};
 
 use super::Rest;
-use super::answer::{Answer, Failure, ok};
+use super::answer::{Failure, RestAnswer, ok};
 use super::gate::Admitted;
 use super::request::{Json, Query, parse};
 use super::socket::{Gone, Socket, Upgrade};
@@ -21,7 +21,7 @@ const UNDER_WAY: usize = 256;
 /// What is said of a frame that is no event.
 const NO_EVENT: &str = "Error 202: marshal object error";
 
-pub(super) async fn send(Admitted(session): Admitted, Json(event): Json<Event>) -> Answer {
+pub(super) async fn send(Admitted(session): Admitted, Json(event): Json<Event>) -> RestAnswer {
     Ok(ok(publish(&session, event).await?))
 }
 
@@ -35,7 +35,7 @@ async fn publish(session: &Session, event: Event) -> Result<EventResult, Failure
     if result.sent { Ok(result) } else { Err(Failure::Told(result.error)) }
 }
 
-pub(super) async fn open(Admitted(session): Admitted, upgrade: Upgrade) -> Answer {
+pub(super) async fn open(Admitted(session): Admitted, upgrade: Upgrade) -> RestAnswer {
     Ok(upgrade.begin(move |socket| async move {
         tokio::select! {
             biased;
@@ -81,7 +81,7 @@ pub(super) async fn subscribe(
     Admitted(mut session): Admitted,
     OriginalUri(uri): OriginalUri,
     upgrade: Upgrade,
-) -> Answer {
+) -> RestAnswer {
     let kinds = [("events", SubscribeType::Events), ("events_store", SubscribeType::EventsStore)];
     let subscribe = Query::of(&uri).subscribe(kinds)?;
     let connection = Connection::over_network(rest.door.runtime.clock.clone());

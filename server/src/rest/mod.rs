@@ -35,7 +35,7 @@ use crate::door::Door;
 
 /// How the interface is set up.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct RestOptions {
     /// The largest body of a request, in bytes.
     pub body_limit: usize,
     /// How long the body of a request may take to arrive.
@@ -50,7 +50,7 @@ pub struct Options {
 #[derive(Clone)]
 pub(crate) struct Rest {
     door: Arc<Door>,
-    options: Arc<Options>,
+    options: Arc<RestOptions>,
     /// Which methods of the API the paths stand for.
     methods: Arc<BTreeMap<&'static str, &'static str>>,
 }
@@ -76,7 +76,7 @@ pub(crate) fn calls() -> [(&'static str, &'static str, MethodRouter<Rest>); 14] 
 }
 
 /// Returns the interface.
-pub(crate) fn routes(door: Arc<Door>, options: Options) -> Router {
+pub(crate) fn routes(door: Arc<Door>, options: RestOptions) -> Router {
     let cors = options.origins.layer();
     let methods = calls().into_iter().map(|(path, method, _)| (path, method)).collect();
     let rest = Rest { door, options: Arc::new(options), methods: Arc::new(methods) };

@@ -13,7 +13,7 @@ use kubemq_runtime::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::Rest;
-use super::answer::{Answer, ok, ok_holding, ok_settling};
+use super::answer::{RestAnswer, ok, ok_holding, ok_settling};
 use super::gate::Admitted;
 use super::request::{Json, Query, parse};
 use super::settling::Settling;
@@ -23,11 +23,14 @@ use crate::http::Flushes;
 /// Answers that may wait for the connection: one message and small ones.
 const ANSWERS: usize = 4;
 
-pub(super) async fn send(Admitted(session): Admitted, Json(message): Json<QueueMessage>) -> Answer {
+pub(super) async fn send(Admitted(session): Admitted, Json(message): Json<QueueMessage>) -> RestAnswer {
     Ok(ok(session.send(message).await?))
 }
 
-pub(super) async fn send_batch(Admitted(session): Admitted, Json(batch): Json<QueueMessagesBatchRequest>) -> Answer {
+pub(super) async fn send_batch(
+    Admitted(session): Admitted,
+    Json(batch): Json<QueueMessagesBatchRequest>,
+) -> RestAnswer {
     Ok(ok(session.send_batch(batch).await??))
 }
 
@@ -35,7 +38,7 @@ pub(super) async fn receive(
     Admitted(mut session): Admitted,
     Extension(flushes): Extension<Flushes>,
     Json(request): Json<ReceiveQueueMessagesRequest>,
-) -> Answer {
+) -> RestAnswer {
     session.caller.is_told_of = true;
     let (answer, share, trial) = session.receive(request).await?;
     Ok(match trial {
@@ -44,7 +47,10 @@ pub(super) async fn receive(
     })
 }
 
-pub(super) async fn ack_all(Admitted(session): Admitted, Json(request): Json<AckAllQueueMessagesRequest>) -> Answer {
+pub(super) async fn ack_all(
+    Admitted(session): Admitted,
+    Json(request): Json<AckAllQueueMessagesRequest>,
+) -> RestAnswer {
     Ok(ok(session.ack_all_messages(request).await?))
 }
 
@@ -53,7 +59,7 @@ pub(super) async fn info(
     Admitted(session): Admitted,
     OriginalUri(uri): OriginalUri,
     Json(mut request): Json<QueuesInfoRequest>,
-) -> Answer {
+) -> RestAnswer {
     let query = Query::of(&uri);
     if request.queue_name.is_empty() {
         request.queue_name = query.text("queue_name");
@@ -64,7 +70,7 @@ pub(super) async fn info(
     Ok(ok(session.queues_info(request).await?))
 }
 
-pub(super) async fn open(State(rest): State<Rest>, Admitted(session): Admitted, upgrade: Upgrade) -> Answer {
+pub(super) async fn open(State(rest): State<Rest>, Admitted(session): Admitted, upgrade: Upgrade) -> RestAnswer {
     let durations = Arc::clone(&rest.door.durations.queue_stream);
     Ok(upgrade.begin(move |socket| async move {
         let (requests, received) = mpsc::channel(1);
@@ -76,10 +82,10 @@ pub(super) async fn open(State(rest): State<Rest>, Admitted(session): Admitted, 
 }
 
 type Requests = mpsc::Sender<Result<StreamQueueMessagesRequest, Gone>>;
-type Answers<T> = mpsc::Receiver<(StreamQueueMessagesResponse, T)>;
+type SocketAnswers<T> = mpsc::Receiver<(StreamQueueMessagesResponse, T)>;
 
 /// Carries requests and answers between the client and the driver of the stream.
-async fn exchange<T>(mut socket: Socket, requests: Requests, mut answers: Answers<T>) {
+async fn exchange<T>(mut socket: Socket, requests: Requests, mut answers: SocketAnswers<T>) {
     let mut room = None;
     loop {
         tokio::select! {

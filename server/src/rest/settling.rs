@@ -45,7 +45,7 @@ impl HttpBody for Settling {
             match std::mem::replace(&mut self.stage, Stage::Ended) {
                 Stage::Text(text, share, trial) => {
                     let written = Arc::new(Written { flushes: self.flushes.clone(), since: AtomicU64::new(u64::MAX) });
-                    let bytes = Kept { text, _share: share, written: Arc::clone(&written) };
+                    let bytes = AnswerText { text, _share: share, written: Arc::clone(&written) };
                     self.stage = Stage::Sending(written, trial);
                     return Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(bytes)))));
                 }
@@ -91,19 +91,19 @@ impl Written {
     }
 }
 
-struct Kept {
+struct AnswerText {
     text: Bytes,
     _share: Share,
     written: Arc<Written>,
 }
 
-impl AsRef<[u8]> for Kept {
+impl AsRef<[u8]> for AnswerText {
     fn as_ref(&self) -> &[u8] {
         &self.text
     }
 }
 
-impl Drop for Kept {
+impl Drop for AnswerText {
     fn drop(&mut self) {
         self.written.since.store(self.written.flushes.count(), Ordering::Release);
     }

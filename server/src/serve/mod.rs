@@ -375,13 +375,13 @@ fn options(config: &Config, data: PathBuf) -> Options {
     }
 }
 
-fn interface(config: &Config) -> grpc::Options {
-    grpc::Options {
+fn interface(config: &Config) -> grpc::GrpcOptions {
+    grpc::GrpcOptions {
         max_message_bytes: config.grpc.body_limit,
         ingest: Ingest::new(config.memory.ingest_bytes),
         host: config.host.clone(),
         version: config.grpc.version.clone(),
-        ..grpc::Options::default()
+        ..grpc::GrpcOptions::default()
     }
 }
 
@@ -401,7 +401,7 @@ impl Process {
         security: &Security,
         (http, grpc, rest): (TcpListener, TcpListener, Option<TcpListener>),
         grpc_port: u16,
-        (interface, options): (grpc::Options, rest::Options),
+        (interface, options): (grpc::GrpcOptions, rest::RestOptions),
     ) -> Self {
         let (phase, phases) = watch::channel(Phase::Starting);
         let door = grpc::door(&interface, (runtime.clone(), security.clone()), phases);

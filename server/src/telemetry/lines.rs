@@ -18,17 +18,17 @@ const LAST: Duration = Duration::from_secs(2);
 
 /// Where lines are put; clones lead to the same thread.
 #[derive(Clone)]
-pub struct Lines(Arc<Shared>);
+pub struct Lines(Arc<LinesInner>);
 
 #[derive(Default)]
-struct Shared {
-    waiting: Mutex<Waiting>,
+struct LinesInner {
+    waiting: Mutex<Backlog>,
     /// There is more to write, or nothing more will come.
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct Backlog {
     bytes: Vec<u8>,
     /// Lines that were dropped, and how many of them were told of.
     dropped: u64,

@@ -58,10 +58,10 @@ pub type Observer = Arc<dyn Fn(Step, &MemoryDisk) + Send + Sync>;
 
 /// A disk in memory. Clones are the same disk; [`MemoryDisk::copy`] makes another one.
 #[derive(Clone)]
-pub struct MemoryDisk(Arc<Mutex<State>>);
+pub struct MemoryDisk(Arc<Mutex<DiskState>>);
 
 #[derive(Clone, Default)]
-struct State {
+struct DiskState {
     files: BTreeMap<u64, Content>,
     next_file: u64,
     /// How many open files lead to each content.
@@ -121,7 +121,7 @@ impl MemoryDisk {
     /// Returns an empty disk without a limit.
     #[must_use]
     pub fn new() -> Self {
-        Self(Arc::new(Mutex::new(State { capacity: u64::MAX, most_open: usize::MAX, ..State::default() })))
+        Self(Arc::new(Mutex::new(DiskState { capacity: u64::MAX, most_open: usize::MAX, ..DiskState::default() })))
     }
 
     /// Limits what all files together may have.
@@ -316,7 +316,7 @@ fn apply_change(names: &mut BTreeMap<PathBuf, u64>, path: &Path, change: &Change
     }
 }
 
-impl State {
+impl DiskState {
     /// Returns a copy that nobody has open.
     fn after_crash(&self) -> Self {
         Self { fenced: false, observer: None, locks: BTreeMap::new(), handles: BTreeMap::new(), ..self.clone() }

@@ -62,7 +62,7 @@ pub struct IndexStats {
 }
 
 #[derive(Default)]
-struct Counters {
+struct WriterCounters {
     blocks: AtomicU64,
     disk_bytes: AtomicU64,
     written: AtomicU64,
@@ -90,7 +90,7 @@ pub struct IndexWriter {
     inbox: mpsc::Sender<Request>,
     reads: mpsc::Sender<Read>,
     state: watch::Receiver<IndexState>,
-    counters: Arc<Counters>,
+    counters: Arc<WriterCounters>,
 }
 
 impl std::fmt::Debug for IndexWriter {
@@ -109,7 +109,7 @@ impl IndexWriter {
         let (inbox, requests) = mpsc::channel(INBOX);
         let (reads, read) = mpsc::channel(READS);
         let (state, receiver) = watch::channel(IndexState::Opening);
-        let counters = Arc::new(Counters::default());
+        let counters = Arc::new(WriterCounters::default());
         let worker = Worker { state, counters: Arc::clone(&counters), number: 0, served: 0, late: VecDeque::new() };
         // The index is never needed: its thread failing is logged and its owner sees a closed inbox.
         drop(runtime.tasks.dedicated("index", OnFailure::Log, worker.run(open, read, requests)));
@@ -210,7 +210,7 @@ enum Next {
 
 struct Worker {
     state: watch::Sender<IndexState>,
-    counters: Arc<Counters>,
+    counters: Arc<WriterCounters>,
     number: u64,
     /// Requests that were served.
     served: u64,

@@ -30,13 +30,13 @@ impl SegmentFile {
 }
 
 /// See the module.
-pub(crate) struct Files {
+pub(crate) struct OpenFiles {
     disk: Arc<dyn Disk>,
     /// Those that are open, the one that was used last at the end.
     open: Mutex<VecDeque<Weak<SegmentFile>>>,
 }
 
-impl Files {
+impl OpenFiles {
     pub(crate) fn new(disk: Arc<dyn Disk>) -> Self {
         Self { disk, open: Mutex::default() }
     }

@@ -53,7 +53,7 @@ pub use stretch::{Moment, PartsRead};
 pub use types::{Body, Flush, Options, PartRead, SegmentInfo, State};
 
 use self::entry::{Entry, LogId, Vote};
-use self::files::Files;
+use self::files::OpenFiles;
 use self::frame::{Frame, Kind};
 use self::keeper::{Keeper, KeeperJob};
 use self::page_cache::PageCache;
@@ -61,7 +61,7 @@ use self::queue::{Command, Inbox, Queue, TooLate};
 use self::reader::ReadJob;
 use self::shared::Shared;
 use self::stats::Counts;
-use self::writer::Writer;
+use self::writer::LogWriter;
 use crate::Error;
 use crate::fs::Disk;
 
@@ -562,8 +562,13 @@ fn after_push(pushed: Result<Option<std::task::Waker>, Box<TooLate>>) {
 }
 
 /// Reads the directory and starts the tasks beside the writer.
-async fn start(disk: Arc<dyn Disk>, dir: PathBuf, options: Options, runtime: &Runtime) -> Result<(Log, Writer), Error> {
-    let files = Files::new(Arc::clone(&disk));
+async fn start(
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    options: Options,
+    runtime: &Runtime,
+) -> Result<(Log, LogWriter), Error> {
+    let files = OpenFiles::new(Arc::clone(&disk));
     let recovered = recovery::recover(&disk, &files, &dir).await?;
     let state = recovered.index.state.clone();
     let inbox = Inbox::new();
@@ -596,6 +601,6 @@ async fn start(disk: Arc<dyn Disk>, dir: PathBuf, options: Options, runtime: &Ru
     }
     let keeper = Keeper::new(Arc::clone(&shared));
     drop(runtime.tasks.dedicated("log-keeper", OnFailure::StopNode, keeper.run()));
-    let writer = Writer::new(Arc::clone(&shared), (state, recovered.sequence, recovered.active, recovered.newest));
+    let writer = LogWriter::new(Arc::clone(&shared), (state, recovered.sequence, recovered.active, recovered.newest));
     Ok((Log(Arc::new(Handle { shared })), writer))
 }

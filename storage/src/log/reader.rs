@@ -11,7 +11,7 @@ use super::entry::Entry;
 use super::frame::{FRAME_HEAD, Frame, GROUP_HEAD, Head, Kind, is_group};
 use super::position::Span;
 use super::scrub::{self, ScrubJob};
-use super::shared::{Index, Segment, Shared};
+use super::shared::{LogIndex, Segment, Shared};
 use super::stats::Counts;
 use super::{PartRead, PartsRead};
 use crate::Error;
@@ -108,7 +108,7 @@ pub(super) fn apart(part: Bytes, whole: u64) -> Bytes {
     if part.len() as u64 * LEAST_SHARE < whole { Bytes::copy_from_slice(&part) } else { part }
 }
 
-impl Index {
+impl LogIndex {
     /// Returns what was read ahead and holds the entry at `index`.
     pub(crate) fn find_chunk(&self, index: u64) -> Option<Arc<Chunk>> {
         self.read_ahead.iter().find(|chunk| chunk.first <= index && index < chunk.end()).cloned()

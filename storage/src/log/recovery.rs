@@ -10,13 +10,13 @@ use std::sync::Arc;
 use bytes::{Buf as _, BufMut as _, BytesMut};
 
 use super::entry::{LogId, Parts};
-use super::files::{Files, SegmentFile};
+use super::files::{OpenFiles, SegmentFile};
 use super::frame::{FRAME_HEAD, Frame, GROUP_HEAD, Kind};
 use super::hard_state::HardState;
 use super::position::{Positions, SAMPLE_BYTES, Sampler};
 use super::scan::{self, Scan, Window};
 use super::segment::{self, Beginning, FOOTER_ROOM, Footer, HEADER, Header, Purpose};
-use super::shared::{BodyRange, Index, Segment};
+use super::shared::{BodyRange, LogIndex, Segment};
 use crate::Error;
 use crate::fs::{Disk, File};
 
@@ -25,7 +25,7 @@ pub(crate) const NOTE: &str = "sync-failed";
 
 /// What was found, ready to go on with.
 pub(crate) struct Recovered {
-    pub(crate) index: Index,
+    pub(crate) index: LogIndex,
     pub(crate) active: Option<Active>,
     /// The newest segment of the log, 0 when there is none.
     pub(crate) newest: u64,
@@ -52,7 +52,7 @@ pub(crate) struct Active {
 
 /// What lies behind the last group of a segment.
 #[derive(Clone, Copy)]
-struct Rest {
+struct SegmentEnd {
     /// It is to go: it was written and never answered for.
     cut: bool,
     /// It is a trailer.
@@ -66,12 +66,12 @@ struct Found {
 }
 
 /// Reads the log in `dir`.
-pub(crate) async fn recover(disk: &Arc<dyn Disk>, files: &Files, dir: &Path) -> Result<Recovered, Error> {
+pub(crate) async fn recover(disk: &Arc<dyn Disk>, files: &OpenFiles, dir: &Path) -> Result<Recovered, Error> {
     let mut recovery = Recovery {
         disk,
         files,
         dir,
-        index: Index::default(),
+        index: LogIndex::default(),
         active: None,
         newest: 0,
         sequence: 1,
@@ -93,9 +93,9 @@ pub(crate) async fn recover(disk: &Arc<dyn Disk>, files: &Files, dir: &Path) -> 
 
 struct Recovery<'a> {
     disk: &'a Arc<dyn Disk>,
-    files: &'a Files,
+    files: &'a OpenFiles,
     dir: &'a Path,
-    index: Index,
+    index: LogIndex,
     active: Option<Active>,
     newest: u64,
     sequence: u64,
@@ -266,7 +266,7 @@ impl Recovery<'_> {
         self.sequence = scan.sequence;
         // A segment whose footer was written takes nothing more.
         let cut = scan.dirty && !sealed && (note.is_some() || !found.header.reused);
-        self.make_durable(found, &scan, len, Rest { cut, sealed }).await?;
+        self.make_durable(found, &scan, len, SegmentEnd { cut, sealed }).await?;
         self.insert(found, (sampler.range, sampler.parts), end, sealed);
         if !sealed {
             let path = path.clone();
@@ -279,8 +279,8 @@ impl Recovery<'_> {
 
     /// Cuts what was torn and writes the last group again: a crash may have come before its sync, and after
     /// a failed sync the page cache may show what never reached the disk.
-    async fn make_durable(&self, found: &Found, scan: &Scan, len: u64, rest: Rest) -> Result<(), Error> {
-        let Rest { cut, sealed } = rest;
+    async fn make_durable(&self, found: &Found, scan: &Scan, len: u64, rest: SegmentEnd) -> Result<(), Error> {
+        let SegmentEnd { cut, sealed } = rest;
         let file = self.files.open(&found.file).await?;
         if cut {
             tracing::warn!(path = %found.file.path.display(), offset = scan.end, "cut a write that a crash tore");
@@ -319,7 +319,7 @@ impl Recovery<'_> {
         })
         .await?;
         // What was caught before its sync is offered from now on, so it must stay.
-        self.make_durable(found, &scan, len, Rest { cut: scan.dirty, sealed: false }).await?;
+        self.make_durable(found, &scan, len, SegmentEnd { cut: scan.dirty, sealed: false }).await?;
         self.index.add_bodies(ranges.ranges);
         self.insert(found, (range, parts), scan.end, true);
         Ok(())

@@ -11,7 +11,7 @@ use kubemq_runtime::{Clock, Tasks};
 use parking_lot::Mutex;
 
 use super::entry::LogId;
-use super::files::{Files, SegmentFile};
+use super::files::{OpenFiles, SegmentFile};
 use super::hard_state::HardState;
 use super::keeper::KeeperJob;
 use super::page_cache::{PageCache, Stretch};
@@ -27,7 +27,7 @@ use crate::fs::Disk;
 
 pub(crate) struct Shared {
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) files: Files,
+    pub(crate) files: OpenFiles,
     pub(crate) dir: PathBuf,
     pub(crate) options: Options,
     pub(crate) clock: Clock,
@@ -35,7 +35,7 @@ pub(crate) struct Shared {
     pub(crate) inbox: Inbox,
     pub(crate) reads: Queue<ReadJob>,
     pub(crate) keeper: Queue<KeeperJob>,
-    pub(crate) index: Mutex<Index>,
+    pub(crate) index: Mutex<LogIndex>,
     /// Entries before this index are synced here.
     pub(crate) synced_before: watch::Sender<u64>,
     pub(crate) failure: watch::Sender<Option<Error>>,
@@ -122,7 +122,7 @@ pub(crate) struct BodyRange {
 
 /// Where everything is. Locked for short sections only.
 #[derive(Default)]
-pub(crate) struct Index {
+pub(crate) struct LogIndex {
     /// As callers see it: appended entries count, what waits for its sync (a vote, a node id) does not.
     pub(crate) state: HardState,
     /// The purge point that is on the disk.
@@ -141,7 +141,7 @@ pub(crate) struct Index {
     pub(crate) read_ahead: VecDeque<Arc<Chunk>>,
 }
 
-impl Index {
+impl LogIndex {
     /// Returns the index that the next entry will have, when that is fixed.
     pub(crate) fn next(&self) -> Option<u64> {
         self.state.last.map(|last| last.index + 1)

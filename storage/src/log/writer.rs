@@ -42,7 +42,7 @@ pub(super) const PAVED: u64 = 128 << 10;
 /// What the end of a page is filled with.
 static PAGE: [u8; 4096] = [0; 4096];
 
-pub(crate) struct Writer {
+pub(crate) struct LogWriter {
     shared: Arc<Shared>,
     /// What the frames up to the last group say.
     state: HardState,
@@ -73,7 +73,7 @@ impl Drop for EndsLog {
     }
 }
 
-impl Writer {
+impl LogWriter {
     pub(crate) fn new(shared: Arc<Shared>, recovered: (HardState, u64, Option<Active>, u64)) -> Self {
         let (state, sequence, active, newest) = recovered;
         let behind = Behind::new(shared.options.flush, active.as_ref().map_or(HEADER as u64, |active| active.offset));

@@ -61,15 +61,15 @@ impl SnapshotFile {
 
 /// The snapshot files of one directory.
 #[derive(Clone)]
-pub(super) struct Files(Arc<Shared>);
+pub(super) struct Files(Arc<FilesInner>);
 
-struct Shared {
+struct FilesInner {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<Directory>,
 }
 
-struct State {
+struct Directory {
     /// Complete files, oldest first.
     files: Vec<SnapshotFile>,
     /// Numbers of files that did not verify.
@@ -87,7 +87,7 @@ impl Files {
     pub(super) async fn open(disk: Arc<dyn Disk>, dir: PathBuf) -> Result<Self, Error> {
         disk.create_dir_all(&dir).await?;
         let files = Self::list(disk, dir).await?;
-        let Shared { disk, dir, state } = &*files.0;
+        let FilesInner { disk, dir, state } = &*files.0;
         for name in disk.list(dir).await? {
             if name.ends_with(TEMPORARY) {
                 disk.remove(&dir.join(name)).await?;
@@ -114,8 +114,8 @@ impl Files {
         files.sort_by_key(|file| file.number);
         let next_number = files.last().map_or(1, |file| file.number + 1);
         let damaged = BTreeSet::new();
-        let state = State { files, damaged, next_number, next_temporary: 1, newest_bytes: 0, room: 0 };
-        Ok(Self(Arc::new(Shared { disk, dir, state: Mutex::new(state) })))
+        let state = Directory { files, damaged, next_number, next_temporary: 1, newest_bytes: 0, room: 0 };
+        Ok(Self(Arc::new(FilesInner { disk, dir, state: Mutex::new(state) })))
     }
 
     /// Returns the complete files, oldest first, verified or not.
@@ -161,7 +161,7 @@ impl Files {
 
     /// Makes the file at `path`, with the room that was kept for it.
     async fn take_room(&self, path: &Path) -> Result<Arc<dyn File>, Error> {
-        let Shared { disk, dir, state } = &*self.0;
+        let FilesInner { disk, dir, state } = &*self.0;
         state.lock().room = 0;
         match disk.rename(&dir.join(ROOM), path).await {
             Ok(()) => {
@@ -176,7 +176,7 @@ impl Files {
 
     /// Keeps room for the next snapshot, as much of it as the disk has.
     pub(super) async fn keep_room(&self) -> Result<(), Error> {
-        let Shared { disk, dir, state } = &*self.0;
+        let FilesInner { disk, dir, state } = &*self.0;
         let (kept, mut wanted) = {
             let state = state.lock();
             (state.room, ROOM_BESIDES + state.newest_bytes + state.newest_bytes / 4)
@@ -232,7 +232,7 @@ impl Files {
     }
 }
 
-impl State {
+impl Directory {
     /// Takes out all but the newest whole files.
     fn forget_outdated(&mut self) -> Vec<SnapshotFile> {
         let whole = self.files.iter().rev().filter(|file| !self.damaged.contains(&file.number));

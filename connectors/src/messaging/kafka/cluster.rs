@@ -10,7 +10,7 @@ use kafka_protocol::protocol::StrBytes;
 use parking_lot::Mutex;
 
 use super::connection::{Call, Connection};
-use super::{Door, check, sasl};
+use super::{Dialer, check, sasl};
 use crate::messaging::stream;
 use crate::{Class, Failure, Settings};
 
@@ -29,8 +29,8 @@ pub(crate) type Leaders = Arc<[Option<i32>]>;
 
 /// A cluster, with one connection to each broker that was needed.
 pub(crate) struct Cluster {
-    door: Door,
-    known: Mutex<Known>,
+    door: Dialer,
+    known: Mutex<Topology>,
     connections: Mutex<HashMap<i32, Shared>>,
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct Cluster {
 type Shared = Arc<tokio::sync::Mutex<Option<Arc<Connection>>>>;
 
 #[derive(Default)]
-struct Known {
+struct Topology {
     brokers: HashMap<i32, (String, u16)>,
     topics: HashMap<String, Leaders>,
 }
@@ -46,7 +46,7 @@ struct Known {
 impl Cluster {
     /// Asks one of the configured brokers for all others.
     pub(crate) async fn connect(settings: &Settings) -> Result<Self, Failure> {
-        let cluster = Self { door: Door::read(settings)?, known: Mutex::default(), connections: Default::default() };
+        let cluster = Self { door: Dialer::read(settings)?, known: Mutex::default(), connections: Default::default() };
         cluster.learn(&[]).await?;
         Ok(cluster)
     }

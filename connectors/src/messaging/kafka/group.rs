@@ -32,7 +32,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 const PROTOCOL: &str = "range";
 
 /// A topic and one of its partitions.
-pub(crate) type Place = (String, i32);
+pub(crate) type TopicPartition = (String, i32);
 
 /// Whether we still are a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +79,7 @@ impl<'a> Member<'a> {
     /// # Errors
     ///
     /// `Refused`: we may not, or the group shares partitions in a way that is not known here.
-    pub(crate) async fn join(&mut self, topics: &[String]) -> Result<Vec<Place>, Failure> {
+    pub(crate) async fn join(&mut self, topics: &[String]) -> Result<Vec<TopicPartition>, Failure> {
         let mut last = Failure::unavailable("Kafka has nobody to coordinate the group");
         for _ in 0..ATTEMPTS {
             match self.try_join(topics).await {
@@ -97,7 +97,7 @@ impl<'a> Member<'a> {
     }
 
     /// Tries once; nothing where it has to be tried again at once.
-    async fn try_join(&mut self, topics: &[String]) -> Result<Option<Vec<Place>>, Failure> {
+    async fn try_join(&mut self, topics: &[String]) -> Result<Option<Vec<TopicPartition>>, Failure> {
         if self.coordinator < 0 {
             self.find_coordinator().await?;
         }
@@ -142,7 +142,7 @@ impl<'a> Member<'a> {
     }
 
     /// Returns whether joining can go on after an error.
-    fn again(&mut self, error: ResponseError) -> Result<Option<Vec<Place>>, Failure> {
+    fn again(&mut self, error: ResponseError) -> Result<Option<Vec<TopicPartition>>, Failure> {
         match Standing::read(error) {
             Some(Standing::Gone) => self.id = StrBytes::default(),
             Some(_) => {}
@@ -207,7 +207,7 @@ impl<'a> Member<'a> {
     }
 
     /// Returns how far the group has read; nothing where it never did.
-    pub(crate) async fn committed(&self, places: &[Place]) -> Result<HashMap<Place, i64>, Failure> {
+    pub(crate) async fn committed(&self, places: &[TopicPartition]) -> Result<HashMap<TopicPartition, i64>, Failure> {
         let topics = places.iter().map(|(topic, partition)| {
             OffsetFetchRequestTopic::default().with_name(name(topic)).with_partition_indexes(vec![*partition])
         });
@@ -228,7 +228,7 @@ impl<'a> Member<'a> {
     }
 
     /// Notes how far we have read: the offsets of the next records.
-    pub(crate) async fn commit(&mut self, offsets: &[(Place, i64)]) -> Result<Standing, Failure> {
+    pub(crate) async fn commit(&mut self, offsets: &[(TopicPartition, i64)]) -> Result<Standing, Failure> {
         if offsets.is_empty() {
             return Ok(Standing::Member);
         }
@@ -290,7 +290,7 @@ fn read_subscription(mut metadata: Bytes) -> Result<Vec<String>, Failure> {
     Ok(read.topics.iter().map(ToString::to_string).collect())
 }
 
-fn read_share(mut assignment: Bytes) -> Result<Vec<Place>, Failure> {
+fn read_share(mut assignment: Bytes) -> Result<Vec<TopicPartition>, Failure> {
     if assignment.is_empty() {
         return Ok(Vec::new());
     }

@@ -38,14 +38,14 @@ pub(crate) const FIELDS: &[Field] = &[
 ];
 
 /// How to get to a broker.
-struct Door {
+struct Dialer {
     name: String,
     brokers: Vec<(String, u16)>,
     tls: Option<Arc<rustls::ClientConfig>>,
     login: Option<Login>,
 }
 
-impl Door {
+impl Dialer {
     fn read(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
         let brokers: Result<Vec<_>, _> =

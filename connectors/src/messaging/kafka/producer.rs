@@ -29,7 +29,7 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// Where a record went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct RecordPosition {
     pub(crate) partition: i32,
     pub(crate) offset: i64,
 }
@@ -39,19 +39,19 @@ pub(crate) struct Producer {
     cluster: Cluster,
     timeout: Duration,
     /// Records of each partition that wait while others are on their way.
-    lanes: Mutex<HashMap<Lane, VecDeque<Waiting>>>,
+    lanes: Mutex<HashMap<PartitionKey, VecDeque<PendingRecord>>>,
     next: AtomicU32,
 }
 
 /// A topic and one of its partitions.
-type Lane = (Arc<str>, i32);
+type PartitionKey = (Arc<str>, i32);
 
-struct Waiting {
+struct PendingRecord {
     record: Record,
     answer: oneshot::Sender<Result<i64, Failure>>,
 }
 
-impl Waiting {
+impl PendingRecord {
     /// Tells the sender what became of his record, unless he gave up.
     fn tell(self, stored: Result<i64, Failure>) {
         if self.answer.send(stored).is_err() {
@@ -71,7 +71,7 @@ impl Producer {
     }
 
     /// Sends a record, and returns once all replicas that are in step have it.
-    pub(crate) async fn send(self: &Arc<Self>, topic: &str, record: Record) -> Result<Place, Failure> {
+    pub(crate) async fn send(self: &Arc<Self>, topic: &str, record: Record) -> Result<RecordPosition, Failure> {
         let count = self.cluster.leaders(topic).await?.len();
         let count = u32::try_from(count).ok().filter(|count| *count > 0);
         let count = count.ok_or_else(|| Failure::unavailable(format_args!("`{topic}` has no partitions")))?;
@@ -84,7 +84,7 @@ impl Producer {
         let is_first = {
             let mut lanes = self.lanes.lock();
             let is_first = !lanes.contains_key(&lane);
-            lanes.entry(lane.clone()).or_default().push_back(Waiting { record, answer });
+            lanes.entry(lane.clone()).or_default().push_back(PendingRecord { record, answer });
             is_first
         };
         if is_first {
@@ -92,11 +92,11 @@ impl Producer {
             tokio::spawn(async move { producer.drain(lane).await });
         }
         let offset = answered.await.map_err(|_| Failure::unavailable("the way to Kafka was closed"))??;
-        Ok(Place { partition, offset })
+        Ok(RecordPosition { partition, offset })
     }
 
     /// Sends what waits for a partition, batch after batch, until nothing does.
-    async fn drain(&self, lane: Lane) {
+    async fn drain(&self, lane: PartitionKey) {
         loop {
             let batch = {
                 let mut lanes = self.lanes.lock();
@@ -126,7 +126,7 @@ impl Producer {
     }
 
     /// Sends a batch, and returns the offset of its first record.
-    async fn store(&self, topic: &str, partition: i32, batch: &[Waiting]) -> Result<i64, Failure> {
+    async fn store(&self, topic: &str, partition: i32, batch: &[PendingRecord]) -> Result<i64, Failure> {
         let records = records::encode(batch.iter().map(|waiting| &waiting.record));
         let data = PartitionProduceData::default().with_index(partition).with_records(Some(records));
         let request = ProduceRequest::default()
@@ -170,7 +170,7 @@ impl Producer {
 }
 
 /// Takes as many records as may go together.
-fn take(waiting: &mut VecDeque<Waiting>) -> Vec<Waiting> {
+fn take(waiting: &mut VecDeque<PendingRecord>) -> Vec<PendingRecord> {
     let mut bytes = 0;
     let count = waiting.iter().take(BATCH_RECORDS).take_while(|waiting| {
         let first = bytes == 0;
@@ -208,9 +208,9 @@ mod tests {
     fn a_batch_takes_what_fits_and_at_least_one() {
         let waiting = |size: usize| {
             let record = Record { value: Some(vec![0; size].into()), ..Record::default() };
-            Waiting { record, answer: oneshot::channel().0 }
+            PendingRecord { record, answer: oneshot::channel().0 }
         };
-        let mut queue: VecDeque<Waiting> = [2_000_000, 400_000, 400_000, 400_000].map(waiting).into();
+        let mut queue: VecDeque<PendingRecord> = [2_000_000, 400_000, 400_000, 400_000].map(waiting).into();
         let taken: Vec<usize> = std::iter::from_fn(|| Some(take(&mut queue).len()).filter(|len| *len > 0)).collect();
         assert_eq!(taken, [1, 2, 1]);
     }

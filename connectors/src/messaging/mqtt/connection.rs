@@ -41,7 +41,7 @@ pub(crate) enum Told {
     /// The broker has the message of this number, or refuses it.
     Confirmed(u16, Result<(), Failure>),
     /// A message came.
-    Message(Message),
+    Message(MqttMessage),
     /// The broker does not let us subscribe.
     NotSubscribed,
     /// Our good-bye was sent.
@@ -51,7 +51,7 @@ pub(crate) enum Told {
 }
 
 /// A message that came.
-pub(crate) struct Message {
+pub(crate) struct MqttMessage {
     pub(crate) topic: String,
     pub(crate) data: Bytes,
     pub(crate) is_retained: bool,
@@ -201,7 +201,7 @@ fn told_by_old(event: old::Event) -> Told {
             let is_refused = answer.return_codes.contains(&old::SubscribeReasonCode::Failure);
             if is_refused { Told::NotSubscribed } else { Told::Other }
         }
-        old::Event::Incoming(old::Packet::Publish(message)) => Told::Message(Message {
+        old::Event::Incoming(old::Packet::Publish(message)) => Told::Message(MqttMessage {
             receipt: Receipt { number: message.pkid, qos: message.qos as u8 },
             topic: message.topic,
             data: message.payload,
@@ -238,7 +238,7 @@ fn told_by_new(event: v5::Event) -> Told {
             let is_taken = |code: &new::SubscribeReasonCode| matches!(code, new::SubscribeReasonCode::Success(_));
             if answer.return_codes.iter().all(is_taken) { Told::Other } else { Told::NotSubscribed }
         }
-        v5::Event::Incoming(new::Packet::Publish(message)) => Told::Message(Message {
+        v5::Event::Incoming(new::Packet::Publish(message)) => Told::Message(MqttMessage {
             receipt: Receipt { number: message.pkid, qos: message.qos as u8 },
             topic: String::from_utf8_lossy(&message.topic).into_owned(),
             data: message.payload,

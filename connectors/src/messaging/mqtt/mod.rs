@@ -73,21 +73,21 @@ pub(crate) fn options(settings: &Settings, kept: Option<u16>) -> Result<Options,
 /// sender has given up.
 pub(crate) struct Publisher {
     client: Client,
-    waiting: Arc<Mutex<Waiting>>,
+    waiting: Arc<Mutex<PendingPublishes>>,
     room: Semaphore,
     task: JoinHandle<()>,
 }
 
 /// Who waits: first for a number, then for that number's confirmation.
 #[derive(Default)]
-struct Waiting {
+struct PendingPublishes {
     unnumbered: VecDeque<oneshot::Sender<Confirmation>>,
     numbered: HashMap<u16, oneshot::Sender<Confirmation>>,
 }
 
 type Confirmation = Result<(), Failure>;
 
-impl Waiting {
+impl PendingPublishes {
     fn confirm(&mut self, number: u16, confirmation: Confirmation) {
         if let Some(sender) = self.numbered.remove(&number) {
             tell(sender, confirmation);
@@ -106,7 +106,7 @@ impl Publisher {
     /// Connects.
     pub(crate) async fn connect(options: Options) -> Result<Self, Failure> {
         let (client, events) = options.connect().await?;
-        let waiting = Arc::new(Mutex::new(Waiting::default()));
+        let waiting = Arc::new(Mutex::new(PendingPublishes::default()));
         let task = tokio::spawn(confirm(events, waiting.clone()));
         Ok(Self { client, waiting, room: Semaphore::new(MOST_WAITING), task })
     }
@@ -153,7 +153,7 @@ impl Drop for Publisher {
 }
 
 /// Hands out confirmations until the connection ends, and then drops all who wait.
-async fn confirm(mut events: Events, waiting: Arc<Mutex<Waiting>>) {
+async fn confirm(mut events: Events, waiting: Arc<Mutex<PendingPublishes>>) {
     loop {
         match events.next().await {
             Ok(Told::Sent(number)) => {
@@ -180,5 +180,5 @@ async fn confirm(mut events: Events, waiting: Arc<Mutex<Waiting>>) {
             }
         }
     }
-    *waiting.lock() = Waiting::default();
+    *waiting.lock() = PendingPublishes::default();
 }

@@ -38,7 +38,7 @@ const CONNECT: Duration = Duration::from_secs(10);
 const MOST_WAITING: usize = 256;
 
 /// An open connection. It ends with this value.
-pub(crate) struct Client {
+pub(crate) struct StompClient {
     frames: mpsc::Sender<Vec<u8>>,
     receipts: Arc<Mutex<Receipts>>,
     next: AtomicU64,
@@ -53,7 +53,7 @@ struct Receipts {
     end: Option<Failure>,
 }
 
-impl Client {
+impl StompClient {
     /// Connects, and returns once the broker has let us in. What it delivers goes to `messages`.
     pub(crate) async fn connect(settings: &Settings, messages: mpsc::Sender<Frame>) -> Result<Self, Failure> {
         let values = &settings.values;
@@ -129,7 +129,7 @@ impl Client {
     }
 }
 
-impl Drop for Client {
+impl Drop for StompClient {
     fn drop(&mut self) {
         self.task.abort();
     }

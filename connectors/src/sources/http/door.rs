@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::answer;
 use super::caller::{self, Auth};
 use super::rate::{Counted, Key, Rate};
-use super::record::Record;
+use super::record::Recorder;
 use crate::{Response, Sink};
 
 /// What holds for the requests of a binding.
@@ -30,7 +30,7 @@ pub(super) struct Rules {
     pub(super) binding: Arc<str>,
     pub(super) auth: Auth,
     pub(super) rate: Option<Rate>,
-    pub(super) record: Record,
+    pub(super) record: Recorder,
     pub(super) proxies: Vec<IpNet>,
     /// In lower case; any type, where there is none.
     pub(super) content_types: BTreeSet<String>,
@@ -63,7 +63,7 @@ pub(super) struct Door {
 
 /// What is known of a request, for the log.
 #[derive(Default)]
-struct Seen {
+struct AccessRecord {
     consumer: Option<String>,
     bytes: usize,
     id: String,
@@ -75,7 +75,7 @@ impl Door {
         let clock = &self.rules.runtime.clock;
         let began = clock.now();
         let (head, body) = request.into_parts();
-        let mut seen = Seen::default();
+        let mut seen = AccessRecord::default();
         let taken = clock.timeout(self.rules.timeout, self.take(&head, body, from, certificate, &mut seen)).await;
         let answer = match taken {
             Ok(Ok(answer) | Err(answer)) => answer,
@@ -104,7 +104,7 @@ impl Door {
         body: Body,
         from: IpAddr,
         certificate: Option<Arc<str>>,
-        seen: &mut Seen,
+        seen: &mut AccessRecord,
     ) -> Result<Answer, Answer> {
         let rules = &self.rules;
         let closing = || answer::refusal(StatusCode::SERVICE_UNAVAILABLE, "the binding is stopping");

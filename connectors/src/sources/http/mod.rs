@@ -14,7 +14,7 @@ use self::caller::Auth;
 use self::door::{Door, Rules};
 use self::listener::Registration;
 use self::rate::Rate;
-use self::record::Record;
+use self::record::Recorder;
 use self::route::Route;
 use self::tls::Tls;
 use crate::describe::About;
@@ -44,7 +44,7 @@ pub const KIND: SourceKind = SourceKind {
         example: "methods: post\npath: /orders\nlisten: 127.0.0.1:8083",
     },
     on_error: &[],
-    open: |settings| async move { Ok(Box::new(Http::new(&settings)?) as Box<dyn Source>) }.boxed(),
+    open: |settings| async move { Ok(Box::new(HttpSource::new(&settings)?) as Box<dyn Source>) }.boxed(),
 };
 
 const FIELDS: &[Field] = &[
@@ -88,14 +88,14 @@ const FIELDS: &[Field] = &[
     Field::flag("access_log", "whether each request is a line in the log").default("true"),
 ];
 
-struct Http {
+struct HttpSource {
     address: SocketAddr,
     tls: Option<Tls>,
     route: Route,
     rules: Arc<Rules>,
 }
 
-impl Http {
+impl HttpSource {
     fn new(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
         let listen = values.text("listen");
@@ -108,7 +108,7 @@ impl Http {
         }
         let rules = Rules {
             binding: settings.binding.clone(),
-            record: Record::read(values, auth.header())?,
+            record: Recorder::read(values, auth.header())?,
             auth,
             rate: Rate::read(values)?,
             proxies: caller::networks(&values.list("trusted_proxies"))?,
@@ -133,7 +133,7 @@ impl Http {
 }
 
 #[async_trait]
-impl Source for Http {
+impl Source for HttpSource {
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         let door = Arc::new(Door { rules: self.rules.clone(), sink, is_closing: stop.clone() });
         let registration = Registration::new(self.address, self.tls.as_ref(), self.route.clone(), door)?;

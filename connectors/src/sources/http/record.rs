@@ -27,8 +27,8 @@ const POLICIES: [(&str, &str); 4] = [
 ];
 
 /// Which parts of requests are kept.
-pub(super) struct Record {
-    metadata: Metadata,
+pub(super) struct Recorder {
+    metadata: MetadataForm,
     /// The headers that become tags; nothing where there are no tags.
     tags: Option<Vec<HeaderName>>,
     /// Whether the path follows the channel's name.
@@ -39,14 +39,14 @@ pub(super) struct Record {
     secrets: Vec<HeaderName>,
 }
 
-enum Metadata {
+enum MetadataForm {
     /// The head of the request as it came.
     Raw,
     Json,
     None,
 }
 
-impl Record {
+impl Recorder {
     /// Reads the settings. `key` is the header in which callers show their keys.
     pub(super) fn read(values: &Values, key: Option<&str>) -> Result<Self, Failure> {
         let name = |name: &str| {
@@ -63,9 +63,9 @@ impl Record {
             )));
         }
         let metadata = match values.text("metadata_mode") {
-            "json" => Metadata::Json,
-            "none" => Metadata::None,
-            _ => Metadata::Raw,
+            "json" => MetadataForm::Json,
+            "none" => MetadataForm::None,
+            _ => MetadataForm::Raw,
         };
         let (maps_path, takes_policies) = (values.flag("dynamic_mapping"), values.flag("policy_headers"));
         Ok(Self { metadata, tags, maps_path, takes_policies, secrets })
@@ -85,9 +85,9 @@ impl Record {
             String::new()
         };
         let metadata = match self.metadata {
-            Metadata::Raw => self.raw(head),
-            Metadata::Json => self.json(head, caller),
-            Metadata::None => String::new(),
+            MetadataForm::Raw => self.raw(head),
+            MetadataForm::Json => self.json(head, caller),
+            MetadataForm::None => String::new(),
         };
         let mut tags = self.tags(head);
         for (header, name) in POLICIES.into_iter().filter(|_| self.takes_policies) {
@@ -154,10 +154,10 @@ mod tests {
 
     use super::*;
 
-    fn record(given: &[(&str, &str)]) -> Result<Record, Failure> {
+    fn record(given: &[(&str, &str)]) -> Result<Recorder, Failure> {
         let required = [("methods", "post"), ("path", "/")];
         let values = Values::check(&[super::super::FIELDS], required.iter().chain(given).copied()).unwrap();
-        Record::read(&values, Some("x-key"))
+        Recorder::read(&values, Some("x-key"))
     }
 
     fn head() -> Parts {

@@ -133,7 +133,7 @@ impl Argument {
 
 /// In what form a place takes its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum ParameterForm {
     Text,
     Bytes,
     /// A text that lists values, as the database writes them.
@@ -144,7 +144,7 @@ enum Place {
 #[derive(Clone, Debug)]
 struct Prepared {
     sql: Arc<str>,
-    places: Arc<[Place]>,
+    places: Arc<[ParameterForm]>,
 }
 
 impl Prepared {

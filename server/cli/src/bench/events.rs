@@ -78,7 +78,7 @@ pub(super) async fn publish(
     receivers: u64,
     meter: Meter,
 ) -> Failure {
-    let events = Events { flow: Arc::clone(&flow), templates, turn: 0 };
+    let events = EventStream { flow: Arc::clone(&flow), templates, turn: 0 };
     let mut answers = match stored::open(service, events).await {
         Ok(answers) => answers,
         Err(failure) => return failure,
@@ -96,13 +96,13 @@ pub(super) async fn publish(
 }
 
 /// The events of one stream, each as soon as the flow lets it go; the channels take turns.
-struct Events {
+struct EventStream {
     flow: Arc<Flow>,
     templates: Arc<[Template]>,
     turn: usize,
 }
 
-impl Stream for Events {
+impl Stream for EventStream {
     type Item = Single;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Single>> {

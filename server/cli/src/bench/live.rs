@@ -18,7 +18,7 @@ Subscribers that do not keep up lose events; those stay unanswered and are
 shown.
 
 Exit codes: 0 measured, 1 unreachable or something was refused, 2 wrong usage.")]
-pub(super) struct Events {
+pub(super) struct EventsLoad {
     /// Subscribers that get each event
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = whole::<u32>("receivers", 1..=10_000))]
     receivers: u32,
@@ -45,7 +45,7 @@ pub(super) struct Requests {
     pub(super) pace: Pace,
 }
 
-impl Events {
+impl EventsLoad {
     pub(super) fn load(&self, connection: &Connection) -> Result<Load, Failure> {
         let load = self.pace.load(connection, Mode::Events)?;
         // Each connection publishes on a channel of its own.

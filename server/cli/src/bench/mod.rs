@@ -56,19 +56,19 @@ const CLOSED_LOOP_IN_FLIGHT: u64 = 64;
 #[derive(Debug, clap::Args)]
 pub struct Bench {
     #[command(subcommand)]
-    command: Command,
+    command: BenchCommand,
     #[command(flatten)]
     connection: Connection,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum BenchCommand {
     #[command(visible_aliases = ["queues", "q"])]
     Queue(Queue),
     #[command(name = "events_store", visible_aliases = ["es", "events-store"])]
-    EventsStore(EventsStore),
+    EventsStore(EventsStoreLoad),
     #[command(visible_aliases = ["event", "e"])]
-    Events(live::Events),
+    Events(live::EventsLoad),
     #[command(visible_aliases = ["command", "cmd"])]
     Commands(live::Requests),
     #[command(visible_aliases = ["query", "qry"])]
@@ -89,7 +89,7 @@ The channels <prefix>.0, <prefix>.1, … are deleted afterwards, but for those
 that were there before.
 
 Exit codes: 0 measured, 1 unreachable or something was refused, 2 wrong usage.")]
-struct EventsStore {
+struct EventsStoreLoad {
     /// Read what is stored instead of storing
     #[arg(long)]
     replay: bool,
@@ -189,18 +189,18 @@ impl Bench {
         let threads = usize::from(self.command.pace().threads);
         output::finish(client::run_on(threads, |runtime| async move {
             let load = match &self.command {
-                Command::Queue(queue) => queue.load(&self.connection)?,
-                Command::EventsStore(events) => events.load(&self.connection)?,
-                Command::Events(events) => events.load(&self.connection)?,
-                Command::Commands(requests) => requests.load(Mode::Commands, &self.connection)?,
-                Command::Queries(requests) => requests.load(Mode::Queries, &self.connection)?,
+                BenchCommand::Queue(queue) => queue.load(&self.connection)?,
+                BenchCommand::EventsStore(events) => events.load(&self.connection)?,
+                BenchCommand::Events(events) => events.load(&self.connection)?,
+                BenchCommand::Commands(requests) => requests.load(Mode::Commands, &self.connection)?,
+                BenchCommand::Queries(requests) => requests.load(Mode::Queries, &self.connection)?,
             };
             self.command.pace().run(load, &self.connection, &runtime).await
         }))
     }
 }
 
-impl Command {
+impl BenchCommand {
     fn pace(&self) -> &Pace {
         match self {
             Self::Queue(queue) => &queue.pace,
@@ -275,7 +275,7 @@ impl Queue {
     }
 }
 
-impl EventsStore {
+impl EventsStoreLoad {
     fn load(&self, connection: &Connection) -> Result<Load, Failure> {
         let mode = if self.replay { Mode::Replay } else { Mode::EventsStore };
         let load = self.pace.load(connection, mode)?;

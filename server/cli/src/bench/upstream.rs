@@ -38,7 +38,7 @@ pub(super) async fn publish(
     meter: Meter,
     clock: Clock,
 ) -> Failure {
-    let requests = Requests { flow: Arc::clone(&flow), templates, batch, turn: 0 };
+    let requests = RequestStream { flow: Arc::clone(&flow), templates, batch, turn: 0 };
     let mut grpc = tonic::client::Grpc::new(service);
     if let Err(error) = grpc.ready().await {
         return refused(&tonic::Status::from_error(error.into()));
@@ -86,14 +86,14 @@ pub(super) async fn publish(
 }
 
 /// The requests of one stream, each as soon as the flow lets it go; the channels take turns.
-struct Requests {
+struct RequestStream {
     flow: Arc<Flow>,
     templates: Arc<[Template]>,
     batch: u64,
     turn: usize,
 }
 
-impl Stream for Requests {
+impl Stream for RequestStream {
     type Item = Upstream;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Upstream>> {

@@ -1,4 +1,4 @@
-//! UnsettledMessages in a reader's hands, and how they are settled.
+//! Messages in a reader's hands, and how they are settled.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -97,7 +97,7 @@ pub struct Held {
     pub deliveries: Vec<Delivery>,
     /// The memory that the deliveries take; it goes where they go.
     pub share: Share,
-    /// UnsettledMessages that had expired and were removed on the way.
+    /// Messages that had expired and were removed on the way.
     pub expired: u32,
     unsettled: UnsettledMessages,
     /// How often the way to a leader had been lost when the first was taken.

@@ -48,7 +48,7 @@ pub(super) struct Unsettled {
     policy: u32,
 }
 
-/// UnsettledMessages by sequence. Whoever settles them in order, from either end, moves none of the others.
+/// Messages by sequence. Whoever settles them in order, from either end, moves none of the others.
 #[derive(Debug, Default)]
 pub(super) struct UnsettledMessages(VecDeque<Unsettled>);
 

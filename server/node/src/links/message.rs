@@ -119,7 +119,7 @@ pub(crate) enum Ask {
     Heard(u64),
     /// An answer to a request of a client here. Its bytes follow.
     #[prost(message, tag = "20")]
-    Answer(Answer),
+    Answer(ResponseToken),
     /// A member of a group wants its part of stored events. How it subscribed follows.
     #[prost(uint64, tag = "21")]
     Join(u64),
@@ -374,7 +374,7 @@ pub(crate) struct Interest {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Answer {
+pub(crate) struct ResponseToken {
     /// The token that came with the request.
     #[prost(string, tag = "1")]
     pub(crate) token: String,

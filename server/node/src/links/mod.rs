@@ -212,7 +212,7 @@ impl Links {
             self.has_ended(peer);
         }
         let link = Link::new(peer.id, asks);
-        let _ends = Ends { link: &link, live, open };
+        let _ends = LinkGuard { link: &link, live, open };
         live.join(&link);
         open.send_if_modified(|open| {
             open.insert(peer.id, link.clone());
@@ -227,13 +227,13 @@ impl Links {
 }
 
 /// Takes a link out of use, however it ends.
-struct Ends<'a> {
+struct LinkGuard<'a> {
     link: &'a Link,
     live: &'a Live,
     open: &'a watch::Sender<BTreeMap<u64, Link>>,
 }
 
-impl Drop for Ends<'_> {
+impl Drop for LinkGuard<'_> {
     fn drop(&mut self) {
         self.open.send_if_modified(|open| open.remove(&self.link.peer()).is_some());
         self.live.leave(self.link);

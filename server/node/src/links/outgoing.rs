@@ -149,11 +149,11 @@ pub(super) fn read<T: Words>(frame: Frame) -> Option<Vec<(T, Vec<Bytes>)>> {
 mod tests {
     use futures_util::FutureExt as _;
 
-    use super::super::message::{Answer, Ask};
+    use super::super::message::{Ask, ResponseToken};
     use super::*;
 
     fn answer(bytes: usize) -> (Ask, Vec<Bytes>) {
-        (Ask::Answer(Answer { token: "t".to_owned() }), vec![vec![7; bytes].into()])
+        (Ask::Answer(ResponseToken { token: "t".to_owned() }), vec![vec![7; bytes].into()])
     }
 
     #[tokio::test]

@@ -14,7 +14,7 @@ use kubemq_proto::frame::Frame;
 use kubemq_runtime::{Clock, Random};
 use parking_lot::Mutex;
 
-use crate::links::message::{Answer, Ask, Interest, LiveBatch, Tell};
+use crate::links::message::{Ask, Interest, LiveBatch, ResponseToken, Tell};
 use crate::links::{Link, Outgoing};
 
 /// How long a subscription waits until the other nodes know of it. One that does not answer is cut off, and hears of it with
@@ -88,7 +88,7 @@ impl Interests {
     pub(super) fn answer(&self, node: u64, token: String, response: Bytes) -> bool {
         let link = self.0.state.lock().links.get(&node).cloned();
         link.is_some_and(|link| {
-            link.say_with(Ask::Answer(Answer { token }), vec![response]);
+            link.say_with(Ask::Answer(ResponseToken { token }), vec![response]);
             true
         })
     }

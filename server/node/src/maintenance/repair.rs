@@ -84,7 +84,7 @@ async fn repair(replica: &Replica, segments: &BTreeSet<u64>) -> Result<(), kubem
     );
     repairer.is_damaged.store(true, Ordering::Relaxed);
     raft.abstain(true);
-    let _ends = Ends(replica);
+    let _ends = RepairGuard(replica);
     loop {
         if raft.status().leads()
             && let Err(error) = raft.hand_over(None).await
@@ -111,9 +111,9 @@ async fn repair(replica: &Replica, segments: &BTreeSet<u64>) -> Result<(), kubem
 }
 
 /// Has the node vote again, however its repair ends.
-struct Ends<'a>(&'a Replica);
+struct RepairGuard<'a>(&'a Replica);
 
-impl Drop for Ends<'_> {
+impl Drop for RepairGuard<'_> {
     fn drop(&mut self) {
         self.0.raft().abstain(false);
         self.0.repairer().is_damaged.store(false, Ordering::Relaxed);

@@ -524,7 +524,7 @@ fn answer(waiting: impl IntoIterator<Item = (usize, oneshot::Sender<Answered>)>,
     }
 }
 
-/// ClosedOnDrop the outbox with its task, however that does.
+/// Ends the outbox with its task, however that does.
 struct ClosedOnDrop<'a>(&'a Outbox);
 
 impl Drop for ClosedOnDrop<'_> {

@@ -16,7 +16,7 @@ use super::holdings::{Content, Item};
 
 /// A message as it is exported. Fields without a value are left out.
 #[derive(Debug, Serialize)]
-pub(super) struct Line<'a> {
+pub(super) struct ExportLine<'a> {
     channel: &'a str,
     kind: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -59,7 +59,7 @@ struct Policy {
     expiration_seconds: i32,
 }
 
-impl<'a> Line<'a> {
+impl<'a> ExportLine<'a> {
     pub(super) fn new(item: &Item<'a>) -> Self {
         let mut line = Self {
             channel: item.channel,

@@ -13,7 +13,7 @@ use sqlx::{Arguments as _, AssertSqlSafe, Column as _, Either, Executor as _, Ro
 
 use super::rows::{Rows, float, text};
 use super::text::{Placeholders, Quotes};
-use super::{Argument, Dialect, IGNORED, NOTES, OPERATIONS, Place, Prepared, Sql, Statement, fields};
+use super::{Argument, Dialect, IGNORED, NOTES, OPERATIONS, ParameterForm, Prepared, Sql, Statement, fields};
 use crate::describe::About;
 use crate::{Class, Field, Target, TargetKind};
 
@@ -82,7 +82,7 @@ impl Dialect for Mysql {
     async fn prepare(_: &mut MySqlConnection, statement: &Placeholders) -> Result<Prepared, sqlx::Error> {
         Ok(Prepared {
             sql: statement.write(|_| "?".into()).into(),
-            places: statement.names.iter().map(|_| Place::Text).collect(),
+            places: statement.names.iter().map(|_| ParameterForm::Text).collect(),
         })
     }
 

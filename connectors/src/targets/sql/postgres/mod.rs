@@ -13,7 +13,9 @@ use sqlx::{Statement as _, TypeInfo as _};
 
 use super::rows::Rows;
 use super::text::{Placeholders, Quotes};
-use super::{Argument, Dialect, EXEC, IGNORED, NOTES, OPERATIONS, Place, Prepared, QUERY, Sql, Statement, fields};
+use super::{
+    Argument, Dialect, EXEC, IGNORED, NOTES, OPERATIONS, ParameterForm, Prepared, QUERY, Sql, Statement, fields,
+};
 use crate::describe::{About, Connect};
 use crate::{Class, Field, Operation, Target, TargetKind};
 
@@ -106,9 +108,9 @@ impl Dialect for Postgres {
             _ => return Err(sqlx::Error::Protocol("the server does not say which types the places have".into())),
         };
         let places = types.iter().map(|kind| match (kind.name(), kind.kind()) {
-            ("BYTEA", _) => Place::Bytes,
-            (_, PgTypeKind::Array(_)) => Place::Array,
-            _ => Place::Text,
+            ("BYTEA", _) => ParameterForm::Bytes,
+            (_, PgTypeKind::Array(_)) => ParameterForm::Array,
+            _ => ParameterForm::Text,
         });
         Ok(Prepared {
             places: places.collect(),
@@ -124,8 +126,8 @@ impl Dialect for Postgres {
         let mut arguments = PgArguments::default();
         for (argument, place) in statement.arguments.iter().zip(&*statement.prepared.places) {
             match (place, argument) {
-                (Place::Bytes, argument) => arguments.add(argument.bytes()),
-                (Place::Array, Argument::Json(value @ Value::Array(_))) => arguments.add(values::array(value)),
+                (ParameterForm::Bytes, argument) => arguments.add(argument.bytes()),
+                (ParameterForm::Array, Argument::Json(value @ Value::Array(_))) => arguments.add(values::array(value)),
                 (_, argument) => arguments.add(argument.text()?),
             }
             .map_err(sqlx::Error::Encode)?;

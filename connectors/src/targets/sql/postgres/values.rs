@@ -24,12 +24,12 @@ pub(super) fn json(value: &PgValueRef<'_>) -> Result<String, String> {
         return Ok("null".into());
     }
     let bytes = value.as_bytes().map_err(|error| format!("cannot be read: {error}"))?;
-    write(&value.type_info(), &mut Reader(bytes))
+    write(&value.type_info(), &mut ValueReader(bytes))
 }
 
-struct Reader<'a>(&'a [u8]);
+struct ValueReader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> ValueReader<'a> {
     fn take(&mut self, length: usize) -> Result<&'a [u8], String> {
         let (taken, rest) = self.0.split_at_checked(length).ok_or("ends too early")?;
         self.0 = rest;
@@ -63,7 +63,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn write(kind: &PgTypeInfo, value: &mut Reader<'_>) -> Result<String, String> {
+fn write(kind: &PgTypeInfo, value: &mut ValueReader<'_>) -> Result<String, String> {
     match kind.kind() {
         PgTypeKind::Array(element) => return read_array(element, value),
         PgTypeKind::Domain(inner) => return write(inner, value),
@@ -117,7 +117,7 @@ fn base64(bytes: &[u8]) -> String {
     text(&base64::engine::general_purpose::STANDARD.encode(bytes))
 }
 
-fn read_array(element: &PgTypeInfo, value: &mut Reader<'_>) -> Result<String, String> {
+fn read_array(element: &PgTypeInfo, value: &mut ValueReader<'_>) -> Result<String, String> {
     let dimensions = value.length()?;
     value.take(8)?;
     let mut lengths = Vec::new();
@@ -131,7 +131,7 @@ fn read_array(element: &PgTypeInfo, value: &mut Reader<'_>) -> Result<String, St
     elements(element, &lengths, value)
 }
 
-fn elements(element: &PgTypeInfo, lengths: &[usize], value: &mut Reader<'_>) -> Result<String, String> {
+fn elements(element: &PgTypeInfo, lengths: &[usize], value: &mut ValueReader<'_>) -> Result<String, String> {
     let mut written = String::from("[");
     for at in 0..lengths[0] {
         if at > 0 {
@@ -145,7 +145,7 @@ fn elements(element: &PgTypeInfo, lengths: &[usize], value: &mut Reader<'_>) -> 
             -1 => written.push_str("null"),
             length => {
                 let length = usize::try_from(length).map_err(|_| "has a negative length")?;
-                written.push_str(&write(element, &mut Reader(value.take(length)?))?);
+                written.push_str(&write(element, &mut ValueReader(value.take(length)?))?);
             }
         }
     }
@@ -154,7 +154,7 @@ fn elements(element: &PgTypeInfo, lengths: &[usize], value: &mut Reader<'_>) -> 
 }
 
 /// Reads a decimal: groups of four digits, of which `weight + 1` stand before the point.
-fn numeric(value: &mut Reader<'_>) -> Result<String, String> {
+fn numeric(value: &mut ValueReader<'_>) -> Result<String, String> {
     let (count, weight) = (value.i16()?, i32::from(value.i16()?));
     let sign = u16::from_be_bytes(value.array()?);
     let scale = usize::try_from(value.i16()?).unwrap_or(0);
@@ -199,7 +199,7 @@ fn clock(micros: i64) -> String {
 }
 
 /// Writes a span as PostgreSQL does: `1 year 2 mons 3 days 04:05:06`.
-fn interval(value: &mut Reader<'_>) -> Result<String, String> {
+fn interval(value: &mut ValueReader<'_>) -> Result<String, String> {
     let (micros, days, months) = (value.i64()?, value.i32()?, value.i32()?);
     let mut parts: Vec<String> = [(months / 12, "year"), (months % 12, "mon"), (days, "day")]
         .into_iter()
@@ -212,7 +212,7 @@ fn interval(value: &mut Reader<'_>) -> Result<String, String> {
     Ok(parts.join(" "))
 }
 
-fn network(value: &mut Reader<'_>) -> Result<String, String> {
+fn network(value: &mut ValueReader<'_>) -> Result<String, String> {
     let [_, bits, is_network, length] = value.array()?;
     let (address, whole) = match length {
         4 => (std::net::IpAddr::from(value.array::<4>()?), 32),

@@ -7,7 +7,7 @@ use kubemq_proto::kubemq::{Event, QueueMessage, QueueMessagePolicy};
 use kubemq_storage::fs::MemoryDisk;
 
 use super::*;
-use crate::commands::doctor::export::Line;
+use crate::commands::doctor::export::ExportLine;
 use crate::commands::doctor::tests::start;
 
 /// Bits that are flipped in each file.
@@ -75,7 +75,7 @@ async fn export(disk: &MemoryDisk, runtime: &Runtime) -> (Said, Vec<String>, boo
     let (mut readable, mut unreadable) = (Said::new(), Vec::new());
     let told: Result<(), serde_json::Error> = holdings
         .each(|item| {
-            let line = Line::new(&item);
+            let line = ExportLine::new(&item);
             let text = serde_json::to_string(&line)?;
             if line.is_readable() {
                 // A sequence may be lower when something before it is lost.
