@@ -153,7 +153,9 @@ pub fn run(asked: &Asked) -> Ended {
         Scene::Raft => crate::raft_scene::run(asked),
         Scene::Nodes => crate::nodes_scene::run(asked),
     };
+    // Beside a trace the nodes log, and lines of a log have the time of the system.
     if let Err(reason) = crate::tripwire::check()
+        && !asked.trace
         && ended.failure.is_none()
     {
         ended.failure = Some(Failure { seed: asked.seed, at: ended.simulated, reason });
