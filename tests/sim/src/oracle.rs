@@ -134,8 +134,11 @@ pub struct Trying {
     version: u64,
     tries: u64,
     sights: usize,
-    /// The leader may lose sight of who settles, and hand it to somebody else before the settlement arrives.
-    may_be_overtaken: bool,
+    /// Who settles is at another node than the leader. During a fault that one may lose sight of him, and hand the message
+    /// to somebody else before the settlement arrives.
+    pub is_far: bool,
+    /// It was handed out before the last fault ended.
+    is_in_fault: bool,
     before: BTreeSet<Spot>,
     after: BTreeSet<Spot>,
 }
@@ -420,8 +423,8 @@ impl Oracle {
         message.possible.extend(&after);
         message.under_way.insert(message.tries, after.clone());
         let (version, tries) = (message.version, message.tries);
-        let may_be_overtaken = message.is_far && message.handed_out < self.calm_from;
-        Some(Trying { id, version, tries, sights: message.seen.len(), may_be_overtaken, before, after })
+        let is_in_fault = message.handed_out < self.calm_from;
+        Some(Trying { id, version, tries, sights: message.seen.len(), is_far: false, is_in_fault, before, after })
     }
 
     /// The one who settled was told how it ended.
@@ -441,7 +444,7 @@ impl Oracle {
         match told {
             Told::Done => {
                 self.tally.confirmed += 1;
-                let next = next.filter(|spot| !(trying.may_be_overtaken && trying.before.contains(spot)));
+                let next = next.filter(|spot| !(trying.is_far && trying.is_in_fault && trying.before.contains(spot)));
                 if let Some(spot) = next.filter(|spot| !trying.after.contains(spot) && !late.contains(spot)) {
                     return Err(format!("message {id:x} was settled, and handed out as {spot:?} meanwhile"));
                 }
@@ -687,8 +690,8 @@ mod tests {
     fn a_settlement_is_overtaken_only_on_its_way_from_another_node_during_a_fault() {
         for (is_far, calm_from, may) in [(true, 20, true), (true, 5, false), (false, 20, false)] {
             let mut oracle = Oracle { calm_from, ..stored(Sent::default()) };
-            oracle.delivered(&Sight { is_far, ..sight(1) }, HERE).unwrap();
-            let trying = oracle.settling(7, Settle::Ack, 10, HERE).unwrap();
+            oracle.delivered(&sight(1), HERE).unwrap();
+            let trying = Trying { is_far, ..oracle.settling(7, Settle::Ack, 10, HERE).unwrap() };
             oracle.delivered(&sight(1), HERE).unwrap();
             assert_eq!(oracle.settled(trying, Told::Done).is_ok(), may);
         }

@@ -252,7 +252,8 @@ impl Visit {
         let Settling { settle, leadership, trying } = settling;
         // Another leader may have handed them out in between: then others may have settled them before.
         let told = if told == Told::Done && leadership != self.leadership() { Told::Unknown } else { told };
-        for trying in trying {
+        for mut trying in trying {
+            trying.is_far = self.node != leadership.0;
             let id = trying.id;
             self.scene.cluster.world().trace(self.node, format_args!("{settle:?} {id:x}: {told:?}"));
             let fits = self.scene.oracle.lock().settled(trying, told);
