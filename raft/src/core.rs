@@ -50,7 +50,7 @@ pub(crate) trait Engine: Send + Sync + 'static {
     /// Waits until this node has come to `index`.
     async fn reached(&self, mark: Mark, index: u64, limit: Duration) -> Result<(), Unavailable>;
     async fn initialize(&self, members: BTreeMap<u64, Member>) -> Result<(), Error>;
-    async fn add_learner(&self, id: u64, member: Member, wait: bool) -> Result<(), Error>;
+    async fn add_learner(&self, id: u64, member: Member) -> Result<(), Error>;
     async fn change_voters(&self, voters: BTreeSet<u64>, retain: bool) -> Result<(), Error>;
     /// Has these members, who have no vote, be members no more.
     async fn remove_learners(&self, ids: BTreeSet<u64>) -> Result<(), Error>;
@@ -296,8 +296,9 @@ impl<R: AsyncRuntime, M: StateMachine> Engine for Core<R, M> {
         }
     }
 
-    async fn add_learner(&self, id: u64, member: Member, wait: bool) -> Result<(), Error> {
-        changed(self.raft.add_learner(id, member, wait).await)
+    async fn add_learner(&self, id: u64, member: Member) -> Result<(), Error> {
+        // What openraft would wait for is a lag below the one at which it sends snapshots, and here that is any.
+        changed(self.raft.add_learner(id, member, false).await)
     }
 
     async fn change_voters(&self, voters: BTreeSet<u64>, retain: bool) -> Result<(), Error> {

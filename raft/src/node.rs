@@ -45,6 +45,11 @@ const HAND_OVER: Duration = Duration::from_secs(5);
 const CONFIRM: Duration = Duration::from_secs(1);
 /// How long to wait before asking again.
 const CONFIRM_RETRY: Duration = Duration::from_millis(2);
+/// How long a new member is waited for at a time, and how often it is looked at meanwhile.
+const CATCH_UP: Duration = Duration::from_secs(20);
+const CATCH_UP_LOOK: Duration = Duration::from_millis(10);
+/// How far behind it may be when it gets its vote.
+const CLOSE_BEHIND: Duration = Duration::from_secs(1);
 /// How often a node campaigns that saw the leader's process end, at most.
 const CAMPAIGNS: usize = 10;
 /// The time before each.
@@ -425,9 +430,35 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// When this node does not lead, or another change is under way.
+    /// When this node does not lead, or another change is under way; [`Error::Timeout`] when it is a member and takes longer
+    /// to catch up.
     pub async fn add_learner(&self, id: u64, member: Member, wait: bool) -> Result<(), Error> {
-        self.0.engine.add_learner(id, member, wait).await
+        self.0.engine.add_learner(id, member).await?;
+        if !wait {
+            return Ok(());
+        }
+        let caught_up = self.0.runtime.clock.timeout(CATCH_UP, self.caught_up(id)).await;
+        caught_up
+            .unwrap_or(Err(Error::Timeout("the node is still catching up, and gets its vote when that is asked again")))
+    }
+
+    /// Waits until a member has what was the end of the log a moment ago: commits that need it would not wait for long.
+    async fn caught_up(&self, id: u64) -> Result<(), Error> {
+        let clock = &self.0.runtime.clock;
+        let (mut end, mut seen) = (self.status().last, clock.now());
+        loop {
+            let status = self.status();
+            if !status.leads() {
+                return Err(Error::NotLeader { leader: status.leader });
+            }
+            if status.matched.get(&id).copied().flatten() >= end {
+                if clock.now().since(seen) <= CLOSE_BEHIND {
+                    return Ok(());
+                }
+                (end, seen) = (status.last, clock.now());
+            }
+            clock.sleep(CATCH_UP_LOOK).await;
+        }
     }
 
     /// Makes `voters`, who must be members, the voters. Former ones stay as learners if `retain` says so.

@@ -267,7 +267,9 @@ async fn a_new_member_gets_everything() {
     }
     first.snapshot().await.unwrap();
     let member = kubemq_raft::Member { address: "memory:2".to_owned() };
+    let end = first.status().last;
     first.add_learner(2, member, true).await.unwrap();
+    assert!(first.status().matched[&2] >= end, "with a vote before it has the log, it would hold up every commit");
     first.change_voters([1, 2].into(), false).await.unwrap();
     cluster.settle().await;
     // The log alone was not enough.

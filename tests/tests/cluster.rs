@@ -505,6 +505,20 @@ async fn three_nodes_become_five_and_three_again_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_worked_by_itself_becomes_the_first_of_three() {
+    let mut first = Server::start().await;
+    Client::connect(&first.grpc()).await.fill("queue", ["one", "two"]).await;
+    first.kill();
+    let mut cluster =
+        Cluster::start_each(|node| Options { data: (node == 1).then(|| first.data()), ..Options::default() }).await;
+    let client = Client::connect(&cluster.nodes[0].grpc()).await;
+    client.fill("queue", ["three"]).await;
+    cluster.nodes[1].terminate();
+    assert!(cluster.nodes[1].wait_exit(SOON).await.success());
+    take_all(&client, "queue", &["one", "two", "three"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replica_serves_clients_and_nobody_waits_for_it() {
     let mut cluster = Cluster::start().await;
     let (_kept, port) = free_port();

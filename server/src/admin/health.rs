@@ -6,6 +6,7 @@ use axum::response::{IntoResponse, Response};
 
 use super::Shared;
 use crate::door::Phase;
+use crate::peers::members::Members;
 
 /// Returns whether the node is healthy, and whether it is ready.
 fn judge(phase: &Phase) -> (bool, bool) {
@@ -27,6 +28,7 @@ pub(super) async fn health(State(shared): State<Shared>) -> Response {
 
 pub(super) async fn ready(State(shared): State<Shared>) -> Response {
     let (healthy, ready) = judge(&shared.door.phase());
+    let ready = ready && shared.published.members.get().is_none_or(Members::is_admitted);
     let body = format!("{{\"is_healthy\":{healthy},\"is_ready\":{ready}}}");
     (status(ready), [(header::CONTENT_TYPE, "application/json")], body).into_response()
 }

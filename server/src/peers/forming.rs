@@ -10,7 +10,6 @@
 //! others have none, all [compare their logs](compare) and go on from the longest.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -18,7 +17,6 @@ use kubemq_node::node::Endpoint;
 use kubemq_raft::{Error, LeftBehind, LogEnd, Member, Node, PeerError, Status};
 use kubemq_runtime::Runtime;
 use kubemq_storage::LogId;
-use tokio::sync::Mutex;
 
 use super::sockets::Sockets;
 use super::wire::{Newcomer, Welcome};
@@ -206,46 +204,38 @@ pub(super) fn welcome(node: &Endpoint) -> Welcome {
     }
 }
 
-/// Takes newcomers in, one at a time, while this node leads.
-#[derive(Clone, Default)]
-pub(super) struct MemberAdmission(Arc<Mutex<()>>);
-
-impl MemberAdmission {
-    /// Takes a newcomer in, in the place of the member that had its address, and of `replaces`; without one, as a further
-    /// member. It has most of the log before it has a vote, unless it is to have none.
-    ///
-    /// # Errors
-    ///
-    /// This node does not lead, or no majority agreed. Where another change is under way, nothing is done and that is no
-    /// error: the newcomer asks again.
-    pub(super) async fn admit(&self, node: &Node, newcomer: Newcomer, replaces: Option<u64>) -> Result<(), Error> {
-        let Ok(_one) = self.0.try_lock() else { return Ok(()) };
-        let status = node.status();
-        let Newcomer { node: id, address, is_replica } = newcomer;
-        let member = Member { address };
-        let all = || status.voters.iter().chain(&status.learners);
-        let is_alike = if is_replica { status.learners.contains_key(&id) } else { status.voters.contains_key(&id) };
-        match all().find(|(known, _)| **known == id) {
-            Some((_, known)) if *known != member => return node.move_member(id, member).await,
-            Some(_) if is_alike && replaces.is_none() => return Ok(()),
-            _ => {}
-        }
-        let had_its_place = all().filter(|(other, known)| **other != id && **known == member).map(|(other, _)| *other);
-        let replaced: BTreeSet<u64> = had_its_place.chain(replaces).collect();
-        tracing::info!(node = id, address = member.address, is_replica, ?replaced, "taking a node into the cluster");
-        node.add_learner(id, member, true).await?;
-        let before: BTreeSet<u64> = node.status().voters.into_keys().collect();
-        let mut voters: BTreeSet<u64> = before.difference(&replaced).copied().collect();
-        if is_replica {
-            voters.remove(&id);
-        } else {
-            voters.insert(id);
-        }
-        if voters != before {
-            // One that gives up its vote stays.
-            node.change_voters(voters, is_replica).await?;
-        }
-        let left: BTreeSet<u64> = node.status().learners.into_keys().filter(|other| replaced.contains(other)).collect();
-        if left.is_empty() { Ok(()) } else { node.remove_learners(left).await }
+/// Takes a newcomer in, in the place of the member that had its address, and of `replaces`; without one, as a further
+/// member. It has most of the log before it has a vote, unless it is to have none.
+///
+/// # Errors
+///
+/// This node does not lead, no majority agreed, or the newcomer has not caught up yet.
+pub(super) async fn admit(node: &Node, newcomer: Newcomer, replaces: Option<u64>) -> Result<(), Error> {
+    let status = node.status();
+    let Newcomer { node: id, address, is_replica } = newcomer;
+    let member = Member { address };
+    let all = || status.voters.iter().chain(&status.learners);
+    let is_alike = if is_replica { status.learners.contains_key(&id) } else { status.voters.contains_key(&id) };
+    match all().find(|(known, _)| **known == id) {
+        Some((_, known)) if *known != member => return node.move_member(id, member).await,
+        Some(_) if is_alike && replaces.is_none() => return Ok(()),
+        _ => {}
     }
+    let had_its_place = all().filter(|(other, known)| **other != id && **known == member).map(|(other, _)| *other);
+    let replaced: BTreeSet<u64> = had_its_place.chain(replaces).collect();
+    tracing::info!(node = id, address = member.address, is_replica, ?replaced, "taking a node into the cluster");
+    node.add_learner(id, member, true).await?;
+    let before: BTreeSet<u64> = node.status().voters.into_keys().collect();
+    let mut voters: BTreeSet<u64> = before.difference(&replaced).copied().collect();
+    if is_replica {
+        voters.remove(&id);
+    } else {
+        voters.insert(id);
+    }
+    if voters != before {
+        // One that gives up its vote stays.
+        node.change_voters(voters, is_replica).await?;
+    }
+    let left: BTreeSet<u64> = node.status().learners.into_keys().filter(|other| replaced.contains(other)).collect();
+    if left.is_empty() { Ok(()) } else { node.remove_learners(left).await }
 }

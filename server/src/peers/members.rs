@@ -9,8 +9,9 @@ use kubemq_node::node::Endpoint;
 use kubemq_raft::{Error, Member, Node, Status};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 
-use super::forming::{self, MemberAdmission, Plan};
+use super::forming::{self, Plan};
 use super::roster::Roster;
 use super::sockets::Sockets;
 use super::versions::PAUSES_BINDINGS;
@@ -61,7 +62,8 @@ pub struct Members {
     node: Node,
     plan: Plan,
     sockets: Arc<Sockets>,
-    admission: MemberAdmission,
+    /// Newcomers are taken in one at a time.
+    admission: Arc<Mutex<()>>,
     roster: Arc<Roster>,
     /// The bindings of this node, once they run.
     engine: Arc<OnceLock<Arc<Engine>>>,
@@ -71,14 +73,22 @@ impl Members {
     /// Returns the members as `node` knows them, which is one of `plan`.
     #[must_use]
     pub fn new(node: Node, plan: Plan, sockets: Arc<Sockets>) -> Self {
-        Self {
-            node,
-            plan,
-            sockets,
-            admission: MemberAdmission::default(),
-            roster: Arc::default(),
-            engine: Arc::default(),
-        }
+        Self { node, plan, sockets, admission: Arc::default(), roster: Arc::default(), engine: Arc::default() }
+    }
+
+    /// Returns whether this node has the vote that it is to have, and who had its place before has none: until then the
+    /// cluster cannot spare another node.
+    #[must_use]
+    pub fn is_admitted(&self) -> bool {
+        let status = self.node.status();
+        let is_alone_there = |own| status.voters.values().filter(|member| *member == own).count() == 1;
+        self.plan.is_replica || status.voters.get(&status.node).is_some_and(is_alone_there)
+    }
+
+    /// Waits until [that](Self::is_admitted) is so.
+    pub async fn admitted(&self) {
+        let mut status = self.node.watch();
+        while !self.is_admitted() && status.changed().await.is_ok() {}
     }
 
     /// Lets the other members pause and resume the bindings of this node.
@@ -132,7 +142,9 @@ impl Members {
 
     /// Takes in who asks for it, in the place of the member that had its address.
     pub(super) async fn admit(&self, newcomer: Newcomer) -> Result<(), Error> {
-        self.admission.admit(&self.node, newcomer, None).await
+        // Where another one is being taken in, this one asks again.
+        let Ok(_turn) = self.admission.try_lock() else { return Ok(()) };
+        forming::admit(&self.node, newcomer, None).await
     }
 
     /// Has the leader do something, and returns what there is to see.
@@ -188,9 +200,9 @@ impl Members {
                 if there.is_member && !self.all(&status).any(|(id, _)| *id == there.node) {
                     return Err(format!("the node at {address} is a member of another cluster"));
                 }
-                self.admission
-                    .admit(&self.node, Newcomer { node: there.node, address, is_replica: there.is_replica }, replaces)
-                    .await
+                let newcomer = Newcomer { node: there.node, address, is_replica: there.is_replica };
+                let _turn = self.admission.lock().await;
+                forming::admit(&self.node, newcomer, replaces).await
             }
             Change::Transfer { to } => {
                 let to = to.map(|name| self.find(&status, &name)).transpose()?;

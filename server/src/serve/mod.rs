@@ -143,8 +143,8 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &Lines) -> Result<
     let here = Here::new(node.gateway().clone(), security.access().clone(), grpc_address, node.raft().watch());
     let bindings = std::mem::take(&mut config.bindings);
     let members = process.published.members.get().cloned();
-    process.published.engine.get_or_init(|| bindings::start(here, bindings, node.replica(), members));
-    tell_when_ready(&node, &config, (grpc_address, rest_address, http_address));
+    process.published.engine.get_or_init(|| bindings::start(here, bindings, node.replica(), members.clone()));
+    tell_when_ready(&node, members, &config, (grpc_address, rest_address, http_address));
 
     let signal = match process.serve(&node, &mut signals).await {
         Ok(signal) => signal,
@@ -169,10 +169,18 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &Lines) -> Result<
 }
 
 /// Says that clients may come, once a leader is known.
-fn tell_when_ready(node: &Node, config: &Config, addresses: (SocketAddr, Option<SocketAddr>, SocketAddr)) {
+fn tell_when_ready(
+    node: &Node,
+    members: Option<Members>,
+    config: &Config,
+    addresses: (SocketAddr, Option<SocketAddr>, SocketAddr),
+) {
     let (replica, config) = (node.replica().clone(), config.clone());
     let tasks = replica.runtime().tasks.clone();
     let telling = async move {
+        if let Some(members) = members {
+            members.admitted().await;
+        }
         replica.served().await;
         let ready = Ready::new(&config, addresses, replica.runtime());
         // Nobody waits for who reads it.
