@@ -3,6 +3,7 @@
 //! Settlements are gathered while earlier ones are on their way, so that fast targets do not pay for each.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -16,6 +17,11 @@ use crate::{Failure, Message, Response};
 
 /// Settlements that are on their way to their commit at the same time.
 const COMMITS: usize = 2;
+/// How long after one settlement the next begins, unless [`MANY`] wait for it: a commit takes as much of the processor as
+/// dozens of messages do.
+const APART: Duration = Duration::from_millis(3);
+/// See [`APART`].
+const MANY: usize = 512;
 /// The most of a reason that a dead letter tells, in bytes.
 const REASON_BYTES: usize = 1024;
 
@@ -125,17 +131,22 @@ impl Settler {
 
     /// Has what was confirmed settled, unless enough is on its way already.
     pub(super) fn flush(&mut self) {
-        if self.done.is_empty() || self.commits >= COMMITS {
+        let is_many = self.done.len() >= MANY;
+        if self.done.is_empty() || self.commits >= if is_many { COMMITS } else { 1 } {
             return;
         }
         self.commits += 1;
         let (reader, work, done) = (Arc::clone(&self.reader), Arc::clone(&self.work), std::mem::take(&mut self.done));
         self.under_way.push(
             async move {
+                let apart = tokio::time::sleep(APART);
                 if let Err(error) = reader.settle(&done).await {
                     let binding = &*work.binding.name;
                     tracing::warn!(binding, messages = done.len(), %error, "messages that were processed may come again");
                 }
+                if !is_many {
+ apart.await;
+}
                 Ended::Commit
             }
             .boxed(),

@@ -104,21 +104,21 @@ impl Channel {
     }
 
     /// Returns the message to send. What came from outside may add to the channel's name.
-    fn message(&self, name: &Template, request: &Request) -> Result<Message, Failure> {
-        let from = &request.message;
-        let mut channel = name.write(from, str::to_owned)?;
+    fn message(&self, name: &Template, request: Request) -> Result<Message, Failure> {
+        let from = Arc::unwrap_or_clone(request.message);
+        let mut channel = name.write(&from, str::to_owned)?;
         match request.metadata.get(ADDS) {
             Some(more) => channel.push_str(more),
             None if channel.is_empty() => channel.clone_from(&from.channel),
             None => {}
         }
         Ok(Message {
-            id: from.id.clone(),
+            id: from.id,
             channel,
-            metadata: from.metadata.clone(),
-            body: request.data.clone(),
-            tags: from.tags.clone(),
-            client: if self.keeps_client { from.client.clone() } else { String::new() },
+            metadata: from.metadata,
+            body: request.data,
+            tags: from.tags,
+            client: if self.keeps_client { from.client } else { String::new() },
             ..Message::default()
         })
     }
@@ -137,9 +137,11 @@ impl Target for Channel {
         if !matches!(self.pattern, Pattern::Commands | Pattern::Queries) {
             let policy = self.policy(&request)?;
             let mut response = Response::done();
-            for name in &self.names {
-                let message = self.message(name, &request)?;
-                if request.message.channel.is_empty() {
+            let is_from_outside = request.message.channel.is_empty();
+            // The last channel, which is mostly the only one, gets the request itself and no copy.
+            for (name, request) in self.names.iter().zip(std::iter::repeat_n(request, self.names.len())) {
+                let message = self.message(name, request)?;
+                if is_from_outside {
                     // Who sent it from outside does not know where it went.
                     response = response.and("channel", &message.channel);
                 }
@@ -154,7 +156,7 @@ impl Target for Channel {
             return Ok(response);
         }
         let name = self.names.first().ok_or_else(|| Failure::invalid("there is no channel"))?;
-        let message = self.message(name, &request)?;
+        let message = self.message(name, request)?;
         if self.has_been(&message) {
             return Err(Failure::refused("the request has come back to where it was: the bindings make a circle"));
         }

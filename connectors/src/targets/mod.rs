@@ -33,7 +33,7 @@ pub mod sql;
 
 use std::time::Duration;
 
-use kubemq_runtime::Clock;
+use futures_util::FutureExt as _;
 
 use crate::Failure;
 
@@ -42,12 +42,11 @@ use crate::Failure;
 const ANSWER: usize = 100 << 20;
 
 /// Gives up what takes longer than a request may.
-async fn within<T>(
+fn within<T>(
     timeout: Duration,
     system: &str,
     work: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
-    Clock::real().timeout(timeout, work).await.unwrap_or_else(|_| {
-        Err(Failure::unavailable(format_args!("no answer from {system} within {} s", timeout.as_secs())))
-    })
+) -> impl Future<Output = Result<T, Failure>> {
+    let late = move |_| Failure::unavailable(format_args!("no answer from {system} within {} s", timeout.as_secs()));
+    tokio::time::timeout(timeout, work).map(move |done| done.map_err(late)?)
 }

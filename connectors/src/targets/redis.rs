@@ -197,7 +197,7 @@ impl Redis {
     async fn take(&self, plan: &Plan, message: &Message) -> Result<Response, Failure> {
         let (key, action) = plan.of(message)?;
         match action {
-            Action::Get => return self.get(&key).await,
+            Action::Get => return Box::pin(self.get(&key)).await,
             Action::Delete => self.send::<()>(&Cmd::del(&key)).await,
             Action::Set { value, ttl } => {
                 let mut set = Cmd::set(&key, value.as_ref());
@@ -221,7 +221,8 @@ impl Target for Redis {
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         match &self.plan {
             Some(plan) => within(self.timeout, SYSTEM, self.take(plan, &request.message)).await,
-            None => within(self.timeout, SYSTEM, self.answer(&request)).await,
+            // Boxed, so that a plain `set` does not carry room for all that requests can ask.
+            None => within(self.timeout, SYSTEM, Box::pin(self.answer(&request))).await,
         }
     }
 

@@ -65,10 +65,13 @@ impl Stored for Queue {
     }
 
     async fn settle(&self, sequences: &[u64]) -> Result<(), Failure> {
+        let mut sequences = sequences.to_vec();
+        sequences.sort_unstable();
         let submitted: Vec<Submitted> = {
             let mut held = self.held.lock();
             let submitted = held.iter_mut().filter_map(|held| {
-                let own: Vec<u64> = sequences.iter().copied().filter(|sequence| held.holds(*sequence)).collect();
+                let own: Vec<u64> =
+                    held.unsettled().filter(|sequence| sequences.binary_search(sequence).is_ok()).collect();
                 (!own.is_empty()).then(|| held.ack(&own))
             });
             let submitted = submitted.collect();

@@ -50,6 +50,7 @@ pub(crate) struct Systems {
 pub(crate) struct Plan<'a> {
     pub(crate) broker: &'a Path,
     pub(crate) directory: &'a Path,
+    pub(crate) rounds: usize,
     pub(crate) duration: Duration,
     pub(crate) systems: &'a Systems,
 }
@@ -58,8 +59,9 @@ pub(crate) struct Plan<'a> {
 pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<String> {
     let mut text = format!(
         "# Bindings\n\nWritten by `tests/bench/bindings`, with {} messages of 1 KiB. \"Without\" is the same driver, or the broker \
-         with nothing behind it.\n\n",
-        grouped_rate(plan.systems.messages as f64)
+         with nothing behind it. Of {} rounds, that with the median share.\n\n",
+        grouped_rate(plan.systems.messages as f64),
+        plan.rounds
     );
     for (name, value) in conditions(plan.directory, plan.broker) {
         text.push_str(&format!("- {name}: {value}\n"));
@@ -68,9 +70,9 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
     let Systems { redis, postgres, kafka, .. } = plan.systems;
     if let Some(url) = redis {
         let properties = [("url", url.as_str()), ("key", "kubemq-bench/{sequence}")];
-        text.push_str(&drained(plan, "cache.redis", &properties, 64, runtime).await?);
+        text.push_str(&middle(plan, async || drained(plan, "cache.redis", &properties, 64, runtime).await).await?);
         for at_once in [1, 64] {
-            text.push_str(&asked(plan, url, at_once, runtime).await?);
+            text.push_str(&middle(plan, async || asked(plan, url, at_once, runtime).await).await?);
         }
     }
     if let Some(url) = postgres {
@@ -84,20 +86,39 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
         };
         target.execute(made).await?;
         let insert = ("statement", "INSERT INTO kubemq_bench (id, body) VALUES (:message_id, :body)");
-        text.push_str(&drained(plan, "stores.postgres", &[connection[0], insert], 16, runtime).await?);
+        text.push_str(
+            &middle(plan, async || drained(plan, "stores.postgres", &[connection[0], insert], 16, runtime).await)
+                .await?,
+        );
     }
     if let Some(brokers) = kafka {
         let properties = [("brokers", brokers.as_str()), ("topic", "kubemq_bench")];
-        text.push_str(&drained(plan, "messaging.kafka", &properties, 64, runtime).await?);
-        text.push_str(&into::from_kafka(plan, brokers, runtime).await?);
+        text.push_str(&middle(plan, async || drained(plan, "messaging.kafka", &properties, 64, runtime).await).await?);
+        text.push_str(&middle(plan, async || into::from_kafka(plan, brokers, runtime).await).await?);
     }
-    text.push_str(&into::from_http(plan, runtime).await?);
+    text.push_str(&middle(plan, async || into::from_http(plan, runtime).await).await?);
     text.push_str(&idle(plan, runtime).await?);
     Ok(text)
 }
 
-fn row(work: &str, with: impl std::fmt::Display, without: impl std::fmt::Display, share: f64) -> String {
-    format!("| {work} | {with} | {without} | {share:.2} |\n")
+/// One measurement with a binding and one without, as a line of the table.
+struct Row {
+    share: f64,
+    text: String,
+}
+
+fn row(work: &str, with: impl std::fmt::Display, without: impl std::fmt::Display, share: f64) -> Row {
+    Row { share, text: format!("| {work} | {with} | {without} | {share:.2} |\n") }
+}
+
+/// Measures in rounds, and returns the one with the median share: in the first, the binding meets a system that is cold.
+async fn middle(plan: &Plan<'_>, measure: impl AsyncFn() -> anyhow::Result<Row>) -> anyhow::Result<String> {
+    let mut rows = Vec::new();
+    for _ in 0..plan.rounds {
+        rows.push(measure().await?);
+    }
+    rows.sort_by(|one, other| one.share.total_cmp(&other.share));
+    Ok(rows.swap_remove(rows.len() / 2).text)
 }
 
 /// A broker whose bindings stand in a file that can change.
@@ -161,7 +182,7 @@ async fn drained(
     properties: &[(&str, &str)],
     at_once: usize,
     runtime: &Runtime,
-) -> anyhow::Result<String> {
+) -> anyhow::Result<Row> {
     let messages = plan.systems.messages;
     let bound = Bound::start(plan, &runtime.clock)?;
     let client = bound.server.client().await;
@@ -220,7 +241,7 @@ fn settings(fields: &[Field], properties: &[(&str, &str)]) -> anyhow::Result<Set
 }
 
 /// Asks for the value of a key through the broker, and beside it asks Redis itself, and the broker with nothing behind it.
-async fn asked(plan: &Plan<'_>, url: &str, at_once: usize, runtime: &Runtime) -> anyhow::Result<String> {
+async fn asked(plan: &Plan<'_>, url: &str, at_once: usize, runtime: &Runtime) -> anyhow::Result<Row> {
     let bound = Bound::start(plan, &runtime.clock)?;
     let redis = binding("redis", "query", "cache.redis", &[("url", url)], "");
     bound.bind(&format!("bindings:\n{redis}{}", binding("echo", "query", "echo", &[], "")))?;

@@ -193,7 +193,7 @@ async fn command(arguments: &Arguments, runtime: Runtime) -> anyhow::Result<()> 
         }
         Command::Bindings { systems, broker, write } => {
             let broker = broker.clone().map_or_else(beside_this_program, Ok)?;
-            let plan = bindings::Plan { broker: &broker, directory, duration: times.duration, systems };
+            let plan = bindings::Plan { broker: &broker, directory, rounds, duration: times.duration, systems };
             show(&bindings::run(&plan, &runtime).await?, *write)
         }
         Command::Push { list: true, .. } => pushes::list(),

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde_json::json;
+use serde_json::Value;
 
 use super::records::Record;
 use crate::messaging::tags;
@@ -15,13 +15,10 @@ use crate::{Failure, Item};
 /// Makes a message of a record.
 pub(crate) fn item(topic: &str, partition: i32, record: &Record, is_mapped: bool) -> Item {
     let time = tags::go_time(record.timestamp);
-    let metadata = json!({
-        "timestamp": time,
-        "block_timestamp": time,
-        "topic": topic,
-        "partition": partition.to_string(),
-        "offset": record.offset.to_string(),
-    });
+    let (quoted, offset) = (Value::from(topic), record.offset);
+    let metadata = format!(
+        r#"{{"timestamp":"{time}","block_timestamp":"{time}","topic":{quoted},"partition":"{partition}","offset":"{offset}"}}"#
+    );
     let mut own = vec![
         ("kafka.topic".to_owned(), topic.to_owned()),
         ("kafka.partition".to_owned(), partition.to_string()),
@@ -40,7 +37,7 @@ pub(crate) fn item(topic: &str, partition: i32, record: &Record, is_mapped: bool
     let headers = record.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref().unwrap_or_default()));
     tags::push_headers(&mut own, "kafka", headers);
     Item {
-        metadata: metadata.to_string(),
+        metadata,
         data: record.value.clone().unwrap_or_default(),
         channel: if is_mapped { topic.to_owned() } else { String::new() },
         tags: own,

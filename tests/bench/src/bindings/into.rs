@@ -10,14 +10,14 @@ use kubemq_runtime::sync::watch;
 use kubemq_runtime::{Clock, Runtime};
 use kubemq_tests::process::free_port;
 
-use super::{BODY_BYTES, Bound, Plan, alone, connect, row, settings};
+use super::{BODY_BYTES, Bound, Plan, Row, alone, connect, row, settings};
 use crate::rest;
 
 /// Connections over HTTP, each with one request at a time.
 const CONNECTIONS: usize = 64;
 
 /// Fills a topic, and measures how fast a binding brings it into a queue.
-pub(super) async fn from_kafka(plan: &Plan<'_>, brokers: &str, runtime: &Runtime) -> anyhow::Result<String> {
+pub(super) async fn from_kafka(plan: &Plan<'_>, brokers: &str, runtime: &Runtime) -> anyhow::Result<Row> {
     let (messages, clock) = (plan.systems.messages, &runtime.clock);
     let topic = format!("kubemq_bench_{}", clock.wall().0);
     let target = connect("messaging.kafka", &[("brokers", brokers), ("topic", &topic)]).await?;
@@ -66,7 +66,7 @@ async fn read(properties: &[(&str, &str)], messages: usize, clock: &Clock) -> an
 }
 
 /// Posts bodies to a binding, and the same bodies in messages to the broker's own interface.
-pub(super) async fn from_http(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<String> {
+pub(super) async fn from_http(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<Row> {
     let bound = Bound::start(plan, &runtime.clock)?;
     let (_held, port) = free_port();
     let address = format!("127.0.0.1:{port}");
