@@ -94,11 +94,7 @@ impl<'de> Deserialize<'de> for Base64 {
 
             fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Base64, E> {
                 // Encoders for mail break their lines.
-                let is_broken = |letter: char| matches!(letter, '\r' | '\n');
-                let decoded = match text.find(is_broken) {
-                    Some(_) => STANDARD.decode(text.replace(is_broken, "")),
-                    None => STANDARD.decode(text),
-                };
+                let decoded = STANDARD.decode(text).or_else(|_| STANDARD.decode(text.replace(['\r', '\n'], "")));
                 decoded.map(Base64).map_err(|error| E::custom(format_args!("illegal base64 data: {error}")))
             }
         }

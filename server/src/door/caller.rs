@@ -1,5 +1,6 @@
 //! Who calls.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,11 +48,10 @@ impl Door {
     /// when it is opened. What is put into [`Caller::identity`] is what the methods of a
     /// [`Session`](kubemq_node::gateway::Session) go by. Nothing may wait here: what has to be fetched is fetched before.
     pub(crate) fn caller(&self, call: &Arrival<'_>) -> Result<Caller, Refusal> {
-        let nobody = Peer::default();
-        let peer = call.extensions.get().unwrap_or(&nobody);
+        let peer = call.extensions.get::<Peer>().map_or_else(Cow::default, Cow::Borrowed);
         let Proof { client, until } = match call.is_open {
             true => Proof::default(),
-            false => self.security.identify(call.headers, peer)?,
+            false => self.security.identify(call.headers, &peer)?,
         };
         let is_responded = call.method.is_some_and(|method| RESPONDED.contains(&method));
         let stop = if is_responded { &self.last } else { &self.stop };

@@ -38,17 +38,15 @@ pub(super) async fn ping(State(rest): State<Rest>) -> Response {
     ok(pinged(&rest.door))
 }
 
-/// Refuses what pages send that may not call: browsers ask before some requests only, and before no WebSocket.
-pub(super) async fn admit_page(State(rest): State<Rest>, request: Request, next: Next) -> Response {
-    if rest.options.origins.admit(request.headers()) {
-        return next.run(request).await;
-    }
-    let text = "this page may not call from a browser: rest.cors.allowOrigins names those that may";
-    answer::refused(StatusCode::FORBIDDEN, text)
+/// Has a call carried out or refused, and its answer say which node gave it.
+pub(super) async fn pass(State(rest): State<Rest>, request: Request, next: Next) -> Response {
+    let mut response = admit(&rest, request, next).await;
+    response.headers_mut().extend(rest.introduction.iter().cloned());
+    response
 }
 
 /// Lets a call in, and counts it as under way until its answer is written.
-pub(super) async fn admit(State(rest): State<Rest>, mut request: Request, next: Next) -> Response {
+async fn admit(rest: &Rest, mut request: Request, next: Next) -> Response {
     let path = request.uri().path();
     let method = rest.methods.get(path).copied().unwrap_or(path);
     let (headers, extensions) = (request.headers(), request.extensions());
@@ -56,7 +54,7 @@ pub(super) async fn admit(State(rest): State<Rest>, mut request: Request, next: 
     let is_open = request.method() == Method::OPTIONS;
     let call = Arrival { method: Some(method), headers, extensions, is_open };
     let admitted = match rest.door.admit(&call) {
-        Err(refusal) => match rest.door.reconsider(refusal, &call).await {
+        Err(refusal) => match Box::pin(rest.door.reconsider(refusal, &call)).await {
             Ok(()) => rest.door.admit(&call),
             Err(refusal) => Err(refusal),
         },
@@ -74,6 +72,11 @@ pub(super) async fn admit(State(rest): State<Rest>, mut request: Request, next: 
         }
         Err(refusal) => return axum::response::IntoResponse::into_response(Failure::from(refusal)),
     };
+    // Browsers ask before some requests only, and before no WebSocket.
+    if !rest.options.origins.admit(request.headers()) {
+        let text = "this page may not call from a browser: rest.cors.allowOrigins names those that may";
+        return answer::refused(StatusCode::FORBIDDEN, text);
+    }
     request.extensions_mut().insert(Until(session.caller.until));
     request.extensions_mut().insert(session);
     let under_way = rest.door.enter();

@@ -20,11 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
 use axum::http::header::HeaderName;
 use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode, Version};
-use axum::middleware::{from_fn_with_state, map_response_with_state};
-use axum::response::Response;
+use axum::middleware::from_fn_with_state;
 use axum::routing::{MethodRouter, get, post};
 use tower_http::catch_panic::CatchPanicLayer;
 use tower_http::compression::CompressionLayer;
@@ -47,12 +45,16 @@ pub struct RestOptions {
 }
 
 /// What every handler gets.
-#[derive(Clone)]
-pub(crate) struct Rest {
+pub(crate) type Rest = Arc<Interface>;
+
+/// What all calls share.
+pub(crate) struct Interface {
     door: Arc<Door>,
-    options: Arc<RestOptions>,
+    options: RestOptions,
     /// Which methods of the API the paths stand for.
-    methods: Arc<BTreeMap<&'static str, &'static str>>,
+    methods: BTreeMap<&'static str, &'static str>,
+    /// The headers that say which node gave an answer.
+    introduction: Vec<(HeaderName, HeaderValue)>,
 }
 
 /// Returns every call of the interface: its path, the method of the API that it stands for, and who carries it out.
@@ -79,19 +81,21 @@ pub(crate) fn calls() -> [(&'static str, &'static str, MethodRouter<Rest>); 14] 
 pub(crate) fn routes(door: Arc<Door>, options: RestOptions) -> Router {
     let cors = options.origins.layer();
     let methods = calls().into_iter().map(|(path, method, _)| (path, method)).collect();
-    let rest = Rest { door, options: Arc::new(options), methods: Arc::new(methods) };
+    let rest = Arc::new(Interface { introduction: introduction(&door), door, options, methods });
+    // From the outside in, and as one: each layer of a router is a box, which each call copies with all that is inside it.
+    let layers = (
+        CatchPanicLayer::custom(answer::crashed),
+        from_fn_with_state(Arc::clone(&rest), gate::pass),
+        cors,
+        CompressionLayer::new().compress_when(DefaultPredicate::new().and(may_be_compressed)),
+    );
     let calls = calls().into_iter();
     calls
         .fold(Router::new(), |router, (path, _, carried_out)| router.route(path, carried_out))
         .fallback(answer::unknown_path)
         .method_not_allowed_fallback(answer::unknown_method)
-        .layer(CompressionLayer::new().compress_when(DefaultPredicate::new().and(may_be_compressed)))
-        .layer(cors)
-        .layer(from_fn_with_state(rest.clone(), gate::admit_page))
-        .layer(from_fn_with_state(rest.clone(), gate::admit))
-        .layer(map_response_with_state(Arc::new(introduction(&rest.door)), introduce))
-        .layer(CatchPanicLayer::custom(answer::crashed))
-        .with_state(rest)
+        .with_state::<()>(rest)
+        .layer(layers)
 }
 
 fn may_be_compressed(_: StatusCode, _: Version, _: &HeaderMap, extensions: &Extensions) -> bool {
@@ -109,10 +113,4 @@ fn introduction(door: &Door) -> Vec<(HeaderName, HeaderValue)> {
         Some((HeaderName::from_static(name), HeaderValue::from_str(&text).ok()?))
     };
     rows.into_iter().filter_map(header).collect()
-}
-
-/// Puts them into an answer.
-async fn introduce(State(headers): State<Arc<Vec<(HeaderName, HeaderValue)>>>, mut response: Response) -> Response {
-    response.headers_mut().extend(headers.iter().cloned());
-    response
 }
