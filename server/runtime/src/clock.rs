@@ -6,9 +6,9 @@
 use std::fmt;
 use std::future::Future;
 use std::ops::{Add, Sub};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -149,8 +149,8 @@ impl Clock {
     /// # Errors
     ///
     /// [`Elapsed`] when the time passed first; the future is dropped then.
-    pub async fn timeout<F: Future>(&self, duration: Duration, future: F) -> Result<F::Output, Elapsed> {
-        self.timeout_at(self.now() + duration, future).await
+    pub fn timeout<F: Future>(&self, duration: Duration, future: F) -> Timeout<'_, F> {
+        self.timeout_at(self.now() + duration, future)
     }
 
     /// Awaits `future` until `deadline` at most. The future is polled first, so what is ready is never late.
@@ -158,18 +158,34 @@ impl Clock {
     /// # Errors
     ///
     /// [`Elapsed`] when the deadline passed first; the future is dropped then.
-    pub async fn timeout_at<F: Future>(&self, deadline: Instant, future: F) -> Result<F::Output, Elapsed> {
-        let mut future = pin!(future);
-        // The timer is made only when the future has to wait: most do not.
-        let mut sleep: Option<Pin<Box<dyn Future<Output = ()> + Send>>> = None;
-        std::future::poll_fn(|cx| {
-            if let Poll::Ready(value) = future.as_mut().poll(cx) {
-                return Poll::Ready(Ok(value));
-            }
-            let sleep = sleep.get_or_insert_with(|| self.0.sleep_until(deadline));
-            sleep.as_mut().poll(cx).map(|()| Err(Elapsed))
-        })
-        .await
+    pub fn timeout_at<F: Future>(&self, deadline: Instant, future: F) -> Timeout<'_, F> {
+        Timeout { future, clock: self, deadline, sleep: None }
+    }
+}
+
+pin_project_lite::pin_project! {
+    /// A future with a deadline. It is no `async fn`, which would have room for the future twice and copy it each time.
+    #[must_use = "futures do nothing unless they are awaited"]
+    pub struct Timeout<'a, F> {
+        #[pin]
+        future: F,
+        clock: &'a Clock,
+        deadline: Instant,
+        // Made only when the future has to wait: most do not.
+        sleep: Option<BoxFuture<'static, ()>>,
+    }
+}
+
+impl<F: Future> Future for Timeout<'_, F> {
+    type Output = Result<F::Output, Elapsed>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.project();
+        if let Poll::Ready(value) = this.future.poll(cx) {
+            return Poll::Ready(Ok(value));
+        }
+        let sleep = this.sleep.get_or_insert_with(|| this.clock.sleep_until(*this.deadline));
+        sleep.as_mut().poll(cx).map(|()| Err(Elapsed))
     }
 }
 

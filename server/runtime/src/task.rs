@@ -143,19 +143,18 @@ impl Tasks {
     ) -> (BoxFuture<'static, ()>, oneshot::Receiver<T>) {
         let (sender, result) = oneshot::channel();
         let tasks = self.clone();
-        let guarded = async move {
-            match AssertUnwindSafe(future).catch_unwind().await {
-                Ok(value) => {
-                    // The owner may not care for the value.
-                    sender.send(value).ok();
-                }
-                Err(panic) => {
-                    tracing::error!(task = name, panic = text(&*panic), "task panicked");
-                    tasks.failed(name, on_failure);
-                }
-            }
-        };
+        // An `async` block would have room for the future twice, in every task.
+        let guarded = AssertUnwindSafe(future).catch_unwind().map(move |ended| match ended {
+            // The owner may not care for the value.
+            Ok(value) => drop(sender.send(value)),
+            Err(panic) => tasks.panicked(name, on_failure, &*panic),
+        });
         (Box::pin(guarded), result)
+    }
+
+    fn panicked(&self, name: &'static str, on_failure: OnFailure, panic: &(dyn Any + Send)) {
+        tracing::error!(task = name, panic = text(panic), "task panicked");
+        self.failed(name, on_failure);
     }
 }
 

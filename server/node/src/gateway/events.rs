@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use futures_util::Stream;
 use kubemq_broker::{Kind, Outcome};
 use kubemq_proto::id;
@@ -16,6 +15,7 @@ use kubemq_runtime::sync::mpsc;
 use prost::Message as _;
 
 use super::publishing::{self, Group, Publishing};
+use super::send::SharedBuffer;
 use super::store::Stored;
 use super::stream::Ended;
 use super::{Session, Unavailable};
@@ -94,7 +94,7 @@ where
     S: Stream<Item = Result<Event, E>> + Send + Unpin,
 {
     let publisher = session.gateway.live().publisher();
-    let sending = Sending { session: session.clone(), publisher, buffer: BytesMut::new() };
+    let sending = Sending { session: session.clone(), publisher, buffer: SharedBuffer::default() };
     publishing::serve(session, sending, events, results, durations).await
 }
 
@@ -102,7 +102,7 @@ where
 struct Sending {
     session: Session,
     publisher: Publisher,
-    buffer: BytesMut,
+    buffer: SharedBuffer,
 }
 
 impl Publishing for Sending {

@@ -21,7 +21,7 @@ use super::{Gateway, Session, Unavailable};
 use crate::access::Action;
 use crate::traffic::{Sent, Side, Traffic};
 
-/// Bytes that small messages share, so that most of them need no allocation of their own.
+/// Bytes that small messages share at most, so that most of them need no allocation of their own.
 const SHARED_BYTES: usize = 64 * 1024;
 /// From here on a message has a buffer of its own: it would waste what is left of a shared one.
 const OWN_BYTES: usize = 16 * 1024;
@@ -69,7 +69,7 @@ impl Session {
     async fn send_all(&self, messages: Vec<QueueMessage>) -> Result<Vec<SendQueueMessageResult>, Unavailable> {
         let gateway = &self.gateway;
         let mut publishes = Publishes { refusal: gateway.refuses_to_store(), ..Publishes::default() };
-        let mut buffer = BytesMut::new();
+        let mut buffer = SharedBuffer::default();
         for message in messages {
             if let Err(refusal) = self.may_send(&message) {
                 let id = id::or_nuid(message.message_id, &gateway.runtime().random);
@@ -136,7 +136,7 @@ impl Publishes {
         mut message: QueueMessage,
         (limits, traffic): (&QueueLimits, &Traffic),
         random: &Random,
-        buffer: &mut BytesMut,
+        buffer: &mut SharedBuffer,
     ) {
         if message.message_id.is_empty() {
             message.message_id = id::nuid(random);
@@ -201,7 +201,7 @@ fn encode(
     (message, bytes): (&QueueMessage, usize),
     name: &Name,
     (delay, expiration): (Duration, Duration),
-    shared: &mut BytesMut,
+    shared: &mut SharedBuffer,
 ) -> Bytes {
     let (delay, expiration) = (millis(delay), millis(expiration));
     encode_publish(name, bytes, shared, |out| {
@@ -214,7 +214,7 @@ fn encode(
 pub(super) fn encode_publish(
     name: &Name,
     message_bytes: usize,
-    shared: &mut BytesMut,
+    shared: &mut SharedBuffer,
     write: impl FnOnce(&mut BytesMut),
 ) -> Bytes {
     let need = HEAD_BYTES + name.as_bytes().len() + message_bytes;
@@ -223,11 +223,21 @@ pub(super) fn encode_publish(
         write(&mut own);
         return own.freeze();
     }
-    if shared.capacity() < need {
-        shared.reserve(SHARED_BYTES);
+    if shared.bytes.capacity() < need {
+        shared.size = (2 * shared.size).clamp(need, SHARED_BYTES);
+        shared.bytes.reserve(shared.size);
     }
-    write(shared);
-    shared.split().freeze()
+    write(&mut shared.bytes);
+    shared.bytes.split().freeze()
+}
+
+/// What the small messages of one call or stream are written to. It grows with their number: a call with one message pays
+/// for one.
+#[derive(Default)]
+pub(super) struct SharedBuffer {
+    bytes: BytesMut,
+    /// Of the last allocation.
+    size: usize,
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -282,7 +292,7 @@ mod tests {
     fn publishes(messages: Vec<QueueMessage>) -> Publishes {
         let (limits, random) = (QueueLimits::default(), Random::from_seed(1));
         let mut publishes = Publishes::default();
-        let mut buffer = BytesMut::new();
+        let mut buffer = SharedBuffer::default();
         for message in messages {
             publishes.add(message, (&limits, &Traffic::new(10)), &random, &mut buffer);
         }

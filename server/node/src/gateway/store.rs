@@ -1,6 +1,6 @@
 //! Storing events: checked, encoded once, answered when they are committed.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kubemq_broker::{Kind, Name, Outcome, publish_head};
 use kubemq_proto::kubemq::{Event, Result as EventResult};
 use kubemq_proto::strings::Refusal;
@@ -8,6 +8,7 @@ use kubemq_proto::{frame, id, subscribe};
 use prost::Message as _;
 
 use super::events::failed;
+use super::send::SharedBuffer;
 use super::{Gateway, Session, Unavailable, send};
 use crate::traffic::{Sent, Side};
 
@@ -24,7 +25,7 @@ impl Session {
         }
         event.event_id = id::or_nuid(event.event_id, &gateway.runtime().random);
         let mut stored = Stored::default();
-        if let Some(operation) = stored.add(gateway, event, &mut BytesMut::new()) {
+        if let Some(operation) = stored.add(gateway, event, &mut SharedBuffer::default()) {
             gateway.room().await;
             match gateway.replica().submit(vec![operation]).await {
                 Err(Unavailable::NotLeader) => {
@@ -50,7 +51,7 @@ pub(super) struct Stored {
 
 impl Stored {
     /// Returns what to submit for a valid event that has an id; nothing when it is refused.
-    pub(super) fn add(&mut self, gateway: &Gateway, event: Event, buffer: &mut BytesMut) -> Option<Bytes> {
+    pub(super) fn add(&mut self, gateway: &Gateway, event: Event, buffer: &mut SharedBuffer) -> Option<Bytes> {
         let event_id = event.event_id.clone();
         match encode(gateway, event, buffer, &mut self.sent) {
             Ok(operation) => {
@@ -90,7 +91,7 @@ impl Stored {
 }
 
 /// Returns the operation that stores a valid event.
-fn encode(gateway: &Gateway, event: Event, buffer: &mut BytesMut, sent: &mut Sent) -> Result<Bytes, Refusal> {
+fn encode(gateway: &Gateway, event: Event, buffer: &mut SharedBuffer, sent: &mut Sent) -> Result<Bytes, Refusal> {
     subscribe::storable_event(&event, gateway.limits().max_message_bytes)?;
     if let Some(refusal) = gateway.refuses_to_store() {
         return Err(refusal);

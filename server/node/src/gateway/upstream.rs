@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::Stream;
 use kubemq_broker::{Kind, Outcome};
 use kubemq_proto::id;
@@ -12,7 +12,7 @@ use kubemq_proto::strings::Refusal;
 use kubemq_runtime::sync::mpsc;
 
 use super::publishing::{self, Group, Publishing};
-use super::send::{Publishes, refused};
+use super::send::{Publishes, SharedBuffer, refused};
 use super::stream::Ended;
 use super::{Session, Unavailable};
 use crate::latency::Latency;
@@ -32,13 +32,13 @@ pub async fn serve<S, E>(
 where
     S: Stream<Item = Result<QueuesUpstreamRequest, E>> + Send + Unpin,
 {
-    let upstream = Upstream { session: session.clone(), buffer: BytesMut::new() };
+    let upstream = Upstream { session: session.clone(), buffer: SharedBuffer::default() };
     publishing::serve(session, upstream, requests, responses, durations).await
 }
 
 struct Upstream {
     session: Session,
-    buffer: BytesMut,
+    buffer: SharedBuffer,
 }
 
 /// What is kept of the requests of a group.

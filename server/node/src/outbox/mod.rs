@@ -52,6 +52,8 @@ const TELLING: (usize, usize) = (64, 128 * 1024);
 /// Operations that are worth a batch while the log has nothing to do and commits are quick: it works while those who are
 /// ready submit more.
 const ENOUGH: usize = 32;
+/// After so many batches in a row with one operation, and none under way beside it, one sender is taken to be alone.
+const ALONE: usize = 8;
 /// Bytes sent and not confirmed, unless a single batch has more.
 const UNCONFIRMED_BYTES: usize = 64 * 1024 * 1024;
 /// How long a batch may wait for the lease of a new leader.
@@ -116,6 +118,8 @@ struct OutboxInner {
     unsettled: Vec<(ChannelId, Sequences)>,
     /// What the quickest of the last small batches took.
     commit: Duration,
+    /// Counts towards [`ALONE`].
+    lonely: usize,
 }
 
 struct Submission {
@@ -385,9 +389,11 @@ impl Outbox {
                 None => self.work.notified().await,
             }
             // A batch costs the same however little is in it: a flush, and a wake-up for each thread on its way. So those
-            // who are ready submit first, and then those whose requests have come meanwhile.
+            // who are ready submit first, and then those whose requests have come meanwhile. One who sends alone has
+            // nobody to wait for.
+            let turns = if self.inner.lock().lonely >= ALONE { 0 } else { 2 };
             let all_who_are_ready = async {
-                for _ in 0..2 {
+                for _ in 0..turns {
                     tokio::task::yield_now().await;
                 }
             };
@@ -648,6 +654,7 @@ impl OutboxInner {
         }
         self.pending_operations -= operations.len();
         self.pending_bytes -= bytes;
+        self.lonely = if operations.len() == 1 && self.unconfirmed.is_empty() { self.lonely + 1 } else { 0 };
         let number = self.next_number;
         self.next_number += 1;
         let batch = Batch { origin: Origin { node, epoch }, number, operations: operations.into() };
