@@ -462,7 +462,7 @@ impl Replica {
         std::future::pending().await
     }
 
-    /// Has `leader` lead this node, until the link there ends.
+    /// Has `leader` lead this node, until the link there ends or this process has stood still.
     async fn follow(&self, leader: u64, term: u64) {
         let ReplicaInner { way, outbox, runtime, core, node, .. } = &*self.0;
         let link = way.links.to(leader).await;
@@ -477,17 +477,24 @@ impl Replica {
             (core.held_at(*node), core.desk.readers.tell())
         });
         remote.claim_all(term, held, had);
-        self.confirmed().await;
-        outbox.open(self.with_core(|core| core.state.last_batch(*node)));
-        if outbox.applied().await.is_ok() {
-            let lost = self.with_core(|core| core.forget_settling(*node, outbox.take_unsettled()));
-            for (channel, sequences) in lost {
-                remote.give_back(*node, channel, &mut sequences.into_iter());
+        let following = async {
+            self.confirmed().await;
+            outbox.open(self.with_core(|core| core.state.last_batch(*node)));
+            if outbox.applied().await.is_ok() {
+                let lost = self.with_core(|core| core.forget_settling(*node, outbox.take_unsettled()));
+                for (channel, sequences) in lost {
+                    remote.give_back(*node, channel, &mut sequences.into_iter());
+                }
+                self.0.serving.send(true);
+                tracing::info!(term, leader, "this node follows");
             }
-            self.0.serving.send(true);
-            tracing::info!(term, leader, "this node follows");
+            link.ended().await;
+        };
+        tokio::select! {
+            biased;
+            () = remote.standstill() => tracing::info!(leader, "this node stood still, and asks anew who leads"),
+            () = following => {}
         }
-        link.ended().await;
     }
 
     /// Waits until everything is applied here that was committed before.

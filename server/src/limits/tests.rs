@@ -110,6 +110,7 @@ const OTHERS: &[(&str, &str)] = &[
     ("server/node/src/maintenance/repair.rs", "*"),
     ("server/node/src/maintenance/expiry.rs", "*"),
     ("server/node/src/replica.rs", "LEAD_RETRY"),
+    ("server/node/src/leader/remote.rs", "PULSE STANDSTILL"),
     ("server/node/src/outbox/lanes.rs", "TURN"),
     ("server/node/src/desk/evicted.rs", "SOON"),
     ("server/node/src/index_memory.rs", "*"),
@@ -200,7 +201,8 @@ const OTHERS: &[(&str, &str)] = &[
 ];
 
 /// Keys with a number that bounds nothing: what holds where a client says nothing, and how often something is done.
-const DEFAULTS: [&str; 5] = [
+const DEFAULTS: [&str; 6] = [
+    "cluster.protocol",
     "cluster.size",
     "queue.defaultWaitTimeoutSeconds",
     "queue.defaultVisibilitySeconds",

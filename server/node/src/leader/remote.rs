@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kubemq_broker::{ChannelId, Operation};
@@ -20,6 +21,11 @@ use crate::links::message::{
 use crate::links::{LinePlace, Link};
 use crate::replica::{LEAD_RETRY, Unavailable};
 
+/// How often this node notes that it runs, and after how long without that it has stood still: for so long that the others
+/// may have gone on without it, and handed out what was reserved for its readers.
+const PULSE: Duration = Duration::from_millis(500);
+const STANDSTILL: Duration = Duration::from_millis(1500);
+
 /// See the module documentation.
 pub(crate) struct Remote {
     link: Link,
@@ -28,12 +34,26 @@ pub(crate) struct Remote {
     node: u64,
     /// Another leads, or nobody.
     is_over: AtomicBool,
+    /// When this node last noted that it runs.
+    pulse: Mutex<Instant>,
 }
 
 impl Remote {
     /// Returns the way of node `node`, whose state is in `core`, to the leader at the other end of `link`.
     pub(crate) fn new(link: Link, core: Arc<Mutex<Core>>, clock: Clock, node: u64) -> Self {
-        Self { link, core, clock, node, is_over: AtomicBool::new(false) }
+        Self { pulse: Mutex::new(clock.now()), link, core, clock, node, is_over: AtomicBool::new(false) }
+    }
+
+    /// Returns once this process has stood still, stopped or with its machine asleep. Nothing is handed out from then on.
+    pub(crate) async fn standstill(&self) {
+        while !self.has_stood_still() {
+            *self.pulse.lock() = self.clock.now();
+            self.clock.sleep(PULSE).await;
+        }
+    }
+
+    fn has_stood_still(&self) -> bool {
+        self.clock.now().since(*self.pulse.lock()) >= STANDSTILL
     }
 
     /// Says to the new leader, who leads in `term`, what readers here hold, and what members of groups have.
@@ -78,7 +98,7 @@ impl Leader for Remote {
     }
 
     fn may_hand_out(&self) -> bool {
-        !self.is_over.load(Ordering::Acquire) && !self.link.has_ended()
+        !self.is_over.load(Ordering::Acquire) && !self.link.has_ended() && !self.has_stood_still()
     }
 
     fn line_up(&self, wanted: Wanted) -> Box<dyn Line> {
