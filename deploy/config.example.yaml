@@ -192,6 +192,15 @@ authentication:
   # health service answer. Takes true or false. Environment: AUTHENTICATION_ENABLE. Since 0.3.
   enable: false
 
+  # oidc: tokens are those of the OpenID Connect provider that `authentication.config` names, unless
+  # `authentication.jwtConfig` has a key. Takes texts with commas between them. Environment: AUTHENTICATION_TYPE.
+  # Since 0.3.
+  # type:
+
+  # That provider, as JSON or that in base64, with the fields issuer (its address) and clientID (the audience of
+  # its tokens). Takes text, which is never shown. Environment: AUTHENTICATION_CONFIG. Since 0.3.
+  # config:
+
   # The key by which tokens are verified: the secret for HS256, HS384 and HS512, for all others the public key in
   # PEM. It is taken before the file. Takes text, which is never shown. Environment:
   # AUTHENTICATION_JWT_CONFIG_KEY. Since 0.3.
@@ -312,6 +321,11 @@ cluster:
   # Whether the nodes do without a secret and encryption although they are on several machines: whoever reaches
   # the port reads and changes every message. Takes true or false. Environment: CLUSTER_INSECURE. Since 0.3.
   insecure: false
+
+  # The newest version of the protocol between nodes that this one speaks. What a version brings is used once all
+  # members speak it, so a lower one here keeps the whole cluster from using it. Takes 1 to 2 (a version).
+  # Environment: CLUSTER_PROTOCOL. Since 0.3.
+  protocol: 2
 
 metrics:
 
