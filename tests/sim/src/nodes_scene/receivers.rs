@@ -85,14 +85,17 @@ impl Visit {
         asked: u64,
         leadership: Leadership,
     ) {
+        // A node that heard another leader meanwhile may have gone back in time.
+        let asked = asked.min(self.running.node.replica().time().0);
         if self.running.node.replica().is_ready() && self.leadership() == leadership {
             let Some(handed) = self.delivered(channel, messages, asked, leadership) else { return };
             self.settled(self.settling(Settle::Ack, leadership, &handed.messages), Told::Done);
             return;
         }
         // Another leader has the last word on whether they are settled. They are sent all the same, and it may have handed
-        // them out, too, and have them settled by now.
-        let Some(sights) = self.sights(channel, messages, asked) else { return };
+        // them out, too, and have them settled by now. Nor is it known what time it was here when they were taken: a node
+        // goes on from each entry that it hears, and those of another leader may have been long on their way.
+        let Some(sights) = self.sights(channel, messages, 0) else { return };
         let seen: Vec<_> = sights.iter().map(|sight| (sight.id, sight.sequence)).collect();
         self.scene.check(sights.iter().try_for_each(|sight| self.scene.oracle.lock().seen(sight)));
         self.settled(self.settling(Settle::Ack, leadership, &seen), Told::Unknown);
