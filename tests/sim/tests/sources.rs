@@ -5,8 +5,16 @@
 use std::path::{Path, PathBuf};
 
 /// The crates whose code runs in the simulation, and those beside them that are shipped.
-const CRATES: [&str; 7] =
-    ["proto/src", "storage/src", "raft/src", "connectors/src", "server/src", "server/runtime/src", "server/broker/src"];
+const CRATES: [&str; 8] = [
+    "proto/src",
+    "storage/src",
+    "raft/src",
+    "connectors/src",
+    "server/src",
+    "server/node/src",
+    "server/runtime/src",
+    "server/broker/src",
+];
 
 fn sources(directory: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(directory).unwrap() {

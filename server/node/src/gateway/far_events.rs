@@ -115,8 +115,9 @@ async fn feed(replica: Replica, subscribe: bytes::Bytes, member: Arc<Member>, sh
         let joined = Joined { link, number, before, aged, goes_on, member: Arc::clone(&member) };
         joined.say(before, Room { events: WAITING as u64, before: stretches(&taken), ..Room::default() });
         tokio::select! {
-            () = feed_from(&replica, &joined, events, &shared) => {}
+            biased;
             () = replica.lost_since(losses) => {}
+            () = feed_from(&replica, &joined, events, &shared) => {}
         }
         shared.state.lock().events.clear();
         joined.goes_on.store(true, Ordering::Relaxed);
