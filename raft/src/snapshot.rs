@@ -34,8 +34,6 @@ const FRAME_BYTES: usize = 1 << 20;
 const FRAME_PIECES: usize = 1024;
 /// Ranges of living parts in one frame.
 const FRAME_RANGES: usize = 4096;
-/// The longest rest behind a frame of bodies: one that took longer has waited for the network, and cost clients little.
-const LONGEST_REST: Duration = Duration::from_millis(20);
 /// Frames that wait for the network.
 const FRAMES: usize = 4;
 
@@ -180,7 +178,6 @@ impl Sender {
 
     async fn send_bodies(&self, link: &mut Link, lacking: &[Living]) -> Result<(), PeerError> {
         let mut bodies = Bodies::default();
-        let (mut began, mut last) = (self.clock.now(), self.log.state().last);
         for range in lacking {
             for part in range.first..range.first.saturating_add(range.count) {
                 let read = self.log.read_part(range.entry, part).await;
@@ -191,11 +188,6 @@ impl Sender {
                 let body = Body { entry: range.entry, part, time: read.time, bytes: read.bytes };
                 if let Some(frame) = bodies.push(body) {
                     link.send(frame).await?;
-                    // While clients write, half of the time is theirs.
-                    if self.log.state().last != last {
-                        self.clock.sleep(self.clock.now().since(began).min(LONGEST_REST)).await;
-                    }
-                    (began, last) = (self.clock.now(), self.log.state().last);
                 }
             }
         }

@@ -100,7 +100,7 @@ const OTHERS: &[(&str, &str)] = &[
     ("raft/src/maintenance.rs", "TICK NOTE WANTED SOON SELDOM REST"),
     ("raft/src/node.rs", "CONFIRM_RETRY LOOK_BACK CATCH_UP_LOOK CLOSE_BEHIND"),
     ("raft/src/reclaim.rs", "SPARSE COPIED_TOGETHER"),
-    ("raft/src/snapshot.rs", "FRAME_PIECES FRAME_RANGES LONGEST_REST"),
+    ("raft/src/snapshot.rs", "FRAME_PIECES FRAME_RANGES"),
     ("server/node/src/maintenance/timers.rs", "RELEASE_BATCH AHEAD RETRY LOOK LONGEST_SLEEP"),
     ("server/node/src/desk/drops.rs", "*"),
     ("server/broker/src/soon.rs", "BLOCKS_WANTED"),
