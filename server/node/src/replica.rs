@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_broker::{Channel, ChannelId, Lookup, State};
 use kubemq_raft::{Node, Offset, Status};
-use kubemq_runtime::sync::watch;
+use kubemq_runtime::sync::{Notify, watch};
 use kubemq_runtime::{Runtime, UnixNanos};
 use kubemq_storage::log::Log;
 use parking_lot::Mutex;
@@ -63,7 +63,9 @@ struct ReplicaInner {
     /// How often this node came to lead.
     leaderships: AtomicU64,
     /// How often the way to a leader was lost.
-    losses: watch::Sender<u64>,
+    losses: AtomicU64,
+    /// Hears of each. Any number of streams wait for it, again and again.
+    lost: Notify,
     damage: Arc<Damage>,
     scrubber: Scrubber,
     repairer: Repairer,
@@ -100,7 +102,8 @@ impl Replica {
             leading: watch::channel(false).0,
             serving: watch::channel(false).0,
             leaderships: AtomicU64::new(0),
-            losses: watch::channel(0).0,
+            losses: AtomicU64::new(0),
+            lost: Notify::new(),
             damage: Arc::default(),
             scrubber: Scrubber::default(),
             repairer: Repairer::default(),
@@ -123,13 +126,18 @@ impl Replica {
 
     /// Returns how often the way to a leader was lost: what was handed out before may be in other hands since.
     pub(crate) fn losses(&self) -> u64 {
-        *self.0.losses.borrow()
+        self.0.losses.load(Ordering::SeqCst)
     }
 
-    /// Waits until the way to a leader was lost more often than that.
+    /// Waits until the way to a leader was lost more often than that. Cancel safe.
     pub(crate) async fn lost_since(&self, losses: u64) {
-        // The sender lives as long as this replica.
-        self.0.losses.subscribe().wait_for(|now| *now > losses).await.ok();
+        loop {
+            let lost = self.0.lost.notified();
+            if self.losses() > losses {
+                return;
+            }
+            lost.await;
+        }
     }
 
     /// Returns the id of this node.
@@ -525,7 +533,8 @@ impl Replica {
 
     /// Carries out nothing more; who waits for messages looks again.
     pub(crate) fn depose(&self) {
-        self.0.losses.send(self.losses() + 1);
+        self.0.losses.fetch_add(1, Ordering::SeqCst);
+        self.0.lost.notify_waiters();
         self.0.leading.send(false);
         self.0.serving.send(false);
         self.0.way.attendance.end();

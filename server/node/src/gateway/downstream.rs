@@ -149,6 +149,13 @@ where
                     None
                 }
             },
+            // At once, or the next leader would be told that the client has them, and hand out later ones first.
+            Some(at) = leader_lost(&stream.done) => {
+                if let Some(get) = stream.done.remove(at) {
+                    stream.begin_again(get);
+                }
+                None
+            },
         };
         if let Some(answer) = answer
             && let Err(ended) = outlet.send((answer, Share::default())).await
@@ -156,6 +163,13 @@ where
             return Ok(ended);
         }
     }
+}
+
+/// Returns the place of the oldest Get with messages, once their leader is lost; nothing when no Get has any. Cancel safe.
+async fn leader_lost(gets: &VecDeque<Get>) -> Option<usize> {
+    let (at, held) = gets.iter().enumerate().find_map(|(at, get)| Some((at, get.held.as_ref()?)))?;
+    held.leader_lost().await;
+    Some(at)
 }
 
 struct Downstream {
@@ -365,6 +379,13 @@ impl Downstream {
         self.taking.push(Box::pin(async move { (get, session.take(take).await) }));
     }
 
+    /// Gives back what a Get has and its client has not seen, and takes anew.
+    fn begin_again(&mut self, mut get: Get) {
+        get.answer.messages.clear();
+        (get.held, get.share, get.bytes) = Default::default();
+        self.begin(get);
+    }
+
     /// A Get has its messages, or its wait is over.
     fn taken(&mut self, mut get: Get, taken: Result<Held, Unavailable>) {
         match taken.and_then(Handed::new) {
@@ -487,14 +508,12 @@ impl Downstream {
     fn answerable(&mut self) -> Option<Get> {
         loop {
             let at = self.done.iter().position(|get| get.after <= self.settled)?;
-            let mut get = self.done.remove(at)?;
+            let get = self.done.remove(at)?;
             // While it waited for settlements, another leader may have handed out the same.
-            if get.held.take_if(|held| !held.is_sure()).is_none() {
+            if get.held.as_ref().is_none_or(Held::is_sure) {
                 return Some(get);
             }
-            get.answer.messages.clear();
-            (get.share, get.bytes) = Default::default();
-            self.begin(get);
+            self.begin_again(get);
         }
     }
 

@@ -142,6 +142,11 @@ impl Held {
         replica.leader().may_hand_out() && replica.losses() == self.losses
     }
 
+    /// Waits until the way to the leader who handed them out is lost. Cancel safe.
+    pub(super) async fn leader_lost(&self) {
+        self.gateway.replica().lost_since(self.losses).await;
+    }
+
     /// Lets go of what somebody has settled meanwhile who had it under an earlier leader.
     pub(super) fn forget_settled(&mut self) {
         let Some(id) = self.channel_id else { return };

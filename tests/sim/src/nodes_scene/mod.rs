@@ -5,6 +5,8 @@
 //! told goes to the [`oracle`](crate::oracle), which knows where every message may be, and to the
 //! [shelf](crate::stored_events), which knows where every event lies.
 
+#[cfg(test)]
+mod claims;
 mod clients;
 mod consumers;
 mod end;

@@ -30,7 +30,7 @@ pub(super) const SIZES: Sizes =
     Sizes { segment: 1 << 20, tail: 1 << 20, snapshot: 64 << 20, keep: 64 << 20, index: 128 << 20 };
 
 /// Runs a script on three nodes that agree on a leader. Returns why it failed.
-fn scripted(
+pub(super) fn scripted(
     script: impl FnOnce(Scene, usize) -> BoxFuture<'static, Result<(), String>> + Send + 'static,
 ) -> Option<String> {
     scripted_with(SIZES, script)
@@ -53,7 +53,7 @@ pub(super) fn scripted_with(
     cluster.conclude(simulation, result, String::new()).failure.map(|failure| failure.reason)
 }
 
-async fn send(scene: &Scene, node: usize) -> Result<(), String> {
+pub(super) async fn send(scene: &Scene, node: usize) -> Result<(), String> {
     send_sized(scene, node, 0).await
 }
 
@@ -69,7 +69,7 @@ async fn send_sized(scene: &Scene, node: usize, size: usize) -> Result<(), Strin
 }
 
 /// Takes and acks one message; returns how many it got, which may be none.
-async fn take(running: Running, wait: Duration) -> usize {
+pub(super) async fn take(running: Running, wait: Duration) -> usize {
     let session = running.node.session();
     let Ok(mut held) = session.take(Take::new(CHANNELS[0], 1, session.after(wait))).await else { return 0 };
     let count = held.unsettled().count();
@@ -79,7 +79,7 @@ async fn take(running: Running, wait: Duration) -> usize {
 
 impl Scene {
     /// Has `node` hear and be heard by nobody.
-    fn isolate(&self, node: usize) {
+    pub(super) fn isolate(&self, node: usize) {
         for other in self.cluster.nodes().into_iter().filter(|other| *other != node) {
             self.cluster.network().cut(node, other);
             self.cluster.network().cut(other, node);
@@ -128,7 +128,7 @@ fn who_waits_at_a_replaced_leader_is_served_by_the_next() {
 
 /// Takes one message on a stream of transactions; then the node is alone, the message is acknowledged and another one asked
 /// for. Returns how many messages came then.
-async fn get_behind_an_ack(visit: Visit) -> usize {
+pub(super) async fn get_behind_an_ack(visit: Visit) -> usize {
     let (requests, mut incoming) = mpsc::channel(4);
     let (sender, mut answers) = mpsc::channel(4);
     let request = |kind: Type, ref_transaction_id| {

@@ -1,0 +1,119 @@
+//! Scripts about whose a message is while a node is out of touch with its leader, and when it comes back.
+
+use std::time::Duration;
+
+use futures_util::join;
+use kubemq_node::gateway::Take;
+
+use super::scripted::{get_behind_an_ack, next_leader, scripted, send, take};
+use super::{CHANNELS, Running, Scene};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+impl Scene {
+    /// Returns how many messages `node` knows to be in somebody's hands.
+    fn in_flight(&self, node: usize) -> usize {
+        self.cluster.running(node).unwrap().node.replica().in_flight()
+    }
+
+    fn followers(&self, leader: usize) -> [usize; 2] {
+        let others: Vec<usize> = self.cluster.nodes().into_iter().filter(|node| *node != leader).collect();
+        others.try_into().unwrap()
+    }
+}
+
+/// Polls for two messages for 200 ms, and keeps what came for `time`. Returns how many that were.
+async fn hold(running: Running, time: Duration) -> usize {
+    let session = running.node.session();
+    let held = session.take(Take::new(CHANNELS[0], 2, session.after(Duration::from_millis(200)))).await.unwrap();
+    running.runtime.clock.sleep(time).await;
+    held.unsettled().count()
+}
+
+/// Later messages would overtake it for as long as it is claimed.
+#[test]
+fn a_replaced_leader_claims_nothing_that_its_client_never_saw() {
+    let failure = scripted(|scene, old| {
+        Box::pin(async move {
+            send(&scene, old).await?;
+            send(&scene, old).await?;
+            let watching = async {
+                let new = next_leader(&scene, old).await;
+                scene.cluster.world().sleep(Duration::from_secs(1)).await;
+                scene.cluster.network().heal();
+                let mut most = 0;
+                for _ in 0..30_000 {
+                    most = scene.in_flight(new).max(most);
+                    scene.cluster.world().sleep(Duration::from_micros(100)).await;
+                }
+                most
+            };
+            let (got, claimed) = join!(scene.visit(old, MINUTE, get_behind_an_ack), watching);
+            assert_eq!((got, claimed), (Some(0), 1), "only the first one, which is being acknowledged");
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
+
+#[test]
+fn a_follower_that_stood_still_hands_out_nothing_that_an_earlier_leader_reserved() {
+    let failure = scripted(|scene, old| {
+        Box::pin(async move {
+            let (cluster, world) = (&scene.cluster, scene.cluster.world());
+            let [sleeper, new] = scene.followers(old);
+            send(&scene, old).await?;
+            let meanwhile = async {
+                world.sleep(Duration::from_millis(150)).await;
+                assert_eq!(scene.in_flight(old), 1);
+                world.put_to_sleep(sleeper);
+                cluster.network().cut(new, sleeper);
+                let hand_over = move |running: Running| async move {
+                    running.node.raft().hand_over(Some(new as u64)).await.is_ok()
+                };
+                assert_eq!(cluster.call(old, MINUTE, hand_over).await, Some(true));
+                world.sleep(Duration::from_secs(3)).await;
+                assert_eq!(cluster.call(new, MINUTE, |running| take(running, Duration::from_secs(5))).await, Some(1));
+                world.thaw(sleeper);
+            };
+            let (got, ()) = join!(cluster.call(sleeper, MINUTE, |running| hold(running, Duration::ZERO)), meanwhile);
+            assert_eq!(got, Some(0));
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
+
+/// The cuts end around the time at which the leader gives up: heartbeats pass again before the link is back.
+#[test]
+fn a_node_that_answers_again_keeps_what_its_clients_still_hold() {
+    for millis in (200..5_500).step_by(50) {
+        let failure = scripted(move |scene, leader| {
+            Box::pin(async move {
+                let (cluster, world) = (&scene.cluster, scene.cluster.world());
+                let [follower, _] = scene.followers(leader);
+                send(&scene, leader).await?;
+                let meanwhile = async {
+                    world.sleep(Duration::from_secs(1)).await;
+                    scene.isolate(follower);
+                    // A link breaks only if something is on its way, and then within seconds.
+                    let asking =
+                        cluster.call(follower, Duration::from_secs(1), |running| take(running, Duration::ZERO));
+                    join!(asking, world.sleep(Duration::from_millis(millis)));
+                    cluster.network().heal();
+                    let running = cluster.running(leader).unwrap();
+                    while !running.node.raft().hears(follower as u64, Duration::from_secs(1)) {
+                        world.sleep(Duration::from_millis(1)).await;
+                    }
+                    let held = scene.in_flight(leader);
+                    let took = cluster.call(leader, MINUTE, |running| take(running, Duration::from_secs(3))).await;
+                    assert!(held == 0 || took == Some(0), "after a cut of {millis} ms");
+                };
+                let holding = cluster.call(follower, MINUTE, |running| hold(running, Duration::from_secs(20)));
+                assert_eq!(join!(holding, meanwhile).0, Some(1));
+                Ok(())
+            })
+        });
+        assert_eq!(failure, None);
+    }
+}
