@@ -37,13 +37,13 @@ async def ask(w, client, kind, body, seconds=10, **cache):
     return await call(client.send_command if kind == "command" else client.send_query, message)
 
 
-async def responders(w, client, kind, *inboxes):
-    """Sends probes until every responder has seen one."""
+async def responders(w, client, kind, *inboxes, in_a_row=1):
+    """Sends probes until every responder has seen one, and so many in a row were answered."""
 
     async def seen():
         with contextlib.suppress(Exception):
-            response = await ask(w, client, kind, PROBE, 1)
-            return response.is_executed and all(inbox.probes for inbox in inboxes)
+            responses = [await ask(w, client, kind, PROBE, 1) for _ in range(in_a_row)]
+            return all(one.is_executed for one in responses) and all(inbox.probes for inbox in inboxes)
 
     await until("the responders", seen)
 
@@ -120,7 +120,9 @@ async def reconnect(w, kind, how):
         await responders(w, sender, kind, inbox)
         await w.again(how)
         inbox.probes = 0
-        await responders(w, sender, kind, inbox)
+        # The asynchronous client sends over a pool of connections in turn, and each of them comes back by itself.
+        connections = sender.config.connection_pool_size if w.is_async else 1
+        await responders(w, sender, kind, inbox, in_a_row=connections)
         response = await ask(w, sender, kind, "body")
         check(response.is_executed, response)
         await inbox.has("body")
