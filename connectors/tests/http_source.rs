@@ -9,11 +9,14 @@
 )]
 
 mod kinds;
+#[path = "servers/ports.rs"]
+mod ports;
 
 use std::time::Duration;
 
-use kinds::{Channel, free_port, source};
+use kinds::{Channel, source};
 use kubemq_connectors::Failure;
+use ports::free_port;
 use reqwest::{Client, Method, Response};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;

@@ -84,7 +84,8 @@ pub async fn connect(kind: &TargetKind, properties: &Properties) -> Result<Box<d
 
 /// Connects a target, and waits until the system is ready.
 pub async fn connected(kind: &TargetKind, properties: &Properties) -> Box<dyn Target> {
-    let target = connect(kind, properties).await.expect("these properties are right");
+    // A server may listen before it serves. The engine tries again, too.
+    let target = back(async || connect(kind, properties).await).await;
     back(async || target.probe().await).await;
     target
 }

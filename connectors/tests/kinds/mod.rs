@@ -92,8 +92,3 @@ impl Channel {
         waited.unwrap_or_else(|_| panic!("{} of {count} items came", self.items().len()))
     }
 }
-
-/// Returns a port that nobody listens on.
-pub(crate) fn free_port() -> u16 {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
-}

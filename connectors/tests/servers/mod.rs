@@ -15,6 +15,7 @@ pub mod mosquitto;
 pub mod mysql;
 pub mod nats;
 pub mod opensearch;
+mod ports;
 pub mod postgres;
 pub mod rabbitmq;
 pub mod redis;
@@ -28,6 +29,8 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
+
+pub(crate) use ports::free_port;
 
 /// How long a server may take until it answers. Most take less than a second, and some half a minute.
 const START: Duration = Duration::from_secs(120);
@@ -104,12 +107,6 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
     }
-}
-
-/// Returns a port that nobody listens on.
-pub fn free_port() -> u16 {
-    let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    socket.local_addr().expect("it has an address").port()
 }
 
 /// Returns the folder where a server is installed.
