@@ -82,6 +82,13 @@ impl Cluster {
         .await
     }
 
+    /// Waits until the first node shows so many members, each with a vote.
+    pub async fn has_voters(&self, count: usize) {
+        let votes = |member: &serde_json::Value| member["role"] == "leader" || member["role"] == "follower";
+        let are_there = async || self.members(0).filter(|all| all.len() == count && all.iter().all(votes));
+        wait_until("the voters", SOON, are_there).await;
+    }
+
     /// Returns what the node with number `at` shows of the member with number `of`; nothing when it shows none of that name.
     #[must_use]
     pub fn member(&self, at: usize, of: usize) -> Option<serde_json::Value> {

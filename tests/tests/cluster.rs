@@ -15,11 +15,13 @@ use kubemq_runtime::{OnFailure, Random};
 use kubemq_tests::cluster::{Cluster, NAMES, send_until, take_all, take_sent};
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::{Options, binary, free_port};
+use kubemq_tests::shim::slow_disk;
 use kubemq_tests::wait::{SOON, now, runtime, timeout, wait_until};
 use kubemq_tests::workload::{
     OLD, SHARED, SINGLE, World, assert_honest, consume, consume_old, drain, publish_by_calls, publish_by_stream,
 };
 use kubemq_tests::{Client, Server, get, message, settle, sleep};
+use tokio::net::TcpSocket;
 use tonic::Streaming;
 
 const DEFAULT_ROUNDS: u64 = 6;
@@ -438,17 +440,44 @@ fn look_after(node: &Server, what: &[&str]) -> (bool, String) {
     (done.status.success(), String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned())
 }
 
+/// Starts a node that knows no other, and waits until it says how it is taken in. Returns it with its address, and with what
+/// keeps that.
+async fn newcomer(name: &str) -> (Server, String, TcpSocket) {
+    let (kept, port) = free_port();
+    let address = format!("127.0.0.1:{port}");
+    let arguments = ["--name", name, "--peers", &format!("{name}={address}")].map(str::to_owned).into();
+    let node = Server::start_without_waiting(Options { arguments, ..Options::default() });
+    let waits = async || node.log().contains(&format!("kubemq cluster add {address}")).then_some(());
+    wait_until("the node to say what it waits for", SOON, waits).await;
+    (node, address, kept)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_nodes_are_added_at_once_and_removed_at_once() {
+    // On slow disks the one change is surely under way when the other comes.
+    let disk = slow_disk();
+    let cluster = Cluster::start_with(&Options { environment: disk.environment(), ..Options::default() }).await;
+    let newcomers = [newcomer("d").await, newcomer("e").await];
+    disk.set(50);
+    for (change, voters) in [("add", 5), ("remove", 3)] {
+        std::thread::scope(|threads| {
+            for (node, (_, address, _)) in cluster.nodes.iter().zip(&newcomers) {
+                threads.spawn(move || {
+                    let (done, said) = look_after(node, &[change, address]);
+                    assert!(done, "{change}: {said}");
+                });
+            }
+        });
+        cluster.has_voters(voters).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_node_is_taken_in_and_takes_the_place_of_a_dead_one() {
     let mut cluster = Cluster::start().await;
     let client = Client::connect(&cluster.nodes[0].grpc()).await;
     client.fill("queue", ["one", "two"]).await;
-    let (_kept, port) = free_port();
-    let address = format!("127.0.0.1:{port}");
-    let arguments = ["--name", "d", "--peers", &format!("d={address}")].map(str::to_owned).into();
-    let mut fourth = Server::start_without_waiting(Options { arguments, ..Options::default() });
-    let waits = async || fourth.log().contains(&format!("kubemq cluster add {address}")).then_some(());
-    wait_until("the node to say what it waits for", SOON, waits).await;
+    let (mut fourth, address, _kept) = newcomer("d").await;
     cluster.nodes[2].kill();
     let (done, said) = look_after(&cluster.nodes[0], &["replace", "c", &address]);
     assert!(done, "{said}");
@@ -478,11 +507,6 @@ async fn a_node_is_not_removed_while_another_one_is_dead() {
 async fn three_nodes_become_five_and_three_again_under_load() {
     let cluster = Cluster::start().await;
     let client = Client::connect(&cluster.nodes[0].grpc()).await;
-    let voters = async |count: usize| {
-        let votes = |member: &serde_json::Value| member["role"] == "leader" || member["role"] == "follower";
-        let are_there = async || cluster.members(0).filter(|all| all.len() == count && all.iter().all(votes));
-        wait_until("the voters", SOON, are_there).await;
-    };
     let changes = async {
         let mut more = Vec::new();
         for name in ["d", "e"] {
@@ -491,14 +515,14 @@ async fn three_nodes_become_five_and_three_again_under_load() {
             let arguments = ["--name", name, "--peers", &peers].map(str::to_owned).into();
             more.push((Server::start_with(Options { arguments, ..Options::default() }).await, kept, port));
         }
-        voters(5).await;
+        cluster.has_voters(5).await;
         for (_, _, port) in &more {
             // The change before may not be committed yet.
             let removed =
                 async || look_after(&cluster.nodes[1], &["remove", &format!("127.0.0.1:{port}")]).0.then_some(());
             wait_until("the node to be removed", SOON, removed).await;
         }
-        voters(3).await;
+        cluster.has_voters(3).await;
     };
     let (count, _) = send_until(&client, changes).await;
     take_sent(&client, count).await;

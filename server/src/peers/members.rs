@@ -62,8 +62,8 @@ pub struct Members {
     node: Node,
     plan: Plan,
     sockets: Arc<Sockets>,
-    /// Newcomers are taken in one at a time.
-    admission: Arc<Mutex<()>>,
+    /// Members come and go one at a time: each change names all voters, and would undo one that it did not know of.
+    changing: Arc<Mutex<()>>,
     roster: Arc<Roster>,
     /// The bindings of this node, once they run.
     engine: Arc<OnceLock<Arc<Engine>>>,
@@ -73,7 +73,7 @@ impl Members {
     /// Returns the members as `node` knows them, which is one of `plan`.
     #[must_use]
     pub fn new(node: Node, plan: Plan, sockets: Arc<Sockets>) -> Self {
-        Self { node, plan, sockets, admission: Arc::default(), roster: Arc::default(), engine: Arc::default() }
+        Self { node, plan, sockets, changing: Arc::default(), roster: Arc::default(), engine: Arc::default() }
     }
 
     /// Returns whether this node has the vote that it is to have, and who had its place before has none: until then the
@@ -142,8 +142,8 @@ impl Members {
 
     /// Takes in who asks for it, in the place of the member that had its address.
     pub(super) async fn admit(&self, newcomer: Newcomer) -> Result<(), Error> {
-        // Where another one is being taken in, this one asks again.
-        let Ok(_turn) = self.admission.try_lock() else { return Ok(()) };
+        // Where another change is under way, this one asks again.
+        let Ok(_turn) = self.changing.try_lock() else { return Ok(()) };
         forming::admit(&self.node, newcomer, None).await
     }
 
@@ -201,7 +201,7 @@ impl Members {
                     return Err(format!("the node at {address} is a member of another cluster"));
                 }
                 let newcomer = Newcomer { node: there.node, address, is_replica: there.is_replica };
-                let _turn = self.admission.lock().await;
+                let _turn = self.changing.lock().await;
                 forming::admit(&self.node, newcomer, replaces).await
             }
             Change::Transfer { to } => {
@@ -212,30 +212,34 @@ impl Members {
                 if to == Some(status.node) { Ok(()) } else { self.node.hand_over(to).await }
             }
             Change::Remove { member } => {
+                let _turn = self.changing.lock().await;
+                // The change before it may have left other members.
+                let status = self.node.status();
                 let id = self.find(&status, &member)?;
                 if status.learners.contains_key(&id) {
-                    let removed = self.node.remove_learners(BTreeSet::from([id])).await;
-                    return removed.map(|()| json!({})).map_err(|error| kubemq_runtime::chain(&error).to_string());
+                    self.node.remove_learners(BTreeSet::from([id])).await
+                } else {
+                    self.node.change_voters(self.voters_without(&status, id).await?, false).await
                 }
-                let voters: BTreeSet<u64> = status.voters.keys().copied().filter(|other| *other != id).collect();
-                if voters.is_empty() {
-                    return Err("it is the last one".to_owned());
-                }
-                let behind = |id: &u64| *id != status.node && status.matched.get(id).copied().flatten().is_none();
-                // How far a node once was does not say that it is still there.
-                let ails = self.ails(&status).await;
-                let is_well = |id: &u64| *id == status.node || ails.get(id).is_some_and(|(ails, _)| ails.is_empty());
-                let up = voters.iter().filter(|id| is_well(id) && !behind(id)).count();
-                if up <= voters.len() / 2 {
-                    return Err(
-                        "of those that are left too few are up and have the log: nothing could be stored any more"
-                            .to_owned(),
-                    );
-                }
-                self.node.change_voters(voters, false).await
             }
         };
         done.map(|()| json!({})).map_err(|error| kubemq_runtime::chain(&error).to_string())
+    }
+
+    /// Returns the voters that stay when `leaving` goes, or why they would not do.
+    async fn voters_without(&self, status: &Status, leaving: u64) -> Result<BTreeSet<u64>, &'static str> {
+        let voters: BTreeSet<u64> = status.voters.keys().copied().filter(|id| *id != leaving).collect();
+        if voters.is_empty() {
+            return Err("it is the last one");
+        }
+        let behind = |id: &u64| *id != status.node && status.matched.get(id).copied().flatten().is_none();
+        // How far a node once was does not say that it is still there.
+        let ails = self.ails(status).await;
+        let is_well = |id: &u64| *id == status.node || ails.get(id).is_some_and(|(ails, _)| ails.is_empty());
+        if voters.iter().filter(|id| is_well(id) && !behind(id)).count() <= voters.len() / 2 {
+            return Err("of those that are left too few are up and have the log: nothing could be stored any more");
+        }
+        Ok(voters)
     }
 
     /// Returns `change` with the addresses of members whose names this node knows: the leader may know them by others.
