@@ -52,6 +52,8 @@ pub(crate) trait Engine: Send + Sync + 'static {
     async fn initialize(&self, members: BTreeMap<u64, Member>) -> Result<(), Error>;
     async fn add_learner(&self, id: u64, member: Member) -> Result<(), Error>;
     async fn change_voters(&self, voters: BTreeSet<u64>, retain: bool) -> Result<(), Error>;
+    /// Goes from the old and the new voters together to the new ones alone.
+    async fn leave_joint(&self) -> Result<(), Error>;
     /// Has these members, who have no vote, be members no more.
     async fn remove_learners(&self, ids: BTreeSet<u64>) -> Result<(), Error>;
     async fn elect(&self) -> Result<(), Error>;
@@ -223,6 +225,7 @@ impl<R: AsyncRuntime, M: StateMachine> Engine for Core<R, M> {
             snapshot: metrics.snapshot.as_ref().map(types::stored_id),
             purged: metrics.purged.as_ref().map(types::stored_id),
             voters: voting,
+            is_joint: membership.get_joint_config().len() > 1,
             learners: learning,
             quorum_contact: self.confirmed(&metrics),
             matched: matched.map(|(id, matched)| (*id, matched.as_ref().map(|id| id.index))).collect(),
@@ -303,6 +306,11 @@ impl<R: AsyncRuntime, M: StateMachine> Engine for Core<R, M> {
 
     async fn change_voters(&self, voters: BTreeSet<u64>, retain: bool) -> Result<(), Error> {
         changed(self.raft.change_membership(voters, retain).await)
+    }
+
+    async fn leave_joint(&self) -> Result<(), Error> {
+        // openraft applies a change to the new voters, also an empty one.
+        changed(self.raft.change_membership(openraft::ChangeMembers::AddVoterIds(BTreeSet::new()), false).await)
     }
 
     async fn remove_learners(&self, ids: BTreeSet<u64>) -> Result<(), Error> {

@@ -12,6 +12,7 @@
 pub mod batch;
 mod batcher;
 mod candidacy;
+mod changes;
 mod contact;
 mod core;
 pub mod error;

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use crate::batch::Batch;
 use crate::batcher::Batcher;
 use crate::candidacy::Candidacy;
+use crate::changes::Changes;
 use crate::contact::Contact;
 use crate::core::{Core, Engine, Mark, Proposals};
 use crate::error::{Error, PeerError, Refused, Unavailable};
@@ -76,6 +77,7 @@ struct NodeInner {
     status: watch::Receiver<Status>,
     options: Arc<Options>,
     runtime: Runtime,
+    changes: Changes,
     barrier: Mutex<Barrier>,
     /// Until when this leader must not trust its lease: it asked another node to take over at once.
     handing_over: Mutex<Option<Instant>>,
@@ -233,8 +235,11 @@ fn assemble(parts: Parts) -> Node {
         snapshots: Work::default(),
         reclaiming: Work::default(),
     };
+    let changes = Changes::new(Arc::clone(&engine));
+    let finishing = changes.clone().finish_abandoned(status.clone(), runtime.clock.clone());
     let tasks = vec![
         keeping,
+        runtime.tasks.spawn("raft-changes", OnFailure::StopNode, finishing).abort_on_drop(),
         runtime.tasks.spawn("raft-status", OnFailure::StopNode, follower).abort_on_drop(),
         runtime.tasks.spawn("raft-maintenance", OnFailure::StopNode, maintenance.run()).abort_on_drop(),
     ];
@@ -247,6 +252,7 @@ fn assemble(parts: Parts) -> Node {
         status,
         options,
         runtime,
+        changes,
         barrier: Mutex::default(),
         handing_over: Mutex::default(),
         requests,
@@ -433,7 +439,7 @@ impl Node {
     /// When this node does not lead, or another change is under way; [`Error::Timeout`] when it is a member and takes longer
     /// to catch up.
     pub async fn add_learner(&self, id: u64, member: Member, wait: bool) -> Result<(), Error> {
-        self.0.engine.add_learner(id, member).await?;
+        self.0.changes.make(self.0.engine.add_learner(id, member)).await?;
         if !wait {
             return Ok(());
         }
@@ -461,13 +467,14 @@ impl Node {
         }
     }
 
-    /// Makes `voters`, who must be members, the voters. Former ones stay as learners if `retain` says so.
+    /// Makes `voters`, who must be members, the voters. Former ones stay as learners if `retain` says so. A change that
+    /// breaks off halfway is finished by whoever leads, and retains nobody.
     ///
     /// # Errors
     ///
     /// When this node does not lead, or another change is under way.
     pub async fn change_voters(&self, voters: BTreeSet<u64>, retain: bool) -> Result<(), Error> {
-        self.0.engine.change_voters(voters, retain).await
+        self.0.changes.make(self.0.engine.change_voters(voters, retain)).await
     }
 
     /// Has these members, who have no vote, be members no more.
@@ -476,7 +483,7 @@ impl Node {
     ///
     /// When this node does not lead, another change is under way, or one of them has a vote.
     pub async fn remove_learners(&self, ids: BTreeSet<u64>) -> Result<(), Error> {
-        self.0.engine.remove_learners(ids).await
+        self.0.changes.make(self.0.engine.remove_learners(ids)).await
     }
 
     /// Has this node campaign, if it has heard no leader within the lease.
@@ -524,7 +531,7 @@ impl Node {
     ///
     /// When this node does not lead, or another change is under way.
     pub async fn move_member(&self, id: u64, member: Member) -> Result<(), Error> {
-        self.0.engine.move_member(id, member).await
+        self.0.changes.make(self.0.engine.move_member(id, member)).await
     }
 
     /// Hands leadership to `to`, if this node has it.

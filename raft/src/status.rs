@@ -50,6 +50,8 @@ pub struct Status {
     pub purged: Option<LogId>,
     /// The voters of the present membership.
     pub voters: BTreeMap<u64, Member>,
+    /// Whether they are changing: `voters` has the old and the new ones then.
+    pub is_joint: bool,
     /// The members without a vote.
     pub learners: BTreeMap<u64, Member>,
     /// Whether this node leads and a majority confirmed that within the lease.

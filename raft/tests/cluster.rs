@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::FutureExt as _;
 use harness::{Cluster, PATIENCE, Recorder};
 use kubemq_raft::network::Channel;
 use kubemq_raft::network::memory::{Cut, MemoryNetwork, Traffic, Weather};
@@ -276,6 +277,18 @@ async fn a_new_member_gets_everything() {
     cluster.until("an installed snapshot", || cluster.running[&2].node.status().snapshot).await;
     cluster.check_bodies(2).await;
     assert_eq!(cluster.running[&2].node.status().voters.len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_of_voters_is_finished_though_its_caller_gives_up() {
+    let cluster = Cluster::form(3, as_recommended).await;
+    cluster.write([1]).await;
+    let leader = cluster.leader().await;
+    let node = &cluster.running[&leader].node;
+    // Asked for, and never looked at again: that is enough for the first of its two entries.
+    assert!(node.change_voters([leader, leader % 3 + 1].into(), false).now_or_never().is_none());
+    let status = cluster.until("two voters", || Some(node.status()).filter(|status| status.voters.len() == 2)).await;
+    assert!(!status.is_joint && status.learners.is_empty(), "{status:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -259,3 +259,31 @@ async fn a_node_whose_disk_is_full_holds_up_nobody_and_has_everything_once_there
     cluster.nodes[0].kill();
     take_all(&Client::connect(&cluster.nodes[2].grpc()).await, "queue", &bodies).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wiped_node_gets_its_place_though_the_leader_dies_while_it_is_taken_in() {
+    let disk = slow_disk();
+    let mut cluster = Cluster::start_with(&with(&disk)).await;
+    let client = Client::connect(&cluster.nodes[0].grpc()).await;
+    client.fill("queue", ["kept"]).await;
+    lead(&cluster, 1).await;
+    cluster.nodes[2].kill();
+    std::fs::remove_dir_all(cluster.nodes[2].data()).unwrap();
+    // Each step of the change takes long enough to be seen.
+    disk.set(200);
+    let ids = |members: &[serde_json::Value]| members.iter().map(|member| member["node"].clone()).collect::<Vec<_>>();
+    let before = ids(&cluster.members(0).unwrap());
+    cluster.nodes[2].launch();
+    let has_a_vote = async || {
+        cluster.members(0).filter(|all| ids(all) != before && all.iter().all(|member| member["role"] != "learner"))
+    };
+    wait_until("the new node to have a vote", SOON, has_a_vote).await;
+    cluster.nodes[1].kill();
+    disk.set(0);
+    cluster.nodes[1].restart().await;
+    cluster.has_voters(3).await;
+    cluster.nodes[2].wait_ready().await;
+    // Had the node that was wiped kept its vote, these two would be no majority.
+    cluster.nodes[1].kill();
+    take_all(&client, "queue", &["kept"]).await;
+}

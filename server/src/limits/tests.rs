@@ -98,6 +98,7 @@ const OTHERS: &[(&str, &str)] = &[
     ("raft/src/log_store.rs", "APPLY_BYTES"),
     ("raft/src/machine.rs", "CHUNK_ENTRIES CHUNK_BYTES"),
     ("raft/src/maintenance.rs", "TICK NOTE WANTED SOON SELDOM REST"),
+    ("raft/src/changes.rs", "FINISH_PAUSE"),
     ("raft/src/node.rs", "CONFIRM_RETRY LOOK_BACK CATCH_UP_LOOK CLOSE_BEHIND"),
     ("raft/src/reclaim.rs", "SPARSE COPIED_TOGETHER"),
     ("raft/src/snapshot.rs", "FRAME_PIECES FRAME_RANGES"),

@@ -54,9 +54,8 @@ pub async fn join(node: &Endpoint, plan: &Plan, sockets: &Sockets, runtime: &Run
     let mut status = node.raft().watch();
     let is_in = |status: &Status| {
         let alike = if plan.is_replica { &status.learners } else { &status.voters };
-        // A leader that died halfway has left the vote to who had this place before, too: the next one is asked to go on.
-        let is_shared = status.voters.iter().any(|(id, other)| *id != status.node && other.address == plan.address());
-        !is_shared && alike.get(&status.node).is_some_and(|own| own.address == plan.address())
+        // The first half of a change may die with its leader.
+        !status.is_joint && alike.get(&status.node).is_some_and(|own| own.address == plan.address())
     };
     let mut told = None;
     while !is_in(&node.raft().status()) {
@@ -218,13 +217,13 @@ pub(super) async fn admit(node: &Node, newcomer: Newcomer, replaces: Option<u64>
     let member = Member { address };
     let all = || status.voters.iter().chain(&status.learners);
     let is_alike = if is_replica { status.learners.contains_key(&id) } else { status.voters.contains_key(&id) };
-    let had_its_place = all().filter(|(other, known)| **other != id && **known == member).map(|(other, _)| *other);
-    let replaced: BTreeSet<u64> = had_its_place.chain(replaces).collect();
     match all().find(|(known, _)| **known == id) {
         Some((_, known)) if *known != member => return node.move_member(id, member).await,
-        Some(_) if is_alike && replaced.is_empty() => return Ok(()),
+        Some(_) if is_alike && replaces.is_none() => return Ok(()),
         _ => {}
     }
+    let had_its_place = all().filter(|(other, known)| **other != id && **known == member).map(|(other, _)| *other);
+    let replaced: BTreeSet<u64> = had_its_place.chain(replaces).collect();
     tracing::info!(node = id, address = member.address, is_replica, ?replaced, "taking a node into the cluster");
     node.add_learner(id, member, true).await?;
     let before: BTreeSet<u64> = node.status().voters.into_keys().collect();

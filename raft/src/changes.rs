@@ -1,0 +1,50 @@
+//! Changes of members go one at a time, and none stays half done.
+//!
+//! Voters change in two entries. Between them a commit needs a majority of the old voters and one of the new, and openraft
+//! writes the second entry only as long as its caller waits. A group that stayed there while it replaced a dead node would
+//! bear no further loss.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kubemq_runtime::Clock;
+use kubemq_runtime::sync::{Mutex, watch};
+
+use crate::core::Engine;
+use crate::error::Error;
+use crate::status::Status;
+
+/// The time between two attempts to finish a change.
+const FINISH_PAUSE: Duration = Duration::from_millis(100);
+
+/// The way of all changes of members. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Changes {
+    engine: Arc<dyn Engine>,
+    turn: Arc<Mutex<()>>,
+}
+
+impl Changes {
+    pub(crate) fn new(engine: Arc<dyn Engine>) -> Self {
+        Self { engine, turn: Arc::default() }
+    }
+
+    /// Carries out `change` once the one before it is whole.
+    pub(crate) async fn make(&self, change: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+        let _turn = self.turn.lock().await;
+        if self.engine.status().is_joint {
+            self.engine.leave_joint().await?;
+        }
+        change.await
+    }
+
+    /// Whenever this node leads, finishes what an earlier leader or a caller that gave up has begun.
+    pub(crate) async fn finish_abandoned(self, mut status: watch::Receiver<Status>, clock: Clock) {
+        while status.wait_for(|status| status.leads() && status.is_joint).await.is_ok() {
+            if let Err(error) = self.make(async { Ok(()) }).await {
+                tracing::debug!(%error, "a change of voters cannot be finished yet");
+            }
+            clock.sleep(FINISH_PAUSE).await;
+        }
+    }
+}
