@@ -35,6 +35,11 @@ impl Changes {
         if self.engine.status().is_joint {
             self.engine.leave_joint().await?;
         }
+        // A leader that was removed goes on for a moment, in which openraft would still take a change from it.
+        let status = self.engine.status();
+        if status.leads() && !status.voters.contains_key(&status.node) && !status.learners.contains_key(&status.node) {
+            return Err(Error::NotLeader { leader: None });
+        }
         change.await
     }
 
