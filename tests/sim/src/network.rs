@@ -63,6 +63,8 @@ struct State {
     ends: BTreeMap<usize, End>,
     /// Pairs between which nothing passes, from and to.
     cut: BTreeSet<(usize, usize)>,
+    /// When each pair that was cut was last healed, in true nanoseconds.
+    healed: BTreeMap<(usize, usize), u64>,
     /// Nodes whose death their peers do not notice.
     silent: BTreeSet<usize>,
     faults: NetworkFaults,
@@ -99,6 +101,7 @@ impl Network {
         let state = State {
             ends: BTreeMap::new(),
             cut: BTreeSet::new(),
+            healed: BTreeMap::new(),
             silent: BTreeSet::new(),
             faults: NetworkFaults::NONE,
             delivered: 0,
@@ -146,7 +149,18 @@ impl Network {
 
     /// Lets everything pass again.
     pub fn heal(&self) {
-        self.state.lock().cut.clear();
+        let (now, mut state) = (self.world.now(), self.state.lock());
+        let cut = std::mem::take(&mut state.cut);
+        state.healed.extend(cut.into_iter().map(|pair| (pair, now)));
+    }
+
+    /// Returns whether a way between two nodes is cut, or was within the last `time`.
+    #[must_use]
+    pub fn was_cut(&self, one: usize, other: usize, time: Duration) -> bool {
+        let (now, state) = (self.world.now(), self.state.lock());
+        let is_recent = |healed: &u64| Duration::from_nanos(now - healed) < time;
+        let was_cut = |pair| state.cut.contains(&pair) || state.healed.get(&pair).is_some_and(is_recent);
+        was_cut((one, other)) || was_cut((other, one))
     }
 
     /// Changes how bad the network is.

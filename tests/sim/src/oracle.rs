@@ -341,8 +341,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// A client left a node that did not answer, at `now`. What that had for it comes back when others can reach it again,
-    /// and so perhaps behind later messages.
+    /// A client left a node that did not answer it or the leader, at `now`. What that had for it comes back when others can
+    /// reach it again, and so perhaps behind later messages.
     pub fn unanswered(&mut self, now: u64) {
         self.held_back = now + 20_000_000_000;
     }

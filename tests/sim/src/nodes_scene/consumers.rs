@@ -30,6 +30,8 @@ const REQUESTS: usize = 1024;
 const ANSWERS: usize = 4;
 /// How long a stream is served, at most.
 const LONGEST: Duration = Duration::from_secs(60);
+/// So long after a cut a node has its link to the leader again.
+const RELINKED: Duration = Duration::from_secs(2);
 /// How long the planted bug holds up what is no Get.
 const HELD_UP: Duration = Duration::from_millis(5);
 
@@ -84,9 +86,12 @@ impl Client {
                 _ => Ending::InOrder,
             },
         };
-        let client = self.clone();
-        let served = self.scene.visit(self.node(), LONGEST, move |visit| client.converse(visit, channel, habits));
-        served.await;
+        let (client, node, cluster) = (self.clone(), self.node(), &self.scene.cluster);
+        self.scene.visit(node, LONGEST, move |visit| client.converse(visit, channel, habits)).await;
+        // The leader cannot know whether what it has sent there was handed out, and keeps it from others.
+        if solo && cluster.leader().is_some_and(|leader| cluster.network().was_cut(node, leader, RELINKED)) {
+            self.scene.oracle.lock().unanswered(cluster.world().now());
+        }
     }
 
     async fn converse(self, visit: Visit, channel: ChannelNumber, habits: Habits) {
