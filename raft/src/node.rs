@@ -591,10 +591,12 @@ impl Node {
 
     fn receive_snapshot(&self, requests: Replies) -> Replies {
         let (sender, receiver) = mpsc::channel(REPLIES);
-        let (install, time) = (self.0.engine.install(), self.0.time.clone());
+        let (install, time, log) = (self.0.engine.install(), self.0.time.clone(), self.0.shared.log.clone());
         let install: Install = Box::new(move |vote, incoming| {
-            // Nothing that this node stamps as a leader may lie before it.
-            time.remember(incoming.meta.last);
+            // One that ends within the log says nothing new of the time.
+            if incoming.meta.raft.last_log_id.as_ref().map(types::stored_id) > log.state().last {
+                time.remember(incoming.meta.last);
+            }
             install(vote, incoming)
         });
         let snapshot = Receiver {

@@ -160,19 +160,10 @@ impl ClusterTime {
         line.leads && self.other_offset(&mut line).is_some()
     }
 
-    /// Takes note of the last entry of a snapshot that a running leader sent: it may be a while ago.
+    /// Takes note of the last entry of a snapshot that takes the place of this node's log. It may be a while ago, and counts
+    /// all the same: time may have stood still for the others while this node was away.
     pub(crate) fn remember(&self, last: Stamp) {
-        let mut line = self.0.line.lock();
-        if last.time > line.base {
-            self.go_on_from(&mut line, last.time);
-        }
-        if last.time > line.stamped {
-            self.0.offset.store(last.offset.0, Ordering::Relaxed);
-        }
-        line.stamped = line.stamped.max(last.time);
-        line.shown = line.shown.max(last.time);
-        // Somebody keeps time: this node must not begin anew from its wall clock, even if it hears nothing else.
-        line.running = true;
+        self.follow(&mut self.0.line.lock(), last);
     }
 
     /// Takes note of an entry that a running leader put at the end of this node's log.
@@ -183,7 +174,12 @@ impl ClusterTime {
         if line.own.contains(&entry.time) || (line.leads && entry.time <= line.stamped) {
             return;
         }
-        self.go_on_from(&mut line, entry.time);
+        self.follow(&mut line, entry);
+    }
+
+    /// Gives up what this node believed for what the newest entry of another leader says.
+    fn follow(&self, line: &mut Line, entry: Stamp) {
+        self.go_on_from(line, entry.time);
         self.0.offset.store(entry.offset.0, Ordering::Relaxed);
         // Nothing later is left in the log: what this node had given to entries of its own was never committed.
         line.stamped = entry.time;

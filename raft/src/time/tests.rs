@@ -287,15 +287,29 @@ fn what_a_leader_alone_believed_is_forgotten_with_its_leadership() {
 }
 
 #[test]
-fn after_a_snapshot_time_goes_on_from_it_and_never_back() {
+fn after_a_snapshot_time_goes_on_from_it() {
     let machine = Machine::at(5000 * SECOND);
     let time = machine.time(50 * SECOND);
     time.remember(at(80 * SECOND));
     assert_eq!(time.now(), 80 * SECOND);
-    time.remember(at(60 * SECOND));
     machine.pass(SECOND);
     time.lead(true);
     assert_eq!(time.stamp().time, 81 * SECOND);
+}
+
+#[test]
+fn a_snapshot_ends_what_a_node_believed_while_it_was_away() {
+    let machine = Machine::at(50 * HOUR);
+    let before = leading(&machine);
+    let last = before.stamp();
+    machine.pass(HOUR);
+    let time = machine.goes_on(&before, last);
+    // Nobody takes this entry.
+    assert_eq!(time.stamp().time, last.time + HOUR);
+    time.lead(false);
+    time.remember(at(last.time + SECOND));
+    time.lead(true);
+    assert_eq!(time.now(), last.time + SECOND, "or delays end an hour early");
 }
 
 #[tokio::test]
