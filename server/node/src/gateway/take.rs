@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_broker::{ChannelId, DropReason, Operation, Outcome, Sequences};
 use kubemq_runtime::Instant;
+use kubemq_storage::Error as StorageError;
 
 use super::answers::NoRoom;
 use super::held::{Delivery, ENVELOPE_BYTES, Held};
@@ -334,6 +335,8 @@ impl Gateway {
     ) -> Result<Option<Delivery>, Unavailable> {
         let why = match self.try_to_read(message).await {
             Ok(delivery) => return Ok(Some(delivery)),
+            // This node is ending. Nothing is wrong with the message, and the client is to ask again.
+            Err(Unreadable::Log(StorageError::Closed)) => return Err(Unavailable::NotLeader),
             Err(why) if !why.is_lasting() => return Err(Unavailable::Unreadable(why.to_string())),
             Err(_) => match self.try_to_read(message).await {
                 // It was moved to another file between being looked up and being read.
