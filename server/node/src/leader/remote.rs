@@ -33,7 +33,7 @@ pub(crate) struct Remote {
     clock: Clock,
     node: u64,
     /// Another leads, or nobody.
-    is_over: AtomicBool,
+    is_over: Arc<AtomicBool>,
     /// When this node last noted that it runs.
     pulse: Mutex<Instant>,
 }
@@ -41,7 +41,7 @@ pub(crate) struct Remote {
 impl Remote {
     /// Returns the way of node `node`, whose state is in `core`, to the leader at the other end of `link`.
     pub(crate) fn new(link: Link, core: Arc<Mutex<Core>>, clock: Clock, node: u64) -> Self {
-        Self { pulse: Mutex::new(clock.now()), link, core, clock, node, is_over: AtomicBool::new(false) }
+        Self { pulse: Mutex::new(clock.now()), link, core, clock, node, is_over: Arc::default() }
     }
 
     /// Returns once this process has stood still, stopped or with its machine asleep. Nothing is handed out from then on.
@@ -108,6 +108,7 @@ impl Leader for Remote {
         Box::new(FarLine {
             link: self.link.clone(),
             core: Arc::clone(&self.core),
+            is_over: Arc::clone(&self.is_over),
             node: self.node,
             number,
             place,
@@ -186,6 +187,8 @@ impl Leader for Remote {
 struct FarLine {
     link: Link,
     core: Arc<Mutex<Core>>,
+    /// See [`Remote`].
+    is_over: Arc<AtomicBool>,
     node: u64,
     number: u64,
     place: Arc<LinePlace>,
@@ -228,7 +231,9 @@ impl Line for FarLine {
             return Vec::new();
         }
         let mut core = self.core.lock();
-        if core.state.entry() < self.applied {
+        // The next leader was not told of these, and may have reserved them for another reader here. Taken and given back,
+        // they would be freed there.
+        if self.is_over.load(Ordering::Acquire) || core.state.entry() < self.applied {
             return Vec::new();
         }
         let reserved = std::mem::take(&mut self.reserved);
@@ -250,7 +255,8 @@ impl Line for FarLine {
     }
 
     fn has_more(&self) -> bool {
-        !self.link.has_ended() && (!self.reserved.is_empty() || !self.has_answer || self.has_more)
+        let is_over = self.is_over.load(Ordering::Acquire) || self.link.has_ended();
+        !is_over && (!self.reserved.is_empty() || !self.has_answer || self.has_more)
     }
 
     fn close(&mut self) -> BoxFuture<'_, ()> {

@@ -16,6 +16,11 @@ impl Scene {
         self.cluster.running(node).unwrap().node.replica().in_flight()
     }
 
+    async fn hand_over(&self, from: usize, to: usize) {
+        let ask = move |running: Running| async move { running.node.raft().hand_over(Some(to as u64)).await.is_ok() };
+        assert_eq!(self.cluster.call(from, MINUTE, ask).await, Some(true));
+    }
+
     fn followers(&self, leader: usize) -> [usize; 2] {
         let others: Vec<usize> = self.cluster.nodes().into_iter().filter(|node| *node != leader).collect();
         others.try_into().unwrap()
@@ -27,7 +32,7 @@ async fn hold(running: Running, time: Duration) -> usize {
     let session = running.node.session();
     let held = session.take(Take::new(CHANNELS[0], 2, session.after(Duration::from_millis(200)))).await.unwrap();
     running.runtime.clock.sleep(time).await;
-    held.unsettled().count()
+    held.deliveries.len()
 }
 
 /// Later messages would overtake it for as long as it is claimed.
@@ -68,16 +73,41 @@ fn a_follower_that_stood_still_hands_out_nothing_that_an_earlier_leader_reserved
                 assert_eq!(scene.in_flight(old), 1);
                 world.put_to_sleep(sleeper);
                 cluster.network().cut(new, sleeper);
-                let hand_over = move |running: Running| async move {
-                    running.node.raft().hand_over(Some(new as u64)).await.is_ok()
-                };
-                assert_eq!(cluster.call(old, MINUTE, hand_over).await, Some(true));
+                scene.hand_over(old, new).await;
                 world.sleep(Duration::from_secs(3)).await;
                 assert_eq!(cluster.call(new, MINUTE, |running| take(running, Duration::from_secs(5))).await, Some(1));
                 world.thaw(sleeper);
             };
             let (got, ()) = join!(cluster.call(sleeper, MINUTE, |running| hold(running, Duration::ZERO)), meanwhile);
             assert_eq!(got, Some(0));
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
+
+#[test]
+fn what_an_earlier_leader_says_too_late_frees_nothing_at_the_next() {
+    let failure = scripted(|scene, old| {
+        Box::pin(async move {
+            let (cluster, world) = (&scene.cluster, scene.cluster.world());
+            let [follower, new] = scene.followers(old);
+            world.sleep(Duration::from_secs(1)).await;
+            let poll = async |after: u64| {
+                world.sleep(Duration::from_millis(after)).await;
+                cluster.call(follower, MINUTE, |running| hold(running, Duration::from_secs(1))).await
+            };
+            // The first poll ends during the cut, and waits for the last word of the old leader.
+            let meanwhile = async {
+                world.sleep(Duration::from_millis(180)).await;
+                cluster.network().cut(old, follower);
+                send(&scene, old).await.unwrap();
+                world.sleep(Duration::from_millis(30)).await;
+                scene.hand_over(old, new).await;
+                world.sleep(Duration::from_millis(100)).await;
+                cluster.network().heal();
+            };
+            assert_eq!(join!(poll(0), poll(280), meanwhile), (Some(0), Some(1), ()));
             Ok(())
         })
     });

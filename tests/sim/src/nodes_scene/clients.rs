@@ -213,6 +213,10 @@ impl Visit {
     ) -> Option<Handed> {
         let sights = self.sights(channel, messages, fresh_at)?;
         let (scene, world) = (&self.scene, self.scene.cluster.world());
+        if !sights.is_sorted_by(|one, next| one.sequence < next.sequence) {
+            self.fail(format!("an answer from {} has messages twice or out of order", CHANNELS[channel]));
+            return None;
+        }
         for sight in &sights {
             let Sight { id, sequence, count, .. } = sight;
             world.trace(self.node, format_args!("take {id:x} of {channel} as {sequence} count {count}"));
