@@ -173,6 +173,15 @@ impl Core {
 
     /// Begins under another leader, perhaps this `node`: what readers at other nodes have is known to him once they claim it.
     pub(crate) fn begin_anew(&mut self, node: u64) {
+        // What a poll has not fetched yet would be claimed, and then given back here, where no leader hears of it.
+        for poll in self.desk.polls.values_mut() {
+            for message in poll.reserved.drain(..) {
+                poll.want += 1;
+                if let Some(channel) = self.desk.channels.get_mut(&message.channel) {
+                    self.desk.in_flight.give_back(usize::from(channel.out.remove_at(poll.gateway, message.sequence)));
+                }
+            }
+        }
         self.desk.channels.values_mut().for_each(|channel| channel.out.keep_at(node));
         self.desk.readers.begin_anew();
     }

@@ -187,3 +187,20 @@ async fn a_node_hands_out_no_more_than_it_may() {
     drop((first, second));
     node.stop().await;
 }
+
+#[test]
+fn what_a_poll_has_not_fetched_is_not_claimed_at_the_next_leader() {
+    let bench = QueueBench::new(100, &[]);
+    let mut poll = bench.poll("q");
+    assert!(poll.next(5).is_empty());
+    bench.publish("q", 1);
+    let fetched = poll.next(5);
+    // The reader is busy with the first one.
+    bench.publish("q", 2);
+    assert_eq!(bench.out(), 3);
+    bench.0.lock().desk.depose();
+    bench.0.lock().begin_anew(1);
+    assert_eq!(bench.0.lock().held_at(1), [(fetched[0].channel, vec![1])]);
+    assert!(poll.next(4).is_empty());
+    assert_eq!(bench.out(), 1);
+}
