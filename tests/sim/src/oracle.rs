@@ -84,6 +84,8 @@ struct Message {
     is_far: bool,
     /// True nanoseconds when it was last handed out, or sent.
     handed_out: u64,
+    /// The sequence under which it was last handed out.
+    handed_as: Option<u64>,
     /// True nanoseconds from which it may have expired.
     expires: u64,
     /// True nanoseconds before which it may not be seen.
@@ -238,6 +240,7 @@ impl Oracle {
             holders: BTreeMap::new(),
             is_far: false,
             handed_out: sent.at,
+            handed_as: None,
             expires: expires(sent.at, sent.delay, sent.expiration),
             due: sent.at + sent.delay * 985_000_000,
             sequence: None,
@@ -294,6 +297,7 @@ impl Oracle {
         message.holders.insert(node, (term, sight.sequence));
         message.is_far = sight.is_far;
         message.handed_out = sight.now;
+        message.handed_as = Some(sight.sequence);
         let left: BTreeSet<Spot> = message.possible.iter().copied().filter(matches).collect();
         let Some(spot) = left.first().copied() else {
             return Err(format!(
@@ -404,8 +408,14 @@ impl Oracle {
         self.lost.push(Lost { channel, most, at: now });
     }
 
-    /// A settlement is about to be submitted by the one who holds the message.
-    pub fn settling(&mut self, id: Id, settle: Settle, now: u64, leadership: Leadership) -> Option<Trying> {
+    /// A settlement is about to be submitted by the one who holds the message under `sequence`.
+    pub fn settling(
+        &mut self,
+        (id, sequence): (Id, u64),
+        settle: Settle,
+        now: u64,
+        leadership: Leadership,
+    ) -> Option<Trying> {
         let message = self.messages.get_mut(&id)?;
         match settle {
             Settle::Ack => self.tally.acked += 1,
@@ -414,7 +424,12 @@ impl Oracle {
         }
         message.released(leadership);
         let before = message.possible.clone();
-        let after: BTreeSet<Spot> = before.iter().flat_map(|spot| message.sent.may_be_after(*spot, settle)).collect();
+        let mut after: BTreeSet<Spot> =
+            before.iter().flat_map(|spot| message.sent.may_be_after(*spot, settle)).collect();
+        // A second holder has moved it from under this one, whose settlement finds nothing.
+        if message.handed_as.is_some_and(|last| last != sequence) {
+            after.extend(&before);
+        }
         if matches!(settle, Settle::Requeue(_)) {
             message.expires = message.expires.min(expires(now, 0, message.sent.expiration));
         }
@@ -641,7 +656,7 @@ mod tests {
         let mut oracle = stored(Sent::default());
         assert!(oracle.check_drained(100).is_err());
         oracle.delivered(&sight(1), HERE).unwrap();
-        let trying = oracle.settling(7, Settle::Ack, 10, HERE).unwrap();
+        let trying = oracle.settling((7, 1), Settle::Ack, 10, HERE).unwrap();
         oracle.settled(trying, Told::Done).unwrap();
         oracle.check_drained(100).unwrap();
         assert!(oracle.delivered(&sight(1), THERE).is_err(), "it was settled");
@@ -653,7 +668,7 @@ mod tests {
         for count in [1, 2] {
             let mut oracle = stored(sent);
             oracle.delivered(&sight(1), HERE).unwrap();
-            let trying = oracle.settling(7, Settle::Nack, 10, HERE).unwrap();
+            let trying = oracle.settling((7, 1), Settle::Nack, 10, HERE).unwrap();
             oracle.settled(trying, Told::Unknown).unwrap();
             oracle.delivered(&sight(count), THERE).unwrap();
             assert!(oracle.delivered(&sight(3), HERE).is_err(), "the count would skip one");
@@ -681,7 +696,7 @@ mod tests {
     fn what_was_settled_may_not_be_handed_out_meanwhile() {
         let mut oracle = stored(Sent::default());
         oracle.delivered(&sight(1), HERE).unwrap();
-        let trying = oracle.settling(7, Settle::Ack, 10, HERE).unwrap();
+        let trying = oracle.settling((7, 1), Settle::Ack, 10, HERE).unwrap();
         oracle.delivered(&sight(1), THERE).unwrap();
         assert!(oracle.settled(trying, Told::Done).is_err());
     }
@@ -691,9 +706,23 @@ mod tests {
         for (is_far, calm_from, may) in [(true, 20, true), (true, 5, false), (false, 20, false)] {
             let mut oracle = Oracle { calm_from, ..stored(Sent::default()) };
             oracle.delivered(&sight(1), HERE).unwrap();
-            let trying = Trying { is_far, ..oracle.settling(7, Settle::Ack, 10, HERE).unwrap() };
+            let trying = Trying { is_far, ..oracle.settling((7, 1), Settle::Ack, 10, HERE).unwrap() };
             oracle.delivered(&sight(1), HERE).unwrap();
             assert_eq!(oracle.settled(trying, Told::Done).is_ok(), may);
+        }
+    }
+
+    #[test]
+    fn an_ack_of_a_sequence_that_was_left_removes_nothing() {
+        for (sequence, may) in [(1, true), (2, false)] {
+            let mut oracle = stored(Sent { max_receive: 3, ..Sent::default() });
+            oracle.delivered(&sight(1), HERE).unwrap();
+            let trying = oracle.settling((7, 1), Settle::Nack, 10, HERE).unwrap();
+            oracle.settled(trying, Told::Done).unwrap();
+            oracle.delivered(&sight(2), THERE).unwrap();
+            let trying = oracle.settling((7, sequence), Settle::Ack, 10, THERE).unwrap();
+            oracle.settled(trying, Told::Done).unwrap();
+            assert_eq!(oracle.delivered(&sight(2), THERE).is_ok(), may);
         }
     }
 
@@ -713,11 +742,11 @@ mod tests {
     fn a_dead_message_is_where_its_policy_sends_it() {
         let mut oracle = stored(Sent { max_receive: 1, dead_letter: Some(3), ..Sent::default() });
         oracle.delivered(&sight(1), HERE).unwrap();
-        let trying = oracle.settling(7, Settle::Nack, 10, HERE).unwrap();
+        let trying = oracle.settling((7, 1), Settle::Nack, 10, HERE).unwrap();
         oracle.settled(trying, Told::Done).unwrap();
         let dead = Sight { channel: 3, ..sight(1) };
         oracle.delivered(&dead, HERE).unwrap();
-        let trying = oracle.settling(7, Settle::Nack, 10, HERE).unwrap();
+        let trying = oracle.settling((7, 1), Settle::Nack, 10, HERE).unwrap();
         oracle.settled(trying, Told::Done).unwrap();
         oracle.delivered(&Sight { channel: 3, ..sight(2) }, HERE).unwrap();
     }

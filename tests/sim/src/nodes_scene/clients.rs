@@ -174,6 +174,9 @@ impl Visit {
         fresh_at: u64,
     ) -> Option<Vec<Sight>> {
         let now = self.scene.cluster.world().now();
+        // A follower's time goes on from each entry that it hears: back, when that was late.
+        let may_lag = self.leadership().0 != self.node;
+        let fresh_at = fresh_at.saturating_sub(if may_lag { 1_000_000_000 } else { 0 });
         // Where wall clocks are set, nobody knows by which one the client was shown it.
         let offset = self.running.node.replica().offset();
         let is_known = !self.scene.cluster.world().was_a_wall_set();
@@ -247,7 +250,7 @@ impl Visit {
     pub(super) fn settling(&self, settle: Settle, leadership: Leadership, messages: &[(Id, u64)]) -> Settling {
         let now = self.scene.cluster.world().now();
         let mut oracle = self.scene.oracle.lock();
-        let trying = messages.iter().filter_map(|(id, _)| oracle.settling(*id, settle, now, leadership)).collect();
+        let trying = messages.iter().filter_map(|held| oracle.settling(*held, settle, now, leadership)).collect();
         Settling { settle, leadership, trying }
     }
 
