@@ -277,7 +277,7 @@ impl Node {
         let raft = kubemq_raft::start::<R>(settings, store, machine, Arc::clone(&peers), runtime.clone()).await?;
         let here = Arc::new(Local::new(Arc::clone(&core), raft.clone()));
         let leader = Way::new(Arc::clone(&here) as _);
-        let outbox = Outbox::new(leader.clone(), runtime.clock.clone(), id);
+        let outbox = Outbox::new(leader.clone(), runtime.clock.clone(), runtime.random.branch("epochs"), id);
         outbox_cell.set(Arc::downgrade(&outbox)).ok();
         let live = Live::new(&runtime, options.live);
         if options.formation != Formation::Alone {

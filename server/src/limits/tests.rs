@@ -122,7 +122,7 @@ const OTHERS: &[(&str, &str)] = &[
     ("server/node/src/gateway/upstream.rs", "TURN"),
     ("server/node/src/gateway/send.rs", "SHARED_BYTES OWN_BYTES HEAD_BYTES"),
     ("server/node/src/gateway/subscription.rs", "READ_AHEAD LEAVING ATTEMPTS"),
-    ("server/node/src/outbox/mod.rs", "MANY FEW SLOW ENOUGH ALONE"),
+    ("server/node/src/outbox/mod.rs", "MANY FEW SLOW ENOUGH ALONE EPOCH_STEP"),
     ("server/node/src/gateway/take.rs", "PEEK_STEP"),
     ("server/node/src/gateway/downstream.rs", "GOING_DOWN"),
     ("server/src/grpc/connection.rs", "HELD_BACK"),

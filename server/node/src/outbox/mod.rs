@@ -26,7 +26,7 @@ use kubemq_broker::{ChannelId, Operation, Outcome, Sequences};
 use kubemq_raft::batch::{MAX_BYTES, MAX_OPERATION_BYTES, MAX_OPERATIONS, is_over};
 use kubemq_raft::{Batch, Origin};
 use kubemq_runtime::sync::{Notify, oneshot};
-use kubemq_runtime::{Clock, Instant};
+use kubemq_runtime::{Clock, Instant, Random};
 use parking_lot::Mutex;
 
 pub(crate) use self::lanes::COMMON;
@@ -54,6 +54,8 @@ const TELLING: (usize, usize) = (64, 128 * 1024);
 const ENOUGH: usize = 32;
 /// After so many batches in a row with one operation, and none under way beside it, one sender is taken to be alone.
 const ALONE: usize = 8;
+/// By so much an epoch is greater than the last, at most. There is room for as many such steps.
+const EPOCH_STEP: u64 = 1 << 32;
 /// Bytes sent and not confirmed, unless a single batch has more.
 const UNCONFIRMED_BYTES: usize = 64 * 1024 * 1024;
 /// How long a batch may wait for the lease of a new leader.
@@ -75,6 +77,7 @@ pub(crate) enum By {
 pub(crate) struct Outbox {
     leader: Way,
     clock: Clock,
+    random: Random,
     node: u64,
     inner: Mutex<OutboxInner>,
     /// Notified when there may be a batch to send.
@@ -162,10 +165,11 @@ struct Outcomes {
 }
 
 impl Outbox {
-    pub(crate) fn new(leader: Way, clock: Clock, node: u64) -> Arc<Self> {
+    pub(crate) fn new(leader: Way, clock: Clock, random: Random, node: u64) -> Arc<Self> {
         Arc::new(Self {
             leader,
             clock,
+            random,
             node,
             inner: Mutex::default(),
             work: Notify::new(),
@@ -197,9 +201,9 @@ impl Outbox {
             if !goes_on {
                 let latest = known.map_or(0, |(epoch, _)| epoch).max(inner.epoch.unwrap_or(0));
                 // What an earlier life of this node sent may be in the leader's log and in no state yet. Under the same epoch the
-                // first batches of this life would be taken for those, and never be applied: the time sets the lives apart.
-                let begun = if inner.epoch.is_none() { self.clock.wall().0 / 1000 } else { 0 };
-                (inner.epoch, inner.next_number) = (Some(begun.max(latest + 1)), 1);
+                // first batches of this life would be taken for those, and never be applied. Chance sets the lives apart, which
+                // no clock does that can be set back. Should the earlier one have drawn more, the state retires this epoch.
+                (inner.epoch, inner.next_number) = (Some(latest + 1 + self.random.below(EPOCH_STEP)), 1);
                 inner.has_given_up = false;
             }
             given_up

@@ -194,14 +194,15 @@ async fn a_new_life_of_a_node_is_no_repetition_of_one_that_no_state_tells_of_yet
     let node = start(&MemoryDisk::default()).await;
     node.ready().await;
     let clock = &node.replica().runtime().clock;
-    let epoch = || {
-        let outbox = Outbox::new(node.replica().outbox().leader.clone(), clock.clone(), 1);
-        outbox.open(None);
+    // Later than any wall clock, as after that was set back.
+    let known = 1 << 60;
+    let epoch = |life| {
+        let outbox = Outbox::new(node.replica().outbox().leader.clone(), clock.clone(), Random::from_seed(life), 1);
+        outbox.open(Some((known, 12)));
         outbox.inner.lock().epoch.unwrap()
     };
-    let before = epoch();
-    clock.sleep(Duration::from_millis(1)).await;
-    assert!(epoch() > before);
+    assert!(epoch(1) > known && epoch(2) > known);
+    assert_ne!(epoch(1), epoch(2));
     node.stop().await;
 }
 
@@ -213,10 +214,12 @@ async fn what_follows_something_that_was_given_up_begins_one_new_epoch() {
     let epoch = || outbox.inner.lock().epoch.unwrap();
     let before = epoch();
     outbox.retire(before);
+    let mut next = None;
     for _ in 0..3 {
         let submitted = outbox.submit(vec![publish(1)], COMMON, By::Any);
         assert!(clock.timeout(SOON, submitted).await.unwrap().is_ok());
-        assert_eq!(epoch(), before + 1);
+        assert!(epoch() > before);
+        assert_eq!(epoch(), *next.get_or_insert_with(epoch));
         node.replica().depose();
         node.replica().resume();
     }
