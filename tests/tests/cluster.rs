@@ -453,6 +453,7 @@ async fn newcomer(name: &str) -> (Server, String, TcpSocket) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::disallowed_methods, reason = "two shells, which stand outside the program")]
 async fn two_nodes_are_added_at_once_and_removed_at_once() {
     // On slow disks the one change is surely under way when the other comes.
     let disk = slow_disk();
