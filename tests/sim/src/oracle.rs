@@ -86,6 +86,8 @@ struct Message {
     handed_out: u64,
     /// The sequence under which it was last handed out.
     handed_as: Option<u64>,
+    /// The sequence of the last settlement that is known to be carried out since then.
+    settled_as: Option<u64>,
     /// True nanoseconds from which it may have expired.
     expires: u64,
     /// True nanoseconds before which it may not be seen.
@@ -133,6 +135,7 @@ pub enum Settle {
 pub struct Trying {
     /// The message.
     pub id: Id,
+    sequence: u64,
     version: u64,
     tries: u64,
     sights: usize,
@@ -241,6 +244,7 @@ impl Oracle {
             is_far: false,
             handed_out: sent.at,
             handed_as: None,
+            settled_as: None,
             expires: expires(sent.at, sent.delay, sent.expiration),
             due: sent.at + sent.delay * 985_000_000,
             sequence: None,
@@ -286,10 +290,12 @@ impl Oracle {
         let Some(message) = self.messages.get_mut(&id) else { return Ok(()) };
         let (node, term) = leadership;
         let matches = |spot: &Spot| matches!(spot, Spot::At { channel, count, .. } if *channel == sight.channel && *count == sight.count);
-        // Somebody who had it under an earlier leader may have moved it from under the present holder.
-        let was_moved = message.under_way.values().flatten().any(matches);
+        // Somebody who had it under an earlier leader, or beyond a cut, may have moved it from under the present holder.
+        let is_moving = message.under_way.values().flatten().any(matches);
+        let was_moved = |sequence: u64| is_moving || message.settled_as == Some(sequence);
         // A node that leads again hands out nothing that its own clients have kept.
-        let has = |(before, sequence): &(u64, u64)| *before == term && !was_moved || *sequence == sight.sequence;
+        let has =
+            |(before, sequence): &(u64, u64)| *before == term && !was_moved(*sequence) || *sequence == sight.sequence;
         let may_be_lost = message.is_far && message.handed_out < self.calm_from;
         if message.holders.get(&node).is_some_and(has) && !may_be_lost {
             return Err(format!("message {id:x} was handed out twice by node {node}, now in term {term}"));
@@ -297,7 +303,7 @@ impl Oracle {
         message.holders.insert(node, (term, sight.sequence));
         message.is_far = sight.is_far;
         message.handed_out = sight.now;
-        message.handed_as = Some(sight.sequence);
+        (message.handed_as, message.settled_as) = (Some(sight.sequence), None);
         let left: BTreeSet<Spot> = message.possible.iter().copied().filter(matches).collect();
         let Some(spot) = left.first().copied() else {
             return Err(format!(
@@ -439,7 +445,17 @@ impl Oracle {
         message.under_way.insert(message.tries, after.clone());
         let (version, tries) = (message.version, message.tries);
         let is_in_fault = message.handed_out < self.calm_from;
-        Some(Trying { id, version, tries, sights: message.seen.len(), is_far: false, is_in_fault, before, after })
+        Some(Trying {
+            id,
+            sequence,
+            version,
+            tries,
+            sights: message.seen.len(),
+            is_far: false,
+            is_in_fault,
+            before,
+            after,
+        })
     }
 
     /// The one who settled was told how it ended.
@@ -459,6 +475,7 @@ impl Oracle {
         match told {
             Told::Done => {
                 self.tally.confirmed += 1;
+                message.settled_as = Some(trying.sequence);
                 let next = next.filter(|spot| !(trying.is_far && trying.is_in_fault && trying.before.contains(spot)));
                 if let Some(spot) = next.filter(|spot| !trying.after.contains(spot) && !late.contains(spot)) {
                     return Err(format!("message {id:x} was settled, and handed out as {spot:?} meanwhile"));
@@ -709,6 +726,18 @@ mod tests {
             let trying = Trying { is_far, ..oracle.settling((7, 1), Settle::Ack, 10, HERE).unwrap() };
             oracle.delivered(&sight(1), HERE).unwrap();
             assert_eq!(oracle.settled(trying, Told::Done).is_ok(), may);
+        }
+    }
+
+    #[test]
+    fn a_nack_from_beyond_a_cut_frees_the_copy_and_not_what_the_second_holder_has() {
+        for (count, may) in [(2, true), (1, false)] {
+            let mut oracle = Oracle { calm_from: 20, ..stored(Sent::default()) };
+            oracle.delivered(&sight(1), HERE).unwrap();
+            let trying = Trying { is_far: true, ..oracle.settling((7, 1), Settle::Nack, 10, HERE).unwrap() };
+            oracle.delivered(&sight(1), HERE).unwrap();
+            oracle.settled(trying, Told::Done).unwrap();
+            assert_eq!(oracle.delivered(&sight(count), HERE).is_ok(), may);
         }
     }
 

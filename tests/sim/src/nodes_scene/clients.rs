@@ -217,7 +217,11 @@ impl Visit {
         let sights = self.sights(channel, messages, fresh_at)?;
         let (scene, world) = (&self.scene, self.scene.cluster.world());
         if !sights.is_sorted_by(|one, next| one.sequence < next.sequence) {
-            self.fail(format!("an answer from {} has messages twice or out of order", CHANNELS[channel]));
+            let sequences: Vec<u64> = sights.iter().map(|sight| sight.sequence).collect();
+            let (name, node) = (CHANNELS[channel], self.node);
+            self.fail(format!(
+                "an answer from {name} at node {node} has messages twice or out of order: {sequences:?}"
+            ));
             return None;
         }
         for sight in &sights {
@@ -243,6 +247,10 @@ impl Visit {
     /// meanwhile may have gone back in time.
     pub(super) fn fresh_at(&self, asked: u64) -> u64 {
         let now = self.running.node.replica().time().0;
+        // A poll keeps what it has while it waits for more, and so for as long as its node stands still.
+        if self.scene.cluster.world().stood_still_within(self.node, now.saturating_sub(asked)) {
+            return asked;
+        }
         now.saturating_sub(3_000_000_000).max(asked).min(now)
     }
 

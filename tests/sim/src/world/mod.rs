@@ -99,6 +99,8 @@ struct NodeState {
     clock: Option<NodeClock>,
     lives: u64,
     frozen: bool,
+    /// True nanoseconds when it last went on after it stood still.
+    thawed: Option<u64>,
     /// Ready tasks that wait for the thaw.
     parked: Vec<u64>,
 }
@@ -366,10 +368,20 @@ impl World {
         let mut state = self.0.state.lock();
         let now = state.now;
         let slot = state.node(node);
-        slot.frozen = false;
+        if std::mem::take(&mut slot.frozen) {
+            slot.thawed = Some(now);
+        }
         slot.clock().wake_up(now);
         let parked = std::mem::take(&mut slot.parked);
         state.runnable.extend(parked);
+    }
+
+    /// Returns whether `node` stood still at some time within the last so many nanoseconds.
+    #[must_use]
+    pub fn stood_still_within(&self, node: usize, nanos: u64) -> bool {
+        let mut state = self.0.state.lock();
+        let since = state.now.saturating_sub(nanos);
+        state.node(node).thawed.is_some_and(|thawed| thawed > since)
     }
 
     /// Makes the clock of `node` run faster by `drift` parts per million than true time.
