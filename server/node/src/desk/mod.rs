@@ -329,7 +329,7 @@ impl Core {
         }
         let desk = self.desk.channels.entry(channel).or_default();
         if is_held {
-            self.desk.in_flight.give_back(usize::from(desk.out.remove(sequence)));
+            self.desk.in_flight.give_back(desk.out.remove(sequence));
         } else if desk.out.contains(sequence) {
             // Whoever was handed it meanwhile finds the same, or has it in memory.
             return false;
@@ -343,8 +343,9 @@ impl Core {
     /// everybody else who does not take as much, too.
     pub(crate) fn set_aside(&mut self, id: ChannelId, sequence: u64, bytes: u64) {
         let Some(desk) = self.desk.channels.get_mut(&id) else { return };
-        if desk.out.remove(sequence) {
-            self.desk.in_flight.give_back(1);
+        let holders = desk.out.remove(sequence);
+        if holders > 0 {
+            self.desk.in_flight.give_back(holders);
             desk.large.insert(sequence, bytes);
         }
         self.serve_who_wants_room();
@@ -368,7 +369,7 @@ impl Core {
     pub(crate) fn settling(&mut self, gateway: u64, id: ChannelId, sequences: impl IntoIterator<Item = u64>) {
         let Some(desk) = self.desk.channels.get_mut(&id) else { return };
         for sequence in sequences {
-            desk.out.set_settling(gateway, sequence, true);
+            desk.out.set_settling(gateway, sequence);
         }
     }
 
@@ -378,10 +379,9 @@ impl Core {
         let Some(channel) = self.state.channel_by_id(id) else { return };
         let desk = self.desk.channels.entry(id).or_default();
         for sequence in sequences.into_iter().filter(|sequence| channel.is_alive(*sequence)) {
-            if desk.out.contains(sequence) {
-                desk.out.set_settling(gateway, sequence, false);
-            } else {
-                desk.out.insert(gateway, sequence);
+            // Also where a reader at another node has it by now. Else it could go to a second reader at this one, and be
+            // freed under him when the first lets go.
+            if desk.out.insert(gateway, sequence) {
                 desk.returned.remove(&sequence);
                 self.desk.in_flight.take(1);
             }
@@ -537,7 +537,7 @@ impl Desk {
     fn settled(&mut self, id: ChannelId, sequences: impl Iterator<Item = u64>) {
         let Some(desk) = self.channels.get_mut(&id) else { return };
         for sequence in sequences {
-            self.in_flight.give_back(usize::from(desk.out.remove(sequence)));
+            self.in_flight.give_back(desk.out.remove(sequence));
             desk.returned.remove(&sequence);
             desk.damaged.remove(&sequence);
             desk.large.remove(&sequence);

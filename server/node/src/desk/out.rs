@@ -1,5 +1,6 @@
 //! Which messages of a channel are in readers' hands or being settled, and at which node these readers are: two bits for
-//! each message, in blocks of 64.
+//! each message, in blocks of 64. After a cut, readers at several nodes may have the same one: it counts for each of them,
+//! and is out until the last has let go.
 
 use std::collections::BTreeMap;
 
@@ -39,28 +40,34 @@ impl Out {
     }
 
     pub(super) fn contains(&self, sequence: u64) -> bool {
-        self.holder(sequence).is_some()
+        let (number, bit) = place(sequence);
+        self.blocks.range((number, 0)..=(number, u64::MAX)).any(|(_, block)| block.out & bit != 0)
     }
 
-    /// Returns at which node the reader is who has a message.
-    fn holder(&self, sequence: u64) -> Option<u64> {
-        let (block, bit) = place(sequence);
-        let mut blocks = self.blocks.range((block, 0)..=(block, u64::MAX));
-        blocks.find(|(_, block)| block.out & bit != 0).map(|((_, gateway), _)| *gateway)
-    }
-
-    /// Notes a message that was handed to a reader at `gateway`.
-    pub(super) fn insert(&mut self, gateway: u64, sequence: u64) {
+    /// Notes that a reader at `gateway` has a message, and is not settling it. Returns whether it was not out there.
+    pub(super) fn insert(&mut self, gateway: u64, sequence: u64) -> bool {
         let (block, bit) = place(sequence);
         let block = self.blocks.entry((block, gateway)).or_default();
-        self.len += usize::from(block.out & bit == 0);
+        let is_new = block.out & bit == 0;
+        self.len += usize::from(is_new);
         block.out |= bit;
         block.settling &= !bit;
+        is_new
     }
 
-    /// Returns whether it was out.
-    pub(super) fn remove(&mut self, sequence: u64) -> bool {
-        self.holder(sequence).is_some_and(|gateway| self.remove_at(gateway, sequence))
+    /// Returns at how many nodes it was out.
+    pub(super) fn remove(&mut self, sequence: u64) -> usize {
+        let (number, bit) = place(sequence);
+        let mut holders = 0;
+        let emptied = self.blocks.extract_if((number, 0)..=(number, u64::MAX), |_, block| {
+            holders += usize::from(block.out & bit != 0);
+            block.out &= !bit;
+            block.settling &= !bit;
+            block.out == 0
+        });
+        emptied.for_each(drop);
+        self.len -= holders;
+        holders
     }
 
     /// Returns whether a reader at `gateway` had it: another one keeps it.
@@ -78,11 +85,11 @@ impl Out {
         true
     }
 
-    /// Notes whether the settlement of a message is on its way that a reader at `gateway` has.
-    pub(super) fn set_settling(&mut self, gateway: u64, sequence: u64, settling: bool) {
+    /// Notes that the settlement of a message is on its way that a reader at `gateway` has.
+    pub(super) fn set_settling(&mut self, gateway: u64, sequence: u64) {
         let (number, bit) = place(sequence);
         if let Some(block) = self.blocks.get_mut(&(number, gateway)).filter(|block| block.out & bit != 0) {
-            block.settling = if settling { block.settling | bit } else { block.settling & !bit };
+            block.settling |= bit;
         }
     }
 
@@ -133,13 +140,15 @@ mod tests {
         }
         assert_eq!((out.len(), out.iter().collect::<Vec<_>>()), (4, vec![1, 63, 64, 700]));
         assert!(out.contains(63) && !out.contains(62));
-        for (sequence, settling) in [(63, true), (64, true), (64, false), (2, true)] {
-            out.set_settling(1, sequence, settling);
+        for sequence in [63, 64, 2] {
+            out.set_settling(1, sequence);
         }
+        assert!(!out.insert(1, 64));
         assert!(!out.is_settling(1, 2), "not out");
-        assert!(out.is_settling(1, 63) && !out.is_settling(1, 64) && out.remove(63));
+        assert!(out.is_settling(1, 63) && !out.is_settling(1, 64) && out.remove(63) == 1);
         assert_eq!((out.len(), out.iter().collect::<Vec<_>>()), (3, vec![1, 64, 700]));
-        assert!(out.remove(700) && !out.remove(700) && out.remove(1) && out.remove(64));
+        assert!(out.insert(2, 64));
+        assert_eq!([700, 700, 1, 64].map(|sequence| out.remove(sequence)), [1, 0, 1, 2]);
         assert!(out.is_empty() && out.blocks.is_empty(), "nothing is left behind");
     }
 
@@ -150,7 +159,7 @@ mod tests {
             out.insert(gateway, sequence);
         }
         assert_eq!(out.iter().collect::<Vec<_>>(), [5, 6, 7, 70, 71]);
-        out.set_settling(1, 7, true);
+        out.set_settling(1, 7);
         assert!(!out.remove_at(1, 7) && !out.is_settling(2, 7), "it is in other hands");
         assert!(out.remove_at(2, 7) && !out.contains(7) && out.contains(6));
         assert_eq!((out.at(2).collect::<Vec<_>>(), out.at(3).count()), (vec![6, 71], 0));

@@ -204,3 +204,13 @@ fn what_a_poll_has_not_fetched_is_not_claimed_at_the_next_leader() {
     assert!(poll.next(4).is_empty());
     assert_eq!(bench.out(), 1);
 }
+
+#[test]
+fn a_settlement_makes_room_for_all_who_had_the_message() {
+    let bench = QueueBench::new(5, &["a"]);
+    let held = bench.poll("a").next(1);
+    bench.0.lock().claim(2, held[0].channel, [held[0].sequence]);
+    assert_eq!(bench.out(), 2);
+    bench.ack(&held);
+    assert_eq!(bench.out(), 0);
+}
