@@ -16,21 +16,29 @@ use crate::status::Status;
 
 /// The time between two attempts to finish a change.
 const FINISH_PAUSE: Duration = Duration::from_millis(100);
+/// How long a change is waited for, with those before it.
+const PATIENCE: Duration = Duration::from_secs(20);
 
 /// The way of all changes of members. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Changes {
     engine: Arc<dyn Engine>,
     turn: Arc<Mutex<()>>,
+    clock: Clock,
 }
 
 impl Changes {
-    pub(crate) fn new(engine: Arc<dyn Engine>) -> Self {
-        Self { engine, turn: Arc::default() }
+    pub(crate) fn new(engine: Arc<dyn Engine>, clock: Clock) -> Self {
+        Self { engine, turn: Arc::default(), clock }
     }
 
     /// Carries out `change` once the one before it is whole.
     pub(crate) async fn make(&self, change: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+        let late = Error::Timeout("no majority has agreed to the change of members yet; it may still come about");
+        self.clock.timeout(PATIENCE, self.make_in_turn(change)).await.unwrap_or(Err(late))
+    }
+
+    async fn make_in_turn(&self, change: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
         let _turn = self.turn.lock().await;
         if self.engine.status().is_joint {
             self.engine.leave_joint().await?;
@@ -44,12 +52,12 @@ impl Changes {
     }
 
     /// Whenever this node leads, finishes what an earlier leader or a caller that gave up has begun.
-    pub(crate) async fn finish_abandoned(self, mut status: watch::Receiver<Status>, clock: Clock) {
+    pub(crate) async fn finish_abandoned(self, mut status: watch::Receiver<Status>) {
         while status.wait_for(|status| status.leads() && status.is_joint).await.is_ok() {
             if let Err(error) = self.make(async { Ok(()) }).await {
                 tracing::debug!(%error, "a change of voters cannot be finished yet");
             }
-            clock.sleep(FINISH_PAUSE).await;
+            self.clock.sleep(FINISH_PAUSE).await;
         }
     }
 }

@@ -186,10 +186,12 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStore<R> {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<_> = entries.into_iter().map(types::stored_entry).collect();
-        if let Some(stamp) = types::last_stamp(&entries) {
+        let stamp = types::last_stamp(&entries);
+        self.log.append(entries, Box::new(move |result| callback.io_completed(result.map_err(io::Error::other))));
+        // In this order: an older snapshot that comes in between finds the entries, and leaves the time alone.
+        if let Some(stamp) = stamp {
             self.time.hear(stamp);
         }
-        self.log.append(entries, Box::new(move |result| callback.io_completed(result.map_err(io::Error::other))));
         Ok(())
     }
 

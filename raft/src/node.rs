@@ -235,8 +235,8 @@ fn assemble(parts: Parts) -> Node {
         snapshots: Work::default(),
         reclaiming: Work::default(),
     };
-    let changes = Changes::new(Arc::clone(&engine));
-    let finishing = changes.clone().finish_abandoned(status.clone(), runtime.clock.clone());
+    let changes = Changes::new(Arc::clone(&engine), runtime.clock.clone());
+    let finishing = changes.clone().finish_abandoned(status.clone());
     let tasks = vec![
         keeping,
         runtime.tasks.spawn("raft-changes", OnFailure::StopNode, finishing).abort_on_drop(),
@@ -436,8 +436,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// When this node does not lead, or another change is under way; [`Error::Timeout`] when it is a member and takes longer
-    /// to catch up.
+    /// As for [`Node::change_voters`]; [`Error::Timeout`] also when it is a member and takes longer to catch up.
     pub async fn add_learner(&self, id: u64, member: Member, wait: bool) -> Result<(), Error> {
         self.0.changes.make(self.0.engine.add_learner(id, member)).await?;
         if !wait {
@@ -472,7 +471,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// When this node does not lead, or another change is under way.
+    /// When this node does not lead. [`Error::Timeout`] when the change and those before it took 20 seconds: it may still
+    /// come about.
     pub async fn change_voters(&self, voters: BTreeSet<u64>, retain: bool) -> Result<(), Error> {
         self.0.changes.make(self.0.engine.change_voters(voters, retain)).await
     }
@@ -481,7 +481,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// When this node does not lead, another change is under way, or one of them has a vote.
+    /// As for [`Node::change_voters`], and when one of them has a vote.
     pub async fn remove_learners(&self, ids: BTreeSet<u64>) -> Result<(), Error> {
         self.0.changes.make(self.0.engine.remove_learners(ids)).await
     }
@@ -529,7 +529,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// When this node does not lead, or another change is under way.
+    /// As for [`Node::change_voters`].
     pub async fn move_member(&self, id: u64, member: Member) -> Result<(), Error> {
         self.0.changes.make(self.0.engine.move_member(id, member)).await
     }
@@ -593,10 +593,8 @@ impl Node {
         let (sender, receiver) = mpsc::channel(REPLIES);
         let (install, time, log) = (self.0.engine.install(), self.0.time.clone(), self.0.shared.log.clone());
         let install: Install = Box::new(move |vote, incoming| {
-            // One that ends within the log says nothing new of the time.
-            if incoming.meta.raft.last_log_id.as_ref().map(types::stored_id) > log.state().last {
-                time.remember(incoming.meta.last);
-            }
+            let end = incoming.meta.raft.last_log_id.as_ref().map(types::stored_id);
+            time.remember(incoming.meta.last, || end > log.state().last);
             install(vote, incoming)
         });
         let snapshot = Receiver {

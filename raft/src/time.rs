@@ -162,8 +162,13 @@ impl ClusterTime {
 
     /// Takes note of the last entry of a snapshot that takes the place of this node's log. It may be a while ago, and counts
     /// all the same: time may have stood still for the others while this node was away.
-    pub(crate) fn remember(&self, last: Stamp) {
-        self.follow(&mut self.0.line.lock(), last);
+    ///
+    /// One that ends within the log says nothing new. No entry is heard while `ends_beyond_log` is asked.
+    pub(crate) fn remember(&self, last: Stamp, ends_beyond_log: impl FnOnce() -> bool) {
+        let mut line = self.0.line.lock();
+        if ends_beyond_log() {
+            self.follow(&mut line, last);
+        }
     }
 
     /// Takes note of an entry that a running leader put at the end of this node's log.

@@ -153,7 +153,7 @@ fn only_who_leads_says_what_is_shown() {
     time.hear(Stamp { time: HOUR, offset });
     assert!(!time.is_shown_wrong());
     assert_eq!((time.stamp().offset, time.offset()), (offset, offset));
-    time.remember(Stamp { time: 2 * HOUR, offset: Offset(9) });
+    time.remember(Stamp { time: 2 * HOUR, offset: Offset(9) }, || true);
     assert_eq!(time.offset(), Offset(9));
 }
 
@@ -290,7 +290,8 @@ fn what_a_leader_alone_believed_is_forgotten_with_its_leadership() {
 fn after_a_snapshot_time_goes_on_from_it() {
     let machine = Machine::at(5000 * SECOND);
     let time = machine.time(50 * SECOND);
-    time.remember(at(80 * SECOND));
+    time.remember(at(80 * SECOND), || true);
+    time.remember(at(70 * SECOND), || false);
     assert_eq!(time.now(), 80 * SECOND);
     machine.pass(SECOND);
     time.lead(true);
@@ -307,7 +308,7 @@ fn a_snapshot_ends_what_a_node_believed_while_it_was_away() {
     // Nobody takes this entry.
     assert_eq!(time.stamp().time, last.time + HOUR);
     time.lead(false);
-    time.remember(at(last.time + SECOND));
+    time.remember(at(last.time + SECOND), || true);
     time.lead(true);
     assert_eq!(time.now(), last.time + SECOND, "or delays end an hour early");
 }

@@ -178,6 +178,7 @@ const OTHERS: &[(&str, &str)] = &[
     ("server/src/serve/listen.rs", "BACKLOG"),
     // Nodes of a cluster: how many connections they keep, how long they wait for each other before they try again, and how
     // often they look.
+    ("raft/src/changes.rs", "PATIENCE"),
     ("raft/src/node.rs", "CAMPAIGNS CAMPAIGN_PAUSE CAMPAIGN_SPREAD"),
     ("server/node/src/gateway/far_events.rs", "EVERY PATIENCE"),
     ("server/node/src/gateway/far_settlement.rs", "PATIENCE"),
@@ -193,6 +194,7 @@ const OTHERS: &[(&str, &str)] = &[
     ("server/src/peers/mod.rs", "GREETINGS VANISHED BUFFER"),
     ("server/src/peers/roster.rs", "*"),
     ("server/src/peers/secret.rs", "SHORTEST"),
+    ("server/src/peers/members.rs", "TURN"),
     ("server/src/peers/sockets.rs", "KEPT CHANGE"),
     ("server/src/peers/wire.rs", "ROOM FRAME REFUSED"),
     ("server/src/peers/versions.rs", "*"),

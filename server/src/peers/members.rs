@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use kubemq_connectors::Engine;
@@ -9,13 +10,16 @@ use kubemq_node::node::Endpoint;
 use kubemq_raft::{Error, Member, Node, Status};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 
 use super::forming::{self, Plan};
 use super::roster::Roster;
 use super::sockets::Sockets;
 use super::versions::PAUSES_BINDINGS;
 use super::wire::{Newcomer, Welcome};
+
+/// How long a change of members waits for the one before it.
+const TURN: Duration = Duration::from_secs(20);
 
 /// What an operator may ask for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -201,7 +205,7 @@ impl Members {
                     return Err(format!("the node at {address} is a member of another cluster"));
                 }
                 let newcomer = Newcomer { node: there.node, address, is_replica: there.is_replica };
-                let _turn = self.changing.lock().await;
+                let _turn = self.turn().await?;
                 forming::admit(&self.node, newcomer, replaces).await
             }
             Change::Transfer { to } => {
@@ -212,7 +216,7 @@ impl Members {
                 if to == Some(status.node) { Ok(()) } else { self.node.hand_over(to).await }
             }
             Change::Remove { member } => {
-                let _turn = self.changing.lock().await;
+                let _turn = self.turn().await?;
                 // The change before it may have left other members.
                 let status = self.node.status();
                 let id = self.find(&status, &member)?;
@@ -224,6 +228,12 @@ impl Members {
             }
         };
         done.map(|()| json!({})).map_err(|error| kubemq_runtime::chain(&error).to_string())
+    }
+
+    /// Waits until no other change of members is under way.
+    async fn turn(&self) -> Result<MutexGuard<'_, ()>, &'static str> {
+        let turn = self.sockets.clock().timeout(TURN, self.changing.lock()).await;
+        turn.map_err(|_| "another change of members is still under way: see `kubemq cluster status`, and try again")
     }
 
     /// Returns the voters that stay when `leaving` goes, or why they would not do.

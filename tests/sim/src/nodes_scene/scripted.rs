@@ -484,3 +484,21 @@ fn a_leader_that_reads_damaged_entries_has_another_node_lead() {
     });
     assert_eq!(failure, None);
 }
+
+#[test]
+fn changes_of_members_that_no_majority_hears_of_come_to_an_end() {
+    let failure = scripted(|scene, leader| {
+        Box::pin(async move {
+            scene.isolate(leader);
+            let change = || {
+                scene.cluster.call(leader, Duration::from_secs(60), move |running| async move {
+                    running.node.raft().change_voters([leader as u64].into(), false).await
+                })
+            };
+            let ended = futures_util::join!(change(), change());
+            assert!(matches!(ended, (Some(Err(kubemq_raft::Error::Timeout(_))), Some(Err(_)))), "{ended:?}");
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
