@@ -287,7 +287,7 @@ impl Node {
         let links = Links::new(own, peers, raft.clone(), live.clone(), runtime.clone());
         let attendance = Attendance::default();
         let server = Server::new(Parts {
-            own,
+            links: links.clone(),
             leader: Arc::clone(&here),
             core: Arc::clone(&core),
             log: log.clone(),

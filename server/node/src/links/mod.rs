@@ -58,11 +58,24 @@ struct LinksInner {
     live: Live,
     runtime: Runtime,
     open: watch::Sender<BTreeMap<u64, Link>>,
+    /// The life in which each other member last opened a link to this node.
+    lives: watch::Sender<BTreeMap<u64, u64>>,
 }
 
 impl Links {
     pub(crate) fn new(own: Hello, peers: Arc<dyn Peers>, raft: Raft, live: Live, runtime: Runtime) -> Self {
-        Self(Arc::new(LinksInner { own, peers, raft, live, runtime, open: watch::channel(BTreeMap::new()).0 }))
+        let (open, lives) = (watch::channel(BTreeMap::new()).0, watch::channel(BTreeMap::new()).0);
+        Self(Arc::new(LinksInner { own, peers, raft, live, runtime, open, lives }))
+    }
+
+    /// Takes note of who opened a link to this node. A link to an earlier life of his ends: a machine that lost power has
+    /// closed nothing, and what is said on such a link is lost until the system gives it up.
+    fn met(&self, hello: Hello) {
+        let members = others(&self.0.raft.status());
+        self.0.lives.send_if_modified(|lives| {
+            lives.retain(|node, _| members.contains_key(node));
+            lives.insert(hello.node, hello.life) != Some(hello.life)
+        });
     }
 
     /// Waits for a link to `node`. Cancel safe.
@@ -191,7 +204,9 @@ impl Links {
         life: &mut Option<u64>,
         given_up: impl Future<Output = ()>,
     ) -> Result<(), PeerError> {
-        let LinksInner { own, peers, live, runtime, open, .. } = &*self.0;
+        let LinksInner { own, peers, live, runtime, open, lives, .. } = &*self.0;
+        let mut lives = lives.subscribe();
+        let met_before = lives.borrow_and_update().get(&peer.id).copied();
         let asks = Outgoing::new();
         asks.say(Ask::Hello(*own));
         let opening = async {
@@ -219,8 +234,15 @@ impl Links {
             true
         });
         tracing::debug!(node = peer.id, "linked");
-        if let Some(error) = hear(&link, live, replies).await {
-            tracing::debug!(node = peer.id, %error, "a link broke");
+        let is_later = |life: &u64| *life != found && Some(*life) != met_before;
+        tokio::select! {
+            biased;
+            broke = hear(&link, live, replies) => if let Some(error) = broke {
+                tracing::debug!(node = peer.id, %error, "a link broke");
+            },
+            _ = lives.wait_for(|lives| lives.get(&peer.id).is_some_and(is_later)) => {
+                tracing::debug!(node = peer.id, "a link went to a process that is gone");
+            }
         }
         Ok(())
     }

@@ -23,7 +23,7 @@ use prost::Message as _;
 use super::attendance::Attendance;
 use super::message::{Ask, Found, Hello, Interest, Large, Messages, OfGroup, OfQueue, Peek, Reply, Room, Served, Tell};
 use super::outgoing::{self, Outgoing};
-use super::{counted, events};
+use super::{Links, counted, events};
 use crate::desk::Core;
 use crate::gateway::{Gateway, Identity};
 use crate::leader::{Leader, Local, Wanted};
@@ -46,7 +46,8 @@ const WAITING: usize = 64 * 1024;
 pub(crate) struct Server(pub(super) Arc<Parts>);
 
 pub(crate) struct Parts {
-    pub(crate) own: Hello,
+    /// Those that this node has opened.
+    pub(crate) links: Links,
     pub(crate) leader: Arc<Local>,
     pub(crate) core: Arc<Mutex<Core>>,
     pub(crate) log: Log,
@@ -70,7 +71,7 @@ impl Server {
     /// Serves one link, and returns what is told on it.
     pub(crate) fn serve(&self, requests: Replies) -> Replies {
         let tells = Outgoing::new();
-        tells.say(Tell::Hello(self.0.own));
+        tells.say(Tell::Hello(self.0.links.0.own));
         let frames = tells.frames().map(Ok).boxed();
         let link = Serving {
             server: self.clone(),
@@ -164,8 +165,9 @@ impl Serving {
     }
 
     fn hear(&mut self, ask: Ask, mut pieces: Vec<Bytes>) {
-        if let Ask::Hello(Hello { node, .. }) = ask {
+        if let Ask::Hello(hello @ Hello { node, .. }) = ask {
             if self.peer.is_none() {
+                self.parts().links.met(hello);
                 self.parts().attendance.came(node);
                 self.peer = Some(Peer { node, far: FarNode::new(node, self.tells.clone()) });
             }

@@ -7,6 +7,7 @@ use kubemq_node::gateway::Take;
 
 use super::scripted::{get_behind_an_ack, next_leader, scripted, send, take};
 use super::{CHANNELS, Running, Scene};
+use crate::cluster::End;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -141,6 +142,60 @@ fn a_node_that_answers_again_keeps_what_its_clients_still_hold() {
                 };
                 let holding = cluster.call(follower, MINUTE, |running| hold(running, Duration::from_secs(20)));
                 assert_eq!(join!(holding, meanwhile).0, Some(1));
+                Ok(())
+            })
+        });
+        assert_eq!(failure, None);
+    }
+}
+
+#[test]
+fn what_clients_on_both_sides_of_a_cut_had_is_ready_when_both_have_let_go() {
+    let failure = scripted(|scene, old| {
+        Box::pin(async move {
+            let (cluster, world) = (&scene.cluster, scene.cluster.world());
+            send(&scene, old).await?;
+            let meanwhile = async {
+                world.sleep(Duration::from_secs(1)).await;
+                scene.isolate(old);
+                let new = next_leader(&scene, old).await;
+                world.sleep(Duration::from_secs(2)).await;
+                let healing = async {
+                    world.sleep(Duration::from_secs(1)).await;
+                    cluster.network().heal();
+                };
+                let second = cluster.call(new, MINUTE, |running| hold(running, Duration::from_secs(10)));
+                assert_eq!(join!(second, healing).0, Some(1));
+                cluster.call(new, MINUTE, |running| hold(running, Duration::ZERO)).await
+            };
+            let first = cluster.call(old, MINUTE, |running| hold(running, Duration::from_secs(30)));
+            assert_eq!(join!(first, meanwhile), (Some(1), Some(0)));
+            assert_eq!(cluster.call(old, MINUTE, |running| take(running, Duration::from_secs(1))).await, Some(1));
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
+
+/// Nothing tells the follower that its link went to a process that is gone, but that the next one comes to it.
+#[test]
+fn what_is_held_is_claimed_at_a_leader_that_lost_power_a_moment_ago() {
+    for millis in (3_300..4_500).step_by(100) {
+        let failure = scripted(move |scene, old| {
+            Box::pin(async move {
+                let (cluster, world) = (&scene.cluster, scene.cluster.world());
+                let [follower, new] = scene.followers(old);
+                send(&scene, old).await?;
+                let meanwhile = async {
+                    world.sleep(Duration::from_secs(1)).await;
+                    assert!(cluster.end(new, None, End::PowerLoss, true));
+                    cluster.start(new);
+                    world.sleep(Duration::from_millis(millis)).await;
+                    scene.hand_over(old, new).await;
+                    cluster.call(new, MINUTE, |running| take(running, Duration::from_secs(5))).await
+                };
+                let holding = cluster.call(follower, MINUTE, |running| hold(running, Duration::from_secs(20)));
+                assert_eq!(join!(holding, meanwhile), (Some(1), Some(0)), "after {millis} ms");
                 Ok(())
             })
         });
