@@ -148,7 +148,7 @@ impl IndexMemory {
         let asked = replica.with_core(|core| Arc::clone(&core.desk.evicted.asked));
         let mut lost = Lost::new(replica.runtime().random.clone());
         loop {
-            let wanted = replica.with_core(|core| core.desk.evicted.take());
+            let wanted = replica.with_core(|core| core.desk.next_blocks());
             if wanted.is_empty() {
                 asked.notified().await;
                 continue;

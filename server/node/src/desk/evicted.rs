@@ -59,8 +59,13 @@ impl Evicted {
         self.coming.contains(&channel) || self.wanted.range(of_it(0)..=of_it(u64::MAX)).next().is_some()
     }
 
-    /// Takes what is wanted; it is on its way until the next call.
-    pub(crate) fn take(&mut self) -> BTreeSet<BlockKey> {
+    /// Returns the channels of what was taken last, which is on its way no more.
+    pub(super) fn finish(&mut self) -> BTreeSet<ChannelId> {
+        std::mem::take(&mut self.coming)
+    }
+
+    /// Takes what is wanted; it is on its way from now on.
+    pub(super) fn take(&mut self) -> BTreeSet<BlockKey> {
         let wanted = std::mem::take(&mut self.wanted);
         let channels = wanted.iter().filter_map(|block| match block {
             BlockKey::Runs { channel, .. } => Some(*channel),

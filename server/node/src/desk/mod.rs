@@ -20,7 +20,7 @@ mod view;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use kubemq_broker::{Channel, ChannelId, Effect, ExpiryList, Kind, Lookup, Sequences, State};
+use kubemq_broker::{BlockKey, Channel, ChannelId, Effect, ExpiryList, Kind, Lookup, Sequences, State};
 use kubemq_runtime::FixedHashMap;
 use kubemq_runtime::sync::Notify;
 
@@ -507,6 +507,15 @@ impl Desk {
         for notify in waiting.into_values() {
             notify.notify_one();
         }
+    }
+
+    /// Takes the blocks of the index that are wanted; they are on their way until the next call.
+    pub(crate) fn next_blocks(&mut self) -> BTreeSet<BlockKey> {
+        // A poll stays beyond its deadline for a block. It has to hear of that also where others got all that was in it.
+        for channel in self.evicted.finish().iter().filter_map(|id| self.channels.get(id)) {
+            channel.queue.iter().filter_map(|poll| self.polls.get(poll)).for_each(|poll| poll.notify.notify_one());
+        }
+        self.evicted.take()
     }
 
     /// Returns whether it hands out anything.

@@ -2,6 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use kubemq_broker::{BatchView, Kind, Name, Operation, Sequences, State};
 use kubemq_proto::kubemq::QueueMessage;
 use kubemq_runtime::Clock;
@@ -213,4 +214,18 @@ fn a_settlement_makes_room_for_all_who_had_the_message() {
     assert_eq!(bench.out(), 2);
     bench.ack(&held);
     assert_eq!(bench.out(), 0);
+}
+
+#[test]
+fn a_poll_hears_of_a_block_that_had_nothing_for_it() {
+    let bench = QueueBench::new(100, &["a"]);
+    let mut poll = bench.poll("a");
+    let channel = poll.next(20)[0].channel;
+    bench.0.lock().desk.evicted.want(channel, Some(1));
+    assert_eq!(bench.0.lock().desk.next_blocks().len(), 1);
+    assert!(poll.next(10).is_empty() && poll.has_more());
+    bench.0.lock().came_back([channel]);
+    assert!(poll.changed().now_or_never().is_none());
+    assert!(bench.0.lock().desk.next_blocks().is_empty());
+    assert!(poll.changed().now_or_never().is_some() && !poll.has_more());
 }
