@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 use kubemq_node::gateway::Seen;
-use kubemq_node::gateway::connection::Connection;
+use kubemq_node::gateway::connection::{Connection, Pinger};
 
 use super::frames::{self, Said, Scanner};
 use super::vanished::{Ends, Vanished};
@@ -53,6 +53,7 @@ pub(crate) struct Watched<T> {
     scanner: Scanner,
     said_goodbye: bool,
     ping: Ping,
+    pinger: Pinger,
     vanished: Option<(Vanished, Ends)>,
     /// Runs while a ping is under way, and tells whether the client has vanished.
     watch: Option<BoxFuture<'static, bool>>,
@@ -101,6 +102,7 @@ impl<T> Watched<T> {
             scanner: Scanner::default(),
             said_goodbye: false,
             ping: Ping::default(),
+            pinger: Pinger::default(),
             vanished: None,
             watch: None,
             has_vanished: false,
@@ -152,7 +154,7 @@ impl<T> Watched<T> {
     fn ask(&mut self, cx: &mut Context<'_>) {
         self.connection.reads(false);
         if self.ping.left == 0
-            && let Some(number) = self.connection.ping()
+            && let Poll::Ready(number) = self.pinger.poll(&self.connection, cx)
         {
             let frame = frames::ping(number);
             self.ping = Ping { frame, left: frame.len() };

@@ -1,6 +1,5 @@
 //! WebSockets: frames of text with one JSON object each.
 
-use std::task::Poll;
 use std::time::Duration;
 
 use axum::extract::FromRequestParts;
@@ -8,7 +7,7 @@ use axum::extract::ws::{CloseFrame, Message, Utf8Bytes, WebSocket, WebSocketUpgr
 use axum::http::request::Parts;
 use axum::response::Response;
 use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _};
-use kubemq_node::gateway::connection::Connection;
+use kubemq_node::gateway::connection::{Connection, Pinger};
 use kubemq_node::gateway::subscription::Written;
 use kubemq_proto::frame::Frame;
 use kubemq_runtime::{Clock, Instant};
@@ -179,10 +178,11 @@ impl Socket {
         T: prost::Message + Default + Serialize,
     {
         self.connection = written.is_some().then(|| connection.clone());
+        let mut pinger = Pinger::default();
         loop {
             let frame = tokio::select! {
                 biased;
-                number = ping(&connection), if written.is_some() => {
+                number = ping(&connection, &mut pinger), if written.is_some() => {
                     let number = bytes::Bytes::copy_from_slice(&number.to_be_bytes());
                     if self.write(Message::Ping(number)).await.is_err() {
                         return connection.lose();
@@ -242,10 +242,10 @@ impl Socket {
 }
 
 /// Waits until a ping is to be sent that asks what arrived, and returns its number.
-async fn ping(connection: &Connection) -> u64 {
+async fn ping(connection: &Connection, pinger: &mut Pinger) -> u64 {
     std::future::poll_fn(|cx| {
         connection.written_by(cx.waker());
-        connection.ping().map_or(Poll::Pending, Poll::Ready)
+        pinger.poll(connection, cx)
     })
     .await
 }

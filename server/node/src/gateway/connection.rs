@@ -7,9 +7,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::Waker;
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::task::AtomicWaker;
 use kubemq_runtime::sync::Notify;
 use kubemq_runtime::{Clock, Instant};
@@ -53,6 +54,38 @@ struct Pings {
     writer: AtomicWaker,
     /// Notified of each answer.
     heard: Notify,
+}
+
+impl Pings {
+    /// Returns whether one is wanted, and none is under way.
+    fn is_next(&self) -> bool {
+        self.is_wanted.load(Ordering::Relaxed)
+            && self.answered.load(Ordering::Relaxed) >= self.written.load(Ordering::Relaxed)
+    }
+}
+
+/// Tells a transport when to write a ping.
+#[derive(Default)]
+pub struct Pinger {
+    /// Ends when one that was too early has its turn. Nothing else may be written by then, and the last events of a burst
+    /// would not be known to have arrived.
+    pause: Option<BoxFuture<'static, ()>>,
+}
+
+impl Pinger {
+    /// Returns the number of a ping that is to be written now, behind everything that the transport has for `connection`.
+    /// The transport asks again when it has written or read something, and when it is woken.
+    pub fn poll(&mut self, connection: &Connection, cx: &mut Context<'_>) -> Poll<u64> {
+        while let Some(pings) = connection.0.pings.as_ref().filter(|pings| pings.is_next()) {
+            if let Some(number) = connection.ping() {
+                self.pause = None;
+                return Poll::Ready(number);
+            }
+            ready!(self.pause.get_or_insert_with(|| pings.clock.sleep(APART)).as_mut().poll(cx));
+            self.pause = None;
+        }
+        Poll::Pending
+    }
 }
 
 impl Connection {
@@ -103,15 +136,10 @@ impl Connection {
         }
     }
 
-    /// Returns the number of a ping that is to be written now, behind everything that the transport has for the
-    /// connection; nothing when there is none to write.
-    #[must_use]
-    pub fn ping(&self) -> Option<u64> {
-        let pings = self.0.pings.as_ref()?;
+    /// Returns the number of a ping that is to be written now; nothing when none is wanted, or it is too early.
+    pub(crate) fn ping(&self) -> Option<u64> {
+        let pings = self.0.pings.as_ref().filter(|pings| pings.is_next())?;
         let written = pings.written.load(Ordering::Relaxed);
-        if !pings.is_wanted.load(Ordering::Relaxed) || pings.answered.load(Ordering::Relaxed) < written {
-            return None;
-        }
         let (now, due) = (pings.clock.now(), Instant::from_nanos(pings.due.load(Ordering::Relaxed)));
         if now + IN_A_ROW < due {
             return None;
@@ -313,6 +341,19 @@ mod tests {
         let most = (IN_A_ROW + took).as_nanos() / APART.as_nanos() + 2;
         assert!(pings < 10_000 && pings <= most, "{pings} in {took:?}");
         assert!(arrivals.ask_for(10_000) && connection.ping().is_some());
+    }
+
+    #[tokio::test]
+    async fn a_ping_that_was_too_early_comes_though_nothing_more_is_written() {
+        let ((connection, arrivals), mut pinger) = (connected(), Pinger::default());
+        let burst = async {
+            for events in 1..=100 {
+                arrivals.written(events);
+                connection.answered(std::future::poll_fn(|cx| pinger.poll(&connection, cx)).await);
+            }
+        };
+        Clock::real().timeout(Duration::from_secs(60), burst).await.unwrap();
+        assert_eq!(arrivals.arrived(), Some(100));
     }
 
     #[tokio::test]
