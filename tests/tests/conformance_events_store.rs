@@ -286,7 +286,7 @@ async fn s_22_a_group_goes_on_where_it_was_whoever_its_members_are() {
 /// Stores `count` events and returns what each of these got of them. Whatever comes twice comes soon after the last.
 async fn share(client: &Client, channel: &str, members: [Reading; 2], count: u64) -> [Vec<EventReceive>; 2] {
     let left = Cell::new(count);
-    let take = async |mut reading: Reading| {
+    let take = async |reading: &mut Reading| {
         let mut events = Vec::new();
         loop {
             if let Some(event) = reading.next_within(SILENCE).await.unwrap() {
@@ -297,15 +297,17 @@ async fn share(client: &Client, channel: &str, members: [Reading; 2], count: u64
             }
         }
     };
-    let [one, two] = members;
-    let sharing = async { tokio::join!(client.store(channel, 1..=count), take(one), take(two)) };
+    // Both stay to the end: what was on its way to one who leaves goes to the other.
+    let [mut one, mut two] = members;
+    let sharing = async { tokio::join!(client.store(channel, 1..=count), take(&mut one), take(&mut two)) };
     let ((), one, two) = timeout(SOON, sharing).await.unwrap();
     [one, two]
 }
 
 fn assert_shared(taken: &[Vec<EventReceive>], count: u64) {
     for events in taken {
-        assert!(events.is_sorted_by_key(|event| event.sequence), "each member's events are in order");
+        let sequences: Vec<u64> = events.iter().map(|event| event.sequence).collect();
+        assert!(sequences.is_sorted(), "each member's events are in order: {sequences:?}");
     }
     let sum: usize = taken.iter().map(Vec::len).sum();
     let all: BTreeSet<u64> = taken.iter().flatten().map(|event| event.sequence).collect();
