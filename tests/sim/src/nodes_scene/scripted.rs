@@ -502,3 +502,20 @@ fn changes_of_members_that_no_majority_hears_of_come_to_an_end() {
     });
     assert_eq!(failure, None);
 }
+
+#[test]
+fn a_leader_that_was_removed_changes_no_more_members() {
+    let failure = scripted(|scene, leader| {
+        Box::pin(async move {
+            let [one, two] = [leader % 3 + 1, (leader + 1) % 3 + 1].map(|node| node as u64);
+            let second = scene.cluster.call(leader, Duration::from_secs(60), move |running| async move {
+                running.node.raft().change_voters([one, two].into(), false).await.unwrap();
+                running.node.raft().change_voters([one].into(), false).await
+            });
+            let second = second.await;
+            assert!(matches!(second, Some(Err(kubemq_raft::Error::NotLeader { .. }))), "{second:?}");
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
