@@ -64,13 +64,12 @@ async fn start(id: u64, network: &MemoryNetwork) -> Node {
     node
 }
 
-/// Serves `node` over gRPC and returns where.
-async fn serve(node: &Node, runtime: &Runtime, phase: watch::Receiver<Phase>) -> String {
+/// Serves the node that `phase` names over gRPC and returns where.
+async fn serve(runtime: &Runtime, phase: watch::Receiver<Phase>) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     let serving = grpc::serve(listener, grpc::GrpcOptions::default(), runtime.clone(), phase);
     runtime.tasks.spawn("grpc", OnFailure::Log, async move { serving.await.unwrap() });
-    node.ready().await;
     address
 }
 
@@ -83,6 +82,16 @@ async fn move_leadership(nodes: [&Node; 2], runtime: &Runtime, times: u64) {
     let patience = patience(times);
     let moved = runtime.clock.timeout(patience, try_to_move_leadership(nodes, runtime, times)).await;
     assert!(moved.is_ok(), "after {patience:?}: {:#?}", nodes.map(|node| node.raft().status()));
+}
+
+/// Waits until node 1 serves, which on this network it does only as the leader. The other one may be elected meanwhile.
+async fn first_is_ready(nodes: [&Node; 2], runtime: &Runtime) {
+    loop {
+        move_leadership(nodes, runtime, 0).await;
+        if runtime.clock.timeout(Duration::from_secs(2), nodes[0].ready()).await.is_ok() {
+            return;
+        }
+    }
 }
 
 /// The longest that so many elections may take.
@@ -486,8 +495,8 @@ async fn streams_stay_open_and_go_on_whoever_leads() {
     let (first, second) = (start(1, &network).await, start(2, &network).await);
     first.raft().elect().await.unwrap();
     let (phase, phases) = watch::channel(Phase::Serving(first.gateway().clone()));
-    move_leadership([&first, &second], &runtime, 0).await;
-    let address = serve(&first, &runtime, phases).await;
+    runtime.clock.timeout(PATIENCE, first_is_ready([&first, &second], &runtime)).await.expect("ready in time");
+    let address = serve(&runtime, phases).await;
     let elections = std::env::var("KUBEMQ_SOAK_ELECTIONS").map_or(ELECTIONS, |times| times.parse().expect("a number"));
 
     let going = Going::default();
