@@ -347,13 +347,14 @@ mod tests {
     async fn a_ping_that_was_too_early_comes_though_nothing_more_is_written() {
         let ((connection, arrivals), mut pinger) = (connected(), Pinger::default());
         let burst = async {
-            for events in 1..=100 {
+            // More than two rows of pings: the timeout polls once more at its end, which is good for a row.
+            for events in 1..=200 {
                 arrivals.written(events);
                 connection.answered(std::future::poll_fn(|cx| pinger.poll(&connection, cx)).await);
             }
         };
         Clock::real().timeout(Duration::from_secs(60), burst).await.unwrap();
-        assert_eq!(arrivals.arrived(), Some(100));
+        assert_eq!(arrivals.arrived(), Some(200));
     }
 
     #[tokio::test]
