@@ -154,6 +154,11 @@ api:
   # Values: a port, 0 to 65535. Environment: API_PORT, KUBEMQ_API_PORT. Since 0.1.
   port: 8080
 
+  # The admins, who may do everything on the management port: client names, or group:NAME for a group in a token.
+  # Without authentication, a caller on localhost is an admin. Values: a comma-separated list. Environment:
+  # API_ADMINS. Since 0.3.
+  # admins:
+
   # The address that the management interface listens on: :: for all interfaces, 0.0.0.0 for all IPv4 interfaces,
   # 127.0.0.1 for localhost only. Values: an IP address. Environment: API_BIND_ADDRESS. Since 0.1.
   bindAddress: "::"
@@ -237,6 +242,15 @@ authentication:
   # false, a token without the claim is valid for any ClientID, and so for anything that the policy allows any
   # client to do. Values: true or false. Environment: AUTHENTICATION_REQUIRE_CLIENT_ID. Since 0.3.
   requireClientId: false
+
+  # The claim that names the client, such as sub, azp or preferred_username; dots select a nested claim. Every
+  # token must then have it, and its value is the only ClientID that the caller may use. If empty, the claim is
+  # ClientID. Values: a comma-separated list. Environment: AUTHENTICATION_IDENTITY_CLAIM. Since 0.3.
+  # identityClaim:
+
+  # The claim that lists the caller's groups for `api.admins`, such as roles or realm_access.roles. Values: a
+  # comma-separated list. Environment: AUTHENTICATION_GROUPS_CLAIM. Since 0.3.
+  groupsClaim: groups
 
 authorization:
 

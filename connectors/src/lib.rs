@@ -24,6 +24,8 @@ pub mod engine;
 pub mod failure;
 #[cfg(feature = "filesystem")]
 mod folder;
+#[cfg(feature = "stomp")]
+pub mod fuzzing;
 #[cfg(feature = "http")]
 mod http;
 mod known;

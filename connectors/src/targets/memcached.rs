@@ -10,7 +10,9 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use kubemq_runtime::Clock;
 use parking_lot::Mutex;
-use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufStream};
+use tokio::io::{
+    AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufStream,
+};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
@@ -143,7 +145,7 @@ impl Memcached {
     }
 }
 
-enum MemcachedReply {
+pub(crate) enum MemcachedReply {
     Value(Bytes),
     Done,
     Miss,
@@ -203,18 +205,20 @@ impl Host {
 }
 
 /// Reads a reply. After an error reply the connection is discarded, because it may hold an unread value.
-async fn read(connection: &mut MemcachedConnection) -> std::io::Result<Result<MemcachedReply, Failure>> {
+pub(crate) async fn read(
+    connection: &mut (impl AsyncBufRead + Unpin),
+) -> std::io::Result<Result<MemcachedReply, Failure>> {
     let line = read_line(connection).await?;
     Ok(match line.split(' ').collect::<Vec<_>>()[..] {
         ["STORED" | "DELETED" | "NOT_FOUND"] | ["VERSION", ..] => Ok(MemcachedReply::Done),
         ["END"] => Ok(MemcachedReply::Miss),
         ["VALUE", _, _, length] => {
-            let length = length.parse().ok().filter(|length| *length <= MAX_VALUE_BYTES);
+            let length = length.parse::<usize>().ok().filter(|length| *length <= MAX_VALUE_BYTES);
             let length = length.ok_or(std::io::ErrorKind::InvalidData)?;
-            let mut value = vec![0; length + 2];
-            connection.read_exact(&mut value).await?;
-            value.truncate(length);
-            if read_line(connection).await? != "END" {
+            // The buffer grows as the value arrives, rather than trusting the declared length.
+            let mut value = Vec::new();
+            connection.take(length as u64).read_to_end(&mut value).await?;
+            if !read_line(connection).await?.is_empty() || read_line(connection).await? != "END" {
                 return Err(std::io::ErrorKind::InvalidData.into());
             }
             Ok(MemcachedReply::Value(value.into()))
@@ -226,7 +230,7 @@ async fn read(connection: &mut MemcachedConnection) -> std::io::Result<Result<Me
 }
 
 /// Reads a line, with a length limit that no server exceeds.
-async fn read_line(connection: &mut MemcachedConnection) -> std::io::Result<String> {
+async fn read_line(connection: &mut (impl AsyncBufRead + Unpin)) -> std::io::Result<String> {
     let mut line = Vec::new();
     connection.take(4096).read_until(b'\n', &mut line).await?;
     match line.strip_suffix(b"\r\n").map(std::str::from_utf8) {

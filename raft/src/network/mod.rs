@@ -19,6 +19,7 @@ use crate::status::Member;
 
 pub(crate) mod client;
 pub mod frame;
+pub mod fuzzing;
 pub mod memory;
 mod window;
 

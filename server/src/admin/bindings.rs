@@ -86,6 +86,6 @@ pub(super) async fn pause(
 
 /// Returns the binding engine if the caller is authorized to control this binding.
 fn authorized_engine(shared: &Shared, parts: &Parts, name: &str) -> Result<Arc<Engine>, Box<Response>> {
-    super::authorize_change(shared, parts, &format!("bindings.{name}"))?;
+    super::access::require_binding_right(shared, parts, name)?;
     engine(shared)
 }

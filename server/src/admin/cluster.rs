@@ -7,7 +7,8 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use serde_json::{Map, Value};
 
-use super::{Shared, authorize_change, error_response, json_response};
+use super::access::require_cluster_right;
+use super::{Shared, error_response, json_response};
 use crate::peers::control::ControlRequest;
 use crate::peers::members::Members;
 
@@ -35,7 +36,7 @@ pub(super) async fn change(
     Path(operation): Path<String>,
     body: Bytes,
 ) -> Response {
-    if let Err(rejection) = authorize_change(&shared, &parts, "cluster") {
+    if let Err(rejection) = require_cluster_right(&shared, &parts) {
         return *rejection;
     }
     let members = match members(&shared) {

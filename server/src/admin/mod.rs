@@ -3,6 +3,7 @@
 //! It starts first and stops last, so that monitoring can see why a node is not serving. It can change only bindings
 //! and cluster membership, and only for authorized callers.
 
+mod access;
 mod bindings;
 mod cluster;
 mod health;
@@ -12,19 +13,16 @@ use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
-use kubemq_broker::Kind;
 use kubemq_connectors::Engine;
 use kubemq_node::session::stream::Stop;
-use kubemq_node::types::access::Action;
 use serde::Serialize as _;
 use serde_json::{Value, json};
 
-use crate::admission::{Admission, ConnectionInfo, IncomingCall};
+use crate::admission::{Admission, IncomingCall};
 use crate::auth::Origins;
 use crate::http;
 use crate::incoming::Incoming;
@@ -107,31 +105,6 @@ fn not_found(grpc_port: u16) -> impl IntoResponse {
          port {grpc_port}\n"
     );
     (StatusCode::NOT_FOUND, [(header::ALT_SVC, format!("h2c=\":{grpc_port}\""))], text)
-}
-
-/// Authorizes a request that changes something. An authenticated client needs permission to send commands to the given
-/// channel. Without a client identity, only localhost is allowed.
-fn authorize_change(shared: &Shared, parts: &Parts, channel: &str) -> Result<(), Box<Response>> {
-    let Parts { headers, extensions, .. } = parts;
-    // A web page in a local browser can send a simple request without a CORS preflight, but not one with this content
-    // type.
-    let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
-    if !kind.trim_start().to_ascii_lowercase().starts_with("application/json") {
-        let message = "invalid request, the content type must be application/json";
-        return Err(Box::new(error_response(StatusCode::BAD_REQUEST, message)));
-    }
-    let caller = shared.admission.caller(&IncomingCall { method: None, headers, extensions, is_public: false });
-    let caller =
-        caller.map_err(|rejection| Box::new(error_response(StatusCode::UNAUTHORIZED, &rejection.to_string())))?;
-    let is_allowed = match caller.identity.client() {
-        Some(client) => caller.access.allows(client, Kind::Commands, channel, Action::Write),
-        None => {
-            let address = extensions.get::<ConnectionInfo>().and_then(|peer| peer.address);
-            address.is_some_and(|address| address.to_canonical().is_loopback())
-        }
-    };
-    let message = "forbidden: this request must come from localhost or from an authorized client";
-    if is_allowed { Ok(()) } else { Err(Box::new(error_response(StatusCode::FORBIDDEN, message))) }
 }
 
 fn error_response(status: StatusCode, error: &str) -> Response {

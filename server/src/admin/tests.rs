@@ -1,6 +1,7 @@
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use kubemq_node::node::{Formation, Node, NodeResources, Options};
+use kubemq_node::types::access::Matching;
 use kubemq_raft::network::NoPeers;
 use kubemq_runtime::Runtime;
 use kubemq_runtime::sync::watch;
@@ -9,8 +10,8 @@ use kubemq_storage::index::{IndexWriter, MemoryIndex, OpenOutcome};
 use tower::ServiceExt as _;
 
 use super::*;
-use crate::admission::Phase;
-use crate::auth::Security;
+use crate::admission::{ConnectionInfo, Phase};
+use crate::auth::{self, PolicyOptions, Security, SignatureAlgorithm, Source, TokenOptions, TokenRules};
 use crate::grpc::server as grpc;
 
 async fn fetch(phase: &Phase, path: &str) -> (StatusCode, String) {
@@ -77,4 +78,59 @@ async fn unknown_paths_point_to_the_grpc_port() {
     let (status, text) = fetch(&Phase::Starting, "/").await;
     assert_eq!(status, StatusCode::NOT_FOUND);
     assert!(text.contains("to gRPC port 50001"), "{text}");
+}
+
+/// Returns whether a request counts as an admin's, and whether it may change the cluster.
+async fn rights(options: &auth::Options, address: &str, headers: &[(&str, &str)]) -> (bool, bool) {
+    let runtime = Runtime::real();
+    let security = Security::start(options, &runtime).await.unwrap();
+    let (_sender, phases) = watch::channel(Phase::Starting);
+    let admission = grpc::new_admission(&grpc::GrpcOptions::default(), runtime, security, phases);
+    let request = || {
+        let peer = ConnectionInfo { address: address.parse().ok(), ..ConnectionInfo::default() };
+        let request = Request::post("/cluster/snapshot").header(header::CONTENT_TYPE, "application/json");
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        request.extension(peer).body(Body::from("{}")).unwrap()
+    };
+    let shared = Shared { admission: Arc::clone(&admission), handles: NodeHandles::default() };
+    let is_admin = access::require_admin(&shared, &request().into_parts().0).is_ok();
+    let status = routes(admission, NodeHandles::default(), 50_001).oneshot(request()).await.unwrap().status();
+    // An authorized caller learns that this node is standalone.
+    assert!([StatusCode::NOT_FOUND, StatusCode::FORBIDDEN].contains(&status), "{status}");
+    (is_admin, status == StatusCode::NOT_FOUND)
+}
+
+#[tokio::test]
+async fn without_authentication_only_a_local_caller_is_an_admin() {
+    let open = auth::Options::default();
+    assert_eq!(rights(&open, "::ffff:127.0.0.1", &[]).await, (true, true));
+    assert_eq!(rights(&open, "192.0.2.1", &[]).await, (false, false));
+    assert_eq!(rights(&open, "127.0.0.1", &[("x-forwarded-for", "192.0.2.1")]).await, (false, false));
+}
+
+#[tokio::test]
+async fn changing_the_cluster_needs_an_admin_or_a_rule_that_names_it() {
+    let algorithm = SignatureAlgorithm::from_name("HS256").unwrap();
+    let rules = TokenRules { groups_claim: Some("groups".to_owned()), ..TokenRules::default() };
+    let tokens = TokenOptions { key: Source::Text("secret".to_owned()), algorithm: Some(algorithm), rules };
+    let admins = vec!["root".to_owned(), "group:ops".to_owned()];
+    let without_policy = auth::Options { tokens: Some(tokens), admins, ..auth::Options::default() };
+    let policy = r#"[{"ClientID": ".*", "Channel": ".*", "Commands": true, "Write": true},
+                     {"ClientID": "operator", "Channel": "cluster", "Commands": true, "Write": true}]"#;
+    let policy =
+        PolicyOptions { source: Source::Text(policy.to_owned()), matching: Matching::Whole, reload_interval: None };
+    let with_policy = auth::Options { policy: Some(policy), ..without_policy.clone() };
+    let rows = [
+        (&without_policy, json!({"ClientID": "root"}), (true, true)),
+        (&without_policy, json!({"ClientID": "orders", "groups": ["dev", "ops"]}), (true, true)),
+        (&without_policy, json!({"ClientID": "group:ops"}), (false, false)),
+        (&without_policy, json!({"ClientID": "operator"}), (false, false)),
+        (&without_policy, json!({}), (false, false)),
+        (&with_policy, json!({"ClientID": "orders"}), (false, false)),
+        (&with_policy, json!({"ClientID": "operator"}), (false, true)),
+    ];
+    for (options, claims, expected) in rows {
+        let token = auth::sign(&claims, algorithm, "secret").unwrap();
+        assert_eq!(rights(options, "127.0.0.1", &[("authorization", &token)]).await, expected, "{claims}");
+    }
 }

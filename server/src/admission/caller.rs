@@ -49,7 +49,7 @@ impl Admission {
     /// fetched elsewhere.
     pub(crate) fn caller(&self, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
         let peer = call.extensions.get::<ConnectionInfo>().map_or_else(Cow::default, Cow::Borrowed);
-        let Authenticated { client, expires_at: until } = match call.is_public {
+        let Authenticated { client, expires_at: until, .. } = match call.is_public {
             true => Authenticated::default(),
             false => self.security.authenticate(call.headers, &peer)?,
         };

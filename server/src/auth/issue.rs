@@ -57,7 +57,7 @@ pub fn issue(grant: &Grant, algorithm: SignatureAlgorithm, key: &str, now: UnixN
     sign(&Value::Object(claims), algorithm, key)
 }
 
-pub(super) fn sign(claims: &Value, algorithm: SignatureAlgorithm, key: &str) -> Result<String, IssueError> {
+pub(crate) fn sign(claims: &Value, algorithm: SignatureAlgorithm, key: &str) -> Result<String, IssueError> {
     signatures::install_provider();
     let key = match algorithm.0.family() {
         // Trim the secret in the same way as the server does.

@@ -34,6 +34,8 @@ pub use self::ca::{CaError, CertificateAndKey, CertificateAuthority};
 pub use self::certificates::{CertificateError, Certificates};
 pub(crate) use self::certificates::{Port, Tls, TlsMaterial, common_name, crypto_provider};
 pub use self::failures::AuthFailures;
+#[cfg(test)]
+pub(crate) use self::issue::sign;
 pub use self::issue::{Grant, IssueError, issue};
 pub use self::origins::Origins;
 pub(crate) use self::reload::{FILE_POLL_INTERVAL, Reload, WatchedSources, read};
@@ -58,6 +60,8 @@ pub struct Options {
     pub policy: Option<PolicyOptions>,
     /// Whether unauthenticated callers may read metrics.
     pub metrics_are_public: bool,
+    /// The admins: client names, and group names prefixed with `group:`.
+    pub admins: Vec<String>,
 }
 
 /// How tokens are verified.
@@ -140,6 +144,8 @@ pub(crate) struct Authenticated {
     pub(crate) client: Option<Arc<str>>,
     /// When the credentials expire. The caller's open streams end at that time.
     pub(crate) expires_at: Option<Instant>,
+    /// The groups that the caller's token lists.
+    pub(crate) groups: Arc<[String]>,
 }
 
 /// A node's TLS configuration, token verifier and policy. Clones share state.
@@ -155,6 +161,7 @@ struct SecurityInner {
     access: Access,
     failures: AuthFailures,
     metrics_are_public: bool,
+    admins: Vec<String>,
 }
 
 struct Verifier {
@@ -176,6 +183,7 @@ impl Security {
             access: Access::default(),
             failures: AuthFailures::new(runtime.clock.clone()),
             metrics_are_public: true,
+            admins: Vec::new(),
         }))
     }
 
@@ -210,6 +218,7 @@ impl Security {
             access,
             failures: AuthFailures::new(runtime.clock.clone()),
             metrics_are_public: options.metrics_are_public,
+            admins: options.admins.clone(),
         })))
     }
 
@@ -233,6 +242,19 @@ impl Security {
         self.0.metrics_are_public
     }
 
+    /// Returns whether callers can prove a name, with a token or a certificate.
+    pub(crate) fn identifies_callers(&self) -> bool {
+        self.0.verifier.is_some() || (self.0.requires_client_certificate && self.0.client_id_from_certificate)
+    }
+
+    /// Returns whether `api.admins` lists the caller, by name or by group.
+    pub(crate) fn is_listed_admin(&self, caller: &Authenticated) -> bool {
+        self.0.admins.iter().any(|admin| match admin.strip_prefix("group:") {
+            Some(group) => caller.groups.iter().any(|own| own == group),
+            None => caller.client.as_deref() == Some(admin.as_str()),
+        })
+    }
+
     /// Authenticates a caller by its client certificate and, if tokens are required, by the token in the headers.
     ///
     /// # Errors
@@ -244,7 +266,7 @@ impl Security {
         }
         let certificate_client = peer.certificate.clone().filter(|_| self.0.client_id_from_certificate);
         let Some(verifier) = &self.0.verifier else {
-            return Ok(Authenticated { client: certificate_client, expires_at: None });
+            return Ok(Authenticated { client: certificate_client, ..Authenticated::default() });
         };
         let token = token(headers)?;
         let wall = self.unix_seconds();
@@ -259,7 +281,7 @@ impl Security {
         }
         let remaining = |end: u64| Duration::from_secs(end.saturating_add(CLOCK_SKEW_SECONDS).saturating_sub(wall));
         let expires_at = claims.expires.map(|end| self.0.runtime.clock.now() + remaining(end));
-        Ok(Authenticated { client: claims.client.or(certificate_client), expires_at })
+        Ok(Authenticated { client: claims.client.or(certificate_client), expires_at, groups: claims.groups })
     }
 
     /// Refetches the keys if the token names an unknown key, because the issuer may have rotated its keys. Returns

@@ -20,12 +20,13 @@ struct Provider {
 }
 
 impl TokenOptions {
-    /// Builds the token settings from a provider description in JSON, optionally base64-encoded.
+    /// Builds the token settings from a provider description in JSON, optionally base64-encoded. The provider
+    /// replaces the audience and the issuer in `rules`.
     ///
     /// # Errors
     ///
     /// If the description is invalid.
-    pub fn from_provider(text: &str, require_client_id: bool) -> Result<Self, &'static str> {
+    pub fn from_provider(text: &str, rules: TokenRules) -> Result<Self, &'static str> {
         let provider: Provider = serde_json::from_str(&decode_if_base64(text, &["{"]))
             .map_err(|_| r#"must have the form {"issuer": "https://…", "clientID": "…"}"#)?;
         if !["http://", "https://"].iter().any(|scheme| provider.issuer.starts_with(scheme)) {
@@ -43,7 +44,7 @@ impl TokenOptions {
             Source::Provider(format!("{}/.well-known/openid-configuration", provider.issuer.trim_end_matches('/')));
         let audience = Vec::from_iter((!provider.skip_client_check).then_some(provider.client));
         let issuer = Vec::from_iter((!provider.skip_issuer_check).then_some(provider.issuer));
-        Ok(Self { key, algorithm: None, rules: TokenRules { audience, issuer, require_client_id } })
+        Ok(Self { key, algorithm: None, rules: TokenRules { audience, issuer, require_expiration: true, ..rules } })
     }
 }
 

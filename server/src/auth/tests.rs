@@ -148,18 +148,25 @@ async fn oidc_keys_are_found_through_discovery() {
     let (key, keys) = key_set("first");
     let document = serde_json::json!({"jwks_uri": serve(&runtime, &page(&keys)).await}).to_string();
     let issuer = serve(&runtime, &page(&document)).await;
-    let tokens =
-        TokenOptions::from_provider(&format!(r#"{{"issuer": "{issuer}", "clientID": "broker"}}"#), false).unwrap();
+    let tokens = TokenOptions::from_provider(
+        &format!(r#"{{"issuer": "{issuer}", "clientID": "broker"}}"#),
+        TokenRules::default(),
+    )
+    .unwrap();
     let security = Security::start(&Options { tokens: Some(tokens), ..Options::default() }, &runtime).await.unwrap();
     let is_accepted = |issuer: &str, audience: &str, key: &str| {
         let token = issue::sign(
-            &serde_json::json!({"iss": issuer, "aud": audience}),
+            &serde_json::json!({"iss": issuer, "aud": audience, "exp": u32::MAX}),
             SignatureAlgorithm(Algorithm::ES256),
             key,
         );
         security.authenticate(&headers(&token.unwrap()), &ConnectionInfo::default()).is_ok()
     };
     assert!(is_accepted(&issuer, "broker", &key));
+    let endless = serde_json::json!({"iss": issuer, "aud": "broker"});
+    let endless = issue::sign(&endless, SignatureAlgorithm(Algorithm::ES256), &key).unwrap();
+    let message = security.authenticate(&headers(&endless), &ConnectionInfo::default()).unwrap_err().to_string();
+    assert!(message.ends_with("it needs the claim exp"), "{message}");
     assert!(!is_accepted(&issuer, "shop", &key) && !is_accepted("another", "broker", &key));
     assert!(!is_accepted(&issuer, "broker", &key_set("first").0));
     assert!(

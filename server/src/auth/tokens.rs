@@ -21,7 +21,9 @@ pub(super) const CLOCK_SKEW_SECONDS: u64 = 60;
 pub(crate) const MAX_KEYS: usize = 64;
 /// The max number of verified tokens that are cached. The cache is cleared when it is full.
 pub(crate) const MAX_CACHED_TOKENS: usize = 10_000;
-/// The claim that holds the client id.
+/// The max length of a claim that an error message quotes.
+const MAX_QUOTED_CHARS: usize = 300;
+/// The default claim that holds the client id.
 pub const CLIENT_ID_CLAIM: &str = "ClientID";
 
 /// Requirements that a token must meet in addition to having a valid signature.
@@ -33,6 +35,12 @@ pub struct TokenRules {
     pub issuer: Vec<String>,
     /// Whether the token must contain a client id.
     pub require_client_id: bool,
+    /// The claim that holds the client id, which every token must then have. With `None`, it is [`CLIENT_ID_CLAIM`].
+    pub identity_claim: Option<String>,
+    /// The claim that lists the caller's groups.
+    pub groups_claim: Option<String>,
+    /// Whether the token must have an expiration time.
+    pub require_expiration: bool,
 }
 
 /// The claims of a verified token.
@@ -40,6 +48,8 @@ pub struct TokenRules {
 pub(super) struct Claims {
     /// The client id, if the token has one.
     pub(super) client: Option<Arc<str>>,
+    /// The groups that the client belongs to.
+    pub(super) groups: Arc<[String]>,
     /// The expiration time, in Unix seconds.
     pub(super) expires: Option<u64>,
     /// The start of validity, in Unix seconds.
@@ -65,12 +75,14 @@ pub(super) enum TokenError {
     NotYetValid,
     #[error("the claim {0} is malformed")]
     Claim(&'static str),
-    #[error("the token is for another audience")]
-    Audience,
-    #[error("the token is from another issuer")]
-    Issuer,
-    #[error("the token names no client: it needs the claim {CLIENT_ID_CLAIM}")]
-    MissingClientId,
+    #[error("the token is for another audience: it has {found}, and the server accepts {accepted}")]
+    Audience { found: String, accepted: String },
+    #[error("the token is from another issuer: it has {found}, and the server accepts {accepted}")]
+    Issuer { found: String, accepted: String },
+    #[error("the token names no client: it needs the claim {0}")]
+    MissingClientId(String),
+    #[error("the token never expires: it needs the claim exp")]
+    MissingExpiration,
 }
 
 /// The keys used to verify tokens.
@@ -255,23 +267,23 @@ impl Claims {
         // A token issued in the future is not valid yet either.
         let not_before = time("nbf")?.max(time("iat")?);
         let expires = time("exp")?;
+        if rules.require_expiration && expires.is_none() {
+            return Err(TokenError::MissingExpiration);
+        }
         let audience = texts(claims, "aud")?;
         if !rules.audience.is_empty() && !audience.iter().any(|one| rules.audience.contains(one)) {
-            return Err(TokenError::Audience);
+            return Err(TokenError::Audience { found: quoted(&audience), accepted: quoted(&rules.audience) });
         }
         let issuer = texts(claims, "iss")?;
         if !rules.issuer.is_empty() && !issuer.iter().any(|one| rules.issuer.contains(one)) {
-            return Err(TokenError::Issuer);
+            return Err(TokenError::Issuer { found: quoted(&issuer), accepted: quoted(&rules.issuer) });
         }
-        // Match the claim name case-insensitively. Otherwise a token with a lowercase name could act as any client.
-        let mut named = claims.iter().filter(|(name, _)| name.eq_ignore_ascii_case(CLIENT_ID_CLAIM));
-        let client = match (named.next(), named.next()) {
-            (None, _) if rules.require_client_id => return Err(TokenError::MissingClientId),
-            (None, _) => None,
-            (Some((_, Value::String(name))), None) if !name.is_empty() => Some(Arc::from(name.as_str())),
-            _ => return Err(TokenError::Claim(CLIENT_ID_CLAIM)),
-        };
-        Ok(Self { client, expires, not_before })
+        let groups = rules.groups_claim.as_ref().and_then(|name| find_claim(claims, name));
+        // Groups only add rights, so a value that is not a string is skipped.
+        let groups =
+            groups.map_or(&[][..], |groups| groups.as_array().map_or(std::slice::from_ref(groups), Vec::as_slice));
+        let groups = groups.iter().filter_map(|group| group.as_str().map(str::to_owned)).collect();
+        Ok(Self { client: client_id(claims, rules)?, groups, expires, not_before })
     }
 
     fn check_valid_at(&self, now: u64) -> Result<(), TokenError> {
@@ -283,6 +295,36 @@ impl Claims {
         }
         Ok(())
     }
+}
+
+/// Returns the client that the claims name, if any.
+fn client_id(claims: &Map<String, Value>, rules: &TokenRules) -> Result<Option<Arc<str>>, TokenError> {
+    if let Some(claim) = &rules.identity_claim {
+        let name = find_claim(claims, claim).and_then(Value::as_str).filter(|name| !name.is_empty());
+        return name.map(|name| Some(Arc::from(name))).ok_or_else(|| TokenError::MissingClientId(claim.clone()));
+    }
+    // Match the claim name case-insensitively. Otherwise a token with a lowercase name could act as any client.
+    let mut named = claims.iter().filter(|(name, _)| name.eq_ignore_ascii_case(CLIENT_ID_CLAIM));
+    match (named.next(), named.next()) {
+        (None, _) if rules.require_client_id => Err(TokenError::MissingClientId(CLIENT_ID_CLAIM.to_owned())),
+        (None, _) => Ok(None),
+        (Some((_, Value::String(name))), None) if !name.is_empty() => Ok(Some(Arc::from(name.as_str()))),
+        _ => Err(TokenError::Claim(CLIENT_ID_CLAIM)),
+    }
+}
+
+/// Finds a claim by its name or by a dotted path. Names may contain dots too, as in
+/// `kubernetes.io.serviceaccount.name`.
+fn find_claim<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
+    claims.get(path).or_else(|| {
+        path.match_indices('.')
+            .find_map(|(dot, _)| find_claim(claims.get(&path[..dot])?.as_object()?, &path[dot + 1..]))
+    })
+}
+
+/// Formats the values of a claim for an error message.
+fn quoted(values: &[String]) -> String {
+    if values.is_empty() { "none".to_owned() } else { format!("{values:?}").chars().take(MAX_QUOTED_CHARS).collect() }
 }
 
 /// Converts a time to whole seconds. Some issuers write fractions.

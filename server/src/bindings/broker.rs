@@ -66,7 +66,7 @@ impl LocalBroker for NodeBroker {
         let TokenRequirements { key, algorithm, issuers, audiences } = tokens;
         let signature_algorithm =
             algorithm.as_deref().map(SignatureAlgorithm::from_name).transpose().map_err(Failure::permanent)?;
-        let rules = TokenRules { audience: audiences.clone(), issuer: issuers.clone(), require_client_id: false };
+        let rules = TokenRules { audience: audiences.clone(), issuer: issuers.clone(), ..TokenRules::default() };
         let verifier = BearerVerifier::new(key, signature_algorithm, rules, self.gateway.runtime().clock.clone());
         let verifier = verifier.map_err(|error| Failure::permanent(format_args!("invalid token key: {error}")))?;
         Ok(Arc::new(move |token| verifier.verify(token)))

@@ -31,6 +31,7 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
         tokens,
         policy,
         metrics_are_public: checked.is_on(&keys::METRICS_OPEN),
+        admins: checked.list(&keys::API_ADMINS),
     }
 }
 
@@ -73,9 +74,18 @@ fn tokens(checked: &Checked) -> CheckResult<TokenOptions> {
         name => Some(SignatureAlgorithm::from_name(name).map_err(|text| (&keys::SIGNATURE, text))?),
     };
     let key = source(checked, &keys::TOKEN_KEY, &keys::TOKEN_KEY_FILE, Some(&keys::TOKEN_KEY_URL));
-    if key.is_none() && checked.text(&keys::TOKEN_TYPE).eq_ignore_ascii_case("oidc") {
-        let tokens =
-            TokenOptions::from_provider(&checked.text(&keys::PROVIDER), checked.is_on(&keys::REQUIRE_CLIENT_ID));
+    let is_oidc = checked.text(&keys::TOKEN_TYPE).eq_ignore_ascii_case("oidc");
+    let claim = |key: &Key| Some(checked.text(key)).filter(|name| !name.is_empty());
+    let rules = TokenRules {
+        audience: checked.list(&keys::AUDIENCE),
+        issuer: checked.list(&keys::ISSUER),
+        require_client_id: checked.is_on(&keys::REQUIRE_CLIENT_ID),
+        identity_claim: claim(&keys::IDENTITY_CLAIM),
+        groups_claim: claim(&keys::GROUPS_CLAIM),
+        require_expiration: is_oidc,
+    };
+    if key.is_none() && is_oidc {
+        let tokens = TokenOptions::from_provider(&checked.text(&keys::PROVIDER), rules);
         return tokens.map(Some).map_err(|text| (&keys::PROVIDER, text.to_owned()));
     }
     let Some(key) = key else {
@@ -94,11 +104,6 @@ fn tokens(checked: &Checked) -> CheckResult<TokenOptions> {
             "a JWKS URL provides public keys, but this type signs with a secret".to_owned(),
         ));
     }
-    let rules = TokenRules {
-        audience: checked.list(&keys::AUDIENCE),
-        issuer: checked.list(&keys::ISSUER),
-        require_client_id: checked.is_on(&keys::REQUIRE_CLIENT_ID),
-    };
     Ok(Some(TokenOptions { key, algorithm, rules }))
 }
 

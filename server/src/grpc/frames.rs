@@ -3,7 +3,7 @@
 
 /// A frame of interest from the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ClientFrame {
+pub enum ClientFrame {
     /// A clean shutdown: a GOAWAY without an error.
     GoAway,
     /// The client has read everything up to the ping with this number.
@@ -29,7 +29,7 @@ pub(super) fn ping(number: u64) -> [u8; HEAD_BYTES] {
 
 /// Scans the bytes from a client. Other frames are skipped by their length.
 #[derive(Default)]
-pub(super) struct Scanner {
+pub struct Scanner {
     /// The part of the frame's head received so far.
     head: [u8; HEAD_BYTES],
     filled: usize,
@@ -40,7 +40,7 @@ pub(super) struct Scanner {
 
 impl Scanner {
     /// Scans the next bytes and calls the callback for each frame of interest.
-    pub(super) fn scan(&mut self, mut bytes: &[u8], mut on_frame: impl FnMut(ClientFrame)) {
+    pub fn scan(&mut self, mut bytes: &[u8], mut on_frame: impl FnMut(ClientFrame)) {
         if !self.has_begun {
             (self.has_begun, self.to_skip) = (true, PREFACE_BYTES);
         }

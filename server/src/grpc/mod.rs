@@ -11,7 +11,7 @@ mod dead_clients;
 pub(crate) mod downstream;
 pub(crate) mod events;
 mod expiring;
-mod frames;
+pub mod frames;
 mod health;
 mod management;
 mod metered;

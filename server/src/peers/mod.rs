@@ -8,6 +8,7 @@
 pub mod bootstrap;
 mod certificates;
 pub mod control;
+pub mod fuzzing;
 mod listener;
 pub mod liveness;
 pub mod members;

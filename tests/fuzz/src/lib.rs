@@ -8,6 +8,7 @@
 //! `cargo run --release -p kubemq-fuzz -- --minutes 60` runs new seeds.
 
 mod mutate;
+mod protocols;
 mod samples;
 mod targets;
 

@@ -15,7 +15,7 @@ use kubemq_storage::log::{self, Log};
 use kubemq_storage::snapshot::Snapshots;
 use kubemq_storage::{Entry, EntryKind, LogId, Parts, Vote};
 
-use crate::samples;
+use crate::{protocols, samples};
 
 /// The result of passing bytes to a decoder.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,7 +29,7 @@ pub(crate) enum Verdict {
 }
 
 impl Verdict {
-    fn accepted(is_valid: bool) -> Self {
+    pub(crate) fn accepted(is_valid: bool) -> Self {
         if is_valid { Self::Accepted } else { Self::Violated }
     }
 }
@@ -47,7 +47,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 9] = [
+pub const TARGETS: [Target; 13] = [
     Target { name: "operation", seeds: 30_000, sample: operation, read: read_operation },
     Target { name: "snapshot", seeds: 10_000, sample: samples::snapshot, read: read_snapshot },
     Target { name: "runs", seeds: 5_000, sample: samples::runs, read: read_runs },
@@ -57,6 +57,10 @@ pub const TARGETS: [Target; 9] = [
     Target { name: "config", seeds: 1_000, sample: samples::config, read: read_config },
     Target { name: "log", seeds: 300, sample: log_sample, read: read_log },
     Target { name: "snapshot_file", seeds: 300, sample: snapshot_file, read: read_snapshot_file },
+    Target { name: "http2", seeds: 5_000, sample: protocols::http2, read: protocols::read_http2 },
+    Target { name: "stomp", seeds: 5_000, sample: protocols::stomp, read: protocols::read_stomp },
+    Target { name: "memcached", seeds: 5_000, sample: protocols::memcached, read: protocols::read_memcached },
+    Target { name: "peer", seeds: 5_000, sample: protocols::peer, read: protocols::read_peer },
 ];
 
 fn operation(random: &Random) -> Vec<u8> {

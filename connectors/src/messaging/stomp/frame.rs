@@ -75,10 +75,10 @@ impl Frame {
         }
         let mut body = Vec::new();
         if let Some(length) = frame.header("content-length") {
-            let length = length.parse().ok().filter(|length| *length <= MAX_BODY_BYTES);
+            let length = length.parse::<usize>().ok().filter(|length| *length <= MAX_BODY_BYTES);
             let length = length.ok_or_else(|| invalid_frame("a body whose declared length is too large"))?;
-            body = vec![0; length];
-            input.read_exact(&mut body).await?;
+            // The buffer grows as the body arrives, rather than trusting the declared length.
+            input.take(length as u64).read_to_end(&mut body).await?;
             if input.read_u8().await? != 0 {
                 return Err(invalid_frame("a body that is longer than its declared length"));
             }

@@ -11,6 +11,7 @@
 
 mod counters;
 pub(crate) mod followers;
+pub mod fuzzing;
 mod link;
 pub(crate) mod message;
 pub(crate) mod outgoing;

@@ -80,6 +80,22 @@ impl Access {
     }
 }
 
+impl Access {
+    /// Returns whether a record that spells out the name of the channel lets `client` perform `action` on it. A
+    /// wildcard such as `.*` does not count, and neither does the absence of a policy.
+    #[must_use]
+    pub fn allows_by_name(&self, client: &str, kind: Kind, channel: &str, action: Action) -> bool {
+        self.0.as_ref().is_some_and(|shared| {
+            let policy = Arc::clone(&shared.policy.read());
+            let names_channel = |record: usize| {
+                let mut alternatives = policy.channels.patterns()[record].split('|');
+                alternatives.any(|name| name.trim_matches(['^', '$', '(', ')', '?', ':']) == channel)
+            };
+            policy.granting(client, kind, channel, action).any(names_channel)
+        })
+    }
+}
+
 impl fmt::Debug for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_limited() { "Access(limited)" } else { "Access(everything)" })
@@ -191,12 +207,14 @@ impl Policy {
     }
 
     fn allows(&self, client: &str, kind: Kind, channel: &str, action: Action) -> bool {
-        let clients = self.clients.matches(client.as_bytes());
-        if !clients.matched_any() {
-            return false;
-        }
+        self.granting(client, kind, channel, action).next().is_some()
+    }
+
+    /// Returns the indexes of the records that allow the action.
+    fn granting(&self, client: &str, kind: Kind, channel: &str, action: Action) -> impl Iterator<Item = usize> {
         let channels = self.channels.matches(channel.as_bytes());
-        clients.iter().any(|record| channels.matched(record) && self.grants[record].covers(kind, action))
+        let clients = self.clients.matches(client.as_bytes()).into_iter();
+        clients.filter(move |record| channels.matched(*record) && self.grants[*record].covers(kind, action))
     }
 }
 
@@ -317,6 +335,18 @@ mod tests {
         assert!(reads(Matching::Whole, "foo.bar") && reads(Matching::Whole, "x"));
         assert!(!reads(Matching::Whole, "xfoo.bar9") && !reads(Matching::Whole, "foo.bar\n"));
         assert!(reads(Matching::Substring, "xfoo.bar9"));
+    }
+
+    #[test]
+    fn wildcard_does_not_name_a_channel() {
+        let rows = [("cluster", true), ("^cluster$", true), ("a|cluster", true), (".*", false), ("clus.*", false)];
+        for (channel, expected) in rows {
+            let text = format!(r#"[{{"ClientID": "a", "Channel": "{channel}", "Commands": true, "Write": true}}]"#);
+            let access = Access::with_policy(Policy::parse(&text, Matching::Whole).unwrap());
+            assert_eq!(access.allows_by_name("a", Kind::Commands, "cluster", Action::Write), expected, "{channel}");
+            assert!(!access.allows_by_name("b", Kind::Commands, "cluster", Action::Write));
+        }
+        assert!(!Access::default().allows_by_name("a", Kind::Commands, "cluster", Action::Write));
     }
 
     #[test]

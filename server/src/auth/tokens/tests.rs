@@ -53,7 +53,7 @@ fn every_algorithm_verifies_and_forged_signatures_fail() {
 #[test]
 fn s64_token_without_claims_is_accepted() {
     let claims = verified(&json!({}), &TokenRules::default()).unwrap();
-    assert_eq!(claims, Claims { client: None, expires: None, not_before: None });
+    assert_eq!(claims, Claims { client: None, groups: Arc::default(), expires: None, not_before: None });
 }
 
 #[test]
@@ -84,7 +84,8 @@ fn s66_cached_token_still_expires() {
 #[test]
 fn malformed_claim_is_not_treated_as_absent() {
     let rules =
-        TokenRules { audience: vec!["broker".to_owned()], issuer: vec!["us".to_owned()], require_client_id: false };
+        TokenRules { audience: vec!["broker".to_owned()], issuer: vec!["us".to_owned()], ..TokenRules::default() };
+    let audience = |found: &str| TokenError::Audience { found: found.into(), accepted: r#"["broker"]"#.into() };
     let good = json!({"aud": ["other", "broker"], "iss": "us"});
     assert!(verified(&good, &rules).is_ok());
     let rows = [
@@ -98,10 +99,10 @@ fn malformed_claim_is_not_treated_as_absent() {
         (json!({"iat": NOW + CLOCK_SKEW_SECONDS + 1}), TokenError::NotYetValid),
         (json!({"aud": 5}), TokenError::Claim("aud")),
         (json!({"aud": ["broker", 5]}), TokenError::Claim("aud")),
-        (json!({"aud": "other"}), TokenError::Audience),
-        (json!({"aud": []}), TokenError::Audience),
+        (json!({"aud": "other"}), audience(r#"["other"]"#)),
+        (json!({"aud": []}), audience("none")),
         (json!({"iss": {"is": "us"}}), TokenError::Claim("iss")),
-        (json!({"iss": "them"}), TokenError::Issuer),
+        (json!({"iss": "them"}), TokenError::Issuer { found: r#"["them"]"#.into(), accepted: r#"["us"]"#.into() }),
         (json!({"ClientID": 5}), TokenError::Claim(CLIENT_ID_CLAIM)),
         (json!({"ClientID": ""}), TokenError::Claim(CLIENT_ID_CLAIM)),
         (json!({"clientid": null}), TokenError::Claim(CLIENT_ID_CLAIM)),
@@ -112,9 +113,9 @@ fn malformed_claim_is_not_treated_as_absent() {
         claims.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         assert_eq!(verified(&claims, &rules), Err(reason), "{more}");
     }
-    assert_eq!(verified(&json!({}), &rules), Err(TokenError::Audience));
+    assert_eq!(verified(&json!({}), &rules), Err(audience("none")));
     let named = TokenRules { require_client_id: true, ..TokenRules::default() };
-    assert_eq!(verified(&json!({}), &named), Err(TokenError::MissingClientId));
+    assert_eq!(verified(&json!({}), &named), Err(TokenError::MissingClientId("ClientID".to_owned())));
     assert!(verified(&json!({"ClientID": "a"}), &named).is_ok());
     assert!(verified(&json!([]), &named).is_err());
 }
@@ -179,7 +180,7 @@ fn key_sets_are_parsed_and_symmetric_keys_are_ignored() {
 #[test]
 fn token_cache_is_bounded() {
     let keys = Keys::from_text("secret", Algorithm::HS256).unwrap();
-    let claims = Claims { client: None, expires: None, not_before: None };
+    let claims = Claims { client: None, groups: Arc::default(), expires: None, not_before: None };
     for n in 0..MAX_CACHED_TOKENS {
         let mut name = [0; 32];
         name[..8].copy_from_slice(&(n as u64).to_be_bytes());
@@ -188,4 +189,42 @@ fn token_cache_is_bounded() {
     let token = sign(&json!({}), algorithm("HS256"), "secret").unwrap();
     keys.verify(&token, &TokenRules::default(), NOW).unwrap();
     assert_eq!(keys.cache.lock().len(), 1);
+}
+
+#[test]
+fn configured_claim_is_the_identity() {
+    let kubernetes =
+        json!({"sub": "system:serviceaccount:shop:orders", "kubernetes.io": {"serviceaccount": {"name": "orders"}}});
+    let rows = [
+        ("preferred_username", json!({"sub": "6f1c", "preferred_username": "orders", "ClientID": "billing"}), "orders"),
+        ("https://shop.example/client", json!({"https://shop.example/client": "orders"}), "orders"),
+        ("sub", kubernetes.clone(), "system:serviceaccount:shop:orders"),
+        ("kubernetes.io.serviceaccount.name", kubernetes, "orders"),
+    ];
+    for (claim, claims, expected) in rows {
+        let rules = TokenRules { identity_claim: Some(claim.to_owned()), ..TokenRules::default() };
+        assert_eq!(verified(&claims, &rules).unwrap().client.as_deref(), Some(expected));
+        for unnamed in [json!({"ClientID": "orders"}), json!({claim: ""})] {
+            assert_eq!(verified(&unnamed, &rules), Err(TokenError::MissingClientId(claim.to_owned())));
+        }
+        assert!(verified(&json!({claim: ["orders"]}), &rules).is_err());
+    }
+}
+
+#[test]
+fn groups_are_read_from_the_configured_claim() {
+    let rules = TokenRules { groups_claim: Some("realm_access.roles".to_owned()), ..TokenRules::default() };
+    let groups = |roles: Value| verified(&json!({"realm_access": {"roles": roles}}), &rules).unwrap().groups.to_vec();
+    assert_eq!(groups(json!(["ops", 5, "dev"])), ["ops", "dev"]);
+    assert_eq!(groups(json!("ops")), ["ops"]);
+    assert!(groups(json!({"ops": true})).is_empty());
+}
+
+#[test]
+fn wrong_issuer_or_audience_is_reported_with_both_values() {
+    let rules =
+        TokenRules { audience: vec!["broker".to_owned()], issuer: vec!["us".to_owned()], ..TokenRules::default() };
+    let message = |claims: Value| verified(&claims, &rules).unwrap_err().to_string();
+    assert!(message(json!({"aud": "account"})).ends_with(r#"it has ["account"], and the server accepts ["broker"]"#));
+    assert!(message(json!({"aud": "broker"})).ends_with(r#"issuer: it has none, and the server accepts ["us"]"#));
 }

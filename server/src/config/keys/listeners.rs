@@ -149,6 +149,17 @@ keys! {
         since: "0.1",
     }
 
+    API_ADMINS {
+        name: "api.admins",
+        aliases: &[],
+        env: &["API_ADMINS"],
+        kind: Kind::List,
+        default: "",
+        doc: "The admins, who may do everything on the management port: client names, or group:NAME for a group in a \
+             token. Without authentication, a caller on localhost is an admin.",
+        since: "0.3",
+    }
+
     API_BIND {
         name: "api.bindAddress",
         aliases: &[],

@@ -184,6 +184,28 @@ keys! {
         since: "0.3",
     }
 
+    IDENTITY_CLAIM {
+        name: "authentication.identityClaim",
+        aliases: &[],
+        env: &["AUTHENTICATION_IDENTITY_CLAIM"],
+        kind: Kind::List,
+        default: "",
+        doc: "The claim that names the client, such as sub, azp or preferred_username; dots select a nested claim. \
+             Every token must then have it, and its value is the only ClientID that the caller may use. If empty, the \
+             claim is ClientID.",
+        since: "0.3",
+    }
+
+    GROUPS_CLAIM {
+        name: "authentication.groupsClaim",
+        aliases: &[],
+        env: &["AUTHENTICATION_GROUPS_CLAIM"],
+        kind: Kind::List,
+        default: "groups",
+        doc: "The claim that lists the caller's groups for `api.admins`, such as roles or realm_access.roles.",
+        since: "0.3",
+    }
+
     POLICY {
         name: "authorization.enable",
         aliases: &[],

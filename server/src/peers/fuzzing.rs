@@ -1,0 +1,22 @@
+//! The entry point through which `tests/fuzz` reaches the decoders of a peer connection.
+
+use std::io;
+
+use kubemq_raft::network::Frame;
+
+use super::wire::{self, HandshakeRequest, HandshakeResponse};
+
+/// Decodes a handshake request, a handshake response and all messages that follow them.
+///
+/// # Errors
+///
+/// If the bytes are malformed or truncated.
+pub async fn decode_connection(mut bytes: &[u8]) -> io::Result<Vec<(u8, Frame)>> {
+    wire::read_handshake::<_, HandshakeRequest>(&mut bytes).await?;
+    wire::read_handshake::<_, HandshakeResponse>(&mut bytes).await?;
+    let mut messages = Vec::new();
+    while let Some(message) = wire::read(&mut bytes).await? {
+        messages.push(message);
+    }
+    Ok(messages)
+}
