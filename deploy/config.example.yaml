@@ -109,8 +109,8 @@ grpc:
 
 rest:
 
-  # Whether the REST and WebSocket interface is enabled. Values: true, false. Environment: CONNECTORS_REST_ENABLE,
-  # REST_ENABLE. Since 0.2.
+  # Whether the REST and WebSocket interface is enabled. Values: true or false. Environment:
+  # CONNECTORS_REST_ENABLE, REST_ENABLE. Since 0.2.
   enable: true
 
   # The port of the REST and WebSocket interface. 0 picks any free port. If this key is not set and the default

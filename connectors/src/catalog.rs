@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::binding::OnError;
 use crate::broker::Pattern;
-use crate::describe::{KindInfo, ValueType};
+use crate::describe::{Kind, KindInfo};
 use crate::{Field, Operation, channels, registry};
 
 /// Returns the descriptions of all sources.
@@ -104,18 +104,15 @@ fn with_full_stop(text: &str) -> String {
 }
 
 fn row(field: &Field) -> String {
-    let allowed = match field.value_type {
-        ValueType::Text => "text".to_owned(),
-        ValueType::Number(min, max) => format!("{min} to {max}"),
-        ValueType::Flag => "`true`, `false`".to_owned(),
-        ValueType::Choice(words) => words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", "),
-        ValueType::List => "comma-separated list".to_owned(),
-        ValueType::Map => "JSON object of strings".to_owned(),
+    let allowed = match field.kind {
+        Kind::Word(words) => words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", "),
+        Kind::Switch => "`true`, `false`".to_owned(),
+        kind => kind.values().trim_start_matches("a ").to_owned(),
     };
     let allowed = match field.default {
         _ if field.required => format!("{allowed}; required"),
-        Some(default) if !default.is_empty() => format!("{allowed}; default `{default}`"),
-        _ => allowed,
+        "" => allowed,
+        default => format!("{allowed}; default `{default}`"),
     };
     format!("| `{}` | {} | {} |\n", field.name, allowed.replace('|', "\\|"), field.about.replace('|', "\\|"))
 }
@@ -125,15 +122,15 @@ fn row(field: &Field) -> String {
 pub fn manifest() -> Value {
     let fields = |fields: &[Field]| -> Value {
         let one = |field: &Field| {
-            let (kind, min, max, options) = match field.value_type {
-                ValueType::Text | ValueType::List => ("string", 0, 0, Vec::new()),
-                ValueType::Number(min, max) => ("int", min, max, Vec::new()),
-                ValueType::Flag => ("bool", 0, 0, Vec::new()),
-                ValueType::Choice(words) => ("string", 0, 0, words.to_vec()),
-                ValueType::Map => ("map", 0, 0, Vec::new()),
+            let (kind, min, max, options) = match field.kind {
+                Kind::Number { min, max, .. } | Kind::Bytes { min, max } => ("int", min, max, Vec::new()),
+                Kind::Switch => ("bool", 0, 0, Vec::new()),
+                Kind::Word(words) => ("string", 0, 0, words.to_vec()),
+                Kind::Map => ("map", 0, 0, Vec::new()),
+                _ => ("string", 0, 0, Vec::new()),
             };
             json!({
-                "name": field.name, "kind": kind, "description": field.about, "default": field.default.unwrap_or_default(),
+                "name": field.name, "kind": kind, "description": field.about, "default": field.default,
                 "options": options, "must": field.required, "min": min, "max": max, "secret": field.secret,
             })
         };

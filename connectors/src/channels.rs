@@ -72,7 +72,7 @@ static SOURCE_KINDS: [KindInfo; 5] = [
                 RAW_PAYLOAD,
                 Field::text("resend", "a queue that receives a copy of each message after the target has confirmed it"),
                 Field::number("batch_size", 1, 1024, "maximum number of messages to fetch at once").default("64"),
-                Field::number("wait_timeout", 1, 86400, "how long one poll waits for messages, in seconds")
+                Field::seconds("wait_timeout", 1, 86400, "how long one poll waits for messages, in seconds")
                     .default("60"),
             ],
             "channel: orders",

@@ -1,70 +1,21 @@
-//! Parses the configuration into bindings that are ready to start. Resolves aliases and `env:` and `file:` references,
-//! and reports all errors at once, with line numbers.
+//! Parses the configuration into bindings that are ready to start. Resolves aliases and references to variables and
+//! files, and reports all errors at once, with line numbers.
 //!
 //! Configuration files of KubeMQ Targets, Sources and Bridges are accepted unchanged.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kubemq_schema::spelling::did_you_mean;
+pub use kubemq_schema::{Entry, Resolver as ValueResolver, Tree};
+
+pub use self::file::{File, read_file};
 use crate::binding::{self, Binding, BindingEndpoint, OnError, Order, SourceType, TargetType};
 use crate::describe::KindInfo;
 use crate::{Field, Values, channels, known, middleware, registry};
 
-/// The contents of a configuration file, or of one of its keys.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Tree {
-    /// A mapping from keys to their contents.
-    Section(Vec<Entry>),
-    /// A list of items.
-    List(Vec<Tree>),
-    /// A scalar value, as written.
-    Value(String),
-    /// A key without a value.
-    Null,
-}
+mod file;
 
-/// A key and its contents.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
-    /// The key, in any letter case.
-    pub name: String,
-    /// The line number, starting at 1.
-    pub line: usize,
-    /// The key's contents.
-    pub tree: Tree,
-}
-
-/// Resolves `env:NAME` and `file:PATH` references in values.
-#[derive(Clone, Debug, Default)]
-pub struct ValueResolver {
-    /// The environment variables of the process.
-    pub environment: BTreeMap<String, String>,
-    /// The base directory for relative paths.
-    pub directory: PathBuf,
-    /// The files that values were read from.
-    files_read: RefCell<Vec<PathBuf>>,
-}
-
-impl ValueResolver {
-    /// Creates a resolver.
-    #[must_use]
-    pub fn new(environment: BTreeMap<String, String>, directory: PathBuf) -> Self {
-        Self { environment, directory, files_read: RefCell::default() }
-    }
-
-    /// Returns the files that values were read from.
-    #[must_use]
-    pub fn files_read(&self) -> Vec<PathBuf> {
-        self.files_read.borrow().clone()
-    }
-}
-
-/// Maximum size of a file that is read as a value.
-const MAX_VALUE_FILE_BYTES: u64 = 1024 * 1024;
-/// How similar a misspelled name must be to an existing one for that one to be suggested.
-const MIN_SIMILARITY: f64 = 0.6;
 /// The keys of a binding that are not fields.
 const STRUCTURAL_KEYS: [&str; 6] = ["name", "properties", "source", "sources", "target", "targets"];
 
@@ -86,7 +37,8 @@ pub fn read(list: &Tree, resolver: &ValueResolver) -> Result<Vec<Binding>, Vec<S
         reader.context = format!("binding {}", index + 1);
         if let Some(binding) = reader.binding(item) {
             if !names.insert(Arc::clone(&binding.name)) {
-                reader.problem(format_args!("duplicated binding names found: {}", binding.name));
+                let line = line_of(item.entries(), "name");
+                reader.problem(format_args!("duplicated binding names found: {} (line {line})", binding.name));
             }
             bindings.push(binding);
         }
@@ -122,11 +74,15 @@ impl ConfigReader<'_> {
         };
         self.context = format!("binding `{name}`");
         let context = self.context.clone();
+        for names in [&["name"][..], &["properties"], &["source", "sources"], &["target", "targets"]] {
+            self.reject_repeated(entries, names);
+        }
+        let line = line_of(entries, "name");
         let own: Vec<Entry> =
             entries.iter().filter(|entry| !is_one_of(&entry.name, &STRUCTURAL_KEYS)).cloned().collect();
-        let (own_raw, own) = self.values(&own, &[binding::FIELDS], &[], &STRUCTURAL_KEYS);
+        let (own_raw, own) = self.values(&own, line, &[binding::FIELDS], &[], &STRUCTURAL_KEYS);
         let properties = self.section(entries, "properties");
-        let (properties_raw, properties) = self.values(&properties, middleware::FIELDS, &[], &[]);
+        let (properties_raw, properties) = self.values(&properties, line, middleware::FIELDS, &[], &[]);
         let mut raw_settings = binding::RawSettings(vec![own_raw, properties_raw]);
         let sources = self.endpoints(entries, "source", "sources", &mut raw_settings, source_kind, SourceType::about);
         self.context.clone_from(&context);
@@ -136,21 +92,24 @@ impl ConfigReader<'_> {
         let order = match order(own.text("order")) {
             Ok(order) => order,
             Err(problem) => {
-                self.problem(problem);
+                self.problem(format_args!("{problem} (line {})", line_of(entries, "order")));
                 None
             }
         };
         let on_error = match sources.first().map(|end| on_error(own.text("on_error"), &end.kind)) {
             Some(Ok(on_error)) => on_error,
             Some(Err(problem)) => {
-                self.problem(problem);
+                self.problem(format_args!("{problem} (line {})", line_of(entries, "on_error")));
                 OnError::default()
             }
             None => OnError::default(),
         };
         let concurrency = own.has("concurrency").then(|| own.count("concurrency"));
         if order == Some(Order::Strict) && concurrency.is_some_and(|concurrency| concurrency > 1) {
-            self.problem("`order: strict` delivers one message at a time: remove `concurrency`, or order by `key:TAG`");
+            self.problem(format_args!(
+                "`order: strict` delivers one message at a time: remove `concurrency`, or order by `key:TAG` (line {})",
+                line_of(entries, "concurrency")
+            ));
         }
         if self.problems.len() > before {
             return None;
@@ -185,7 +144,7 @@ impl ConfigReader<'_> {
         about: fn(&K) -> &'static KindInfo,
     ) -> Vec<BindingEndpoint<K>> {
         let Some(entry) = find_entry(entries, singular).or_else(|| find_entry(entries, plural)) else {
-            self.problem(format_args!("`{singular}` is missing"));
+            self.problem(format_args!("`{singular}` is missing (line {})", line_of(entries, "name")));
             return Vec::new();
         };
         let Tree::Section(end) = &entry.tree else {
@@ -203,6 +162,9 @@ impl ConfigReader<'_> {
                 ));
             }
         }
+        for name in ["kind", "properties", "connections"] {
+            self.reject_repeated(end, &[name]);
+        }
         let name = match find_entry(end, "kind").map(|entry| &entry.tree) {
             Some(Tree::Value(kind)) if !kind.trim().is_empty() => kind.trim(),
             _ => {
@@ -213,30 +175,18 @@ impl ConfigReader<'_> {
         let kind = match kind(name) {
             Ok(kind) => kind,
             Err(problem) => {
-                self.problem(format_args!("{singular} {problem} (line {})", entry.line));
+                self.problem(format_args!("{singular} {problem} (line {})", line_of(end, "kind")));
                 return Vec::new();
             }
         };
         let about = about(&kind);
         let context = std::mem::take(&mut self.context);
         self.context = format!("{context}, {singular} {}", about.name);
-        let connections = match find_entry(end, "connections").map(|entry| &entry.tree) {
-            None => vec![self.section(end, "properties")],
-            Some(Tree::List(connections)) if !connections.is_empty() => connections
-                .iter()
-                .map(|connection| match connection {
-                    Tree::Section(entries) => entries.clone(),
-                    _ => Vec::new(),
-                })
-                .collect(),
-            Some(_) => {
-                self.problem(format_args!("binding {plural} error, no connections found"));
-                Vec::new()
-            }
-        };
+        let connections = self.connections(end, plural);
         let mut ends = Vec::with_capacity(connections.len());
         for connection in connections {
-            let (mut texts, values) = self.values(&connection, &[about.fields], about.ignored, &[]);
+            let line = connection.first().map_or(entry.line, |first| first.line);
+            let (mut texts, values) = self.values(&connection, line, &[about.fields], about.ignored, &[]);
             let shown = binding::masked(about.fields, &texts);
             texts.insert("kind".to_owned(), about.name.to_owned());
             raw_settings.0.push(texts);
@@ -244,6 +194,43 @@ impl ConfigReader<'_> {
         }
         self.context = context;
         ends
+    }
+
+    /// Returns the settings of each connection of a source or target.
+    fn connections(&mut self, end: &[Entry], plural: &str) -> Vec<Vec<Entry>> {
+        let properties = self.section(end, "properties");
+        let Some(Entry { line, tree, .. }) = find_entry(end, "connections") else { return vec![properties] };
+        for Entry { name, line, .. } in &properties {
+            self.problem(format_args!(
+                "`{name}` in `properties` does not apply to `connections`: set it in each connection (line {line})"
+            ));
+        }
+        match tree {
+            Tree::List(items) if !items.is_empty() => {
+                if items.iter().any(|item| matches!(item, Tree::Value(_) | Tree::List(_))) {
+                    self.problem(format_args!("each item of `connections` must be a section (line {line})"));
+                }
+                items.iter().map(|item| item.entries().to_vec()).collect()
+            }
+            _ => {
+                self.problem(format_args!("binding {plural} error, no connections found (line {line})"));
+                Vec::new()
+            }
+        }
+    }
+
+    /// Reports a key that is given more than once, under any of its names.
+    fn reject_repeated(&mut self, entries: &[Entry], names: &[&str]) {
+        let mut found = entries.iter().filter(|entry| is_one_of(&entry.name, names));
+        let Some(first) = found.next() else { return };
+        for second in found {
+            let hint = match names[0] {
+                "name" => "; start each binding with a dash",
+                "source" | "target" => "; list several of one kind under `connections`, or write one binding for each",
+                _ => "",
+            };
+            self.problem(format_args!("{}{hint}", given_twice(first, second)));
+        }
     }
 
     fn section(&mut self, entries: &[Entry], name: &str) -> Vec<Entry> {
@@ -258,89 +245,74 @@ impl ConfigReader<'_> {
         }
     }
 
-    /// Validates values against fields. Also returns the raw strings.
+    /// Validates the values of the section that starts at `line` against fields. Also returns the raw strings.
     fn values(
         &mut self,
         entries: &[Entry],
+        line: usize,
         fields: &[&[Field]],
         ignored: &[&str],
         others: &[&str],
     ) -> (BTreeMap<String, String>, Option<Values>) {
+        let all_fields = || fields.iter().copied().flatten();
         let mut texts = BTreeMap::new();
-        for Entry { name, line, tree } in entries {
-            if crate::values::unknown(fields, [name.as_str()]).is_some() {
+        let mut seen: Vec<(&str, &Entry)> = Vec::new();
+        let mut is_valid = true;
+        for entry in entries {
+            let Entry { name, line, tree } = entry;
+            let Some(field) = all_fields().find(|field| field.has_name(name)) else {
                 if !is_one_of(name, ignored) {
-                    let names = fields.iter().flat_map(|some| some.iter()).map(|field| field.name);
-                    let near = did_you_mean(name, names.chain(others.iter().copied()));
+                    let near = did_you_mean(name, all_fields().map(|field| field.name).chain(others.iter().copied()));
                     self.problem(format_args!("unknown key `{name}` (line {line}){near}"));
                 }
                 continue;
+            };
+            if let Some((_, first)) = seen.iter().find(|(other, first)| *other == field.name && conflict(first, entry))
+            {
+                self.problem(given_twice(first, entry));
+                continue;
             }
-            match self.text(tree) {
-                Ok(text) => {
-                    if texts.insert(name.to_ascii_lowercase(), text).is_some() {
-                        self.problem(format_args!("`{name}` is set twice (line {line})"));
-                    }
+            seen.push((field.name, entry));
+            match self.text(field, name, tree) {
+                Ok(text) => drop(texts.insert(name.to_ascii_lowercase(), text)),
+                Err(problem) => {
+                    self.problem(format_args!("{problem} (line {line})"));
+                    is_valid = false;
                 }
-                Err(problem) => self.problem(format_args!("`{name}` {problem} (line {line})")),
             }
         }
-        match Values::check(fields, texts.iter().map(|(name, text)| (name.as_str(), text.as_str()))) {
-            Ok(values) => (texts, Some(values)),
-            Err(failure) => {
-                self.problem(failure);
-                (texts, None)
-            }
+        if !is_valid {
+            return (texts, None);
         }
+        let values = Values::check(fields, texts.iter().map(|(name, text)| (name.as_str(), text.as_str())));
+        let values = values.map_err(|failure| self.problem(format_args!("{failure} (line {line})"))).ok();
+        (texts, values)
     }
 
-    /// Converts a value to a string. A list becomes comma-separated, a section becomes JSON, and references are
-    /// resolved.
-    fn text(&self, tree: &Tree) -> Result<String, String> {
-        let text = match tree {
-            Tree::Null => String::new(),
-            Tree::Value(text) => text.clone(),
-            Tree::List(items) => {
-                let items: Result<Vec<String>, String> = items.iter().map(|item| self.text(item)).collect();
-                return items.map(|items| items.join(","));
-            }
-            Tree::Section(entries) => {
-                let pair = |entry: &Entry| Ok((entry.name.clone(), self.text(&entry.tree)?.into()));
-                let pairs: Result<serde_json::Map<_, _>, String> = entries.iter().map(pair).collect();
-                return pairs.map(|pairs| serde_json::Value::Object(pairs).to_string());
-            }
-        };
-        if let Some(name) = text.strip_prefix("env:") {
-            let name = name.trim();
-            return self
-                .resolver
-                .environment
-                .get(name)
-                .cloned()
-                .ok_or_else(|| format!("refers to the environment variable {name}, which is not set"));
-        }
-        if let Some(path) = text.strip_prefix("file:") {
-            let path = self.resolver.directory.join(path.trim());
-            self.resolver.files_read.borrow_mut().push(path.clone());
-            return read_value(&path);
+    /// Returns a valid value as text, with its references resolved.
+    fn text(&self, field: &Field, name: &str, tree: &Tree) -> Result<String, String> {
+        let text = self.resolver.resolve(field, tree).map_err(|error| format!("`{name}` {error}"))?;
+        if !text.is_empty() {
+            crate::values::normalize(field, &text).map_err(|failure| failure.to_string())?;
         }
         Ok(text)
     }
 }
 
-fn read_value(path: &Path) -> Result<String, String> {
-    let describe_error =
-        |error: &dyn std::fmt::Display| format!("cannot be read from the file {}: {error}", path.display());
-    match std::fs::metadata(path) {
-        Ok(file) if file.len() > MAX_VALUE_FILE_BYTES => {
-            return Err(describe_error(&"the file is too large for a value"));
-        }
-        Ok(_) => {}
-        Err(error) => return Err(describe_error(&error)),
-    }
-    let text = std::fs::read_to_string(path).map_err(|error| describe_error(&error))?;
-    // Editors and `echo` end a file with a line break, which is never part of a password.
-    Ok(text.trim_end_matches(['\n', '\r']).to_owned())
+/// Returns whether two entries for one field cannot both apply. KubeMQ's files may set a field and also its alias, with
+/// the same value or with one of them empty.
+fn conflict(first: &Entry, second: &Entry) -> bool {
+    let is_empty = |entry: &Entry| entry.tree.text().is_empty();
+    first.name.eq_ignore_ascii_case(&second.name) || first.tree != second.tree && !is_empty(first) && !is_empty(second)
+}
+
+fn given_twice(first: &Entry, second: &Entry) -> String {
+    format!("`{}` is given twice, in lines {} and {}", second.name, first.line, second.line)
+}
+
+/// Returns the line of a key, or else of its section.
+fn line_of(entries: &[Entry], name: &str) -> usize {
+    find_entry(entries, name).or(entries.first()).map_or(0, |entry| entry.line)
 }
 
 fn find_entry<'a>(entries: &'a [Entry], name: &str) -> Option<&'a Entry> {
@@ -419,14 +391,6 @@ fn target_kind(name: &str) -> Result<TargetType, String> {
 
 fn is_kind(about: &KindInfo, name: &str) -> bool {
     about.name.eq_ignore_ascii_case(name) || is_one_of(name, about.aliases)
-}
-
-/// Returns ", did you mean `…`?" with the name most similar to `name`, or an empty string if none is similar.
-pub(crate) fn did_you_mean<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> String {
-    let name = name.to_ascii_lowercase();
-    let near = names.map(|other| (strsim::normalized_damerau_levenshtein(&name, other), other));
-    let near = near.filter(|(similarity, _)| *similarity >= MIN_SIMILARITY).max_by(|a, b| a.0.total_cmp(&b.0));
-    near.map(|(_, near)| format!(", did you mean `{near}`?")).unwrap_or_default()
 }
 
 #[cfg(test)]

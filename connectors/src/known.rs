@@ -1,6 +1,6 @@
 //! The names of KubeMQ's connector kinds, so that a kind that this program lacks is not reported as a typo.
 
-use crate::config::did_you_mean;
+use kubemq_schema::spelling::did_you_mean;
 
 /// Targets, each with the crate feature that it needs. `None` means that this version does not support it.
 pub(crate) const TARGETS: &[(&str, Option<&str>)] = &[
@@ -77,10 +77,11 @@ pub(crate) fn explain_missing<'a>(
         None if UNSUPPORTED_FAMILIES.iter().any(|family| unprefixed.starts_with(family)) => {
             format!("kind `{name}` is not supported in this version")
         }
-        None => format!(
-            "kind `{name}` does not exist{}; `kubemq bindings kinds` lists all kinds",
-            did_you_mean(unprefixed, kinds)
-        ),
+        None => {
+            let near = Some(did_you_mean(unprefixed, kinds)).filter(|near| !near.is_empty());
+            let near = near.as_deref().unwrap_or(";");
+            format!("kind `{name}` does not exist{near} `kubemq bindings kinds` lists all kinds")
+        }
     }
 }
 

@@ -16,6 +16,7 @@ pub mod binding;
 pub mod broker;
 pub mod catalog;
 pub mod channels;
+pub mod check;
 pub mod config;
 pub mod describe;
 #[cfg(any(feature = "http", feature = "messaging"))]

@@ -7,8 +7,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kubemq_schema::{Field, Value};
+
 use crate::Failure;
-use crate::describe::{Field, ValueType};
 
 /// Validated values. An unset value takes its field's default, or else is empty, `0` or `false`.
 #[derive(Clone)]
@@ -32,7 +33,7 @@ impl Values {
         let fields: Arc<[Field]> = fields.iter().flat_map(|some| some.iter().copied()).collect();
         let mut values = BTreeMap::new();
         for (name, value) in explicit {
-            if let Some(field) = fields.iter().find(|field| has_name(field, name))
+            if let Some(field) = fields.iter().find(|field| field.has_name(name))
                 && !value.is_empty()
             {
                 values.insert(field.name, normalize(field, value)?);
@@ -58,7 +59,7 @@ impl Values {
         debug_assert!(self.fields.iter().any(|field| field.name == name), "no field is named {name}");
         match self.explicit.get(name) {
             Some(value) => value,
-            None => self.fields.iter().find(|field| field.name == name).and_then(|field| field.default).unwrap_or(""),
+            None => self.fields.iter().find(|field| field.name == name).map_or("", |field| field.default),
         }
     }
 
@@ -123,40 +124,18 @@ impl fmt::Debug for Values {
 
 /// Returns the first name that matches none of the fields.
 pub fn unknown<'a>(fields: &[&[Field]], names: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    names.into_iter().find(|name| !fields.iter().flat_map(|some| some.iter()).any(|field| has_name(field, name)))
-}
-
-fn has_name(field: &Field, name: &str) -> bool {
-    field.name.eq_ignore_ascii_case(name) || field.aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name))
+    names.into_iter().find(|name| !fields.iter().flat_map(|some| some.iter()).any(|field| field.has_name(name)))
 }
 
 /// Validates a value and normalizes it to the form that the getters above expect.
-fn normalize(field: &Field, value: &str) -> Result<String, Failure> {
-    let name = field.name;
-    let shown = if field.secret { "***" } else { value };
-    let is_not = |what: String| Failure::permanent(format_args!("`{name}: {shown}` is not {what}"));
-    match field.value_type {
-        ValueType::Text | ValueType::List => Ok(value.to_owned()),
-        ValueType::Number(min, max) => {
-            let number: i64 = value.trim().parse().map_err(|_| is_not("an integer".into()))?;
-            if number < min || number > max {
-                return Err(is_not(format!("between {min} and {max}")));
-            }
-            Ok(number.to_string())
+pub(crate) fn normalize(field: &Field, value: &str) -> Result<String, Failure> {
+    match field.parse(value) {
+        Ok(Value::Text(text)) => Ok(text),
+        Ok(other) => Ok(other.to_string()),
+        Err(invalid) => {
+            let shown = if field.secret { "***" } else { value };
+            Err(Failure::permanent(format_args!("`{}: {shown}` is not {}", field.name, invalid.expected)))
         }
-        ValueType::Flag => match value.trim().to_ascii_lowercase().as_str() {
-            "1" | "t" | "true" | "yes" | "on" => Ok("true".into()),
-            "0" | "f" | "false" | "no" | "off" => Ok("false".into()),
-            _ => Err(is_not("`true` or `false`".into())),
-        },
-        ValueType::Choice(words) => words
-            .iter()
-            .find(|word| word.eq_ignore_ascii_case(value.trim()))
-            .map(|word| (*word).to_owned())
-            .ok_or_else(|| is_not(format!("one of: {}", words.join(", ")))),
-        ValueType::Map => serde_json::from_str::<BTreeMap<String, String>>(value)
-            .map(|_| value.to_owned())
-            .map_err(|_| is_not("a JSON object of strings, such as {\"name\": \"value\"}".into())),
     }
 }
 

@@ -103,6 +103,7 @@ fn reload(bindings: &mut Bindings) {
         Ok(new) => {
             *bindings = new;
             tracing::info!("reloaded bindings: {} configured", bindings.all.len());
+            bindings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         }
         Err(invalid) => {
             tracing::error!("cannot reload bindings; keeping the current ones: {invalid}");

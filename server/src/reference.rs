@@ -14,7 +14,8 @@ pub fn configuration() -> String {
          The file is the one named by `--config` or the variable `CONFIG`, or else `./config.yaml`, in YAML or TOML. \
          Sizes are in bytes, or have a suffix KiB, MiB or GiB. Durations are in the unit of their key, or have their \
          own unit, such as 90s, 15m, 12h or 7d. `kubemq config example` prints a file with every key, and `kubemq \
-         config print` shows the effective values and where they came from.\n\n\
+         config print` shows the effective values and where they came from. Secrets and URLs may refer to a variable or a \
+         file: see [Secrets](security.md#secrets).\n\n\
          | Key | Default | Values | Environment | Meaning |\n\
          |---|---|---|---|---|\n",
     );
@@ -24,9 +25,9 @@ pub fn configuration() -> String {
         text.push_str(&format!(
             "| `{}` | {default} | {} | {} | {} |\n",
             key.name,
-            key.bounds(),
+            key.kind.values(),
             names.join(", "),
-            key.doc
+            key.about
         ));
     }
     text

@@ -1,37 +1,12 @@
+use std::path::{Path, PathBuf};
+
 use super::*;
 
-/// Parses a YAML subset: `name: value` lines, two spaces per level, and `- ` before list items.
 fn tree(text: &str) -> Tree {
-    let lines: Vec<(usize, usize, &str)> = text
-        .lines()
-        .enumerate()
-        .filter(|(_, line)| !line.trim().is_empty())
-        .map(|(at, line)| (at + 1, line.len() - line.trim_start().len(), line.trim()))
-        .collect();
-    section(&lines)
-}
-
-fn section(lines: &[(usize, usize, &str)]) -> Tree {
-    let Some((_, depth, first)) = lines.first() else { return Tree::Null };
-    let starts: Vec<usize> = (0..lines.len()).filter(|at| lines[*at].1 == *depth).collect();
-    let blocks =
-        starts.iter().enumerate().map(|(n, at)| &lines[*at..starts.get(n + 1).copied().unwrap_or(lines.len())]);
-    if first.starts_with("- ") {
-        let item = |block: &[(usize, usize, &str)]| {
-            let mut block = block.to_vec();
-            block[0] = (block[0].0, block[0].1 + 2, &block[0].2[2..]);
-            section(&block)
-        };
-        return Tree::List(blocks.map(item).collect());
+    match kubemq_schema::file::parse(&format!("bindings: {text}"), Path::new("bindings.yaml")).unwrap() {
+        Tree::Section(mut entries) => entries.remove(0).tree,
+        other => panic!("{other:?}"),
     }
-    let entry = |block: &[(usize, usize, &str)]| {
-        let (line, _, text) = block[0];
-        let (name, value) = text.split_once(':').unwrap();
-        let value = value.trim().trim_matches('\'');
-        let tree = if value.is_empty() { section(&block[1..]) } else { Tree::Value(value.to_owned()) };
-        Entry { name: name.to_owned(), line, tree }
-    };
-    Tree::Section(blocks.map(entry).collect())
 }
 
 fn read_text(text: &str) -> Result<Vec<Binding>, Vec<String>> {
@@ -90,13 +65,60 @@ fn each_error_is_reported_with_its_line() {
         ("name: one", "name: one\n  order: strict\n  concurrency: 2", "delivers one message at a time"),
         ("name: one", "name: one\n  properties:\n    retry_atempts: 2", "did you mean `retry_attempts`?"),
         ("orders", "env:NOT_THERE", "`channel` refers to the environment variable NOT_THERE, which is not set"),
+        ("orders", "${X}", "`channel` refers to the environment variable X, which is not set"),
+        (
+            "kind: echo",
+            "kind: memcached",
+            "did you mean `cache.memcached`? `kubemq bindings kinds` lists all kinds (line 8)",
+        ),
+        ("channel: orders", "channel: orders\n      wait_timeout: 2d", "is not between 1 and 86400 (line 7)"),
+        ("channel: orders", "channel: orders\n      Channel: a", "`Channel` is given twice, in lines 6 and 7"),
+        ("kind: echo", "kind: echo\n    kind: echo", "`kind` is given twice, in lines 8 and 9"),
+        ("kind: echo", "kind: echo\n  targets: {kind: echo}", "`targets` is given twice, in lines 7 and 9"),
+        ("kind: echo", "kind: echo\n  name: two", "in lines 2 and 9; start each binding with a dash"),
+        ("kind: echo", "kind: queue\n    properties: {channel: a, default_channel: b}", "is given twice"),
+        (
+            "channel: orders",
+            "tls: true\n    connections: [{channel: a}]",
+            "`tls` in `properties` does not apply to `connections`: set it in each connection (line 6)",
+        ),
         ("orders", "file:/not/there", "`channel` cannot be read from the file /not/there"),
     ] {
         let problems = read_text(&ECHO.replace(from, to)).unwrap_err().join("\n");
         assert!(problems.contains(expected), "{to}: {problems}");
     }
     let twice = read_text(&format!("{ECHO}{ECHO}")).unwrap_err();
-    assert_eq!(twice, ["binding `one`: duplicated binding names found: one"]);
+    assert_eq!(twice, ["binding `one`: duplicated binding names found: one (line 10)"]);
+}
+
+#[test]
+fn durations_may_have_units() {
+    let bindings = read_text(&ECHO.replace("channel: orders", "channel: ${CHANNEL}\n      wait_timeout: 2m")).unwrap();
+    let values = &bindings[0].sources[0].values;
+    assert_eq!((values.text("channel"), values.number("wait_timeout")), ("orders", 120));
+}
+
+#[test]
+fn mistakes_at_the_top_level_are_errors() {
+    let read = |text: &str| {
+        let tree = kubemq_schema::file::parse(text, Path::new("bindings.yaml")).unwrap();
+        let file = read_file(&tree, &ValueResolver::default(), |name| name == "grpc");
+        file.map(|file| (file.bindings.len(), file.warnings.concat())).map_err(|problems| problems.concat())
+    };
+    let rows = [
+        (format!("binding:{ECHO}"), "unknown top-level key `binding` (line 1), did you mean `bindings`?"),
+        (format!("bindings:{ECHO}more:{ECHO}"), "unknown top-level key `more` (line 9); list the bindings under"),
+        (format!("bindings:{ECHO}bindings:{ECHO}"), "`bindings` is given twice, in lines 1 and 9"),
+        (format!("bindings:{ECHO}concurrency: 4"), "`concurrency` belongs to a binding in `bindings`: indent it"),
+        ("zebra: 1".to_owned(), "unknown top-level key `zebra`"),
+    ];
+    for (text, expected) in rows {
+        assert!(read(&text).is_err_and(|problems| problems.contains(expected)), "{text}: {:?}", read(&text));
+    }
+    let merged = ECHO.replace("channel: orders", "<<: *shared");
+    let text = format!("apiPort: 1\ngrpc: {{port: 1}}\nshared: &shared {{channel: a}}\nbindings:{merged}");
+    assert_eq!(read(&text), Ok((1, String::new())));
+    assert_eq!(read("version: 1\nbindings: []"), Ok((0, "the top-level key `version` has no effect (line 1)".into())));
 }
 
 #[test]
@@ -127,8 +149,9 @@ fn each_source_kind_declares_its_on_error_values() {
     assert_eq!(read("kubemq.queue", "Requeue"), Ok(OnError::Requeue));
     let store_error = read("kubemq.events-store", "requeue").unwrap_err();
     assert!(
-        store_error
-            .ends_with("is not supported by the source kubemq.events-store; use one of: dead_letter, block, skip"),
+        store_error.ends_with(
+            "is not supported by the source kubemq.events-store; use one of: dead_letter, block, skip (line 3)"
+        ),
         "{store_error}"
     );
     let query_error = read("kubemq.query", "skip").unwrap_err();

@@ -18,7 +18,7 @@ pub(crate) const FIELDS: &[Field] = &[
     Field::text("password", "the password").secret(),
     Field::text("token", "an authentication token, instead of a user name and password").secret(),
     Field::flag("tls", "whether to use TLS; a `tls://` URL or a certificate also enables it"),
-    Field::number("timeout", 0, 86_400, "connect timeout in seconds; 0 means 2").default("100"),
+    Field::seconds("timeout", 0, 86_400, "connect timeout in seconds; 0 means 2").default("100"),
 ];
 
 /// Detects a server that disappeared without closing the connection.

@@ -31,7 +31,7 @@ pub const KIND: SourceKind = SourceKind {
                 "the bucket named in the generated requests, for `bucket_type: aws`, `gcp` and `minio`",
             ),
             Field::text("backup_folder", "the folder that ingested files are moved to; by default they are deleted"),
-            Field::number("scan_interval", 1, 1_314_000, "seconds between scans of the folders").default("5"),
+            Field::seconds("scan_interval", 1, 1_314_000, "seconds between scans of the folders").default("5"),
             Field::number(
                 "concurrency",
                 1,

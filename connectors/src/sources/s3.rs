@@ -24,7 +24,7 @@ const NOTES: &str = "An object is deleted only after its message is stored. It i
 const FOLDERS: Field =
     Field::list("folders", "the key prefixes to ingest, each up to a slash; `/` means all").default("/");
 const INTERVAL: Field =
-    Field::number("scan_interval", 1, 1_314_000, "seconds between scans of the bucket").default("5");
+    Field::seconds("scan_interval", 1, 1_314_000, "seconds between scans of the bucket").default("5");
 const CONCURRENCY: Field = Field::number("concurrency", 1, 1024, "maximum number of objects in flight").default("1");
 const MAX_OBJECT_BYTES: Field =
     Field::number("max_object_bytes", 1, 104_857_600, "maximum object size; larger objects are left in place")

@@ -19,7 +19,7 @@ pub(super) const VALUE: Field =
     Field::text("value", "the value that `set` writes; defaults to the whole body").example("{body.name}");
 /// The key's TTL.
 pub(super) const TTL: Field =
-    Field::number("ttl", 0, i32::MAX as i64, "the key's TTL in seconds; 0 means that it never expires").default("0");
+    Field::seconds("ttl", 0, i32::MAX as u64, "the key's TTL in seconds; 0 means that it never expires").default("0");
 
 /// The operation to perform for each message.
 pub(super) struct KeyMapping {

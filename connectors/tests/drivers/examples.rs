@@ -1,33 +1,14 @@
 //! Configuration files in the style of the KubeMQ Targets, Sources and Bridges documentation are accepted unchanged.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kubemq_connectors::config::{Entry, Tree, ValueResolver, read};
-use kubemq_connectors::{Binding, catalog};
-use serde_yaml::Value;
-
-fn tree(value: Value) -> Tree {
-    match value {
-        Value::Null => Tree::Null,
-        Value::Bool(flag) => Tree::Value(flag.to_string()),
-        Value::Number(number) => Tree::Value(number.to_string()),
-        Value::String(text) => Tree::Value(text),
-        Value::Sequence(items) => Tree::List(items.into_iter().map(tree).collect()),
-        Value::Mapping(entries) => Tree::Section(
-            entries
-                .into_iter()
-                .map(|(name, value)| Entry { name: name.as_str().unwrap().to_owned(), line: 0, tree: tree(value) })
-                .collect(),
-        ),
-        Value::Tagged(tagged) => tree(tagged.value),
-    }
-}
+use kubemq_connectors::{Binding, catalog, config};
+use kubemq_schema::{Resolver, file};
 
 fn bindings(text: &str) -> Result<Vec<Binding>, String> {
-    let file: Value = serde_yaml::from_str(text).map_err(|error| error.to_string())?;
-    let list = file.get("bindings").cloned().unwrap_or_default();
-    read(&tree(list), &ValueResolver::new(BTreeMap::new(), PathBuf::new())).map_err(|problems| problems.join("\n"))
+    let tree = file::parse(text, Path::new("bindings.yaml"))?;
+    let file = config::read_file(&tree, &Resolver::default(), |_| false);
+    file.map(|file| file.bindings).map_err(|problems| problems.join("\n"))
 }
 
 fn files() -> Vec<PathBuf> {

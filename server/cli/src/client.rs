@@ -28,7 +28,8 @@ pub(super) const DEFAULT_PORT: u16 = 50_000;
 const ADDRESS_VARIABLE: &str = "KUBEMQ_ADDRESS";
 
 /// The environment variables for the broker's address and the client's credentials.
-pub const VARIABLES: [&str; 5] = [ADDRESS_VARIABLE, "KUBEMQ_CA", "KUBEMQ_CERT", "KUBEMQ_KEY", "KUBEMQ_TOKEN"];
+pub const VARIABLES: [&str; 6] =
+    [ADDRESS_VARIABLE, "KUBEMQ_MANAGEMENT", "KUBEMQ_CA", "KUBEMQ_CERT", "KUBEMQ_KEY", "KUBEMQ_TOKEN"];
 
 /// The default client id.
 pub const DEFAULT_CLIENT_ID: &str = "kubemq-cli";

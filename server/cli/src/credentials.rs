@@ -3,6 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kubemq_schema::file::{decode_exactly, without_bom};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 use super::output::Failure;
@@ -45,7 +46,8 @@ fn flag_or_env(flag: Option<&String>, variable: &str) -> Option<String> {
 }
 
 fn read(path: &str, description: &str) -> Result<String, Failure> {
-    std::fs::read_to_string(path)
+    let text = std::fs::read(path).map_err(|error| error.to_string()).and_then(decode_exactly);
+    text.map(|text| without_bom(&text).to_owned())
         .map_err(|error| Failure::Usage(format!("could not read {description} from {path}: {error}")))
 }
 

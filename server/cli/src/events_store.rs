@@ -9,6 +9,7 @@ use kubemq_broker::Kind;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::subscribe::{EventsStoreType, SubscribeType};
 use kubemq_proto::subscribe::{MAX_EVENTS_KEY, ONE_OFF_CLIENT_PREFIX};
+use kubemq_schema::quantities;
 use tonic::metadata::MetadataValue;
 
 use super::attach::Attach;
@@ -20,7 +21,6 @@ use super::output::{self, CommandOutcome, Failure};
 use super::reconnect::Subscription;
 use super::session::{self, Session};
 use crate::flags::{integer, time};
-use crate::quantities;
 
 /// Store events and read them
 #[derive(Debug, clap::Args)]

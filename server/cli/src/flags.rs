@@ -1,10 +1,10 @@
-//! Value parsers for flags. They parse quantities with [`quantities`](crate::quantities) and check their range.
+//! Value parsers for flags. They parse quantities with [`quantities`] and check their range.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::quantities;
+use kubemq_schema::quantities;
 
 /// Returns a parser for a whole number of `unit`. If the unit is `seconds`, other units of time are accepted too.
 /// Always specify the flag's type, as in `whole::<u32>(…)`, because a mismatch is detected only when the command runs.

@@ -15,7 +15,6 @@ mod flags;
 mod message_json;
 pub mod output;
 pub mod ping;
-pub mod quantities;
 pub mod queue_json;
 pub mod queues;
 mod reconnect;

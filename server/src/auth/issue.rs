@@ -59,12 +59,13 @@ pub fn issue(grant: &Grant, algorithm: SignatureAlgorithm, key: &str, now: UnixN
 
 pub(crate) fn sign(claims: &Value, algorithm: SignatureAlgorithm, key: &str) -> Result<String, IssueError> {
     signatures::install_provider();
+    let pem = kubemq_schema::file::without_bom(key).as_bytes();
     let key = match algorithm.0.family() {
         // Trim the secret in the same way as the server does.
         AlgorithmFamily::Hmac => EncodingKey::from_secret(key.trim_end_matches(['\r', '\n']).as_bytes()),
-        AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem(key.as_bytes()),
-        AlgorithmFamily::Ec => EncodingKey::from_ec_pem(key.as_bytes()),
-        AlgorithmFamily::Ed => EncodingKey::from_ed_pem(key.as_bytes()),
+        AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem(pem),
+        AlgorithmFamily::Ec => EncodingKey::from_ec_pem(pem),
+        AlgorithmFamily::Ed => EncodingKey::from_ed_pem(pem),
     };
     let key = key.map_err(|_| IssueError::Key)?;
     encode(&Header::new(algorithm.0), claims, &key).map_err(|_| IssueError::Signing)

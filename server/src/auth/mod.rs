@@ -311,7 +311,8 @@ fn token(headers: &HeaderMap) -> Result<&str, Rejection> {
     let mut parts = value.to_str().unwrap_or(" ").split(' ');
     match (parts.next(), parts.next(), parts.next()) {
         (Some(""), None, _) => Err(Rejection::NoToken),
-        (Some(token), None, _) | (Some("Bearer"), Some(token), None) => Ok(token),
+        (Some(token), None, _) => Ok(token),
+        (Some(scheme), Some(token), None) if scheme.eq_ignore_ascii_case("Bearer") => Ok(token),
         _ => Err(Rejection::TokenHeader),
     }
 }

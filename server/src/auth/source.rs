@@ -7,6 +7,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_runtime::{Runtime, chain};
+use kubemq_schema::file::{decode_exactly, without_bom};
 
 use super::provider::keys_url;
 
@@ -101,7 +102,7 @@ fn read_file(path: &Path) -> Result<String, String> {
     if metadata.len() > MAX_SOURCE_BYTES {
         return Err(describe(&format_args!("it is larger than {MAX_SOURCE_BYTES} bytes")));
     }
-    std::fs::read_to_string(path).map_err(|error| describe(&error))
+    decode_exactly(std::fs::read(path).map_err(|error| describe(&error))?).map_err(|error| describe(&error))
 }
 
 async fn fetch(url: &str) -> Result<String, String> {
@@ -123,15 +124,16 @@ async fn fetch(url: &str) -> Result<String, String> {
 }
 
 /// Decodes the text from base64 if only the decoded form starts with one of the expected prefixes; otherwise returns it
-/// unchanged. Tools that generate cluster configuration encode it in base64.
+/// unchanged, except for a byte order mark. Tools that generate cluster configuration encode it in base64.
 pub(super) fn decode_if_base64(text: &str, prefixes: &[&str]) -> String {
+    let text = without_bom(text);
     let has_prefix = |text: &str| prefixes.iter().any(|prefix| text.trim_start().starts_with(prefix));
     if has_prefix(text) {
         return text.to_owned();
     }
     let joined: String = text.split_whitespace().collect();
-    let plain = STANDARD.decode(joined).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-    plain.filter(|plain| has_prefix(plain)).unwrap_or_else(|| text.to_owned())
+    let plain = STANDARD.decode(joined).ok().and_then(|bytes| decode_exactly(bytes).ok());
+    plain.as_deref().map(without_bom).filter(|plain| has_prefix(plain)).unwrap_or(text).to_owned()
 }
 
 #[cfg(test)]
@@ -153,6 +155,8 @@ mod tests {
         let prefixes = ["-----BEGIN ", "["];
         assert_eq!(decode_if_base64("[1]", &prefixes), "[1]");
         assert_eq!(decode_if_base64(&STANDARD.encode("[1]"), &prefixes), "[1]");
+        assert_eq!(decode_if_base64("\u{feff}[1]", &prefixes), "[1]");
+        assert_eq!(decode_if_base64(&STANDARD.encode("\u{feff}[1]"), &prefixes), "[1]");
         assert_eq!(decode_if_base64("neither", &prefixes), "neither");
         assert_eq!(decode_if_base64(&STANDARD.encode("neither"), &prefixes), STANDARD.encode("neither"));
     }

@@ -59,7 +59,7 @@ async fn token_identifies_the_caller_in_all_sdk_formats() {
     let runtime = Runtime::real();
     let security = Security::start(&tokens(Source::Text("secret".to_owned()), Some("HS256")), &runtime).await.unwrap();
     let token = token("orders", "HS256", "secret", &runtime);
-    for sent in [token.clone(), format!("Bearer {token}")] {
+    for sent in [token.clone(), format!("Bearer {token}"), format!("bearer {token}")] {
         let identity = security.authenticate(&headers(&sent), &ConnectionInfo::default()).unwrap();
         assert_eq!(identity.client.as_deref(), Some("orders"));
         let remaining = identity.expires_at.unwrap().since(runtime.clock.now()).as_secs();
@@ -68,7 +68,7 @@ async fn token_identifies_the_caller_in_all_sdk_formats() {
     let rejection = |headers: HeaderMap| security.authenticate(&headers, &ConnectionInfo::default()).unwrap_err();
     assert_eq!(rejection(HeaderMap::new()), Rejection::NoToken);
     assert_eq!(rejection(headers("")), Rejection::NoToken);
-    assert_eq!(rejection(headers(&format!("bearer {token}"))), Rejection::TokenHeader);
+    assert_eq!(rejection(headers(&format!("Basic {token}"))), Rejection::TokenHeader);
     let message = rejection(headers("x")).to_string();
     assert_eq!(message, "Error 421: authentication verification failed, the token is malformed");
     let legacy_headers = HeaderMap::from_iter([(LEGACY_TOKEN_HEADER.parse().unwrap(), token.parse().unwrap())]);

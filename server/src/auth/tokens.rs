@@ -120,6 +120,12 @@ impl Keys {
         }
         let pem = super::source::decode_if_base64(text, &["-----BEGIN "]);
         let texts = match algorithm.family() {
+            AlgorithmFamily::Hmac if kubemq_schema::secret::is_key_material(&pem) => {
+                return Err(
+                    "it is a public or private key, but this signature type needs a shared secret: set the key's \
+                     own type, such as RS256 or ES256",
+                );
+            }
             // Editors end files with a newline, and the signer's copy of the secret may or may not include it.
             AlgorithmFamily::Hmac => {
                 let trimmed = text.trim_end_matches(['\r', '\n']);

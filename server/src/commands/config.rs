@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use kubemq_cli::client;
 use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
+use kubemq_runtime::Runtime;
 
 use super::settings::{self, Settings};
-use crate::config::{example, listing};
-use crate::reference;
+use crate::config::{Config, example, listing};
+use crate::{reference, serve};
 
 /// Show, validate and document the configuration
 #[derive(Debug, clap::Args)]
@@ -36,7 +38,7 @@ enum ConfigCommand {
         #[arg(long, value_enum, default_value_t)]
         output: Format,
     },
-    /// Validate a configuration and list all its errors
+    /// Validate a configuration with its certificates, keys, policy and bindings, and list all errors
     #[command(visible_alias = "c")]
     Check {
         /// Configuration file; defaults to the one that the server would read
@@ -73,11 +75,7 @@ impl Configuration {
                 }
             },
             ConfigCommand::Check { file, settings } => match settings.with_file(file).load() {
-                Ok(config) => {
-                    warn(&config.warnings);
-                    let source = config.file.unwrap_or_else(|| "the configuration (no file)".to_owned());
-                    text(&format!("{source} is valid"))
-                }
+                Ok(config) => output::finish(client::run(|runtime| check(config, runtime))),
                 Err(invalid) => {
                     settings::print_errors(&invalid);
                     ExitCode::FAILURE
@@ -91,6 +89,13 @@ impl Configuration {
             }
         }
     }
+}
+
+async fn check(config: Config, runtime: Runtime) -> Result<CommandOutcome, Failure> {
+    warn(&config.warnings);
+    let problems = serve::preflight(&config, &runtime).await;
+    let source = config.file.as_deref().unwrap_or("the configuration (no file)");
+    settings::conclude(source, &problems, &format!("{source} is valid"))
 }
 
 fn text(text: &str) -> ExitCode {

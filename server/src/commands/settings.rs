@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use kubemq_cli::output;
+use kubemq_cli::output::{self, CommandOutcome, Failure};
 
 use crate::config::{Config, InvalidConfig, Sources, keys};
 
@@ -92,4 +92,16 @@ impl Settings {
 /// Prints all configuration errors to standard error.
 pub fn print_errors(invalid: &InvalidConfig) {
     output::note(format_args!("{invalid}"));
+}
+
+/// Ends a check of `source`: prints its problems and fails, or prints `success` if there are none.
+pub(super) fn conclude(source: &str, problems: &[String], success: &str) -> Result<CommandOutcome, Failure> {
+    for problem in problems {
+        output::note(format_args!("configuration validation error: {problem}"));
+    }
+    if !problems.is_empty() {
+        return Err(Failure::Failed(format!("{source} is not valid")));
+    }
+    output::line(success)?;
+    Ok(CommandOutcome::Done)
 }

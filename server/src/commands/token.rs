@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use kubemq_cli::output::{self, CommandOutcome, Failure};
-use kubemq_cli::quantities;
 use kubemq_runtime::{Clock, Random};
+use kubemq_schema::quantities;
 
 use super::settings::{self, Settings};
 use crate::auth::{Grant, SignatureAlgorithm, Source, issue};

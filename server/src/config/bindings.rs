@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use kubemq_connectors::Binding;
-use kubemq_connectors::config::{self, ValueResolver};
+use kubemq_connectors::config;
+use kubemq_schema::{Resolver, Tree, file};
 
-use super::file::{self, Entry, Tree};
 use super::key::Key;
-use super::load::{Origin, Problem};
+use super::load::{Origin, Problem, is_top_level_name};
 use super::{Config, InvalidConfig, keys};
 
 /// The bindings and their sources. Debug output shows only their number, because the environment contains secrets.
@@ -21,6 +21,8 @@ use super::{Config, InvalidConfig, keys};
 pub struct Bindings {
     /// All bindings, validated.
     pub all: Vec<Binding>,
+    /// Warnings about settings that have no effect, or that protect less than they seem to.
+    pub warnings: Vec<String>,
     /// The files that define them.
     files: Vec<PathBuf>,
     /// Bindings defined in a variable rather than in a file.
@@ -91,7 +93,7 @@ impl Bindings {
     ///
     /// All errors found in the current files.
     pub fn reload(&self) -> Result<Self, InvalidConfig> {
-        let mut new = Self { all: Vec::new(), modified_times: Vec::new(), ..self.clone() };
+        let mut new = Self { all: Vec::new(), warnings: Vec::new(), modified_times: Vec::new(), ..self.clone() };
         let mut problems = Vec::new();
         let texts = self.files.iter().map(|path| {
             let tree = file::read(path).and_then(|text| file::parse(&text, path));
@@ -101,13 +103,15 @@ impl Bindings {
         let inline = inline.map(|tree| (keys::BINDINGS.name.to_owned(), Path::new(""), Ok(tree)));
         new.modified_times.extend(self.files.iter().map(|path| (path.clone(), modified_time(path))));
         for (location, directory, tree) in texts.chain(inline) {
-            let resolver = ValueResolver::new(self.environment.clone(), directory.to_owned());
+            let resolver = Resolver::new(self.environment.clone(), directory.to_owned());
             let problem = |text| Problem { location: location.clone(), text };
-            let read = tree.map_err(|text| vec![text]).and_then(|tree| config::read(&list(tree), &resolver));
+            let read = tree.map_err(|text| vec![text]);
+            let read = read.and_then(|tree| config::read_file(&tree, &resolver, is_top_level_name));
             new.modified_times
                 .extend(resolver.files_read().into_iter().map(|path| (path.clone(), modified_time(&path))));
             match read {
-                Ok(bindings) => {
+                Ok(config::File { bindings, warnings }) => {
+                    new.warnings.extend(warnings.into_iter().map(|warning| format!("{location}: {warning}")));
                     for binding in bindings {
                         if new.all.iter().any(|other| other.name == binding.name) {
                             problems.push(problem(format!("duplicated binding names found: {}", binding.name)));
@@ -119,28 +123,6 @@ impl Bindings {
             }
         }
         if problems.is_empty() { Ok(new) } else { Err(InvalidConfig { problems }) }
-    }
-}
-
-/// Returns the `bindings` list of a file, or the tree itself if it is already a list.
-fn list(tree: Tree) -> config::Tree {
-    match tree {
-        Tree::Section(entries) => {
-            let mut entries = entries.into_iter();
-            let found = entries.find(|entry| entry.name.eq_ignore_ascii_case(keys::BINDINGS.name));
-            found.map_or(config::Tree::Null, |entry| to_connector_tree(entry.tree))
-        }
-        tree => to_connector_tree(tree),
-    }
-}
-
-fn to_connector_tree(tree: Tree) -> config::Tree {
-    let entry = |Entry { name, line, tree }| config::Entry { name, line, tree: to_connector_tree(tree) };
-    match tree {
-        Tree::Section(entries) => config::Tree::Section(entries.into_iter().map(entry).collect()),
-        Tree::List(items) => config::Tree::List(items.into_iter().map(to_connector_tree).collect()),
-        Tree::Value(text) => config::Tree::Value(text),
-        Tree::Null => config::Tree::Null,
     }
 }
 
@@ -161,7 +143,7 @@ mod tests {
 
     fn read(text: &str) -> Result<Vec<Binding>, Vec<String>> {
         let tree = file::parse(text, Path::new("x.yaml")).unwrap();
-        config::read(&list(tree), &ValueResolver::new(BTreeMap::new(), PathBuf::new()))
+        config::read_file(&tree, &Resolver::default(), is_top_level_name).map(|file| file.bindings)
     }
 
     /// Returns the YAML for a binding's source or target, using the example of its kind.

@@ -9,10 +9,11 @@ use kubemq_node::maintenance::scrub::ScrubOptions;
 use kubemq_node::pubsub;
 use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
+use kubemq_schema::{Tree, reference};
 use kubemq_storage::log::SyncPolicy;
 
 use super::bindings::Bindings;
-use super::key::{Key, Value};
+use super::key::{self, Key, Kind, Value};
 use super::keys;
 use super::load::{Origin, Problem, RawConfig};
 use super::{
@@ -23,24 +24,39 @@ use crate::rest;
 
 /// Validates the raw values and builds the configuration. The machine's host name is the default node name.
 pub(super) fn check(raw: RawConfig, host_name: &str) -> Result<Config, InvalidConfig> {
-    let RawConfig { values, warnings, mut problems, file } = raw;
+    let RawConfig { values, mut warnings, mut problems, file, resolver } = raw;
     let mut settings = Vec::new();
     for key in keys::all() {
-        let given = values.get(key.name);
-        let (value, origin) = match given {
-            Some(given) => (key.read(&given.tree), given.origin.clone()),
-            None if key.name == keys::HOST.name => (key.parse(host_name), Origin::Default),
-            // An optional text key may be empty.
-            None if key.default.is_empty() && key.is_text() => (Ok(Value::Text(String::new())), Origin::Default),
-            None => (key.parse(key.default), Origin::Default),
+        let is_unset = |tree: &Tree| key::is_unset_when_empty(key) && tree.text().trim().is_empty();
+        let given = values.get(key.name).filter(|given| !is_unset(&given.tree));
+        let origin = given.map_or(Origin::Default, |given| given.origin.clone());
+        let value = match given {
+            Some(given) => key::read(key, &given.tree, &resolver),
+            None if key.name == keys::HOST.name => Ok(Value::Text(host_name.to_owned())),
+            None if key.default.is_empty() && matches!(key.kind, Kind::Text | Kind::Directory) => {
+                Ok(Value::Text(String::new()))
+            }
+            None => key.parse(key.default).map_err(|invalid| invalid.message),
         };
         match value {
-            Ok(value) => settings.push(Setting { key, value, origin }),
-            Err(text) => problems.push(Problem { location: format!("`{}` ({origin})", key.name), text }),
+            Ok(value) => {
+                if !key::takes_references(key) && reference::has_variable(&value.to_string()) {
+                    warnings.push(format!(
+                        "`{}` ({origin}) is used as written: variables are expanded only in secrets and URLs",
+                        key.name
+                    ));
+                }
+                settings.push(Setting { key, value, origin });
+            }
+            Err(text) => {
+                let line = given.and_then(|given| given.line).map(|line| format!(" (line {line})")).unwrap_or_default();
+                problems.push(Problem { location: format!("`{}` ({origin})", key.name), text: text + &line });
+            }
         }
     }
     let checked = Checked { settings };
     let security = security::options(&checked, &mut problems);
+    warnings.extend(security::warnings(&checked, &security));
     let cluster = cluster::cluster(&checked, &mut problems);
     if !problems.is_empty() {
         return Err(InvalidConfig { problems });
@@ -109,7 +125,7 @@ impl Checked {
     fn rest(&self) -> RestListener {
         let port = self.settings.iter().find(|setting| setting.key.name == keys::REST_PORT.name);
         RestListener {
-            enable: self.text(&keys::REST_ENABLE) == "true",
+            enable: self.is_on(&keys::REST_ENABLE),
             address: self.address(&keys::GRPC_BIND, &keys::REST_PORT),
             port_is_explicit: port.is_some_and(|setting| setting.origin != Origin::Default),
             options: rest::RestOptions {
@@ -321,6 +337,22 @@ mod tests {
         assert!(with(&[("STORE_RETENTION", "a.*: events=none")]).is_err());
         assert_eq!(with(&[("LOG_FORMAT", "JSON")]).unwrap().log.format, LogFormat::Json);
         assert_eq!(with(&[("LOG_LEVEL", "2")]).unwrap().log, with(&[("LOG_LEVEL", "info")]).unwrap().log);
+    }
+
+    #[test]
+    fn the_file_that_kubemq_writes_is_accepted() {
+        let file = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/samples/kubemq-2.4.yaml");
+        let config = Config::load(&Sources { file: Some(file), ..Sources::default() }).unwrap();
+        assert_eq!(config.rest.options.body_limit, 104_857_600);
+        assert!(config.warnings.iter().all(|warning| warning.contains("has no effect in this version")));
+    }
+
+    #[test]
+    fn an_invalid_value_is_reported_with_its_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "api: {port: 1} # port: 2\ngrpc:\n  port: x\n").unwrap();
+        let invalid = Config::load(&Sources { file: Some(file.path().into()), ..Sources::default() }).unwrap_err();
+        assert!(invalid.to_string().ends_with("it must be a number (line 3)"), "{invalid}");
     }
 
     #[test]

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use kubemq_schema::spelling::{self, MIN_SUGGESTION_SIMILARITY};
+
 use super::keys;
 use super::legacy;
-use super::load::{CONFIG_VARIABLE, MIN_SUGGESTION_SIMILARITY};
+use super::load::CONFIG_VARIABLE;
 
 /// The prefix of variables that can only be meant for this program.
 const PREFIX: &str = "KUBEMQ_";
@@ -41,13 +43,17 @@ fn is_service_link(name: &str, environment: &Environment) -> bool {
     name.ends_with("_PORT") && is_address(name) || services.any(is_service)
 }
 
-/// Returns a warning for each unknown variable with our prefix, suggesting the closest known one.
+/// Returns a warning for each unknown variable with our prefix, suggesting the closest known one. So it does for
+/// a switch that ends in `_ENABLED` instead of `_ENABLE`, which is not an error because it may be another program's.
 pub(super) fn misspelled(environment: &Environment) -> Vec<String> {
-    let ours = environment.keys().filter(|name| name.starts_with(PREFIX));
+    let is_near_switch = |name: &str| {
+        name.strip_suffix('D').is_some_and(|name| name.ends_with("_ENABLE") && names().any(|it| it == name))
+    };
+    let ours = environment.keys().filter(|name| name.starts_with(PREFIX) || is_near_switch(name));
     let unknown = ours.filter(|name| !names().any(|known| known == *name));
     let warnings = unknown.map(|name| {
         let bare = |name: &str| name.strip_prefix(PREFIX).unwrap_or(name).to_owned();
-        let similarity = |known: &str| strsim::normalized_damerau_levenshtein(&bare(name), &bare(known));
+        let similarity = |known: &str| spelling::similarity(&bare(name), &bare(known));
         let near = names()
             .map(|known| (similarity(known), known))
             .filter(|(similarity, _)| *similarity >= MIN_SUGGESTION_SIMILARITY);
@@ -107,6 +113,7 @@ mod tests {
                 "KUBEMQ_DURABILTY=interval",
                 "`KUBEMQ_DURABILTY` in the environment has no effect, did you mean `KUBEMQ_DURABILITY`?",
             ),
+            ("REST_ENABLED=false", "did you mean `REST_ENABLE`?"),
             ("KUBEMQ_STORE_MAX_RETENTION=5", "did you mean `STORE_MAX_RETENTION`?"),
             ("KUBEMQ_AUTHENTICATION_ENABLE=1", "did you mean `AUTHENTICATION_ENABLE`?"),
             (

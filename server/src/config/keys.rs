@@ -7,12 +7,21 @@ use super::key::Key;
 
 /// Defines a static for each key and `SECTION`, the list of them, so that no key can be left out of the list.
 macro_rules! keys {
-    ($($key:ident { name: $name:literal, $($field:tt)* })*) => {
+    ($($key:ident {
+        name: $name:literal,
+        aliases: $aliases:expr,
+        env: $env:expr,
+        kind: $kind:expr,
+        default: $default:expr,
+        doc: $doc:expr,
+        since: $since:expr,
+    })*) => {
         use crate::config::key::Key;
 
         $(
             #[doc = concat!("The key `", $name, "`.")]
-            pub static $key: Key = Key { name: $name, $($field)* };
+            pub static $key: Key =
+                Key { aliases: $aliases, env: $env, default: $default, since: $since, ..Key::new($name, $kind, $doc) };
         )*
         pub(super) static SECTION: &[&Key] = &[$(&$key),*];
     };
@@ -59,11 +68,11 @@ mod tests {
     fn names_are_unique_and_defaults_are_valid() {
         let mut names = BTreeSet::new();
         for key in all() {
-            for name in key.paths().map(str::to_ascii_lowercase).chain(key.env.iter().map(|&env| env.to_owned())) {
+            for name in key.names().map(str::to_ascii_lowercase).chain(key.env.iter().map(|&env| env.to_owned())) {
                 assert!(names.insert(name.clone()), "{name} is used by two keys");
             }
             assert!(key.default.is_empty() || key.parse(key.default).is_ok(), "{}", key.name);
-            assert!(key.doc.ends_with('.') && !key.since.is_empty(), "{}", key.name);
+            assert!(key.about.ends_with('.') && !key.since.is_empty(), "{}", key.name);
         }
     }
 
@@ -74,7 +83,7 @@ mod tests {
 
     #[test]
     fn values_are_parsed_or_rejected() {
-        let ok = |key: &Key, text: &str| key.parse(text).map(|value| value.to_string());
+        let ok = |key: &Key, text: &str| key.parse(text).map(|value| value.to_string()).map_err(|it| it.message);
         let no = |text: &str| Err::<String, String>(text.to_owned());
         let yes = |text: &str| Ok::<String, String>(text.to_owned());
         let rows = [

@@ -11,19 +11,16 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kubemq_schema::spelling::{self, similarity};
+use kubemq_schema::{Entry, Resolver, Tree, file};
 
-use super::environment;
-use super::file::{self, Entry, Tree};
-use super::key::Key;
-use super::keys;
-use super::legacy;
+use super::key::{Key, Kind};
+use super::{environment, keys, legacy, near_miss};
 
 /// The files that are searched for when none is specified.
 const DEFAULT_FILES: [&str; 3] = ["config.yaml", "config.yml", "config.toml"];
 /// The variable that holds a file path or a base64-encoded configuration. Many other programs use it too.
 pub(super) const CONFIG_VARIABLE: &str = "CONFIG";
-/// The min similarity for suggesting a known name in place of a misspelled one, where 1 means identical.
-pub(super) const MIN_SUGGESTION_SIMILARITY: f64 = 0.6;
 /// The min similarity between a key in an auto-discovered file and one of our keys for the file to count as ours.
 const MIN_OWN_KEY_SIMILARITY: f64 = 0.8;
 
@@ -84,10 +81,12 @@ pub struct Sources {
 pub(super) struct RawValue {
     pub(super) tree: Tree,
     pub(super) origin: Origin,
+    /// The line, if the value is from a file.
+    pub(super) line: Option<usize>,
 }
 
 /// All raw values, not yet validated.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct RawConfig {
     /// Indexed by key name.
     pub(super) values: BTreeMap<&'static str, RawValue>,
@@ -95,6 +94,8 @@ pub(super) struct RawConfig {
     pub(super) problems: Vec<Problem>,
     /// The file that was read.
     pub(super) file: Option<String>,
+    /// Resolves the references in secrets. Paths are relative to the file.
+    pub(super) resolver: Resolver,
 }
 
 /// Collects the raw values from all sources.
@@ -110,9 +111,14 @@ pub(super) fn load(sources: &Sources) -> RawConfig {
         Ok(None) => {}
         Err(problem) => raw.problems.push(problem),
     }
+    let directory = raw.file.as_deref().and_then(|file| Path::new(file).parent()).unwrap_or(Path::new(""));
+    raw.resolver = Resolver::new(sources.environment.clone(), directory.to_owned());
     raw.add_environment(&environment);
     for (key, flag, text) in &sources.flags {
-        raw.values.insert(key.name, RawValue { tree: Tree::Value(text.clone()), origin: Origin::Flag(flag.clone()) });
+        raw.values.insert(
+            key.name,
+            RawValue { tree: Tree::Value(text.clone()), origin: Origin::Flag(flag.clone()), line: None },
+        );
     }
     raw
 }
@@ -120,7 +126,8 @@ pub(super) fn load(sources: &Sources) -> RawConfig {
 impl RawConfig {
     fn add_file(&mut self, name: &str, tree: &Tree) {
         let mut keys = FileKeys::default();
-        keys.gather("", tree);
+        let is_anchor = |entry: &Entry| !is_top_level_name(&entry.name) && tree.holds_anchors(entry);
+        keys.gather("", &Tree::Section(tree.entries().iter().filter(|entry| !is_anchor(entry)).cloned().collect()));
         for (path, [first, second]) in keys.repeated {
             self.problem(name, &path, format!("is given twice, in lines {first} and {second}"));
         }
@@ -134,21 +141,24 @@ impl RawConfig {
         });
         for key in keys::all() {
             // The first path that is set wins, but the others still count as known keys.
-            for path in key.paths().collect::<Vec<_>>().into_iter().rev() {
+            for path in key.names().rev() {
                 match found.remove(&path.to_ascii_lowercase()) {
-                    Some(FileValue { path, tree: Tree::Section(_), .. }) => {
-                        let wanted = if key.is_list() { "a list" } else { "one value" };
-                        self.problem(name, &path, format!("must be {wanted}, not a section"));
+                    Some(FileValue { path, line, tree: Tree::Section(_) }) => {
+                        let wanted = if matches!(key.kind, Kind::Sections) { "a list" } else { "one value" };
+                        self.problem(name, &path, format!("must be {wanted}, not a section (line {line})"));
                     }
-                    Some(FileValue { tree, .. }) => {
-                        self.values.insert(key.name, RawValue { tree, origin: Origin::File(name.to_owned()) });
+                    Some(FileValue { tree, line, .. }) => {
+                        let origin = Origin::File(name.to_owned());
+                        self.values.insert(key.name, RawValue { tree, origin, line: Some(line) });
                     }
                     None => {}
                 }
             }
         }
-        for FileValue { path, line, .. } in found.into_values() {
-            if legacy::is_known(&path) {
+        for FileValue { path, line, tree } in found.into_values() {
+            if let Some(meant) = near_miss::unprotected(&path, &tree.text()) {
+                self.problem(name, &path, format!("there is no such key, did you mean `{meant}`? (line {line})"));
+            } else if legacy::is_known(&path) {
                 self.warn_no_effect(&path, name);
             } else {
                 self.problem(name, &path, format!("{} (line {line})", unknown_key_message(&path)));
@@ -161,7 +171,7 @@ impl RawConfig {
         for key in keys::all() {
             if let Some((name, text)) = key.env.iter().find_map(|&name| Some((name, given(name)?))) {
                 let origin = Origin::Environment(name.to_owned());
-                self.values.insert(key.name, RawValue { tree: Tree::Value(text.to_owned()), origin });
+                self.values.insert(key.name, RawValue { tree: Tree::Value(text.to_owned()), origin, line: None });
             }
         }
         for name in legacy::ENVIRONMENT.iter().filter(|name| given(name).is_some()) {
@@ -222,7 +232,14 @@ impl FileKeys {
 }
 
 fn is_key(path: &str) -> bool {
-    keys::all().any(|key| key.paths().any(|name| name.eq_ignore_ascii_case(path)))
+    keys::all().any(|key| key.has_name(path))
+}
+
+/// Returns whether a name may stand at the top level of the server's configuration file.
+pub(super) fn is_top_level_name(name: &str) -> bool {
+    let head = |path: &str| path.split('.').next().unwrap_or_default().to_ascii_lowercase();
+    let known = keys::all().flat_map(Key::names).chain(legacy::KEYS.iter().chain(legacy::SECTIONS).copied());
+    known.map(head).any(|known| known == head(name))
 }
 
 /// Returns the error message for an unknown key.
@@ -235,17 +252,7 @@ fn unknown_key_message(path: &str) -> String {
 
 /// Returns the known key that is most similar to a path.
 pub(super) fn nearest(path: &str) -> Option<&'static str> {
-    let leaf = |path: &str| path.rsplit('.').next().unwrap_or_default().to_owned();
-    let names = keys::all().flat_map(|key| key.paths());
-    // The right name in the wrong section also counts as similar.
-    let near = names.map(|name| (similarity(path, name).max(similarity(&leaf(path), &leaf(name)) * 0.9), name));
-    near.filter(|(score, _)| *score >= MIN_SUGGESTION_SIMILARITY)
-        .max_by(|a, b| a.0.total_cmp(&b.0))
-        .map(|(_, name)| name)
-}
-
-fn similarity(one: &str, other: &str) -> f64 {
-    strsim::normalized_damerau_levenshtein(&one.to_ascii_lowercase(), &other.to_ascii_lowercase())
+    spelling::nearest(path, keys::all().flat_map(Key::names))
 }
 
 /// Finds and parses the configuration file, either the specified one or one in a default location. Returns its name and
@@ -307,7 +314,7 @@ fn is_named_like_ours(path: &Path) -> bool {
 fn is_ours(tree: &Tree) -> bool {
     let mut keys = FileKeys::default();
     keys.gather("", tree);
-    let names = || keys::all().flat_map(|key| key.paths());
+    let names = || keys::all().flat_map(|key| key.names());
     let is_ours = |path: &String| names().any(|name| similarity(path, name) >= MIN_OWN_KEY_SIMILARITY);
     keys.lines.is_empty() || keys.lines.keys().any(is_ours)
 }
@@ -315,7 +322,7 @@ fn is_ours(tree: &Tree) -> bool {
 /// Returns whether any line of an unparsable text starts with one of our sections or keys.
 fn mentions_ours(text: &str) -> bool {
     let head = |path: &str| path.split('.').next().unwrap_or_default().to_ascii_lowercase();
-    let names: Vec<String> = keys::all().flat_map(|key| key.paths()).map(head).collect();
+    let names: Vec<String> = keys::all().flat_map(|key| key.names()).map(head).collect();
     let is_padding = |letter: char| letter.is_whitespace() || "[{\"'".contains(letter);
     text.lines().any(|line| {
         let line = line.trim_start_matches(is_padding);
@@ -362,7 +369,8 @@ mod tests {
         let same = "data = '/a'\n[grpc]\nport = 50001\n[queue]\nmaxdelayseconds = 7\n[api]\n";
         toml.add_file("test.yaml", &file::parse(same, Path::new("test.TOML")).unwrap());
         assert_eq!(problems(&yaml), Vec::<String>::new());
-        assert_eq!(yaml.values, toml.values);
+        let texts = |raw: &RawConfig| raw.values.iter().map(|(key, it)| (*key, it.tree.text())).collect::<Vec<_>>();
+        assert_eq!(texts(&yaml), texts(&toml));
         assert_eq!(text(&yaml, "grpc.port"), Some("50001".into()));
         assert_eq!(text(&yaml, "queue.maxDelaySeconds"), Some("7".into()));
         assert_eq!(text(&yaml, "store.storePath"), Some("/a".into()));
@@ -376,6 +384,7 @@ mod tests {
             ("queue: {maxDelaySecond: 1}", "`queue.maxDelaySecond`", "did you mean `queue.maxDelaySeconds`?"),
             ("store: {maxDelaySeconds: 1}", "`store.maxDelaySeconds`", "did you mean `queue.maxDelaySeconds`?"),
             ("logs: {level: info}", "`logs.level`", "did you mean `log.level`?"),
+            ("\nrest: {enabled: false}", "`rest.enabled`", "did you mean `rest.enable`? (line 2)"),
             ("zebra: 1", "`zebra`", "there is no such key, `kubemq config print` lists all keys"),
             ("grpc: 5", "`grpc`", "there is no such key"),
             ("host: {name: x}", "`host`", "must be one value, not a section"),
@@ -395,6 +404,12 @@ mod tests {
             assert_eq!(message.len(), 1, "{file}: {message:?}");
             assert!(message[0].contains(location) && message[0].contains(text), "{file}: {message:?}");
         }
+    }
+
+    #[test]
+    fn top_level_keys_may_hold_anchors() {
+        let raw = from_yaml("common: &common {bodyLimit: 4MiB}\nx-unused: {a: 1}\ngrpc: {<<: *common, port: 1}\n");
+        assert_eq!((problems(&raw), text(&raw, "grpc.bodyLimit")), (vec![], Some("4MiB".into())));
     }
 
     #[test]
@@ -439,19 +454,19 @@ mod tests {
         let raw = load(&sources);
         assert_eq!(
             raw.values["grpc.port"],
-            RawValue { tree: Tree::Value("2".into()), origin: Origin::File(file.display().to_string()) }
+            RawValue { tree: Tree::Value("2".into()), origin: Origin::File(file.display().to_string()), line: Some(2) }
         );
         let environment = [("GRPC_PORT", "3"), ("CONNECTORS_GRPC_PORT", "4"), ("LOG_LEVEL", " "), ("API_PORT", "5")];
         sources.environment = environment.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
         let raw = load(&sources);
         let origin = Origin::Environment("CONNECTORS_GRPC_PORT".into());
-        assert_eq!(raw.values["grpc.port"], RawValue { tree: Tree::Value("4".into()), origin });
+        assert_eq!(raw.values["grpc.port"], RawValue { tree: Tree::Value("4".into()), origin, line: None });
         assert_eq!(text(&raw, "log.level"), Some("warn".into()), "an empty variable counts as not set");
         sources.flags = vec![(&super::super::keys::GRPC_PORT, "--grpc-port".into(), "6".into())];
         let raw = load(&sources);
         assert_eq!(
             raw.values["grpc.port"],
-            RawValue { tree: Tree::Value("6".into()), origin: Origin::Flag("--grpc-port".into()) }
+            RawValue { tree: Tree::Value("6".into()), origin: Origin::Flag("--grpc-port".into()), line: None }
         );
         assert_eq!(text(&raw, "api.port"), Some("5".into()));
     }

@@ -16,6 +16,7 @@ use kubemq_node::maintenance::scrub::ScrubOptions;
 use kubemq_node::pubsub;
 use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
+use kubemq_schema::Tree;
 use kubemq_storage::log::SyncPolicy;
 
 use self::bindings::Bindings;
@@ -27,16 +28,16 @@ pub mod bindings;
 mod check;
 mod cluster;
 mod environment;
-pub(crate) mod file;
 pub mod key;
 pub mod keys;
 mod legacy;
 mod load;
+mod log_level;
+mod near_miss;
 pub(crate) mod retention;
 mod security;
 mod show;
 
-pub use file::{Entry, Tree};
 pub use load::{Origin, Problem, Sources};
 pub use show::{Line, example, listing};
 
@@ -83,7 +84,7 @@ pub struct Config {
     pub bindings: Bindings,
     /// The total time allowed for shutdown.
     pub grace: Duration,
-    /// Warnings about settings that have no effect.
+    /// Warnings about settings that have no effect, or that protect less than they seem to.
     pub warnings: Vec<String>,
     /// The file that was read.
     pub file: Option<String>,
@@ -201,6 +202,7 @@ impl Config {
     pub fn load(sources: &Sources) -> Result<Self, InvalidConfig> {
         let mut config = check::check(load::load(sources), &host_name(sources))?;
         config.bindings = Bindings::read(&config, &sources.environment)?;
+        config.warnings.extend(config.bindings.warnings.iter().cloned());
         Ok(config)
     }
 
@@ -259,9 +261,9 @@ impl Sources {
         };
         // Omit the value, which may be a secret.
         let location = format!("`{flag} {name}`");
-        let found = keys::all().find(|key| key.paths().any(|path| path.eq_ignore_ascii_case(name.trim())));
+        let found = keys::all().find(|key| key.has_name(name.trim()));
         match found {
-            Some(key) if matches!(key.kind, key::Kind::Secret) => {
+            Some(key) if key.secret => {
                 let variable = key.env.first().unwrap_or(&"a file");
                 let text = format!(
                     "a command line is visible to every user of this machine, so it must not contain \

@@ -3,10 +3,16 @@
 
 use std::time::Duration;
 
-use kubemq_cli::quantities;
 use kubemq_node::maintenance::retention::RetentionLimits;
+use kubemq_schema::quantities;
 
-use super::key;
+use super::key::Kind;
+
+/// The type of a key that takes rules.
+pub(super) const KIND: Kind = Kind::Custom {
+    values: "rules of the form channel: age=7d, events=1000, bytes=1GiB; …",
+    parse: |text| parse(text).map(|_| text.to_owned()),
+};
 
 /// The max number of rules. Each rule is matched against every channel name.
 pub(crate) const MAX_RULES: usize = 1_000;
@@ -36,8 +42,8 @@ fn rule(text: &str) -> Result<(String, RetentionLimits), String> {
         };
         match name {
             "age" => keep.age = Some(age(value)?),
-            "events" => keep.events = Some(events(value)?),
-            "bytes" => keep.bytes = Some(key::bytes(value, 1, u64::MAX)?),
+            "events" => keep.events = Some(at_least_one(name, quantities::integer(value, name)?)?),
+            "bytes" => keep.bytes = Some(at_least_one(name, quantities::size(value)?)?),
             _ => return Err(format!("{name:?} is not one of age, events, bytes")),
         }
     }
@@ -56,11 +62,8 @@ fn age(text: &str) -> Result<Duration, String> {
     if age < Duration::from_secs(1) { Err(format!("the age {text} is less than 1s")) } else { Ok(age) }
 }
 
-fn events(text: &str) -> Result<u64, String> {
-    match quantities::integer(text, "events")? {
-        0 => Err("events must be at least 1".to_owned()),
-        events => Ok(events),
-    }
+fn at_least_one(name: &str, number: u64) -> Result<u64, String> {
+    if number == 0 { Err(format!("{name} must be at least 1")) } else { Ok(number) }
 }
 
 #[cfg(test)]

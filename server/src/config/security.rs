@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kubemq_node::types::access::Matching;
+use kubemq_schema::{file, secret};
 
 use super::check::Checked;
 use super::key::Key;
@@ -33,6 +34,31 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
         metrics_are_public: checked.is_on(&keys::METRICS_OPEN),
         admins: checked.list(&keys::API_ADMINS),
     }
+}
+
+/// Returns warnings about protections that are configured but not enabled, and about a weak token secret.
+pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
+    let tokens = [&keys::TOKEN_KEY, &keys::TOKEN_KEY_FILE, &keys::TOKEN_KEY_URL, &keys::PROVIDER];
+    let policy = [&keys::POLICY_DATA, &keys::POLICY_FILE, &keys::POLICY_URL];
+    let protections = [
+        (&keys::TOKENS, &tokens[..], "no token is required"),
+        (&keys::POLICY, &policy[..], "the policy is not applied"),
+    ];
+    let mut warnings = Vec::new();
+    for (switch, parts, effect) in protections.into_iter().filter(|(switch, ..)| !checked.is_on(switch)) {
+        for part in parts.iter().filter(|part| !checked.text(part).is_empty()) {
+            warnings.push(format!("`{}` is set, but {effect}: set `{}: true`", part.name, switch.name));
+        }
+    }
+    let shared = options.tokens.as_ref().filter(|it| it.algorithm.is_some_and(SignatureAlgorithm::uses_shared_secret));
+    let secret = match shared.map(|tokens| &tokens.key) {
+        Some(Source::Text(text)) => Some((&keys::TOKEN_KEY, text.clone())),
+        // An unreadable file is reported when the key is loaded.
+        Some(Source::File(path)) => file::read(path).ok().map(|text| (&keys::TOKEN_KEY_FILE, text)),
+        _ => None,
+    };
+    warnings.extend(secret.and_then(|(key, secret)| secret::warn_if_short(key.name, &secret)));
+    warnings
 }
 
 type CheckResult<T> = Result<Option<T>, (&'static Key, String)>;
@@ -128,12 +154,16 @@ mod tests {
     use crate::config::{Config, Sources};
 
     fn with(given: &str) -> Result<Options, String> {
+        load(given).map(|config| config.security)
+    }
+
+    fn load(given: &str) -> Result<Config, String> {
         let mut sources = Sources::default();
         for pair in given.split_whitespace() {
             let (name, text) = pair.split_once('=').unwrap();
             sources.environment.insert(name.to_owned(), text.to_owned());
         }
-        Config::load(&sources).map(|config| config.security).map_err(|invalid| invalid.to_string())
+        Config::load(&sources).map_err(|invalid| invalid.to_string())
     }
 
     #[test]
@@ -165,6 +195,37 @@ mod tests {
             let message = with(given).unwrap_err();
             assert!(message.contains(expected) && !message.contains("hush"), "{given}: {message}");
         }
+    }
+
+    const HS256: &str = "AUTHENTICATION_ENABLE=1 AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE=HS256";
+
+    #[test]
+    fn secrets_may_refer_to_variables_and_files() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "hush\n").unwrap();
+        let key = |text: &str| with(&format!("{HS256} S=hush EMPTY= AUTHENTICATION_JWT_CONFIG_KEY={text}"));
+        for text in ["${S}", "env:S", &format!("file:{}", file.path().display()), "literal:hush"] {
+            assert_eq!(key(text).unwrap().tokens.unwrap().key, Source::Text("hush".to_owned()), "{text}");
+        }
+        for (text, expected) in [("${UNSET}", "UNSET, which is not set"), ("${EMPTY}", "that is empty")] {
+            assert!(key(text).is_err_and(|message| message.contains(expected)), "{text}");
+        }
+    }
+
+    #[test]
+    fn half_a_protection_and_a_short_secret_are_warned_about_by_name() {
+        let short = format!("{HS256} AUTHENTICATION_JWT_CONFIG_KEY=hush");
+        let rows = [
+            ("AUTHENTICATION_JWT_CONFIG_KEY=hush", "`authentication.jwtConfig.key` is set, but no token is required"),
+            ("AUTHORIZATION_FILE_PATH=p.json", "`authorization.filePath` is set, but the policy is not applied"),
+            (&short, "`authentication.jwtConfig.key` is shorter than 32 bytes"),
+            ("KUBEMQ_DATA=${HOME}/data", "`store.storePath` (environment KUBEMQ_DATA) is used as written"),
+        ];
+        for (given, expected) in rows {
+            let warnings = load(given).unwrap().warnings;
+            assert!(matches!(&warnings[..], [only] if only.starts_with(expected)), "{given}: {warnings:?}");
+        }
+        assert_eq!(load(&format!("{short}{}", "x".repeat(28))).unwrap().warnings, [""; 0]);
     }
 
     #[test]

@@ -1,6 +1,9 @@
 //! Displays the configuration: the effective values, and an example file with every key.
 
-use super::key::{AUTO, Key, Kind, size};
+use kubemq_schema::AUTO;
+use kubemq_schema::quantities::format_size;
+
+use super::key::{Key, Kind};
 use super::keys;
 use super::{Config, Value};
 use crate::auth::Source;
@@ -37,7 +40,7 @@ pub(super) fn display_value(key: &Key, value: &Value) -> String {
         // A URL's credentials and query may be secret.
         (Kind::Url, Value::Text(text)) if !text.is_empty() => Source::Url(text.clone()).to_string(),
         (Kind::BytesOrAuto { .. }, Value::Number(0)) => AUTO.to_owned(),
-        (Kind::Bytes { .. } | Kind::BytesOrAuto { .. }, Value::Number(bytes)) => size(*bytes),
+        (Kind::Bytes { .. } | Kind::BytesOrAuto { .. }, Value::Number(bytes)) => format_size(*bytes),
         (_, value) => value.to_string(),
     }
 }
@@ -70,8 +73,8 @@ pub fn example() -> String {
             }
             let about = format!(
                 "{} Values: {}. Environment: {}. Since {}.",
-                key.doc,
-                key.bounds(),
+                key.about,
+                key.kind.values(),
                 key.env.join(", "),
                 key.since
             );
@@ -136,10 +139,10 @@ mod tests {
 
     #[test]
     fn secrets_are_not_shown() {
-        let key = Key { name: "k", aliases: &[], env: &[], kind: Kind::Secret, default: "", doc: "", since: "" };
+        let key = Key::new("k", Kind::Secret, "");
         let shown = |text: &str| display_value(&key, &Value::Text(text.to_owned()));
         assert_eq!((shown("hunter2").as_str(), shown("").as_str()), (HIDDEN, ""));
-        let sections = Value::Sections(vec![crate::config::Tree::Value("hunter2".to_owned())]);
+        let sections = Value::Sections(vec![kubemq_schema::Tree::Value("hunter2".to_owned())]);
         assert_eq!(display_value(&Key { kind: Kind::Sections, ..key }, &sections), "1 given");
         let mut sources = Sources::default();
         let secrets = [

@@ -890,7 +890,7 @@ pub static LIMITS: &[Limit] = &[
     ),
     // Startup and shutdown.
     Limit::fixed(
-        Bytes(crate::config::file::MAX_FILE_BYTES as u64),
+        Bytes(kubemq_schema::file::MAX_FILE_BYTES as u64),
         "size of a configuration file",
         "the configuration is rejected",
         "none: reported at startup",

@@ -7,6 +7,7 @@
 mod listen;
 mod member;
 mod memory;
+mod preflight;
 mod ready;
 mod signals;
 
@@ -30,6 +31,7 @@ use tokio::net::TcpListener;
 
 pub use self::listen::BindError;
 use self::listen::listen;
+pub use self::preflight::preflight;
 use self::ready::{Addresses, Ready};
 use self::signals::Signals;
 use crate::admin::{self, NodeHandles};

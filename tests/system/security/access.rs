@@ -123,7 +123,7 @@ async fn s60_to_s63_calls_need_a_token() {
     let token = files.token("orders");
     assert_eq!(ping_with("X: y").await, (401, "invalid authentication header".to_owned()));
     assert_eq!(
-        ping_with(&format!("Authorization: bearer {token}")).await,
+        ping_with(&format!("Authorization: Basic {token}")).await,
         (401, "invalid authentication header".to_owned())
     );
     let (status, printed) = ping_with("Authorization: Bearer x").await;

@@ -8,8 +8,9 @@ use axum::http::header::AUTHORIZATION;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ipnet::IpNet;
-use ring::{digest, hmac};
+use ring::hmac;
 
+use super::keys::{Digest, accepted, digest_of};
 use crate::broker::{TokenRequirements, Verifier};
 use crate::{Failure, Settings};
 
@@ -20,7 +21,7 @@ pub(super) enum Auth {
     /// An API key in a header.
     Key { header: String, keys: Vec<Digest> },
     /// A user name and password.
-    Basic(Vec<(String, Digest)>),
+    Basic(Vec<(String, Vec<Digest>)>),
     /// A bearer token.
     Token(Verifier),
     /// A signature of the body in a header.
@@ -28,9 +29,6 @@ pub(super) enum Auth {
     /// The connection's client certificate.
     Certificate,
 }
-
-/// The SHA-256 of a secret. Comparing digests keeps the timing from revealing anything about the secret.
-type Digest = [u8; 32];
 
 /// An authentication failure, with the challenge for the `WWW-Authenticate` header.
 #[derive(Debug, PartialEq)]
@@ -46,17 +44,22 @@ impl Auth {
         }
         let header = |default_name: &str| values.optional("auth_header").unwrap_or(default_name).to_ascii_lowercase();
         Ok(match kind {
-            "api-key" => Self::Key { header: header("x-api-key"), keys: keys.into_iter().map(secret).collect() },
+            "api-key" => Self::Key { header: header("x-api-key"), keys: keys.into_iter().flat_map(accepted).collect() },
             "basic" => {
                 let users = keys.into_iter().map(|user| {
                     let (name, password) = user.split_once(':').ok_or_else(|| {
                         Failure::permanent("`auth_keys` for `auth: basic` must have the form NAME:PASSWORD")
                     })?;
-                    Ok((name.to_owned(), secret(password)))
+                    Ok((name.to_owned(), accepted(password)))
                 });
                 Self::Basic(users.collect::<Result<_, Failure>>()?)
             }
             "jwt" => Self::Token(verifier(settings)?),
+            "hmac" if kubemq_schema::secret::is_key_material(values.text("auth_keys")) => {
+                return Err(Failure::permanent(
+                    "`auth_keys` is a public or private key, but `auth: hmac` needs a secret",
+                ));
+            }
             "hmac" => Self::Signature {
                 header: header("x-signature"),
                 keys: keys.into_iter().map(|key| hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes())).collect(),
@@ -111,7 +114,7 @@ impl Auth {
                 login
                     .filter(|(name, password)| {
                         let presented = digest_of(password);
-                        users.iter().any(|(user, password)| user == name && *password == presented)
+                        users.iter().any(|(user, password)| user == name && password.contains(&presented))
                     })
                     .map(|(name, _)| Some(name.to_owned()))
                     .ok_or(Unauthenticated("Basic realm=\"kubemq\""))
@@ -146,16 +149,7 @@ fn verifier(settings: &Settings) -> Result<Verifier, Failure> {
     })
 }
 
-/// Returns the digest of a secret. The configuration may give the digest itself, in hex.
-fn secret(text: &str) -> Digest {
-    hex(text).and_then(|bytes| bytes.try_into().ok()).unwrap_or_else(|| digest_of(text))
-}
-
-fn digest_of(text: &str) -> Digest {
-    digest::digest(&digest::SHA256, text.as_bytes()).as_ref().try_into().unwrap_or_default()
-}
-
-fn hex(text: &str) -> Option<Vec<u8>> {
+pub(super) fn hex(text: &str) -> Option<Vec<u8>> {
     let (pairs, rest) = text.as_bytes().as_chunks::<2>();
     let byte = |pair: &[u8; 2]| {
         let digit = |character: u8| char::from(character).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
@@ -205,7 +199,10 @@ mod tests {
     #[test]
     fn keys_can_be_configured_in_plain_text_or_as_a_digest() {
         let digest = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b"; // of `secret`
-        let auth = Auth::Key { header: "x-api-key".into(), keys: vec![secret(digest), secret("other")] };
+        let auth = Auth::Key {
+            header: "x-api-key".into(),
+            keys: [accepted(&format!("sha256:{digest}")), accepted("other")].concat(),
+        };
         for key in ["secret", "other"] {
             assert!(auth.check_headers(&headers(&[("x-api-key", key)]), None).unwrap().is_some());
         }

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::caller::Auth;
 use self::handler::{HandlerConfig, RouteHandler};
+pub(crate) use self::keys::warnings;
 use self::listener::Registration;
 use self::rate::RateLimiter;
 use self::record::Recorder;
@@ -22,6 +23,7 @@ use crate::{Failure, Field, Settings, Sink, Source, SourceKind};
 
 mod caller;
 mod handler;
+mod keys;
 mod listener;
 mod rate;
 mod record;
@@ -62,7 +64,7 @@ const FIELDS: &[Field] = &[
     Field::text("tls_certificate", "the server certificate, in PEM; if unset, TLS is off"),
     Field::text("tls_key", "private key of the server certificate, in PEM").secret(),
     Field::text("client_authority", "CA certificate for verifying client certificates, in PEM; for `auth: mtls`"),
-    Field::number("body_limit", 1, 104_857_600, "maximum body size in bytes; a larger body is rejected with 413")
+    Field::bytes("body_limit", 1, 104_857_600, "maximum body size in bytes; a larger body is rejected with 413")
         .default("104857600"),
     Field::list("content_types", "the accepted content types; others are rejected with 415"),
     Field::choice("auth", &["none", "api-key", "basic", "jwt", "hmac", "mtls"], "how callers authenticate")
@@ -74,8 +76,8 @@ const FIELDS: &[Field] = &[
     ),
     Field::list(
         "auth_keys",
-        "for `api-key`: the keys, or their SHA-256 in hex; for `basic`: `NAME:PASSWORD`, where the password may be \
-         given as its SHA-256; for `hmac`: the keys that bodies are signed with (HMAC-SHA256)",
+        "for `api-key`: the keys, each as it is or as `sha256:DIGEST` in hex; for `basic`: `NAME:PASSWORD`, where the \
+         password may be such a digest; for `hmac`: the keys that bodies are signed with (HMAC-SHA256)",
     )
     .secret(),
     Field::text(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kubemq_connectors::describe::ValueType;
+use kubemq_connectors::describe::Kind;
 use kubemq_connectors::{
     Failure, FailureClass, Field, Message, OnError, Request, Response, Settings, Target, TargetKind, Values,
 };
@@ -164,12 +164,14 @@ fn assert_named(field: &Field, checked: Result<Values, String>) {
 }
 
 fn invalid_values(field: &Field) -> Vec<String> {
-    match field.value_type {
-        ValueType::Number(min, max) => vec!["ten".into(), (min - 1).to_string(), (max + 1).to_string()],
-        ValueType::Flag => vec!["perhaps".into()],
-        ValueType::Choice(_) => vec!["no-such-choice".into()],
-        ValueType::Map => vec!["[1]".into()],
-        ValueType::Text | ValueType::List => Vec::new(),
+    match field.kind {
+        Kind::Number { min, max, .. } | Kind::Bytes { min, max } => {
+            vec!["ten".into(), (i128::from(min) - 1).to_string(), (max + 1).to_string()]
+        }
+        Kind::Switch => vec!["perhaps".into()],
+        Kind::Word(_) => vec!["no-such-choice".into()],
+        Kind::Map => vec!["[1]".into()],
+        _ => Vec::new(),
     }
 }
 

@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use kubemq_broker::Kind;
 use kubemq_runtime::Runtime;
+use kubemq_schema::quantities;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
@@ -35,7 +36,6 @@ use super::channels;
 use super::client::{self, Client, Connection, MAX_MESSAGE_BYTES, Token};
 use super::output::{self, CommandOutcome, Failure, Format};
 use crate::flags::{integer, time as time_flag};
-use crate::quantities;
 
 /// The gRPC service that a load sends its calls through.
 type Service = InterceptedService<Channel, Token>;

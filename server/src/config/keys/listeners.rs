@@ -49,7 +49,7 @@ keys! {
         name: "rest.enable",
         aliases: &["connectors.rest.enable"],
         env: &["CONNECTORS_REST_ENABLE", "REST_ENABLE"],
-        kind: Kind::Word(&["true", "false"]),
+        kind: Kind::Switch,
         default: "true",
         doc: "Whether the REST and WebSocket interface is enabled.",
         since: "0.2",

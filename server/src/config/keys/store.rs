@@ -118,7 +118,7 @@ keys! {
         name: "store.retention",
         aliases: &[],
         env: &["STORE_RETENTION"],
-        kind: Kind::Retention,
+        kind: crate::config::retention::KIND,
         default: "",
         doc: "Retention rules by channel name, such as `orders.*: age=90m, events=1000; audit.>: bytes=10GiB`. * \
              matches one part of a name, and a final > matches all remaining parts. The first matching rule applies, \

@@ -28,7 +28,7 @@ keys! {
         name: "log.level",
         aliases: &[],
         env: &["LOG_LEVEL", "KUBEMQ_LOG_LEVEL"],
-        kind: Kind::Level,
+        kind: crate::config::log_level::KIND,
         default: "info",
         doc: "The minimum level that is logged: trace, debug, info, warn, error or fatal, or a number from 0 to 5 in \
              that order. Message bodies and tokens are never logged.",

@@ -1,4 +1,4 @@
-//! The single parser for numbers with units, used for both the command line and configuration files.
+//! The single parser for numbers with units, used for the server, for bindings and on the command line.
 //!
 //! A number may have underscores between its digits, and an exponent (`1.5e3`), which is how templating tools write
 //! large numbers. Each suffix has the same meaning everywhere: `m` is a minute in a duration and a mebibyte in a size.
@@ -68,6 +68,17 @@ pub fn size(text: &str) -> Result<u64, String> {
     let bytes = unit.and_then(|unit| factor(&SIZE_UNITS, unit)).and_then(|unit| number?.times(unit));
     let bytes = bytes.and_then(|bytes| u64::try_from(bytes).ok());
     bytes.ok_or_else(|| format!("{text:?} is not a size, such as 1048576, 512KiB, 64MiB or 2GiB"))
+}
+
+/// Formats a size with the largest unit that divides it.
+#[must_use]
+pub fn format_size(bytes: u64) -> String {
+    for (unit, name) in [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")] {
+        if bytes >= unit && bytes.is_multiple_of(unit) {
+            return format!("{}{name}", bytes / unit);
+        }
+    }
+    bytes.to_string()
 }
 
 /// Returns whether `text` is a number with a point and no unit or exponent. This is ambiguous, because the point could

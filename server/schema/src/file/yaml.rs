@@ -1,0 +1,245 @@
+//! Parses YAML, including aliases and merge keys.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+
+use super::{Lines, MAX_FILE_BYTES};
+use crate::{Entry, Tree};
+
+/// The max size after aliases are expanded.
+const MAX_EXPANDED_BYTES: usize = 2 * MAX_FILE_BYTES;
+/// The key whose value supplies the keys that its section lacks.
+const MERGE_KEY: &str = "<<";
+
+/// Parses a YAML document that must be a mapping.
+pub(super) fn document(text: &str) -> Result<Tree, String> {
+    match value(text)? {
+        Tree::Value(_) | Tree::List(_) => Err("this is not valid YAML: it contains no keys".to_owned()),
+        tree => Ok(tree),
+    }
+}
+
+/// Parses any YAML value.
+pub(crate) fn value(text: &str) -> Result<Tree, String> {
+    let invalid = |error: serde_yaml::Error| {
+        let message = error.to_string();
+        let hint = if message.contains("mapping values") {
+            "; check the line's indentation, and quote values that contain a colon"
+        } else {
+            ""
+        };
+        format!("this is not valid YAML: {message}{hint}")
+    };
+    // The library reports an unexpected end of input for a document without any value.
+    let is_blank = |line: &str| line.is_empty() || line.starts_with('#') || line == "---";
+    if text.lines().map(str::trim).all(is_blank) {
+        return Ok(Tree::Null);
+    }
+    let (mut document, budget) = (Tree::Null, Cell::new(MAX_EXPANDED_BYTES));
+    let keys = KeyLines { text, lines: Lines::of(text), last: Cell::new(1) };
+    // Parse twice. The first pass finds each value's shape, so that the second can read scalars as strings, exactly as
+    // written.
+    for (first, second) in serde_yaml::Deserializer::from_str(text).zip(serde_yaml::Deserializer::from_str(text)) {
+        let shape = ShapeVisitor(&budget).deserialize(first).map_err(invalid)?;
+        match TreeVisitor(&shape, &keys).deserialize(second).map_err(invalid)? {
+            Tree::Null => {}
+            tree if document == Tree::Null => document = tree,
+            _ => return Err("this is not valid YAML: it contains more than one document".to_owned()),
+        }
+    }
+    Ok(document)
+}
+
+/// The shape of a YAML value.
+enum Shape {
+    Section(Vec<Self>),
+    List(Vec<Self>),
+    /// A scalar. For an integer it holds the value, because it may be written in hex or octal.
+    Value(Option<i128>),
+    Null,
+}
+
+/// The first pass, which finds a value's shape. Each expansion of an alias counts against the remaining byte budget.
+struct ShapeVisitor<'a>(&'a Cell<usize>);
+
+impl ShapeVisitor<'_> {
+    fn consume_budget<E: Error>(&self, bytes: usize) -> Result<(), E> {
+        let too_large = || E::custom("with its aliases expanded, the file is too large for a configuration");
+        self.0.set(self.0.get().checked_sub(bytes + 1).ok_or_else(too_large)?);
+        Ok(())
+    }
+
+    fn value<E: Error>(&self, number: Option<i128>) -> Result<Shape, E> {
+        self.consume_budget(0)?;
+        Ok(Shape::Value(number))
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for ShapeVisitor<'_> {
+    type Value = Shape;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Shape, D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for ShapeVisitor<'_> {
+    type Value = Shape;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("keys and values")
+    }
+
+    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Shape, M::Error> {
+        let mut fields = Vec::new();
+        while let Some(key) = map.next_key::<String>()? {
+            self.consume_budget(key.len())?;
+            fields.push(map.next_value_seed(ShapeVisitor(self.0))?);
+        }
+        Ok(Shape::Section(fields))
+    }
+
+    fn visit_seq<S: SeqAccess<'de>>(self, mut seq: S) -> Result<Shape, S::Error> {
+        let mut items = Vec::new();
+        while let Some(item) = seq.next_element_seed(ShapeVisitor(self.0))? {
+            items.push(item);
+        }
+        self.consume_budget(0)?;
+        Ok(Shape::List(items))
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<Shape, E> {
+        self.consume_budget(0)?;
+        Ok(Shape::Null)
+    }
+
+    fn visit_bool<E: Error>(self, _: bool) -> Result<Shape, E> {
+        self.value(None)
+    }
+
+    fn visit_i64<E: Error>(self, number: i64) -> Result<Shape, E> {
+        self.value(Some(number.into()))
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<Shape, E> {
+        self.value(Some(number.into()))
+    }
+
+    fn visit_f64<E: Error>(self, _: f64) -> Result<Shape, E> {
+        self.value(None)
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Shape, E> {
+        self.consume_budget(text.len())?;
+        Ok(Shape::Value(None))
+    }
+}
+
+/// The second pass, which reads a value whose shape is known.
+struct TreeVisitor<'a>(&'a Shape, &'a KeyLines<'a>);
+
+impl<'de> DeserializeSeed<'de> for TreeVisitor<'_> {
+    type Value = Tree;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Tree, D::Error> {
+        match self.0 {
+            Shape::Section(_) => deserializer.deserialize_map(self),
+            Shape::List(_) => deserializer.deserialize_seq(self),
+            Shape::Value(_) => deserializer.deserialize_str(self),
+            Shape::Null => IgnoredAny::deserialize(deserializer).map(|_| Tree::Null),
+        }
+    }
+}
+
+impl<'de> Visitor<'de> for TreeVisitor<'_> {
+    type Value = Tree;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the same structure as in the first pass")
+    }
+
+    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Tree, M::Error> {
+        let Shape::Section(shapes) = self.0 else { return Ok(Tree::Null) };
+        let mut fields = Vec::with_capacity(shapes.len());
+        for shape in shapes {
+            let Some((name, line)) = map.next_key_seed(self.1)? else { break };
+            fields.push(Entry { name, line, tree: map.next_value_seed(TreeVisitor(shape, self.1))? });
+        }
+        // Consume the end of the mapping.
+        map.next_key::<IgnoredAny>()?;
+        merge(fields).map(Tree::Section).map_err(M::Error::custom)
+    }
+
+    fn visit_seq<S: SeqAccess<'de>>(self, mut seq: S) -> Result<Tree, S::Error> {
+        let Shape::List(shapes) = self.0 else { return Ok(Tree::Null) };
+        let mut items = Vec::with_capacity(shapes.len());
+        for shape in shapes {
+            items.extend(seq.next_element_seed(TreeVisitor(shape, self.1))?);
+        }
+        seq.next_element::<IgnoredAny>()?;
+        Ok(Tree::List(items))
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Tree, E> {
+        Ok(Tree::Value(match self.0 {
+            Shape::Value(Some(number)) if text.starts_with("0x") || text.starts_with("0o") => number.to_string(),
+            _ => text.to_owned(),
+        }))
+    }
+}
+
+/// Finds the lines of keys. The library reports no positions, but it lends each key as a slice of the input.
+struct KeyLines<'a> {
+    text: &'a str,
+    lines: Lines,
+    /// The line of the previous key.
+    last: Cell<usize>,
+}
+
+impl<'de> DeserializeSeed<'de> for &KeyLines<'_> {
+    type Value = (String, usize);
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_str(self)
+    }
+}
+
+impl Visitor<'_> for &KeyLines<'_> {
+    type Value = (String, usize);
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string")
+    }
+
+    fn visit_str<E>(self, name: &str) -> Result<Self::Value, E> {
+        // A key with escape sequences is a copy, and gets the line of the previous key.
+        if self.text.as_bytes().as_ptr_range().contains(&name.as_ptr()) {
+            self.last.set(self.lines.at(name.as_ptr().addr() - self.text.as_ptr().addr()));
+        }
+        Ok((name.to_owned(), self.last.get()))
+    }
+}
+
+/// Replaces the merge keys of a section with the keys that they supply. The section's own keys take precedence, and
+/// then the earlier of several merged sections.
+fn merge(entries: Vec<Entry>) -> Result<Vec<Entry>, String> {
+    let (merges, mut entries): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.name == MERGE_KEY);
+    for Entry { line, tree, .. } in merges {
+        let sections = match tree {
+            Tree::List(sections) => sections,
+            section => vec![section],
+        };
+        for section in sections {
+            let Tree::Section(merged) = section else {
+                return Err(format!("`{MERGE_KEY}` in line {line} must refer to a section or a list of sections"));
+            };
+            let taken: BTreeSet<String> = entries.iter().map(|entry| entry.name.to_ascii_lowercase()).collect();
+            entries.extend(merged.into_iter().filter(|entry| !taken.contains(&entry.name.to_ascii_lowercase())));
+        }
+    }
+    Ok(entries)
+}
