@@ -13,11 +13,11 @@
 durability: group
 
 # By default (lenient), this broker departs from KubeMQ 2.4 where that protects messages or helps users. strict,
-# meant for comparison, restores the behavior of KubeMQ 2.4: a dead-lettered message keeps its remaining TTL, a
-# consumer's broken connection does not count as a delivery of its unacknowledged messages, a queue that has
-# ever been read reports one subscriber, and a client that reads an events store channel without a group is
-# rejected if it subscribes to that channel again. Values: lenient, strict. Environment: KUBEMQ_COMPATIBILITY.
-# Since 0.2.
+# meant for comparison, restores the behavior of KubeMQ 2.4: delays and TTLs are at most 12 hours by default, a
+# dead-lettered message keeps its remaining TTL, a consumer's broken connection does not count as a delivery of
+# its unacknowledged messages, a queue that has ever been read reports one subscriber, and a client that reads
+# an events store channel without a group is rejected if it subscribes to that channel again. Values: lenient,
+# strict. Environment: KUBEMQ_COMPATIBILITY. Since 0.2.
 compatibility: lenient
 
 # The bindings that connect channels to databases, caches, other brokers and services. Each has a name, a source
@@ -384,13 +384,13 @@ queue:
   # QUEUE_DEFAULT_WAIT_TIMEOUT_SECONDS. Since 0.1.
   defaultWaitTimeoutSeconds: 1
 
-  # The maximum expiration (TTL) of a message. Values: 0 to 2147483647 seconds. Environment:
-  # QUEUE_MAX_EXPIRATION_SECONDS. Since 0.1.
-  maxExpirationSeconds: 43200
+  # The maximum expiration (TTL) of a message. With `compatibility: strict`, the default is 12h. Values: 0 to
+  # 2147483647 seconds. Environment: QUEUE_MAX_EXPIRATION_SECONDS. Since 0.1.
+  maxExpirationSeconds: 366d
 
-  # The maximum delay of a message. Values: 0 to 2147483647 seconds. Environment: QUEUE_MAX_DELAY_SECONDS. Since
-  # 0.1.
-  maxDelaySeconds: 43200
+  # The maximum delay of a message. With `compatibility: strict`, the default is 12h. Values: 0 to 2147483647
+  # seconds. Environment: QUEUE_MAX_DELAY_SECONDS. Since 0.1.
+  maxDelaySeconds: 366d
 
   # The maximum receive count that a message may specify, and the default for messages that specify none. Values:
   # 0 to 2147483647 deliveries. Environment: QUEUE_MAX_RECEIVE_COUNT. Since 0.1.

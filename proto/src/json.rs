@@ -224,7 +224,9 @@ messages! {
     QueueMessagesBatchResponse { "BatchID" => batch_id, "Results" => results, "HaveErrors" => have_errors }
     ReceiveQueueMessagesRequest {
         "RequestID" => request_id, "ClientID" => client_id, "Channel" => channel,
-        "MaxNumberOfMessages" => max_number_of_messages, "WaitTimeSeconds" => wait_time_seconds, "IsPeak" => is_peak,
+        "MaxNumberOfMessages" => max_number_of_messages, "WaitTimeSeconds" => wait_time_seconds,
+        // KubeMQ misspells it. Ignoring the right spelling would consume the messages.
+        "IsPeak" | "IsPeek" => is_peak,
     }
     ReceiveQueueMessagesResponse {
         "RequestID" => request_id, "Messages" => messages, "MessagesReceived" => messages_received,

@@ -25,11 +25,21 @@ use super::wrong_port;
 pub(super) const DEFAULT_PORT: u16 = 50_000;
 
 /// The environment variable that gives the broker's address if the flag is absent.
-const ADDRESS_VARIABLE: &str = "KUBEMQ_ADDRESS";
+pub const ADDRESS_VARIABLE: &str = "KUBEMQ_ADDRESS";
+
+/// The environment variable that gives the address of the broker's management port.
+pub const MANAGEMENT_VARIABLE: &str = "KUBEMQ_MANAGEMENT";
 
 /// The environment variables for the broker's address and the client's credentials.
 pub const VARIABLES: [&str; 6] =
-    [ADDRESS_VARIABLE, "KUBEMQ_MANAGEMENT", "KUBEMQ_CA", "KUBEMQ_CERT", "KUBEMQ_KEY", "KUBEMQ_TOKEN"];
+    [ADDRESS_VARIABLE, MANAGEMENT_VARIABLE, "KUBEMQ_CA", "KUBEMQ_CERT", "KUBEMQ_KEY", "KUBEMQ_TOKEN"];
+
+/// The header in which the response to a ping announces the broker's management port.
+pub const MANAGEMENT_PORT_HEADER: &str = "kubemq-management-port";
+
+/// The header that identifies a broker's process, by its start time in nanoseconds. The responses to a ping and to
+/// `/health` both have it.
+pub const PROCESS_HEADER: &str = "kubemq-process";
 
 /// The default client id.
 pub const DEFAULT_CLIENT_ID: &str = "kubemq-cli";
@@ -54,7 +64,14 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, clap::Args)]
 pub struct Connection {
     /// The broker's gRPC address [default: $KUBEMQ_ADDRESS, or localhost:50000]
-    #[arg(long, global = true, value_name = "HOST:PORT", help_heading = "Connection")]
+    // The id differs from the name, so that a subcommand's own `address` argument does not set this flag.
+    #[arg(
+        id = "broker_address",
+        long = "address",
+        global = true,
+        value_name = "HOST:PORT",
+        help_heading = "Connection"
+    )]
     pub address: Option<String>,
 
     /// The client id to use [default: the one in the token, or kubemq-cli]

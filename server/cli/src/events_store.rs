@@ -240,6 +240,15 @@ fn parse_time(text: &str) -> Result<i64, String> {
     let numbers = numbers.map_err(|_| malformed())?;
     let &[year, month, day, hour, minute, second] = numbers.as_slice() else { return Err(malformed()) };
     let is_time = (0..24).contains(&hour) && (0..60).contains(&minute) && (0..60).contains(&second);
+    let is_leap_year = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+    let last_day = match month {
+        2 => 28 + i64::from(is_leap_year),
+        4 | 6 | 9 | 11 => 30,
+        _ => 31,
+    };
+    if (last_day + 1..=31).contains(&day) {
+        return Err(format!("{text:?} is not a date: that month has {last_day} days"));
+    }
     if !(1970..2262).contains(&year) || !(1..=12).contains(&month) || !(1..=31).contains(&day) || !is_time {
         return Err(malformed());
     }
@@ -307,6 +316,9 @@ mod tests {
             ["", "2000-01-01", "2000-13-01 00:00:00", "2000-01-01 24:00:00", "x-01-01 00:00:00", "3000-01-01 00:00:00"]
         {
             assert!(parse_time(invalid).is_err(), "{invalid}");
+        }
+        for date in ["2024-02-31", "2023-02-29", "2100-02-29", "2024-04-31"] {
+            assert!(parse_time(&format!("{date} 00:00:00")).is_err(), "{date}");
         }
         assert_eq!((parse_seconds("90"), parse_seconds("2d")), (Ok(90), Ok(172_800)));
         for invalid in ["", "0", "0s", "-1s", "9223372036854775807d"] {

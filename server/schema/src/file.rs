@@ -55,6 +55,12 @@ pub fn without_bom(text: &str) -> &str {
     text.trim_start_matches('\u{feff}')
 }
 
+/// Like [`without_bom`], for UTF-8 that is not decoded yet.
+#[must_use]
+pub fn bytes_without_bom(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
+}
+
 /// Decodes UTF-8 or UTF-16. Invalid UTF-8 becomes [`char::REPLACEMENT_CHARACTER`], which is harmless in a comment.
 fn decode(bytes: &[u8]) -> Result<String, String> {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {

@@ -43,7 +43,7 @@ struct TargetRequest<'a> {
 }
 
 pub(super) async fn request(State(shared): State<Shared>, parts: Parts, body: Bytes) -> Response {
-    match serde_json::from_slice::<TargetRequest<'_>>(&body) {
+    match serde_json::from_slice::<TargetRequest<'_>>(kubemq_schema::file::bytes_without_bom(&body)) {
         Ok(target_request) => match authorized_engine(&shared, &parts, &target_request.binding) {
             Ok(engine) => json_response(
                 StatusCode::OK,

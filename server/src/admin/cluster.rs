@@ -43,7 +43,7 @@ pub(super) async fn change(
         Ok(members) => members,
         Err(rejection) => return *rejection,
     };
-    let details: Value = match serde_json::from_slice(&body) {
+    let details: Value = match serde_json::from_slice(kubemq_schema::file::bytes_without_bom(&body)) {
         Ok(details) => details,
         Err(error) => return error_response(StatusCode::BAD_REQUEST, &format!("invalid request, {error}")),
     };

@@ -24,7 +24,8 @@ fn status(is_ok: bool) -> StatusCode {
 
 pub(super) async fn health(State(shared): State<Shared>) -> Response {
     let (healthy, _) = health_and_readiness(&shared.admission.phase());
-    (status(healthy), if healthy { "healthy" } else { "not healthy" }).into_response()
+    let process = [(kubemq_cli::client::PROCESS_HEADER, shared.admission.server_info.started.0)];
+    (status(healthy), process, if healthy { "healthy" } else { "not healthy" }).into_response()
 }
 
 pub(super) async fn ready(State(shared): State<Shared>) -> Response {

@@ -39,6 +39,7 @@ pub(crate) struct ServerInfo {
     /// The start time, by the wall clock and by the monotonic clock.
     pub(crate) started: UnixNanos,
     pub(crate) started_at: Instant,
+    pub(crate) management_port: u16,
 }
 
 /// State shared by all calls to one server.

@@ -14,6 +14,10 @@ use tonic::codegen::http::{Method, Request, Uri};
 use tonic::service::Interceptor as _;
 use tower::{Service as _, ServiceExt as _};
 
+mod discovery;
+
+/// The timeout for finding the management port of the broker at a gRPC address.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default address of the management port.
 const DEFAULT_ADDRESS: &str = "localhost:8080";
 /// The response timeout. It is long because a request may involve calling a binding's target.
@@ -24,7 +28,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
 pub(super) struct Management {
     #[command(flatten)]
     connection: Connection,
-    /// Address of the broker's management port [default: $KUBEMQ_MANAGEMENT, or localhost:8080]
+    /// Address of the broker's management port [default: that of the broker at --address, or $KUBEMQ_MANAGEMENT, or
+    /// that of the broker at $KUBEMQ_ADDRESS, or localhost:8080]
     #[arg(long, global = true, value_name = "HOST:PORT", help_heading = "Connection")]
     management: Option<String>,
 }
@@ -47,8 +52,7 @@ impl Management {
         path: String,
         body: Option<String>,
     ) -> Result<Value, Failure> {
-        let variable = || std::env::var("KUBEMQ_MANAGEMENT").ok().filter(|address| !address.is_empty());
-        let address = self.management.clone().or_else(variable).unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
+        let address = self.address(runtime).await?;
         let mut connection = self.connection.clone();
         connection.address = Some(address.clone());
         match runtime.clock.timeout(RESPONSE_TIMEOUT, call(&connection, &address, &path, body)).await {
@@ -57,6 +61,20 @@ impl Management {
                 Err(Failure::Failed(format!("no response from {address} within {} s", RESPONSE_TIMEOUT.as_secs())))
             }
         }
+    }
+
+    /// Returns the address of the management port. Flags take precedence over variables.
+    async fn address(&self, runtime: &Runtime) -> Result<String, Failure> {
+        let variable = |name| std::env::var(name).ok().filter(|address| !address.is_empty());
+        let from_variable = || variable(client::MANAGEMENT_VARIABLE).filter(|_| self.connection.address.is_none());
+        if let Some(address) = self.management.clone().or_else(from_variable) {
+            return Ok(address);
+        }
+        if self.connection.address.is_none() && variable(client::ADDRESS_VARIABLE).is_none() {
+            return Ok(DEFAULT_ADDRESS.to_owned());
+        }
+        let found = runtime.clock.timeout(DISCOVERY_TIMEOUT, Box::pin(discovery::management_address(&self.connection)));
+        found.await.unwrap_or_else(|_| Err(discovery::failure(&self.connection, "there was no response in time")))
     }
 }
 

@@ -22,6 +22,9 @@ use super::{
 use crate::auth::{self, Origins};
 use crate::rest;
 
+/// The max delay and expiration in KubeMQ 2.4, in seconds.
+const STRICT_MAX_SECONDS: u64 = 12 * 3600;
+
 /// Validates the raw values and builds the configuration. The machine's host name is the default node name.
 pub(super) fn check(raw: RawConfig, host_name: &str) -> Result<Config, InvalidConfig> {
     let RawConfig { values, mut warnings, mut problems, file, resolver } = raw;
@@ -54,7 +57,8 @@ pub(super) fn check(raw: RawConfig, host_name: &str) -> Result<Config, InvalidCo
             }
         }
     }
-    let checked = Checked { settings };
+    let mut checked = Checked { settings };
+    checked.apply_strict_defaults();
     let security = security::options(&checked, &mut problems);
     warnings.extend(security::warnings(&checked, &security));
     let cluster = cluster::cluster(&checked, &mut problems);
@@ -70,6 +74,19 @@ pub(super) struct Checked {
 }
 
 impl Checked {
+    /// In strict compatibility mode, replaces the defaults that differ from those of KubeMQ 2.4.
+    fn apply_strict_defaults(&mut self) {
+        if self.compatibility_mode(&keys::COMPATIBILITY) != CompatibilityMode::Strict {
+            return;
+        }
+        let differing = [keys::QUEUE_EXPIRATION.name, keys::QUEUE_DELAY.name];
+        for setting in self.settings.iter_mut().filter(|it| it.origin == Origin::Default) {
+            if differing.contains(&setting.key.name) {
+                setting.value = Value::Number(STRICT_MAX_SECONDS);
+            }
+        }
+    }
+
     fn config(self, warnings: Vec<String>, file: Option<String>) -> Config {
         let (mut host, data) = (self.text(&keys::HOST), PathBuf::from(self.text(&keys::DATA)));
         host = node_name(&host);
@@ -337,6 +354,12 @@ mod tests {
         assert!(with(&[("STORE_RETENTION", "a.*: events=none")]).is_err());
         assert_eq!(with(&[("LOG_FORMAT", "JSON")]).unwrap().log.format, LogFormat::Json);
         assert_eq!(with(&[("LOG_LEVEL", "2")]).unwrap().log, with(&[("LOG_LEVEL", "info")]).unwrap().log);
+    }
+
+    #[test]
+    fn strict_compatibility_keeps_the_default_of_twelve_hours() {
+        let queue = with(&[("KUBEMQ_COMPATIBILITY", "strict"), ("QUEUE_MAX_DELAY_SECONDS", "2d")]).unwrap().queue;
+        assert_eq!((queue.max_expiration_seconds, queue.max_delay_seconds), (43_200, 172_800));
     }
 
     #[test]

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use kubemq_cli::client::{MANAGEMENT_PORT_HEADER, PROCESS_HEADER};
 use kubemq_proto::kubemq::{PingResult, QueuesInfoRequest, QueuesInfoResponse};
 use tonic::{Request, Response};
 
-use super::{RpcResult, session, unavailable};
+use super::queues::consumer_session;
+use super::{RpcResult, unavailable};
 use crate::admission::Admission;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
@@ -23,7 +25,15 @@ pub(crate) fn ping(admission: &Arc<Admission>) -> PingResult {
     }
 }
 
+/// Returns the response to a ping over gRPC. It tells the command line where this process's management port is.
+pub(super) fn ping_response(admission: &Arc<Admission>) -> Response<PingResult> {
+    let mut response = Response::new(ping(admission));
+    response.metadata_mut().insert(MANAGEMENT_PORT_HEADER, admission.server_info.management_port.into());
+    response.metadata_mut().insert(PROCESS_HEADER, admission.server_info.started.0.into());
+    response
+}
+
 pub(crate) async fn queues_info(mut request: Request<QueuesInfoRequest>) -> RpcResult<QueuesInfoResponse> {
-    let result = session(&mut request)?.kubemq().queues_info(request.into_inner()).await;
+    let result = consumer_session(&mut request)?.kubemq().queues_info(request.into_inner()).await;
     result.map(Response::new).map_err(unavailable)
 }

@@ -123,7 +123,7 @@ impl Kubemq for Service {
     }
 
     async fn ping(&self, _request: Request<Empty>) -> RpcResult<PingResult> {
-        Ok(Response::new(management::ping(&self.admission)))
+        Ok(management::ping_response(&self.admission))
     }
 
     async fn queues_downstream(

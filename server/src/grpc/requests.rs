@@ -4,11 +4,13 @@ use kubemq_proto::kubemq::{Empty, Request as KubemqRequest, Response as KubemqRe
 use kubemq_proto::strings::Rejection;
 use tonic::{Request, Response};
 
+use super::queues::consumer_session;
 use super::subscription::Frames;
 use super::{RpcResult, Session, session};
 
 pub(crate) async fn send(mut request: Request<KubemqRequest>) -> RpcResult<KubemqResponse> {
-    let session = session(&mut request)?;
+    // The response may be a list of channels, which must fit the client's size limit.
+    let session = consumer_session(&mut request)?;
     Ok(Response::new(session.kubemq().request(request.into_inner()).await?))
 }
 

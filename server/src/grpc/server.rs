@@ -73,6 +73,8 @@ pub struct GrpcOptions {
     pub host: String,
     /// The version reported to clients, which compare it with the versions that they know.
     pub version: String,
+    /// The management port that a ping announces.
+    pub management_port: u16,
 }
 
 impl Default for GrpcOptions {
@@ -84,6 +86,7 @@ impl Default for GrpcOptions {
             connections: Connections::default(),
             host: String::new(),
             version: "2.6.0".to_owned(),
+            management_port: 0,
         }
     }
 }
@@ -130,6 +133,7 @@ pub(crate) fn new_admission(
         version: options.version.clone(),
         started: runtime.clock.wall(),
         started_at: runtime.clock.now(),
+        management_port: options.management_port,
     };
     Admission::new(runtime, security, server_info, options.ingest.clone(), options.durations.clone(), phase)
 }

@@ -9,6 +9,7 @@ use kubemq_proto::kubemq::{
     AckAllQueueMessagesRequest, QueueMessage, QueueMessagesBatchRequest, QueuesInfoRequest,
     ReceiveQueueMessagesRequest, StreamQueueMessagesRequest, StreamQueueMessagesResponse,
 };
+use kubemq_proto::strings::Rejection;
 use kubemq_runtime::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -31,7 +32,12 @@ pub(super) async fn send_batch(
     Admitted(session): Admitted,
     Json(batch): Json<QueueMessagesBatchRequest>,
 ) -> RestResult {
-    Ok(ok(session.kubemq().send_batch(batch).await??))
+    let response = session.kubemq().send_batch(batch).await?.map_err(|rejection| match rejection {
+        // KubeMQ's REST interface has its own text for this.
+        Rejection::EmptyBatch => Rejection::NoMessages,
+        other => other,
+    });
+    Ok(ok(response?))
 }
 
 pub(super) async fn receive(

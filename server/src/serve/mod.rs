@@ -125,7 +125,7 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
     let peers =
         cluster.as_ref().map(|cluster| listen("the cluster", cluster.address, "--set cluster.port")).transpose()?;
     let cluster = cluster.zip(peers.map(|(listener, _)| listener));
-    let grpc_options = grpc_options(&config);
+    let grpc_options = grpc::GrpcOptions { management_port: http_address.port(), ..grpc_options(&config) };
     let addresses = Addresses { grpc: grpc_address, rest: rest_address, http: http_address };
     let listeners = Listeners { http, grpc, rest, addresses };
     let mut process = Process::start(runtime, &security, listeners, grpc_options.clone(), config.rest.options.clone());

@@ -51,3 +51,54 @@ async fn the_first_binding_in_the_readme_stores_an_http_post() {
     let output = run(&server, directory.path(), block).await;
     assert!(output.contains(r#"{"id": 2}"#), "{output}");
 }
+
+/// Returns the pages that have examples.
+fn pages() -> Vec<String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let manual = std::fs::read_dir(root.join("deploy/manual")).unwrap().map(|entry| entry.unwrap().path());
+    let pages = manual.chain(["README.md", "connectors/README.md"].map(|page| root.join(page)));
+    pages.map(|page| std::fs::read_to_string(page).unwrap()).collect()
+}
+
+/// Covers the commands that cannot run here, because they need a cluster or another machine.
+#[tokio::test]
+async fn every_command_in_the_manual_has_valid_flags() {
+    let (server, directory, pages) = (Server::start().await, tempfile::tempdir().unwrap(), pages());
+    let lines = pages.iter().flat_map(|page| examples(page, "sh")).flat_map(str::lines);
+    let lines: Vec<&str> = lines.filter(|line| line.starts_with("kubemq ") && !line.ends_with('\\')).collect();
+    assert!(lines.len() >= 10, "{lines:?}");
+    for line in lines {
+        let command = line.split(['#', '>', '<', '|', '&']).next().unwrap().replace('$', "");
+        run(&server, directory.path(), &format!("{command} --help")).await;
+    }
+}
+
+#[tokio::test]
+async fn every_configuration_in_the_manual_passes_its_check() {
+    let (directory, pages) = (tempfile::tempdir().unwrap(), pages());
+    let file = directory.path().join("example.yaml");
+    let mut checked = 0;
+    for block in pages.iter().flat_map(|page| examples(page, "yaml")) {
+        std::fs::write(&file, block).unwrap();
+        let mut command = Command::new(binary());
+        command.args(["config", "check"]).arg(&file).env("DATABASE_URL", "postgres://shop@127.0.0.1:1/shop");
+        let output = runtime().tasks.spawn_blocking("check", move || command.output().unwrap()).await.unwrap();
+        let lacks_driver = String::from_utf8_lossy(&output.stderr).contains("is not in this build");
+        assert!(output.status.success() || lacks_driver, "{block}{output:?}");
+        checked += 1;
+    }
+    assert!(checked >= 5);
+}
+
+#[tokio::test]
+async fn the_example_policy_allows_the_quick_start() {
+    let policy = examples(include_str!("../../../deploy/manual/security.md"), "json")[0];
+    let environment = [("AUTHORIZATION_ENABLE", "true"), ("AUTHORIZATION_POLICY_DATA", policy)];
+    let environment = environment.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
+    let server = Server::start_with(Options { environment, ..Options::default() }).await;
+    let steps = "kubemq queues send orders 'one espresso' --client-id orders
+        kubemq queues receive orders --client-id orders
+        if kubemq queues send payroll raise --client-id orders; then exit 1; fi";
+    let output = run(&server, tempfile::tempdir().unwrap().path(), steps).await;
+    assert!(output.contains("one espresso"), "{output}");
+}

@@ -40,6 +40,21 @@ fn names(channels: &[Value]) -> Vec<&str> {
 }
 
 #[tokio::test]
+async fn a_list_that_is_too_large_for_the_client_is_cut_and_starts_with_the_exact_match() {
+    let arguments = vec!["--set".to_owned(), "grpc.bodyLimit=4KiB".to_owned()];
+    let server = Server::start_with(kubemq_tests::Options { arguments, ..Default::default() }).await;
+    let client = Client::connect(&server.grpc()).await;
+    for batch in 0..10 {
+        client.fill_with((0..20).map(|number| message(&format!("a-celery-{batch}-{number}"), "x"))).await;
+    }
+    client.fill("celery", ["task"]).await;
+    let listed = list(&client, "queues", &[("channel_search", "celery")]).await;
+    assert!((2..200).contains(&listed.len()) && listed[0]["name"] == "celery", "{listed:?}");
+    let info = client.queues_info("").await;
+    assert!(info.total_queue == 201 && (2..200).contains(&info.queues.len()), "{info:?}");
+}
+
+#[tokio::test]
 async fn c_29_channels_are_listed_by_a_query() {
     let (_server, client) = connected().await;
     client.fill("c-29", ["1"]).await;

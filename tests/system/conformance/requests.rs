@@ -438,8 +438,8 @@ async fn server_reports_deadline_exceeded() {
     let sent_request = request(Command, "grpc-timeout", "b", LONG_TIMEOUT_MS).encode_to_vec();
     let status = unary_with_deadline(&server.grpc(), "/kubemq.kubemq/SendRequest", &sent_request, "300m").await;
     assert_eq!(status.code(), Code::DeadlineExceeded, "{status}");
-    // Such an error would lose messages, so a receive call responds before its deadline.
-    let mut receive = tonic::Request::new(receive_request("grpc-timeout", 1, 60));
+    // Such an error would lose messages, so a receive call that waits as long as its deadline responds before it.
+    let mut receive = tonic::Request::new(receive_request("grpc-timeout", 1, 3));
     receive.set_timeout(Duration::from_secs(3));
     let response =
         client.api.clone().receive_queue_messages(receive).await.expect("a response before the timeout").into_inner();

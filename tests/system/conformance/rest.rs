@@ -173,7 +173,7 @@ async fn s33_to_s40_queues() {
         (Some("b"), vec![false, true, false], &json!(true))
     );
     let none = rest.post("/queue/send_batch", &json!({"BatchID": "b"})).await.rejection();
-    assert_eq!(none.0, 400);
+    assert_eq!(none, (400, "no messages to send".to_owned()));
 
     let receive_body = |max: i32, wait: i32, is_peek: bool| json!({"ClientID": "c", "Channel": queue, "MaxNumberOfMessages": max, "WaitTimeSeconds": wait, "IsPeak": is_peek});
     let texts = |reply: &Value| -> Vec<String> {
@@ -357,6 +357,17 @@ async fn s02_and_s57_starting_and_stopping() {
 }
 
 #[tokio::test]
+async fn is_peek_peeks_and_a_byte_order_mark_is_ignored() {
+    let (_server, rest) = rest().await;
+    let message = json!({"ClientID": "c", "Channel": "q", "Metadata": "1"});
+    rest.call("POST", "/queue/send", &[], &format!("\u{feff}{message}")).await.data();
+    for _ in 0..2 {
+        let peek = json!({"ClientID": "c", "Channel": "q", "MaxNumberOfMessages": 1, "IsPeek": true});
+        assert_eq!(rest.post("/queue/receive", &peek).await.data()["MessagesReceived"], 1);
+    }
+}
+
+#[tokio::test]
 async fn curl_examples_in_the_manual_work() {
     let (_server, rest) = rest().await;
     let page = include_str!("../../../deploy/manual/rest.md");
@@ -368,6 +379,8 @@ async fn curl_examples_in_the_manual_work() {
     assert!(recipes.len() >= 8);
     for recipe in recipes {
         let command = recipe.replace("localhost:9090", &address);
+        // `base64` breaks its output into lines after 57 bytes of input.
+        let command = command.replace("printf hello", &format!("printf {}", "hello".repeat(100)));
         let run = kubemq_tests::wait::runtime().tasks.spawn_blocking("recipe", move || {
             std::process::Command::new("bash")
                 .args(["-c", &format!("curl() {{ command curl --noproxy '*' -sS \"$@\"; }}; {command}")])

@@ -277,7 +277,7 @@ async fn q_03_a_message_has_metadata_or_a_body() {
 #[tokio::test]
 async fn q_04_expiration_has_bounds() {
     let (_server, client) = connected().await;
-    for expiration_seconds in [-1, 43201] {
+    for expiration_seconds in [-1, 366 * 24 * 3600 + 1] {
         let policy = QueueMessagePolicy { expiration_seconds, ..QueueMessagePolicy::default() };
         assert_rejected(&client, message_with("q-04", "body", policy), error_message(133)).await;
     }
@@ -295,10 +295,26 @@ async fn q_05_the_receive_count_has_bounds() {
 #[tokio::test]
 async fn q_06_delay_has_bounds() {
     let (_server, client) = connected().await;
-    for delay_seconds in [-1, 43201] {
+    for delay_seconds in [-1, 366 * 24 * 3600 + 1] {
         let policy = QueueMessagePolicy { delay_seconds, ..QueueMessagePolicy::default() };
         assert_rejected(&client, message_with("q-06", "body", policy), error_message(135)).await;
     }
+}
+
+/// Celery gives its results a TTL of a day, and does not look at the result of a send.
+#[tokio::test]
+async fn a_ttl_of_a_day_is_accepted_and_rejected_sends_are_logged_at_a_bounded_rate() {
+    let (server, client) = connected().await;
+    let with_ttl = |expiration_seconds| {
+        message_with("results", "body", QueueMessagePolicy { expiration_seconds, ..QueueMessagePolicy::default() })
+    };
+    client.fill_with([with_ttl(24 * 3600)]).await;
+    assert!(client.batch(vec![with_ttl(i32::MAX); 100]).await.have_errors);
+    client.send(message("last", "")).await;
+    let log = async || Some(server.log()).filter(|log| log.contains("neither metadata nor a body"));
+    let log = kubemq_tests::wait_until("the last log line", kubemq_tests::wait::WAIT_TIMEOUT, log).await;
+    let lines: Vec<&str> = log.lines().filter(|line| line.contains("queue.maxExpirationSeconds")).collect();
+    assert!(matches!(lines[..], [line] if line.contains(r#""channel":"results""#)), "{log}");
 }
 
 #[tokio::test]

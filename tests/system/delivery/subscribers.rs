@@ -301,3 +301,19 @@ async fn channel_list_counts_stored_and_delivered_events() {
     .await;
     assert_eq!(listed().await["isActive"], true);
 }
+
+#[tokio::test]
+async fn an_ignored_start_position_is_logged_once() {
+    let (server, client) = connected().await;
+    for name in ["first", "first", "first", "last", "last"] {
+        drop(client.read(from_first("resumed", name)).await);
+    }
+    let lines = wait_until("the last log line", WAIT_TIMEOUT, async || {
+        let log = server.log();
+        let lines: Vec<String> =
+            log.lines().filter(|line| line.contains("start position is ignored")).map(str::to_owned).collect();
+        lines.last().is_some_and(|line| line.contains(r#""client":"last""#)).then_some(lines)
+    })
+    .await;
+    assert_eq!(lines.len(), 2, "{lines:?}");
+}

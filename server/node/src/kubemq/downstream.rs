@@ -30,6 +30,7 @@ use kubemq_proto::strings::Rejection;
 use kubemq_runtime::sync::mpsc;
 use kubemq_runtime::{Instant, OnFailure};
 
+use super::queues::check_empty;
 use super::settlement::{self, Settling, empty_response};
 use super::{remote_settlement, validate};
 use crate::session::stream::{Ended, ResponseSender, StreamLatencies};
@@ -242,6 +243,8 @@ enum SettlementResult {
 struct Get {
     consumer: Consumer,
     fetch: Fetch,
+    /// When the wait that the client requested ends.
+    wait_end: Instant,
     response: Response,
     /// Whether the node acknowledges the messages for the client.
     auto_ack: bool,
@@ -357,6 +360,7 @@ impl Downstream {
         let get = Get {
             consumer,
             fetch,
+            wait_end: began + wanted.wait,
             response,
             auto_ack,
             held: None,
@@ -376,6 +380,9 @@ impl Downstream {
     fn begin(&mut self, get: Get) {
         self.taking.push(Box::pin(async move {
             let taken = get.consumer.take(get.fetch).await;
+            if taken.as_ref().is_ok_and(Held::is_settled) {
+                get.consumer.session().finish_cut_wait(get.wait_end).await;
+            }
             (get, taken)
         }));
     }
@@ -390,11 +397,7 @@ impl Downstream {
     /// Handles a Get that has its messages or has timed out.
     fn on_taken(&mut self, mut get: Get, taken: Result<Held, Unavailable>) {
         match taken.and_then(DeliveryBatch::new) {
-            Ok(batch) if batch.messages.is_empty() => {
-                if let Err(error) = get.consumer.check_response_limit() {
-                    get.response = self.error_response(get.response, &error.into());
-                }
-            }
+            Ok(batch) if batch.messages.is_empty() => {}
             Ok(batch) if get.auto_ack && !self.session.caller.response_limit.may_reject(batch.bytes) => {
                 let deadline = self.session.caller.deadline;
                 self.acking.push(Box::pin(async move {
@@ -522,6 +525,12 @@ impl Downstream {
 
     fn build_response(&mut self, mut get: Get) -> (Response, MemoryReservation) {
         self.latencies.gets.observe(self.now().since(get.began));
+        if get.response.messages.is_empty()
+            && !get.response.is_error
+            && let Err(rejection) = check_empty(&self.session, &get.consumer)
+        {
+            get.response = self.error_response(get.response, &rejection);
+        }
         let oversize_watch = OversizeWatch::start(
             &self.session.caller.response_limit,
             get.consumer.client(),

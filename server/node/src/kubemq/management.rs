@@ -69,18 +69,29 @@ impl Api<'_> {
         }
     }
 
-    /// Returns the channels of a kind that match the filter and are visible to `client`, as a JSON array.
+    /// Returns the channels of a kind that match the filter and are visible to `client`, as a JSON array. If they do not
+    /// fit into one response, the list starts with the channel that the filter names exactly, and is cut.
     async fn list(self, client: &str, kind: Kind, filter: &str) -> Result<Bytes, Error> {
         let filter = Filter::new(filter);
         let channels = self.0.channels(client, kind, |name| filter.matches(name)).await?;
         let stored = channels.stored.iter().map(|channel| ListedChannel::stored(kind, channel));
-        let listed: Vec<_> =
+        let mut listed: Vec<_> =
             stored.chain(channels.pubsub.iter().map(|channel| ListedChannel::pubsub(kind, channel))).collect();
         // Serializing strings and numbers cannot fail.
+        let size = |channel: &ListedChannel<'_>| serde_json::to_vec(channel).map_or(0, |json| json.len() + 1);
+        let exact = listed.iter().position(|channel| channel.name == filter.text).unwrap_or(0);
+        let moved = listed.len().min(exact + 1);
+        listed[..moved].rotate_right(moved.min(1));
+        let fitting = self.0.fitting_items(listed.iter().map(size));
+        if fitting == listed.len() {
+            listed[..moved].rotate_left(moved.min(1));
+        }
+        listed.truncate(fitting);
         Ok(serde_json::to_vec(&listed).unwrap_or_else(|_| b"[]".to_vec()).into())
     }
 
-    /// Returns the current and cumulative statistics of queues.
+    /// Returns the current and cumulative statistics of queues. The list is cut if it does not fit into one response;
+    /// the totals still cover all queues.
     ///
     /// # Errors
     ///
@@ -90,13 +101,15 @@ impl Api<'_> {
         let views = self.0.queues((!request.queue_name.is_empty()).then_some(&names)).await?;
         let queues: Vec<QueueInfo> = views.iter().map(|queue| info(queue, self.subscribers(queue))).collect();
         let sum = |count: fn(&QueueInfo) -> i64| queues.iter().map(count).fold(0_i64, i64::saturating_add);
-        let info = QueuesInfo {
+        let mut info = QueuesInfo {
             total_queue: i32::try_from(queues.len()).unwrap_or(i32::MAX),
             sent: sum(|queue| queue.sent),
             delivered: sum(|queue| queue.delivered),
             waiting: sum(|queue| queue.waiting),
             queues,
         };
+        let size = |queue: &QueueInfo| prost::encoding::message::encoded_len(1, queue);
+        info.queues.truncate(self.0.fitting_items(info.queues.iter().map(size)));
         Ok(QueuesInfoResponse { ref_request_id: request.request_id, info: Some(info) })
     }
 

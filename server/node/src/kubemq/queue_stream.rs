@@ -204,7 +204,13 @@ impl QueueStream {
             return self.end(ids, Some(&error.into())).await;
         }
         let fetch = Fetch { max_bytes: u64::MAX, ..consumer.fetch(1, began + wait) };
-        let taken = Box::pin(async move { consumer.take(fetch).await });
+        let taken = Box::pin(async move {
+            let taken = consumer.take(fetch).await;
+            if taken.as_ref().is_ok_and(Held::is_settled) {
+                consumer.session().finish_cut_wait(began + wait).await;
+            }
+            taken
+        });
         self.state = StreamState::Waiting { ids, client_id, visibility, began, taken };
         Ok(())
     }
@@ -222,7 +228,9 @@ impl QueueStream {
             Err(unavailable) => return self.end(ids, Some(&unavailable.into())).await,
         };
         let Some(sequence) = batch.held.unsettled().next() else {
-            return self.end(ids, Some(&Rejection::WaitExpired)).await;
+            let cause =
+                if self.session.is_past_deadline() { Rejection::DeadlineExceeded } else { Rejection::WaitExpired };
+            return self.end(ids, Some(&cause)).await;
         };
         batch.record_traffic(&client_id);
         self.oversize_watch =

@@ -1,5 +1,7 @@
 //! The unary calls on queues: send, receive, peek and ack-all.
 
+use std::time::Duration;
+
 use kubemq_broker::Kind;
 use kubemq_proto::kubemq::{
     AckAllQueueMessagesRequest, AckAllQueueMessagesResponse, QueueMessage, QueueMessagesBatchRequest,
@@ -9,8 +11,14 @@ use kubemq_proto::strings::Rejection;
 use kubemq_proto::{id, stored};
 
 use super::{Api, error_text, validate};
-use crate::session::{DeferredAck, Enqueue, Error, MemoryReservation, Published, Received, Unavailable};
+use crate::session::{
+    Consumer, DeferredAck, Enqueue, Error, MemoryReservation, Published, Received, Session, Unavailable,
+};
 use crate::types::traffic::Side;
+
+/// Callers of a receive often set their deadline to the time that they ask to wait, which is in whole seconds. A wait
+/// that outlasts the deadline by less than this counts as complete.
+const WAIT_TOLERANCE: Duration = Duration::from_millis(500);
 
 impl Api<'_> {
     /// Stores one message.
@@ -87,17 +95,18 @@ impl Api<'_> {
             Err(rejection) => return failed(response, rejection.to_string()),
         };
         let fetch = consumer.fetch(wanted.max, session.after(wanted.wait));
+        let min_end = session.after(wanted.wait.saturating_sub(WAIT_TOLERANCE));
         let received = if request.is_peak { consumer.peek(fetch).await } else { consumer.receive(fetch).await };
         let Received { messages, expired, memory, deferred_ack } = match received {
             Ok(received) => received,
             Err(Error::Unavailable(unavailable)) => return Err(unavailable),
             Err(error) => return failed(response, error_text(error)),
         };
-        if messages.is_empty()
-            && let Err(error) = consumer.check_response_limit()
-        {
-            response.is_error = true;
-            response.error = error_text(error);
+        if messages.is_empty() {
+            session.finish_cut_wait(min_end).await;
+            if let Err(rejection) = check_empty(session, &consumer) {
+                (response.is_error, response.error) = (true, rejection.to_string());
+            }
         }
         response.messages_received = i32::try_from(messages.len()).unwrap_or(i32::MAX);
         response.messages_expired = i32::try_from(expired).unwrap_or(i32::MAX);
@@ -129,6 +138,14 @@ impl Api<'_> {
         self.0.count_rejected(Kind::Queue, Side::Receive);
         Ok(AckAllQueueMessagesResponse { is_error: true, error: rejection.to_string(), ..response })
     }
+}
+
+/// Fails if a result without messages does not mean that the queue was empty for the whole wait.
+pub(super) fn check_empty(session: &Session, consumer: &Consumer) -> Result<(), Rejection> {
+    if session.is_past_deadline() {
+        return Err(Rejection::DeadlineExceeded);
+    }
+    Ok(consumer.check_response_limit()?)
 }
 
 /// Fails if a message was not stored because there is no leader. That ends a unary call, so that clients retry it.

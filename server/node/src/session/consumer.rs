@@ -43,6 +43,12 @@ impl Session {
 }
 
 impl Consumer {
+    /// Returns the session that the consumer belongs to.
+    #[must_use]
+    pub fn session(&self) -> &Session {
+        &self.session
+    }
+
     /// Returns the client id.
     #[must_use]
     pub fn client(&self) -> &str {

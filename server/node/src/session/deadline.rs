@@ -2,10 +2,16 @@
 //!
 //! Callers often set their deadline equal to the time that they ask the node to wait. A response sent at the deadline
 //! never arrives, and any auto-acked messages in it are lost. So the node stops waiting a little before the deadline.
+//!
+//! An empty response tells the caller that nothing came for as long as it asked to wait. If that is not true because of
+//! the deadline, the node holds the response back until the deadline has passed, and then reports an error.
 
 use std::time::Duration;
 
-use kubemq_runtime::Instant;
+use kubemq_runtime::{Clock, Instant};
+
+use super::Session;
+use super::receive::DELIVERY_MARGIN;
 
 /// The safety margin is at most the caller's timeout divided by this number.
 const MAX_MARGIN_DIVISOR: u32 = 8;
@@ -48,6 +54,31 @@ impl Deadline {
     /// little late.
     pub(super) fn allows(self, now: Instant, margin: Duration) -> bool {
         self.0.is_none_or(|given| now <= given.expires_at - margin.min(given.timeout / MAX_MARGIN_DIVISOR) / 2)
+    }
+
+    /// Waits until the deadline has passed, if there is one.
+    pub(super) async fn passed(self, clock: &Clock) {
+        if let Some(expires_at) = self.expires_at() {
+            clock.sleep_until(expires_at).await;
+        }
+    }
+}
+
+impl Session {
+    /// Call this when a wait that was requested until `end` has found nothing. If the caller's deadline cut the wait
+    /// short, waits for the little time that is left until the deadline. Cancel safe.
+    pub async fn finish_cut_wait(&self, end: Instant) {
+        let (deadline, clock) = (self.caller.deadline, &self.runtime().clock);
+        let outlasts = deadline.expires_at().is_some_and(|expires_at| end > expires_at);
+        if outlasts && clock.now() >= deadline.limit_wait(end, DELIVERY_MARGIN) {
+            deadline.passed(clock).await;
+        }
+    }
+
+    /// Returns whether the caller's deadline has passed. An empty result must then be reported as an error.
+    #[must_use]
+    pub fn is_past_deadline(&self) -> bool {
+        self.caller.deadline.expires_at().is_some_and(|expires_at| self.runtime().clock.now() >= expires_at)
     }
 }
 

@@ -10,6 +10,7 @@ use kubemq_proto::id;
 use kubemq_proto::validate::is_deliverable;
 use prost::Message as _;
 
+use super::notices::Rejected;
 use super::{Encoded, Error, Message, Producer, Published, Receipt, Session, Subscriber, validate};
 use crate::pubsub::{self, Pattern};
 use crate::types::access::Action;
@@ -26,6 +27,7 @@ impl Session {
         self.check_event(&event, Kind::Events)?;
         let record = self.event_record(event);
         if !self.is_deliverable(record.encoded_len()) {
+            self.log_rejected_event(Kind::Events, &record, &Error::MessageTooLarge);
             return Ok(Published { id: record.event_id, result: Err(Error::MessageTooLarge) });
         }
         let published = Published { id: record.event_id.clone(), result: Ok(Receipt::default()) };
@@ -75,7 +77,16 @@ impl Session {
     pub(super) fn check_event(&self, event: &Message, kind: Kind) -> Result<(), Error> {
         validate::event(event)
             .and_then(|()| self.check(&event.client, kind, &event.channel, Action::Write))
-            .inspect_err(|_| self.count_rejected(kind, Side::Send))
+            .inspect_err(|error| {
+                let Message { channel, client, id, .. } = event;
+                self.gateway.0.notices.rejected_send(kind, &Rejected { channel, client, id }, error);
+                self.count_rejected(kind, Side::Send);
+            })
+    }
+
+    pub(super) fn log_rejected_event(&self, kind: Kind, record: &EventRecord, error: &Error) {
+        let rejected = Rejected { channel: &record.channel, client: &record.client_id, id: &record.event_id };
+        self.gateway.0.notices.rejected_send(kind, &rejected, error);
     }
 
     /// Returns the record of an event, with a generated id if it has none.

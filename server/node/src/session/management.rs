@@ -8,6 +8,7 @@ use kubemq_broker::{Channel, ChannelId, Kind, Name, Operation, State, Totals};
 use kubemq_proto::validate::has_empty_token;
 
 use super::lag::{Lag, lags};
+use super::receive::RESPONSE_OVERHEAD_BYTES;
 use super::{Error, Session, Unavailable, validate};
 use crate::pubsub::{ChannelCounters, OTHERS, Pattern, PubSub};
 use crate::types::access::Action;
@@ -133,6 +134,18 @@ impl Session {
             PubSubChannel { name, counters, is_active }
         });
         Ok(Channels { stored, pubsub: pubsub.collect() })
+    }
+
+    /// Given the encoded sizes of the items of a list, returns how many of them fit into one response to the caller.
+    pub fn fitting_items(&self, sizes: impl ExactSizeIterator<Item = usize>) -> usize {
+        let max_message_bytes = self.limits().max_message_bytes as u64;
+        let largest = max_message_bytes - RESPONSE_OVERHEAD_BYTES.min(max_message_bytes / 2);
+        let (mut space, all) = (largest.min(self.caller.response_limit.safe_bytes()), sizes.len());
+        let fitting = sizes.map_while(|size| space.checked_sub(size as u64).map(|left| space = left)).count();
+        if fitting < all {
+            self.gateway.0.notices.cut_list(all, fitting);
+        }
+        fitting
     }
 
     /// Returns all channels of a kind in the replicated state, sorted by name.

@@ -15,6 +15,7 @@ mod events;
 mod held;
 pub mod lag;
 mod management;
+mod notices;
 mod producer;
 pub mod publishing;
 mod receive;
@@ -61,6 +62,7 @@ pub use error::Error;
 pub use events::Subscription;
 pub use held::{Delivery, Destination, Held};
 pub use management::{ChannelView, Channels, PubSubChannel};
+use notices::Notices;
 pub use producer::{Producer, Published, Receipt};
 pub use receive::{DeliveryBatch, Received};
 pub use relay::Relay;
@@ -77,6 +79,7 @@ pub struct Gateway(Arc<GatewayInner>);
 struct GatewayInner {
     replica: Replica,
     counters: GatewayCounters,
+    notices: Notices,
     pubsub: PubSub,
     limits: QueueLimits,
     response_budget: ResponseBudget,
@@ -100,6 +103,7 @@ impl Gateway {
         let Settings { limits, subscriptions, compatibility } = settings;
         let response_budget = ResponseBudget::new(limits.response_budget_bytes);
         Self(Arc::new(GatewayInner {
+            notices: Notices::new(replica.runtime().clock.clone()),
             replica,
             counters: GatewayCounters::default(),
             pubsub,

@@ -8,6 +8,7 @@ use kubemq_proto::{frame, id, stored};
 use kubemq_raft::ClockOffset;
 use prost::Message as _;
 
+use super::notices::Rejected;
 use super::{Enqueue, Error, Gateway, Message, Session, Unavailable, validate};
 use crate::pubsub::Publisher;
 use crate::types::codec::{EventRecord, QueueRecord};
@@ -103,12 +104,16 @@ impl<'a> Producer<'a> {
             message.message.id = id::nuid(&session.runtime().random);
         }
         if let Err(error) = session.may_send(&message).and_then(|()| validate::queue_message(&message, limits)) {
+            let Message { channel, client, id, .. } = &message.message;
+            session.gateway.0.notices.rejected_send(Kind::Queue, &Rejected { channel, client, id }, &error);
             return Err((message.message.id, error));
         }
         let ignored_bytes = message.ignored_bytes;
         let mut record = QueueRecord::from(message);
         let storable = validate::storable_message(&record.channel, record.encoded_len() + ignored_bytes, limits);
         if let Some(error) = storable.err().or_else(|| no_space.cloned()) {
+            let rejected = Rejected { channel: &record.channel, client: &record.client_id, id: &record.message_id };
+            session.gateway.0.notices.rejected_send(Kind::Queue, &rejected, &error);
             return Err((record.message_id, error));
         }
         let Ok(name) = Name::from_bytes(Bytes::from(stored::prepare(&mut record, limits))) else {
@@ -146,6 +151,7 @@ impl<'a> Producer<'a> {
             Ok(name) => name,
             Err(error) => {
                 self.session.count_rejected(Kind::EventsStore, Side::Send);
+                self.session.log_rejected_event(Kind::EventsStore, &record, &error);
                 return self.reject(record.event_id, error);
             }
         };
@@ -169,6 +175,8 @@ impl<'a> Producer<'a> {
         let record = session.event_record(event);
         if session.is_deliverable(record.encoded_len()) {
             self.publisher.get_or_insert_with(|| session.gateway.pubsub().publisher()).send(record);
+        } else {
+            session.log_rejected_event(Kind::Events, &record, &Error::MessageTooLarge);
         }
         false
     }
@@ -224,7 +232,9 @@ impl Batch {
                 Some(outcome) => receipt(outcome, waiting.expiration, offset),
                 None => Err(without_outcome.clone()),
             };
-            if published.result.is_err() {
+            if let Err(error) = &published.result {
+                let rejected = Rejected { id: &published.id, ..Rejected::default() };
+                gateway.0.notices.rejected_send(waiting.kind, &rejected, error);
                 gateway.counters().count_rejected(waiting.kind, Side::Send, 1);
             }
         }

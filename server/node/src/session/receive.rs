@@ -129,13 +129,20 @@ impl<M: From<Dequeued>> DeliveryBatch<M> {
         row.add(self.messages.len() as u64, self.bytes, gateway.runtime().clock.wall());
     }
 
-    /// Auto-acks all messages and returns those to send to `client`. The list is empty if they would arrive after the
-    /// `deadline`. Returns `None` if the leader was lost first; the messages then stay in the queue for the next leader
-    /// to deliver. Dropping the future before its first poll releases them.
+    /// Auto-acks all messages and returns those to send to `client`. If they would arrive after the `deadline`, they
+    /// stay in the queue, and an empty list is returned once it has passed. Returns `None` if the leader was lost
+    /// first; the messages then stay in the queue for the next leader to deliver.
+    ///
+    /// Dropping the future before its first poll releases them.
     pub async fn auto_ack(mut self, client: &str, deadline: Deadline) -> Option<(Vec<M>, MemoryReservation)> {
         let clock = self.held.gateway().runtime().clock.clone();
         let now = clock.now();
-        if self.held.is_settled() || !deadline.allows(now, DELIVERY_MARGIN) {
+        if self.held.is_settled() {
+            return Some(Default::default());
+        }
+        if !deadline.allows(now, DELIVERY_MARGIN) {
+            drop(self);
+            deadline.passed(&clock).await;
             return Some(Default::default());
         }
         let ack_deadline = deadline.latest_response(now + LEADER_TIMEOUT, DELIVERY_MARGIN);

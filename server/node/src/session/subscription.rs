@@ -85,9 +85,9 @@ impl Session {
         let exclusive = gateway.lock_client(subscribe).await?;
         let announced = gateway.announce(&key).await.ok_or(Error::AlreadySubscribed)?;
         let start = gateway.start(&key, position).await?;
-        if gateway.saved_offset(&key).is_none()
-            && let Some(error) = gateway.no_space_error()
-        {
+        if let Some(offset) = gateway.saved_offset(&key) {
+            gateway.0.notices.resumed(subscribe, offset);
+        } else if let Some(error) = gateway.no_space_error() {
             return Err(error);
         }
         let open = Operation::OpenCursor { channel: name, subscriber: key.subscriber.clone(), start }.to_bytes();

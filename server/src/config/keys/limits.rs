@@ -38,8 +38,8 @@ keys! {
         aliases: &[],
         env: &["QUEUE_MAX_EXPIRATION_SECONDS"],
         kind: Kind::Number { min: 0, max: I32_MAX, unit: "seconds" },
-        default: "43200",
-        doc: "The maximum expiration (TTL) of a message.",
+        default: "366d",
+        doc: "The maximum expiration (TTL) of a message. With `compatibility: strict`, the default is 12h.",
         since: "0.1",
     }
 
@@ -48,8 +48,8 @@ keys! {
         aliases: &[],
         env: &["QUEUE_MAX_DELAY_SECONDS"],
         kind: Kind::Number { min: 0, max: I32_MAX, unit: "seconds" },
-        default: "43200",
-        doc: "The maximum delay of a message.",
+        default: "366d",
+        doc: "The maximum delay of a message. With `compatibility: strict`, the default is 12h.",
         since: "0.1",
     }
 

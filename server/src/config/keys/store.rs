@@ -172,8 +172,9 @@ keys! {
         kind: Kind::Word(&["lenient", "strict"]),
         default: "lenient",
         doc: "By default (lenient), this broker departs from KubeMQ 2.4 where that protects messages or helps users. \
-             strict, meant for comparison, restores the behavior of KubeMQ 2.4: a dead-lettered message keeps its \
-             remaining TTL, a consumer's broken connection does not count as a delivery of its unacknowledged \
+             strict, meant for comparison, restores the behavior of KubeMQ 2.4: delays and TTLs are at most 12 hours \
+             by default, a dead-lettered message keeps its remaining TTL, \
+             a consumer's broken connection does not count as a delivery of its unacknowledged \
              messages, a queue that has ever been read reports one subscriber, and a client that reads an events \
              store channel without a group is rejected if it subscribes to that channel again.",
         since: "0.2",

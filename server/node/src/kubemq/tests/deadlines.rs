@@ -22,8 +22,9 @@ fn session_with_deadline(gateway: &Gateway, timeout: Duration) -> Session {
     gateway.session(Caller { deadline, ..Caller::default() })
 }
 
-/// Returns how many messages a receive returns that would wait for an hour but has a deadline of `timeout`.
-async fn receive(gateway: &Gateway, timeout: Duration) -> usize {
+/// Returns the number of messages, or the error, of a receive that would wait for an hour but has a deadline of
+/// `timeout`.
+async fn receive(gateway: &Gateway, timeout: Duration) -> Result<usize, String> {
     let request = ReceiveQueueMessagesRequest {
         client_id: "c".to_owned(),
         channel: "q".to_owned(),
@@ -31,17 +32,18 @@ async fn receive(gateway: &Gateway, timeout: Duration) -> usize {
         wait_time_seconds: HOUR,
         ..ReceiveQueueMessagesRequest::default()
     };
-    session_with_deadline(gateway, timeout).kubemq().receive(request).await.unwrap().0.messages.len()
+    let (response, ..) = session_with_deadline(gateway, timeout).kubemq().receive(request).await.unwrap();
+    if response.is_error { Err(response.error) } else { Ok(response.messages.len()) }
 }
 
-/// The same for an auto-ack Get on a stream.
-async fn get(gateway: &Gateway, timeout: Duration) -> usize {
+/// The same for an auto-ack Get on a stream, with a wait in milliseconds.
+async fn get(gateway: &Gateway, timeout: Duration, wait_timeout: i32) -> Result<usize, String> {
     let request = QueuesDownstreamRequest {
         client_id: "c".to_owned(),
         channel: "q".to_owned(),
         request_type_data: 1,
         max_items: 10,
-        wait_timeout: HOUR * 1000,
+        wait_timeout,
         auto_ack: true,
         ..QueuesDownstreamRequest::default()
     };
@@ -50,7 +52,8 @@ async fn get(gateway: &Gateway, timeout: Duration) -> usize {
     let session = session_with_deadline(gateway, timeout);
     let served = downstream::serve(&session, requests, sender, std::sync::Arc::default()).await;
     assert_eq!(served, Ok(Ended::Finished));
-    responses.recv().await.unwrap().0.messages.len()
+    let (response, _) = responses.recv().await.unwrap();
+    if response.is_error { Err(response.error) } else { Ok(response.messages.len()) }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,11 +65,23 @@ async fn messages_arrive_before_the_deadline_or_stay_in_the_queue() {
         let (client_id, channel) = ("c".to_owned(), "q".to_owned());
         let message = QueueMessage { client_id, channel, body: "x".into(), ..QueueMessage::default() };
         assert!(!node.session().kubemq().send(message).await.unwrap().is_error);
-        assert_eq!(receive(gateway, Duration::ZERO).await, 0, "the message would arrive after the deadline");
-        assert_eq!(get(gateway, Duration::ZERO).await, 0, "the message would arrive after the deadline");
-        let taken = if round == 0 { receive(gateway, second).await } else { get(gateway, second).await };
-        assert_eq!(taken, 1);
+        let too_late = Err(Rejection::DeadlineExceeded.to_string());
+        assert_eq!(receive(gateway, Duration::ZERO).await, too_late, "the queue is not empty");
+        assert_eq!(get(gateway, Duration::ZERO, 0).await, too_late, "the queue is not empty");
+        let taken = if round == 0 { receive(gateway, second).await } else { get(gateway, second, HOUR * 1000).await };
+        assert_eq!(taken, Ok(1));
     }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wait_that_outlasts_the_deadline_is_an_error() {
+    let node = start(&MemoryDisk::default()).await;
+    let (gateway, timeout) = (node.gateway(), Duration::from_millis(200));
+    let too_late = Err(Rejection::DeadlineExceeded.to_string());
+    assert_eq!(receive(gateway, timeout).await, too_late);
+    assert_eq!(get(gateway, timeout, HOUR * 1000).await, too_late);
+    assert_eq!(get(gateway, Duration::from_secs(3600), 1).await, Ok(0));
     node.stop().await;
 }
 

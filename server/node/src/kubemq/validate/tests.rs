@@ -155,14 +155,14 @@ fn sends_report_the_first_error() {
             Err(Rejection::EmptyMessage),
         ),
         (with_policy(|policy| policy.expiration_seconds = -1), Err(Rejection::Expiration)),
-        (with_policy(|policy| policy.expiration_seconds = 43_201), Err(Rejection::Expiration)),
-        (with_policy(|policy| policy.expiration_seconds = 43_200), Ok(())),
+        (with_policy(|policy| policy.expiration_seconds = 31_622_401), Err(Rejection::Expiration)),
+        (with_policy(|policy| policy.expiration_seconds = 31_622_400), Ok(())),
         (with_policy(|policy| policy.max_receive_count = -1), Err(Rejection::ReceiveCount)),
         (with_policy(|policy| policy.max_receive_count = 1025), Err(Rejection::ReceiveCount)),
         (with_policy(|policy| policy.max_receive_count = 1024), Ok(())),
         (with_policy(|policy| policy.delay_seconds = -1), Err(Rejection::Delay)),
-        (with_policy(|policy| policy.delay_seconds = 43_201), Err(Rejection::Delay)),
-        (with_policy(|policy| policy.delay_seconds = 43_200), Ok(())),
+        (with_policy(|policy| policy.delay_seconds = 31_622_401), Err(Rejection::Delay)),
+        (with_policy(|policy| policy.delay_seconds = 31_622_400), Ok(())),
         (
             with_policy(|policy| {
                 policy.expiration_seconds = -1;

@@ -1,0 +1,112 @@
+//! Logs, at a bounded rate, what clients are likely to miss: many ignore the result of a send, and none learns that its
+//! start position was ignored or that a list was cut.
+
+use std::collections::BTreeSet;
+use std::mem::{Discriminant, discriminant};
+use std::time::Duration;
+
+use kubemq_broker::Kind;
+use kubemq_proto::validate::MAX_NAME_BYTES;
+use kubemq_runtime::{Clock, Instant};
+use parking_lot::Mutex;
+
+use super::{Error, Subscriber};
+
+/// The min time between two log lines on the same subject.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How many subscribers are remembered as having resumed. Beyond it, all are forgotten and may be logged again.
+const MAX_RESUMED_SUBSCRIBERS: usize = 4096;
+
+/// The notices of one gateway.
+pub(crate) struct Notices {
+    clock: Clock,
+    /// Each subject with the time of its last line, and the number of occurrences since.
+    subjects: Mutex<Vec<(Subject, Instant, u64)>>,
+    /// The channel, group and client of each subscriber that was logged as resuming.
+    resumed: Mutex<BTreeSet<[String; 3]>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Subject {
+    RejectedSend(Discriminant<Error>),
+    CutList,
+}
+
+/// What is known about a rejected message. Parts that are no longer at hand are empty.
+#[derive(Default)]
+pub(super) struct Rejected<'a> {
+    pub(super) channel: &'a str,
+    pub(super) client: &'a str,
+    pub(super) id: &'a str,
+}
+
+impl Notices {
+    pub(super) fn new(clock: Clock) -> Self {
+        Self { clock, subjects: Mutex::default(), resumed: Mutex::default() }
+    }
+
+    /// Logs a rejected send. `count` in the line includes those that were not logged since the previous line.
+    pub(super) fn rejected_send(&self, kind: Kind, message: &Rejected<'_>, error: &Error) {
+        let setting = match error {
+            // Denials have their own log line, and these messages may have been stored.
+            Error::AccessDenied | Error::Unconfirmed => return,
+            Error::Expiration => Some("queue.maxExpirationSeconds"),
+            Error::Delay => Some("queue.maxDelaySeconds"),
+            Error::ReceiveCount => Some("queue.maxReceiveCount"),
+            Error::MessageTooLarge => Some("grpc.bodyLimit"),
+            Error::TooManyChannels => Some("store.maxQueues"),
+            _ => None,
+        };
+        let Some(count) = self.count_to_log(Subject::RejectedSend(discriminant(error))) else { return };
+        let [channel, client, message_id] = [message.channel, message.client, message.id].map(shortened);
+        tracing::warn!(pattern = kind.name(), channel, client, message_id, setting, count, %error, "rejected a send");
+    }
+
+    /// Logs that a list of channels did not fit into its response.
+    pub(crate) fn cut_list(&self, channels: usize, listed: usize) {
+        if self.count_to_log(Subject::CutList).is_some() {
+            tracing::info!(channels, listed, "cut a channel list to the client's response size limit; use a filter");
+        }
+    }
+
+    /// Logs, once for each subscriber, that it resumes at its saved offset.
+    pub(super) fn resumed(&self, Subscriber { client, channel, group, .. }: &Subscriber, offset: u64) {
+        let mut resumed = self.resumed.lock();
+        let key = [channel.clone(), group.clone(), if group.is_empty() { client.clone() } else { String::new() }];
+        if resumed.contains(&key) {
+            return;
+        }
+        if resumed.len() >= MAX_RESUMED_SUBSCRIBERS {
+            resumed.clear();
+        }
+        resumed.insert(key);
+        drop(resumed);
+        tracing::info!(
+            channel,
+            client,
+            group,
+            offset,
+            "the subscriber resumes at its saved offset, and its start position is ignored; to replay, use a new \
+             client id or group"
+        );
+    }
+
+    /// Records an occurrence. If a line is due, returns the number of occurrences since the last one.
+    fn count_to_log(&self, subject: Subject) -> Option<u64> {
+        let (mut subjects, now) = (self.subjects.lock(), self.clock.now());
+        let Some((_, logged_at, count)) = subjects.iter_mut().find(|(other, ..)| *other == subject) else {
+            subjects.push((subject, now, 0));
+            return Some(1);
+        };
+        *count += 1;
+        (now.since(*logged_at) >= LOG_INTERVAL).then(|| {
+            *logged_at = now;
+            std::mem::take(count)
+        })
+    }
+}
+
+/// Returns the start of a name that has not been validated, or `None` if it is empty.
+fn shortened(name: &str) -> Option<&str> {
+    Some(&name[..name.floor_char_boundary(MAX_NAME_BYTES)]).filter(|name| !name.is_empty())
+}
