@@ -24,6 +24,7 @@ use crate::Error;
 use crate::fs::Disk;
 
 pub(crate) mod files;
+mod reserve;
 
 /// The max size of a chunk, which is the unit that must fit in memory.
 pub const MAX_CHUNK_BYTES: usize = 64 * 1024 * 1024;
@@ -114,6 +115,18 @@ impl Snapshots {
     pub async fn begin(&self, meta: Bytes) -> Result<SnapshotWriter, Error> {
         let files = self.files.clone();
         let writer = self.thread.run(async move { files.begin(meta).await }).await??;
+        Ok(SnapshotWriter { writer: Some(writer), thread: self.thread.clone() })
+    }
+
+    /// Like [`Self::begin`], for a snapshot that allows log segments to be reclaimed. Only such a snapshot may use the
+    /// last of the reserved space, because the segments' space replaces it.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::begin`].
+    pub async fn begin_reclaiming(&self, meta: Bytes) -> Result<SnapshotWriter, Error> {
+        let files = self.files.clone();
+        let writer = self.thread.run(async move { files.begin_reclaiming(meta).await }).await??;
         Ok(SnapshotWriter { writer: Some(writer), thread: self.thread.clone() })
     }
 

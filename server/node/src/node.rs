@@ -605,6 +605,44 @@ pub(crate) mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn a_full_disk_is_reclaimed_after_another_process_took_what_a_snapshot_released() {
+        fn fill(disk: &MemoryDisk) {
+            const CAPACITY: u64 = 1 << 40;
+            // Measure a copy, so that the node never sees free space.
+            let copy = disk.copy();
+            copy.set_capacity(CAPACITY);
+            let free = futures_util::FutureExt::now_or_never(copy.free_space(std::path::Path::new("/data")));
+            disk.set_capacity(CAPACITY - free.unwrap().unwrap());
+        }
+        let disk = MemoryDisk::default();
+        let mut options = options();
+        options.log.segment_bytes = 1 << 20;
+        let node = start_with(options, &disk).await;
+        for _ in 0..16 {
+            assert!(!node.session().kubemq().send(message(&"x".repeat(256 << 10))).await.unwrap().is_error);
+        }
+        node.raft().snapshot().await.unwrap();
+        assert!(!node.session().kubemq().send(message("x")).await.unwrap().is_error);
+        // This snapshot frees nothing, and every byte that it releases is taken at once.
+        disk.observe(Arc::new(|_, disk: &MemoryDisk| fill(disk)));
+        node.raft().snapshot().await.unwrap();
+        disk.observe(Arc::new(|_, _: &MemoryDisk| {}));
+
+        let segments = node.log().segments().len();
+        let mut stored = 17;
+        while stored > 0 {
+            let mut held = take(&node, "q", stored, Duration::from_secs(5)).await;
+            let sequences: Vec<u64> = held.unsettled().collect();
+            assert!(!sequences.is_empty(), "{stored} messages are missing");
+            held.ack(&sequences).await.unwrap();
+            stored -= sequences.len();
+        }
+        node.raft().snapshot().await.unwrap();
+        assert!(node.log().segments().len() < segments, "{:?}", node.log().segments());
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_dropped_poll_releases_its_messages() {
         let node = start(&MemoryDisk::default()).await;
         let session = node.session();

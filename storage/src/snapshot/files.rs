@@ -3,9 +3,6 @@
 //! A file consists of a header with the caller's metadata, the chunks, and a trailer. Each has its own checksum, and a
 //! chunk's checksum covers its number, so a file with a missing, repeated or reordered chunk fails verification.
 //!
-//! Space on a full disk can be reclaimed only after a snapshot. Space for the next snapshot is therefore reserved in a
-//! file, which that snapshot then overwrites.
-//!
 //! The functions here do blocking disk I/O, so they may be called only on a dedicated thread.
 
 use std::collections::BTreeSet;
@@ -17,6 +14,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kubemq_runtime::chain;
 use parking_lot::Mutex;
 
+use super::reserve::{Reserve, Reserves, TakenReserve};
 use super::{MAX_CHUNK_BYTES, MAX_META_BYTES, SnapshotFile};
 use crate::Error;
 use crate::fs::{Disk, File};
@@ -42,12 +40,6 @@ const READ_BYTES: usize = 1024 * 1024;
 
 const SUFFIX: &str = ".snapshot";
 const TEMPORARY_SUFFIX: &str = ".temporary";
-/// The name of the file that reserves space, and its name while it is being created.
-const RESERVE_FILE: &str = "room.free";
-const RESERVE_TEMPORARY_FILE: &str = "room.temporary";
-/// Bytes that are reserved in addition to the size of the last snapshot. Whatever the next snapshot does not use is
-/// available for log compaction until space is reserved again.
-const EXTRA_RESERVE_BYTES: u64 = 4 << 20;
 
 impl SnapshotFile {
     fn new(number: u64) -> Self {
@@ -67,6 +59,7 @@ pub(super) struct Files(Arc<FilesInner>);
 struct FilesInner {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
+    reserves: Reserves,
     state: Mutex<Directory>,
 }
 
@@ -79,8 +72,6 @@ struct Directory {
     next_temporary: u64,
     /// The size of the newest snapshot.
     newest_bytes: u64,
-    /// Bytes reserved for the next snapshot.
-    reserved_bytes: u64,
 }
 
 impl Files {
@@ -88,15 +79,12 @@ impl Files {
     pub(super) async fn open(disk: Arc<dyn Disk>, dir: PathBuf) -> Result<Self, Error> {
         disk.create_dir_all(&dir).await?;
         let files = Self::list(disk, dir).await?;
-        let FilesInner { disk, dir, state } = &*files.0;
-        for name in disk.list(dir).await? {
-            if name.ends_with(TEMPORARY_SUFFIX) {
-                disk.remove(&dir.join(name)).await?;
-            } else if name == RESERVE_FILE {
-                let bytes = disk.open(&dir.join(name)).await?.len().await?;
-                state.lock().reserved_bytes = bytes;
-            }
+        let FilesInner { disk, dir, reserves, state } = &*files.0;
+        let names = disk.list(dir).await?;
+        for name in names.iter().filter(|name| name.ends_with(TEMPORARY_SUFFIX)) {
+            disk.remove(&dir.join(name)).await?;
         }
+        reserves.load(&names).await?;
         let newest = files.files().pop();
         if let Some(newest) = newest {
             let bytes = disk.open(&dir.join(newest.name)).await?.len().await?;
@@ -115,8 +103,9 @@ impl Files {
         files.sort_by_key(|file| file.number);
         let next_number = files.last().map_or(1, |file| file.number + 1);
         let corrupt = BTreeSet::new();
-        let state = Directory { files, corrupt, next_number, next_temporary: 1, newest_bytes: 0, reserved_bytes: 0 };
-        Ok(Self(Arc::new(FilesInner { disk, dir, state: Mutex::new(state) })))
+        let state = Directory { files, corrupt, next_number, next_temporary: 1, newest_bytes: 0 };
+        let reserves = Reserves::new(Arc::clone(&disk), dir.clone());
+        Ok(Self(Arc::new(FilesInner { disk, dir, reserves, state: Mutex::new(state) })))
     }
 
     /// Returns the complete files, oldest first, whether verified or not.
@@ -128,6 +117,15 @@ impl Files {
     /// Starts writing a snapshot chunk by chunk. If the writer is dropped unfinished, it leaves a temporary file that
     /// the next open removes; [`Writer::abandon`] removes it immediately.
     pub(super) async fn begin(&self, meta: Bytes) -> Result<Writer, Error> {
+        self.begin_in(Reserve::Normal, meta).await
+    }
+
+    /// Like [`Self::begin`], but uses the last-resort reserve if the normal one is missing or smaller.
+    pub(super) async fn begin_reclaiming(&self, meta: Bytes) -> Result<Writer, Error> {
+        self.begin_in(self.0.reserves.largest(), meta).await
+    }
+
+    async fn begin_in(&self, reserve: Reserve, meta: Bytes) -> Result<Writer, Error> {
         if meta.len() > MAX_META_BYTES {
             return Err(Error::Rejected { reason: "the snapshot's metadata exceeds the size limit" });
         }
@@ -137,7 +135,7 @@ impl Files {
             state.next_temporary - 1
         };
         let path = self.0.dir.join(format!("{number}{TEMPORARY_SUFFIX}"));
-        let file = self.create_from_reserve(&path).await?;
+        let (file, reserve) = self.0.reserves.take(reserve, &path).await?;
         let mut header = BytesMut::with_capacity(HEADER_BYTES);
         header.put_slice(&MAGIC);
         header.put_u32_le(FORMAT_VERSION);
@@ -148,6 +146,7 @@ impl Files {
             files: self.clone(),
             file,
             path,
+            reserve,
             offset: 0,
             buffers: Vec::new(),
             buffered_bytes: 0,
@@ -160,45 +159,10 @@ impl Files {
         Ok(writer)
     }
 
-    /// Creates the file at `path`, using the reserved space if there is any.
-    async fn create_from_reserve(&self, path: &Path) -> Result<Arc<dyn File>, Error> {
-        let FilesInner { disk, dir, state } = &*self.0;
-        state.lock().reserved_bytes = 0;
-        match disk.rename(&dir.join(RESERVE_FILE), path).await {
-            Ok(()) => {
-                // Sync the rename, or a power loss could leave the file with both names.
-                disk.sync_dir(dir).await?;
-                disk.open(path).await
-            }
-            Err(error) if error.is_missing() => disk.create(path).await,
-            Err(error) => Err(error),
-        }
-    }
-
     /// Reserves space for the next snapshot, or as much of it as the disk has.
     pub(super) async fn reserve_space(&self) -> Result<(), Error> {
-        let FilesInner { disk, dir, state } = &*self.0;
-        let (reserved, mut wanted) = {
-            let state = state.lock();
-            (state.reserved_bytes, EXTRA_RESERVE_BYTES + state.newest_bytes + state.newest_bytes / 4)
-        };
-        let temporary = dir.join(RESERVE_TEMPORARY_FILE);
-        // Replace the existing reservation only with a larger one.
-        while wanted > reserved {
-            let reserving = async {
-                disk.create(&temporary).await?.allocate(wanted).await?;
-                state.lock().reserved_bytes = wanted;
-                disk.rename(&temporary, &dir.join(RESERVE_FILE)).await
-            };
-            let Err(error) = reserving.await else { return Ok(()) };
-            // The file may not exist.
-            disk.remove(&temporary).await.ok();
-            if !error.is_disk_full() {
-                return Err(error);
-            }
-            wanted /= 2;
-        }
-        Ok(())
+        let newest_bytes = self.0.state.lock().newest_bytes;
+        self.0.reserves.refill(newest_bytes).await
     }
 
     /// Opens a snapshot so that it can be read now or later, even after newer ones have replaced it.
@@ -249,6 +213,8 @@ pub(super) struct Writer {
     files: Files,
     file: Arc<dyn File>,
     path: PathBuf,
+    /// The reserve that the file was made from.
+    reserve: Option<TakenReserve>,
     offset: u64,
     buffers: Vec<Bytes>,
     buffered_bytes: usize,
@@ -297,8 +263,13 @@ impl Writer {
         self.file.sync_data().await
     }
 
-    /// Removes the unfinished snapshot.
+    /// Removes the unfinished snapshot, and keeps its space reserved if it was before.
     pub(super) async fn abandon(self) {
+        if let Some(reserve) = self.reserve
+            && matches!(self.files.0.reserves.put_back(reserve, &*self.file, &self.path).await, Ok(true))
+        {
+            return;
+        }
         // If it cannot be removed now, the next open removes it.
         self.files.0.disk.remove(&self.path).await.ok();
     }

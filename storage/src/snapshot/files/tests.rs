@@ -122,6 +122,51 @@ fn reserved_space_allows_repeated_snapshots_on_a_full_disk() {
     }
 }
 
+/// Writes a snapshot that allows segments to be reclaimed.
+async fn write_reclaiming(files: &Files, number: u64) -> Result<SnapshotFile, Error> {
+    let mut writer = files.begin_reclaiming(meta(number)).await?;
+    for chunk in chunks(number) {
+        writer.push(chunk).await?;
+    }
+    writer.finish().await
+}
+
+fn reserve_files(disk: &MemoryDisk) -> Vec<String> {
+    run_now(disk.list(&dir())).unwrap().into_iter().filter(|name| name.ends_with(".free")).collect()
+}
+
+#[test]
+fn the_last_resort_reserve_is_kept_for_reclaiming_and_refilled_first() {
+    let disk = MemoryDisk::new();
+    let snapshots = open(&disk);
+    run_now(snapshots.reserve_space()).unwrap();
+    run_now(write_reclaiming(&snapshots, 1)).unwrap();
+    assert_eq!(reserve_files(&disk), ["last-resort.free"], "the normal reserve is used first");
+    // Another process takes what the snapshot released.
+    fill(&disk);
+    run_now(snapshots.reserve_space()).unwrap();
+    assert!(run_now(write(&snapshots, meta(2), chunks(2))).unwrap_err().is_disk_full());
+
+    let snapshots = open(&disk);
+    run_now(write_reclaiming(&snapshots, 3)).unwrap();
+    assert_eq!(run_now(newest(&snapshots)).unwrap().unwrap().chunks, chunks(3));
+    run_now(snapshots.reserve_space()).unwrap();
+    fill(&disk);
+    assert_eq!(snapshots.0.reserves.largest(), Reserve::LastResort);
+}
+
+#[test]
+fn a_snapshot_that_does_not_fit_leaves_the_space_reserved() {
+    let disk = MemoryDisk::new();
+    let snapshots = open(&disk);
+    run_now(snapshots.reserve_space()).unwrap();
+    fill(&disk);
+    assert!(run_now(write(&snapshots, meta(1), (1..=4).flat_map(chunks))).unwrap_err().is_disk_full());
+    fill(&disk);
+    run_now(write(&snapshots, meta(2), chunks(2))).unwrap();
+    assert_eq!(run_now(newest(&snapshots)).unwrap().unwrap().chunks, chunks(2));
+}
+
 #[test]
 fn an_empty_snapshot_is_valid() {
     let snapshots = open(&MemoryDisk::new());
