@@ -8,6 +8,7 @@ mod disk_speed;
 mod export;
 mod files;
 mod recovery;
+mod wrong_path;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -37,9 +38,11 @@ const EXIT_CORRUPT: u8 = 70;
   kubemq doctor
   kubemq doctor --data /var/lib/kubemq --output json
   kubemq doctor --config /etc/kubemq/config.yaml
+  kubemq doctor --data /backups/kubemq --files-only
   kubemq doctor export > messages.jsonl
 
 The command changes nothing. To check a node's files, stop its server first.
+With --files-only, the path must be a data directory with a log.
 
 Exit codes: 0 no problems found, 1 the files could not be checked, 2 usage
 error, 70 stored data is corrupt or missing.")]
@@ -52,7 +55,7 @@ pub struct Doctor {
     /// Configuration file that sets the data directory, as for `kubemq server`
     #[arg(long, value_name = "FILE", global = true)]
     config: Option<PathBuf>,
-    /// Check the files and do not measure the disk
+    /// Check the files, fail if there are none, and do not measure the disk
     #[arg(long)]
     files_only: bool,
     /// Output format
@@ -118,7 +121,7 @@ impl Doctor {
                 return Ok(CommandOutcome::Done);
             }
             let diagnosis = diagnose(&runtime, data, &config, self.files_only).await?;
-            *exit_code = diagnosis.exit_code();
+            *exit_code = diagnosis.exit_code(self.files_only);
             diagnosis.print(self.output)?;
             Ok(CommandOutcome::Done)
         });
@@ -176,7 +179,10 @@ async fn examine(disk: Arc<dyn Disk>, runtime: Runtime, data: PathBuf, config: C
     let existing_dir = data.ancestors().find(|dir| dir.is_dir()).unwrap_or(&data).to_owned();
     let speed = if files_only { None } else { measure(&*disk, &runtime, &existing_dir).await };
     let free = free(&*disk, &existing_dir, &config).await;
-    let files = files::check(&disk, &runtime, &data).await;
+    let files = match files_only.then(|| wrong_path::explain(&data)).flatten() {
+        Some(reason) => Files::Unreadable { reason },
+        None => files::check(&disk, &runtime, &data).await,
+    };
     let advice = advice::advice(config.flush, speed.as_ref(), free, &files);
     let free_bytes = free.map(|free| free.bytes);
     Diagnosis { data, durability: config.durability(), speed, free_bytes, files, advice }
@@ -204,10 +210,12 @@ async fn measure(disk: &dyn Disk, runtime: &Runtime, existing_dir: &Path) -> Opt
 }
 
 impl Diagnosis {
-    fn exit_code(&self) -> ExitCode {
+    fn exit_code(&self, files_only: bool) -> ExitCode {
         match &self.files {
             Files::Unreadable { .. } => ExitCode::FAILURE,
             Files::Checked(report) if report.is_corrupt() => ExitCode::from(EXIT_CORRUPT),
+            Files::Checked(report) if files_only && report.has_no_log() => ExitCode::from(EXIT_CORRUPT),
+            Files::None if files_only => ExitCode::FAILURE,
             Files::None | Files::Checked(_) => ExitCode::SUCCESS,
         }
     }
@@ -238,6 +246,10 @@ impl Diagnosis {
                     report.entries,
                     report.log_verdict()
                 ))?;
+                if let Some(files::LastEntry { term, index }) = report.last_entry {
+                    output::line(format_args!("Last entry      term {term}, index {index}"))?;
+                }
+                output::line(format_args!("Cluster id      {}", report.cluster_id.as_deref().unwrap_or("none")))?;
                 output::line(format_args!("Snapshots       {}", report.snapshot_verdict()))?;
                 output::line(format_args!("Index           {}", report.index))?;
                 for totals in &report.holds {

@@ -145,6 +145,13 @@ impl Salvage {
         self.state.last.map(|last| last.index)
     }
 
+    /// Returns the id of the last entry, which may exist only as part of a snapshot.
+    #[must_use]
+    pub fn last_id(&self) -> Option<crate::LogId> {
+        let snapshot = self.state.snapshot.as_ref().map(|(id, _)| *id);
+        snapshot.into_iter().chain(self.state.last).max_by_key(|id| id.index)
+    }
+
     /// Returns the first readable entry at or after `from`. Some of its parts may be corrupt.
     ///
     /// # Errors

@@ -1,6 +1,7 @@
 //! The server as an operator sees it: start-up, shutdown, logs, metrics and volumes.
 
 mod blocked_log;
+mod doctor;
 mod metrics;
 mod process;
 mod volumes;

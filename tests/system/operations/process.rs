@@ -192,7 +192,7 @@ fn configuration_is_checked_without_starting() {
         assert!(printed.contains(part), "{part}: {printed}");
     }
     assert_eq!(run(&["config", "check", "one.yaml", "two.yaml"], good).0, Some(2));
-    let (code, printed) = run(&["doctor", "--files-only", "--config", "mine.yaml"], good);
+    let (code, printed) = run(&["doctor", "--config", "mine.yaml"], good);
     let data = directory.path().canonicalize().unwrap().join("mine");
     assert!(code == Some(0) && printed.contains(&data.display().to_string()), "{printed}");
 }

@@ -92,6 +92,13 @@ fn advise_on_files(files: &Files, advice: &mut Vec<String>) {
             return;
         }
     };
+    if report.has_no_log() {
+        advice.push(
+            "The log is missing or empty, so this directory is not a usable copy of a node. Copy the directory again \
+             with all files in `log`. An empty log is normal only for a node that has not joined its cluster yet."
+                .to_owned(),
+        );
+    }
     if report.is_corrupt() && report.is_harmless() {
         advice.push(
             "The corrupt data only speeds up startup and will be rebuilt; no messages are lost. Check the disk's \
@@ -99,14 +106,15 @@ fn advise_on_files(files: &Files, advice: &mut Vec<String>) {
                 .to_owned(),
         );
     } else if report.is_corrupt() {
-        if report.is_missing_a_file() {
+        if report.is_missing_a_file() && !report.has_no_log() {
             advice.push("The remaining files are intact, but data is missing: a log segment was deleted.".to_owned());
         }
         advice.push("Run `kubemq doctor export` to save the messages that are still readable.".to_owned());
         advice.push(
             "Stored data is corrupt. Do not delete anything: copy the directory first, check the disk's health, and \
              do not start a standalone server on it. In a cluster, replace the node with an empty one, which resyncs \
-             from its peers. Restore a standalone node from a backup of the directory."
+             from its peers. Restore a standalone node into an empty directory with `kubemq backup restore`, or start \
+             it on an intact copy of the directory."
                 .to_owned(),
         );
     } else if report.has_torn_tail() {
@@ -122,29 +130,33 @@ fn advise_on_files(files: &Files, advice: &mut Vec<String>) {
 mod tests {
     use std::time::Duration;
 
-    use super::super::files::{FileFinding, FilesReport, KindTotals};
+    use super::super::files::{FileFinding, FilesReport, KindTotals, LastEntry};
     use super::*;
 
     fn speed(p50_us: u64, longest_us: u64) -> FsyncLatency {
         FsyncLatency { flushes: 200, p50_us, p99_us: longest_us, longest_us }
     }
 
+    fn intact_report() -> FilesReport {
+        FilesReport { last_entry: Some(LastEntry { term: 1, index: 1 }), ..FilesReport::default() }
+    }
+
     fn with_finding(torn: bool) -> Files {
         let finding = FileFinding { file: "log/1".into(), offset: 3, what: "torn".into(), torn, harmless: false };
-        Files::Checked(FilesReport { findings: vec![finding], ..FilesReport::default() })
+        Files::Checked(FilesReport { findings: vec![finding], ..intact_report() })
     }
 
     /// Intact files from which a message's body is missing.
     fn with_missing_message() -> Files {
         let totals = KindTotals { kind: "queues", channels: 1, messages: 5, unreadable: 1 };
-        Files::Checked(FilesReport { holds: vec![totals], ..FilesReport::default() })
+        Files::Checked(FilesReport { holds: vec![totals], ..intact_report() })
     }
 
     const ENOUGH_SPACE: Option<FreeSpace> = Some(FreeSpace { bytes: 256 << 20, reserve: 256 << 20 });
 
     #[test]
     fn each_finding_produces_its_advice() {
-        let intact = || Files::Checked(FilesReport::default());
+        let intact = || Files::Checked(intact_report());
         let rows = [
             (advice(SyncPolicy::EveryGroup, None, None, &intact()), "No problems found."),
             (
@@ -168,6 +180,8 @@ mod tests {
             ),
             (advice(SyncPolicy::EveryGroup, None, None, &with_missing_message()), "a log segment was deleted"),
             (advice(SyncPolicy::EveryGroup, None, None, &with_missing_message()), "Stored data is corrupt"),
+            (advice(SyncPolicy::EveryGroup, None, None, &with_finding(false)), "`kubemq backup restore`"),
+            (advice(SyncPolicy::EveryGroup, None, None, &Files::Checked(FilesReport::default())), "log is missing"),
             (advice(SyncPolicy::EveryGroup, None, None, &with_finding(true)), "The last write is incomplete"),
             (advice(SyncPolicy::EveryGroup, None, None, &with_finding(false)), "Stored data is corrupt"),
         ];

@@ -17,6 +17,10 @@ use crate::data_dir::{DataDir, DataDirError};
 
 /// Checking the index requires a copy, so an index larger than this is not checked.
 const MAX_CHECKED_INDEX_BYTES: u64 = 1 << 30;
+/// The file that holds the cluster's id, as one line of hex.
+const CLUSTER_ID_FILE: &str = "CLUSTER_ID";
+/// The max bytes read from that file.
+const MAX_CLUSTER_ID_BYTES: usize = 256;
 
 /// The result of checking the files.
 #[derive(Debug, Serialize)]
@@ -39,6 +43,10 @@ pub(super) struct FilesReport {
     pub(super) segments: u64,
     pub(super) entries: u64,
     pub(super) bytes: u64,
+    /// `None` if the log is missing or empty.
+    pub(super) last_entry: Option<LastEntry>,
+    /// `None` if the directory has no id yet.
+    pub(super) cluster_id: Option<String>,
     pub(super) snapshots: usize,
     pub(super) whole_snapshots: usize,
     pub(super) findings: Vec<FileFinding>,
@@ -48,6 +56,13 @@ pub(super) struct FilesReport {
     pub(super) holds: Vec<KindTotals>,
     /// Warnings about recovered data that may be wrong.
     pub(super) doubts: Vec<String>,
+}
+
+/// The end of the log. Of two logs, the one with the higher term is longer, and then the one with the higher index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct LastEntry {
+    pub(super) term: u64,
+    pub(super) index: u64,
 }
 
 /// Message counts for the channels of one kind.
@@ -102,7 +117,13 @@ impl FilesReport {
 
     /// Returns whether any messages are unreadable or may be wrong.
     fn is_missing_data(&self) -> bool {
-        !self.doubts.is_empty() || self.holds.iter().any(|holds| holds.unreadable > 0)
+        let has_lost_its_log = self.has_no_log() && self.snapshots > 0;
+        has_lost_its_log || !self.doubts.is_empty() || self.holds.iter().any(|holds| holds.unreadable > 0)
+    }
+
+    /// Returns whether the log is missing or has no entries.
+    pub(super) fn has_no_log(&self) -> bool {
+        self.last_entry.is_none()
     }
 
     pub(super) fn has_torn_tail(&self) -> bool {
@@ -112,6 +133,8 @@ impl FilesReport {
     pub(super) fn log_verdict(&self) -> &'static str {
         let log = self.findings.iter().filter(|finding| finding.file.starts_with("log"));
         match log.map(|finding| finding.torn).reduce(|a, b| a && b) {
+            None if self.segments == 0 => "MISSING",
+            None if self.has_no_log() => "EMPTY",
             None => "intact",
             Some(true) => "intact, except for an incomplete last write",
             Some(false) => "CORRUPT",
@@ -188,7 +211,9 @@ async fn examine(
     };
     if let Some(salvage) = &salvage {
         add_log_findings(salvage.report(), data, &mut report);
+        report.last_entry = salvage.last_id().map(|id| LastEntry { term: id.term, index: id.index });
     }
+    read_cluster_id(&**disk, data, &mut report).await?;
     read_snapshots(disk, runtime, data, &mut report).await?;
     read_index(data, &mut report);
     if let Some(salvage) = salvage {
@@ -214,6 +239,21 @@ fn add_log_findings(read: &log::Report, data: &Path, report: &mut FilesReport) {
         let (file, what) = (relative(path, data), what.clone());
         report.findings.push(FileFinding { file, offset: *offset, what, torn: *torn, harmless: *harmless });
     }
+}
+
+async fn read_cluster_id(disk: &dyn Disk, data: &Path, report: &mut FilesReport) -> Result<(), Error> {
+    let bytes = match disk.open(&data.join(CLUSTER_ID_FILE)).await {
+        Err(error) if error.is_missing() => return Ok(()),
+        file => file?.read_at(0, MAX_CLUSTER_ID_BYTES).await?,
+    };
+    let id = bytes.trim_ascii();
+    if !id.is_empty() && id.iter().all(u8::is_ascii_hexdigit) {
+        report.cluster_id = Some(String::from_utf8_lossy(id).into_owned());
+    } else {
+        let (file, what) = (CLUSTER_ID_FILE.to_owned(), "the cluster id is not a hexadecimal number".to_owned());
+        report.findings.push(FileFinding { file, offset: 0, what, torn: false, harmless: false });
+    }
+    Ok(())
 }
 
 /// Checks a copy of the index, because sled cannot open a database read-only.
