@@ -296,8 +296,9 @@ cluster:
   # CLUSTER_ROUTES. Since 0.3.
   # routes:
 
-  # The number of nodes when `cluster.routes` is used; 0 means three. With 1, the node runs standalone. Values: 0
-  # to 9 nodes. Environment: CLUSTER_SIZE. Since 0.3.
+  # The number of nodes when `cluster.routes` is used; 0 means three. With 1, the node runs standalone, unless it
+  # has routes and a secret or certificates: then it is a cluster of one that other nodes can join. Values: 0 to 9
+  # nodes. Environment: CLUSTER_SIZE. Since 0.3.
   size: 0
 
   # Whether the node joins the cluster that the other keys describe, if they describe one. Values: true or false.
@@ -324,6 +325,20 @@ cluster:
   # A file that contains the secret, as an alternative to `cluster.secret`. Values: a file. Environment:
   # CLUSTER_SECRET_FILE. Since 0.3.
   # secretFile:
+
+  # A second secret that other nodes may use instead of `cluster.secret`. Set it to the old secret while you
+  # rotate to a new one, and remove it once every node has the new one. Values: secret text, never displayed.
+  # Environment: CLUSTER_SECONDARY_SECRET. Since 0.3.
+  # secondarySecret:
+
+  # A file that contains the second secret, as an alternative to `cluster.secondarySecret`. Values: a file.
+  # Environment: CLUSTER_SECONDARY_SECRET_FILE. Since 0.3.
+  # secondarySecretFile:
+
+  # Whether a node with `cluster.routes` fails to start if it has neither a secret nor certificates. Otherwise it
+  # uses the cluster's name as the secret. The Helm chart sets this. Values: true or false. Environment:
+  # CLUSTER_REQUIRE_SECRET. Since 0.3.
+  requireSecret: false
 
   # An alternative to the secret: a PEM file with the certificate that identifies this node to the others. It must
   # be a server certificate, and may have any name. The certificate, key and CA files are reloaded when they

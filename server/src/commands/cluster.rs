@@ -75,6 +75,9 @@ enum ClusterCommand {
         /// HTTP port of the first node; the others use the following ports
         #[arg(long, value_name = "PORT", default_value_t = 8080)]
         http_port: u16,
+        /// REST port of the first node; the others use the following ports [default: 9090, if those ports are free]
+        #[arg(long, value_name = "PORT")]
+        rest_port: Option<u16>,
         /// Peer port of the first node; the others use the following ports
         #[arg(long, value_name = "PORT", default_value_t = 5228)]
         cluster_port: u16,
@@ -86,10 +89,10 @@ impl ClusterArguments {
     #[must_use]
     pub fn run(self) -> ExitCode {
         let Self { command, management } = self;
-        if let ClusterCommand::Dev { data, grpc_port, http_port, cluster_port } = command {
+        if let ClusterCommand::Dev { data, grpc_port, http_port, rest_port, cluster_port } = command {
             return local_cluster::run(
                 &data,
-                local_cluster::Ports { grpc: grpc_port, http: http_port, peers: cluster_port },
+                local_cluster::Ports { grpc: grpc_port, http: http_port, rest: rest_port, peers: cluster_port },
             );
         }
         output::finish(client::run(|runtime| async move { command.execute(&management, &runtime).await }))

@@ -15,13 +15,21 @@ const DEFAULT_CLUSTER_SIZE: u64 = 3;
 
 /// Returns the cluster configuration, or `None` for a standalone node. Errors are appended to the list of problems.
 pub(super) fn cluster(checked: &Checked, problems: &mut Vec<Problem>) -> Option<Cluster> {
-    if !checked.is_on(&keys::ENABLE) || checked.number(&keys::SIZE) == 1 {
+    if !checked.is_on(&keys::ENABLE) || (checked.number(&keys::SIZE) == 1 && !is_cluster_of_one(checked)) {
         return None;
     }
     read(checked).unwrap_or_else(|(key, text)| {
         problems.push(Problem { location: format!("`{}`", key.name), text });
         None
     })
+}
+
+/// Returns whether a node with `cluster.size: 1` listens for peers. It does if it is a pod of a StatefulSet and has
+/// credentials, or must have them.
+fn is_cluster_of_one(checked: &Checked) -> bool {
+    checked.list(&keys::PEERS).is_empty()
+        && matches!(service(checked, &checked.text(&keys::HOST)), Ok(Some(_)))
+        && !matches!(protection(checked, false), Ok(PeerAuth::Name | PeerAuth::None))
 }
 
 fn read(checked: &Checked) -> Result<Option<Cluster>, (&'static Key, String)> {
@@ -88,7 +96,7 @@ fn listed(checked: &Checked) -> Result<Option<Topology>, (&'static Key, String)>
             names.join(", ")
         ));
     }
-    Ok(Some(Topology { name, nodes, is_replica: checked.is_on(&keys::REPLICA) }))
+    Ok(Some(Topology { name, nodes, is_replica: checked.is_on(&keys::REPLICA), founds_alone: false }))
 }
 
 /// Returns the pods of a StatefulSet behind its headless service.
@@ -112,17 +120,29 @@ fn service(checked: &Checked, host: &str) -> Result<Option<Topology>, (&'static 
         return Err((&keys::ROUTES, text));
     };
     let size = Some(checked.number(&keys::SIZE)).filter(|size| *size > 0).unwrap_or(DEFAULT_CLUSTER_SIZE);
-    let mut nodes: BTreeMap<String, String> =
-        (0..size).map(|number| (format!("{set}-{number}"), format!("{set}-{number}.{service}:{port}"))).collect();
+    // A cluster of one lists no other pod. Only pod 0 founds it, and any other pod waits until it is added.
+    let listed_pods = if size == 1 { 0 } else { size };
+    let is_replica = checked.is_on(&keys::REPLICA);
+    let founds_alone = size == 1 && pod == format!("{set}-0") && !is_replica;
+    let mut nodes: BTreeMap<String, String> = (0..listed_pods)
+        .map(|number| (format!("{set}-{number}"), format!("{set}-{number}.{service}:{port}")))
+        .collect();
     // A pod whose number is beyond the configured size, after scaling up, joins the others.
     nodes.entry(pod.to_owned()).or_insert_with(|| format!("{pod}.{service}:{port}"));
-    Ok(Some(Topology { name: pod.to_owned(), nodes, is_replica: checked.is_on(&keys::REPLICA) }))
+    Ok(Some(Topology { name: pod.to_owned(), nodes, is_replica, founds_alone }))
 }
 
 fn protection(checked: &Checked, is_local: bool) -> Result<PeerAuth, (&'static Key, String)> {
     let given = |key: &Key| Some(checked.text(key)).filter(|text| !text.is_empty());
-    let secret = given(&keys::SECRET).map(Source::Text);
-    let secret = secret.or_else(|| given(&keys::SECRET_FILE).map(|path| Source::File(path.into())));
+    let source = |text: &Key, file: &Key| {
+        given(text).map(Source::Text).or_else(|| given(file).map(|path| Source::File(path.into())))
+    };
+    let secret = source(&keys::SECRET, &keys::SECRET_FILE);
+    let secondary = Vec::from_iter(source(&keys::SECONDARY_SECRET, &keys::SECONDARY_SECRET_FILE));
+    if secret.is_none() && !secondary.is_empty() {
+        let text = "is used only together with `cluster.secret` (CLUSTER_SECRET), which is missing";
+        return Err((&keys::SECONDARY_SECRET, text.to_owned()));
+    }
     if let Some(certificates) = certificates(checked)? {
         return match secret {
             None => Ok(PeerAuth::Certificates(certificates)),
@@ -133,8 +153,13 @@ fn protection(checked: &Checked, is_local: bool) -> Result<PeerAuth, (&'static K
         };
     }
     match secret {
-        Some(secret) => Ok(PeerAuth::Secret(secret)),
+        Some(primary) => Ok(PeerAuth::Secret { primary, secondary }),
         None if is_local || checked.is_on(&keys::INSECURE) => Ok(PeerAuth::None),
+        None if checked.is_on(&keys::REQUIRE_SECRET) => {
+            let text = "is missing, and `cluster.requireSecret` is set: on Kubernetes, check that the cluster's Secret \
+                 has a non-empty entry named exactly CLUSTER_SECRET";
+            Err((&keys::SECRET, text.to_owned()))
+        }
         None if checked.list(&keys::PEERS).is_empty() => Ok(PeerAuth::Name),
         None => {
             let text = "is missing: nodes on different machines authenticate each other with a shared secret \
@@ -195,8 +220,27 @@ mod tests {
     }
 
     #[test]
+    fn a_single_pod_with_credentials_is_a_cluster_of_one() {
+        let pod = |host: &str, rest: &str| read(&format!("KUBEMQ_HOST={host} CLUSTER_ROUTES=mq:5228 {rest}")).unwrap();
+        for credentials in ["CLUSTER_SECRET=hush", "CLUSTER_TLS_CERT=a CLUSTER_TLS_KEY=b CLUSTER_TLS_CA=c"] {
+            for (host, founds_alone) in [("mq-0", true), ("mq-10", false)] {
+                let plan = pod(host, &format!("CLUSTER_SIZE=1 {credentials}")).unwrap().plan;
+                assert_eq!(
+                    (plan.nodes.into_keys().collect(), plan.founds_alone),
+                    (vec![host.to_owned()], founds_alone)
+                );
+            }
+        }
+        assert!(!pod("mq-0", "CLUSTER_SIZE=3 CLUSTER_SECRET=hush").unwrap().plan.founds_alone);
+        assert!(pod("laptop", "CLUSTER_SIZE=1 CLUSTER_SECRET=hush").is_none());
+        assert!(pod("mq-0", "CLUSTER_SIZE=1 CLUSTER_SECRET=hush KUBEMQ_PEERS=mq-0=h:1").is_none());
+    }
+
+    #[test]
     fn errors_say_what_to_do() {
         let rows = [
+            ("KUBEMQ_HOST=mq-0 CLUSTER_ROUTES=mq CLUSTER_REQUIRE_SECRET=true", "named exactly CLUSTER_SECRET"),
+            ("KUBEMQ_HOST=mq-0 CLUSTER_ROUTES=mq CLUSTER_SECONDARY_SECRET=hush", "only together with `cluster.secret`"),
             ("KUBEMQ_HOST=x KUBEMQ_PEERS=a=h:1,b=h:2", "use --name to say which one it is"),
             ("KUBEMQ_HOST=a KUBEMQ_PEERS=a=h:1,b=h:2", "authenticate each other with a shared secret"),
             ("KUBEMQ_HOST=a KUBEMQ_PEERS=a,b=h:2", "is not of the form name=host:port"),
@@ -220,6 +264,7 @@ mod tests {
             assert!(message.contains(expected), "{environment}: {message}");
         }
         let secured = read("KUBEMQ_HOST=a KUBEMQ_PEERS=a=h:1,b=h:2 CLUSTER_SECRET=hush").unwrap().unwrap();
-        assert_eq!(secured.protection, PeerAuth::Secret(Source::Text("hush".to_owned())));
+        let primary = Source::Text("hush".to_owned());
+        assert_eq!(secured.protection, PeerAuth::Secret { primary, secondary: Vec::new() });
     }
 }

@@ -3,7 +3,7 @@
 //! A node that is already a member simply resumes. A node with an empty data directory contacts all the others. If any
 //! of them belongs to a cluster, it asks to join, replacing the member that previously had its address. A new cluster
 //! is formed only if all nodes respond and all are empty; the node whose name sorts first does that. A node that lists
-//! no other nodes waits until it is added.
+//! no other nodes waits until it is added, unless it is configured as a cluster of one.
 //!
 //! A node with corrupt files rejoins like one that lost them, as soon as the others [have a
 //! leader](wait_for_other_leader). So does a node that may have lost recently acknowledged entries in a power loss. If
@@ -42,6 +42,8 @@ pub struct Topology {
     pub nodes: BTreeMap<String, String>,
     /// Whether this node is configured as a non-voting replica.
     pub is_replica: bool,
+    /// Whether this node founds a cluster of one if it is empty, instead of waiting until it is added to a cluster.
+    pub founds_alone: bool,
 }
 
 impl Topology {
@@ -96,7 +98,7 @@ async fn try_to_join(node: &Endpoint, topology: &Topology, sockets: &Sockets) ->
     if let Some((name, _, Err(error))) = responses.iter().find(|(_, _, response)| response.is_err()) {
         return Some(format!("{name}: {error}"));
     }
-    if topology.nodes.len() == 1 {
+    if topology.nodes.len() == 1 && !topology.founds_alone {
         return Some(format!("run `kubemq cluster add {}` on one of its nodes to add this node", topology.address()));
     }
     // All nodes are up and none has ever been in a cluster. One of them initializes the cluster, but only if it is

@@ -3,6 +3,9 @@
 //! From the secret, each node derives the key of a CA that exists nowhere else, issues itself a certificate, and
 //! accepts only peers with a certificate from the same CA. Traffic between nodes is therefore encrypted, an attacker
 //! without the secret learns nothing, and there are no files to distribute or renew.
+//!
+//! A node may have secondary secrets, so that the secret can be rotated one node at a time. It trusts their CAs too,
+//! and presents its primary CA cross-signed by each of them. A peer therefore needs only one of the node's secrets.
 #![expect(clippy::disallowed_types, reason = "this module is the transport between nodes")]
 
 use std::fmt;
@@ -40,7 +43,12 @@ const ED25519_PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerAuth {
     /// A shared secret.
-    Secret(Source),
+    Secret {
+        /// The secret that issues this node's certificate.
+        primary: Source,
+        /// Other secrets that peers may have instead.
+        secondary: Vec<Source>,
+    },
     /// Certificates from a CA dedicated to the cluster.
     Certificates(Certificates),
     /// Only the cluster's name, which is not secret. Traffic is encrypted, but anyone who knows the name is accepted as
@@ -84,6 +92,12 @@ pub enum SecretError {
         "the cluster secret must have at least {MIN_SECRET_LENGTH} characters: generate one with `openssl rand -hex 32`"
     )]
     Short,
+    /// A secondary secret is too short.
+    #[error(
+        "the secondary cluster secret must have at least {MIN_SECRET_LENGTH} characters: set it to the secret that the \
+         other nodes use, or remove it"
+    )]
+    ShortSecondary,
     /// The secret could not be read.
     #[error("cannot read the cluster secret: {0}")]
     Unreadable(String),
@@ -108,14 +122,23 @@ impl Secret {
     ///
     /// [`SecretError`] if the secret is too short or the credentials cannot be read.
     pub async fn load(protection: &PeerAuth, cluster: &str, runtime: &Runtime) -> Result<Self, SecretError> {
+        let read = async |source: &Source| {
+            source.read(runtime).await.map(|text| text.trim().to_owned()).map_err(SecretError::Unreadable)
+        };
+        let mut others = Vec::new();
         let text = match protection {
-            PeerAuth::Secret(source) => source.read(runtime).await.map_err(SecretError::Unreadable)?.trim().to_owned(),
+            PeerAuth::Secret { primary, secondary } => {
+                for source in secondary {
+                    others.push(read(source).await?);
+                }
+                read(primary).await?
+            }
             PeerAuth::Name => format!("the cluster with the name {cluster}"),
             PeerAuth::Certificates(certificates) => return Self::from_certificates(certificates, runtime).await,
             PeerAuth::None => return Ok(Self::none()),
         };
         let cluster = cluster.to_owned();
-        let derivation = runtime.tasks.spawn_blocking("cluster-secret", move || Self::shared(&text, &cluster));
+        let derivation = runtime.tasks.spawn_blocking("cluster-secret", move || Self::shared(&text, &others, &cluster));
         derivation.await.unwrap_or_else(|_| Err(SecretError::Keys("the node is shutting down".to_owned())))
     }
 
@@ -138,16 +161,19 @@ impl Secret {
         Ok(Self(Some(keys)))
     }
 
-    /// Derives credentials from a shared secret. This takes a large fraction of a second.
+    /// Derives credentials from a shared secret and any secondary ones. Each takes a large fraction of a second.
     ///
     /// # Errors
     ///
-    /// [`SecretError`] if the secret is too short.
-    pub fn shared(text: &str, cluster: &str) -> Result<Self, SecretError> {
+    /// [`SecretError`] if a secret is too short.
+    pub fn shared(text: &str, secondary: &[String], cluster: &str) -> Result<Self, SecretError> {
         if text.len() < MIN_SECRET_LENGTH {
             return Err(SecretError::Short);
         }
-        let keys = keys(text, cluster).map_err(|error| SecretError::Keys(error.to_string()))?;
+        if secondary.iter().any(|text| text.len() < MIN_SECRET_LENGTH) {
+            return Err(SecretError::ShortSecondary);
+        }
+        let keys = keys(text, secondary, cluster).map_err(|error| SecretError::Keys(error.to_string()))?;
         Ok(Self(Some(Arc::new(RwLock::new(keys)))))
     }
 
@@ -175,24 +201,33 @@ impl fmt::Debug for Secret {
     }
 }
 
-fn keys(text: &str, cluster: &str) -> Result<PeerTls, Box<dyn std::error::Error + Send + Sync>> {
+/// Derives the key of a secret's CA.
+fn ca_key(text: &str, cluster: &str) -> Result<KeyPair, rcgen::Error> {
     let mut seed = [0; 32];
     let salt = format!("kubemq peers of {cluster}");
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, PBKDF2_ITERATIONS, salt.as_bytes(), text.as_bytes(), &mut seed);
     let pkcs8 = [&ED25519_PKCS8_PREFIX[..], &seed].concat();
-    let ca_key = KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(pkcs8), &PKCS_ED25519)?;
+    KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(pkcs8), &PKCS_ED25519)
+}
 
+fn keys(text: &str, secondary: &[String], cluster: &str) -> Result<PeerTls, Box<dyn std::error::Error + Send + Sync>> {
     let mut ca = CertificateParams::default();
     ca.distinguished_name.push(DnType::CommonName, "kubemq peers");
+    // Peers ignore the path length of a CA that they trust, so it does not rule out the cross-signed certificates.
     ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    let primary_key = ca_key(text, cluster)?;
     let mut roots = RootCertStore::empty();
-    roots.add(ca.self_signed(&ca_key)?.der().clone())?;
-    let roots = Arc::new(roots);
+    roots.add(ca.self_signed(&primary_key)?.der().clone())?;
 
     let key = KeyPair::generate_for(&PKCS_ED25519)?;
-    let issuer = Issuer::new(ca, ca_key);
-    let certificate = CertificateParams::new(vec![NODE_SERVER_NAME.to_owned()])?.signed_by(&key, &issuer)?;
-    let chain = vec![certificate.der().clone()];
+    let node = CertificateParams::new(vec![NODE_SERVER_NAME.to_owned()])?;
+    let mut chain = vec![node.signed_by(&key, &Issuer::from_params(&ca, &primary_key))?.der().clone()];
+    for text in secondary {
+        let secondary_key = ca_key(text, cluster)?;
+        roots.add(ca.self_signed(&secondary_key)?.der().clone())?;
+        chain.push(ca.signed_by(&primary_key, &Issuer::from_params(&ca, &secondary_key))?.der().clone());
+    }
+    let roots = Arc::new(roots);
     let private = || PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
 
     let provider = Arc::new(crypto_provider());
@@ -284,7 +319,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_nodes_with_the_same_secret_can_connect() {
-        let secret = |text, cluster| Secret::shared(text, cluster).unwrap();
+        let secret = |text, cluster| Secret::shared(text, &[], cluster).unwrap();
         let (one, same) = (secret("a secret of many words", "a"), secret("a secret of many words", "a"));
         assert_eq!(transfer(&one, &same, Duration::from_secs(60)).await.unwrap(), b"hello");
         let short = Duration::from_millis(300);
@@ -292,7 +327,26 @@ mod tests {
             assert!(transfer(&other, &one, short).await.is_err(), "to the node");
             assert!(transfer(&one, &other, short).await.is_err(), "from the node");
         }
-        assert!(matches!(Secret::shared("short", "a"), Err(SecretError::Short)));
+        assert!(matches!(Secret::shared("short", &[], "a"), Err(SecretError::Short)));
+    }
+
+    #[tokio::test]
+    async fn nodes_connect_if_they_have_any_secret_in_common() {
+        let text = |name: &str| format!("the secret that is called {name}");
+        let sets: [&[&str]; 5] =
+            [&["old"], &["new"], &["new", "old"], &["other", "third", "old"], &["fourth", "third"]];
+        let nodes = sets.map(|names| {
+            let secondary: Vec<String> = names[1..].iter().copied().map(text).collect();
+            (names, Secret::shared(&text(names[0]), &secondary, "a").unwrap())
+        });
+        for (client_names, client) in &nodes {
+            for (server_names, server) in &nodes {
+                let expected = client_names.iter().any(|name| server_names.contains(name));
+                let result = transfer(client, server, Duration::from_secs(60)).await;
+                assert_eq!(result.is_ok(), expected, "{client_names:?} to {server_names:?}: {result:?}");
+            }
+        }
+        assert!(matches!(Secret::shared(&text("new"), &["short".to_owned()], "a"), Err(SecretError::ShortSecondary)));
     }
 
     #[tokio::test]

@@ -3,3 +3,4 @@
 mod access;
 mod malformed_input;
 mod peer_certificates;
+mod secret_rotation;

@@ -43,7 +43,8 @@ keys! {
         env: &["CLUSTER_SIZE"],
         kind: Kind::Number { min: 0, max: 9, unit: "nodes" },
         default: "0",
-        doc: "The number of nodes when `cluster.routes` is used; 0 means three. With 1, the node runs standalone.",
+        doc: "The number of nodes when `cluster.routes` is used; 0 means three. With 1, the node runs standalone, \
+             unless it has routes and a secret or certificates: then it is a cluster of one that other nodes can join.",
         since: "0.3",
     }
 
@@ -107,6 +108,38 @@ keys! {
         kind: Kind::File,
         default: "",
         doc: "A file that contains the secret, as an alternative to `cluster.secret`.",
+        since: "0.3",
+    }
+
+    SECONDARY_SECRET {
+        name: "cluster.secondarySecret",
+        aliases: &[],
+        env: &["CLUSTER_SECONDARY_SECRET"],
+        kind: Kind::Secret,
+        default: "",
+        doc: "A second secret that other nodes may use instead of `cluster.secret`. Set it to the old secret while you \
+             rotate to a new one, and remove it once every node has the new one.",
+        since: "0.3",
+    }
+
+    SECONDARY_SECRET_FILE {
+        name: "cluster.secondarySecretFile",
+        aliases: &[],
+        env: &["CLUSTER_SECONDARY_SECRET_FILE"],
+        kind: Kind::File,
+        default: "",
+        doc: "A file that contains the second secret, as an alternative to `cluster.secondarySecret`.",
+        since: "0.3",
+    }
+
+    REQUIRE_SECRET {
+        name: "cluster.requireSecret",
+        aliases: &[],
+        env: &["CLUSTER_REQUIRE_SECRET"],
+        kind: Kind::Switch,
+        default: "false",
+        doc: "Whether a node with `cluster.routes` fails to start if it has neither a secret nor certificates. \
+             Otherwise it uses the cluster's name as the secret. The Helm chart sets this.",
         since: "0.3",
     }
 

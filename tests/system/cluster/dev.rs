@@ -1,0 +1,105 @@
+//! `kubemq cluster dev` serves REST, and survives the death of a node.
+
+use std::path::PathBuf;
+use std::process::{Child, Command};
+
+use kubemq_tests::cluster::take_all;
+use kubemq_tests::http::http_get;
+use kubemq_tests::process::{binary, free_port};
+use kubemq_tests::wait::WAIT_TIMEOUT;
+use kubemq_tests::{Client, wait_until};
+use serde_json::Value;
+use tokio::net::TcpSocket;
+
+/// The running command. Dropping it stops the nodes.
+struct DevCluster {
+    process: Child,
+    output: PathBuf,
+}
+
+impl DevCluster {
+    /// Returns the ready lines that the node has printed.
+    fn ready_lines(&self, node: &str) -> Vec<Value> {
+        let output = std::fs::read_to_string(&self.output).unwrap_or_default();
+        let lines = output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        lines.filter(|line| line["message"] == "ready" && line["host"] == node).collect()
+    }
+
+    /// Waits until the node has been ready `count` times, and returns the address of one of its ports.
+    async fn address(&self, node: &str, count: usize, port: &str) -> String {
+        let ready = wait_until("a ready line", WAIT_TIMEOUT, async || self.ready_lines(node).get(count - 1).cloned());
+        ready.await[port].as_str().unwrap().to_owned()
+    }
+
+    fn node_ids(&self) -> Vec<String> {
+        let id = self.process.id();
+        let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap();
+        children.split_whitespace().map(str::to_owned).collect()
+    }
+}
+
+impl Drop for DevCluster {
+    fn drop(&mut self) {
+        if matches!(self.process.try_wait(), Ok(None)) {
+            signal("-TERM", &self.process.id().to_string());
+            self.process.wait().ok();
+        }
+    }
+}
+
+fn signal(name: &str, id: &str) {
+    assert!(Command::new("kill").args([name, id]).status().unwrap().success());
+}
+
+/// Reserves three consecutive ports and returns the first.
+fn consecutive_ports() -> ([TcpSocket; 3], u16) {
+    let reserve = |port: u16| {
+        let socket = TcpSocket::new_v4().ok()?;
+        socket.bind(([127, 0, 0, 1], port).into()).ok()?;
+        // Only now, so that a port that another test has reserved is rejected.
+        socket.set_reuseaddr(true).ok()?;
+        Some(socket)
+    };
+    let attempt = |_| {
+        let (socket, first) = free_port();
+        Some(([socket, reserve(first.checked_add(1)?)?, reserve(first.checked_add(2)?)?], first))
+    };
+    (0..100).find_map(attempt).expect("three consecutive free ports")
+}
+
+#[tokio::test]
+async fn a_killed_node_is_restarted_and_loses_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_reserved_ports, peer_port) = consecutive_ports();
+    let mut command = Command::new("sh");
+    command.args(["-c", r#"exec "$@" > output"#, "sh"]).arg(binary()).args(["cluster", "dev"]);
+    command.args([
+        "--grpc-port",
+        "0",
+        "--http-port",
+        "0",
+        "--rest-port",
+        "0",
+        "--cluster-port",
+        &peer_port.to_string(),
+    ]);
+    command.current_dir(directory.path()).env("STORE_SEGMENT_SIZE", "1MiB").stderr(std::process::Stdio::null());
+    let mut cluster = DevCluster { process: command.spawn().unwrap(), output: directory.path().join("output") };
+    for node in ["a", "b", "c"] {
+        let rest = cluster.address(node, 1, "rest").await;
+        assert!(rest.starts_with("127.0.0.1:"), "{rest}");
+        assert_eq!(http_get(&rest, "/ping").unwrap().0, 200);
+    }
+    Client::connect(&cluster.address("a", 1, "grpc").await).await.fill("q", ["kept"]).await;
+
+    let before = cluster.node_ids();
+    signal("-KILL", &before[0]);
+    take_all(&Client::connect(&cluster.address("a", 2, "grpc").await).await, "q", &["kept"]).await;
+    let after = cluster.node_ids();
+    assert_eq!(after[..2], before[1..], "the other nodes keep running");
+
+    signal("-TERM", &cluster.process.id().to_string());
+    let status = wait_until("the command to exit", WAIT_TIMEOUT, async || cluster.process.try_wait().unwrap()).await;
+    assert!(status.success(), "{status}");
+    assert!(after.iter().all(|id| !PathBuf::from("/proc").join(id).exists()), "all nodes have stopped");
+}

@@ -1,0 +1,36 @@
+//! Nodes that are configured as the Helm chart configures its pods.
+
+use kubemq_tests::http::http_get;
+use kubemq_tests::process::{Options, free_port};
+use kubemq_tests::{Client, Server};
+
+/// Returns the options of the only pod of a StatefulSet, without a secret.
+fn only_pod(port: u16) -> Options {
+    let port = port.to_string();
+    let variables = [
+        ("KUBEMQ_HOST", "mq-0"),
+        ("CLUSTER_ROUTES", &format!("localhost:{port}")),
+        ("CLUSTER_BIND_ADDRESS", "127.0.0.1"),
+        ("CLUSTER_SIZE", "1"),
+        ("CLUSTER_REQUIRE_SECRET", "true"),
+    ];
+    Options { environment: variables.map(|(name, text)| (name.into(), text.into())).into(), ..Options::default() }
+}
+
+#[tokio::test]
+async fn a_single_pod_founds_a_cluster_and_listens_for_peers() {
+    let (_reserved_port, port) = free_port();
+    let mut options = only_pod(port);
+    let failure = Server::expect_startup_failure(options.clone()).await;
+    assert!(failure.status.code() == Some(1) && failure.output.contains("CLUSTER_SECRET"), "{failure:?}");
+
+    options.environment.insert("CLUSTER_SECRET".to_owned(), "the secret of the pods".to_owned());
+    let mut server = Server::start_with(options).await;
+    Client::connect(&server.grpc()).await.fill("q", ["kept"]).await;
+    server.kill();
+    server.restart().await;
+    assert_eq!(Client::connect(&server.grpc()).await.take("q", 1).await[0].body, "kept");
+    let (_, status) = http_get(&server.http(), "/cluster").unwrap();
+    assert!(status.contains(&format!("mq-0.localhost:{port}")), "{status}");
+    std::net::TcpListener::bind(("127.0.0.1", port)).expect_err("the node listens on its peer port");
+}
