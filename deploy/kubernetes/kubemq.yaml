@@ -12,6 +12,8 @@ spec:
   podManagementPolicy: Parallel
   # In a rolling upgrade, let each node catch up before the next one restarts.
   minReadySeconds: 10
+  # No updateStrategy: the default already has maxUnavailable 1 where Kubernetes supports it, and an operator can switch
+  # to OnDelete without a conflict over the field.
   selector:
     matchLabels: {app: kubemq}
   template:
@@ -51,6 +53,7 @@ spec:
             - {name: CLUSTER_NAME, value: kubemq}
             - {name: CLUSTER_ROUTES, value: "kubemq:5228"}
             - {name: CLUSTER_SIZE, value: "3"}
+            - {name: CLUSTER_REQUIRE_SECRET, value: "true"}
             # Shorter than the pod's grace period, which also has to cover the leader transfer.
             - {name: KUBEMQ_TERMINATION_GRACE_PERIOD_SECONDS, value: "30"}
           ports:

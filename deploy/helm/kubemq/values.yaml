@@ -1,6 +1,6 @@
 # Objects are named after the release: `helm install kubemq` creates kubemq-grpc, kubemq-rest and kubemq-api.
 
-# 1 is a standalone broker, for a laptop. 3 nodes tolerate one failure, and 5 tolerate two.
+# 1 is enough for a laptop, and can grow later. 3 nodes tolerate one failure, and 5 tolerate two.
 replicas: 3
 
 image:
@@ -44,11 +44,38 @@ tokens:
 cluster:
   # A Secret whose entry CLUSTER_SECRET authenticates the nodes to each other. By default the chart generates one at
   # installation and keeps it. Set this with tools that render the chart without querying the cluster, such as Argo CD:
-  # they would generate a new secret each time.
+  # they would generate a new secret each time. A pod does not start if the entry is missing.
   secretName: ""
   # Alternatively, a Secret with tls.crt, tls.key and ca.crt, such as cert-manager creates. Any server certificate
   # signed by that CA is accepted as a node.
   tlsSecretName: ""
+
+backup:
+  # When a CronJob saves a backup, such as "0 3 * * *". Empty means never. It needs `tokens` and `config.api.admins`.
+  schedule: ""
+  # An existing PersistentVolumeClaim for the backup files. It needs space for one more than `keep`.
+  claimName: ""
+  # How many files are kept.
+  keep: 7
+  # A Secret whose entry `token` is a token for a name in `config.api.admins`.
+  tokenSecretName: ""
+  # With tls.clientCertificates, a Secret with the job's tls.crt and tls.key.
+  tlsSecretName: ""
+  # A backup that takes longer fails.
+  timeoutSeconds: 21600
+  resources:
+    requests: {cpu: 100m, memory: 64Mi}
+    limits: {memory: 512Mi}
+
+# While `action` is set, ALL NODES ARE STOPPED. See the manual before you use it.
+recovery:
+  # stop     only stops the nodes.
+  # restore  runs a Job that restores `file`, from backup.claimName, into a new volume for node 0.
+  # doctor   runs a Job that checks the volume of `node` and prints its last log entry.
+  # recover  runs a Job that makes `node` the only member, after the majority was lost for good.
+  action: ""
+  file: ""
+  node: 0
 
 # The Service type of each interface: ClusterIP, NodePort or LoadBalancer.
 expose: {grpc: ClusterIP, rest: ClusterIP, api: ClusterIP}

@@ -13,6 +13,12 @@ spec:
         - podSelector:
             matchLabels: {app: {{ .Release.Name }}}
       ports: [{port: 5228}]
+    {{- if (.Values.backup).schedule }}
+    - from:
+        - podSelector:
+            matchLabels: {app: {{ .Release.Name }}-backup}
+      ports: [{port: 8080}]
+    {{- end }}
     - ports:
         {{- range .Values.networkPolicy.ports }}
         - {port: {{ . }}}

@@ -1,5 +1,5 @@
 {{- $name := .Release.Name }}
-{{- if and (gt (int .Values.replicas) 1) (not (or .Values.cluster.secretName .Values.cluster.tlsSecretName)) }}
+{{- if not (or .Values.cluster.secretName .Values.cluster.tlsSecretName) }}
 {{- $kept := (lookup "v1" "Secret" .Release.Namespace $name).data | default dict }}
 apiVersion: v1
 kind: Secret

@@ -1,7 +1,7 @@
 {{- $name := .Release.Name }}
 {{- $replicas := int .Values.replicas }}
-{{- $isCluster := gt $replicas 1 }}
-{{- $peers := $isCluster | ternary .Values.cluster.tlsSecretName "" }}
+{{- $hasPeers := gt $replicas 1 }}
+{{- $peers := .Values.cluster.tlsSecretName }}
 {{- $scheme := empty .Values.tls.secretName | ternary "HTTP" "HTTPS" }}
 {{- $config := or .Values.config .Values.bindings | empty | ternary "" (print $name "-config") }}
 {{- $files := compact (list $config .Values.tls.secretName .Values.tokens.secretName) }}
@@ -12,11 +12,13 @@ metadata:
   labels: {app: {{ $name }}}
 spec:
   serviceName: {{ $name }}
-  replicas: {{ $replicas }}
+  replicas: {{ empty (.Values.recovery).action | ternary $replicas 0 }}
   # Start all pods at once: none becomes ready until a majority is running.
   podManagementPolicy: Parallel
   # In a rolling upgrade, let each node catch up before the next one restarts.
   minReadySeconds: 10
+  # No updateStrategy: the default already has maxUnavailable 1 where Kubernetes supports it, and an operator can switch
+  # to OnDelete without a conflict over the field.
   selector:
     matchLabels: {app: {{ $name }}}
   template:
@@ -33,17 +35,8 @@ spec:
         {{- end }}
     spec:
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      # The broker does not use the Kubernetes API, and service link variables would collide with its settings.
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      securityContext:
-        runAsNonRoot: true
-        {{- with .Values.fsGroup }}
-        fsGroup: {{ . }}
-        fsGroupChangePolicy: OnRootMismatch
-        {{- end }}
-        seccompProfile: {type: RuntimeDefault}
-      {{- if $isCluster }}
+      {{- include "kubemq.pod" . | nindent 6 }}
+      {{- if $hasPeers }}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -53,27 +46,22 @@ spec:
                 labelSelector:
                   matchLabels: {app: {{ $name }}}
       {{- end }}
-      {{- with .Values.pod }}
-      {{- toYaml . | nindent 6 }}
-      {{- end }}
       containers:
         - name: kubemq
-          image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "kubemq.image" . | nindent 10 }}
           envFrom:
-            {{- if and $isCluster (not $peers) }}
+            {{- if not $peers }}
             - secretRef: {name: {{ .Values.cluster.secretName | default $name }}}
             {{- end }}
             {{- range .Values.envFromSecrets }}
             - secretRef: {name: {{ . }}}
             {{- end }}
           env:
-            {{- if $isCluster }}
             # A node derives its peers from its pod name: {{ $name }}-0 finds {{ $name }}-1.{{ $name }}:5228, etc.
             - {name: CLUSTER_NAME, value: {{ $name }}}
             - {name: CLUSTER_ROUTES, value: "{{ $name }}:5228"}
             - {name: CLUSTER_SIZE, value: "{{ $replicas }}"}
-            {{- end }}
+            - {name: CLUSTER_REQUIRE_SECRET, value: "true"}
             {{- if $peers }}
             - {name: CLUSTER_TLS_CERT, value: /etc/kubemq-cluster/tls.crt}
             - {name: CLUSTER_TLS_KEY, value: /etc/kubemq-cluster/tls.key}
@@ -109,9 +97,7 @@ spec:
             - {name: grpc-port, containerPort: 50000}
             - {name: rest-port, containerPort: 9090}
             - {name: api-port, containerPort: 8080}
-            {{- if $isCluster }}
             - {name: cluster-port, containerPort: 5228}
-            {{- end }}
           # After a crash a node replays its log first. Allow up to an hour for that.
           startupProbe:
             httpGet: {path: /health, port: api-port, scheme: {{ $scheme }}}
@@ -126,7 +112,7 @@ spec:
             httpGet: {path: /ready, port: api-port, scheme: {{ $scheme }}}
             periodSeconds: 2
             timeoutSeconds: 5
-          {{- if and $isCluster (not (or .Values.tls.secretName .Values.tokens.secretName)) }}
+          {{- if and $hasPeers (not (or .Values.tls.secretName .Values.tokens.secretName)) }}
           {{- /* With TLS or tokens the hook would need credentials. SIGTERM also transfers leadership. */}}
           lifecycle:
             # A leader transfers leadership while it is still serving.
@@ -135,10 +121,7 @@ spec:
           {{- end }}
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          {{- include "kubemq.containerSecurity" . | nindent 10 }}
           volumeMounts:
             - {name: {{ $name }}-vol, mountPath: /kubemq/store}
             {{- if $files }}
@@ -165,9 +148,4 @@ spec:
     - metadata:
         name: {{ $name }}-vol
       spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.volume.storageClass }}
-        storageClassName: {{ . }}
-        {{- end }}
-        resources:
-          requests: {storage: {{ .Values.volume.size }}}
+        {{- include "kubemq.claim" . | nindent 8 }}

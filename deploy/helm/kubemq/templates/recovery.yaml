@@ -1,0 +1,77 @@
+{{- if (.Values.recovery).action }}
+{{- $name := .Release.Name }}
+{{- $recovery := .Values.recovery }}
+{{- $isRestore := eq $recovery.action "restore" }}
+{{- $node := $isRestore | ternary 0 $recovery.node | int }}
+{{- $claim := printf "%s-vol-%s-%d" $name $name $node }}
+{{- if $isRestore }}
+{{- if not (and $recovery.file .Values.backup.claimName) }}
+  {{- fail "a restore needs backup.claimName, the claim with the backups, and recovery.file, a file in it" }}
+{{- end }}
+{{- range untilStep 1 (int .Values.replicas) 1 }}
+  {{- $other := printf "%s-vol-%s-%d" $name $name . }}
+  {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $other }}
+    {{- fail (print "a restore needs empty nodes, but the claim " $other " exists: restore into a new release, or "
+      "upgrade with recovery.action=stop and delete the nodes' claims") }}
+  {{- end }}
+{{- end }}
+{{- if not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $claim) }}
+# The StatefulSet takes this claim over when it starts pod 0.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ $claim }}
+  labels: {app: {{ $name }}}
+  annotations:
+    helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+spec:
+  {{- include "kubemq.claim" . | nindent 2 }}
+{{- end }}
+{{- end }}
+{{- if has $recovery.action (list "restore" "recover" "doctor") }}
+{{- if ge $node (int .Values.replicas) }}
+  {{- fail (printf "recovery.node is %d, but the nodes are numbered from 0 to %d" $node (sub .Values.replicas 1)) }}
+{{- end }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  # A Job cannot be changed, so each upgrade replaces it.
+  name: {{ $name }}-recovery-{{ .Release.Revision }}
+  labels: {app: {{ $name }}-recovery}
+spec:
+  # The first attempts fail if the node has not stopped yet, because it holds the lock on its directory.
+  backoffLimit: 4
+  template:
+    metadata:
+      # Not the nodes' label, which the Services select.
+      labels: {app: {{ $name }}-recovery}
+    spec:
+      restartPolicy: Never
+      {{- include "kubemq.pod" . | nindent 6 }}
+      containers:
+        - name: {{ $recovery.action }}
+          {{- include "kubemq.image" . | nindent 10 }}
+          {{- if $isRestore }}
+          args: [backup, restore, {{ print "/backups/" $recovery.file | quote }}, --data=/kubemq/store]
+          {{- else if eq $recovery.action "recover" }}
+          args: [cluster, recover, --data=/kubemq/store, --yes]
+          {{- else }}
+          args: [doctor, --data=/kubemq/store, --files-only]
+          {{- end }}
+          resources:
+            {{- toYaml .Values.resources | nindent 12 }}
+          {{- include "kubemq.containerSecurity" . | nindent 10 }}
+          volumeMounts:
+            - {name: store, mountPath: /kubemq/store}
+            {{- if $isRestore }}
+            - {name: backups, mountPath: /backups, readOnly: true}
+            {{- end }}
+      volumes:
+        - {name: store, persistentVolumeClaim: {claimName: {{ $claim }}}}
+        {{- if $isRestore }}
+        - {name: backups, persistentVolumeClaim: {claimName: {{ .Values.backup.claimName }}, readOnly: true}}
+        {{- end }}
+{{- end }}
+{{- end }}
