@@ -24,6 +24,8 @@ use crate::world::World;
 pub struct DiskFaults {
     /// Syncs per thousand that take 30 to 500 ms.
     pub stalls: u64,
+    /// The next sync takes this long.
+    pub next_stall: Option<Duration>,
     /// The next sync fails, and the data that it covered may not be durable.
     pub fail_sync: bool,
     /// The next write fails after writing only part of its data.
@@ -84,8 +86,13 @@ impl Inner {
     }
 
     async fn sync_delay(&self) {
-        let stalls = self.faults.lock().stalls;
-        if self.random.below(1000) < stalls {
+        let (stalls, next_stall) = {
+            let mut faults = self.faults.lock();
+            (faults.stalls, faults.next_stall.take())
+        };
+        if let Some(stall) = next_stall {
+            self.world.sleep(stall).await;
+        } else if self.random.below(1000) < stalls {
             self.delay(30_000..500_000).await;
         } else {
             self.delay(150..1_200).await;

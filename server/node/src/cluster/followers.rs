@@ -15,7 +15,8 @@ pub const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a new leader waits for members that have no link to it. It is short because the previous leader is usually
 /// dead.
 const UNCONNECTED_TIMEOUT: Duration = Duration::from_millis(50);
-/// How long a new leader waits for connected members that have not responded in its term. They may be unreachable.
+/// How long a new leader waits for connected members that have not responded since it was elected. They may be
+/// unreachable.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// See the module documentation. Clones share the registry.

@@ -1,9 +1,11 @@
 //! This node's role in the cluster: it tracks the leader, and takes the node through each leader change.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use kubemq_raft::{Node, Status};
 use kubemq_runtime::Clock;
 use kubemq_runtime::sync::{Notify, watch};
@@ -13,7 +15,7 @@ use super::leader::{Leader, LeaderConnection, Local, Remote};
 use super::outbox::Outbox;
 use super::replica::Unavailable;
 use crate::cluster::request::Transport as _;
-use crate::cluster::requests::Register;
+use crate::cluster::requests::{Flush, Register};
 use crate::cluster::{FollowerRegistry, Link, Links};
 use crate::dispatch::Dispatcher;
 
@@ -86,7 +88,8 @@ impl Leadership {
 
     /// Returns how many times the leader connection was lost. Messages delivered before a loss may have been
     /// redelivered since.
-    pub(crate) fn losses(&self) -> u64 {
+    #[must_use]
+    pub fn losses(&self) -> u64 {
         self.losses.load(Ordering::SeqCst)
     }
 
@@ -198,7 +201,7 @@ impl Leadership {
     async fn lead_in(&self, term: u64) {
         // Apply everything that earlier leaders committed before starting.
         self.catch_up().await;
-        let Self { routing, outbox, clock, .. } = self;
+        let Self { routing, outbox, .. } = self;
         if routing.followers.is_new(term) {
             self.dispatcher.failover().prepare_to_lead(self.node);
         }
@@ -206,14 +209,35 @@ impl Leadership {
         self.open_outbox();
         // Do not redeliver messages that this node settled under earlier leaders, or that other nodes hold.
         if outbox.applied().await.is_ok() {
-            let status = self.raft.status();
-            let others = (status.voters.len() + status.learners.len()).saturating_sub(1);
-            let is_responsive = |node| self.raft.status().matched.get(&node).is_some_and(Option::is_some);
-            routing.followers.all_claimed(term, others, is_responsive, clock).await;
+            self.wait_for_claims(term).await;
             self.start_leading();
             tracing::info!(term, "this node is now the leader");
         }
         std::future::pending().await
+    }
+
+    /// Waits until the other nodes have claimed what their clients hold, except those that seem unreachable.
+    async fn wait_for_claims(&self, term: u64) {
+        let status = self.raft.status();
+        let others = (status.voters.len() + status.learners.len()).saturating_sub(1);
+        // A node takes part in a new term only after it has synced its vote, so to Raft a slow disk looks like a
+        // partition. A request on the link needs no disk, and tells the two apart.
+        let reachable = Mutex::new(BTreeSet::new());
+        let probe = async {
+            let mut responses = self.routing.links.broadcast(&Flush).into_stream();
+            while let Some((node, response)) = responses.next().await {
+                reachable.lock().extend(response.is_ok().then_some(node));
+            }
+            std::future::pending().await
+        };
+        let is_responsive = |node| {
+            reachable.lock().contains(&node) || self.raft.status().matched.get(&node).is_some_and(Option::is_some)
+        };
+        tokio::select! {
+            biased;
+            () = self.routing.followers.all_claimed(term, others, is_responsive, &self.clock) => {}
+            () = probe => {}
+        }
     }
 
     /// Follows `leader` until the link to it ends or this process stalls.

@@ -17,7 +17,7 @@ impl Scenario {
         self.cluster.running(node).unwrap().node.replica().dispatcher().view(|view| view.in_flight().0)
     }
 
-    async fn transfer_leader(&self, from: usize, to: usize) {
+    pub(super) async fn transfer_leader(&self, from: usize, to: usize) {
         let transfer =
             move |running: Running| async move { running.node.raft().step_down(Some(to as u64)).await.is_ok() };
         assert_eq!(self.cluster.call(from, MINUTE, transfer).await, Some(true));
@@ -199,6 +199,32 @@ fn held_message_is_claimed_at_a_leader_that_recently_lost_power() {
                 };
                 let holding = cluster.call(follower, MINUTE, |running| hold(running, Duration::from_secs(20)));
                 assert_eq!(join!(holding, meanwhile), (Some(1), Some(0)), "after {millis} ms");
+                Ok(())
+            })
+        });
+        assert_eq!(failure, None);
+    }
+}
+
+/// Until its vote is on disk, the node neither knows the new leader nor responds to its Raft requests.
+#[test]
+fn new_leader_waits_for_the_claims_of_a_node_with_a_slow_disk() {
+    for (is_old_leader, millis) in [(true, 400), (true, 900), (false, 400), (false, 900)] {
+        let failure = scripted(move |scenario, old| {
+            Box::pin(async move {
+                let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+                let [follower, new] = scenario.followers(old);
+                let slow = if is_old_leader { old } else { follower };
+                send(&scenario, old).await?;
+                let meanwhile = async {
+                    world.sleep(Duration::from_secs(1)).await;
+                    cluster.set_disk(slow, |faults| faults.next_stall = Some(Duration::from_millis(millis)));
+                    let second = cluster.call(new, MINUTE, |running| take(running, Duration::from_secs(3)));
+                    join!(scenario.transfer_leader(old, new), second).1
+                };
+                let first = cluster.call(slow, MINUTE, |running| hold(running, Duration::from_secs(6)));
+                assert_eq!(join!(first, meanwhile), (Some(1), Some(0)), "node {slow} stalled for {millis} ms");
+                assert_eq!(cluster.leader(), Some(new));
                 Ok(())
             })
         });
