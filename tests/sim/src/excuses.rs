@@ -46,7 +46,8 @@ pub enum Excuse {
     AutoAckExpiryUnchecked,
     /// An auto-acknowledged message was lost with the connection that its response was meant for.
     AutoAckResponseLost,
-    /// A subscriber received a stored event again, in a later subscription.
+    /// A subscriber received a stored event again, in a later subscription: the event was in the last second before its
+    /// connection broke or its node died, or its node could not save the offset in time.
     EventRedeliveredAfterResubscribe,
     /// A consumer group received a stored event again: its first member had left, or for one of the next three reasons.
     EventRedeliveredToGroup,
@@ -54,9 +55,9 @@ pub enum Excuse {
     GroupDuplicateDuringOutage,
     /// As [`Self::GroupDuplicateDuringOutage`], but packet loss had reset a connection of that node.
     GroupDuplicateAfterReset,
-    /// A stored event went to a group again although its first member was still subscribed and its node reachable. The
-    /// node does this when a member stops reading for about a second. The model does not check that the member did.
-    GroupDuplicateWithoutOutage,
+    /// A stored event went to a group again: its first member stopped reading for a second, before the group's
+    /// offset had to cover the event.
+    GroupDuplicateAfterPause,
 }
 
 impl Excuse {
@@ -82,7 +83,7 @@ impl Excuse {
         Self::EventRedeliveredToGroup,
         Self::GroupDuplicateDuringOutage,
         Self::GroupDuplicateAfterReset,
-        Self::GroupDuplicateWithoutOutage,
+        Self::GroupDuplicateAfterPause,
     ];
 }
 

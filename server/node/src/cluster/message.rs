@@ -428,6 +428,10 @@ pub(crate) struct MemberCredit {
     /// counts as lost.
     #[prost(bool, tag = "5")]
     pub(crate) leaves: bool,
+    /// Set with `leaves` if the member stays in the group and will join again: how many events its connection has
+    /// taken, counted as in `arrived`. A leader of version 0.2.0 ignores it and delivers those events again.
+    #[prost(uint64, tag = "6")]
+    pub(crate) kept: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]

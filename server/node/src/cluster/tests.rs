@@ -131,9 +131,17 @@ fn notifications() {
     check(Notification::Response(ResponseToken { token: "t".to_owned() }), "0a06a201030a0174");
     check(Notification::Join(1), "0a03a80101");
     check(
-        Notification::MemberCredit(MemberCredit { member: 1, events: 2, arrived: 3, before: vec![4, 5], leaves: true }),
+        Notification::MemberCredit(MemberCredit {
+            member: 1,
+            events: 2,
+            arrived: 3,
+            before: vec![4, 5],
+            leaves: true,
+            kept: 0,
+        }),
         "0a0fb2010c080110021803220204052801",
     );
+    check(Notification::MemberCredit(MemberCredit { kept: 6, ..MemberCredit::default() }), "0a05b201023006");
     check(Notification::Quit(1), "0a03b80101");
     check(Notification::ForgetCounters(interest()), "0a0dd2010a08011201631a01672001");
 }

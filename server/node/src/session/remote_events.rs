@@ -168,10 +168,13 @@ impl Drop for Registration {
         if !self.member.arrivals.is_lost() {
             // A client that unsubscribes has the events that it took. One that continues may still lose the most recent
             // ones.
-            let stays_in_group = self.stays_in_group.load(Ordering::Relaxed);
-            let delivered =
-                if stays_in_group { self.taken_earlier.load(Ordering::Relaxed) } else { self.member.taken().0 };
-            self.report(delivered, MemberCredit { leaves: true, ..MemberCredit::default() });
+            let taken = self.member.taken().0;
+            let (delivered, kept) = if self.stays_in_group.load(Ordering::Relaxed) {
+                (self.taken_earlier.load(Ordering::Relaxed), taken.saturating_sub(self.before))
+            } else {
+                (taken, 0)
+            };
+            self.report(delivered, MemberCredit { leaves: true, kept, ..MemberCredit::default() });
         }
         self.link.quit(self.number);
     }

@@ -267,6 +267,11 @@ impl StoredSubscription {
         self.gateway.replica().dispatcher().subscribers().note_received(&self.key, &self.member, taken);
     }
 
+    /// Records that a member on another node has taken its first `events` events and will join again with them.
+    pub(crate) fn keep_for_rejoin(&self, events: u64) {
+        self.member.keep_for_rejoin(events);
+    }
+
     /// Returns the handle through which the transport reports the events that it has written.
     #[must_use]
     pub fn write_progress(&self) -> WriteProgress {

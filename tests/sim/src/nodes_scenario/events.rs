@@ -30,7 +30,7 @@ use super::clients::Client;
 use super::{Running, Scenario};
 use crate::oracle::{ChannelNumber, Id, Outcome, body, id_of};
 use crate::run::PlantedBug;
-use crate::stored_events::{Assignment, ObservedEvent, Subscriber};
+use crate::stored_events::{LeaderConnection, ObservedEvent, Subscriber, SubscriptionId, Write};
 
 /// The channels: one that retains everything, and one that retains only its latest events.
 const CHANNELS: [&str; 2] = ["feed", "trail"];
@@ -91,34 +91,50 @@ struct SubscriptionPlan {
     slow: u64,
 }
 
-/// The subscription of a member of a group. It is open until this is dropped.
-struct Member {
+/// Reports the course of one subscription to the event oracle. The subscription is open until this is dropped.
+struct Tracker {
     scenario: Scenario,
-    group: Subscriber,
     node: usize,
-    subscription: u64,
+    id: SubscriptionId,
 }
 
-impl Member {
-    fn join(scenario: &Scenario, group: Subscriber, node: usize) -> Self {
-        let subscription = scenario.event_oracle.lock().groups.open();
-        Self { scenario: scenario.clone(), group, node, subscription }
+impl Tracker {
+    fn open(scenario: &Scenario, subscriber: Subscriber, node: usize, requested: u64) -> Self {
+        let id = scenario.event_oracle.lock().subscriptions.open(subscriber, node, requested);
+        scenario.cluster.world().trace(node, format_args!("{id:?} of subscriber {} starts", subscriber.number));
+        Self { scenario: scenario.clone(), node, id }
     }
 
-    fn received(&self, running: &Running, sequence: u64) {
-        let Self { group, node, subscription, .. } = *self;
-        let world = self.scenario.cluster.world();
-        let assignment = Assignment { subscription, node, leadership: running.leadership(node), at: world.now() };
-        let mut event_oracle = self.scenario.event_oracle.lock();
-        if let Some(excuse) = event_oracle.groups.assign(group, sequence, assignment, &world.outages()) {
-            event_oracle.excuses.record(excuse);
+    fn sent(&self, running: &Running, sequence: u64) {
+        let (world, leadership) = (self.scenario.cluster.world(), running.leadership(self.node));
+        let now = world.now();
+        let sent =
+            self.scenario.event_oracle.lock().subscriptions.sent(self.id, sequence, leadership, now, &world.outages());
+        match sent {
+            Ok(Some(excuse)) => self.scenario.event_oracle.lock().excuses.record(excuse),
+            Ok(None) => {}
+            Err(reason) => world.fail(reason),
         }
     }
+
+    fn pause(&self, time: Duration) {
+        let world = self.scenario.cluster.world();
+        world.trace(self.node, format_args!("{:?} pauses for {time:?}", self.id));
+        let (start, nanos) = (world.now(), u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
+        self.scenario.event_oracle.lock().subscriptions.pause(self.id, start..start.saturating_add(nanos));
+    }
+
+    fn close_cleanly(self, running: &Running) {
+        let connection = self.scenario.leader_connection(running, self.node);
+        self.scenario.cluster.world().trace(self.node, format_args!("{:?} is closed", self.id));
+        self.scenario.event_oracle.lock().subscriptions.close_cleanly(self.id, connection);
+    }
 }
 
-impl Drop for Member {
+impl Drop for Tracker {
     fn drop(&mut self) {
-        self.scenario.event_oracle.lock().groups.close(self.subscription);
+        let now = self.scenario.cluster.world().now();
+        self.scenario.event_oracle.lock().subscriptions.end(self.id, now);
     }
 }
 
@@ -180,7 +196,7 @@ impl Client {
         sender: mpsc::Sender<InFlightEvent>,
         broken: &AtomicBool,
     ) {
-        let connection = Connection::default();
+        let (connection, requested) = (Connection::default(), self.scenario.cluster.world().now());
         let Some(mut subscription) = self.scenario.subscribe(running, subscriber, connection.clone()).await else {
             return;
         };
@@ -190,24 +206,26 @@ impl Client {
         let clock = &running.runtime.clock;
         let end = clock.now() + plan.duration;
         let mut arrives = 0;
-        let member = subscriber.group.then(|| Member::join(&self.scenario, subscriber, node));
+        let tracker = Tracker::open(&self.scenario, subscriber, node, requested);
         while let Ok(next) = clock.timeout_at(end, poll_fn(|cx| subscription.poll_next(cx))).await {
             let Ok(frame) = next else { break };
             let Some(sequence) = self.scenario.record_sent(running, node, subscriber, &frame.into()) else { return };
-            if let Some(member) = &member {
-                member.received(running, sequence);
-            }
+            tracker.sent(running, sequence);
             arrives = arrives.max(self.scenario.cluster.world().now() + self.rng.below(MAX_TRANSIT_NANOS));
             if sender.send((arrives, sequence)).await.is_err() {
                 break;
             }
             if self.rng.below(1000) < plan.slow {
-                clock.sleep(Duration::from_millis(self.rng.below(3_000))).await;
+                let pause = Duration::from_millis(self.rng.below(3_000));
+                tracker.pause(pause);
+                clock.sleep(pause).await;
             }
         }
         if plan.breaks {
             connection.mark_lost();
             broken.store(true, Ordering::Relaxed);
+        } else {
+            tracker.close_cleanly(running);
         }
     }
 
@@ -241,9 +259,11 @@ impl Scenario {
             self.event_oracle.lock().publishing(*id, channel, world.now());
         }
         let mut events: Vec<Event> = events.into_iter().map(|(id, size)| to_wire(channel, id, size)).collect();
+        let scenario = self.clone();
         let response = self.cluster.call(node, Duration::from_secs(12), move |running| async move {
-            let session = running.node.session();
-            match events.pop() {
+            let (session, world) = (running.node.session(), scenario.cluster.world());
+            let (connection, submitted) = (scenario.leader_connection(&running, node), world.now());
+            let results: Result<Vec<EventResult>, Rejection> = match events.pop() {
                 Some(event) if events.is_empty() => session.kubemq().send_event(event).await.map(|result| vec![result]),
                 last => {
                     events.extend(last);
@@ -253,7 +273,13 @@ impl Scenario {
                     events::serve(&session, requests, sender, Arc::default()).await.ok();
                     Ok(std::iter::from_fn(|| results.try_recv().ok()).collect())
                 }
+            };
+            let is_stored = results.iter().flatten().any(|result| result.sent);
+            if is_stored && connection == scenario.leader_connection(&running, node) {
+                let write = Write { connection, submitted, confirmed: world.now() };
+                scenario.event_oracle.lock().subscriptions.writes.record(node, write);
             }
+            results
         });
         let outcome: Vec<Outcome> = match response.await {
             Some(Ok(results)) if results.len() == ids.len() => results.iter().map(outcome_of).collect(),
@@ -269,6 +295,12 @@ impl Scenario {
             self.check(self.event_oracle.lock().published(*id, *outcome, world.now()));
         }
         outcome.iter().all(|outcome| *outcome == Outcome::Done)
+    }
+
+    /// Returns the current connection of `node` to its leader.
+    fn leader_connection(&self, running: &Running, node: usize) -> LeaderConnection {
+        let incarnation = self.cluster.incarnation(node).map_or(0, |incarnation| incarnation.number);
+        LeaderConnection { incarnation, losses: running.node.replica().leadership().losses() }
     }
 
     async fn subscribe(
@@ -376,6 +408,7 @@ impl Scenario {
     async fn read_up_to(&self, node: usize, subscriber: Subscriber, latest: Id) -> Result<(), String> {
         let scenario = self.clone();
         let read = self.cluster.call(node, CATCH_UP_TIMEOUT, move |running| async move {
+            let requested = scenario.cluster.world().now();
             let mut subscription = loop {
                 // The client's previous subscription may have ended only a moment ago.
                 match scenario.subscribe(&running, subscriber, Connection::default()).await {
@@ -383,6 +416,7 @@ impl Scenario {
                     None => running.runtime.clock.sleep(Duration::from_millis(100)).await,
                 }
             };
+            let tracker = Tracker::open(&scenario, subscriber, node, requested);
             loop {
                 {
                     let mut event_oracle = scenario.event_oracle.lock();
@@ -396,6 +430,7 @@ impl Scenario {
                 let sequence = scenario
                     .record_sent(&running, node, subscriber, &frame.into())
                     .ok_or("the subscriber was sent an invalid event")?;
+                tracker.sent(&running, sequence);
                 scenario.event_oracle.lock().arrived(subscriber, sequence)?;
             }
         });
@@ -499,6 +534,47 @@ mod tests {
             })
         });
         assert_eq!(failure, None);
+    }
+
+    /// A slow disk makes the old leader learn of the new one after the follower has.
+    #[test]
+    fn each_event_goes_to_one_member_of_a_group_across_a_leadership_transfer() {
+        for (stall, only_follower) in [(0, false), (0, true), (100, false), (600, false), (100, true)] {
+            let failure = scripted_with(SIZES, move |scenario, old| {
+                Box::pin(async move {
+                    const EVENTS: u64 = 40;
+                    let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+                    let others: Vec<usize> = cluster.nodes().into_iter().filter(|node| *node != old).collect();
+                    let nodes = if only_follower { vec![others[0]] } else { cluster.nodes() };
+                    let members = nodes.into_iter().map(|node| {
+                        let reading = scenario.clone();
+                        cluster.call(node, Duration::from_secs(60), move |running| async move {
+                            let mut subscription =
+                                reading.subscribe(&running, SUBSCRIBERS[2], Connection::default()).await.unwrap();
+                            let (clock, mut received) = (&running.runtime.clock, 0);
+                            let end = clock.now() + Duration::from_secs(6);
+                            while clock.timeout_at(end, poll_fn(|cx| subscription.poll_next(cx))).await.is_ok() {
+                                received += 1;
+                            }
+                            received
+                        })
+                    });
+                    let meanwhile = async {
+                        world.sleep(Duration::from_secs(1)).await;
+                        for id in 1..=EVENTS {
+                            assert!(scenario.store(old, 0, vec![(100 << 32 | id, 10)]).await);
+                        }
+                        world.sleep(Duration::from_millis(20)).await;
+                        cluster.set_disk(old, |faults| faults.next_stall = Some(Duration::from_millis(stall)));
+                        scenario.transfer_leader(old, others[1]).await;
+                    };
+                    let (received, ()) = futures_util::join!(futures_util::future::join_all(members), meanwhile);
+                    assert_eq!(received.into_iter().sum::<Option<u64>>(), Some(EVENTS), "{stall} ms, {only_follower}");
+                    Ok(())
+                })
+            });
+            assert_eq!(failure, None);
+        }
     }
 
     #[test]

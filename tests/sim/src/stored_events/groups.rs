@@ -3,91 +3,80 @@
 use std::collections::BTreeMap;
 
 use super::Subscriber;
+use super::offsets::Writes;
+use super::subscriptions::{Subscription, SubscriptionId};
 use crate::excuses::Excuse;
 use crate::oracle::Leadership;
 use crate::world::{Outage, Outages};
 
+/// How long a member must have stopped reading before its events may go to another, in nanoseconds.
+const MIN_PAUSE: u64 = 1_000_000_000;
+
 /// One event as it was sent to a member of a group.
 #[derive(Clone, Copy, Debug)]
-pub struct Assignment {
-    /// Identifies the member's subscription within the run.
-    pub subscription: u64,
+pub(super) struct Assignment {
+    pub(super) subscription: SubscriptionId,
     /// The node that the member is connected to.
-    pub node: usize,
+    pub(super) node: usize,
     /// The leader that this node follows.
-    pub leadership: Leadership,
+    pub(super) leadership: Leadership,
     /// True time, in nanoseconds.
-    pub at: u64,
+    pub(super) at: u64,
 }
 
-/// The events that were sent to members whose subscriptions are still open.
+/// The assignments of each event, by group and sequence, oldest first.
 #[derive(Default)]
-pub struct Groups {
-    last_subscription: u64,
-    /// By group and sequence.
-    assignments: BTreeMap<(Subscriber, u64), Assignment>,
-}
+pub(super) struct Groups(BTreeMap<(Subscriber, u64), Vec<Assignment>>);
 
 impl Groups {
-    /// Returns the number of a new subscription.
-    pub fn open(&mut self) -> u64 {
-        self.last_subscription += 1;
-        self.last_subscription
+    /// An event was sent to a member of `group`. Returns its earlier assignments.
+    pub(super) fn assign(&mut self, group: Subscriber, sequence: u64, assignment: Assignment) -> Vec<Assignment> {
+        let assignments = self.0.entry((group, sequence)).or_default();
+        let earlier = assignments.clone();
+        assignments.push(assignment);
+        earlier
     }
 
-    /// A subscription has ended, so its events may go to other members.
-    pub fn close(&mut self, subscription: u64) {
-        self.assignments.retain(|_, assignment| assignment.subscription != subscription);
+    /// Returns whether an event before `sequence` was sent after `time`, and so has held back the group's offset.
+    pub(super) fn is_held_back(&self, group: Subscriber, sequence: u64, time: u64) -> bool {
+        let mut earlier = self.0.range((group, 0)..(group, sequence)).filter_map(|(_, assignments)| assignments.last());
+        earlier.any(|assignment| assignment.at > time)
     }
+}
 
-    /// An event was sent to a member of `group`. Returns the excuse that this needs, if any.
-    pub fn assign(
-        &mut self,
-        group: Subscriber,
-        sequence: u64,
-        second: Assignment,
+impl Assignment {
+    /// Returns why the event of this assignment, which `member` still has, may be sent again as `second`.
+    /// `is_held_back` tells whether an earlier event kept the group's offset from covering it.
+    pub(super) fn excuse_duplicate(
+        &self,
+        second: &Self,
+        member: &Subscription,
+        is_held_back: bool,
+        writes: &Writes,
         outages: &Outages,
     ) -> Option<Excuse> {
-        let first = self.assignments.insert((group, sequence), second)?;
-        let span = first.at..=second.at;
+        let span = self.at..=second.at;
         // The node that was out of reach may have sent the event before or after the other one.
-        let hidden = [(first, second), (second, first)]
+        let hidden = [(self, second), (second, self)]
             .into_iter()
             .filter(|(hidden, other)| hidden.leadership.term <= other.leadership.term)
             .filter(|(hidden, other)| hidden.node != other.leadership.node)
             .flat_map(|(hidden, other)| outages.between(hidden.node, other.leadership.node))
             .filter(|outage| outage.overlaps(&span));
-        Some(match hidden.map(Outage::is_reset).min() {
-            Some(false) => Excuse::GroupDuplicateDuringOutage,
-            Some(true) => Excuse::GroupDuplicateAfterReset,
-            None => Excuse::GroupDuplicateWithoutOutage,
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::world::Cause;
-
-    #[test]
-    fn a_duplicate_is_counted_by_its_cause() {
-        let group = Subscriber { channel: 0, number: 1, group: true, from_first: true };
-        let first = Assignment { subscription: 1, node: 3, leadership: Leadership { node: 1, term: 1 }, at: 0 };
-        let second = Assignment { subscription: 2, node: 2, leadership: Leadership { node: 2, term: 2 }, at: 10 };
-        let cases = [
-            (true, 4, None),
-            (false, 3, Some(Excuse::GroupDuplicateDuringOutage)),
-            (false, 4, Some(Excuse::GroupDuplicateWithoutOutage)),
-        ];
-        for (has_left, stalled, expected) in cases {
-            let (mut groups, mut outages) = (Groups::default(), Outages::default());
-            groups.assign(group, 1, first, &outages);
-            outages.begin(stalled, Cause::Stall, 5);
-            if has_left {
-                groups.close(first.subscription);
+        match hidden.map(Outage::is_reset).min() {
+            Some(false) => Some(Excuse::GroupDuplicateDuringOutage),
+            Some(true) => Some(Excuse::GroupDuplicateAfterReset),
+            None => {
+                let saved = if is_held_back { None } else { writes.saved_by(member, self.at) };
+                self.precedes_pause(member, saved, second.at).then_some(Excuse::GroupDuplicateAfterPause)
             }
-            assert_eq!(groups.assign(group, 1, second, &outages), expected);
         }
+    }
+
+    /// Returns whether `member` began a pause before the event was `saved`, and that pause is long enough by `now`.
+    fn precedes_pause(&self, member: &Subscription, saved: Option<u64>, now: u64) -> bool {
+        let unsaved = self.at..saved.unwrap_or(u64::MAX);
+        let mut pauses = member.pauses.iter();
+        pauses.any(|pause| unsaved.contains(&pause.start) && pause.start + MIN_PAUSE <= pause.end.min(now))
     }
 }

@@ -5,10 +5,13 @@
 //! saved offset is never beyond the events that were sent. Only events that retention has removed may be missing.
 
 mod groups;
+mod offsets;
+mod subscriptions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::groups::{Assignment, Groups};
+pub use self::offsets::{LeaderConnection, Write, Writes};
+pub use self::subscriptions::{SubscriptionId, Subscriptions};
 use crate::excuses::{Excuse, Excuses};
 use crate::oracle::{ChannelNumber, Id, Outcome};
 
@@ -99,8 +102,8 @@ pub struct EventOracle {
     events: BTreeMap<Id, Event>,
     channels: BTreeMap<ChannelNumber, Channel>,
     subscribers: BTreeMap<Subscriber, Progress>,
-    /// Which member of a group has which event.
-    pub groups: Groups,
+    /// Which subscription has sent which event.
+    pub subscriptions: Subscriptions,
     /// Counters for the report.
     pub stats: EventStats,
     /// The exceptions that this run has needed.

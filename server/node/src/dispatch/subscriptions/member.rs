@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Span, Spans};
+use super::{Position, Span, Spans};
 use crate::types::connection::DeliveryTracker;
 
 /// The maximum number of recently consumed spans that are remembered. Older ones may be delivered again after a
@@ -39,6 +39,8 @@ pub(super) struct Window {
     arrived_at_last_check: u64,
     /// How many of them are committed, or about to be.
     committed: u64,
+    /// How many of them a remote member that is leaving will claim when it joins again.
+    kept: u64,
     taken_events: u64,
     taken_bytes: u64,
     /// The events that the connection consumed recently, in order.
@@ -143,6 +145,11 @@ impl Member {
     pub(super) fn record_received_before(&self, taken: &[Span]) {
         self.window.lock().taken += count(taken);
         self.adopt(taken);
+    }
+
+    /// Records that a remote member has its first `events` events, and leaves only to join again.
+    pub(crate) fn keep_for_rejoin(&self, events: u64) {
+        self.window.lock().kept = events;
     }
 
     /// Forgets the assigned events, because another node assigns them now.
@@ -262,13 +269,20 @@ impl Window {
         }
     }
 
-    pub(super) fn end(&mut self, arrived: Option<u64>, leave: Leave, released: &mut Spans) -> (u64, u64) {
+    /// Returns the uncommitted events of a leaving member to `position`. Those that it keeps stay reserved for it: its
+    /// node may only be reconnecting, or may have learned of a new leader before this node has.
+    pub(super) fn end(&mut self, arrived: Option<u64>, leave: Leave, position: &mut Position) -> (u64, u64) {
         if leave == Leave::Clean {
             self.commit_up_to(arrived.unwrap_or(self.taken));
         }
         self.open = 0;
-        let left = self.spans.drain(..).filter(|span| span.committed < span.end);
-        left.for_each(|span| released.add((span.committed, span.end)));
+        let mut kept = self.kept.saturating_sub(self.committed);
+        for span in self.spans.drain(..) {
+            let step = kept.min(span.next - span.committed);
+            kept -= step;
+            position.claim((span.committed, span.committed + step));
+            position.released.add((span.committed + step, span.end));
+        }
         self.events.clear();
         self.generation += 1;
         self.take_counts()

@@ -105,8 +105,8 @@ struct Position {
     next: u64,
     /// Events that were assigned and then released undelivered.
     released: Spans,
-    /// Events that members received under a previous leader. They stay reserved until those members rejoin, or until
-    /// the number of checks in the next field runs out.
+    /// Events that members received under a previous leader, or before their node reconnected. They stay reserved until
+    /// those members rejoin, or until the number of checks in the next field runs out.
     claimed: Spans,
     claim_checks_left: u32,
     /// The cursor that was last proposed.
@@ -185,13 +185,10 @@ impl SubscriptionTable {
         let member = Arc::new(Member { id: self.next_member, window, arrivals });
         let active = self.channels.get_mut(&key.channel)?.get_mut(&key.channel_key())?;
         active.joining -= 1;
-        let received = &mut self.received;
         active.position.get_or_insert_with(|| {
-            Position::starting_after(
-                channel,
-                after,
-                received.remove(&(channel, key.subscriber.clone())).unwrap_or_default(),
-            )
+            // A leader that does not deliver yet still collects claims. It applies them all when it starts.
+            let received = if self.is_new { None } else { self.received.remove(&(channel, key.subscriber.clone())) };
+            Position::starting_after(channel, after, received.unwrap_or_default())
         });
         active.members.insert(member.id, Arc::clone(&member));
         Some(member)
@@ -297,12 +294,13 @@ impl SubscriptionTable {
                 subscriptions.iter_mut().filter(|((subscriber, _), _)| subscriber.is_group())
             {
                 let Some(cursor) = channel.cursor(subscriber) else { continue };
+                // If the first member is still joining, the claims stay where it will find them.
+                let Some(position) = &mut active.position else { continue };
                 let received = self.received.remove(&(channel.id(), subscriber.clone())).unwrap_or_default();
-                active.position =
-                    active.position.take().map(|_| Position::starting_after(channel.id(), cursor, received));
+                *position = Position::starting_after(channel.id(), cursor, received);
                 for member in active.members.values() {
                     member.forget();
-                    active.position.iter_mut().for_each(|position| position.restore_claim(member));
+                    position.restore_claim(member);
                 }
             }
         }
@@ -374,7 +372,7 @@ impl Core {
         active.members.remove(&member.id)?;
         active.waiting.retain(|(id, _)| *id != member.id);
         let position = active.position.as_mut()?;
-        let (events, bytes) = member.window.lock().end(member.arrivals.delivered(), leave, &mut position.released);
+        let (events, bytes) = member.window.lock().end(member.arrivals.delivered(), leave, position);
         active.wake(usize::MAX);
         active.left.notify_waiters();
         let mut instances: Vec<&mut ActiveSubscription> =
@@ -516,6 +514,14 @@ impl Position {
             next = end;
         }
         Self { channel, next, released, claimed, claim_checks_left: MAX_CLAIM_CHECKS, proposed: after, refresh: false }
+    }
+
+    /// Reserves events for a member that has them and will rejoin.
+    fn claim(&mut self, span: Span) {
+        if span.0 < span.1 {
+            self.claimed.add(span);
+            self.claim_checks_left = MAX_CLAIM_CHECKS;
+        }
     }
 
     /// Assigns to a member the events that its connection received under a previous leader.

@@ -307,3 +307,50 @@ fn a_new_leader_assigns_only_events_that_no_member_has() {
     });
     assert_eq!(reassigned, Some(3));
 }
+
+#[test]
+fn claims_survive_a_member_that_joins_while_the_leader_takes_over() {
+    for has_joined in [false, true] {
+        let mut fixture = SubscriptionFixture::new(true);
+        fixture.store(5);
+        let (key, name) = (fixture.key.clone(), Name::new("e").unwrap());
+        let channel = fixture.core.state.channel(Kind::EventsStore, "e").unwrap().id();
+        fixture.apply(&[Operation::OpenCursor {
+            channel: name,
+            subscriber: key.subscriber.clone(),
+            start: Start::First,
+        }]);
+        fixture.core.reset_for_new_leader(1);
+        let received = ReceivedEvents { channel, group: key.subscriber.clone(), events: vec![(2, 5)] };
+        fixture.core.dispatch.subscriptions.record_received(vec![received]);
+        fixture.core.dispatch.subscriptions.announce(&key).unwrap();
+        let early = has_joined.then(|| fixture.join_announced(&key, Connection::default()));
+        fixture.core.start_delivering();
+        let member = early.unwrap_or_else(|| fixture.join_announced(&key, Connection::default()));
+        fixture.assign(&member, 100);
+        assert_eq!(take(&member, 6), [1, 5, 6], "joined before the start: {has_joined}");
+    }
+}
+
+#[test]
+fn events_of_a_member_that_will_rejoin_stay_reserved_for_a_while() {
+    let mut fixture = SubscriptionFixture::new(true);
+    fixture.store(5);
+    let key = fixture.key.clone();
+    fixture.core.dispatch.subscriptions.announce(&key).unwrap();
+    let remote = fixture.join_announced(&key, Connection::with_explicit_confirmation());
+    (0..MAX_CLAIM_CHECKS).for_each(|_| drop(fixture.commit_offsets()));
+    fixture.assign(&remote, 100);
+    take(&remote, 5);
+    let other = fixture.join();
+    remote.arrivals.record_written(1);
+    remote.keep_for_rejoin(3);
+    fixture.core.remove_member(&key, &remote, Leave::Clean);
+    let read_after = |fixture: &mut SubscriptionFixture, checks| {
+        (0..checks).for_each(|_| drop(fixture.commit_offsets()));
+        while fixture.assign(&other, 100) > 0 {}
+        take(&other, 6)
+    };
+    assert_eq!(read_after(&mut fixture, 1), [4, 5, 6]);
+    assert_eq!(read_after(&mut fixture, MAX_CLAIM_CHECKS), [2, 3], "the member did not rejoin");
+}

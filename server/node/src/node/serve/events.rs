@@ -29,7 +29,7 @@ pub(super) async fn serve(
         let first = tokio::select! {
             biased;
             grant = grants.recv() => {
-                let Some(MemberCredit { events, arrived, before, leaves, .. }) = grant else {
+                let Some(MemberCredit { events, arrived, before, leaves, kept, .. }) = grant else {
                     connection.mark_lost();
                     return;
                 };
@@ -39,6 +39,7 @@ pub(super) async fn serve(
                 }
                 written.record_written(arrived);
                 if leaves {
+                    subscription.keep_for_rejoin(kept);
                     return;
                 }
                 continue;
