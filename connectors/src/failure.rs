@@ -1,6 +1,7 @@
 //! Failures of external systems, in the three classes that determine what happens next.
 
 use std::fmt;
+use std::time::Duration;
 
 use kubemq_proto::strings::Rejection;
 
@@ -12,7 +13,7 @@ pub enum FailureClass {
     /// The system was reached and rejected this request. A retry may succeed.
     Retryable,
     /// The system is unavailable, and a retry should succeed once it recovers. The request may have been executed
-    /// anyway.
+    /// anyway. The failure does not count against the message's retry limit.
     Unavailable,
 }
 
@@ -23,17 +24,24 @@ pub struct Failure {
     class: FailureClass,
     text: String,
     is_timeout: bool,
+    is_ambiguous: bool,
+    retry_after: Option<Duration>,
 }
 
 impl Failure {
+    /// A failure of the given class.
+    pub fn new(class: FailureClass, text: impl fmt::Display) -> Self {
+        Self { class, text: text.to_string(), is_timeout: false, is_ambiguous: false, retry_after: None }
+    }
+
     /// A permanent failure: the request or the configuration can never succeed.
     pub fn permanent(text: impl fmt::Display) -> Self {
-        Self { class: FailureClass::Permanent, text: text.to_string(), is_timeout: false }
+        Self::new(FailureClass::Permanent, text)
     }
 
     /// A retryable failure: the external system rejected this request.
     pub fn retryable(text: impl fmt::Display) -> Self {
-        Self { class: FailureClass::Retryable, text: text.to_string(), is_timeout: false }
+        Self::new(FailureClass::Retryable, text)
     }
 
     /// A command or query that got no response in time. It can be retried.
@@ -53,7 +61,19 @@ impl Failure {
 
     /// The external system did not respond, or cannot serve requests now.
     pub fn unavailable(text: impl fmt::Display) -> Self {
-        Self { class: FailureClass::Unavailable, text: text.to_string(), is_timeout: false }
+        Self::new(FailureClass::Unavailable, text)
+    }
+
+    /// A failure that either an outage or this request can cause, such as status 500 or a statement that timed out. It
+    /// counts as an outage unless the target accepts other requests in the meantime.
+    pub fn ambiguous(text: impl fmt::Display) -> Self {
+        Self { is_ambiguous: true, ..Self::unavailable(text) }
+    }
+
+    /// Sets how long an unavailable system asked not to be called.
+    #[must_use]
+    pub fn with_retry_after(self, delay: Duration) -> Self {
+        Self { retry_after: Some(delay), is_ambiguous: false, ..self }
     }
 
     /// Prefixes the message with what was being done.
@@ -77,6 +97,18 @@ impl Failure {
     #[must_use]
     pub fn is_timeout(&self) -> bool {
         self.is_timeout
+    }
+
+    /// Returns whether the request may be at fault although the class is [`FailureClass::Unavailable`].
+    #[must_use]
+    pub fn is_ambiguous(&self) -> bool {
+        self.is_ambiguous
+    }
+
+    /// Returns how long the system asked not to be called.
+    #[must_use]
+    pub fn retry_after(&self) -> Option<Duration> {
+        self.retry_after
     }
 
     /// Returns the class, which says whether a retry can help.

@@ -1,85 +1,96 @@
 //! Loop detection: a tag records the path that a message took between brokers.
 //!
-//! The path lists each KubeMQ broker that the message left for another one, and each channel that it left for a
-//! different broker product, where the tag travels as a header. A message may come back from such a broker, but not
-//! into a channel that it has already been in.
+//! The path lists each channel that the message left for another broker. In other broker products the tag travels as a
+//! header. A message may come back to a broker, but not into a channel that it has already left.
 
 use std::collections::BTreeMap;
 
-use crate::Message;
+use crate::{Message, Pattern};
 
 /// The name of the tag and header. Its value is a comma-separated list of the hops that the message has left.
 pub(crate) const TAG: &str = "x-kubemq-bridge-path";
 /// Maximum number of hops in a path.
-const MAX_HOPS: usize = 8;
+const MAX_HOPS: usize = 16;
 
 type Tags = BTreeMap<String, String>;
 
-/// Returns whether a message must be dropped because it has already visited this hop, or too many hops.
-pub(crate) fn has_looped(message: &Message, id: &str) -> bool {
-    let is_loop = is_loop(&message.tags, id);
-    if is_loop {
-        let (channel, message) = (&message.channel, &message.id);
-        // This happens to every message if two brokers mirror each other, so log it only at debug level.
-        tracing::debug!(
-            channel,
-            message,
-            "message looped back to a broker or channel that it has visited; not forwarding it"
-        );
+/// Returns whether a message must be dropped instead of being sent to the channel `next`.
+pub(crate) fn has_looped(message: &Message, next: &str) -> bool {
+    let Some(path) = message.tags.get(TAG) else { return false };
+    let (channel, message_id) = (&message.channel, &message.id);
+    if path.split(',').count() > MAX_HOPS {
+        tracing::warn!(channel, message_id, "message has crossed too many brokers and is dropped; check for a loop");
+        return true;
     }
-    is_loop
+    // Two bindings may know one channel under different names. Then the loop shows when the message leaves it again.
+    let has_left_twice = path.rsplit_once(',').is_some_and(|(earlier, last)| earlier.split(',').any(|hop| hop == last));
+    let has_looped = has_left_twice || path.split(',').any(|hop| hop == next);
+    if has_looped {
+        // This happens to every message if two brokers mirror each other, so log it only at debug level.
+        tracing::debug!(channel, message_id, "message looped back to a channel that it has left; not forwarding it");
+    }
+    has_looped
 }
 
-/// Returns the name of a channel as a hop. `id` is unique to a broker.
-pub(crate) fn channel(id: &str, name: &str) -> String {
-    format!("{id}/{}", name.replace(',', " "))
+/// Returns the name of a remote broker in a path. An address is unique only from the viewpoint of one local broker.
+pub(crate) fn remote_broker(local_id: &str, address: &str) -> String {
+    format!("{local_id}@{address}")
 }
 
-fn is_loop(tags: &Tags, id: &str) -> bool {
-    let Some(path) = tags.get(TAG) else { return false };
-    path.split(',').count() >= MAX_HOPS || !id.is_empty() && path.split(',').any(|hop| hop == id)
+/// Returns the name of a channel as a hop.
+pub(crate) fn hop(broker: &str, pattern: Pattern, channel: &str) -> String {
+    let hop = match pattern {
+        Pattern::Queue => format!("{broker}/{channel}"),
+        other => format!("{broker}/{}:{channel}", other.name()),
+    };
+    hop.replace(',', " ")
 }
 
 /// Appends a hop to a message's path.
-pub(crate) fn add_hop(tags: &mut Tags, id: &str) {
-    let id = if id.is_empty() { "-" } else { id };
+pub(crate) fn add_hop(tags: &mut Tags, hop: &str) {
     let path = tags.entry(TAG.to_owned()).or_default();
     if !path.is_empty() {
         path.push(',');
     }
-    path.push_str(id);
+    path.push_str(hop);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn returning_message_is_detected() {
-        let mut tags = Tags::new();
-        assert!(!is_loop(&tags, "a"));
-        add_hop(&mut tags, "a");
-        add_hop(&mut tags, "b");
-        assert_eq!(tags[TAG], "a,b");
-        assert!(is_loop(&tags, "a") && is_loop(&tags, "b") && !is_loop(&tags, "c"));
+    fn after(hops: &[&str]) -> Message {
+        let mut message = Message::default();
+        hops.iter().for_each(|hop| add_hop(&mut message.tags, hop));
+        message
     }
 
     #[test]
-    fn channel_is_a_different_hop_from_its_broker() {
-        let mut tags = Tags::new();
-        add_hop(&mut tags, &channel("a", "orders"));
-        assert!(is_loop(&tags, &channel("a", "orders")));
-        assert!(!is_loop(&tags, &channel("a", "others")) && !is_loop(&tags, "a"));
-        assert!(!is_loop(&tags, &channel("b", "orders")));
-    }
-
-    #[test]
-    fn hop_limit_ends_loops_between_unnamed_brokers() {
-        let mut tags = Tags::new();
-        for _ in 0..MAX_HOPS {
-            assert!(!is_loop(&tags, ""));
-            add_hop(&mut tags, "");
+    fn message_may_return_to_a_broker_but_not_to_a_channel() {
+        let orders = hop("a", Pattern::Queue, "orders");
+        assert!(!has_looped(&after(&[]), &orders));
+        let message = after(&[&orders, "b/failed"]);
+        assert_eq!(message.tags[TAG], "a/orders,b/failed");
+        assert!(has_looped(&message, &orders));
+        for other in
+            [("a", Pattern::Queue, "others"), ("a", Pattern::Events, "orders"), ("b", Pattern::Queue, "orders")]
+        {
+            assert!(!has_looped(&message, &hop(other.0, other.1, other.2)), "{other:?}");
         }
-        assert!(is_loop(&tags, ""));
+    }
+
+    #[test]
+    fn message_does_not_leave_a_channel_twice() {
+        assert!(has_looped(&after(&["a/ring", "b/ring", "a/ring"]), "a@b:1/ring"));
+    }
+
+    #[test]
+    fn hop_limit_ends_loops_through_ever_new_channels() {
+        let mut message = Message::default();
+        for number in 0..=MAX_HOPS {
+            assert!(!has_looped(&message, "next"));
+            add_hop(&mut message.tags, &number.to_string());
+        }
+        assert!(has_looped(&message, "next"));
     }
 }

@@ -44,11 +44,15 @@ impl Sink {
     /// Delivers an item and returns once it is durable here. Only then may the source acknowledge it. Items delivered
     /// sequentially keep their order, and several may be in flight at once.
     ///
+    /// While the target is unavailable this stays pending, for as long as the outage lasts. The source must keep its
+    /// connection and the leases of its items alive meanwhile. Dropping the future withdraws the item.
+    ///
     /// For commands and queries the result is the responder's response; otherwise it is empty.
     ///
     /// # Errors
     ///
-    /// [`Failure`] after all of the binding's retries. The item was not stored, or the outcome is unknown.
+    /// [`Failure`] if the target rejected the item, or the binding is stopping. A source whose senders wait for a
+    /// response also gets one if the target is unavailable. The item was not stored, or the outcome is unknown.
     pub async fn deliver(&self, item: Item) -> Result<Response, Failure> {
         (self.0)(item).await
     }

@@ -1,12 +1,17 @@
 //! The interface of a target: the external system that a binding delivers to.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 
 use crate::binding::OnError;
 use crate::broker::LocalBroker;
 use crate::{Failure, Request, Response, Values};
+
+/// How long a request may take before the engine abandons it, unless the target sets another bound.
+pub(crate) const DEFAULT_MAX_DURATION: Duration = Duration::from_secs(600);
 
 /// The input from which a source or target is created.
 #[derive(Clone)]
@@ -30,6 +35,59 @@ pub enum InputFormat {
     Messages,
 }
 
+/// How many messages a target takes in one call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Batching {
+    /// Maximum number of messages in a batch.
+    pub max_messages: usize,
+    /// Maximum size of their bodies. A single message may be larger.
+    pub max_bytes: usize,
+    /// How long a message may wait for its batch to fill. With zero, a batch is whatever is already waiting.
+    pub max_age: Duration,
+}
+
+impl Batching {
+    /// One message per call.
+    pub const NONE: Self = Self { max_messages: 1, ..Self::WAITING };
+    /// The messages that are already waiting, so that a lone message is not delayed.
+    pub const WAITING: Self = Self { max_messages: 500, max_bytes: 1 << 20, max_age: Duration::ZERO };
+}
+
+/// The outcome of a batch.
+#[derive(Debug, Default)]
+pub struct BatchOutcome {
+    /// The responses to the first requests, which succeeded. The other requests are sent again.
+    pub confirmed: Vec<Response>,
+    /// Why the others did not succeed. It need not be known which of them caused it.
+    pub failure: Option<Failure>,
+}
+
+impl BatchOutcome {
+    /// The outcome of a batch of which no request is known to have succeeded.
+    #[must_use]
+    pub fn failed(failure: Failure) -> Self {
+        Self { confirmed: Vec::new(), failure: Some(failure) }
+    }
+}
+
+impl From<Result<Response, Failure>> for BatchOutcome {
+    fn from(result: Result<Response, Failure>) -> Self {
+        result.map_or_else(Self::failed, |response| Self { confirmed: vec![response], failure: None })
+    }
+}
+
+/// What the failed attempts at a request have already done, so that a retry does not do it again. It lasts as long as
+/// the binding holds the message.
+#[derive(Debug, Default)]
+pub struct Progress {
+    /// How many of the request's steps are done, such as statements or channels.
+    pub steps: usize,
+    /// The response that those steps have produced.
+    pub response: Option<Box<Response>>,
+    /// The progress at each target, if the request goes to several.
+    pub parts: Vec<Progress>,
+}
+
 /// An external system that executes requests. One instance serves all of its binding's requests, concurrently.
 ///
 /// It reconnects automatically, bounds its number of connections, and applies a timeout to each request. Dropping an
@@ -47,6 +105,36 @@ pub trait Target: Send + Sync + 'static {
     ///
     /// A [`Failure`] whose class says whether a retry can help.
     async fn execute(&self, request: Request) -> Result<Response, Failure>;
+
+    /// Like [`execute`](Target::execute), but skips the steps that earlier attempts have done, and records those that
+    /// this one does. Only a target whose requests have several steps needs to implement it.
+    fn resume<'a>(&'a self, request: Request, _: &'a mut Progress) -> BoxFuture<'a, Result<Response, Failure>> {
+        self.execute(request)
+    }
+
+    /// Returns how many requests [`execute_batch`](Target::execute_batch) should get. This never changes.
+    fn batching(&self) -> Batching {
+        Batching::NONE
+    }
+
+    /// Executes requests with the same effect as one after the other. Requests behind a failed one are sent again, so
+    /// they may take effect only if repeating them is harmless.
+    async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
+        let mut confirmed = Vec::with_capacity(requests.len());
+        for request in requests {
+            match self.execute(request.clone()).await {
+                Ok(response) => confirmed.push(response),
+                Err(failure) => return BatchOutcome { confirmed, failure: Some(failure) },
+            }
+        }
+        BatchOutcome { confirmed, failure: None }
+    }
+
+    /// Returns how long one call may take before the engine abandons it. It must exceed the target's own timeouts if
+    /// the target has to cancel a request in the external system.
+    fn max_duration(&self) -> Duration {
+        DEFAULT_MAX_DURATION
+    }
 
     /// Checks that the external system is reachable and accepts the credentials. It has no side effects.
     ///

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_runtime::{Backoff, Clock, Random};
 
+use super::job::{Payload, RetryRule};
 use super::state::State;
 use crate::binding::{Binding, OnError, Order};
 use crate::broker::{Broker, Delivery, Pattern, Policy};
@@ -37,29 +38,18 @@ pub(super) struct SourceContext {
     pub(super) order: Order,
     pub(super) concurrency: usize,
     pub(super) state: Arc<State>,
-    /// The local broker's unique id.
-    pub(super) local_broker_id: String,
     /// The source broker, if messages are to be tagged with their origin.
     pub(super) origin: Option<String>,
     /// Whether messages keep the policy that they were sent with.
     pub(super) keeps_policy: bool,
-    /// Whether messages can loop back from the target.
-    pub(super) may_loop_back: bool,
+    /// The source broker's name in a message's path, if messages can loop back from the target.
+    pub(super) path_broker: Option<String>,
 }
 
 impl SourceContext {
-    /// Converts a stored message to a request for the target.
-    pub(super) fn request_of(&self, job: &Job) -> Result<Request, Failure> {
-        let mut request = self.request(Arc::clone(&job.message))?;
-        if self.keeps_policy {
-            job.add_policy(&mut request);
-        }
-        Ok(request)
-    }
-
     /// Converts a message to a request for the target.
     pub(super) fn request(&self, mut message: Arc<Message>) -> Result<Request, Failure> {
-        if self.may_loop_back || self.origin.is_some() {
+        if self.path_broker.is_some() || self.origin.is_some() {
             self.tag_origin(Arc::make_mut(&mut message));
         }
         if self.is_raw_payload || self.chain.target().input_format() == InputFormat::Messages {
@@ -84,8 +74,8 @@ impl SourceContext {
                 add("x-origin-timestamp", (message.sent_at / 1_000_000).to_string());
             }
         }
-        if self.may_loop_back {
-            path::add_hop(&mut message.tags, &path::channel(&self.local_broker_id, &message.channel));
+        if let Some(broker) = &self.path_broker {
+            path::add_hop(&mut message.tags, &path::hop(broker, self.pattern, &message.channel));
         }
     }
 
@@ -116,21 +106,40 @@ impl SourceContext {
 }
 
 /// A stored message that the binding has received and not yet settled.
-pub(super) struct Job {
+pub(super) struct StoredMessage {
+    context: Arc<SourceContext>,
     pub(super) message: Arc<Message>,
     pub(super) policy: Policy,
     expires_at: i64,
-    receive_count: u32,
-    /// How many times the target has rejected it since it was received.
-    pub(super) failures: u32,
-    /// How many times the target was unavailable for this message but passed the next probe.
-    pub(super) stalls: u32,
 }
 
-impl Job {
-    pub(super) fn new(delivery: Delivery) -> Self {
+impl Payload for StoredMessage {
+    fn message(&self) -> &Message {
+        &self.message
+    }
+
+    fn request(&self) -> Result<Request, Failure> {
+        let mut request = self.context.request(Arc::clone(&self.message))?;
+        if self.context.keeps_policy {
+            self.add_policy(&mut request);
+        }
+        Ok(request)
+    }
+}
+
+impl StoredMessage {
+    /// Returns the message and its retry rule. A message with its own dead-letter queue is always dead-lettered, and
+    /// its own receive limit applies.
+    pub(super) fn new(context: &Arc<SourceContext>, delivery: Delivery) -> (Self, RetryRule) {
         let Delivery { message, receive_count, policy, expires_at } = delivery;
-        Self { message: Arc::new(message), policy, expires_at, receive_count, failures: 0, stalls: 0 }
+        let (binding, has_own_queue) = (&context.binding, !policy.dead_letter_queue.is_empty());
+        let own_limit = Some(policy.max_receive_count).filter(|limit| has_own_queue && *limit > 0);
+        let rule = RetryRule {
+            on_error: if has_own_queue { OnError::DeadLetter } else { binding.on_error },
+            max_attempts: own_limit.unwrap_or(binding.max_receive_count),
+            earlier_attempts: receive_count.saturating_sub(1),
+        };
+        (Self { context: Arc::clone(context), message: Arc::new(message), policy, expires_at }, rule)
     }
 
     /// Adds the message's policy and remaining TTL to a request. The delay is omitted because it has already elapsed.
@@ -149,32 +158,9 @@ impl Job {
             add("dead_letter_queue", self.policy.dead_letter_queue.clone());
         }
     }
-
-    /// Returns how many times the message was tried, as far as is known.
-    pub(super) fn attempts(&self) -> u32 {
-        self.receive_count.saturating_sub(1) + self.failures.max(1)
-    }
-
-    /// Returns what to do if the message fails for good. A message with its own dead-letter queue is always
-    /// dead-lettered.
-    pub(super) fn on_error(&self, binding: &Binding) -> OnError {
-        if self.policy.dead_letter_queue.is_empty() { binding.on_error } else { OnError::DeadLetter }
-    }
-
-    /// Returns whether the message has reached its retry limit.
-    pub(super) fn is_out_of_retries(&self, binding: &Binding) -> bool {
-        let own = self.policy.max_receive_count;
-        let limit = if self.policy.dead_letter_queue.is_empty() || own == 0 { binding.max_receive_count } else { own };
-        self.attempts() >= limit
-    }
 }
 
 /// Returns the backoff for reconnecting to a source or target.
 pub(super) fn reconnect_backoff(initial: Duration) -> Backoff {
     Backoff::new(initial, MAX_BACKOFF).with_jitter(25, Random::from_system())
-}
-
-/// Returns the backoff for a message that has failed this many times.
-pub(super) fn retry_backoff(failures: u32) -> Duration {
-    Backoff::new(Duration::from_millis(500), MAX_BACKOFF).delay_after(failures)
 }

@@ -1,29 +1,64 @@
 //! Forwards items from an external system to a channel. An item is acknowledged to the system once it is durable here.
+//!
+//! While the target is unavailable, deliveries stay pending. Returning the items would count against their delivery
+//! limits in the external system.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::context::retry_backoff;
+use super::context::reconnect_backoff;
+use super::job::{Payload, RetryRule};
+use super::scheduler::{Schedule, Scheduler, Verdict};
 use super::settle::dead_letter;
-use crate::binding::{Binding, OnError};
+use super::state::State;
+use crate::binding::{Binding, OnError, Order};
 use crate::broker::{Broker, Pattern, Policy};
 use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
 use crate::source::{Item, POLICY_TAG_PREFIX, Sink};
 use crate::targets::channel::CHANNEL_SUFFIX_KEY;
-use crate::{Failure, FailureClass, Message, Request, Response, Settings, SourceKind};
+use crate::{Failure, FailureClass, Message, Request, Response, Source, SourceKind};
+
+/// How many items are handed to the scheduler at once.
+const MAX_ARRIVALS: usize = 1024;
 
 /// Delivers a source's items to the binding's target.
 pub(super) struct Intake {
     pub(super) binding: Arc<Binding>,
+    pub(super) kind: &'static SourceKind,
     pub(super) chain: Arc<Chain>,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) state: Arc<State>,
     /// The local broker, which stores the dead letters.
     pub(super) broker: Arc<dyn Broker>,
     pub(super) stop: CancellationToken,
+}
+
+/// An item whose source waits for the verdict.
+struct PendingItem {
+    request: Request,
+    /// Receives the verdict and the number of failed attempts.
+    verdict: oneshot::Sender<(Verdict, u32)>,
+}
+
+impl Payload for PendingItem {
+    fn message(&self) -> &Message {
+        &self.request.message
+    }
+
+    fn request(&self) -> Result<Request, Failure> {
+        Ok(self.request.clone())
+    }
+
+    fn is_withdrawn(&self) -> bool {
+        self.verdict.is_closed()
+    }
 }
 
 /// Runs a source until it is stopped.
@@ -31,45 +66,96 @@ pub(super) struct Intake {
 /// # Errors
 ///
 /// [`Failure`] if the source cannot continue.
-pub(super) async fn forward(kind: &'static SourceKind, settings: Settings, intake: Intake) -> Result<(), Failure> {
-    let mut source = (kind.open)(settings).await?;
+pub(super) async fn forward(mut source: Box<dyn Source>, intake: Intake) -> Result<(), Failure> {
     let (stop, intake) = (intake.stop.clone(), Arc::new(intake));
+    if intake.kind.on_error.is_empty() {
+        // The sender of each item is waiting, and decides itself whether to retry.
+        let sink = Sink::new(move |item| Arc::clone(&intake).execute(request(item)).boxed());
+        return source.run(sink, stop).await;
+    }
+    // The source bounds its items in flight, and so this channel.
+    let (items, arrivals) = mpsc::unbounded_channel();
+    // Dropping the set cancels the requests that the source no longer waits for.
+    let mut scheduling = JoinSet::new();
+    scheduling.spawn(Arc::clone(&intake).schedule(arrivals));
     let sink = Sink::new(move |item| {
-        let intake = Arc::clone(&intake);
-        async move { intake.deliver(item, kind.about.name).await }.boxed()
+        let (request, (verdict, outcome)) = (request(item), oneshot::channel());
+        let message = Arc::clone(&request.message);
+        // If the scheduler is gone, the item is dropped, which the receiver reports.
+        items.send(PendingItem { request, verdict }).ok();
+        Arc::clone(&intake).outcome(message, outcome).boxed()
     });
     source.run(sink, stop).await
 }
 
 impl Intake {
-    /// Delivers an item. If it fails for good and `on_error` is `skip` or `dead_letter`, it counts as delivered.
-    /// Otherwise the failure is returned to the source.
-    pub(super) async fn deliver(&self, item: Item, kind: &str) -> Result<Response, Failure> {
-        let request = request(item);
-        let on_error = self.binding.on_error;
-        if !matches!(on_error, OnError::Skip | OnError::DeadLetter) {
-            return self.chain.execute(request).await;
-        }
-        let mut failures = 0;
-        let failure = loop {
-            let failure = match self.chain.execute(request.clone()).await {
-                Ok(response) => return Ok(response),
-                Err(failure) => failure,
-            };
-            failures += 1;
-            match failure.class() {
-                FailureClass::Unavailable => return Err(failure),
-                FailureClass::Retryable if failures < self.binding.max_receive_count => {}
-                _ => break failure,
+    async fn execute(self: Arc<Self>, request: Request) -> Result<Response, Failure> {
+        let result = self.chain.execute(request).await;
+        self.state.record_response(&result);
+        result
+    }
+
+    /// Sends the arriving items until the binding stops, then finishes those in flight.
+    async fn schedule(self: Arc<Self>, mut arrivals: mpsc::UnboundedReceiver<PendingItem>) {
+        let binding = &self.binding;
+        let order = binding.order.clone().unwrap_or(Order::Unordered);
+        let on_error = match binding.on_error {
+            // The source knows best what a rejected item blocks, unless the binding defines an order.
+            OnError::Block if order == Order::Unordered => OnError::Requeue,
+            on_error => on_error,
+        };
+        let rule = RetryRule { on_error, max_attempts: binding.max_receive_count, earlier_attempts: 0 };
+        let concurrency = if order == Order::Strict { 1 } else { binding.concurrency.unwrap_or(usize::MAX) };
+        let resumes_in_order = concurrency == 1 || binding.order.is_none() && binding.concurrency.is_none();
+        let schedule = Schedule { order, concurrency, batching: self.chain.batching(), resumes_in_order };
+        let mut scheduler = Scheduler::new(&binding.name, &self.chain, &self.state, schedule);
+        let (mut arrived, mut is_stopping) = (Vec::new(), false);
+        let mut stopped = std::pin::pin!(self.stop.cancelled());
+        loop {
+            if is_stopping {
+                drop(scheduler.take_unstarted());
+            } else {
+                scheduler.start_requests();
             }
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return Err(failure),
-                () = tokio::time::sleep(retry_backoff(failures)) => {}
+                () = &mut stopped, if !is_stopping => is_stopping = true,
+                count = arrivals.recv_many(&mut arrived, MAX_ARRIVALS) => {
+                    if count == 0 {
+                        return;
+                    }
+                    arrived.drain(..).for_each(|item| scheduler.push(item, rule));
+                }
+                () = scheduler.advance() => {
+                    for (job, verdict) in scheduler.verdicts.drain(..) {
+                        let attempts = job.attempts();
+                        // The source may have stopped waiting.
+                        job.payload.verdict.send((verdict, attempts)).ok();
+                    }
+                }
             }
-        };
-        let (binding, id, reason) = (&*self.binding.name, &request.message.id, failure.to_string());
-        if on_error == OnError::Skip {
+        }
+    }
+
+    /// Waits for an item's verdict. An item that is skipped or dead-lettered counts as delivered.
+    async fn outcome(
+        self: Arc<Self>,
+        message: Arc<Message>,
+        verdict: oneshot::Receiver<(Verdict, u32)>,
+    ) -> Result<Response, Failure> {
+        match verdict.await {
+            Ok((Verdict::Confirmed(response), _)) => Ok(response),
+            Ok((Verdict::Returned(failure), _)) => Err(failure),
+            Ok((Verdict::GivenUp(failure), attempts)) => {
+                Box::pin(self.give_up(&message, &failure, attempts)).await.map(|()| Response::done())
+            }
+            Err(_) => Err(Failure::unavailable("the binding is stopping")),
+        }
+    }
+
+    async fn give_up(&self, message: &Message, failure: &Failure, attempts: u32) -> Result<(), Failure> {
+        let (binding, id, reason) = (&*self.binding.name, &message.id, failure.to_string());
+        if self.binding.on_error == OnError::Skip {
             tracing::warn!(binding, id, reason, "item failed at the target and is dropped");
         } else {
             let queue = &self.binding.dead_letter_queue;
@@ -81,13 +167,27 @@ impl Intake {
                 "item failed at the target; sending it to the dead-letter queue"
             );
             // The item has not been in a channel yet, so the source's kind stands in as its origin.
-            let message = Message { channel: kind.to_owned(), ..(*request.message).clone() };
-            let dead_letter = dead_letter(&self.binding, &message, queue.clone(), failures, &reason);
-            let stored = self.broker.send(Pattern::Queue, dead_letter, &Policy::default()).await;
+            let message = Message { channel: self.kind.about.name.to_owned(), ..message.clone() };
+            let stored = self.store(dead_letter(&self.binding, &message, queue.clone(), attempts, &reason)).await;
             stored.map_err(|error| error.with_context("cannot store the dead letter"))?;
         }
         self.metrics.count_dead_letter();
-        Ok(Response::done())
+        Ok(())
+    }
+
+    /// Stores a dead letter, and waits while the local broker is unavailable.
+    async fn store(&self, dead_letter: Message) -> Result<(), Failure> {
+        let mut backoff = reconnect_backoff(Duration::from_millis(200));
+        loop {
+            let failure = match self.broker.send(Pattern::Queue, dead_letter.clone(), &Policy::default()).await {
+                Err(failure) if failure.class() == FailureClass::Unavailable => failure,
+                result => return result,
+            };
+            self.state.set_target_failure(format!("cannot store a dead letter: {failure}"));
+            if self.stop.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await.is_none() {
+                return Err(failure);
+            }
+        }
     }
 }
 

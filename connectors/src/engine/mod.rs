@@ -1,12 +1,17 @@
 //! The engine runs each binding in isolation. A binding that hangs, panics or is flooded does not affect the others.
 //!
-//! Start reading at `worker.rs`, then `stored.rs`, which moves a message from a queue to a target and settles it.
+//! Start reading at `worker.rs`, then `stored.rs`, which moves a message from a queue to a target and settles it, and
+//! `scheduler.rs`, which decides what a failure means.
 
+mod backlog;
+mod breaker;
 mod context;
 mod external;
+mod job;
 pub(crate) mod multi_target;
 mod pubsub;
 mod report;
+mod scheduler;
 mod settle;
 mod state;
 mod stored;
@@ -24,9 +29,11 @@ use self::worker::Worker;
 use crate::Binding;
 use crate::broker::LocalBroker;
 
+pub use self::breaker::MAX_RETRY_AFTER;
 pub use self::report::Status;
 pub use self::settle::{ATTEMPTS_TAG, BINDING_TAG, ORIGIN_TAG, REASON_TAG};
 pub use self::state::Phase;
+pub use self::stored::MAX_PENDING_MESSAGES;
 
 /// How long a binding that was removed from the configuration may take to finish its in-flight work.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::join_all;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, join_all};
 
 use crate::target::InputFormat;
-use crate::{Failure, FailureClass, Field, Request, Response, Target, Values};
+use crate::{Failure, FailureClass, Field, Progress, Request, Response, Target, Values};
 
 /// The binding `properties` that control how messages are distributed among targets.
 pub(crate) const FIELDS: &[Field] = &[
@@ -50,20 +52,52 @@ struct AllTargets {
     one_is_enough: bool,
 }
 
+impl AllTargets {
+    /// An outage takes precedence over a rejection, so that a message is not given up before every target has seen it.
+    fn combine(&self, results: Vec<Result<Response, Failure>>) -> Result<Response, Failure> {
+        let rank = |result: &Result<Response, Failure>| match result {
+            Ok(_) if self.one_is_enough => 0,
+            Err(failure) if failure.class() == FailureClass::Unavailable => 1,
+            Err(failure) if failure.class() == FailureClass::Retryable => 2,
+            Err(_) => 3,
+            Ok(_) => 4,
+        };
+        results.into_iter().min_by_key(rank).unwrap_or_else(|| Ok(Response::default()))
+    }
+}
+
 #[async_trait]
 impl Target for AllTargets {
     fn input_format(&self) -> InputFormat {
         input_format(&self.targets)
     }
 
-    /// Executes the request on all targets, and returns the response of the first that succeeded.
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
-        let results = join_all(self.targets.iter().map(|target| target.execute(request.clone()))).await;
-        if self.one_is_enough {
-            return results.into_iter().reduce(Result::or).unwrap_or_else(|| Ok(Response::default()));
+        self.resume(request, &mut Progress::default()).await
+    }
+
+    /// Executes the request on the targets that have not confirmed it yet, and returns the first target's response.
+    fn resume<'a>(&'a self, request: Request, progress: &'a mut Progress) -> BoxFuture<'a, Result<Response, Failure>> {
+        // Each target has a part that holds its confirmation, and within that a part for its own use.
+        let unstarted = || Progress { parts: vec![Progress::default()], ..Progress::default() };
+        progress.parts.resize_with(self.targets.len(), unstarted);
+        let mut attempts = Vec::with_capacity(self.targets.len());
+        for (target, part) in self.targets.iter().zip(&mut progress.parts) {
+            let request = request.clone();
+            attempts.push(async move {
+                if let Some(response) = &part.response {
+                    return Ok((**response).clone());
+                }
+                let response = target.resume(request, &mut part.parts[0]).await?;
+                part.response = Some(Box::new(response.clone()));
+                Ok::<_, Failure>(response)
+            });
         }
-        let results = results.into_iter().collect::<Result<Vec<_>, _>>()?;
-        Ok(results.into_iter().next().unwrap_or_default())
+        join_all(attempts).map(|results| self.combine(results)).boxed()
+    }
+
+    fn max_duration(&self) -> Duration {
+        self.targets.iter().map(|target| target.max_duration()).max().unwrap_or_default()
     }
 
     async fn probe(&self) -> Result<(), Failure> {
@@ -87,21 +121,31 @@ impl Target for AnyTarget {
         input_format(&self.targets)
     }
 
-    /// Executes the request on one target, skipping those that are unavailable.
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
-        let first = self
-            .round_robin
-            .as_ref()
-            .map_or(0, |round_robin| round_robin.fetch_add(1, Ordering::Relaxed) % self.targets.len());
-        let (before, after) = self.targets.split_at(first);
-        let mut result = Err(Failure::permanent("the binding has no target"));
-        for target in after.iter().chain(before) {
-            result = target.execute(request.clone()).await;
-            if !result.as_ref().is_err_and(|failure| failure.class() == FailureClass::Unavailable) {
-                break;
+        self.resume(request, &mut Progress::default()).await
+    }
+
+    /// Executes the request on one target, skipping those that are unavailable.
+    fn resume<'a>(&'a self, request: Request, progress: &'a mut Progress) -> BoxFuture<'a, Result<Response, Failure>> {
+        let count = self.targets.len();
+        let first =
+            self.round_robin.as_ref().map_or(0, |round_robin| round_robin.fetch_add(1, Ordering::Relaxed) % count);
+        progress.parts.resize_with(count, Progress::default);
+        async move {
+            let mut result = Err(Failure::permanent("the binding has no target"));
+            for index in (first..count).chain(0..first) {
+                result = self.targets[index].resume(request.clone(), &mut progress.parts[index]).await;
+                if !result.as_ref().is_err_and(|failure| failure.class() == FailureClass::Unavailable) {
+                    break;
+                }
             }
+            result
         }
-        result
+        .boxed()
+    }
+
+    fn max_duration(&self) -> Duration {
+        self.targets.iter().map(|target| target.max_duration()).sum()
     }
 
     async fn probe(&self) -> Result<(), Failure> {
@@ -153,6 +197,18 @@ mod tests {
             is_done &= joined.execute(Request::default()).await.is_ok();
         }
         (is_done, targets.each_ref().map(|target| target.0.as_ref().map_or(0, |count| count.load(Ordering::Relaxed))))
+    }
+
+    #[tokio::test]
+    async fn retry_skips_the_targets_that_have_confirmed() {
+        let targets = [Ok(AtomicUsize::new(0)), Err(())].map(|count| Arc::new(CountingTarget(count)));
+        let properties = Values::check(&[FIELDS], []).unwrap();
+        let joined = combine(targets.iter().map(|target| Arc::clone(target) as Arc<dyn Target>).collect(), &properties);
+        let mut progress = Progress::default();
+        for _ in 0..3 {
+            joined.resume(Request::default(), &mut progress).await.unwrap_err();
+        }
+        assert_eq!(targets[0].0.as_ref().unwrap().load(Ordering::Relaxed), 1);
     }
 
     #[tokio::test]

@@ -47,7 +47,9 @@ async fn handle(context: Arc<SourceContext>, IncomingMessage { message, reply_to
     let message = Arc::new(message);
     let result = async {
         let request = context.request(Arc::clone(&message))?;
-        context.chain.execute(request).await
+        let result = context.chain.execute(request).await;
+        context.state.record_response(&result);
+        result
     };
     let Some(reply_to) = reply_to else {
         let result = result.await;

@@ -20,7 +20,7 @@ pub struct Status {
     pub name: String,
     /// Its current phase.
     pub phase: Phase,
-    /// Why it is not forwarding messages; empty if it is.
+    /// Why it is not forwarding messages, or why it gave up on the last one; otherwise empty.
     pub error: String,
     /// The kind of its sources.
     pub source: &'static str,

@@ -10,12 +10,14 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use tokio_util::sync::CancellationToken;
 
-use super::context::{Job, SourceContext};
+use super::context::{SourceContext, StoredMessage};
+use super::job::Job;
 use crate::binding::{Binding, OnError};
 use crate::broker::{Pattern, Policy, StoredConsumer};
 use crate::request::failure_to_json;
-use crate::{Failure, Message, Response};
+use crate::{Failure, Message, Response, path};
 
 /// Maximum number of settlement commits in flight.
 const MAX_COMMITS_IN_FLIGHT: usize = 2;
@@ -43,6 +45,7 @@ pub(super) struct Settler {
     done: Vec<u64>,
     in_flight: FuturesUnordered<BoxFuture<'static, Completion>>,
     commits: usize,
+    stop: CancellationToken,
 }
 
 #[derive(PartialEq, Eq)]
@@ -52,8 +55,8 @@ enum Completion {
 }
 
 impl Settler {
-    pub(super) fn new(context: Arc<SourceContext>, consumer: Arc<dyn StoredConsumer>) -> Self {
-        Self { context, consumer, done: Vec::new(), in_flight: FuturesUnordered::new(), commits: 0 }
+    pub(super) fn new(context: Arc<SourceContext>, consumer: Arc<dyn StoredConsumer>, stop: CancellationToken) -> Self {
+        Self { context, consumer, done: Vec::new(), in_flight: FuturesUnordered::new(), commits: 0, stop }
     }
 
     /// Returns how many messages are only waiting to be settled.
@@ -62,9 +65,9 @@ impl Settler {
     }
 
     /// Records that the target has confirmed a message.
-    pub(super) fn confirmed(&mut self, job: Job, response: &Response) {
+    pub(super) fn confirmed(&mut self, stored: StoredMessage, response: &Response) {
         let context = &self.context;
-        let sequence = job.message.sequence;
+        let sequence = stored.message.sequence;
         if context.response_channel.is_empty() && context.resend.is_empty() {
             self.done.push(sequence);
             return;
@@ -73,12 +76,12 @@ impl Settler {
         self.in_flight.push(
             async move {
                 if !context.response_channel.is_empty() {
-                    context.respond(&job.message, response).await;
+                    context.respond(&stored.message, response).await;
                 }
                 if !context.resend.is_empty() {
                     let client = String::new();
-                    let message = Message { channel: context.resend.clone(), client, ..(*job.message).clone() };
-                    context.send_until_stored(Pattern::Queue, message, &job.policy).await;
+                    let message = Message { channel: context.resend.clone(), client, ..(*stored.message).clone() };
+                    context.send_until_stored(Pattern::Queue, message, &stored.policy).await;
                 }
                 Completion::ReadyToSettle(sequence)
             }
@@ -87,15 +90,16 @@ impl Settler {
     }
 
     /// Gives up on a message: dead-letters it, or drops it if `on_error` is `skip`.
-    pub(super) fn give_up(&mut self, job: Job, failure: &Failure) {
+    pub(super) fn give_up(&mut self, job: Job<StoredMessage>, failure: &Failure) {
         let (context, reason) = (Arc::clone(&self.context), failure.to_string());
         context.metrics.count_dead_letter();
-        let queue = match job.on_error(&context.binding) {
+        let (attempts, on_error, stored) = (job.attempts(), job.rule.on_error, job.payload);
+        let queue = match on_error {
             OnError::Skip => None,
-            _ if job.policy.dead_letter_queue.is_empty() => Some(context.binding.dead_letter_queue.clone()),
-            _ => Some(job.policy.dead_letter_queue.clone()),
+            _ if stored.policy.dead_letter_queue.is_empty() => Some(context.binding.dead_letter_queue.clone()),
+            _ => Some(stored.policy.dead_letter_queue.clone()),
         };
-        let (binding, id) = (&*context.binding.name, &job.message.id);
+        let (binding, id) = (&*context.binding.name, &stored.message.id);
         match &queue {
             Some(queue) => tracing::warn!(
                 binding,
@@ -108,12 +112,12 @@ impl Settler {
         }
         self.in_flight.push(
             async move {
-                let sequence = job.message.sequence;
+                let sequence = stored.message.sequence;
                 if !context.response_channel.is_empty() {
-                    context.respond(&job.message, failure_to_json(&reason)).await;
+                    context.respond(&stored.message, failure_to_json(&reason)).await;
                 }
                 if let Some(queue) = queue {
-                    let dead_letter = dead_letter(&context.binding, &job.message, queue, job.attempts(), &reason);
+                    let dead_letter = dead_letter(&context.binding, &stored.message, queue, attempts, &reason);
                     context.send_until_stored(Pattern::Queue, dead_letter, &Policy::default()).await;
                 }
                 Completion::ReadyToSettle(sequence)
@@ -122,11 +126,13 @@ impl Settler {
         );
     }
 
-    /// Returns a failed message for redelivery. This counts against its receive limit.
-    pub(super) fn nack(&mut self, sequence: u64) {
-        let consumer = Arc::clone(&self.consumer);
+    /// Returns a failed message for redelivery after a delay, or at once if the binding stops. This counts against its
+    /// receive limit.
+    pub(super) fn nack(&mut self, sequence: u64, delay: Duration) {
+        let (consumer, stop) = (Arc::clone(&self.consumer), self.stop.clone());
         self.in_flight.push(
             async move {
+                stop.run_until_cancelled(tokio::time::sleep(delay)).await;
                 if let Err(error) = consumer.nack(sequence).await {
                     tracing::debug!(%error, sequence, "could not nack the message; the broker will redeliver it anyway");
                 }
@@ -154,8 +160,8 @@ impl Settler {
                     tracing::warn!(binding, messages = done.len(), %error, "could not acknowledge processed messages; they may be redelivered");
                 }
                 if !is_large_batch {
- min_interval.await;
-}
+                    min_interval.await;
+                }
                 Completion::Commit
             }
             .boxed(),
@@ -176,6 +182,8 @@ impl Settler {
 /// Builds the dead letter for a message.
 pub(super) fn dead_letter(binding: &Binding, message: &Message, queue: String, attempts: u32, reason: &str) -> Message {
     let mut dead_letter = Message { channel: queue, client: String::new(), ..message.clone() };
+    // A dead letter starts a new path, so that it may be fetched back or replayed to a channel that it has left.
+    dead_letter.tags.remove(path::TAG);
     let end = (0..=MAX_REASON_BYTES.min(reason.len())).rev().find(|at| reason.is_char_boundary(*at));
     dead_letter.tags.extend([
         (REASON_TAG.to_owned(), reason[..end.unwrap_or(0)].to_owned()),

@@ -1,18 +1,18 @@
 //! A binding's current state, as reported to operators.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
-use crate::Failure;
+use crate::{Failure, FailureClass, Response};
 
 /// The phase that a binding is in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
-    /// Connecting for the first time.
+    /// Connecting, with no outcome yet.
     #[default]
     Starting,
-    /// Forwarding messages.
+    /// The sources are connected, and the last exchange with the target succeeded.
     Running,
-    /// The external system or the channel is unavailable, and the binding keeps retrying.
+    /// A source or the target is unavailable, or the target rejected a message, and the binding keeps retrying.
     Waiting,
     /// Paused by an operator.
     Paused,
@@ -39,22 +39,85 @@ impl Phase {
 
 /// A binding's phase and the reason for it.
 #[derive(Debug, Default)]
-pub(super) struct State(Mutex<(Phase, String)>);
+pub(super) struct State(Mutex<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    /// The phase, apart from the target's health.
+    phase: Phase,
+    reason: String,
+    unopened_sources: usize,
+    /// The outcome of the last exchange with the target, with a remark or the reason; `None` before the first.
+    target: Option<Result<String, String>>,
+    /// Whether that exchange was a request rather than a probe.
+    has_sent_request: bool,
+}
 
 impl State {
     pub(super) fn set(&self, phase: Phase, reason: String) {
-        *self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = (phase, reason);
+        let mut inner = self.0.lock();
+        (inner.phase, inner.reason) = (phase, reason);
     }
 
-    pub(super) fn set_waiting(&self, failure: &Failure) {
-        self.set(Phase::Waiting, failure.to_string());
+    /// Begins a run with this many sources. The reason why the previous run failed stays until all of them are open.
+    pub(super) fn begin_run(&self, sources: usize) {
+        let mut inner = self.0.lock();
+        (inner.unopened_sources, inner.target, inner.has_sent_request) = (sources, None, false);
+        if inner.phase != Phase::Waiting {
+            (inner.phase, inner.reason) = (Phase::Starting, String::new());
+        }
     }
 
-    pub(super) fn set_running(&self) {
-        self.set(Phase::Running, String::new());
+    pub(super) fn source_opened(&self) {
+        let mut inner = self.0.lock();
+        inner.unopened_sources = inner.unopened_sources.saturating_sub(1);
+        if inner.unopened_sources == 0 {
+            (inner.phase, inner.reason) = (Phase::Running, String::new());
+        }
+    }
+
+    /// Records that the target responded and nothing waits for it. The remark is shown until the next request.
+    pub(super) fn set_target_healthy(&self, remark: String) {
+        self.set_target(Ok(remark));
+    }
+
+    pub(super) fn set_target_failure(&self, reason: String) {
+        self.set_target(Err(reason));
+    }
+
+    /// Records the outcome of a request that is not retried. A rejection shows that the target works.
+    pub(super) fn record_response(&self, result: &Result<Response, Failure>) {
+        match result {
+            Err(failure) if failure.class() == FailureClass::Unavailable => {
+                self.set_target_failure(failure.to_string())
+            }
+            _ => self.set_target_healthy(String::new()),
+        }
+    }
+
+    /// Records a probe, unless a request has given better evidence. Returns whether to probe again.
+    pub(super) fn record_probe(&self, result: Result<(), Failure>) -> bool {
+        let mut inner = self.0.lock();
+        if inner.has_sent_request {
+            return false;
+        }
+        let has_failed = result.is_err();
+        inner.target = Some(result.map(|()| String::new()).map_err(|failure| failure.to_string()));
+        has_failed
+    }
+
+    fn set_target(&self, health: Result<String, String>) {
+        let mut inner = self.0.lock();
+        (inner.target, inner.has_sent_request) = (Some(health), true);
     }
 
     pub(super) fn current(&self) -> (Phase, String) {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+        let inner = self.0.lock();
+        match (inner.phase, &inner.target) {
+            (Phase::Running, None) => (Phase::Starting, String::new()),
+            (Phase::Running, Some(Ok(remark))) => (Phase::Running, remark.clone()),
+            (Phase::Running, Some(Err(reason))) => (Phase::Waiting, reason.clone()),
+            (phase, _) => (phase, inner.reason.clone()),
+        }
     }
 }

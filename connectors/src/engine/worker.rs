@@ -9,8 +9,10 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::breaker::probe_at_start;
 use super::context::{SourceContext, reconnect_backoff};
 use super::state::{Phase, State};
+use super::stored::Fetching;
 use super::{external, pubsub, stored};
 use crate::binding::{Binding, BindingEndpoint, Order, SourceType, TargetType};
 use crate::broker::{Broker, LocalBroker, Pattern, Start, Subscription};
@@ -19,7 +21,7 @@ use crate::middleware::metrics::Metrics;
 use crate::remote::Remote;
 use crate::target::Target;
 use crate::targets::channel::Channel;
-use crate::{Failure, FailureClass, Settings, Values};
+use crate::{Failure, FailureClass, Settings, Values, path};
 
 /// Default concurrency for commands and queries. It is high because each has a sender waiting.
 const DEFAULT_RPC_CONCURRENCY: usize = 256;
@@ -97,7 +99,7 @@ impl Worker {
                 backoff.reset();
             }
             let failure = match result {
-                Ok(Ok(())) if session.is_cancelled() => continue,
+                Ok(_) if session.is_cancelled() => continue,
                 Ok(Ok(())) => Failure::unavailable("the source stopped unexpectedly"),
                 Ok(Err(failure)) => failure,
                 Err(_) => Failure::retryable("the binding panicked"),
@@ -110,7 +112,7 @@ impl Worker {
                 continue;
             }
             tracing::warn!(binding = name, error = %failure, "binding failed; restarting it after a backoff");
-            self.state.set_waiting(&failure);
+            self.state.set(Phase::Waiting, failure.to_string());
             tokio::select! {
                 biased;
                 () = tokio::time::sleep(backoff.next_delay()) => {}
@@ -122,6 +124,7 @@ impl Worker {
 
     /// Connects the sources and targets, and forwards messages until `session` is cancelled.
     async fn run_session(self: &Arc<Self>, session: &CancellationToken) -> Result<(), Failure> {
+        self.state.begin_run(self.binding.sources.len());
         let connecting = join_all(self.binding.targets.iter().map(|endpoint| self.connect(endpoint)));
         let targets = tokio::select! {
             biased;
@@ -136,25 +139,34 @@ impl Worker {
         *self.chain.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&chain));
         // When one source ends, the others finish their in-flight work, and then all restart.
         let sources = session.child_token();
-        let forwarding = binding.sources.iter().map(|endpoint| async {
-            let result = self.forward(endpoint, &chain, &sources).await;
+        let (chain, sources) = (&chain, &sources);
+        let forwarding = join_all((0..binding.sources.len()).map(|index| async move {
+            let result = self.forward(index, chain, sources).await;
+            // The failures of the others only follow from the first.
+            let is_first = !sources.is_cancelled();
             sources.cancel();
-            result
-        });
-        self.state.set_running();
-        tracing::debug!(binding = &*binding.name, "binding is running");
-        let result = join_all(forwarding).await;
+            if is_first { result } else { Ok(()) }
+        }));
+        let probing = probe_at_start(&*target, &self.state).then(|()| std::future::pending());
+        tracing::debug!(binding = &*binding.name, "binding is starting");
+        let results: Vec<Result<(), Failure>> = tokio::select! {
+            biased;
+            results = forwarding => results,
+            never = probing => never,
+        };
         *self.chain.lock().unwrap_or_else(PoisonError::into_inner) = None;
         target.close().await;
-        result.into_iter().collect()
+        results.into_iter().collect()
     }
 
     async fn connect(&self, endpoint: &BindingEndpoint<TargetType>) -> Result<Arc<dyn Target>, Failure> {
         match endpoint.kind {
             TargetType::Channel(pattern) => {
                 let channel = Channel::new(self.broker(&endpoint.values)?, pattern, &endpoint.values)?;
-                let local_id = self.is_local(&endpoint.values).then(|| self.local_broker.id());
-                Ok(Arc::new(channel.with_options(local_id, self.binding.properties.flag("preserve_client_id"))))
+                Ok(Arc::new(channel.with_options(
+                    self.path_broker(&endpoint.values),
+                    self.binding.properties.flag("preserve_client_id"),
+                )))
             }
             TargetType::External(kind) => Ok((kind.connect)(self.settings(&endpoint.values)).await?.into()),
         }
@@ -172,6 +184,20 @@ impl Worker {
         address.is_empty() || self.local_broker.is_own_address(address)
     }
 
+    /// Returns the name that an endpoint's broker has in a message's path.
+    fn path_broker(&self, values: &Values) -> String {
+        let local_id = self.local_broker.id();
+        if self.is_local(values) { local_id } else { path::remote_broker(&local_id, values.text("address")) }
+    }
+
+    /// Returns whether the messages of a source channel cross to another broker, and so can loop back.
+    fn crosses_brokers(&self, source: &Values) -> bool {
+        self.binding.targets.iter().any(|endpoint| match endpoint.kind {
+            TargetType::Channel(_) => !self.is_local(source) || !self.is_local(&endpoint.values),
+            TargetType::External(kind) => is_messaging(kind.about.name),
+        })
+    }
+
     /// Returns a client, with the binding's client id, of the broker that hosts an endpoint's channel.
     fn broker(&self, values: &Values) -> Result<Arc<dyn Broker>, Failure> {
         let client = match values.optional("client_id") {
@@ -182,32 +208,34 @@ impl Worker {
             return Ok(self.local_broker.client(&client));
         }
         let local_broker = self.local_broker.client(&format!("bindings/{}", self.binding.name));
-        Ok(Arc::new(Remote::new(
-            values,
-            &client,
-            Arc::clone(&self.binding.name),
-            self.local_broker.id().into(),
-            local_broker,
-        )?))
+        Ok(Arc::new(Remote::new(values, &client, Arc::clone(&self.binding.name), local_broker)?))
     }
 
+    /// Opens one of the binding's sources, and forwards its messages until `stop` is cancelled.
     pub(super) async fn forward(
         self: &Arc<Self>,
-        endpoint: &BindingEndpoint<SourceType>,
+        index: usize,
         chain: &Arc<Chain>,
         stop: &CancellationToken,
     ) -> Result<(), Failure> {
+        let endpoint = &self.binding.sources[index];
         let pattern = match endpoint.kind {
             SourceType::Channel(pattern) => pattern,
             SourceType::External(kind) => {
+                let settings = self.settings(&endpoint.values);
+                let Some(source) = stop.run_until_cancelled((kind.open)(settings)).await else { return Ok(()) };
+                let source = source?;
+                self.state.source_opened();
                 let intake = external::Intake {
                     binding: Arc::clone(&self.binding),
+                    kind,
                     chain: Arc::clone(chain),
                     metrics: Arc::clone(&self.metrics),
+                    state: Arc::clone(&self.state),
                     broker: self.local_broker.client(&default_client_id(&self.binding.name)),
                     stop: stop.clone(),
                 };
-                return external::forward(kind, self.settings(&endpoint.values), intake).await;
+                return external::forward(source, intake).await;
             }
         };
         let values = &endpoint.values;
@@ -221,13 +249,22 @@ impl Worker {
         match pattern {
             Pattern::Queue | Pattern::EventsStore => {
                 let consumer = broker.open(pattern, &subscription).await?;
-                let batch =
-                    if pattern == Pattern::Queue { values.count("batch_size") } else { STORED_EVENTS_BATCH_SIZE };
-                let wait =
-                    if pattern == Pattern::Queue { values.seconds("wait_timeout") } else { STORED_EVENTS_POLL_TIMEOUT };
-                stored::forward(&context, consumer.into(), batch, wait, stop).await
+                self.state.source_opened();
+                let fetching = match pattern {
+                    Pattern::Queue => Fetching {
+                        batch_size: values.count("batch_size"),
+                        is_explicit: values.has("batch_size"),
+                        wait: values.seconds("wait_timeout"),
+                    },
+                    _ => STORED_EVENTS_FETCHING,
+                };
+                stored::forward(&context, consumer.into(), fetching, stop).await
             }
-            _ => pubsub::forward(&context, broker.subscribe(pattern, &subscription).await?, stop).await,
+            _ => {
+                let subscriber = broker.subscribe(pattern, &subscription).await?;
+                self.state.source_opened();
+                pubsub::forward(&context, subscriber, stop).await
+            }
         }
     }
 
@@ -270,20 +307,19 @@ impl Worker {
             order,
             concurrency: effective_concurrency,
             state: Arc::clone(&self.state),
-            local_broker_id: self.local_broker.id(),
             origin: binding.properties.flag("preserve_sequence").then(|| match self.is_local(values) {
                 true => self.local_broker.id(),
                 false => values.text("address").to_owned(),
             }),
             keeps_policy: binding.properties.flag("preserve_policy"),
-            may_loop_back: self.is_local(values) && binding.targets.iter().any(|endpoint| is_messaging(&endpoint.kind)),
+            path_broker: self.crosses_brokers(values).then(|| self.path_broker(values)),
         })
     }
 }
 
-/// Returns whether a target is another message broker, from which messages can loop back.
-fn is_messaging(kind: &TargetType) -> bool {
-    matches!(kind, TargetType::External(kind) if kind.about.name.starts_with("messaging."))
+/// Returns whether a kind is another message broker.
+fn is_messaging(kind: &str) -> bool {
+    kind.starts_with("messaging.")
 }
 
 /// Returns a binding's default client id. Subscribers to stored events may not have other characters in their ids.
@@ -293,10 +329,8 @@ fn default_client_id(binding: &str) -> String {
     format!("bindings-{}", binding.chars().map(character).collect::<String>())
 }
 
-/// How many stored events are fetched at once.
-const STORED_EVENTS_BATCH_SIZE: usize = 64;
-/// How long one poll for stored events waits.
-const STORED_EVENTS_POLL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How stored events are fetched. Their source has no settings for it.
+const STORED_EVENTS_FETCHING: Fetching = Fetching { batch_size: 64, is_explicit: false, wait: Duration::from_secs(60) };
 
 fn parse_start(text: &str) -> Result<Start, Failure> {
     let invalid = || {

@@ -52,7 +52,7 @@ impl Log {
         })
     }
 
-    pub(super) fn write(&self, summary: &RequestSummary, result: &Result<Response, Failure>) {
+    pub(super) fn write(&self, summary: &RequestSummary, result: Result<&Response, &Failure>) {
         let (binding, request) = (&*self.binding, &summary.metadata);
         match result {
             Err(error) => tracing::error!(binding, ?request, data = summary.data, %error, "error processing request"),

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use kubemq_runtime::latency::{Latency, LatencySnapshot};
 use tokio::time::Instant;
 
-use crate::{Failure, Response};
+use crate::{BatchOutcome, Failure, FailureClass, Request, Response};
 
 /// The metrics of one binding.
 #[derive(Debug, Default)]
@@ -44,10 +44,26 @@ pub struct BindingStats {
 impl Metrics {
     /// Counts the start of a request.
     pub(super) fn begin(self: &Arc<Self>, bytes: usize) -> InFlightRequest {
+        self.count_request(bytes);
+        self.begin_batch(1)
+    }
+
+    /// Counts the messages of a batch as in flight. They count as requests once they are confirmed.
+    pub(super) fn begin_batch(self: &Arc<Self>, messages: usize) -> InFlightRequest {
+        let messages = i64::try_from(messages).unwrap_or(0);
+        self.in_flight.fetch_add(messages, Ordering::Relaxed);
+        InFlightRequest { metrics: Arc::clone(self), messages, started_at: Instant::now() }
+    }
+
+    fn count_request(&self, bytes: usize) {
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.requests_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        self.in_flight.fetch_add(1, Ordering::Relaxed);
-        InFlightRequest { metrics: Arc::clone(self), started_at: Instant::now() }
+    }
+
+    fn count_response(&self, response: &Response) {
+        let bytes = response.data.as_ref().map_or(0, |data| data.len() as u64);
+        self.responses.fetch_add(1, Ordering::Relaxed);
+        self.responses_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     pub(super) fn count_retry(&self) {
@@ -78,6 +94,7 @@ impl Metrics {
 /// Counts a request as in flight until this is dropped.
 pub(super) struct InFlightRequest {
     metrics: Arc<Metrics>,
+    messages: i64,
     started_at: Instant,
 }
 
@@ -85,22 +102,32 @@ impl InFlightRequest {
     pub(super) fn end(self, result: &Result<Response, Failure>) {
         let metrics = &self.metrics;
         match result {
-            Ok(response) => {
-                let bytes = response.data.as_ref().map_or(0, |data| data.len() as u64);
-                metrics.responses.fetch_add(1, Ordering::Relaxed);
-                metrics.responses_bytes.fetch_add(bytes, Ordering::Relaxed);
-            }
+            Ok(response) => metrics.count_response(response),
             Err(_) => {
                 metrics.errors.fetch_add(1, Ordering::Relaxed);
             }
         }
         metrics.latency.observe(self.started_at.elapsed());
     }
+
+    pub(super) fn end_batch(self, requests: &[Request], outcome: &BatchOutcome) {
+        let (metrics, elapsed) = (&self.metrics, self.started_at.elapsed());
+        for (request, response) in requests.iter().zip(&outcome.confirmed) {
+            metrics.count_request(request.data.len());
+            metrics.count_response(response);
+            metrics.latency.observe(elapsed);
+        }
+        // A rejection is counted when its message stands alone. An outage would otherwise not show at all.
+        if outcome.failure.as_ref().is_some_and(|failure| failure.class() == FailureClass::Unavailable) {
+            metrics.count_request(0);
+            metrics.errors.fetch_add(1, Ordering::Relaxed);
+        }
+    }
 }
 
 impl Drop for InFlightRequest {
     fn drop(&mut self) {
-        self.metrics.in_flight.fetch_sub(1, Ordering::Relaxed);
+        self.metrics.in_flight.fetch_sub(self.messages, Ordering::Relaxed);
     }
 }
 

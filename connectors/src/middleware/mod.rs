@@ -1,7 +1,8 @@
 //! The middleware between a source and its target, always in this order: metadata, log, metrics, retry, rate limit.
 //!
 //! The log and the metrics therefore see a request once, however many times it is tried, and the rate limit applies to
-//! each attempt.
+//! each attempt. A batch gets one attempt, and only the messages that it confirms are logged and counted. The others
+//! are sent again, alone if they keep failing.
 
 pub mod log;
 pub mod metadata;
@@ -9,7 +10,10 @@ pub mod metrics;
 pub mod rate_limit;
 pub mod retry;
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+
+use futures_util::FutureExt as _;
 
 use self::log::Log;
 use self::metadata::Metadata;
@@ -18,7 +22,7 @@ use self::rate_limit::RateLimit;
 use self::retry::Retry;
 use crate::engine::multi_target;
 use crate::targets::channel;
-use crate::{Failure, Field, Request, Response, Target, Values};
+use crate::{BatchOutcome, Batching, Failure, Field, Progress, Request, Response, Target, Values};
 
 /// A binding's `properties`: the middleware settings, how messages are distributed among several targets, and what a
 /// message keeps when it moves between channels.
@@ -60,15 +64,56 @@ impl Chain {
     /// # Errors
     ///
     /// The [`Failure`] of the last attempt, with a message that lists all attempts.
-    pub async fn execute(&self, mut request: Request) -> Result<Response, Failure> {
+    pub async fn execute(&self, request: Request) -> Result<Response, Failure> {
+        self.resume(request, &mut Progress::default()).await
+    }
+
+    /// Executes the part of a request that earlier attempts have left.
+    pub(crate) async fn resume(&self, mut request: Request, progress: &mut Progress) -> Result<Response, Failure> {
         self.metadata.apply(&mut request.metadata);
         let summary = self.log.summarize(&request);
         let in_flight = self.metrics.begin(request.data.len());
-        let result = self.retry.run(request, &self.metrics, &self.rate, &*self.target).await;
+        let result = self.retry.run(request, progress, &self.metrics, &self.rate, &*self.target).await;
         in_flight.end(&result);
         if let Some(summary) = summary {
-            self.log.write(&summary, &result);
+            self.log.write(&summary, result.as_ref());
         }
         result
+    }
+
+    /// Returns the batches to form. A rate limit spaces messages evenly, so it rules out those that only save time.
+    pub(crate) fn batching(&self) -> Batching {
+        let batching = self.target.batching();
+        if self.rate.is_limited() && batching.max_age.is_zero() { Batching::NONE } else { batching }
+    }
+
+    /// Executes several requests in one call of the target.
+    pub(crate) async fn execute_batch(&self, mut requests: Vec<Request>) -> BatchOutcome {
+        requests.iter_mut().for_each(|request| self.metadata.apply(&mut request.metadata));
+        let in_flight = self.metrics.begin_batch(requests.len());
+        self.rate.acquire().await;
+        let called = guarded(&*self.target, self.target.execute_batch(&requests)).await;
+        let mut outcome = called.unwrap_or_else(BatchOutcome::failed);
+        if outcome.confirmed.is_empty() && outcome.failure.is_none() {
+            outcome.failure = Some(Failure::retryable("the target confirmed no message of the batch"));
+        }
+        in_flight.end_batch(&requests, &outcome);
+        for (request, response) in requests.iter().zip(&outcome.confirmed) {
+            let Some(summary) = self.log.summarize(request) else { break };
+            self.log.write(&summary, Ok(response));
+        }
+        outcome
+    }
+}
+
+/// Awaits a call of the target. A panic or a hang in it must not affect the binding's other messages.
+async fn guarded<T>(target: &dyn Target, call: impl Future<Output = T>) -> Result<T, Failure> {
+    let max_duration = target.max_duration();
+    match tokio::time::timeout(max_duration, AssertUnwindSafe(call).catch_unwind()).await {
+        Ok(Ok(output)) => Ok(output),
+        Ok(Err(_)) => Err(Failure::retryable("the target panicked")),
+        Err(_) => {
+            Err(Failure::ambiguous(format_args!("the target did not respond within {} s", max_duration.as_secs())))
+        }
     }
 }

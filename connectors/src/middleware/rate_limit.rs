@@ -26,9 +26,13 @@ impl RateLimit {
         Self { interval, next: std::sync::Mutex::default() }
     }
 
+    pub(super) fn is_limited(&self) -> bool {
+        !self.interval.is_zero()
+    }
+
     /// Waits for a request's time slot. A cancelled wait still uses up its slot.
     pub(super) async fn acquire(&self) {
-        if self.interval.is_zero() {
+        if !self.is_limited() {
             return;
         }
         let now = Instant::now();

@@ -1,14 +1,13 @@
 //! Retries failed requests in place. A permanent failure is not retried.
 
-use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use kubemq_runtime::Backoff;
 
+use crate::middleware::guarded;
 use crate::middleware::metrics::Metrics;
 use crate::middleware::rate_limit::RateLimit;
-use crate::{Failure, FailureClass, Field, Request, Response, Target, Values};
+use crate::{Failure, FailureClass, Field, Progress, Request, Response, Target, Values};
 
 /// The retry settings.
 pub const FIELDS: &[Field] = &[
@@ -66,6 +65,7 @@ impl Retry {
     pub(super) async fn run(
         &self,
         request: Request,
+        progress: &mut Progress,
         metrics: &Metrics,
         rate: &RateLimit,
         target: &dyn Target,
@@ -81,11 +81,9 @@ impl Retry {
                 return Err(Failure::retryable(text));
             };
             rate.acquire().await;
-            // A panic in the target must not affect the binding's other messages.
-            let failure = match AssertUnwindSafe(target.execute(attempt_request)).catch_unwind().await {
+            let failure = match guarded(target, target.resume(attempt_request, progress)).await {
                 Ok(Ok(response)) => return Ok(response),
-                Ok(Err(failure)) => failure,
-                Err(_) => Failure::retryable("the target panicked"),
+                Ok(Err(failure)) | Err(failure) => failure,
             };
             if attempt == 1 {
                 text.push_str("All attempts fail:");
@@ -94,12 +92,15 @@ impl Retry {
                 text.push_str(&format!("\n#{attempt}: {failure}"));
                 timed_out |= failure.is_timeout();
             }
-            if is_last || failure.class() == FailureClass::Permanent {
+            let delay = self.delay_after(attempt);
+            // A longer wait is up to the circuit breaker, or to the sender.
+            let is_too_soon = failure.retry_after().is_some_and(|retry_after| retry_after > delay);
+            if is_last || is_too_soon || failure.class() == FailureClass::Permanent {
                 return Err(failure.with_message(text).with_timeout(timed_out));
             }
             tracing::debug!(attempt, %failure, "attempt failed; retrying");
             metrics.count_retry();
-            tokio::time::sleep(self.delay_after(attempt)).await;
+            tokio::time::sleep(delay).await;
         }
     }
 
@@ -154,7 +155,8 @@ mod tests {
         let values = Values::check(&[FIELDS, super::super::rate_limit::FIELDS], settings.iter().copied()).unwrap();
         let (target, begin) = (FailingTarget(class, until, AtomicU32::new(0)), Instant::now());
         let retry = Retry::new(&values);
-        let result = retry.run(Request::default(), &Metrics::default(), &RateLimit::new(&values), &target).await;
+        let (mut progress, rate) = (Progress::default(), RateLimit::new(&values));
+        let result = retry.run(Request::default(), &mut progress, &Metrics::default(), &rate, &target).await;
         (result, target.2.into_inner(), begin.elapsed())
     }
 

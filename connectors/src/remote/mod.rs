@@ -26,7 +26,7 @@ use crate::broker::{
     Broker, IncomingMessage, Pattern, Policy, PubSubSubscriber, ReplyTo, RpcResponse, Start, StoredConsumer,
     Subscription,
 };
-use crate::{Failure, Message, Values, path};
+use crate::{Failure, Message, Values};
 
 /// Maximum size of a sent or received message, as in the SDKs.
 const MAX_MESSAGE_BYTES: usize = 100 << 20;
@@ -44,8 +44,6 @@ pub struct Remote {
     address: String,
     name: String,
     binding: Arc<str>,
-    /// The local broker's unique id.
-    local_broker_id: Arc<str>,
     /// The local broker, which stores the offsets of subscriptions to the remote broker's stored events.
     local_broker: Arc<dyn Broker>,
     runtime: Runtime,
@@ -53,18 +51,12 @@ pub struct Remote {
 
 impl Remote {
     /// Creates a client from an endpoint's settings. `name` is the client id to use at the remote broker, and the last
-    /// argument is the local broker with its id. The connection is opened by the first call.
+    /// argument is the local broker. The connection is opened by the first call.
     ///
     /// # Errors
     ///
     /// A permanent failure that names the invalid setting.
-    pub fn new(
-        values: &Values,
-        name: &str,
-        binding: Arc<str>,
-        local_broker_id: Arc<str>,
-        local_broker: Arc<dyn Broker>,
-    ) -> Result<Self, Failure> {
+    pub fn new(values: &Values, name: &str, binding: Arc<str>, local_broker: Arc<dyn Broker>) -> Result<Self, Failure> {
         let token = values.optional("auth_token").map(str::parse).transpose();
         let token = token
             .map_err(|_| Failure::permanent("`auth_token` contains characters that cannot be sent in a header"))?;
@@ -75,7 +67,6 @@ impl Remote {
             address: values.text("address").to_owned(),
             name: name.to_owned(),
             binding,
-            local_broker_id,
             local_broker,
             runtime: Runtime::real(),
         })
@@ -145,11 +136,7 @@ fn endpoint(values: &Values) -> Result<Endpoint, Failure> {
 #[async_trait]
 impl Broker for Remote {
     async fn send(&self, pattern: Pattern, message: Message, policy: &Policy) -> Result<(), Failure> {
-        if path::has_looped(&message, &self.local_broker_id) {
-            return Ok(());
-        }
-        let Message { id, channel, client, metadata, body, mut tags, .. } = message;
-        path::add_hop(&mut tags, &self.local_broker_id);
+        let Message { id, channel, client, metadata, body, tags, .. } = message;
         let client_id = if client.is_empty() { self.name.clone() } else { client };
         let mut client = self.client.clone();
         let error = if pattern == Pattern::Queue {
@@ -176,13 +163,7 @@ impl Broker for Remote {
     }
 
     async fn request(&self, pattern: Pattern, message: Message, timeout: Duration) -> Result<RpcResponse, Failure> {
-        if path::has_looped(&message, &self.local_broker_id) {
-            return Err(Failure::retryable(
-                "the request looped back to a broker that it has visited: the bindings form a cycle",
-            ));
-        }
-        let Message { id, channel, client, metadata, body, mut tags, .. } = message;
-        path::add_hop(&mut tags, &self.local_broker_id);
+        let Message { id, channel, client, metadata, body, tags, .. } = message;
         let kind = if pattern == Pattern::Queries { RequestType::Query } else { RequestType::Command };
         let request = wire::Request {
             request_id: id,
@@ -217,7 +198,7 @@ impl Broker for Remote {
             Pattern::Events | Pattern::EventsStore => {
                 let subscribe = self.subscribe_to(SubscribeType::Events, subscription);
                 let stream = self.call(Duration::ZERO, client.subscribe_to_events(subscribe)).await?;
-                Box::new(RemoteEvents { stream, local_broker_id: Arc::clone(&self.local_broker_id) })
+                Box::new(RemoteEvents(stream))
             }
             _ => {
                 let kind = if pattern == Pattern::Queries { SubscribeType::Queries } else { SubscribeType::Commands };
@@ -248,21 +229,12 @@ impl Broker for Remote {
     }
 }
 
-struct RemoteEvents {
-    stream: Streaming<EventReceive>,
-    /// The local broker's id.
-    local_broker_id: Arc<str>,
-}
+struct RemoteEvents(Streaming<EventReceive>);
 
 #[async_trait]
 impl PubSubSubscriber for RemoteEvents {
     async fn next(&mut self) -> Result<IncomingMessage, Failure> {
-        loop {
-            let message = to_message(next(&mut self.stream).await?);
-            if !path::has_looped(&message, &self.local_broker_id) {
-                return Ok(IncomingMessage { message, reply_to: None });
-            }
-        }
+        Ok(IncomingMessage { message: to_message(next(&mut self.0).await?), reply_to: None })
     }
 }
 

@@ -16,7 +16,7 @@ use tonic::Streaming;
 
 use super::{Remote, classify_error, next};
 use crate::broker::{Delivery, Policy, StoredConsumer};
-use crate::{Failure, Message, path};
+use crate::{Failure, Message};
 
 /// How long one poll waits. It is short because some brokers process no settlement until the poll has returned.
 const MAX_POLL_WAIT: Duration = Duration::from_secs(5);
@@ -29,8 +29,6 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Queue {
     channel: String,
     client: String,
-    /// The local broker's id.
-    local_broker_id: Arc<str>,
     requests: mpsc::Sender<QueuesDownstreamRequest>,
     downstream: tokio::sync::Mutex<Downstream>,
     /// The transaction in which each unsettled message was received.
@@ -56,7 +54,6 @@ impl Queue {
         Ok(Self {
             channel: channel.to_owned(),
             client: remote.name.clone(),
-            local_broker_id: Arc::clone(&remote.local_broker_id),
             requests,
             downstream: tokio::sync::Mutex::new(Downstream {
                 responses: Some(responses),
@@ -146,20 +143,7 @@ impl StoredConsumer for Queue {
             self.held
                 .lock()
                 .extend(received.iter().map(|received| (received.message.sequence, Arc::clone(&transaction))));
-            let (looped, received): (Vec<_>, Vec<_>) =
-                received.into_iter().partition(|received| path::has_looped(&received.message, &self.local_broker_id));
-            if looped.is_empty() {
-                return Ok(received);
-            }
-            let looped: Vec<u64> = looped.iter().map(|looped| looped.message.sequence).collect();
-            for settlement in self.settlements(Kind::AckRange, &looped) {
-                // Do not await here, or a cancellation would lose the received messages. Looped messages whose
-                // acknowledgement does not fit in the buffer are redelivered and dropped again.
-                self.requests.try_send(settlement).ok();
-            }
-            if !received.is_empty() {
-                return Ok(received);
-            }
+            return Ok(received);
         }
     }
 

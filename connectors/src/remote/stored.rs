@@ -1,7 +1,6 @@
 //! Subscribes to the stored events of a remote broker.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -12,20 +11,24 @@ use kubemq_runtime::Clock;
 use parking_lot::Mutex;
 use tonic::Streaming;
 
-use super::offset::{self, SavedOffset};
+use super::offset::{self, Offset, SavedOffset};
 use super::{Remote, next, to_message, to_start};
 use crate::broker::{Delivery, Start, StoredConsumer, Subscription};
-use crate::{Failure, Message, path};
+use crate::{Failure, Message};
+
+/// How long a new subscription waits for an event that the remote broker should already have.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A subscriber to stored events. It resumes after the last event up to which all were settled.
+///
+/// It asks for that event again. If the remote broker has a different one there, or has not got that far, it was set up
+/// again and is read from its start.
 pub(super) struct StoredEvents {
     events: tokio::sync::Mutex<EventStream>,
     /// `None` for a consumer group, whose shared offset the remote broker keeps.
     offset: Option<tokio::sync::Mutex<SavedOffset>>,
-    /// The received sequences, and whether each is settled.
-    open: Mutex<BTreeMap<u64, bool>>,
-    /// The local broker's id.
-    local_broker_id: Arc<str>,
+    /// The received events by sequence, and whether each is settled.
+    open: Mutex<BTreeMap<u64, (Offset, bool)>>,
     clock: Clock,
 }
 
@@ -33,57 +36,92 @@ struct EventStream {
     stream: Streaming<EventReceive>,
     /// Events that have arrived but have not been delivered yet.
     buffered: Vec<Message>,
+    /// The saved offset, until the first event was compared with it.
+    expected: Option<Offset>,
 }
 
-impl StoredEvents {
-    pub(super) async fn open(remote: &Remote, subscription: &Subscription) -> Result<Self, Failure> {
-        let offset = if subscription.group.is_empty() {
-            let channel = offset::name(&remote.binding, &remote.address, &subscription.channel);
-            Some(SavedOffset::load(&remote.local_broker, channel).await?)
-        } else {
-            None
-        };
-        let settled_up_to = offset.as_ref().and_then(SavedOffset::sequence);
-        let (start, value) =
-            to_start(settled_up_to.map_or(subscription.start, |settled_up_to| Start::Sequence(settled_up_to + 1)));
-        // The remote broker would resume a known client id at its own offset, so use a new client id.
-        let suffix = if settled_up_to.is_some() {
-            format!("-{}", kubemq_proto::id::nuid(&remote.runtime.random))
-        } else {
-            String::new()
-        };
+impl EventStream {
+    /// Subscribes. The remote broker resumes a known client id at its own offset, so `is_exact` uses a new one.
+    async fn open(remote: &Remote, subscription: &Subscription, start: Start, is_exact: bool) -> Result<Self, Failure> {
+        let (start, value) = to_start(start);
+        let suffix =
+            if is_exact { format!("-{}", kubemq_proto::id::nuid(&remote.runtime.random)) } else { String::new() };
         let subscribe = Subscribe {
             client_id: format!("{}{suffix}", sanitize_client_id(&remote.name)),
             events_store_type_data: start.into(),
             events_store_type_value: value,
             ..remote.subscribe_to(SubscribeType::EventsStore, subscription)
         };
-        let events = remote.call(Duration::ZERO, remote.client.clone().subscribe_to_events(subscribe)).await?;
-        Ok(Self {
-            events: tokio::sync::Mutex::new(EventStream { stream: events, buffered: Vec::new() }),
-            offset: offset.map(tokio::sync::Mutex::new),
-            open: Mutex::default(),
-            local_broker_id: Arc::clone(&remote.local_broker_id),
-            clock: remote.runtime.clock.clone(),
-        })
+        let stream = remote.call(Duration::ZERO, remote.client.clone().subscribe_to_events(subscribe)).await?;
+        Ok(Self { stream, buffered: Vec::new(), expected: None })
+    }
+
+    /// Subscribes at a saved offset.
+    async fn resume(remote: &Remote, subscription: &Subscription, saved: &mut SavedOffset) -> Result<Self, Failure> {
+        let clock = &remote.runtime.clock;
+        if let Some(offset) = saved.get().filter(|offset| offset.sequence > 0) {
+            let mut events = Self::open(remote, subscription, Start::Sequence(offset.sequence), true).await?;
+            events.expected = Some(offset);
+            let is_same_broker = if events.wait(clock, REPLAY_TIMEOUT).await? {
+                events.skip_expected()
+            } else {
+                // The event has expired, or the broker has not got that far. Its last event tells which.
+                let mut last = Self::open(remote, subscription, Start::Last, true).await?;
+                last.wait(clock, REPLAY_TIMEOUT).await?;
+                last.buffered.first().is_none_or(|last| last.sequence >= offset.sequence)
+            };
+            if is_same_broker {
+                return Ok(events);
+            }
+            let (binding, address, channel) = (&*remote.binding, &remote.address, &subscription.channel);
+            tracing::warn!(binding, address, channel, "remote broker was set up again; reading it from its start");
+            saved.rewind().await?;
+        }
+        Self::open(remote, subscription, Start::First, true).await
+    }
+
+    /// Waits until an event is buffered, and returns whether one is. Cancel safe.
+    async fn wait(&mut self, clock: &Clock, timeout: Duration) -> Result<bool, Failure> {
+        if self.buffered.is_empty()
+            && let Ok(event) = clock.timeout(timeout, next(&mut self.stream)).await
+        {
+            self.buffered.push(to_message(event?));
+        }
+        Ok(!self.buffered.is_empty())
+    }
+
+    /// Drops the first event if it is the one at the saved offset. Returns false if it contradicts that offset.
+    fn skip_expected(&mut self) -> bool {
+        let (Some(expected), Some(first)) = (self.expected, self.buffered.first().map(Offset::of)) else { return true };
+        let is_expected = first == expected || first.sequence == expected.sequence && expected.fingerprint.is_none();
+        if is_expected {
+            self.buffered.remove(0);
+        } else if first.sequence <= expected.sequence {
+            return false;
+        }
+        self.expected = None;
+        true
     }
 }
 
 impl StoredEvents {
-    /// Saves the offset up to which all events are settled.
-    async fn save_offset(&self) -> Result<(), Failure> {
-        let settled_up_to = {
-            let mut open = self.open.lock();
-            let mut settled_up_to = None;
-            while let Some(first) = open.first_entry().filter(|first| *first.get()) {
-                settled_up_to = Some(first.remove_entry().0);
-            }
-            settled_up_to
+    pub(super) async fn open(remote: &Remote, subscription: &Subscription) -> Result<Self, Failure> {
+        let mut offset = if subscription.group.is_empty() {
+            let channel = offset::name(&remote.binding, &remote.address, &subscription.channel);
+            Some(SavedOffset::load(&remote.local_broker, channel).await?)
+        } else {
+            None
         };
-        match (&self.offset, settled_up_to) {
-            (Some(offset), Some(settled_up_to)) => offset.lock().await.save(settled_up_to).await,
-            _ => Ok(()),
-        }
+        let events = match offset.as_mut().filter(|offset| offset.get().is_some()) {
+            Some(saved) => EventStream::resume(remote, subscription, saved).await?,
+            None => EventStream::open(remote, subscription, subscription.start, false).await?,
+        };
+        Ok(Self {
+            events: tokio::sync::Mutex::new(events),
+            offset: offset.map(tokio::sync::Mutex::new),
+            open: Mutex::default(),
+            clock: remote.runtime.clock.clone(),
+        })
     }
 }
 
@@ -91,50 +129,48 @@ impl StoredEvents {
 impl StoredConsumer for StoredEvents {
     async fn receive(&self, max_messages: usize, wait: Duration) -> Result<Vec<Delivery>, Failure> {
         let mut events = self.events.lock().await;
-        let EventStream { stream, buffered } = &mut *events;
-        if buffered.is_empty() {
-            let Ok(first) = self.clock.timeout(wait, next(stream)).await else { return Ok(Vec::new()) };
-            buffered.push(to_message(first?));
+        if !events.wait(&self.clock, wait).await? {
+            return Ok(Vec::new());
         }
-        while buffered.len() < max_messages
-            && let Some(Ok(event)) = next(stream).now_or_never()
+        if let (false, Some(offset)) = (events.skip_expected(), &self.offset) {
+            offset.lock().await.rewind().await?;
+            return Err(Failure::unavailable("the remote broker was set up again, so it is read from its start"));
+        }
+        while events.buffered.len() < max_messages
+            && let Some(Ok(event)) = next(&mut events.stream).now_or_never()
         {
-            buffered.push(to_message(event));
+            events.buffered.push(to_message(event));
         }
-        if let (Some(offset), Some(first)) = (&self.offset, buffered.first()) {
+        if let (Some(offset), Some(first)) = (&self.offset, events.buffered.first().map(|first| first.sequence)) {
             // Save the start offset, so that a restart before the first settlement resumes at this event.
             let mut offset = offset.lock().await;
-            if offset.sequence().is_none() {
-                offset.save(first.sequence.saturating_sub(1)).await?;
+            if offset.get().is_none() {
+                offset.advance(Offset { sequence: first.saturating_sub(1), fingerprint: None }).await?;
             }
         }
-        let received = std::mem::take(buffered);
-        // Events that looped back count as settled.
-        let received: Vec<Delivery> = {
-            let mut open = self.open.lock();
-            let received = received.into_iter().filter(|message| {
-                let has_looped = path::has_looped(message, &self.local_broker_id);
-                open.insert(message.sequence, has_looped);
-                !has_looped
-            });
-            received.map(|message| Delivery { message, receive_count: 1, ..Delivery::default() }).collect()
-        };
-        if received.is_empty() {
-            self.save_offset().await?;
-        }
-        Ok(received)
+        let received = std::mem::take(&mut events.buffered);
+        self.open.lock().extend(received.iter().map(|event| (event.sequence, (Offset::of(event), false))));
+        Ok(received.into_iter().map(|message| Delivery { message, receive_count: 1, ..Delivery::default() }).collect())
     }
 
+    /// Saves the offset up to which all events are settled.
     async fn settle(&self, sequences: &[u64]) -> Result<(), Failure> {
+        let mut settled_up_to = None;
         {
             let mut open = self.open.lock();
             for sequence in sequences {
-                if let Some(is_settled) = open.get_mut(sequence) {
+                if let Some((_, is_settled)) = open.get_mut(sequence) {
                     *is_settled = true;
                 }
             }
+            while let Some(first) = open.first_entry().filter(|first| first.get().1) {
+                settled_up_to = Some(first.remove().0);
+            }
         }
-        self.save_offset().await
+        match (&self.offset, settled_up_to) {
+            (Some(offset), Some(settled_up_to)) => offset.lock().await.advance(settled_up_to).await,
+            _ => Ok(()),
+        }
     }
 
     async fn nack(&self, _: u64) -> Result<(), Failure> {

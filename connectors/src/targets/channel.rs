@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 
 use crate::broker::{Broker, Pattern, Policy};
 use crate::source::POLICY_TAG_PREFIX;
-use crate::target::InputFormat;
+use crate::target::{DEFAULT_MAX_DURATION, InputFormat};
 use crate::template::Template;
-use crate::{Failure, Field, Message, Request, Response, Target, Values, path};
+use crate::{Failure, Field, Message, Progress, Request, Response, Target, Values, path};
 
 /// The key under which a query response's metadata is stored in the metadata of a [`Response`].
 pub(crate) const RESPONSE_METADATA_KEY: &str = "metadata";
@@ -40,8 +42,8 @@ pub(crate) struct Channel {
     names: Vec<Template>,
     policy: Policy,
     timeout: Duration,
-    /// The local broker's id, if the channel is local.
-    local_broker_id: Option<String>,
+    /// The broker's name in a message's path.
+    path_broker: String,
     keeps_client_id: bool,
 }
 
@@ -66,22 +68,20 @@ impl Channel {
                 dead_letter_queue: if is_queue { values.text("dead_letter_queue").to_owned() } else { String::new() },
             },
             timeout: if is_rpc { values.seconds("timeout_seconds") } else { Duration::ZERO },
-            local_broker_id: None,
+            path_broker: String::new(),
             keeps_client_id: false,
         })
     }
 
-    /// Sets the broker's id, if the broker is local, and whether messages keep their client id.
-    pub(crate) fn with_options(self, local_broker_id: Option<String>, keeps_client_id: bool) -> Self {
-        Self { local_broker_id, keeps_client_id, ..self }
+    /// Sets the broker's name in a message's path, and whether messages keep their client id.
+    pub(crate) fn with_options(self, path_broker: String, keeps_client_id: bool) -> Self {
+        Self { path_broker, keeps_client_id, ..self }
     }
 
-    /// Returns whether a message has looped back from an external system to a channel that it has visited, and must be
-    /// dropped.
+    /// Returns whether a message would loop if it were sent to its channel, and so must be dropped.
     fn has_looped(&self, message: &Message) -> bool {
-        let local_broker_id = self.local_broker_id.as_ref().filter(|_| message.tags.contains_key(path::TAG));
-        local_broker_id
-            .is_some_and(|local_broker_id| path::has_looped(message, &path::channel(local_broker_id, &message.channel)))
+        message.tags.contains_key(path::TAG)
+            && path::has_looped(message, &path::hop(&self.path_broker, self.pattern, &message.channel))
     }
 
     /// Returns a queue message's policy. The policy of its first sender overrides the binding's settings.
@@ -126,39 +126,34 @@ impl Channel {
             ..Message::default()
         })
     }
-}
 
-/// The request metadata key under which an external source passes the suffix for the channel name.
-pub(crate) const CHANNEL_SUFFIX_KEY: &str = "channel";
-
-#[async_trait]
-impl Target for Channel {
-    fn input_format(&self) -> InputFormat {
-        InputFormat::Messages
+    /// Sends a one-way message to the channels that do not have it yet.
+    async fn send(&self, request: Request, progress: &mut Progress) -> Result<Response, Failure> {
+        let policy = self.policy(&request)?;
+        let mut response = Response::done();
+        let is_external = request.message.channel.is_empty();
+        let names = self.names.get(progress.steps..).unwrap_or_default();
+        // The last channel, usually the only one, gets the request itself instead of a clone.
+        for (name, request) in names.iter().zip(std::iter::repeat_n(request, names.len())) {
+            let message = self.message(name, request)?;
+            if is_external {
+                // An external sender does not know which channel the message went to.
+                response = response.with_metadata("channel", &message.channel);
+            }
+            if !self.has_looped(&message) {
+                self.broker.send(self.pattern, message, &policy).await?;
+            }
+            progress.steps += 1;
+        }
+        if policy.expiration_seconds > 0 || policy.delay_seconds > 0 {
+            response = response.with_metadata("expiration_seconds", policy.expiration_seconds);
+            response = response.with_metadata("delay_seconds", policy.delay_seconds);
+        }
+        Ok(response)
     }
 
-    async fn execute(&self, request: Request) -> Result<Response, Failure> {
-        if !matches!(self.pattern, Pattern::Commands | Pattern::Queries) {
-            let policy = self.policy(&request)?;
-            let mut response = Response::done();
-            let is_external = request.message.channel.is_empty();
-            // The last channel, usually the only one, gets the request itself instead of a clone.
-            for (name, request) in self.names.iter().zip(std::iter::repeat_n(request, self.names.len())) {
-                let message = self.message(name, request)?;
-                if is_external {
-                    // An external sender does not know which channel the message went to.
-                    response = response.with_metadata("channel", &message.channel);
-                }
-                if !self.has_looped(&message) {
-                    self.broker.send(self.pattern, message, &policy).await?;
-                }
-            }
-            if policy.expiration_seconds > 0 || policy.delay_seconds > 0 {
-                response = response.with_metadata("expiration_seconds", policy.expiration_seconds);
-                response = response.with_metadata("delay_seconds", policy.delay_seconds);
-            }
-            return Ok(response);
-        }
+    /// Sends a command or a query, and waits for the response.
+    async fn call(&self, request: Request) -> Result<Response, Failure> {
         let name = self.names.first().ok_or_else(|| Failure::permanent("no channel is configured"))?;
         let message = self.message(name, request)?;
         if self.has_looped(&message) {
@@ -174,6 +169,31 @@ impl Target for Channel {
             return Ok(Response::done());
         }
         Ok(Response::with_data(rpc_response.body).with_metadata(RESPONSE_METADATA_KEY, rpc_response.metadata))
+    }
+}
+
+/// The request metadata key under which an external source passes the suffix for the channel name.
+pub(crate) const CHANNEL_SUFFIX_KEY: &str = "channel";
+
+#[async_trait]
+impl Target for Channel {
+    fn input_format(&self) -> InputFormat {
+        InputFormat::Messages
+    }
+
+    async fn execute(&self, request: Request) -> Result<Response, Failure> {
+        self.resume(request, &mut Progress::default()).await
+    }
+
+    fn resume<'a>(&'a self, request: Request, progress: &'a mut Progress) -> BoxFuture<'a, Result<Response, Failure>> {
+        match self.pattern {
+            Pattern::Commands | Pattern::Queries => self.call(request).boxed(),
+            _ => self.send(request, progress).boxed(),
+        }
+    }
+
+    fn max_duration(&self) -> Duration {
+        self.timeout + DEFAULT_MAX_DURATION
     }
 
     async fn probe(&self) -> Result<(), Failure> {
@@ -203,7 +223,7 @@ mod tests {
         let values =
             Values::check(&[channels::target(Pattern::Queue).fields], [("channels", "orders,others")]).unwrap();
         let queues = Channel::new(Arc::new(memory.clone()), Pattern::Queue, &values).unwrap();
-        let queues = queues.with_options(Some("here".to_owned()), false);
+        let queues = queues.with_options("here".to_owned(), false);
         for (id, visited) in [("from orders", "here/orders"), ("from elsewhere", "there/orders"), ("new", "")] {
             let tags = if visited.is_empty() { [].into() } else { [(path::TAG.to_owned(), visited.to_owned())].into() };
             let message = Message { body: id.into(), tags, ..Message::default() };

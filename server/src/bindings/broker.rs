@@ -17,10 +17,11 @@ use kubemq_node::session::{
 };
 use kubemq_node::types::access::Access;
 use kubemq_node::types::connection::Connection;
+use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_raft::Status;
 use kubemq_runtime::sync::watch;
 
-use super::failure::{rejected, retryable_or_rejected, unavailable_or};
+use super::failure::{classify, classify_stored};
 use super::stored::{QueueConsumer, StoredEvents};
 use crate::auth::{BearerVerifier, SignatureAlgorithm, TokenRules};
 
@@ -92,16 +93,17 @@ impl Client {
     fn subscriber(&self, Subscription { channel, group, .. }: &Subscription) -> Subscriber {
         Subscriber { client: self.name.clone(), channel: channel.clone(), group: group.clone() }
     }
+}
 
-    fn position(&self, start: Start) -> Position {
-        match start {
-            Start::New => Position::New,
-            Start::First => Position::First,
-            Start::Last => Position::Last,
-            Start::Sequence(sequence) => Position::Sequence(sequence),
-            Start::Time(seconds) => Position::at_time(seconds, self.session.subscription_mode()),
-            Start::Ago(seconds) => Position::seconds_ago(seconds),
-        }
+/// Converts a binding's start. Its time is in seconds, even if strict mode reads the times of clients as nanoseconds.
+fn position(start: Start) -> Position {
+    match start {
+        Start::New => Position::New,
+        Start::First => Position::First,
+        Start::Last => Position::Last,
+        Start::Sequence(sequence) => Position::Sequence(sequence),
+        Start::Time(seconds) => Position::at_time(seconds, CompatibilityMode::Lenient),
+        Start::Ago(seconds) => Position::seconds_ago(seconds),
     }
 }
 
@@ -115,24 +117,22 @@ impl Broker for Client {
                 let policy = (*policy != Policy::default()).then(|| session_policy(policy));
                 let message = Enqueue { policy, ..message.into() };
                 if is_relayed {
-                    self.relay.send(message).await.map_err(retryable_or_rejected)?
+                    self.relay.send(message).await.map_err(classify)?
                 } else {
                     self.session.send(message).await
                 }
             }
-            Pattern::EventsStore if is_relayed => {
-                self.relay.store_event(message).await.map_err(retryable_or_rejected)?
-            }
-            Pattern::EventsStore => self.session.store_event(message).await.map_err(rejected)?,
-            Pattern::Events if is_relayed => self.relay.send_event(message).map_err(retryable_or_rejected)?,
-            Pattern::Events => self.session.send_event(message).map_err(retryable_or_rejected)?,
+            Pattern::EventsStore if is_relayed => self.relay.store_event(message).await.map_err(classify)?,
+            Pattern::EventsStore => self.session.store_event(message).await.map_err(classify)?,
+            Pattern::Events if is_relayed => self.relay.send_event(message).map_err(classify)?,
+            Pattern::Events => self.session.send_event(message).map_err(classify)?,
             Pattern::Commands | Pattern::Queries => {
                 return Err(Failure::permanent(
                     "commands and queries must be sent as requests, not as one-way messages",
                 ));
             }
         };
-        published.result.map(drop).map_err(unavailable_or(rejected))
+        published.result.map(drop).map_err(classify_stored)
     }
 
     async fn request(&self, pattern: Pattern, message: Message, timeout: Duration) -> Result<RpcResponse, Failure> {
@@ -140,24 +140,21 @@ impl Broker for Client {
         let kind = if pattern == Pattern::Queries { RequestKind::Query } else { RequestKind::Command };
         let request = Request { kind, message: self.outgoing(message), timeout, ..Request::default() };
         let response = if is_relayed { self.relay.request(request).await } else { self.session.request(request).await };
-        let Response { executed, reason, message, .. } = response.map_err(retryable_or_rejected)?;
+        let Response { executed, reason, message, .. } = response.map_err(classify)?;
         Ok(RpcResponse { executed, error: reason, metadata: message.metadata, body: message.body, tags: message.tags })
     }
 
     async fn open(&self, pattern: Pattern, subscription: &Subscription) -> Result<Box<dyn StoredConsumer>, Failure> {
         let clock = self.session.runtime().clock.clone();
         if pattern == Pattern::Queue {
-            let consumer = self
-                .session
-                .consumer(self.name.clone(), subscription.channel.clone())
-                .map_err(retryable_or_rejected)?;
+            let consumer = self.session.consumer(self.name.clone(), subscription.channel.clone()).map_err(classify)?;
             return Ok(Box::new(QueueConsumer::new(consumer, clock)));
         }
         // Events that were received but not processed when the binding stops are delivered again.
         let mut session = self.session.clone();
         session.caller.connection = Connection::with_explicit_confirmation();
-        let events = session.subscribe_stored(&self.subscriber(subscription), self.position(subscription.start)).await;
-        Ok(Box::new(StoredEvents::new(events.map_err(unavailable_or(retryable_or_rejected))?, clock)))
+        let events = session.subscribe_stored(&self.subscriber(subscription), position(subscription.start)).await;
+        Ok(Box::new(StoredEvents::new(events.map_err(classify_stored)?, clock)))
     }
 
     async fn subscribe(
@@ -172,25 +169,20 @@ impl Broker for Client {
             _ => self.session.subscribe_events(&subscriber).await,
         };
         let expects_response = matches!(pattern, Pattern::Commands | Pattern::Queries);
-        Ok(Box::new(PubSubSubscription {
-            subscription: subscription.map_err(retryable_or_rejected)?,
-            expects_response,
-        }))
+        Ok(Box::new(PubSubSubscription { subscription: subscription.map_err(classify)?, expects_response }))
     }
 
     async fn respond(&self, request: &ReplyTo, response: RpcResponse) -> Result<(), Failure> {
         let RpcResponse { executed, error, metadata, body, tags } = response;
         let (id, channel) = (request.id.clone(), request.reply_channel.clone());
         let message = session::Message { id, client: self.name.clone(), channel, metadata, body, tags };
-        self.session
-            .respond(Response { message, executed, reason: error, ..Response::default() })
-            .map_err(retryable_or_rejected)
+        self.session.respond(Response { message, executed, reason: error, ..Response::default() }).map_err(classify)
     }
 
     /// Without a leader or free space nothing can be stored. Such an outage must not count against a message's retry
     /// limit.
     async fn probe(&self) -> Result<(), Failure> {
-        self.session.can_store().map_err(retryable_or_rejected)
+        self.session.can_store().map_err(classify)
     }
 }
 
@@ -241,4 +233,14 @@ fn request_arrival(Request { message, reply_to, timeout, .. }: Request) -> Incom
 fn session_policy(policy: &Policy) -> session::Policy {
     let Policy { expiration_seconds, delay_seconds, max_receive_count, dead_letter_queue } = policy.clone();
     session::Policy { expiration_seconds, delay_seconds, max_receive_count, dead_letter_queue }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn start_time_is_in_seconds() {
+        assert_eq!(position(Start::Time(1_700_000_000)), Position::Time(1_700_000_000_000_000_000));
+    }
 }

@@ -7,33 +7,25 @@ use kubemq_connectors::Failure;
 use kubemq_node::kubemq::error_text;
 use kubemq_node::session::{Error, Unavailable};
 
-/// Classifies an error that is final for its message, unless it is caused by the state of the node.
-pub(super) fn rejected(error: Error) -> Failure {
-    let is_transient = matches!(
-        error,
-        Error::NoSpace
-            | Error::Unavailable(Unavailable::NotLeader | Unavailable::Unknown)
-            | Error::Interrupted
-            | Error::Unconfirmed
-            | Error::ShuttingDown
-            | Error::TooManyRequests
-            | Error::TooManyChannels
-    );
-    if is_transient { Failure::unavailable(error_text(error)) } else { Failure::permanent(error_text(error)) }
-}
-
-/// Like [`rejected`], but a timeout and a denial can be retried: a responder may appear, and the policy may change.
-pub(super) fn retryable_or_rejected(error: Error) -> Failure {
+/// Classifies an error. A timeout and a denial can be retried: a responder may appear, and the policy may change.
+pub(super) fn classify(error: Error) -> Failure {
     match error {
         Error::RequestTimedOut | Error::RequestTooLarge => Failure::timed_out(error_text(error)),
         Error::AccessDenied => Failure::retryable(error_text(error)),
-        error => rejected(error),
+        Error::NoSpace
+        | Error::Unavailable(Unavailable::NotLeader | Unavailable::Unknown)
+        | Error::Interrupted
+        | Error::Unconfirmed
+        | Error::ShuttingDown
+        | Error::TooManyRequests
+        | Error::TooManyChannels => Failure::unavailable(error_text(error)),
+        _ => Failure::permanent(error_text(error)),
     }
 }
 
-/// Returns a classifier that reports an unavailable node with its own explanation, and other errors with `classify`.
-pub(super) fn unavailable_or(classify: fn(Error) -> Failure) -> impl Fn(Error) -> Failure {
-    move |error| match error {
+/// Like [`classify`], but reports an unavailable node with its own explanation.
+pub(super) fn classify_stored(error: Error) -> Failure {
+    match error {
         Error::Unavailable(why) => Failure::unavailable(why),
         error => classify(error),
     }
@@ -57,8 +49,9 @@ mod tests {
             (Unavailable::NotLeader.into(), FailureClass::Unavailable),
         ];
         for (error, class) in rows {
-            let failure = retryable_or_rejected(error.clone());
+            let failure = classify(error.clone());
             assert_eq!((failure.class(), failure.is_timeout()), (class, error == Error::RequestTimedOut), "{error}");
+            assert_eq!(classify_stored(error.clone()).class(), class, "{error}");
             assert_eq!(failure.to_string(), error_text(error));
         }
     }

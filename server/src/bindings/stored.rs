@@ -17,7 +17,7 @@ use kubemq_runtime::Clock;
 use parking_lot::Mutex;
 
 use super::broker::to_message;
-use super::failure::rejected;
+use super::failure::classify;
 
 /// The max bytes that a binding fetches at once, beyond the first message. It holds them for as long as its target is
 /// down.
@@ -151,7 +151,7 @@ impl StoredConsumer for StoredEvents {
         self.clock.timeout(wait, filling).await.ok();
         let mut deliveries = Vec::with_capacity(frames.len());
         for frame in frames {
-            let event = frame.map_err(|why| rejected(why.into()))?.into_event().map_err(Failure::retryable)?;
+            let event = frame.map_err(|why| classify(why.into()))?.into_event().map_err(Failure::retryable)?;
             self.progress.lock().in_flight.push_back((event.sequence, false));
             let message = to_message(event.message, event.sequence, event.stored_at);
             deliveries.push(Delivery { message, receive_count: 1, ..Delivery::default() });

@@ -43,7 +43,7 @@ enum BindingsCommand {
         /// Path of the bindings file
         file: PathBuf,
     },
-    /// Send a test request to a binding's target and print the response
+    /// Run one request on a binding's target and print the response; this is no dry run, so a write really writes
     Try {
         /// Name of the binding
         name: String,

@@ -931,6 +931,27 @@ pub static LIMITS: &[Limit] = &[
         "kubemq_queue_inflight",
         "binding_holds_few_messages_while_its_target_is_down",
     ),
+    Limit::fixed(
+        Count(kubemq_connectors::engine::MAX_PENDING_MESSAGES as u64),
+        "failed messages that a binding holds for a retry while it forwards others",
+        "the binding fetches no further messages",
+        "kubemq_queue_inflight",
+        "messages_that_wait_for_a_retry_are_bounded",
+    ),
+    Limit::fixed(
+        Count(kubemq_connectors::Batching::WAITING.max_messages as u64),
+        "messages that a binding sends to a database or cache in one batch",
+        "further messages go into the next batch",
+        "kubemq_queue_inflight",
+        "waiting_messages_form_batches_and_a_lone_one_is_not_delayed",
+    ),
+    Limit::fixed(
+        Time(kubemq_connectors::engine::MAX_RETRY_AFTER),
+        "time that a binding waits because its target sent `Retry-After`",
+        "the binding tries again",
+        "none: the binding shows as waiting",
+        "retry_after_is_honored_up_to_a_limit",
+    ),
     // Between the nodes of a cluster.
     Limit::fixed(
         Bytes(node::outgoing::MAX_QUEUED_BYTES as u64),

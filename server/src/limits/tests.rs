@@ -42,7 +42,9 @@ fn every_key_that_is_a_limit_is_listed_once() {
 
 #[test]
 fn every_limit_names_a_test_that_exists() {
-    let code = ["proto", "raft", "server", "storage", "tests/system"].map(|folder| sources(path(folder))).concat();
+    let code = ["connectors", "proto", "raft", "server", "storage", "tests/system"]
+        .map(|folder| sources(path(folder)))
+        .concat();
     let is_test = |name: &&str| {
         let has_attribute = |at: usize| code[..at].rsplit("\n\n").next().is_some_and(|head| head.contains("test"));
         code.match_indices(&format!("fn {name}(")).any(|(at, _)| has_attribute(at))

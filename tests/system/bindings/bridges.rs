@@ -19,6 +19,8 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, sleep, wait_until};
 use tempfile::TempDir;
 
+use crate::servers::line::FaultProxy;
+
 const PATTERNS: [&str; 5] = ["queue", "events", "events-store", "command", "query"];
 
 /// A broker whose bindings can be replaced while it runs.
@@ -311,4 +313,50 @@ async fn message_between_two_bridging_brokers_returns_only_once() {
     assert_eq!([local.next().await.body, local.next().await.body], ["0", "0"]);
     local.assert_silent(Duration::from_secs(2)).await;
     remote.assert_silent(Duration::from_secs(1)).await;
+}
+
+#[tokio::test]
+async fn message_may_return_to_another_channel_of_its_broker() {
+    let (here, there) = (Bridge::start("").await, Server::start().await);
+    let address = there.grpc();
+    here.set_bindings(&format!(
+        "  - name: out
+    source: {{kind: kubemq.queue, properties: {{channel: orders}}}}
+    target: {{kind: kubemq.queue, properties: {{address: '{address}', channel: failed}}}}
+  - name: home
+    source: {{kind: kubemq.queue, properties: {{address: '{address}', channel: failed}}}}
+    target: {{kind: kubemq.queue, properties: {{channel: returned}}}}
+"
+    ));
+    let client = Client::connect(&here.server.grpc()).await;
+    client.fill("orders", ["a"]).await;
+    assert_eq!(receive_distinct(&client, "returned", 1).await, ["a"]);
+}
+
+#[tokio::test]
+async fn broker_that_was_set_up_again_is_read_from_its_start() {
+    let port = |server: &Server| server.grpc().rsplit(':').next().unwrap().parse().unwrap();
+    let first = Server::start().await;
+    let proxy = FaultProxy::to(port(&first)).await;
+    let bridge = Bridge::start(&format!(
+        "  - name: copy
+    source: {{kind: kubemq.events-store, properties: {{address: '127.0.0.1:{}', channel: sales, start_from: first}}}}
+    target: {{kind: kubemq.queue, properties: {{channel: sales}}}}
+",
+        proxy.port
+    ))
+    .await;
+    let to = Client::connect(&bridge.server.grpc()).await;
+    Client::connect(&first.grpc()).await.store("sales", 0..10).await;
+    assert_eq!(receive_distinct(&to, "sales", 10).await, numbers(0..10));
+    // The second broker has already passed the saved offset, and the third has not reached it.
+    let mut servers = vec![first];
+    for events in [100..120, 200..203] {
+        let next = Server::start().await;
+        Client::connect(&next.grpc()).await.store("sales", events.clone()).await;
+        proxy.redirect(port(&next));
+        let expected = numbers(events);
+        assert_eq!(receive_distinct(&to, "sales", expected.len()).await, expected);
+        servers.push(next);
+    }
 }

@@ -1,4 +1,4 @@
-//! A TCP proxy in front of a server, which can go silent or break connections during a request.
+//! A TCP proxy in front of a server, which can go silent, break or strand connections, and switch to another server.
 
 use std::sync::Arc;
 
@@ -9,12 +9,24 @@ use tokio::sync::watch;
 
 /// The proxy's behavior.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum Mode {
     Open,
     /// The server's responses are held back.
     Silent,
     /// Existing and new connections are broken.
     Broken,
+}
+
+#[derive(Clone, Copy)]
+struct State {
+    mode: Mode,
+    server: u16,
+    /// How many connections were accepted. They are numbered in that order.
+    accepted: u64,
+    /// The connections below this number are closed.
+    closed: u64,
+    /// The connections below this number stay open and carry nothing.
+    stranded: u64,
 }
 
 /// A proxy to a local server.
@@ -29,14 +41,16 @@ impl FaultProxy {
     pub async fn to(server: u16) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let port = listener.local_addr().expect("the listener has an address").port();
-        let state = Arc::new(watch::channel(State::Open).0);
+        let state = Arc::new(watch::channel(State { mode: Mode::Open, server, accepted: 0, closed: 0, stranded: 0 }).0);
         let states = state.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
+                let State { server, accepted: number, .. } = *states.borrow();
+                states.send_modify(|state| state.accepted += 1);
                 let Ok(server) = TcpStream::connect(("127.0.0.1", server)).await else { continue };
                 let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
-                tokio::spawn(forward(from_client, to_server, states.subscribe(), false));
-                tokio::spawn(forward(from_server, to_client, states.subscribe(), true));
+                tokio::spawn(forward(from_client, to_server, states.subscribe(), number, false));
+                tokio::spawn(forward(from_server, to_client, states.subscribe(), number, true));
             }
         });
         Self { state, port }
@@ -44,17 +58,38 @@ impl FaultProxy {
 
     /// Holds back the server's responses from now on.
     pub fn silence(&self) {
-        self.state.send_replace(State::Silent);
+        self.state.send_modify(|state| state.mode = Mode::Silent);
     }
 
     /// Breaks existing connections and new ones.
     pub fn break_connections(&self) {
-        self.state.send_replace(State::Broken);
+        self.state.send_modify(|state| state.mode = Mode::Broken);
     }
 
     /// Forwards everything again, including data that was held back.
     pub fn open(&self) {
-        self.state.send_replace(State::Open);
+        self.state.send_modify(|state| state.mode = Mode::Open);
+    }
+
+    /// Closes the existing connections, as a server does with idle ones. New connections work.
+    pub fn close_existing(&self) {
+        self.state.send_modify(|state| state.closed = state.accepted);
+    }
+
+    /// Makes the existing connections half-open, as a firewall does that has forgotten them. New connections work.
+    pub fn strand_existing(&self) {
+        self.state.send_modify(|state| state.stranded = state.accepted);
+    }
+
+    /// Leads new connections to another server, as a DNS name does after a failover. Existing connections stay.
+    pub fn switch_to(&self, server: u16) {
+        self.state.send_modify(|state| state.server = server);
+    }
+
+    /// Leads new connections to another server, and closes the existing ones.
+    pub fn redirect(&self, server: u16) {
+        self.switch_to(server);
+        self.close_existing();
     }
 }
 
@@ -62,17 +97,20 @@ async fn forward(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     mut state: watch::Receiver<State>,
+    number: u64,
     can_hold_back: bool,
 ) {
+    let is_broken = |state: &State| state.mode == Mode::Broken || number < state.closed;
     let mut bytes = vec![0; 64 << 10];
     loop {
         let read = tokio::select! {
             read = from.read(&mut bytes) => read.unwrap_or(0),
-            _ = state.wait_for(|state| *state == State::Broken) => return,
+            _ = state.wait_for(is_broken) => return,
         };
-        let may_pass = |state: &State| *state == State::Broken || *state == State::Open || !can_hold_back;
-        let is_broken = state.wait_for(may_pass).await.map_or(true, |state| *state == State::Broken);
-        if read == 0 || is_broken || to.write_all(&bytes[..read]).await.is_err() {
+        let may_pass = |state: &State| number >= state.stranded && (state.mode == Mode::Open || !can_hold_back);
+        let waited = state.wait_for(|state| is_broken(state) || may_pass(state)).await;
+        let has_broken = waited.map_or(true, |state| is_broken(&state));
+        if read == 0 || has_broken || to.write_all(&bytes[..read]).await.is_err() {
             return;
         }
     }

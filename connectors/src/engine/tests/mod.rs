@@ -1,3 +1,7 @@
+mod batches;
+mod external;
+mod outages;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,15 +13,13 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::external::Intake;
 use super::worker::Worker;
 use super::{ATTEMPTS_TAG, BINDING_TAG, ORIGIN_TAG, REASON_TAG};
-use crate::binding::{Binding, OnError};
 use crate::broker::{Pattern, Policy, RpcResponse};
 use crate::config::{self, Entry, Tree, ValueResolver};
 use crate::middleware::Chain;
 use crate::testing::{MemoryBroker, bodies};
-use crate::{Failure, Item, Message, Request, Response, Target};
+use crate::{BatchOutcome, Batching, Failure, Message, Request, Response, Target};
 
 type ResponseScript = fn(&str, usize) -> Result<Response, Failure>;
 
@@ -26,6 +28,9 @@ struct ScriptedTarget {
     script: ResponseScript,
     latency: Duration,
     is_available: AtomicBool,
+    batching: Batching,
+    /// The size of each batch that it received.
+    batches: Mutex<Vec<usize>>,
     /// The bodies of the requests that it received, and of those that it finished.
     received: Mutex<Vec<String>>,
     done: Mutex<Vec<String>>,
@@ -47,6 +52,26 @@ impl Target for ScriptedTarget {
         let response = (self.script)(&body, attempt);
         self.done.lock().unwrap().push(body);
         response
+    }
+
+    fn batching(&self) -> Batching {
+        self.batching
+    }
+
+    /// Like a statement, a batch succeeds or fails as a whole.
+    async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
+        self.batches.lock().unwrap().push(requests.len());
+        tokio::time::sleep(self.latency).await;
+        let bodies: Vec<String> =
+            requests.iter().map(|request| String::from_utf8_lossy(&request.data).into()).collect();
+        match bodies.iter().map(|body| (self.script)(body, 0)).collect() {
+            Ok(confirmed) if self.is_available.load(Ordering::Relaxed) => {
+                self.done.lock().unwrap().extend(bodies);
+                BatchOutcome { confirmed, failure: None }
+            }
+            Ok(_) => BatchOutcome::failed(Failure::unavailable("gone")),
+            Err(failure) => BatchOutcome::failed(failure),
+        }
     }
 
     async fn probe(&self) -> Result<(), Failure> {
@@ -84,6 +109,17 @@ impl Harness {
         latency: Duration,
         script: ResponseScript,
     ) -> Self {
+        Self::batching(memory, kind, settings, latency, script, Batching::NONE)
+    }
+
+    fn batching(
+        memory: MemoryBroker,
+        kind: &str,
+        settings: &[(&str, &str)],
+        latency: Duration,
+        script: ResponseScript,
+        batching: Batching,
+    ) -> Self {
         let part = |name: &str, tree| Entry { name: name.to_owned(), line: 1, tree };
         let endpoint = |kind: &str, properties| {
             Tree::Section(vec![part("kind", Tree::Value(kind.to_owned())), part("properties", properties)])
@@ -99,6 +135,8 @@ impl Harness {
             script,
             latency,
             is_available: AtomicBool::new(true),
+            batching,
+            batches: Mutex::default(),
             received: Mutex::default(),
             done: Mutex::default(),
         });
@@ -108,13 +146,21 @@ impl Harness {
         let chain = Chain::new(&binding.name, &binding.properties, metrics, Arc::clone(&target) as Arc<dyn Target>);
         let forwarding = {
             let (worker, stop) = (Arc::clone(&worker), stop.clone());
-            async move { worker.forward(&worker.binding.sources[0], &Arc::new(chain), &stop).await }
+            async move { worker.forward(0, &Arc::new(chain), &stop).await }
         };
         Self { memory, target, worker, stop, task: tokio::spawn(forwarding) }
     }
 
     fn done(&self) -> Vec<String> {
         self.target.done.lock().unwrap().clone()
+    }
+
+    fn received(&self) -> Vec<String> {
+        self.target.received.lock().unwrap().clone()
+    }
+
+    fn dead_letters(&self) -> Vec<String> {
+        bodies(&self.memory.stored("b.dead-letters"))
     }
 
     async fn shutdown(self) {
@@ -125,6 +171,17 @@ impl Harness {
 
 const NO_LATENCY: Duration = Duration::ZERO;
 const SECOND: Duration = Duration::from_secs(1);
+
+fn numbers(count: usize) -> Vec<String> {
+    (0..count).map(|number| number.to_string()).collect()
+}
+
+/// Returns a broker whose channel `in` holds these messages.
+fn filled(bodies: &[String]) -> MemoryBroker {
+    let memory = MemoryBroker::default();
+    bodies.iter().for_each(|body| memory.put("in", body, &[]));
+    memory
+}
 
 fn always_ok(_: &str, _: usize) -> Result<Response, Failure> {
     Ok(Response::done())
@@ -206,46 +263,6 @@ async fn events_can_be_dead_lettered() {
     let dead = harness.memory.wait_for_count("b.dead-letters", 1).await;
     assert_eq!((bodies(&dead), dead[0].tags[ORIGIN_TAG].as_str()), (vec!["a".into()], "in"));
     harness.shutdown().await;
-}
-
-/// Delivers an item that the target rejects. Returns the number of attempts, whether the source saw the failure, and
-/// the dead letters.
-async fn deliver_rejected_item(on_error: OnError, failure: ResponseScript) -> (usize, bool, Vec<Message>) {
-    let harness = Harness::start("queue", &[("max_receive_count", "3")], NO_LATENCY, failure);
-    let (worker, target) = (&harness.worker, Arc::clone(&harness.target) as Arc<dyn Target>);
-    let binding = Binding { on_error, ..(*worker.binding).clone() };
-    let (metrics, stop) = (Arc::clone(&worker.metrics), CancellationToken::new());
-    let chain = Arc::new(Chain::new(&binding.name, &binding.properties, Arc::clone(&metrics), target));
-    let broker = Arc::new(harness.memory.clone());
-    let intake = Intake { binding: Arc::new(binding), chain, metrics, broker, stop };
-    let item = Item { data: "a".into(), id: Some("kafka:t:0:1".into()), ..Item::default() };
-    let source_saw_failure = intake.deliver(item, "messaging.kafka").await.is_err();
-    let (tries, dead) = (harness.done().len(), harness.memory.stored("b.dead-letters"));
-    harness.shutdown().await;
-    (tries, source_saw_failure, dead)
-}
-
-#[tokio::test(start_paused = true)]
-async fn failed_external_item_follows_on_error() {
-    let (retryable, permanent): (ResponseScript, ResponseScript) =
-        (|_, _| Err(Failure::retryable("no")), |_, _| Err(Failure::permanent("no")));
-    let unavailable: ResponseScript = |_, _| Err(Failure::unavailable("gone"));
-    assert_eq!(
-        deliver_rejected_item(OnError::Block, retryable).await,
-        (1, true, Vec::new()),
-        "the source is responsible for retrying"
-    );
-    assert_eq!(deliver_rejected_item(OnError::Skip, retryable).await, (3, false, Vec::new()));
-    assert_eq!(
-        deliver_rejected_item(OnError::Skip, unavailable).await,
-        (1, true, Vec::new()),
-        "an outage is not the item's fault"
-    );
-    for (failure, tries) in [(retryable, 3), (permanent, 1)] {
-        let (tried, source_saw_failure, dead) = deliver_rejected_item(OnError::DeadLetter, failure).await;
-        assert_eq!((tried, source_saw_failure, bodies(&dead)), (tries, false, vec!["a".into()]));
-        assert_eq!((dead[0].id.as_str(), dead[0].tags[ORIGIN_TAG].as_str()), ("kafka:t:0:1", "messaging.kafka"));
-    }
 }
 
 #[tokio::test(start_paused = true)]

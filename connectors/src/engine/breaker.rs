@@ -1,0 +1,132 @@
+//! The circuit breaker, which keeps messages away from a target that is unavailable.
+//!
+//! It opens when a request finds the target unavailable. After a backoff it probes the target, and once a probe passes
+//! it lets one request through at a time. Only a response to a real request closes it, because a target that is
+//! overloaded, full or read-only still passes a probe.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use kubemq_runtime::{Backoff, Random};
+use tokio::time::Instant;
+
+use super::state::State;
+use crate::{Failure, Target};
+
+/// The backoff between attempts while the target is unavailable.
+pub(super) const OUTAGE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
+/// The longest delay that a target can request with `Retry-After`.
+pub const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
+/// Timeout for a health probe of the target.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Minimum interval between two warnings about an outage.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+pub(super) struct Breaker {
+    binding: Arc<str>,
+    target: Arc<dyn Target>,
+    state: Arc<State>,
+    circuit: Circuit,
+    backoff: Backoff,
+    /// The time before which the target asked not to be called.
+    not_before: Option<Instant>,
+    logged_at: Option<Instant>,
+}
+
+enum Circuit {
+    Closed,
+    /// The future completes when a probe has passed.
+    Open(BoxFuture<'static, ()>),
+    HalfOpen,
+}
+
+impl Breaker {
+    pub(super) fn new(binding: Arc<str>, target: Arc<dyn Target>, state: Arc<State>) -> Self {
+        let backoff = OUTAGE_BACKOFF.with_jitter(25, Random::from_system());
+        Self { binding, target, state, circuit: Circuit::Closed, backoff, not_before: None, logged_at: None }
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        matches!(self.circuit, Circuit::Closed)
+    }
+
+    /// Returns how many requests may be in flight now.
+    pub(super) fn capacity(&self, concurrency: usize) -> usize {
+        match self.circuit {
+            Circuit::Closed => concurrency,
+            Circuit::Open(_) => 0,
+            Circuit::HalfOpen => 1,
+        }
+    }
+
+    /// Records that the target confirmed a request.
+    pub(super) fn record_success(&mut self) {
+        // A request that was already in flight does not cancel the delay that the target asked for.
+        if self.not_before.is_some_and(|not_before| not_before > Instant::now()) {
+            return;
+        }
+        self.not_before = None;
+        self.circuit = Circuit::Closed;
+        self.backoff.reset();
+    }
+
+    /// Records that a request failed through its own fault.
+    pub(super) fn record_rejection(&mut self) {
+        if matches!(self.circuit, Circuit::HalfOpen) {
+            self.circuit = Circuit::Closed;
+        }
+    }
+
+    /// Records that the target was unavailable for a request.
+    pub(super) fn record_outage(&mut self, failure: &Failure) {
+        let now = Instant::now();
+        self.state.set_target_failure(failure.to_string());
+        if self.logged_at.is_none_or(|logged_at| now >= logged_at + LOG_INTERVAL) {
+            self.logged_at = Some(now);
+            let binding = &*self.binding;
+            tracing::warn!(binding, %failure, "target is unavailable; messages wait until it recovers");
+        }
+        let not_before = failure.retry_after().map(|delay| now + delay.min(MAX_RETRY_AFTER));
+        let is_later = not_before > self.not_before;
+        self.not_before = self.not_before.max(not_before);
+        let delay = match self.circuit {
+            Circuit::Open(_) if !is_later => return,
+            Circuit::Open(_) => OUTAGE_BACKOFF.delay_after(1),
+            _ => self.backoff.next_delay(),
+        };
+        let probe_at = (now + delay).max(self.not_before.unwrap_or(now));
+        let (target, state) = (Arc::clone(&self.target), Arc::clone(&self.state));
+        let mut backoff = self.backoff.clone();
+        let recovery = async move {
+            tokio::time::sleep_until(probe_at).await;
+            while let Err(failure) = probe(&*target).await {
+                state.set_target_failure(failure.to_string());
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
+        };
+        self.circuit = Circuit::Open(recovery.boxed());
+    }
+
+    /// Waits until an open breaker lets a request through again. Never returns otherwise. Cancel safe.
+    pub(super) async fn half_opened(&mut self) {
+        let Circuit::Open(recovery) = &mut self.circuit else { return pending().await };
+        recovery.await;
+        self.circuit = Circuit::HalfOpen;
+    }
+}
+
+/// Probes a target until it passes or a request has shown its health, so that an idle binding reports its true state.
+pub(super) async fn probe_at_start(target: &dyn Target, state: &State) {
+    let mut backoff = OUTAGE_BACKOFF.with_jitter(25, Random::from_system());
+    while state.record_probe(probe(target).await) {
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+async fn probe(target: &dyn Target) -> Result<(), Failure> {
+    let probed = tokio::time::timeout(PROBE_TIMEOUT, target.probe()).await;
+    probed.unwrap_or_else(|_| Err(Failure::unavailable("the target does not respond")))
+}

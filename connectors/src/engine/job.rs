@@ -1,0 +1,80 @@
+//! A message on its way to the target, and the history of its attempts.
+
+use tokio::time::Instant;
+
+use crate::binding::{OnError, Order};
+use crate::{Failure, Message, Progress, Request};
+
+/// A message in the form in which its source holds it until it is settled.
+pub(super) trait Payload: Send + 'static {
+    fn message(&self) -> &Message;
+
+    /// Builds the request for one attempt.
+    fn request(&self) -> Result<Request, Failure>;
+
+    /// Returns whether the source has stopped waiting for the outcome.
+    fn is_withdrawn(&self) -> bool {
+        false
+    }
+}
+
+/// What happens to a message that the target rejects.
+#[derive(Clone, Copy)]
+pub(super) struct RetryRule {
+    pub(super) on_error: OnError,
+    /// How many failed attempts it takes until `on_error` applies.
+    pub(super) max_attempts: u32,
+    /// The failed attempts of earlier deliveries.
+    pub(super) earlier_attempts: u32,
+}
+
+pub(super) struct Job<P> {
+    pub(super) payload: P,
+    pub(super) rule: RetryRule,
+    /// Its position in the order of arrival.
+    pub(super) position: u64,
+    pub(super) arrived_at: Instant,
+    /// How many attempts of this delivery count against its retry limit.
+    pub(super) failures: u32,
+    /// How many attempts found the target unavailable.
+    pub(super) stalls: u32,
+    /// The number of the first request that started after the target was first unavailable for this message.
+    pub(super) stalled_since: Option<u64>,
+    /// The size of the largest batch that it may join. It is halved each time its batch fails.
+    pub(super) max_batch: usize,
+    pub(super) progress: Progress,
+}
+
+impl<P: Payload> Job<P> {
+    pub(super) fn new(payload: P, rule: RetryRule, position: u64) -> Self {
+        Self {
+            payload,
+            rule,
+            position,
+            arrived_at: Instant::now(),
+            failures: 0,
+            stalls: 0,
+            stalled_since: None,
+            max_batch: usize::MAX,
+            progress: Progress::default(),
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.payload.message().body.len()
+    }
+
+    /// Returns how many attempts have failed, including those of earlier deliveries.
+    pub(super) fn attempts(&self) -> u32 {
+        self.rule.earlier_attempts.saturating_add(self.failures)
+    }
+
+    /// Returns the key that it shares with the messages that it must not overtake; `None` if there are none.
+    pub(super) fn ordering_key(&self, order: &Order) -> Option<&str> {
+        match order {
+            Order::Key(tag) => Some(self.payload.message().tags.get(tag).map_or("", String::as_str)),
+            Order::Strict => Some(""),
+            Order::Unordered => None,
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! Sends the messages of one source to the target, and decides whose fault a failure is.
+//!
+//! A failure counts against a message only if the message was sent alone, and either the error is about that message or
+//! the target demonstrably accepts others. A failed batch is halved until that is the case. Any other failure is an
+//! outage: the circuit breaker opens and the messages wait.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use kubemq_runtime::Backoff;
+use tokio::time::Instant;
+
+use super::backlog::Backlog;
+use super::breaker::{Breaker, OUTAGE_BACKOFF};
+use super::job::{Job, Payload, RetryRule};
+use super::state::State;
+use crate::binding::{OnError, Order};
+use crate::middleware::Chain;
+use crate::{BatchOutcome, Batching, Failure, FailureClass, Response};
+
+/// The backoff for a message that the target has rejected.
+pub(super) const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+
+/// How the messages of a source are sent.
+pub(super) struct Schedule {
+    pub(super) order: Order,
+    /// Maximum number of requests in flight. A batch is one request.
+    pub(super) concurrency: usize,
+    pub(super) batching: Batching,
+    /// Whether a message for which the target was unavailable is retried before any later one, whatever `order` allows.
+    pub(super) resumes_in_order: bool,
+}
+
+/// The end of a message's attempts.
+pub(super) enum Verdict {
+    Confirmed(Response),
+    /// It must be dead-lettered or skipped.
+    GivenUp(Failure),
+    /// It goes back to its source, as `on_error: requeue` specifies.
+    Returned(Failure),
+}
+
+pub(super) struct Scheduler<P> {
+    binding: Arc<str>,
+    chain: Arc<Chain>,
+    state: Arc<State>,
+    concurrency: usize,
+    resumes_in_order: bool,
+    pub(super) backlog: Backlog<P>,
+    breaker: Breaker,
+    in_flight: FuturesUnordered<BoxFuture<'static, Attempt<P>>>,
+    /// The messages that the source must now settle.
+    pub(super) verdicts: Vec<(Job<P>, Verdict)>,
+    next_position: u64,
+    next_request: u64,
+    /// The highest number of a request that the target confirmed.
+    last_confirmed: Option<u64>,
+    /// Whether the target has confirmed a request since the last sign of an outage.
+    accepts_others: bool,
+    last_request_was_retry: bool,
+    wake_at: Option<Instant>,
+}
+
+/// A finished request.
+struct Attempt<P> {
+    number: u64,
+    jobs: Vec<Job<P>>,
+    outcome: BatchOutcome,
+}
+
+impl<P: Payload> Scheduler<P> {
+    pub(super) fn new(binding: &Arc<str>, chain: &Arc<Chain>, state: &Arc<State>, schedule: Schedule) -> Self {
+        Self {
+            binding: Arc::clone(binding),
+            chain: Arc::clone(chain),
+            state: Arc::clone(state),
+            concurrency: schedule.concurrency,
+            resumes_in_order: schedule.resumes_in_order,
+            backlog: Backlog::new(schedule.order, schedule.batching),
+            breaker: Breaker::new(Arc::clone(binding), Arc::clone(chain.target()), Arc::clone(state)),
+            in_flight: FuturesUnordered::new(),
+            verdicts: Vec::new(),
+            next_position: 0,
+            next_request: 0,
+            last_confirmed: None,
+            accepts_others: false,
+            last_request_was_retry: false,
+            wake_at: None,
+        }
+    }
+
+    /// Adds a message behind all others.
+    pub(super) fn push(&mut self, payload: P, rule: RetryRule) {
+        self.backlog.insert(Job::new(payload, rule, self.next_position));
+        self.next_position += 1;
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    /// Returns whether another request could start if there were a message for it.
+    pub(super) fn has_capacity(&self) -> bool {
+        self.in_flight.len() < self.breaker.capacity(self.concurrency)
+    }
+
+    /// Starts as many requests as the order, the concurrency and the circuit breaker allow.
+    pub(super) fn start_requests(&mut self) {
+        self.wake_at = None;
+        let now = Instant::now();
+        while self.has_capacity() {
+            let Some(mut jobs) = self.next_batch(now) else {
+                self.wake_at = self.backlog.next_deadline(now);
+                return;
+            };
+            for withdrawn in jobs.extract_if(.., |job| job.payload.is_withdrawn()) {
+                self.backlog.release(&withdrawn);
+            }
+            if !jobs.is_empty() {
+                self.in_flight.push(attempt(Arc::clone(&self.chain), self.next_request, jobs).boxed());
+                self.next_request += 1;
+            }
+        }
+    }
+
+    /// Takes the messages that are not in flight, because the binding is stopping.
+    pub(super) fn take_unstarted(&mut self) -> Vec<Job<P>> {
+        self.wake_at = None;
+        self.backlog.take_all()
+    }
+
+    /// Retries take turns with new messages, and an open breaker is tested with a new one. Otherwise messages that keep
+    /// failing, such as those for one unavailable partition, would hold up all others.
+    fn next_batch(&mut self, now: Instant) -> Option<Vec<Job<P>>> {
+        let prefers_retry = self.breaker.is_closed() && !self.last_request_was_retry;
+        if !prefers_retry && let Some(jobs) = self.backlog.take_waiting(now) {
+            self.last_request_was_retry = false;
+            return Some(jobs);
+        }
+        let retry = self.backlog.take_retry(now);
+        self.last_request_was_retry = retry.is_some();
+        retry.or_else(|| if prefers_retry { self.backlog.take_waiting(now) } else { None })
+    }
+
+    /// Waits until there may be new verdicts, or new requests may start. Cancel safe.
+    pub(super) async fn advance(&mut self) {
+        let wake_at = self.wake_at;
+        let deadline = async {
+            match wake_at {
+                Some(wake_at) => tokio::time::sleep_until(wake_at).await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            Some(attempt) = self.in_flight.next(), if !self.in_flight.is_empty() => {
+                self.finish(attempt);
+                // Collect the other finished requests, so that their messages are settled together.
+                while let Some(Some(attempt)) = self.in_flight.next().now_or_never() {
+                    self.finish(attempt);
+                }
+            }
+            () = self.breaker.half_opened() => {}
+            () = deadline => {}
+        }
+    }
+
+    fn finish(&mut self, Attempt { number, jobs, outcome }: Attempt<P>) {
+        let is_alone = jobs.len() == 1;
+        if !outcome.confirmed.is_empty() {
+            self.last_confirmed = self.last_confirmed.max(Some(number));
+            self.accepts_others = true;
+            self.breaker.record_success();
+            if self.breaker.is_closed() {
+                self.state.set_target_healthy(String::new());
+            }
+        }
+        let mut jobs = jobs.into_iter();
+        for (response, job) in outcome.confirmed.into_iter().zip(&mut jobs) {
+            self.conclude(job, Verdict::Confirmed(response));
+        }
+        let mut jobs: Vec<Job<P>> = jobs.collect();
+        let Some(failure) = outcome.failure else { return self.backlog.put_back(jobs) };
+        let is_suspect = |job: &Job<P>| job.stalled_since.is_some() && job.stalled_since <= self.last_confirmed;
+        let is_blamed = is_alone && failure.is_ambiguous() && self.accepts_others && jobs.iter().all(is_suspect);
+        if failure.class() == FailureClass::Unavailable && !is_blamed {
+            return self.stall(jobs, &failure);
+        }
+        self.breaker.record_rejection();
+        if !is_alone {
+            self.split(jobs);
+        } else if let Some(job) = jobs.pop() {
+            self.reject(job, failure);
+        }
+    }
+
+    fn conclude(&mut self, job: Job<P>, verdict: Verdict) {
+        self.backlog.release(&job);
+        self.verdicts.push((job, verdict));
+    }
+
+    /// Sends the messages of a failed batch again in two halves.
+    fn split(&mut self, mut jobs: Vec<Job<P>>) {
+        let half = jobs.len().div_ceil(2);
+        jobs.iter_mut().for_each(|job| job.max_batch = half);
+        self.backlog.put_back(jobs);
+    }
+
+    /// Holds messages for which the target was unavailable.
+    fn stall(&mut self, mut jobs: Vec<Job<P>>, failure: &Failure) {
+        self.breaker.record_outage(failure);
+        // A message that fails once more says nothing new about the others.
+        if !failure.is_ambiguous() || jobs.iter().any(|job| job.stalls == 0) {
+            self.accepts_others = false;
+        }
+        for job in &mut jobs {
+            job.stalls = job.stalls.saturating_add(1);
+            job.stalled_since.get_or_insert(self.next_request);
+        }
+        if failure.is_ambiguous() && jobs.len() > 1 {
+            self.split(jobs);
+        } else if self.resumes_in_order {
+            self.backlog.put_back(jobs);
+        } else {
+            let stalls = jobs.first().map_or(1, |job| job.stalls);
+            self.backlog.back_off(jobs, Instant::now() + OUTAGE_BACKOFF.delay_after(stalls));
+        }
+    }
+
+    /// Counts a failure against a message.
+    fn reject(&mut self, mut job: Job<P>, failure: Failure) {
+        job.failures = job.failures.saturating_add(1);
+        let is_final = failure.class() == FailureClass::Permanent || job.attempts() >= job.rule.max_attempts;
+        let (binding, id) = (&*self.binding, &job.payload.message().id);
+        if is_final && matches!(job.rule.on_error, OnError::Skip | OnError::DeadLetter) {
+            if self.breaker.is_closed() {
+                self.state.set_target_healthy(format!("gave up on the last message (id {id}): {failure}"));
+            }
+            return self.conclude(job, Verdict::GivenUp(failure));
+        }
+        if is_final {
+            tracing::warn!(binding, id, %failure, "target keeps rejecting the message; retrying with backoff");
+        }
+        self.state.set_target_failure(format!("the target rejected a message (id {id}): {failure}"));
+        if job.rule.on_error == OnError::Requeue {
+            return self.conclude(job, Verdict::Returned(failure));
+        }
+        let retry_at = Instant::now() + RETRY_BACKOFF.delay_after(job.failures);
+        self.backlog.back_off(vec![job], retry_at);
+    }
+}
+
+async fn attempt<P: Payload>(chain: Arc<Chain>, number: u64, mut jobs: Vec<Job<P>>) -> Attempt<P> {
+    let outcome = if let [job] = jobs.as_mut_slice() {
+        match job.payload.request() {
+            Ok(request) => chain.resume(request, &mut job.progress).await.into(),
+            Err(failure) => BatchOutcome::failed(failure),
+        }
+    } else {
+        let requests: Result<Vec<_>, _> = jobs.iter().map(|job| job.payload.request()).collect();
+        match requests {
+            Ok(requests) => chain.execute_batch(requests).await,
+            Err(failure) => BatchOutcome::failed(failure),
+        }
+    };
+    Attempt { number, jobs, outcome }
+}

@@ -1,0 +1,104 @@
+//! Items from external sources.
+
+use futures_util::future::join_all;
+
+use super::*;
+use crate::describe::KindInfo;
+use crate::engine::external::{Intake, forward};
+use crate::{Binding, FailureClass, Item, OnError, Sink, Source, SourceKind};
+
+const KIND: SourceKind = SourceKind {
+    about: KindInfo { name: "messaging.test", ..crate::targets::echo::KIND.about },
+    on_error: &[OnError::Block],
+    open: |_| unreachable!(),
+};
+
+/// The class of each item's failure, if it had one.
+type Outcomes = Vec<Option<FailureClass>>;
+
+/// Delivers all of its items at once.
+struct Burst(Vec<String>, Arc<Mutex<Outcomes>>);
+
+#[async_trait]
+impl Source for Burst {
+    async fn run(&mut self, sink: Sink, _: CancellationToken) -> Result<(), Failure> {
+        let mut deliveries = Vec::new();
+        for body in &self.0 {
+            let (id, tags) = (Some(format!("id-{body}")), vec![("key".to_owned(), body[..1].to_owned())]);
+            deliveries.push(sink.deliver(Item { data: body.clone().into(), id, tags, ..Item::default() }));
+        }
+        let results = join_all(deliveries).await;
+        *self.1.lock().unwrap() = results.iter().map(|result| result.as_ref().err().map(Failure::class)).collect();
+        Ok(())
+    }
+}
+
+async fn deliver(harness: &Harness, on_error: OnError, bodies: &[&str]) -> Outcomes {
+    let (worker, target) = (&harness.worker, Arc::clone(&harness.target) as Arc<dyn Target>);
+    let binding = Arc::new(Binding { on_error, ..(*worker.binding).clone() });
+    let (metrics, state) = (Arc::clone(&worker.metrics), Arc::clone(&worker.state));
+    let chain = Arc::new(Chain::new(&binding.name, &binding.properties, Arc::clone(&metrics), target));
+    let (broker, stop) = (Arc::new(harness.memory.clone()), harness.stop.clone());
+    let outcomes = Arc::default();
+    let source = Burst(bodies.iter().map(|body| (*body).to_owned()).collect(), Arc::clone(&outcomes));
+    forward(Box::new(source), Intake { binding, kind: &KIND, chain, metrics, state, broker, stop }).await.unwrap();
+    outcomes.lock().unwrap().clone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_item_follows_on_error() {
+    let (retryable, permanent): (ResponseScript, ResponseScript) =
+        (|_, _| Err(Failure::retryable("no")), |_, _| Err(Failure::permanent("no")));
+    for (on_error, script, attempts, outcome, dead_letters) in [
+        (OnError::Block, retryable, 1, Some(FailureClass::Retryable), 0),
+        (OnError::Requeue, permanent, 1, Some(FailureClass::Permanent), 0),
+        (OnError::Skip, retryable, 3, None, 0),
+        (OnError::DeadLetter, retryable, 3, None, 1),
+        (OnError::DeadLetter, permanent, 1, None, 1),
+    ] {
+        let harness = Harness::start("queue", &[("max_receive_count", "3")], NO_LATENCY, script);
+        assert_eq!(deliver(&harness, on_error, &["a"]).await, [outcome], "{on_error:?}");
+        let dead = harness.memory.stored("b.dead-letters");
+        assert_eq!((harness.done().len(), dead.len()), (attempts, dead_letters), "{on_error:?}");
+        assert!(dead.iter().all(|dead| dead.id == "id-a" && dead.tags[ORIGIN_TAG] == "messaging.test"), "{dead:?}");
+        harness.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn items_are_held_during_an_outage_and_resume_in_order() {
+    for on_error in [OnError::Block, OnError::Requeue, OnError::Skip, OnError::DeadLetter] {
+        let harness = Harness::start("queue", &[("max_receive_count", "1")], NO_LATENCY, always_ok);
+        harness.target.is_available.store(false, Ordering::Relaxed);
+        let (outcomes, ()) = tokio::join!(deliver(&harness, on_error, &["a", "b", "c"]), async {
+            tokio::time::sleep(600 * SECOND).await;
+            harness.target.is_available.store(true, Ordering::Relaxed);
+        });
+        assert_eq!((outcomes, harness.done().concat()), (vec![None; 3], "abc".to_owned()), "{on_error:?}");
+        harness.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn held_items_return_to_their_source_when_the_binding_stops() {
+    let harness = Harness::start("queue", &[], NO_LATENCY, |_, _| Err(Failure::unavailable("gone")));
+    let (outcomes, ()) = tokio::join!(deliver(&harness, OnError::Skip, &["a", "b"]), async {
+        tokio::time::sleep(60 * SECOND).await;
+        harness.stop.cancel();
+    });
+    assert_eq!(outcomes, [Some(FailureClass::Unavailable); 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn order_holds_across_a_retry() {
+    let script: ResponseScript = |body, attempt| match (body, attempt) {
+        ("a1", 1) => Err(Failure::retryable("once")),
+        _ => Ok(Response::done()),
+    };
+    for (order, expected) in [("strict", "a1 a1 a2 b1"), ("key:key", "a1 b1 a1 a2")] {
+        let harness = Harness::start("queue", &[("order", order)], SECOND / 10, script);
+        assert_eq!(deliver(&harness, OnError::Block, &["a1", "a2", "b1"]).await, [None; 3]);
+        assert_eq!(harness.received().join(" "), expected);
+        harness.shutdown().await;
+    }
+}
