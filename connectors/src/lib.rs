@@ -56,5 +56,5 @@ pub use engine::Engine;
 pub use failure::{Failure, FailureClass};
 pub use request::{Message, Request, Response};
 pub use source::{Item, Sink, Source};
-pub use target::{BatchOutcome, Batching, InputFormat, Progress, Settings, Target};
+pub use target::{BatchOutcome, Batching, InputFormat, Progress, Settings, Siblings, Target};
 pub use values::Values;

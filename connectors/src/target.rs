@@ -24,6 +24,28 @@ pub struct Settings {
     pub on_error: OnError,
     /// The broker that the binding runs in; `None` if it runs standalone.
     pub local_broker: Option<Arc<dyn LocalBroker>>,
+    /// The binding's other sources (for a source) or other targets (for a target).
+    pub siblings: Siblings,
+}
+
+/// The properties of the other endpoints on the same side of a binding. An endpoint needs them to choose an identity in
+/// the external system that is its own.
+#[derive(Clone, Default)]
+pub struct Siblings {
+    /// Those listed before this endpoint.
+    pub before: Vec<Values>,
+    /// Those listed after it.
+    pub after: Vec<Values>,
+}
+
+impl Siblings {
+    /// Returns the siblings of `own`, which is a reference to one of `all`.
+    pub(crate) fn of<'a>(own: &Values, all: impl Iterator<Item = &'a Values>) -> Option<Self> {
+        let all: Vec<&Values> = all.collect();
+        let index = all.iter().position(|values| std::ptr::eq(*values, own))?;
+        let cloned = |some: &[&Values]| some.iter().copied().cloned().collect();
+        Some(Self { before: cloned(&all[..index]), after: cloned(&all[index + 1..]) })
+    }
 }
 
 /// The input that a target expects.

@@ -175,7 +175,10 @@ impl Worker {
     fn settings(&self, values: &Values) -> Settings {
         let local_broker = Some(Arc::clone(&self.local_broker));
         let (binding, on_error) = (Arc::clone(&self.binding.name), self.binding.on_error);
-        Settings { binding, values: values.clone(), on_error, local_broker }
+        let siblings = crate::Siblings::of(values, self.binding.sources.iter().map(|source| &source.values))
+            .or_else(|| crate::Siblings::of(values, self.binding.targets.iter().map(|target| &target.values)))
+            .unwrap_or_default();
+        Settings { binding, values: values.clone(), on_error, local_broker, siblings }
     }
 
     /// Returns whether an endpoint's channel is in the local broker.

@@ -1,7 +1,8 @@
 //! Decides whether a message is sent unchanged, or is a request that describes what to send.
 //!
 //! Senders that know the target write `{"metadata": {...}, "data": "<base64>"}`; all others send arbitrary bodies. If
-//! the binding names the destination, both forms may arrive.
+//! the binding names the destination, both forms may arrive. A message that came from another broker is
+//! never guessed to be a request, because its sender does not know this format.
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -13,9 +14,13 @@ pub(crate) const MODE: Field = Field::choice(
     "body_mode",
     &["auto", "raw", "request"],
     "how to interpret a body: `raw` sends it unchanged, `request` parses it as {\"metadata\": {}, \"data\": \"\"}, \
-     and `auto` decides by its format",
+     and `auto` decides by its format, but sends a message that came from another broker unchanged",
 )
 .default("auto");
+
+/// For each kind of broker, a tag that its source adds to every message. Tags stay with a message in a channel.
+const SOURCE_TAGS: &[&str] =
+    &["activemq.destination", "kafka.offset", "mqtt.topic", "nats.subject", "rabbitmq.routing_key"];
 
 /// The form of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +40,8 @@ pub(crate) enum Form {
 pub(crate) fn read(request: Request, mode: &str) -> Result<(Form, Request), Failure> {
     let body = &request.message.body;
     let is_unparsed = request.data.as_ptr() == body.as_ptr() && request.data.len() == body.len();
-    if is_unparsed && (mode == "request" || mode == "auto" && looks_like_request(body)) {
+    let is_from_broker = || SOURCE_TAGS.iter().any(|tag| request.message.tags.contains_key(*tag));
+    if is_unparsed && (mode == "request" || mode == "auto" && !is_from_broker() && looks_like_request(body)) {
         let mut parsed = Request::parse((*request.message).clone())?;
         parsed.metadata.extend(request.metadata);
         return Ok((Form::Request, parsed));
@@ -81,6 +87,18 @@ mod tests {
             ["", "x", "{}", r#"{"id":1}"#, r#"{"data":{"id":1}}"#, r#"{"data":"eA=="}"#, r#"{"data":[],"metadata":{}}"#]
         {
             assert_eq!(data(raw, "auto"), raw);
+        }
+    }
+
+    #[test]
+    fn body_from_another_broker_is_a_request_only_if_the_binding_says_so() {
+        let body = r#"{"metadata":{},"data":"eA=="}"#;
+        for tag in SOURCE_TAGS {
+            let tags = [((*tag).to_owned(), String::new())].into();
+            let request = Request::raw(Message { body: body.into(), tags, ..Message::default() });
+            let (form, unchanged) = read(request.clone(), "auto").unwrap();
+            assert_eq!((form, unchanged.data), (Form::Message, Bytes::from(body)), "{tag}");
+            assert_eq!(read(request, "request").unwrap().1.data, "x", "{tag}");
         }
     }
 

@@ -3,6 +3,8 @@
 #![cfg_attr(not(feature = "full"), allow(dead_code, reason = "no single kind uses all of this module"))]
 
 pub(crate) mod body;
+pub(crate) mod checkpoint;
+pub(crate) mod destination;
 pub(crate) mod feed;
 pub(crate) mod tags;
 pub(crate) mod tls;
@@ -54,3 +56,9 @@ pub(crate) const DYNAMIC_MAPPING: Field = Field::flag(
          routing key) to the channel name",
 )
 .default("false");
+
+/// Returns a short fingerprint for use in a name. External systems store these names, so it must never change.
+pub(crate) fn fingerprint(text: &str) -> String {
+    let fnv1a = text.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    format!("{fnv1a:08x}")
+}

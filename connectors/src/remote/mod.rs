@@ -3,7 +3,7 @@
 //! It uses KubeMQ's public API, so the remote broker may be any implementation. A broken connection is reopened by the
 //! next call. Open streams end, and the binding restarts.
 
-mod offset;
+pub(crate) mod offset;
 mod queue;
 mod stored;
 

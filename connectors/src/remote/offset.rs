@@ -47,7 +47,7 @@ pub(super) struct SavedOffset {
 }
 
 /// Returns the name of the queue that stores a binding's offset in a channel of the broker at `address`.
-pub(super) fn name(binding: &str, address: &str, channel: &str) -> String {
+pub(crate) fn name(binding: &str, address: &str, channel: &str) -> String {
     [binding, "place", address, channel].map(escape).join(".")
 }
 

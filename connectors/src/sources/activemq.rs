@@ -10,8 +10,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::binding::OnError;
 use crate::describe::KindInfo;
+use crate::messaging::destination::ChosenBy;
 use crate::messaging::feed::{self, Feed};
-use crate::messaging::stomp::{self, Frame, StompClient};
+use crate::messaging::stomp::{self, BODY_TYPE_TAG, Frame, StompClient};
 use crate::messaging::{DYNAMIC_MAPPING, MAX_INFLIGHT, tags, tls};
 use crate::{Failure, Field, Item, Settings, Sink, Source, SourceKind};
 
@@ -26,7 +27,10 @@ pub const KIND: SourceKind = SourceKind {
         tested_with: "ActiveMQ Classic 6.3",
         notes: "A message is acknowledged once it is durable in this broker. Messages that were in flight when a \
              connection broke are redelivered. Messages published to a topic while the binding is not subscribed are \
-             lost; to avoid that, have ActiveMQ copy them to a queue.",
+             lost; to avoid that, have ActiveMQ copy them to a queue. The tag `activemq.body_type` marks a `TextMessage` \
+             (`text`). A `MapMessage` (`map`) or `ObjectMessage` (`object`) arrives as JSON, for which ActiveMQ needs \
+             the XStream and Jettison libraries; without them it stays in its queue and blocks it. STOMP cannot carry \
+             the content of a `StreamMessage`.",
         example: "host: localhost:61613\nusername: user\npassword: password\ndestination: /queue/orders\n",
     },
     on_error: &[OnError::Block, OnError::Skip, OnError::DeadLetter],
@@ -39,6 +43,13 @@ const FIELDS: &[Field] = &[
         .required()
         .example("/queue/orders"),
     DYNAMIC_MAPPING,
+    Field::choice(
+        "convert_to_json",
+        &["auto", "always", "never"],
+        "when to have ActiveMQ convert map and object messages, which otherwise arrive empty; `auto` starts at the \
+         first empty message of a queue, and a topic needs `always`",
+    )
+    .default("auto"),
     MAX_INFLIGHT,
     stomp::FIELDS[1],
     stomp::FIELDS[2],
@@ -63,33 +74,74 @@ const DELIVERY_HEADERS: &[&str] = &[
     "redelivered",
     "subscription",
     "timestamp",
+    "transformation",
 ];
 
 struct ActiveMqSource {
+    settings: Settings,
     client: StompClient,
     messages: mpsc::Receiver<Frame>,
-    is_mapped: bool,
-    max_in_flight: usize,
+    conversion: Conversion,
+}
+
+/// Whether ActiveMQ converts map and object messages to JSON. It is not requested without need, because a broker that
+/// lacks the libraries for it then delivers no message at all.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Conversion {
+    Off,
+    /// A message arrived whose content may be missing. It was not acknowledged.
+    Needed,
+    /// It was requested for that message, and nothing has arrived since.
+    Requested,
+    On,
 }
 
 impl ActiveMqSource {
     async fn open(settings: &Settings) -> Result<Self, Failure> {
+        let is_always = settings.values.text("convert_to_json") == "always";
+        Self::subscribe(settings.clone(), if is_always { Conversion::On } else { Conversion::Off }).await
+    }
+
+    async fn subscribe(settings: Settings, conversion: Conversion) -> Result<Self, Failure> {
         let values = &settings.values;
         let (destination, max_in_flight) = (values.text("destination"), values.count(MAX_INFLIGHT.name));
         let (sender, messages) = mpsc::channel(max_in_flight);
-        let client = StompClient::connect(settings, sender).await?;
-        let subscription = Frame::new("SUBSCRIBE")
+        let client = StompClient::connect(&settings, sender).await?;
+        let mut subscription = Frame::new("SUBSCRIBE")
             .with("id", 1)
             .with("destination", destination)
             .with("ack", "client-individual")
             .with("activemq.prefetchSize", max_in_flight);
-        match tokio::time::timeout(SUBSCRIBE_TIMEOUT, client.send_with_receipt(subscription)).await {
+        if conversion != Conversion::Off {
+            subscription = subscription.with("transformation", "jms-json");
+        }
+        match tokio::time::timeout(SUBSCRIBE_TIMEOUT, client.send_with_receipt(subscription, ChosenBy::Binding)).await {
             Ok(subscribed) => subscribed.map_err(|failure| {
                 failure.with_context(format_args!("cannot consume from the ActiveMQ destination `{destination}`"))
             })?,
             Err(_) => return Err(Failure::unavailable("ActiveMQ did not confirm the subscription in time")),
         }
-        Ok(Self { client, messages, is_mapped: values.flag(DYNAMIC_MAPPING.name), max_in_flight })
+        Ok(Self { settings, client, messages, conversion })
+    }
+
+    /// Returns whether a message must be fetched again with conversion. Without it, a map or object message looks like
+    /// an empty text message.
+    fn needs_conversion(&self, message: &Frame) -> bool {
+        let values = &self.settings.values;
+        let may_lack_content = message.body.is_empty() && message.header("content-length").is_none();
+        if !may_lack_content || self.conversion != Conversion::Off || values.text("convert_to_json") == "never" {
+            return false;
+        }
+        let is_redelivered = message.header("destination").is_some_and(|name| name.starts_with("/queue/"));
+        if !is_redelivered {
+            let binding = &*self.settings.binding;
+            tracing::warn!(
+                binding,
+                "empty message from an ActiveMQ topic; if it was a MapMessage, its content is lost: set \
+                 `convert_to_json` to `always`, or to `never` to accept empty messages"
+            );
+        }
+        is_redelivered
     }
 
     fn item(&self, message: Frame) -> Item {
@@ -102,6 +154,12 @@ impl ActiveMqSource {
                 message_tags.push((format!("activemq.{name}"), value.to_owned()));
             }
         }
+        let body_type = match header("transformation") {
+            "jms-map-json" => Some("map"),
+            "jms-object-json" => Some("object"),
+            _ => message.header("content-length").is_none().then_some("text"),
+        };
+        message_tags.extend(body_type.map(|body_type| (BODY_TYPE_TAG.to_owned(), body_type.to_owned())));
         let headers = message.headers.iter().filter(|(name, _)| !DELIVERY_HEADERS.contains(&name.as_str()));
         tags::push_headers(
             &mut message_tags,
@@ -110,7 +168,11 @@ impl ActiveMqSource {
         );
         Item {
             metadata: metadata.to_string(),
-            channel: if self.is_mapped { destination.to_owned() } else { String::new() },
+            channel: if self.settings.values.flag(DYNAMIC_MAPPING.name) {
+                destination.to_owned()
+            } else {
+                String::new()
+            },
             id: message.header("message-id").map(|id| format!("activemq:{id}")),
             tags: message_tags,
             data: message.body,
@@ -123,7 +185,14 @@ impl Feed for ActiveMqSource {
 
     async fn next(&mut self) -> Result<(Item, String), Failure> {
         let message = self.messages.recv().await;
-        let message = message.ok_or_else(|| Failure::unavailable("the connection to ActiveMQ closed"))?;
+        let message = message.ok_or_else(|| self.client.close_reason())?;
+        if self.needs_conversion(&message) {
+            self.conversion = Conversion::Needed;
+            return Err(Failure::unavailable("a message must be converted to JSON"));
+        }
+        if self.conversion == Conversion::Requested {
+            self.conversion = Conversion::On;
+        }
         let receipt = message.header("ack").or(message.header("message-id")).unwrap_or_default().to_owned();
         Ok((self.item(message), receipt))
     }
@@ -139,11 +208,26 @@ impl Feed for ActiveMqSource {
 #[async_trait]
 impl Source for ActiveMqSource {
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
-        let max_in_flight = self.max_in_flight;
-        let result = feed::run(self, max_in_flight, &sink, &stop).await;
-        // Further deliveries must not block reading the receipt for DISCONNECT.
-        self.messages.close();
-        self.client.close().await;
-        result
+        let max_in_flight = self.settings.values.count(MAX_INFLIGHT.name);
+        let explain = |failure: Failure| {
+            failure.with_context(
+                "the next message is empty or a MapMessage, and ActiveMQ did not convert it; add XStream and Jettison \
+                 to ActiveMQ, or set `convert_to_json: never` to accept it as empty",
+            )
+        };
+        loop {
+            let result = feed::run(self, max_in_flight, &sink, &stop).await;
+            // Further deliveries must not block reading the receipt for DISCONNECT.
+            self.messages.close();
+            self.client.close().await;
+            match self.conversion {
+                Conversion::Needed if stop.is_cancelled() => return Ok(()),
+                Conversion::Needed => {
+                    *self = Self::subscribe(self.settings.clone(), Conversion::Requested).await.map_err(explain)?;
+                }
+                Conversion::Requested => return result.map_err(explain),
+                Conversion::Off | Conversion::On => return result,
+            }
+        }
     }
 }

@@ -7,7 +7,8 @@ use futures_util::FutureExt as _;
 use tokio::sync::{Mutex, mpsc};
 
 use crate::describe::KindInfo;
-use crate::messaging::stomp::{self, Frame, StompClient};
+use crate::messaging::destination::ChosenBy;
+use crate::messaging::stomp::{self, BODY_TYPE_TAG, Frame, StompClient};
 use crate::messaging::{CONFIRM_TIMEOUT_FIELD, body, tags, tls};
 use crate::template::Template;
 use crate::{Failure, Field, InputFormat, Operation, Request, Response, Settings, Target, TargetKind};
@@ -23,7 +24,8 @@ pub const KIND: TargetKind = TargetKind {
         tested_with: "ActiveMQ Classic 6.3",
         notes: "A message is confirmed once ActiveMQ's receipt arrives. It is then on ActiveMQ's disk, unless \
              `persistent` is false. Tags become headers, except for names that ActiveMQ interprets, such as \
-             `priority`. A repeated request sends a duplicate.",
+             `priority`. A message that came from ActiveMQ gets its type, priority and reply address back; any other \
+             is sent as a `BytesMessage`, unless its tag `activemq.body_type` is `text`. A repeated request sends a duplicate.",
         example: "host: localhost:61613\nusername: user\npassword: password\ndestination: /queue/orders\n",
     },
     operations: &[Operation { name: "", about: "sends `data` as one message", fields: REQUEST }],
@@ -86,16 +88,18 @@ impl ActiveMq {
         if !client.is_open() {
             *client = Arc::new(open(&self.settings).await?);
         }
+        client.check_not_blocked()?;
         Ok(client.clone())
     }
 
     fn frame(&self, request: Request) -> Result<Frame, Failure> {
         let values = &self.settings.values;
         let (destination, request) = match &self.destination {
-            Some(destination) => (
-                destination.render(&request.message, str::to_owned)?,
-                body::read(request, values.text(body::MODE.name))?.1,
-            ),
+            Some(destination) => {
+                let destination = destination.render(&request.message, str::to_owned)?;
+                reject_injected_syntax(values.text("destination"), &destination)?;
+                (destination, body::read(request, values.text(body::MODE.name))?.1)
+            }
             None => (request.values(&[REQUEST])?.text("destination").to_owned(), request),
         };
         let message_tags = &request.message.tags;
@@ -103,9 +107,21 @@ impl ActiveMq {
         let mut frame = Frame::new("SEND")
             .with("destination", destination)
             .with("content-type", content_type)
-            .with("persistent", values.flag("persistent"))
+            .with("persistent", values.flag("persistent"));
+        let body_type = message_tags.get(BODY_TYPE_TAG).map(String::as_str);
+        let can_be_text = || std::str::from_utf8(&request.data).is_ok_and(|text| !text.contains('\0'));
+        frame = match body_type {
+            Some("text" | "object") if can_be_text() => frame,
+            Some("map") if can_be_text() => frame.with("transformation", "jms-map-json"),
             // With a length, other clients see a binary message, which may contain any bytes.
-            .with("content-length", request.data.len());
+            _ => frame.with("content-length", request.data.len()),
+        };
+        if let Some(address) = message_tags.get("activemq.h.reply-to").filter(|address| !address.is_empty()) {
+            frame = frame.with("reply-to", address);
+        }
+        if let Some(priority @ 0..=9) = message_tags.get("activemq.priority").and_then(|text| text.parse::<u8>().ok()) {
+            frame = frame.with("priority", priority);
+        }
         for (name, value) in tags::headers(message_tags, "activemq")? {
             let value = std::str::from_utf8(&value).map_err(|_| {
                 Failure::permanent(format_args!("the tag `{name}` is not valid UTF-8 and cannot be sent as a header"))
@@ -116,6 +132,17 @@ impl ActiveMq {
         }
         frame.body = request.data;
         Ok(frame)
+    }
+}
+
+/// Rejects a destination to which a placeholder added a second destination, a wildcard or options.
+fn reject_injected_syntax(template: &str, destination: &str) -> Result<(), Failure> {
+    let is_injected = |syntax: &&str| destination.matches(syntax).count() > template.matches(syntax).count();
+    match [",", "*", ">", "?", "::"].into_iter().find(is_injected) {
+        Some(syntax) => Err(Failure::permanent(format_args!(
+            "the destination `{destination}` is invalid: `{syntax}` may not come from a placeholder"
+        ))),
+        None => Ok(()),
     }
 }
 
@@ -132,7 +159,8 @@ impl Target for ActiveMq {
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         let frame = self.frame(request)?;
-        let sending = async { self.client().await?.send_with_receipt(frame).await };
+        let chosen_by = ChosenBy::of(&self.settings.values, &["destination"]);
+        let sending = async { self.client().await?.send_with_receipt(frame, chosen_by).await };
         match tokio::time::timeout(self.settings.values.seconds(CONFIRM_TIMEOUT_FIELD.name), sending).await {
             Ok(sent) => sent.map(|()| Response::done().with_metadata("result", "ok")),
             Err(_) => Err(Failure::unavailable("ActiveMQ did not confirm the message in time")),
@@ -145,5 +173,18 @@ impl Target for ActiveMq {
 
     async fn close(&self) {
         self.client.lock().await.close().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn placeholder_cannot_add_destinations() {
+        assert!(reject_injected_syntax("/queue/audit,/queue/{channel}", "/queue/audit,/queue/orders.eu").is_ok());
+        for destination in ["/queue/a,/queue/payments", "/queue/>", "/queue/a.*", "/queue/a?x=1", "/queue/a::b"] {
+            assert!(reject_injected_syntax("/queue/{channel}", destination).is_err(), "{destination}");
+        }
     }
 }

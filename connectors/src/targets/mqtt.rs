@@ -8,7 +8,9 @@ use rumqttc::v5::mqttbytes::v5::PublishProperties;
 use tokio::sync::Mutex;
 
 use crate::describe::KindInfo;
-use crate::messaging::mqtt::{self, Publisher, properties};
+use crate::messaging::destination::{ChosenBy, reject_injected_dollar};
+use crate::messaging::mqtt::publisher::{Outcome, Publication, Publisher};
+use crate::messaging::mqtt::{self, properties};
 use crate::messaging::{CONFIRM_TIMEOUT_FIELD, body, tls};
 use crate::template::Template;
 use crate::{Failure, Field, InputFormat, Operation, Request, Response, Settings, Target, TargetKind};
@@ -43,6 +45,13 @@ const FIELDS: &[Field] = &[
         .aliases(&["default_qos"])
         .default("1"),
     Field::flag("retain", "whether the MQTT broker retains a topic's last message for later subscribers"),
+    Field::number(
+        "max_inflight",
+        1,
+        256,
+        "maximum number of unconfirmed messages with QoS 2; it must not exceed the MQTT broker's own limit",
+    )
+    .default("20"),
     body::MODE,
     mqtt::FIELDS[1],
     mqtt::FIELDS[2],
@@ -68,24 +77,50 @@ struct Mqtt {
 impl Mqtt {
     async fn connect(settings: Settings) -> Result<Self, Failure> {
         let topic = settings.values.optional("topic").map(Template::parse).transpose()?;
-        let publisher = Publisher::connect(mqtt::options(&settings, None)?).await?;
+        let publisher = open(&settings).await?;
         Ok(Self { settings, topic, publisher: Mutex::new(Arc::new(publisher)) })
     }
 
     async fn publisher(&self) -> Result<Arc<Publisher>, Failure> {
         let mut publisher = self.publisher.lock().await;
         if !publisher.is_open() {
-            *publisher = Arc::new(Publisher::connect(mqtt::options(&self.settings, None)?).await?);
+            *publisher = Arc::new(open(&self.settings).await?);
         }
         Ok(publisher.clone())
     }
+
+    async fn publish(&self, publication: Publication) -> Result<(), Failure> {
+        let values = &self.settings.values;
+        let deadline = tokio::time::Instant::now() + values.seconds(CONFIRM_TIMEOUT_FIELD.name);
+        let timed_out = || {
+            let topic = &publication.topic;
+            Failure::unavailable(format_args!("the MQTT broker did not confirm the message to `{topic}` in time"))
+        };
+        while tokio::time::Instant::now() < deadline {
+            let publisher = tokio::time::timeout_at(deadline, self.publisher()).await.map_err(|_| timed_out())??;
+            let publishing = publisher.publish(publication.clone(), ChosenBy::of(values, &["topic"]));
+            match tokio::time::timeout_at(deadline, publishing).await {
+                Ok(Ok(Outcome::Confirmed)) => return Ok(()),
+                Ok(Ok(Outcome::NotSent)) => {}
+                Ok(Err(failure)) => return Err(failure),
+                Err(_) => publisher.abandon(),
+            }
+        }
+        Err(timed_out())
+    }
+}
+
+async fn open(settings: &Settings) -> Result<Publisher, Failure> {
+    Box::pin(Publisher::connect(mqtt::options(settings, None)?, settings.values.count("max_inflight"))).await
 }
 
 /// Rejects an invalid publish topic, which would make the broker close the connection.
 fn validate_topic(topic: &str) -> Result<(), Failure> {
-    if topic.is_empty() || topic.len() > 65_535 || topic.contains(['+', '#', '\0']) {
+    if topic.is_empty() || topic.len() > 65_535 || topic.contains(['+', '#']) || mqtt::has_disallowed_characters(topic)
+    {
         return Err(Failure::permanent(format_args!(
-            "`{topic}` is not a valid topic to publish to: it must have 1 to 65535 bytes, without `+` or `#`"
+            "`{topic}` is not a valid topic to publish to: it must have 1 to 65535 bytes, without `+`, `#` or control \
+             characters"
         )));
     }
     Ok(())
@@ -106,6 +141,7 @@ impl Target for Mqtt {
         let (topic, qos, data) = match &self.topic {
             Some(topic) => {
                 let topic = topic.render(&request.message, str::to_owned)?;
+                reject_injected_dollar(values.text("topic"), &topic)?;
                 let (_, request) = body::read(request, values.text(body::MODE.name))?;
                 (topic, values.number("qos"), request.data)
             }
@@ -116,16 +152,8 @@ impl Target for Mqtt {
             }
         };
         validate_topic(&topic)?;
-        let publishing = async {
-            let publisher = self.publisher().await?;
-            publisher.publish(&topic, qos, values.flag("retain"), data, properties).await
-        };
-        match tokio::time::timeout(values.seconds(CONFIRM_TIMEOUT_FIELD.name), publishing).await {
-            Ok(published) => published.map(|()| Response::done().with_metadata("result", "ok")),
-            Err(_) => Err(Failure::unavailable(format_args!(
-                "the MQTT broker did not confirm the message to `{topic}` in time"
-            ))),
-        }
+        self.publish(Publication { topic, qos, retain: values.flag("retain"), data, properties }).await?;
+        Ok(Response::done().with_metadata("result", "ok"))
     }
 
     async fn probe(&self) -> Result<(), Failure> {
@@ -146,7 +174,7 @@ mod tests {
         for topic in ["a", "/a/b c/", "$x"] {
             assert!(validate_topic(topic).is_ok(), "{topic}");
         }
-        for topic in ["", "a/+", "#", "a\0", &"x".repeat(65_536)] {
+        for topic in ["", "a/+", "#", "a\0", "a\n", "a\u{ffff}", &"x".repeat(65_536)] {
             assert!(validate_topic(topic).is_err());
         }
     }

@@ -3,20 +3,22 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use async_nats::HeaderMap;
-use async_nats::header::{HeaderName, HeaderValue};
-use async_nats::jetstream::context::{Context, ContextBuilder, PublishErrorKind};
-use async_nats::jetstream::message::PublishMessage;
+use async_nats::header::{HeaderName, HeaderValue, NATS_MESSAGE_ID};
+use async_nats::jetstream::publish::PublishAck;
+use async_nats::jetstream::response::Response as StreamResponse;
+use async_nats::{HeaderMap, RequestErrorKind};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 
 use crate::describe::KindInfo;
+use crate::messaging::destination::{ChosenBy, reject_injected_dollar};
 use crate::messaging::nats::NatsConnection;
+use crate::messaging::nats::jetstream::{self, StreamFinder};
 use crate::messaging::{CONFIRM_TIMEOUT_FIELD, body, nats, tags, tls};
 use crate::template::Template;
-use crate::{Failure, Field, InputFormat, Operation, Request, Response, Settings, Target, TargetKind};
+use crate::{Failure, Field, InputFormat, Operation, Request, Response, Settings, Target, TargetKind, Values};
 
 /// The `messaging.nats` target.
 pub const KIND: TargetKind = TargetKind {
@@ -29,7 +31,9 @@ pub const KIND: TargetKind = TargetKind {
         tested_with: "NATS 2.15",
         notes: "If a JetStream stream stores the subject, a message is confirmed once it is stored there. Otherwise \
              the confirmation only means that the server received it, and clients that are not subscribed at that \
-             moment never see it. Tags become headers. A repeated request publishes a duplicate; with \
+             moment never see it. If the user may not call `$JS.API.STREAM.NAMES`, set `jetstream: true` to get the \
+             stream's confirmation. Tags become headers, except for the `Nats-Expected-*` and `Nats-Batch-*` headers \
+             that a message had in another stream. A repeated request publishes a duplicate; with \
              `deduplicate_by: \"{channel}-{sequence}\"`, a stream drops such duplicates.",
         example: "url: nats://localhost:4222\nsubject: orders.{tags.region}\n",
     },
@@ -46,6 +50,7 @@ const FIELDS: &[Field] = &[
     .aliases(&["default_subject"])
     .example("orders.{tags.region}"),
     Field::text("deduplicate_by", "the id by which a stream detects duplicate messages, such as {message_id}"),
+    jetstream::FIELD,
     body::MODE,
     nats::FIELDS[1],
     nats::FIELDS[2],
@@ -66,12 +71,19 @@ const REQUEST: &[Field] = &[Field::text("subject", "the subject").required()];
 const STREAM_CACHE_TTL: Duration = Duration::from_secs(30);
 const MAX_CACHED_SUBJECTS: usize = 1024;
 
+/// The longest subject that fits into the server's default `max_control_line`. A longer line closes the connection.
+const MAX_SUBJECT_BYTES: usize = 4000;
+
+/// Prefixes of headers that were instructions to the stream in which a message was first published.
+const FIRST_STREAM_HEADERS: &[&str] = &["nats.h.nats-expected-", "nats.h.nats-batch-"];
+
 struct Nats {
     connection: NatsConnection,
-    streams: Context,
+    values: Values,
     subject: Option<Template>,
-    body_mode: String,
+    chosen_by: ChosenBy,
     deduplicate_by: Option<Template>,
+    finder: StreamFinder,
     stream_cache: Mutex<HashMap<String, StreamLookup>>,
 }
 
@@ -84,43 +96,69 @@ struct StreamLookup {
 
 impl Nats {
     async fn connect(settings: &Settings) -> Result<Self, Failure> {
-        let template = |name| settings.values.optional(name).map(Template::parse).transpose();
+        let values = settings.values.clone();
+        let template = |name| values.optional(name).map(Template::parse).transpose();
         let (subject, deduplicate_by) = (template("subject")?, template("deduplicate_by")?);
-        let timeout = settings.values.seconds(CONFIRM_TIMEOUT_FIELD.name);
-        let connection = nats::connect(settings, timeout).await?;
-        let streams = ContextBuilder::new()
-            .timeout(timeout)
-            .ack_timeout(timeout)
-            .backpressure_on_inflight(true)
-            .build(connection.client.clone());
-        let body_mode = settings.values.text(body::MODE.name).to_owned();
-        Ok(Self { connection, streams, subject, body_mode, deduplicate_by, stream_cache: Mutex::default() })
+        let timeout = values.seconds(CONFIRM_TIMEOUT_FIELD.name);
+        // Longer than `within_timeout`, which must be the one that notices a silent server.
+        let connection = nats::connect(settings, 2 * timeout).await?;
+        let (chosen_by, finder) = (ChosenBy::of(&values, &["subject"]), StreamFinder::new(timeout));
+        Ok(Self { connection, values, subject, chosen_by, deduplicate_by, finder, stream_cache: Mutex::default() })
+    }
+
+    /// Runs an exchange with the server, and replaces the connection if it times out.
+    async fn within_timeout<T>(&self, exchange: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+        self.connection.check_connected()?;
+        let connect_count = self.connection.connect_count();
+        let result = tokio::time::timeout(self.values.seconds(CONFIRM_TIMEOUT_FIELD.name), exchange).await;
+        if result.is_err() {
+            self.connection.abandon(connect_count).await;
+        }
+        result.unwrap_or_else(|_| Err(Failure::unavailable("NATS did not respond in time")))
+    }
+
+    async fn send(&self, subject: &str, request: Request) -> Result<Response, Failure> {
+        let mut headers = headers(&request)?;
+        let (has_stream, is_cache_miss) = self.has_stream(subject).await?;
+        if !has_stream {
+            self.publish(subject, headers, request.data, is_cache_miss).await?;
+            return Ok(Response::done().with_metadata("result", "ok"));
+        }
+        if let Some(id) = &self.deduplicate_by {
+            let id = id.render(&request.message, str::to_owned)?.parse::<HeaderValue>();
+            let id = id.map_err(|_| Failure::permanent("the value of `deduplicate_by` contains a line break"))?;
+            headers.insert(NATS_MESSAGE_ID, id);
+        }
+        self.store(subject, headers, request.data).await
     }
 
     /// Publishes to a stream and waits for its acknowledgement.
-    async fn store(&self, subject: &str, message: PublishMessage) -> Result<Response, Failure> {
-        let sent = self.streams.send_publish(subject.to_owned(), message).await;
-        let stored = match sent {
-            Ok(ack) => ack.await,
-            Err(error) => Err(error),
+    async fn store(&self, subject: &str, headers: HeaderMap, data: Bytes) -> Result<Response, Failure> {
+        let (request, started) = (async_nats::Request::new().headers(headers).payload(data), Instant::now());
+        let response = tokio::select! {
+            biased;
+            response = self.connection.client.send_request(subject.to_owned(), request) => response,
+            () = self.connection.denial(subject, started) => return Err(self.denied(subject)),
         };
-        let stored = stored.map_err(|error| {
-            let text = format!("NATS did not confirm the message to `{subject}`: {error}");
-            match error.kind() {
-                PublishErrorKind::MaxPayloadExceeded => Failure::permanent(text),
-                PublishErrorKind::WrongLastMessageId
-                | PublishErrorKind::WrongLastSequence
-                | PublishErrorKind::Other => Failure::retryable(text),
-                _ => {
-                    self.stream_cache.lock().remove(subject);
-                    Failure::unavailable(text)
-                }
+        let unconfirmed =
+            |reason: &dyn std::fmt::Display| format!("no stream confirmed the message to `{subject}`: {reason}");
+        let response = response.map_err(|error| match error.kind() {
+            RequestErrorKind::MaxPayloadExceeded | RequestErrorKind::InvalidSubject => {
+                Failure::permanent(unconfirmed(&error))
+            }
+            _ => {
+                self.stream_cache.lock().remove(subject);
+                Failure::unavailable(unconfirmed(&error))
             }
         })?;
-        Ok(Response::done()
-            .with_metadata("result", "ok")
-            .with_metadata("stream", stored.stream)
-            .with_metadata("sequence", stored.sequence))
+        match serde_json::from_slice::<StreamResponse<PublishAck>>(&response.payload) {
+            Ok(StreamResponse::Ok(stored)) => Ok(Response::done()
+                .with_metadata("result", "ok")
+                .with_metadata("stream", stored.stream)
+                .with_metadata("sequence", stored.sequence)),
+            Ok(StreamResponse::Err { error }) => Err(jetstream::classify(&error, subject, self.chosen_by)),
+            Err(_) => Err(self.chosen_by.failure(unconfirmed(&"a subscriber that is not a stream responded"))),
+        }
     }
 
     /// Publishes with core NATS, and returns once the server has read the message.
@@ -131,7 +169,7 @@ impl Nats {
         data: Bytes,
         is_cache_miss: bool,
     ) -> Result<(), Failure> {
-        let connect_count = self.connection.connect_count();
+        let (connect_count, started) = (self.connection.connect_count(), Instant::now());
         self.connection.client.publish_with_headers(subject.to_owned(), headers, data).await.map_err(|error| {
             let text = format!("cannot publish the message to `{subject}`: {error}");
             match error.kind() {
@@ -140,7 +178,7 @@ impl Nats {
             }
         })?;
         self.connection.round_trip().await?;
-        if is_cache_miss {
+        if is_cache_miss || self.connection.denied_at(subject).is_some() {
             // A permission error arrives before the reply, but another task records it. A second round trip gives that
             // task time.
             self.connection.round_trip().await?;
@@ -150,10 +188,14 @@ impl Nats {
                 "the connection to NATS broke while publishing to `{subject}`"
             )));
         }
-        if self.connection.is_denied(subject) {
-            return Err(Failure::retryable(format_args!("NATS denied permission to publish to `{subject}`")));
+        match self.connection.denied_at(subject) {
+            Some(time) if time >= started => Err(self.denied(subject)),
+            _ => Ok(()),
         }
-        Ok(())
+    }
+
+    fn denied(&self, subject: &str) -> Failure {
+        self.chosen_by.failure(format_args!("NATS denied permission to publish to `{subject}`"))
     }
 
     /// Returns whether a stream stores a subject, and whether that was a cache miss.
@@ -166,7 +208,11 @@ impl Nats {
         {
             return Ok((cached.has_stream, false));
         }
-        let has_stream = self.connection.stream_of(subject).await?.is_some();
+        let has_stream = if self.values.has(jetstream::FIELD.name) {
+            self.values.flag(jetstream::FIELD.name)
+        } else {
+            !self.finder.streams_of(&self.connection, subject).await?.is_empty()
+        };
         let mut cached = self.stream_cache.lock();
         if cached.len() >= MAX_CACHED_SUBJECTS {
             cached.clear();
@@ -185,26 +231,18 @@ impl Target for Nats {
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         let (subject, request) = match &self.subject {
             Some(subject) => {
-                (subject.render(&request.message, str::to_owned)?, body::read(request, &self.body_mode)?.1)
+                let subject = subject.render(&request.message, str::to_owned)?;
+                reject_injected_dollar(self.values.text("subject"), &subject)?;
+                (subject, body::read(request, self.values.text(body::MODE.name))?.1)
             }
             None => (request.values(&[REQUEST])?.text("subject").to_owned(), request),
         };
         validate_subject(&subject)?;
-        let headers = headers(&request)?;
-        let (has_stream, is_cache_miss) = self.has_stream(&subject).await?;
-        if !has_stream {
-            self.publish(&subject, headers, request.data, is_cache_miss).await?;
-            return Ok(Response::done().with_metadata("result", "ok"));
-        }
-        let mut message = PublishMessage::build().headers(headers).payload(request.data);
-        if let Some(id) = &self.deduplicate_by {
-            message = message.message_id(id.render(&request.message, str::to_owned)?);
-        }
-        self.store(&subject, message).await
+        self.within_timeout(Box::pin(self.send(&subject, request))).await
     }
 
     async fn probe(&self) -> Result<(), Failure> {
-        self.connection.round_trip().await
+        self.within_timeout(self.connection.round_trip()).await
     }
 
     async fn close(&self) {
@@ -216,6 +254,9 @@ impl Target for Nats {
 
 /// Rejects an invalid publish subject, which would make the server close the connection.
 fn validate_subject(subject: &str) -> Result<(), Failure> {
+    if subject.len() > MAX_SUBJECT_BYTES {
+        return Err(Failure::permanent(format_args!("the subject is longer than {MAX_SUBJECT_BYTES} bytes")));
+    }
     let is_plain = |token: &str| {
         !token.is_empty()
             && token != "*"
@@ -232,7 +273,12 @@ fn validate_subject(subject: &str) -> Result<(), Failure> {
 
 fn headers(request: &Request) -> Result<HeaderMap, Failure> {
     let mut headers = HeaderMap::new();
-    for (name, value) in tags::headers(&request.message.tags, "nats")? {
+    let mut message_tags = request.message.tags.clone();
+    message_tags.retain(|tag, _| {
+        let tag = tag.to_ascii_lowercase();
+        !FIRST_STREAM_HEADERS.iter().any(|prefix| tag.starts_with(prefix))
+    });
+    for (name, value) in tags::headers(&message_tags, "nats")? {
         let invalid = || Failure::permanent(format_args!("the tag `{name}` cannot be sent as a NATS header"));
         let value = std::str::from_utf8(&value).map_err(|_| invalid())?;
         headers.append(
@@ -252,8 +298,23 @@ mod tests {
         for subject in ["a", "orders.eu.7", "$KV.a"] {
             assert!(validate_subject(subject).is_ok(), "{subject}");
         }
-        for subject in ["", "a..b", ".a", "a.", "a.*", "a.>", "a b", "a\r\nPUB b 0"] {
+        for subject in ["", "a..b", ".a", "a.", "a.*", "a.>", "a b", "a\r\nPUB b 0", &"a".repeat(4001)] {
             assert!(validate_subject(subject).is_err(), "{subject}");
         }
+    }
+
+    #[test]
+    fn expectations_of_the_first_stream_are_not_forwarded() {
+        let names = [
+            "nats.h.Nats-Expected-Stream",
+            "nats.h.Nats-Batch-Id",
+            "nats.h.Nats-Msg-Id",
+            "Nats-Expected-Last-Sequence",
+        ];
+        let tags = names.map(|name| (name.to_owned(), "1".to_owned())).into();
+        let headers = headers(&Request::raw(crate::Message { tags, ..crate::Message::default() })).unwrap();
+        let mut sent: Vec<String> = headers.iter().map(|(name, _)| name.to_string()).collect();
+        sent.sort();
+        assert_eq!(sent, ["Nats-Expected-Last-Sequence", "Nats-Msg-Id"], "a sender's own expectation is kept");
     }
 }

@@ -1,14 +1,18 @@
 //! Publishes to RabbitMQ exchanges and queues.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use lapin::options::{BasicPublishOptions, ConfirmSelectOptions};
-use lapin::types::ShortString;
-use lapin::{BasicProperties, Channel, Confirmation, Connection};
+use lapin::BasicProperties;
+use lapin::options::BasicPublishOptions;
 use tokio::sync::Mutex;
 
 use crate::describe::KindInfo;
+use crate::messaging::destination::ChosenBy;
+use crate::messaging::rabbitmq::properties;
+use crate::messaging::rabbitmq::publisher::{Publication, Publisher};
 use crate::messaging::{CONFIRM_TIMEOUT_FIELD, body, rabbitmq, tls};
 use crate::template::Template;
 use crate::{Failure, Field, InputFormat, Operation, Request, Response, Settings, Target, TargetKind, Values};
@@ -23,8 +27,9 @@ pub const KIND: TargetKind = TargetKind {
         ignored: &[],
         tested_with: "RabbitMQ 3.10",
         notes: "A message is confirmed once RabbitMQ has it, on disk if the queue is durable. Without an exchange, \
-             the queue must exist or the message fails. An exchange discards messages that it cannot route to a \
-             queue, unless `mandatory` is set. Tags become headers. A repeated request publishes a duplicate, because \
+             the queue must exist. An exchange discards messages that it cannot route to a queue, unless `mandatory` \
+             is set. If a message chose a queue or exchange that is missing, that message fails; if the binding's only \
+             destination is missing or full, the binding waits. Tags become headers. A repeated request publishes a duplicate, because \
              RabbitMQ does not deduplicate.",
         example: "url: amqp://guest:guest@localhost:5672/\nrouting_key: orders\n",
     },
@@ -76,21 +81,7 @@ struct RabbitMq {
     settings: Settings,
     /// The configured exchange and routing key; `None` if each request names its own.
     route: Option<(Template, Template)>,
-    link: Mutex<Link>,
-}
-
-struct Link {
-    connection: Connection,
-    channel: Channel,
-}
-
-/// A message with its exchange and routing key.
-struct Publication {
-    exchange: ShortString,
-    routing_key: ShortString,
-    options: BasicPublishOptions,
-    properties: BasicProperties,
-    data: Bytes,
+    publisher: Mutex<Arc<Publisher>>,
 }
 
 impl RabbitMq {
@@ -101,21 +92,30 @@ impl RabbitMq {
         } else {
             None
         };
-        let connection = rabbitmq::connect(&settings).await?;
-        let channel = open(&connection).await?;
-        Ok(Self { settings, route, link: Mutex::new(Link { connection, channel }) })
+        let publisher = Mutex::new(Arc::new(Publisher::connect(&settings).await?));
+        Ok(Self { settings, route, publisher })
     }
 
-    /// Returns an open channel. The server closes the channel whenever it rejects a request.
-    async fn channel(&self) -> Result<Channel, Failure> {
-        let mut link = self.link.lock().await;
-        if !link.channel.status().connected() {
-            if !link.connection.status().connected() {
-                link.connection = rabbitmq::connect(&self.settings).await?;
-            }
-            link.channel = open(&link.connection).await?;
+    /// Runs an exchange with the server on an open connection, and gives that connection up if it times out.
+    async fn within_timeout<F>(&self, exchange: impl FnOnce(Arc<Publisher>) -> F) -> Result<(), Failure>
+    where
+        F: Future<Output = Result<(), Failure>>,
+    {
+        let deadline = tokio::time::Instant::now() + self.settings.values.seconds(CONFIRM_TIMEOUT_FIELD.name);
+        let timed_out = || Failure::unavailable("RabbitMQ did not respond in time");
+        let publisher = tokio::time::timeout_at(deadline, self.publisher()).await.map_err(|_| timed_out())??;
+        tokio::time::timeout_at(deadline, exchange(Arc::clone(&publisher))).await.unwrap_or_else(|_| {
+            publisher.abandon();
+            Err(timed_out())
+        })
+    }
+
+    async fn publisher(&self) -> Result<Arc<Publisher>, Failure> {
+        let mut publisher = self.publisher.lock().await;
+        if !publisher.is_open() {
+            *publisher = Arc::new(Publisher::connect(&self.settings).await?);
         }
-        Ok(link.channel.clone())
+        Ok(Arc::clone(&publisher))
     }
 
     /// Routes a message by the binding's settings.
@@ -124,44 +124,12 @@ impl RabbitMq {
         let (_, request) = body::read(request, values.text(body::MODE.name))?;
         let write = |template: &Template| template.render(&request.message, str::to_owned);
         let (exchange, routing_key) = (write(&route.0)?, write(&route.1)?);
-        let mut properties = rabbitmq::properties(&request.message.tags)?;
+        let mut properties = properties::from_tags(&request.message.tags)?;
         if properties.delivery_mode().is_none() {
             properties = properties.with_delivery_mode(if values.flag("persistent") { 2 } else { 1 });
         }
         publication(values, &exchange, &routing_key, properties, request.data)
     }
-
-    async fn publish(&self, publication: Publication) -> Result<(), Failure> {
-        let Publication { exchange, routing_key, options, properties, data } = publication;
-        let destination =
-            if exchange.is_empty() { format!("queue `{routing_key}`") } else { format!("exchange `{exchange}`") };
-        let rejected = |reason: &dyn std::fmt::Display| {
-            Failure::retryable(format_args!("RabbitMQ rejected a message to {destination}: {reason}"))
-        };
-        let channel = self.channel().await?;
-        let sent = channel.basic_publish(exchange, routing_key, options, &data, properties).await;
-        let confirmed = match sent {
-            Ok(confirmation) => confirmation.await,
-            Err(error) => Err(error),
-        };
-        match confirmed.map_err(|error| {
-            rabbitmq::classify(error).with_context(format_args!("no confirmation from {destination}"))
-        })? {
-            Confirmation::Ack(None) => Ok(()),
-            Confirmation::Ack(Some(returned)) | Confirmation::Nack(Some(returned)) => {
-                Err(rejected(&format_args!("{} {}", returned.reply_code, returned.reply_text)))
-            }
-            Confirmation::Nack(None) => Err(rejected(&"its queue may be full")),
-            Confirmation::NotRequested => Err(Failure::unavailable("RabbitMQ has not enabled publisher confirms")),
-        }
-    }
-}
-
-/// Opens a channel with publisher confirms.
-async fn open(connection: &Connection) -> Result<Channel, Failure> {
-    let channel = connection.create_channel().await.map_err(rabbitmq::classify)?;
-    channel.confirm_select(ConfirmSelectOptions::default()).await.map_err(rabbitmq::classify)?;
-    Ok(channel)
 }
 
 fn publication(
@@ -187,7 +155,7 @@ fn route_by_request(request: Request) -> Result<Publication, Failure> {
     if values.flag("immediate") {
         return Err(Failure::permanent("`immediate` is not supported by RabbitMQ since version 3: remove it"));
     }
-    let mut properties = rabbitmq::properties(&request.message.tags)?
+    let mut properties = properties::from_tags(&request.message.tags)?
         .with_delivery_mode(u8::try_from(values.number("delivery_mode")).unwrap_or(1))
         .with_priority(u8::try_from(values.number("priority")).unwrap_or(0));
     if properties.content_type().is_none() {
@@ -216,22 +184,17 @@ impl Target for RabbitMq {
             Some(route) => self.route_by_settings(request, route)?,
             None => route_by_request(request)?,
         };
-        match tokio::time::timeout(self.settings.values.seconds(CONFIRM_TIMEOUT_FIELD.name), self.publish(publication))
-            .await
-        {
-            Ok(published) => published.map(|()| Response::done().with_metadata("result", "ok")),
-            Err(_) => Err(Failure::unavailable("RabbitMQ did not confirm the message in time")),
-        }
+        let chosen_by = ChosenBy::of(&self.settings.values, &["exchange", "routing_key"]);
+        self.within_timeout(|publisher| async move { publisher.publish(publication, chosen_by).await }).await?;
+        Ok(Response::done().with_metadata("result", "ok"))
     }
 
     async fn probe(&self) -> Result<(), Failure> {
-        let channel = self.channel().await?;
-        channel.confirm_select(ConfirmSelectOptions::default()).await.map_err(rabbitmq::classify)
+        self.within_timeout(|publisher| async move { publisher.probe().await }).await
     }
 
     async fn close(&self) {
-        let link = self.link.lock().await;
-        rabbitmq::disconnect(&link.connection, &link.channel).await;
+        self.publisher.lock().await.close().await;
     }
 }
 

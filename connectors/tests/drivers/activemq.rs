@@ -94,4 +94,18 @@ async fn headers_survive_a_channel() {
     };
     assert_eq!(headers_of(&item), headers_of(&again));
     assert!(headers_of(&again).contains(&("activemq.h.trace:id".into(), "a\nb".into())));
+
+    let map = r#"{"map":[{"entry":[{"string":["item","espresso"]}]}]}"#;
+    for (body_type, body) in [("text", "hello"), ("text", ""), ("map", map)] {
+        let tags =
+            [("activemq.body_type", body_type), ("activemq.h.reply-to", "/queue/replies"), ("activemq.priority", "7")];
+        let mut request = tagged(body.as_bytes(), &tags);
+        std::sync::Arc::make_mut(&mut request.message).channel = "typed".into();
+        target.execute(request).await.unwrap();
+        let item = read("typed").await;
+        assert_eq!(String::from_utf8_lossy(&item.data).contains("espresso"), body_type == "map", "{item:?}");
+        for (name, value) in tags {
+            assert!(item.tags.contains(&(name.into(), value.into())), "{name} is missing: {item:?}");
+        }
+    }
 }

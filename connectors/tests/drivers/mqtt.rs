@@ -1,8 +1,12 @@
 //! `messaging.mqtt` against Mosquitto.
 
-use kubemq_connectors::{Request, sources, targets};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use kubemq_connectors::{FailureClass, Request, sources, targets};
 
 use crate::brokers;
+use crate::brokers::local::Queues;
 use crate::brokers::{Broker, RunningSource, tagged};
 use crate::compliance;
 use crate::compliance::{Properties, Subject, TlsProperties, connected, request};
@@ -115,4 +119,69 @@ async fn tags_round_trip_through_mqtt_5() {
     target.execute(brokers::item_to_request(&item)).await.unwrap();
     assert_eq!(source.next().await.tags, item.tags, "the tags are unchanged after passing through a channel");
     source.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn many_messages_with_qos_2_all_arrive() {
+    for version in ["3.1.1", "5"] {
+        let server = Mosquitto::start().await;
+        let of = |id| {
+            properties(server.process.port, &[("topic", "a"), ("qos", "2"), ("client_id", id), ("version", version)])
+        };
+        let mut source = RunningSource::open(&sources::mqtt::KIND, &of("in")).await;
+        let target =
+            connected(&targets::mqtt::KIND, &[&of("out")[..], &[("timeout_seconds", "60".into())]].concat()).await;
+        let sent = join_all((0..100).map(|_| target.execute(tagged(b"x", &[])))).await;
+        assert!(sent.iter().all(Result::is_ok), "{sent:?}");
+        target.execute(tagged(b"last", &[])).await.unwrap();
+        assert_eq!(source.receive_until("last").await.len(), 101, "MQTT {version}");
+        source.stop().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn session_has_only_the_current_topic_and_does_not_repeat_retained_messages() {
+    for version in ["3.1.1", "5"] {
+        let (server, queues) = (Mosquitto::start().await, Queues::default());
+        let port = server.process.port;
+        let to = properties(port, &[("topic", "{body}"), ("retain", "true"), ("client_id", "out")]);
+        let target = connected(&targets::mqtt::KIND, &to).await;
+        let publish = async |topic: &str| target.execute(tagged(topic.as_bytes(), &[])).await.unwrap();
+        let open = async |topic: &str| {
+            let from = properties(port, &[("topic", topic), ("version", version)]);
+            let local_broker = Arc::new(queues.clone());
+            let source =
+                RunningSource::with(&sources::mqtt::KIND, &from, |settings| settings.local_broker = Some(local_broker))
+                    .await;
+            queues.wait_for(&format!("complete:{topic}")).await;
+            source
+        };
+        publish("doors/retained").await;
+        let mut source = open("doors/#").await;
+        assert_eq!(source.next().await.data, "doors/retained");
+        source.stop().await;
+        publish("doors/while-away").await;
+        let mut source = open("doors/#").await;
+        assert_eq!(source.next().await.data, "doors/while-away");
+        source.assert_no_item().await;
+        source.stop().await;
+        let mut source = open("windows/#").await;
+        publish("doors/later").await;
+        publish("windows/open").await;
+        assert_eq!(source.next().await.data, "windows/open", "MQTT {version}");
+        source.stop().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn message_that_makes_the_broker_disconnect_is_blamed() {
+    let server = Mosquitto::start().await;
+    let to = properties(server.process.port, &[("topic", "a"), ("version", "5")]);
+    let target = connected(&targets::mqtt::KIND, &to).await;
+    let failure = target.execute(tagged(b"x", &[("note", "two\nlines")])).await.unwrap_err();
+    assert_eq!(failure.class(), FailureClass::Retryable, "{failure}");
+    target.execute(tagged(b"x", &[])).await.unwrap();
 }

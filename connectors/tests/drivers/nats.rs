@@ -1,6 +1,7 @@
 //! `messaging.nats` against NATS.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use kubemq_connectors::{FailureClass, Request, sources, targets};
@@ -24,7 +25,7 @@ async fn client(port: u16) -> async_nats::Client {
 /// Creates a stream that stores the given subjects.
 async fn create_stream(port: u16, subject: &str) {
     let config = async_nats::jetstream::stream::Config {
-        name: "KEPT".into(),
+        name: subject.split('.').next().unwrap().to_uppercase(),
         subjects: vec![subject.into()],
         ..Default::default()
     };
@@ -126,5 +127,115 @@ async fn stream_drops_duplicates() {
         [("result", "ok"), ("stream", "KEPT"), ("sequence", "1")].map(|(a, b)| (a.to_owned(), b.to_owned())).into();
     assert_eq!((send().await, send().await), (expected.clone(), expected));
     let denied = connected(&targets::nats::KIND, &properties(port, &[("subject", "denied.a")])).await;
-    assert_eq!(denied.execute(tagged(b"x", &[])).await.unwrap_err().class(), FailureClass::Retryable);
+    assert_eq!(denied.execute(tagged(b"x", &[])).await.unwrap_err().class(), FailureClass::Unavailable);
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn subscriber_of_everything_does_not_stop_the_target() {
+    let server = Nats::core_only().await;
+    let port = server.process.port;
+    let client = client(port).await;
+    let mut everything = client.subscribe(">").await.unwrap();
+    client.publish("ready", "".into()).await.unwrap();
+    everything.next().await.unwrap();
+    let target =
+        connected(&targets::nats::KIND, &properties(port, &[("subject", "a"), ("timeout_seconds", "4")])).await;
+    target.execute(tagged(b"x", &[])).await.unwrap();
+    while everything.next().await.unwrap().subject.as_str() != "a" {}
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn user_without_jetstream_permissions_uses_core_nats() {
+    let server = Nats::start().await;
+    let url = Nats::url(server.process.port).replace("tester", "restricted");
+    let restricted = properties(0, &[("url", &url), ("subject", "orders.new")]);
+    let mut source = RunningSource::open(&sources::nats::KIND, &restricted).await;
+    connected(&targets::nats::KIND, &restricted).await.execute(tagged(b"x", &[])).await.unwrap();
+    assert_eq!(source.next().await.data, "x");
+    source.stop().await;
+    let to_stream = connected(&targets::nats::KIND, &[&restricted[..], &[("jetstream", "true".into())]].concat()).await;
+    assert_eq!(to_stream.execute(tagged(b"x", &[])).await.unwrap_err().class(), FailureClass::Unavailable);
+    create_stream(server.process.port, "orders.>").await;
+    assert_eq!(to_stream.execute(tagged(b"x", &[])).await.unwrap().metadata["stream"], "ORDERS");
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn burst_without_a_stream_is_buffered() {
+    let server = Nats::start().await;
+    let port = server.process.port;
+    let mut source = RunningSource::open(&sources::nats::KIND, &properties(port, &[("subject", "burst")])).await;
+    source.set_holding(true);
+    let client = client(port).await;
+    for number in 0..5000 {
+        client.publish("burst", number.to_string().into()).await.unwrap();
+    }
+    client.request("$JS.API.INFO", "".into()).await.unwrap();
+    source.set_holding(false);
+    assert_eq!(source.receive_until("4999").await.len(), 5000);
+    source.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn subject_is_read_from_every_stream_that_stores_it() {
+    let server = Nats::start().await;
+    let port = server.process.port;
+    create_stream(port, "eu.>").await;
+    create_stream(port, "us.>").await;
+    let mut source = RunningSource::open(&sources::nats::KIND, &properties(port, &[("subject", "*.orders")])).await;
+    for subject in ["eu.orders", "us.orders"] {
+        client(port).await.request(subject, subject.into()).await.unwrap();
+        assert_eq!(source.next().await.data, subject);
+    }
+    source.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn sources_of_one_binding_keep_their_own_consumers() {
+    let server = Nats::start().await;
+    let port = server.process.port;
+    create_stream(port, "shop.>").await;
+    let (kind, client) = (&sources::nats::KIND, client(port).await);
+    let open = async |subject: &str, others: &[&str]| {
+        let of = |subject: &str| properties(port, &[("subject", subject)]);
+        let others = others.iter().map(|other| brokers::values(kind, &of(other))).collect();
+        RunningSource::with(kind, &of(subject), |settings| settings.siblings.before = others).await
+    };
+    open("shop.orders", &[]).await.stop().await;
+    client.request("shop.orders", "while alone".into()).await.unwrap();
+    let mut refunds = open("shop.refunds", &["shop.orders"]).await;
+    let mut orders = open("shop.orders", &["shop.refunds"]).await;
+    client.request("shop.refunds", "refund".into()).await.unwrap();
+    assert_eq!(orders.next().await.data, "while alone");
+    assert_eq!(refunds.next().await.data, "refund");
+    orders.stop().await;
+    refunds.stop().await;
+    client.request("shop.refunds", "alone again".into()).await.unwrap();
+    let mut refunds = open("shop.refunds", &[]).await;
+    assert_eq!(refunds.next().await.data, "alone again");
+    refunds.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn held_messages_outlast_the_ack_timeout() {
+    let server = Nats::start().await;
+    let port = server.process.port;
+    create_stream(port, "kept.>").await;
+    let mut source = RunningSource::open(&sources::nats::KIND, &properties(port, &[("subject", "kept.a")])).await;
+    source.set_holding(true);
+    let client = client(port).await;
+    for body in ["in flight", "waiting"] {
+        client.request("kept.a", body.into()).await.unwrap();
+    }
+    // The ack timeout is 30 seconds.
+    tokio::time::sleep(Duration::from_secs(33)).await;
+    source.set_holding(false);
+    client.request("kept.a", "last".into()).await.unwrap();
+    assert_eq!(source.receive_until("last").await, ["in flight", "waiting", "last"]);
+    source.stop().await;
 }

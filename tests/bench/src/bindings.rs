@@ -250,7 +250,13 @@ async fn connect(kind: &str, properties: &[(&str, &str)]) -> anyhow::Result<Arc<
 
 fn settings(fields: &[Field], properties: &[(&str, &str)]) -> anyhow::Result<Settings> {
     let values = Values::check(&[fields], properties.iter().copied())?;
-    Ok(Settings { binding: "bench".into(), values, on_error: OnError::default(), local_broker: None })
+    Ok(Settings {
+        binding: "bench".into(),
+        values,
+        on_error: OnError::default(),
+        local_broker: None,
+        siblings: Default::default(),
+    })
 }
 
 /// Measures a key lookup through the broker, and compares it with Redis alone and with the broker's `echo` target.

@@ -34,14 +34,25 @@ pub(crate) enum Events {
     V5(Box<v5::EventLoop>),
 }
 
+/// What the broker said when it accepted the connection.
+pub(crate) struct Session {
+    /// Whether it still had this client's subscriptions and messages.
+    pub(crate) is_resumed: bool,
+    pub(super) max_packet_bytes: usize,
+}
+
 /// An event on a connection.
 pub(crate) enum ConnectionEvent {
+    /// The broker accepted the connection.
+    Connected(Session),
     /// A message was sent with this packet id. Id 0 means that no confirmation will follow.
     Sent(u16),
     /// The broker accepted or rejected the message with this packet id.
-    Confirmed(u16, Result<(), Failure>),
+    Confirmed(u16, Result<(), PubAckReason>),
     /// A message arrived.
     Message(MqttMessage),
+    /// The broker accepted the subscription.
+    Subscribed,
     /// The broker rejected the subscription.
     SubscribeRejected,
     /// Our DISCONNECT packet was sent.
@@ -70,7 +81,7 @@ pub(crate) struct Receipt {
 
 impl Options {
     /// Connects, and returns once the broker has accepted the connection.
-    pub(crate) async fn connect(self) -> Result<(Client, Events), Failure> {
+    pub(crate) async fn connect(self) -> Result<(Client, Events, Session), Failure> {
         let mut network = NetworkOptions::new();
         // Each message awaits a response, so it must not be delayed until the next one is written.
         network.set_tcp_nodelay(true);
@@ -110,8 +121,10 @@ impl Options {
             events.set_network_options(network);
             (Client::V3(client), Events::V3(Box::new(events)))
         };
-        events.next().await.map_err(|failure| failure.with_context("cannot connect to MQTT"))?;
-        Ok((client, events))
+        match events.next().await.map_err(|failure| failure.with_context("cannot connect to MQTT"))? {
+            ConnectionEvent::Connected(session) => Ok((client, events, session)),
+            _ => Err(Failure::unavailable("cannot connect to MQTT: the broker did not acknowledge the connection")),
+        }
     }
 }
 
@@ -151,10 +164,13 @@ impl Client {
             Self::V3(client) => {
                 client.subscribe(topic, if is_at_least_once { QoS::AtLeastOnce } else { QoS::AtMostOnce }).await.is_ok()
             }
-            Self::V5(client) => client
-                .subscribe(topic, if is_at_least_once { NewQoS::AtLeastOnce } else { NewQoS::AtMostOnce })
-                .await
-                .is_ok(),
+            Self::V5(client) => {
+                let filter = new::Filter {
+                    retain_forward_rule: new::RetainForwardRule::OnNewSubscribe,
+                    ..new::Filter::new(topic, if is_at_least_once { NewQoS::AtLeastOnce } else { NewQoS::AtMostOnce })
+                };
+                client.subscribe_many([filter]).await.is_ok()
+            }
         };
         if is_sent {
             return Ok(());
@@ -162,6 +178,15 @@ impl Client {
         Err(Failure::permanent(format_args!(
             "`topic: {topic}` is not a valid filter: `+` and `#` must each be a whole topic level"
         )))
+    }
+
+    /// Removes a subscription from the session.
+    pub(crate) async fn unsubscribe(&self, topic: &str) -> Result<(), Failure> {
+        let is_sent = match self {
+            Self::V3(client) => client.unsubscribe(topic).await.is_ok(),
+            Self::V5(client) => client.unsubscribe(topic).await.is_ok(),
+        };
+        if is_sent { Ok(()) } else { Err(Failure::unavailable("the MQTT connection closed")) }
     }
 
     /// Acknowledges a message.
@@ -210,11 +235,14 @@ impl Events {
 fn from_v3_event(event: old::Event) -> ConnectionEvent {
     match event {
         old::Event::Outgoing(event) => sent(&event),
+        old::Event::Incoming(old::Packet::ConnAck(ack)) => {
+            ConnectionEvent::Connected(Session { is_resumed: ack.session_present, max_packet_bytes: MAX_PACKET_BYTES })
+        }
         old::Event::Incoming(old::Packet::PubAck(ack)) => ConnectionEvent::Confirmed(ack.pkid, Ok(())),
         old::Event::Incoming(old::Packet::PubComp(ack)) => ConnectionEvent::Confirmed(ack.pkid, Ok(())),
         old::Event::Incoming(old::Packet::SubAck(ack)) => {
             let is_rejected = ack.return_codes.contains(&old::SubscribeReasonCode::Failure);
-            if is_rejected { ConnectionEvent::SubscribeRejected } else { ConnectionEvent::Other }
+            if is_rejected { ConnectionEvent::SubscribeRejected } else { ConnectionEvent::Subscribed }
         }
         old::Event::Incoming(old::Packet::Publish(message)) => ConnectionEvent::Message(MqttMessage {
             receipt: Receipt { packet_id: message.pkid, qos: message.qos as u8 },
@@ -231,28 +259,25 @@ fn from_v3_event(event: old::Event) -> ConnectionEvent {
 fn from_v5_event(event: v5::Event) -> ConnectionEvent {
     match event {
         v5::Event::Outgoing(event) => sent(&event),
-        v5::Event::Incoming(new::Packet::PubAck(ack)) => {
-            let is_invalid = matches!(ack.reason, PubAckReason::TopicNameInvalid | PubAckReason::PayloadFormatInvalid);
-            match ack.reason {
-                PubAckReason::Success | PubAckReason::NoMatchingSubscribers => {
-                    ConnectionEvent::Confirmed(ack.pkid, Ok(()))
-                }
-                reason => ConnectionEvent::Confirmed(ack.pkid, Err(rejection(is_invalid, reason))),
-            }
+        v5::Event::Incoming(new::Packet::ConnAck(ack)) => {
+            let limit = ack.properties.and_then(|properties| usize::try_from(properties.max_packet_size?).ok());
+            let max_packet_bytes = limit.unwrap_or(MAX_PACKET_BYTES);
+            ConnectionEvent::Connected(Session { is_resumed: ack.session_present, max_packet_bytes })
         }
+        v5::Event::Incoming(new::Packet::PubAck(ack)) => match ack.reason {
+            PubAckReason::Success | PubAckReason::NoMatchingSubscribers => ConnectionEvent::Confirmed(ack.pkid, Ok(())),
+            reason => ConnectionEvent::Confirmed(ack.pkid, Err(reason)),
+        },
         // With QoS 2, the broker rejects a message in PUBREC, and has accepted it once PUBCOMP arrives.
-        v5::Event::Incoming(new::Packet::PubRec(ack)) => {
-            let is_invalid = matches!(ack.reason, PubRecReason::TopicNameInvalid | PubRecReason::PayloadFormatInvalid);
-            match ack.reason {
-                PubRecReason::Success | PubRecReason::NoMatchingSubscribers => ConnectionEvent::Other,
-                reason => ConnectionEvent::Confirmed(ack.pkid, Err(rejection(is_invalid, reason))),
-            }
-        }
+        v5::Event::Incoming(new::Packet::PubRec(ack)) => match rejection(ack.reason) {
+            Some(reason) => ConnectionEvent::Confirmed(ack.pkid, Err(reason)),
+            None => ConnectionEvent::Other,
+        },
         v5::Event::Incoming(new::Packet::PubComp(ack)) => ConnectionEvent::Confirmed(ack.pkid, Ok(())),
         v5::Event::Incoming(new::Packet::SubAck(ack)) => {
             let is_granted = |code: &new::SubscribeReasonCode| matches!(code, new::SubscribeReasonCode::Success(_));
             if ack.return_codes.iter().all(is_granted) {
-                ConnectionEvent::Other
+                ConnectionEvent::Subscribed
             } else {
                 ConnectionEvent::SubscribeRejected
             }
@@ -269,9 +294,18 @@ fn from_v5_event(event: v5::Event) -> ConnectionEvent {
     }
 }
 
-fn rejection(is_invalid: bool, reason: impl std::fmt::Debug) -> Failure {
-    let text = format!("the MQTT broker rejected the message: {reason:?}");
-    if is_invalid { Failure::permanent(text) } else { Failure::retryable(text) }
+/// PUBREC has the same reason codes as PUBACK, but the library has a separate type for them.
+fn rejection(reason: PubRecReason) -> Option<PubAckReason> {
+    Some(match reason {
+        PubRecReason::Success | PubRecReason::NoMatchingSubscribers => return None,
+        PubRecReason::UnspecifiedError => PubAckReason::UnspecifiedError,
+        PubRecReason::ImplementationSpecificError => PubAckReason::ImplementationSpecificError,
+        PubRecReason::NotAuthorized => PubAckReason::NotAuthorized,
+        PubRecReason::TopicNameInvalid => PubAckReason::TopicNameInvalid,
+        PubRecReason::PacketIdentifierInUse => PubAckReason::PacketIdentifierInUse,
+        PubRecReason::QuotaExceeded => PubAckReason::QuotaExceeded,
+        PubRecReason::PayloadFormatInvalid => PubAckReason::PayloadFormatInvalid,
+    })
 }
 
 fn sent(event: &Outgoing) -> ConnectionEvent {

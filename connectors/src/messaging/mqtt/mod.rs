@@ -2,21 +2,16 @@
 
 pub(crate) mod connection;
 pub(crate) mod properties;
+pub(crate) mod publisher;
 
-use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use parking_lot::Mutex;
-use rumqttc::v5::mqttbytes::v5::PublishProperties;
 use rumqttc::{TlsConfiguration, Transport};
-use tokio::sync::{Semaphore, oneshot};
-use tokio::task::JoinHandle;
 
-use self::connection::{Client, ConnectionEvent, Events, Options};
-use crate::messaging::{stream, tls};
-use crate::{Failure, Field, Settings};
+use self::connection::Options;
+use crate::messaging::{fingerprint, stream, tls};
+use crate::{Failure, Field, Settings, Values};
 
 /// The connection and authentication settings. Use them together with [`tls::FIELDS`].
 pub(crate) const FIELDS: &[Field] = &[
@@ -25,7 +20,11 @@ pub(crate) const FIELDS: &[Field] = &[
         .example("localhost:1883"),
     Field::text("username", "the user name"),
     Field::text("password", "the password").secret(),
-    Field::text("client_id", "the MQTT client id; by default it is derived from the binding's name"),
+    Field::text(
+        "client_id",
+        "the MQTT client id; by default it is derived from the binding's name; a suffix is added if an earlier \
+         connection of the binding has the same id and `host`",
+    ),
     Field::choice("version", &["3.1.1", "5"], "the protocol version; only version 5 has properties, which carry tags")
         .default("3.1.1"),
 ];
@@ -66,7 +65,7 @@ pub(crate) fn options(settings: &Settings, persistent_window: Option<u16>) -> Re
     };
     Ok(Options {
         is_v5: values.text("version") == "5",
-        id: values.optional("client_id").map_or_else(|| format!("kubemq-{}", settings.binding), str::to_owned),
+        id: client_id(settings),
         address,
         transport,
         login: values.optional("username").map(|user| (user.to_owned(), values.text("password").to_owned())),
@@ -74,117 +73,43 @@ pub(crate) fn options(settings: &Settings, persistent_window: Option<u16>) -> Re
     })
 }
 
-/// A publishing connection. It never reconnects: the caller creates a new one, so that no message is sent after its
-/// sender gave up.
-pub(crate) struct Publisher {
-    client: Client,
-    waiting: Arc<Mutex<PendingPublishes>>,
-    permits: Semaphore,
-    task: JoinHandle<()>,
+/// Returns the client id. A broker disconnects a client when another one connects with the same id, so the connections
+/// of one binding to one broker need different ids. The first keeps the plain id, and with it its session.
+pub(crate) fn client_id(settings: &Settings) -> String {
+    let values = &settings.values;
+    let id = values.optional("client_id").map_or_else(|| format!("kubemq-{}", settings.binding), str::to_owned);
+    let same = |other: &Values, name: &str| other.text(name) == values.text(name);
+    let rivals = || settings.siblings.before.iter().filter(|other| same(other, "host") && same(other, "client_id"));
+    if rivals().next().is_none() {
+        return id;
+    }
+    let repeat = rivals().filter(|other| same(other, "topic")).count();
+    format!("{id}-{}", fingerprint(&format!("{repeat}:{}", values.text("topic"))))
 }
 
-/// Publishers that are waiting: first for a packet id, then for the confirmation of that id.
-#[derive(Default)]
-struct PendingPublishes {
-    awaiting_id: VecDeque<oneshot::Sender<Confirmation>>,
-    by_packet_id: HashMap<u16, oneshot::Sender<Confirmation>>,
+/// Returns whether a string has characters for which the protocol lets a broker close the connection.
+pub(crate) fn has_disallowed_characters(text: &str) -> bool {
+    let is_noncharacter = |c: char| matches!(c, '\u{fdd0}'..='\u{fdef}') || u32::from(c) & 0xfffe == 0xfffe;
+    text.contains(|c: char| c.is_control() || is_noncharacter(c))
 }
 
-type Confirmation = Result<(), Failure>;
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{OnError, Siblings};
 
-impl PendingPublishes {
-    fn confirm(&mut self, packet_id: u16, confirmation: Confirmation) {
-        if let Some(sender) = self.by_packet_id.remove(&packet_id) {
-            notify(sender, confirmation);
-        }
+    #[test]
+    fn connections_to_one_broker_have_different_client_ids() {
+        let all = [("one", "a"), ("one", "b"), ("one", "b"), ("two", "a")].map(|(host, topic)| {
+            Values::check(&[crate::sources::mqtt::KIND.about.fields], [("host", host), ("topic", topic)]).unwrap()
+        });
+        let id = |values: &Values| {
+            let siblings = Siblings::of(values, all.iter()).unwrap();
+            let (values, on_error) = (values.clone(), OnError::default());
+            client_id(&Settings { binding: "in".into(), values, on_error, local_broker: None, siblings })
+        };
+        let [first, second, third, elsewhere] = all.each_ref().map(id);
+        assert_eq!([&first, &elsewhere], ["kubemq-in"; 2]);
+        assert!(second != first && third != first && second != third, "{second} {third}");
     }
-}
-
-/// Passes a confirmation to the publisher, unless it has stopped waiting.
-fn notify(sender: oneshot::Sender<Confirmation>, confirmation: Confirmation) {
-    if sender.send(confirmation).is_err() {
-        tracing::trace!("message was confirmed after its sender stopped waiting");
-    }
-}
-
-impl Publisher {
-    /// Connects.
-    pub(crate) async fn connect(options: Options) -> Result<Self, Failure> {
-        let (client, events) = options.connect().await?;
-        let waiting = Arc::new(Mutex::new(PendingPublishes::default()));
-        let task = tokio::spawn(confirm(events, waiting.clone()));
-        Ok(Self { client, waiting, permits: Semaphore::new(MAX_PENDING_PUBLISHES), task })
-    }
-
-    /// Returns whether the connection is still usable.
-    pub(crate) fn is_open(&self) -> bool {
-        !self.task.is_finished()
-    }
-
-    /// Publishes a message. Returns once the broker has confirmed it or, with QoS 0, once it was written.
-    pub(crate) async fn publish(
-        &self,
-        topic: &str,
-        qos: i64,
-        retain: bool,
-        data: Bytes,
-        properties: PublishProperties,
-    ) -> Result<(), Failure> {
-        let disconnected = || Failure::unavailable("the MQTT connection broke before the message was confirmed");
-        let _permit = self.permits.acquire().await.map_err(|_| disconnected())?;
-        let (sender, confirmed) = oneshot::channel();
-        {
-            // Packet ids are assigned in send order, which is how they are matched to their publishers.
-            let mut waiting = self.waiting.lock();
-            if !self.is_open() || self.client.publish(topic, qos, retain, data, properties).is_err() {
-                return Err(disconnected());
-            }
-            waiting.awaiting_id.push_back(sender);
-        }
-        confirmed.await.map_err(|_| disconnected())?
-    }
-
-    /// Disconnects.
-    pub(crate) async fn close(&self) {
-        if !self.client.disconnect().await {
-            tracing::debug!("MQTT connection was already closed at disconnect");
-        }
-    }
-}
-
-impl Drop for Publisher {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-/// Dispatches confirmations until the connection closes, then drops all waiting publishers.
-async fn confirm(mut events: Events, waiting: Arc<Mutex<PendingPublishes>>) {
-    loop {
-        match events.next().await {
-            Ok(ConnectionEvent::Sent(packet_id)) => {
-                let mut waiting = waiting.lock();
-                match waiting.awaiting_id.pop_front() {
-                    Some(sender) if packet_id == 0 => notify(sender, Ok(())),
-                    Some(sender) => drop(waiting.by_packet_id.insert(packet_id, sender)),
-                    None => {}
-                }
-            }
-            Ok(ConnectionEvent::Confirmed(packet_id, confirmation)) => {
-                let is_rejected = confirmation.is_err();
-                waiting.lock().confirm(packet_id, confirmation);
-                if is_rejected {
-                    // The client library would count this message as in flight forever, and would soon stop sending.
-                    break;
-                }
-            }
-            Ok(ConnectionEvent::Disconnected) => break,
-            Ok(_) => {}
-            Err(error) => {
-                tracing::debug!(%error, "MQTT connection closed");
-                break;
-            }
-        }
-    }
-    *waiting.lock() = PendingPublishes::default();
 }

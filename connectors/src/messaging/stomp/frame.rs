@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
 
-/// Size limits for the header section and the body of a received frame.
-const MAX_HEADER_BYTES: usize = 64 << 10;
+/// Size limits for the header section and the body of a received frame. A message beyond them blocks its queue, so
+/// they are far above what a channel accepts: the channel rejects such a message, and `on_error` applies.
+const MAX_HEADER_BYTES: usize = 16 << 20;
+const MAX_HEADERS: usize = 65_536;
 const MAX_BODY_BYTES: usize = 256 << 20;
 
 /// One frame.
@@ -70,6 +72,9 @@ impl Frame {
                 break;
             }
             let (name, value) = line.split_once(':').ok_or_else(|| invalid_frame("a header without a colon"))?;
+            if frame.headers.len() == MAX_HEADERS {
+                return Err(invalid_frame("a header section that is too long"));
+            }
             let read = |text: &str| if is_plain { Ok(text.to_owned()) } else { unescape(text) };
             frame.headers.push((read(name)?, read(value)?));
         }
@@ -161,8 +166,14 @@ mod tests {
             let end = Frame::read(&mut invalid_frame.as_bytes()).await.unwrap_err();
             assert_eq!(end.kind(), std::io::ErrorKind::InvalidData, "{invalid_frame}");
         }
-        let endless = "A\n".to_owned() + &"x:y\n".repeat(MAX_HEADER_BYTES);
+        let endless = "A\n".to_owned() + &"x:y\n".repeat(MAX_HEADERS + 1);
         assert!(Frame::read(&mut endless.as_bytes()).await.unwrap_err().to_string().contains("too long"));
+    }
+
+    #[tokio::test]
+    async fn long_header_is_read() {
+        let frame = Frame::new("MESSAGE").with("trace", "x".repeat(70_000));
+        assert_eq!(Frame::read(&mut &frame.encode()[..]).await.unwrap(), frame);
     }
 
     #[test]

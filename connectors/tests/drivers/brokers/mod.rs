@@ -1,6 +1,8 @@
 //! The compliance suite for messaging kinds: what the target sends comes back through the source intact and in order,
 //! and is not redelivered once acknowledged.
 
+pub mod local;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +12,7 @@ use futures_util::FutureExt as _;
 use kubemq_connectors::{
     Failure, Item, Message, OnError, Request, Response, Settings, Sink, SourceKind, TargetKind, Values,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -39,6 +41,7 @@ pub struct Broker {
 pub struct RunningSource {
     items: mpsc::UnboundedReceiver<Item>,
     accepts: Arc<AtomicBool>,
+    is_holding: watch::Sender<bool>,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
@@ -46,18 +49,19 @@ pub struct RunningSource {
 impl RunningSource {
     /// Opens a source and returns once it is connected.
     pub async fn open(kind: &'static SourceKind, properties: &Properties) -> Self {
-        Self::with(kind, properties, OnError::default()).await
+        Self::with(kind, properties, |_| {}).await
     }
 
-    /// Opens a source with the given handling of rejected items.
-    async fn with(kind: &'static SourceKind, properties: &Properties, on_error: OnError) -> Self {
-        let pairs = properties.iter().map(|(name, value)| (*name, value.as_str()));
-        let values = Values::check(&[kind.about.fields], pairs).expect("the properties are valid");
-        let settings = Settings { binding: "test".into(), values, on_error, local_broker: None };
+    /// Opens a source with adjusted settings.
+    pub async fn with(kind: &'static SourceKind, properties: &Properties, adjust: impl FnOnce(&mut Settings)) -> Self {
+        let (binding, values, on_error) = ("test".into(), values(kind, properties), OnError::default());
+        let mut settings = Settings { binding, values, on_error, local_broker: None, siblings: Default::default() };
+        adjust(&mut settings);
         let mut source = retry_while_unavailable(async || (kind.open)(settings.clone()).await).await;
         let (sender, items) = mpsc::unbounded_channel();
         let (accepts, stop) = (Arc::new(AtomicBool::new(true)), CancellationToken::new());
         let was_rejected = AtomicBool::new(false);
+        let (is_holding, holding) = watch::channel(false);
         let sink = Sink::new({
             let accepts = accepts.clone();
             move |item: Item| {
@@ -68,8 +72,12 @@ impl RunningSource {
                 if is_accepted {
                     sender.send(item).expect("the test is receiving");
                 }
-                async move { if is_accepted { Ok(Response::done()) } else { Err(Failure::unavailable("not now")) } }
-                    .boxed()
+                let mut holding = holding.clone();
+                async move {
+                    let is_released = holding.wait_for(|is_holding| !is_holding).await.is_ok();
+                    if is_accepted && is_released { Ok(Response::done()) } else { Err(Failure::unavailable("not now")) }
+                }
+                .boxed()
             }
         });
         let task = tokio::spawn({
@@ -88,7 +96,12 @@ impl RunningSource {
                 }
             }
         });
-        Self { items, accepts, stop, task }
+        Self { items, accepts, is_holding, stop, task }
+    }
+
+    /// Sets whether deliveries wait, as they do while the target is down.
+    pub fn set_holding(&self, is_holding: bool) {
+        self.is_holding.send_replace(is_holding);
     }
 
     /// Sets whether items are accepted or rejected from now on.
@@ -129,6 +142,12 @@ impl RunningSource {
     }
 }
 
+/// Validates a source's properties.
+pub fn values(kind: &SourceKind, properties: &Properties) -> Values {
+    let pairs = properties.iter().map(|(name, value)| (*name, value.as_str()));
+    Values::check(&[kind.about.fields], pairs).expect("the properties are valid")
+}
+
 /// Converts an item to a request, as if it had passed through a channel.
 pub fn item_to_request(item: &Item) -> Request {
     let tags: BTreeMap<String, String> = item.tags.iter().cloned().collect();
@@ -159,6 +178,12 @@ async fn bodies_and_order_are_preserved(broker: &Broker) {
     let request = br#"{"metadata":{},"data":"aGVsbG8="}"#;
     target.execute(tagged(request, &[])).await.expect("the message is sent");
     assert_eq!(source.next().await.data, "hello", "a body in KubeMQ's request format is unwrapped");
+    let from_broker = tagged(request, &[("kafka.offset", "0")]);
+    target.execute(from_broker).await.expect("the message is sent");
+    let item = source.next().await;
+    assert_eq!(item.data, &request[..], "unless it came from another broker");
+    target.execute(item_to_request(&item)).await.expect("the message is sent");
+    assert_eq!(source.next().await.data, &request[..], "which includes this one");
     let numbers: Vec<String> = (0..500).map(|number| number.to_string()).collect();
     for number in &numbers {
         target.execute(tagged(number.as_bytes(), &[])).await.expect("the message is sent");
@@ -196,7 +221,9 @@ async fn unacknowledged_messages_are_redelivered(broker: &Broker) {
 pub async fn requeued_message_is_overtaken(broker: &Broker) {
     assert!(broker.source.on_error.contains(&OnError::Requeue), "this kind does not support requeue");
     let target = connected(broker.target, &broker.target_properties).await;
-    let mut source = RunningSource::with(broker.source, &broker.source_properties, OnError::Requeue).await;
+    let mut source =
+        RunningSource::with(broker.source, &broker.source_properties, |settings| settings.on_error = OnError::Requeue)
+            .await;
     for body in [REJECTED_ONCE, "b", "c"] {
         target.execute(tagged(body.as_bytes(), &[])).await.expect("the message is sent");
     }

@@ -76,7 +76,14 @@ pub fn message(id: &str, body: &[u8]) -> Request {
 pub async fn connect(kind: &TargetKind, properties: &Properties) -> Result<Box<dyn Target>, Failure> {
     let pairs = properties.iter().map(|(name, value)| (*name, value.as_str()));
     let values = Values::check(&[kind.about.fields], pairs)?;
-    (kind.connect)(Settings { binding: "test".into(), values, on_error: OnError::default(), local_broker: None }).await
+    (kind.connect)(Settings {
+        binding: "test".into(),
+        values,
+        on_error: OnError::default(),
+        local_broker: None,
+        siblings: Default::default(),
+    })
+    .await
 }
 
 /// Connects a target, and waits until the system is ready.

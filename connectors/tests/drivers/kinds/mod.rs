@@ -11,14 +11,28 @@ use tokio::sync::Notify;
 pub(crate) async fn target(kind: &str, settings: &[(&str, &str)]) -> Result<Box<dyn Target>, Failure> {
     let kind = TARGETS.iter().find(|known| known.about.name == kind).expect("the kind exists");
     let values = Values::check(&[kind.about.fields], settings.iter().copied())?;
-    (kind.connect)(Settings { binding: "test".into(), values, on_error: OnError::default(), local_broker: None }).await
+    (kind.connect)(Settings {
+        binding: "test".into(),
+        values,
+        on_error: OnError::default(),
+        local_broker: None,
+        siblings: Default::default(),
+    })
+    .await
 }
 
 /// Opens a source of this kind.
 pub(crate) async fn source(kind: &str, settings: &[(&str, &str)]) -> Result<Box<dyn Source>, Failure> {
     let kind = SOURCES.iter().find(|known| known.about.name == kind).expect("the kind exists");
     let values = Values::check(&[kind.about.fields], settings.iter().copied())?;
-    (kind.open)(Settings { binding: "test".into(), values, on_error: OnError::default(), local_broker: None }).await
+    (kind.open)(Settings {
+        binding: "test".into(),
+        values,
+        on_error: OnError::default(),
+        local_broker: None,
+        siblings: Default::default(),
+    })
+    .await
 }
 
 /// A request whose sender waits for the response.

@@ -28,13 +28,20 @@ impl Nats {
         Self::with("tls { cert_file: certificate.pem, key_file: key.pem, ca_file: ca.pem, verify: true }").await
     }
 
-    async fn with(tls: &str) -> Self {
+    /// Starts a server without JetStream.
+    pub async fn core_only() -> Self {
+        Self::with("jetstream: disabled").await
+    }
+
+    /// The user `restricted` may use only the subjects under `orders`, and receive responses.
+    async fn with(more: &str) -> Self {
         let (folder, port) = (folder(), free_port());
         let certificates = Certificates::new(folder.path());
         let password = Self::PASSWORD;
         let config = format!(
-            "listen: \"127.0.0.1:{port}\"\njetstream {{ store_dir: data }}\n{tls}\nauthorization {{ users: [\n\
-             {{ user: tester, password: {password}, permissions: {{ publish: {{ deny: \"denied.>\" }} }} }}\n] }}\n"
+            "listen: \"127.0.0.1:{port}\"\njetstream {{ store_dir: data }}\n{more}\nauthorization {{ users: [\n\
+             {{ user: tester, password: {password}, permissions: {{ publish: {{ deny: \"denied.>\" }} }} }}\n\
+             {{ user: restricted, password: {password}, permissions: {{ publish: \"orders.>\" }} }}\n] }}\n"
         );
         std::fs::write(folder.path().join("config"), config).expect("the folder is writable");
         let data = folder.path().to_owned();

@@ -1,97 +1,24 @@
-//! Connections to RabbitMQ, and the mapping of AMQP 0-9-1 properties and headers to tags.
+//! Maps AMQP 0-9-1 properties and headers to and from tags.
+//!
+//! A header that is not a string becomes the tag `rabbitmq.json.NAME`. If JSON cannot express its type or its bytes,
+//! the tag `rabbitmq.amqp.NAME` also holds it in the protocol's encoding, from which a target restores it exactly.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use lapin::protocol::AMQPErrorKind;
-use lapin::tcp::{AMQPUriTcpExt as _, RustlsConnector, TLSConfig};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use lapin::BasicProperties;
+use lapin::types::generation::gen_value;
+use lapin::types::parsing::parse_value;
 use lapin::types::{AMQPValue, FieldTable, LongString, ShortString};
-use lapin::uri::{AMQPScheme, AMQPUri};
-use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, ErrorKind};
 use serde_json::{Map, Value};
 
-use crate::messaging::{DISCONNECT_TIMEOUT, tags, tls};
-use crate::{Failure, Field, Settings};
+use super::short_string;
+use crate::Failure;
+use crate::messaging::tags;
 
-/// The connection and authentication setting. Use it together with [`tls::FIELDS`].
-pub(crate) const URL: Field =
-    Field::text("url", "the server URL, with user name, password and virtual host; use amqps:// for TLS")
-        .required()
-        .secret()
-        .example("amqp://guest:guest@localhost:5672/");
-
-/// Detects a server that disappeared without closing the connection.
-const HEARTBEAT_SECONDS: u16 = 20;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Connects, and returns once the server has accepted the connection.
-pub(crate) async fn connect(settings: &Settings) -> Result<Connection, Failure> {
-    let url: Result<AMQPUri, _> = settings.values.text("url").parse();
-    let mut url = url.map_err(|_| {
-        Failure::permanent(
-            "`url` is invalid: use amqp://USER:PASSWORD@HOST:5672/VHOST, and write a `/` in names as %2f",
-        )
-    })?;
-    if url.vhost.is_empty() {
-        url.vhost = "/".into();
-    }
-    url.query.heartbeat.get_or_insert(HEARTBEAT_SECONDS);
-    let connector = match url.scheme {
-        AMQPScheme::AMQP => None,
-        AMQPScheme::AMQPS => Some(RustlsConnector::from(tls::config(&settings.values)?)),
-    };
-    let name = format!("kubemq/{}", settings.binding);
-    let connecting = Connection::connector(
-        url,
-        lapin::runtime::default_runtime().map_err(classify)?,
-        async move |url: AMQPUri, runtime| {
-            let host = url.authority.host.clone();
-            let plain = AMQPUri { scheme: AMQPScheme::AMQP, ..url };
-            let stream = plain.connect_with_config_async(TLSConfig::default(), &runtime).await?;
-            Ok(match &connector {
-                Some(connector) => stream.into_rustls(connector, &host).await?,
-                None => stream,
-            })
-        },
-        ConnectionProperties::default().with_connection_name(name.into()),
-    );
-    match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
-        // Credentials or certificates can be fixed on either side.
-        Ok(connected) => {
-            connected.map_err(|error| Failure::unavailable(format_args!("cannot connect to RabbitMQ: {error}")))
-        }
-        Err(_) => Err(Failure::unavailable("cannot connect to RabbitMQ: timed out")),
-    }
-}
-
-/// Closes a connection. Its channel is closed first, which waits for the channel's pending work.
-pub(crate) async fn disconnect(connection: &Connection, channel: &Channel) {
-    let closing = async {
-        channel.close(200, "OK".into()).await?;
-        connection.close(200, "OK".into()).await
-    };
-    if !matches!(tokio::time::timeout(DISCONNECT_TIMEOUT, closing).await, Ok(Ok(()))) {
-        tracing::debug!("RabbitMQ connection was already closed at disconnect");
-    }
-}
-
-/// Classifies an error. The server closes a channel if a request refers to something that is missing or not allowed.
-pub(crate) fn classify(error: lapin::Error) -> Failure {
-    match error.kind() {
-        ErrorKind::ProtocolError(amqp_error) if matches!(amqp_error.kind(), AMQPErrorKind::Soft(_)) => {
-            Failure::retryable(amqp_error.get_message())
-        }
-        ErrorKind::ProtocolError(amqp_error) => Failure::retryable(amqp_error),
-        ErrorKind::SerialisationError(_) => Failure::permanent(error),
-        _ => Failure::unavailable(error),
-    }
-}
-
-/// Converts to an AMQP short string (at most 255 bytes), the type of most names.
-pub(crate) fn short_string(what: &str, text: &str) -> Result<ShortString, Failure> {
-    ShortString::try_new(text).map_err(|_| Failure::permanent(format_args!("{what} is longer than 255 bytes")))
-}
+/// The header in which a stream queue states a message's offset. It describes the delivery, not the message.
+pub(crate) const STREAM_OFFSET: &str = "x-stream-offset";
 
 /// Returns a message's properties as strings, under their names in the protocol.
 pub(crate) fn property_strings(properties: &BasicProperties) -> Vec<(&'static str, String)> {
@@ -117,7 +44,7 @@ pub(crate) fn property_strings(properties: &BasicProperties) -> Vec<(&'static st
 }
 
 /// Rebuilds properties from the tags that [`push_headers`] and a source created. All other tags become headers.
-pub(crate) fn properties(message_tags: &BTreeMap<String, String>) -> Result<BasicProperties, Failure> {
+pub(crate) fn from_tags(message_tags: &BTreeMap<String, String>) -> Result<BasicProperties, Failure> {
     let tag = |name: &str| message_tags.get(&format!("rabbitmq.{name}")).map(String::as_str);
     let text = |name: &str| tag(name).map(|value| short_string(name, value)).transpose();
     let number = |name: &str| {
@@ -150,10 +77,15 @@ pub(crate) fn properties(message_tags: &BTreeMap<String, String>) -> Result<Basi
         headers.insert(short_string("a header name", &name)?, AMQPValue::LongString(LongString::from(value.to_vec())));
     }
     for (tag, value) in message_tags {
-        if let Some(name) = tag.strip_prefix("rabbitmq.json.") {
-            let value = serde_json::from_str(value)
+        if let Some(name) = tag.strip_prefix("rabbitmq.json.").filter(|name| *name != STREAM_OFFSET) {
+            let value: Value = serde_json::from_str(value)
                 .map_err(|_| Failure::permanent(format_args!("the tag `{tag}` is not JSON")))?;
-            headers.insert(short_string("a header name", name)?, from_json(value)?);
+            // The exact form applies only as long as the readable one was not edited.
+            let exact = message_tags.get(&format!("rabbitmq.amqp.{name}")).and_then(|text| decode(text));
+            let exact = exact.filter(|exact| {
+                serde_json::from_str::<Value>(&to_json(exact).to_string()).is_ok_and(|json| json == value)
+            });
+            headers.insert(short_string("a header name", name)?, exact.map_or_else(|| from_json(value), Ok)?);
         }
     }
     if !headers.inner().is_empty() {
@@ -169,9 +101,34 @@ pub(crate) fn push_headers(message_tags: &mut Vec<(String, String)>, headers: &F
             AMQPValue::LongString(text) => {
                 tags::push_header(message_tags, "rabbitmq", name.as_str(), 0, text.as_bytes())
             }
-            other => message_tags.push((format!("rabbitmq.json.{name}"), to_json(other).to_string())),
+            other => {
+                let json = to_json(other).to_string();
+                let restored = serde_json::from_str(&json).ok().and_then(|json| from_json(json).ok());
+                if restored.as_ref() != Some(other) {
+                    message_tags.push((format!("rabbitmq.amqp.{name}"), STANDARD.encode(encode(other))));
+                }
+                message_tags.push((format!("rabbitmq.json.{name}"), json));
+            }
         }
     }
+}
+
+/// Returns an upper bound for the size of the frame that carries these properties.
+pub(crate) fn frame_bytes(properties: &BasicProperties) -> usize {
+    /// The frame's own fields, the flags, the fixed-size properties and the length prefixes.
+    const OVERHEAD: usize = 48;
+    let headers = properties.headers().iter().flatten();
+    let headers: usize = headers.map(|(name, value)| 1 + name.as_str().len() + encode(value).len()).sum();
+    OVERHEAD + headers + property_strings(properties).iter().map(|(_, value)| value.len()).sum::<usize>()
+}
+
+fn encode(value: &AMQPValue) -> Vec<u8> {
+    gen_value(value)(Vec::new().into()).map(|written| written.write).unwrap_or_default()
+}
+
+fn decode(text: &str) -> Option<AMQPValue> {
+    let bytes = STANDARD.decode(text).ok()?;
+    parse_value(bytes.as_slice()).ok().map(|(_, value)| value)
 }
 
 /// Converts a table to JSON.
@@ -237,6 +194,11 @@ mod tests {
         headers.insert("number".into(), AMQPValue::LongLongInt(5));
         headers.insert("yes".into(), AMQPValue::Boolean(true));
         headers.insert("list".into(), AMQPValue::FieldArray(vec![AMQPValue::Void, AMQPValue::Double(0.5)].into()));
+        headers.insert("array".into(), AMQPValue::ByteArray(vec![0xff, 0, 0x80].into()));
+        headers.insert("small".into(), AMQPValue::LongInt(-5));
+        headers.insert("time".into(), AMQPValue::Timestamp(1_700_000_000));
+        headers.insert("float".into(), AMQPValue::Float(0.1));
+        headers.insert("nested".into(), AMQPValue::FieldTable(headers.clone()));
         let properties = BasicProperties::default()
             .with_headers(headers.clone())
             .with_content_type("application/json".into())
@@ -246,13 +208,25 @@ mod tests {
         let mut tags = vec![("rabbitmq.exchange".to_owned(), "x".to_owned())];
         tags.extend(property_strings(&properties).into_iter().map(|(name, value)| (format!("rabbitmq.{name}"), value)));
         push_headers(&mut tags, &headers);
-        assert_eq!(super::properties(&tags.into_iter().collect()).unwrap(), properties);
+        assert_eq!(from_tags(&tags.into_iter().collect()).unwrap(), properties);
+    }
+
+    #[test]
+    fn edited_header_is_sent_as_edited() {
+        let mut headers = FieldTable::default();
+        headers.insert("tries".into(), AMQPValue::LongInt(1));
+        let mut tags = Vec::new();
+        push_headers(&mut tags, &headers);
+        let mut tags: BTreeMap<String, String> = tags.into_iter().collect();
+        tags.insert("rabbitmq.json.tries".into(), "2".into());
+        headers.insert("tries".into(), AMQPValue::LongLongInt(2));
+        assert_eq!(from_tags(&tags).unwrap().headers(), &Some(headers));
     }
 
     #[test]
     fn error_names_the_out_of_range_tag() {
         let tags = |name: &str, value: &str| [(name.to_owned(), value.to_owned())].into();
-        let invalid = |name, value| properties(&tags(name, value)).unwrap_err().to_string();
+        let invalid = |name, value| from_tags(&tags(name, value)).unwrap_err().to_string();
         assert_eq!(invalid("rabbitmq.priority", "300"), "the tag `rabbitmq.priority` is not between 0 and 255");
         assert!(invalid("rabbitmq.reply_to", &"x".repeat(256)).contains("255 bytes"));
     }
