@@ -122,6 +122,10 @@ rest:
   # CONNECTORS_REST_BODY_LIMIT, REST_BODY_LIMIT. Since 0.2.
   bodyLimit: 104857600
 
+  # How long a client may take to send the body of a REST request; 0 means one day. Values: 0 to 86400 seconds.
+  # Environment: CONNECTORS_REST_READ_TIMEOUT, REST_READ_TIMEOUT. Since 0.3.
+  readTimeout: 60
+
   # The origins that may call REST and open WebSockets from a browser, such as https://shop.example. local allows
   # pages served from localhost, on any port. * allows any page that anyone on the network opens. Clients other
   # than browsers are not affected. Values: a comma-separated list. Environment:
@@ -159,6 +163,11 @@ api:
   # API_ADMINS. Since 0.3.
   # admins:
 
+  # The host names under which a broker without authentication is reached, for example through a proxy; * allows
+  # all. On localhost, REST and the management port reject any other Host header, except an IP address or
+  # localhost. Values: a comma-separated list. Environment: API_HOSTS. Since 0.3.
+  # hosts:
+
   # The address that the management interface listens on: :: for all interfaces, 0.0.0.0 for all IPv4 interfaces,
   # 127.0.0.1 for localhost only. Values: an IP address. Environment: API_BIND_ADDRESS. Since 0.1.
   bindAddress: "::"
@@ -190,10 +199,14 @@ security:
   # displayed. Environment: SECURITY_CA_DATA. Since 0.3.
   # ca.data:
 
-  # Whether a client must use the common name (CN) of its certificate as its ClientID. If false, the certificate
-  # only allows the client to connect. Values: true or false. Environment: SECURITY_CERTIFICATES_NAME_CLIENTS.
-  # Since 0.3.
+  # Whether a client must use the name in its certificate as its ClientID. If false, the certificate only allows
+  # the client to connect. Values: true or false. Environment: SECURITY_CERTIFICATES_NAME_CLIENTS. Since 0.3.
   certificatesNameClients: true
+
+  # The field of a client certificate that names the client: the common name, or the first subject alternative
+  # name (SAN) of the given type. With cn, a certificate without a common name is named by its first SAN. Values:
+  # cn, uri, dns, email. Environment: SECURITY_CERTIFICATE_NAME. Since 0.3.
+  certificateName: cn
 
 authentication:
 
@@ -370,8 +383,8 @@ metrics:
   # to 100000 clients. Environment: METRICS_CLIENT_LABELS. Since 0.1.
   clientLabels: 1000
 
-  # Whether /metrics is served without a token or certificate even when other endpoints require them. Values: true
-  # or false. Environment: METRICS_OPEN. Since 0.3.
+  # Whether /metrics is served in full to everyone: without a token or certificate even when other endpoints
+  # require them, and not filtered by the policy. Values: true or false. Environment: METRICS_OPEN. Since 0.3.
   open: false
 
 log:
@@ -436,9 +449,9 @@ limits:
   # Environment: LIMITS_PAGE_CACHE. Since 0.1.
   pageCache: 256MiB
 
-  # Memory for large incoming requests. A message larger than 64 KiB that does not fit waits for its turn, and its
-  # connection is not read in the meantime. A message larger than the whole limit reserves all of it. Values: 1MiB
-  # to 1024GiB. Environment: LIMITS_INGEST. Since 0.1.
+  # Memory for incoming requests larger than 64 KiB, on all ports. It is reserved as bytes arrive; when it is used
+  # up, those requests are not read. One request at a time may exceed it, in order to finish. Values: 1MiB to
+  # 1024GiB. Environment: LIMITS_INGEST. Since 0.1.
   ingest: 256MiB
 
   # Memory for queue messages in responses that have not been sent yet; consumers that stop reading keep holding

@@ -185,18 +185,19 @@ impl std::fmt::Debug for TargetType {
     }
 }
 
-/// Returns the settings for display. Masks fields that are declared secret, and names that look like secrets.
+/// Returns the settings for display. The kind's description decides how much of each is shown.
 pub(crate) fn masked(fields: &[Field], settings: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let mut masked = secret::masked(settings);
-    for (name, value) in &mut masked {
+    let shown = |(name, value): (&String, &String)| {
         let has_name = |field: &&Field| {
             field.name.eq_ignore_ascii_case(name) || field.aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name))
         };
-        let field = fields.iter().find(has_name);
-        // A URL is shown without its credentials. Any other secret is masked completely.
-        if field.is_some_and(|field| field.secret) && !value.contains("://") {
-            MASK.clone_into(value);
-        }
-    }
-    masked
+        let shown = match fields.iter().find(has_name) {
+            Some(field) if field.secret => secret::server_only(value),
+            Some(_) => secret::for_display(name, value),
+            // Nothing is known about a setting that the kind ignores.
+            None => MASK.to_owned(),
+        };
+        (name.clone(), shown)
+    };
+    settings.iter().map(shown).collect()
 }

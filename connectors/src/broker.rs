@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 /// A channel's messaging pattern. It is renamed because in this crate a "kind" is a kind of source or target.
 pub use kubemq_broker::Kind as Pattern;
+use kubemq_listener::ingest::IngestBudget;
 
 use crate::{Failure, Message};
 
@@ -115,6 +116,11 @@ pub trait LocalBroker: Send + Sync + 'static {
     /// Returns whether `address` (`host:port`) is this broker's own.
     fn is_own_address(&self, address: &str) -> bool;
 
+    /// Returns what the ports that bindings open share with the broker's own.
+    fn port_settings(&self) -> PortSettings {
+        PortSettings::default()
+    }
+
     /// Returns a verifier for the tokens of external callers. It applies the same checks as the broker does for its own
     /// clients.
     ///
@@ -122,6 +128,17 @@ pub trait LocalBroker: Send + Sync + 'static {
     ///
     /// A permanent failure if the key cannot verify any token.
     fn verifier(&self, tokens: &TokenRequirements) -> Result<Verifier, Failure>;
+}
+
+/// What the ports that bindings open share with the broker's own.
+#[derive(Clone, Default)]
+pub struct PortSettings {
+    /// The memory budget for incoming requests.
+    pub ingest: IngestBudget,
+    /// The accepted host names, in addition to addresses and `localhost`.
+    pub hosts: Vec<String>,
+    /// Whether the broker's clients must authenticate.
+    pub authenticates: bool,
 }
 
 /// The requirements for a valid token.

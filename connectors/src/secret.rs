@@ -1,4 +1,7 @@
-//! Masking of secrets.
+//! The forms in which settings and request metadata are displayed.
+//!
+//! A password can stand anywhere in a URL and contain any character, so searching for it is unreliable. Instead, the
+//! displayed form is built from the parts that are known to be harmless, and anything ambiguous is masked whole.
 
 use std::collections::BTreeMap;
 
@@ -22,63 +25,97 @@ const SECRET_NAME_PARTS: &[&str] = &[
     "connection_string",
 ];
 
-/// Returns values for display. Masks those whose names look like secrets, and the credentials in URLs.
+/// Returns values for display: see [`for_display`].
 #[must_use]
 pub fn masked(values: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let mask = |(name, value): (&String, &String)| {
-        let output = if looks_secret(name) { MASK.to_owned() } else { mask_credentials(value) };
-        (name.clone(), output)
-    };
-    values.iter().map(mask).collect()
+    values.iter().map(|(name, value)| (name.clone(), for_display(name, value))).collect()
 }
 
-/// Returns whether a value with this name must be masked.
+/// Returns the displayed form of a value that is not declared secret. It may still be a URL with a login or a query, or
+/// a JSON object of headers.
 #[must_use]
-pub fn looks_secret(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    SECRET_NAME_PARTS.iter().any(|part| name.contains(part))
-}
-
-/// Masks the credentials of every URL in a string, as in `redis://***@host`.
-#[must_use]
-pub fn mask_credentials(text: &str) -> String {
-    let mut output = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(at) = rest.find("://") {
-        let (before, after) = rest.split_at(at + 3);
-        output.push_str(before);
-        let end =
-            after.find(|letter: char| letter.is_whitespace() || "/?#,\"'".contains(letter)).unwrap_or(after.len());
-        rest = match after[..end].rfind('@') {
-            Some(login) => {
-                output.push_str(MASK);
-                &after[login..]
-            }
-            None => after,
-        };
+pub fn for_display(name: &str, value: &str) -> String {
+    let is_url = value.contains("://");
+    let has_login = value.split_once('@').is_some_and(|(login, _)| login.contains(':') && !login.contains(' '));
+    if looks_secret(name) || (value.trim_start().starts_with('{') && (is_url || looks_secret(value))) {
+        MASK.to_owned()
+    } else if has_login || (is_url && value.contains(['@', '?', '#', ';'])) {
+        server_only(value)
+    } else {
+        value.to_owned()
     }
-    output + rest
+}
+
+fn looks_secret(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    SECRET_NAME_PARTS.iter().any(|part| text.contains(part))
+}
+
+/// Returns the displayed form of a secret: the scheme, host and port if it is a URL that can be read in only one way,
+/// as in `redis://***@cache:6379/***`, and otherwise nothing.
+#[must_use]
+pub fn server_only(secret: &str) -> String {
+    url_server(secret).unwrap_or_else(|| MASK.to_owned())
+}
+
+fn url_server(url: &str) -> Option<String> {
+    let is_plain = |text: &str, others: &str| {
+        !text.is_empty() && text.chars().all(|char| char.is_ascii_alphanumeric() || others.contains(char))
+    };
+    let (scheme, rest) = url.split_once("://")?;
+    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let (login, server) = authority.rsplit_once('@').map_or((false, authority), |(_, server)| (true, server));
+    let (host, port) = server.split_once(':').unwrap_or((server, "0"));
+    // If an `@` follows, what looks like the server may be the start of a password.
+    let is_unambiguous =
+        is_plain(scheme, "+") && is_plain(host, ".-_") && port.parse::<u16>().is_ok() && !path.contains('@');
+    let login = if login { format!("{MASK}@") } else { String::new() };
+    let path = if path.len() > 1 { format!("/{MASK}") } else { String::new() };
+    is_unambiguous.then(|| format!("{scheme}://{login}{server}{path}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::binding;
+
+    /// Values that hold the word `hidden` as a password or a token.
+    const SECRETS: [&str; 11] = [
+        "redis://:hidden@cache:6379/0",
+        "postgres://db/shop?user=app&password=hidden",
+        "postgres://db/shop?password=a@hidden",
+        "postgres://app:hidden,x@db/shop",
+        "redis://hidden:1234/x@cache",
+        "amqp://a:x#hidden@one",
+        "nats://a:hidden@one,nats://b:hidden@two",
+        "http://host/hook?access_token=hidden",
+        "root:hidden@(db:3306)/shop",
+        "sqlserver://db;password=hidden",
+        r#"{"Authorization": "Bearer hidden", "Referer": "https://shop.example/"}"#,
+    ];
 
     #[test]
-    fn passwords_are_masked_everywhere() {
-        for (text, output) in [
-            ("redis://:hidden@cache:6379/0", "redis://***@cache:6379/0"),
-            ("postgres://a:hid@den@db/x?y=z@w", "postgres://***@db/x?y=z@w"),
-            ("http://host/path@2", "http://host/path@2"),
-            ("amqp://a:hidden@one,amqp://b:hidden@two", "amqp://***@one,amqp://***@two"),
-            ("plain@text", "plain@text"),
-        ] {
-            assert_eq!(mask_credentials(text), output);
+    fn no_setting_of_any_kind_shows_a_password() {
+        let sources = crate::registry::SOURCES.iter().map(|kind| &kind.about);
+        for kind in sources.chain(crate::registry::TARGETS.iter().map(|kind| &kind.about)) {
+            let names = kind.fields.iter().map(|field| (field.name, field.secret));
+            for (name, is_secret) in names.chain(kind.ignored.iter().map(|name| (*name, true))) {
+                let opaque = ["hidden", "https://hooks.example/hidden"].into_iter().filter(|_| is_secret);
+                for value in SECRETS.into_iter().chain(opaque) {
+                    let shown = binding::masked(kind.fields, &[(name.to_owned(), value.to_owned())].into());
+                    assert!(!shown[name].contains("hidden"), "{} shows {shown:?}", kind.name);
+                }
+            }
         }
-        let settings = [("SASL_Password", "hidden"), ("url", "redis://u:hidden@h"), ("key", "a")];
-        let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        let output = masked(&settings);
-        assert_eq!((output["SASL_Password"].as_str(), output["url"].as_str()), (MASK, "redis://***@h"));
-        assert_eq!(output["key"], "a");
+    }
+
+    #[test]
+    fn servers_and_harmless_values_are_shown() {
+        assert_eq!(server_only("redis://:hidden@cache:6379/0"), "redis://***@cache:6379/***");
+        assert_eq!(server_only("nats://localhost:4222"), "nats://localhost:4222");
+        for value in ["orders", "me@shop.example", "http://gateway:8080/api", "{body.id}", "SELECT :a, @b"] {
+            assert_eq!(for_display("key", value), value);
+        }
+        assert_eq!(for_display("SASL_Password", "hidden"), MASK);
     }
 }

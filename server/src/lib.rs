@@ -1,8 +1,8 @@
 //! The `kubemq` program, built as a library so that `main` and the tests can share it.
 //!
 //! The node itself is in [`kubemq_node`]. [`serve`] adds what a process needs: ports, signals and the data directory.
-//! Clients connect through [`grpc`] and [`rest`], operators through [`admin`] and [`commands`]. All listeners share the
-//! admission control in [`admission`].
+//! Clients connect through [`grpc`] and [`rest`], operators through [`admin`] and [`commands`]. All ports are built on
+//! [`kubemq_listener`], and share the admission control in [`admission`].
 
 pub mod admin;
 pub mod admission;
@@ -12,11 +12,8 @@ pub mod commands;
 pub mod config;
 pub mod data_dir;
 pub mod grpc;
-mod http;
-mod incoming;
 pub mod limits;
 pub mod metrics;
-mod open_files;
 pub mod peers;
 mod permissions;
 mod power;

@@ -12,6 +12,7 @@ mod process;
 mod pubsub;
 mod sums;
 mod traffic;
+mod viewer;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,6 +39,7 @@ use self::buffers::Buffer;
 use self::families::{counter, family, gauge, gauge_metric, histogram, metric, seconds};
 use self::pubsub::PubSubStats;
 use self::sums::Sums;
+pub(crate) use self::viewer::Viewer;
 use crate::admission::{Durations, IngestBudget};
 use crate::auth::AuthFailures;
 use crate::grpc::{Connections, server as grpc};
@@ -197,8 +199,8 @@ impl Metrics {
         Self { sources: None, host: "test".into() }
     }
 
-    /// Renders all metrics in the Prometheus text format.
-    pub async fn render(&self) -> String {
+    /// Renders the metrics that the viewer may see in the Prometheus text format.
+    pub(crate) async fn render(&self, viewer: &Viewer) -> String {
         let mut families = match &self.sources {
             Some(sources) => {
                 let stats = sources.read().await;
@@ -209,6 +211,7 @@ impl Metrics {
             }
             None => NodeStats::default().families(&self.host),
         };
+        viewer.filter(&mut families);
         families.extend(process::families());
         // Encoding fails only for an empty family, and there are none.
         TextEncoder::new().encode_to_string(&families).unwrap_or_default()

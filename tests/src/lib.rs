@@ -18,6 +18,7 @@ pub mod corruption;
 pub mod errors;
 pub mod history;
 pub mod http;
+pub mod http_source;
 pub mod ledger;
 pub mod manual;
 pub mod network;

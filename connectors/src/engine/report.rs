@@ -45,6 +45,21 @@ impl Engine {
         all
     }
 
+    /// Returns the channels that a binding reads or writes.
+    #[must_use]
+    pub fn channels(&self, name: &str) -> Vec<(Pattern, String)> {
+        let Some(worker) = self.find(name) else { return Vec::new() };
+        let sources = worker.binding.sources.iter().filter_map(|end| match end.kind {
+            SourceType::Channel(pattern) => Some((pattern, &end.values)),
+            SourceType::External(_) => None,
+        });
+        let targets = worker.binding.targets.iter().filter_map(|end| match end.kind {
+            TargetType::Channel(pattern) => Some((pattern, &end.values)),
+            TargetType::External(_) => None,
+        });
+        sources.chain(targets).map(|(pattern, values)| (pattern, values.text("channel").to_owned())).collect()
+    }
+
     /// Returns the response to `GET /bindings`.
     #[must_use]
     pub fn list(&self) -> Value {

@@ -29,6 +29,10 @@ pub mod leadership {
     pub use crate::replication::leadership::LEADER_TIMEOUT;
 }
 
+pub mod log_limiter {
+    pub use crate::types::log_limiter::MAX_LOG_LINES;
+}
+
 pub mod management {
     pub use crate::kubemq::management::MAX_FILTER_REGEX_BYTES;
 }

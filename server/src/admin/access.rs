@@ -7,10 +7,12 @@ use axum::http::{StatusCode, header};
 use axum::response::Response;
 use kubemq_broker::Kind;
 use kubemq_node::types::access::Action;
+use kubemq_proto::strings::Rejection;
 
 use super::{Shared, error_response};
 use crate::admission::ConnectionInfo;
 use crate::auth::Authenticated;
+use crate::metrics::Viewer;
 
 /// Headers that a proxy adds. A request that has one did not originate on this machine, whatever its address.
 const FORWARDING_HEADERS: [&str; 6] =
@@ -41,7 +43,7 @@ pub(super) fn require_binding_right(shared: &Shared, parts: &Parts, binding: &st
     let alternative = format!(", or permission to send commands to the channel `{channel}`");
     require(shared, parts, &alternative, |caller| match &caller.client {
         Some(client) => access.allows(client, Kind::Commands, &channel, Action::Write),
-        None => is_local(parts),
+        None => is_local(shared, parts),
     })
 }
 
@@ -59,26 +61,51 @@ fn require(
     if !parts.method.is_safe() && !kind.trim_start().to_ascii_lowercase().starts_with("application/json") {
         return Err(reject(StatusCode::BAD_REQUEST, "invalid request, the content type must be application/json"));
     }
-    let security = &shared.admission.security;
-    let peer = parts.extensions.get::<ConnectionInfo>().cloned().unwrap_or_default();
-    let caller = security.authenticate(&parts.headers, &peer);
-    let caller = caller.map_err(|rejection| reject(StatusCode::UNAUTHORIZED, &rejection.to_string()))?;
-    let is_admin = if security.identifies_callers() { security.is_listed_admin(&caller) } else { is_local(parts) };
-    if is_admin || is_allowed(&caller) {
+    let caller =
+        authenticate(shared, parts).map_err(|rejection| reject(StatusCode::UNAUTHORIZED, &rejection.to_string()))?;
+    if is_admin(shared, parts, &caller) || is_allowed(&caller) {
         return Ok(());
     }
-    let message = match security.identifies_callers() {
-        true => format!("forbidden: this request needs a client or group in `api.admins`{alternative}"),
-        false => {
+    let security = &shared.admission.security;
+    let message = match security.check_host(parts) {
+        Err(foreign) => format!("forbidden: {foreign}"),
+        Ok(()) if security.identifies_callers() => {
+            format!("forbidden: this request needs a client or group in `api.admins`{alternative}")
+        }
+        Ok(()) => {
             "forbidden: without authentication, this request must come from localhost and not through a proxy".into()
         }
     };
+    let (client, path) = (caller.client.as_deref().unwrap_or_default(), parts.uri.path());
+    if let Some(denials) = shared.denials.admit(shared.admission.runtime.clock.now(), &(client, path)) {
+        tracing::warn!(client, path, right = "admin", denials, "access denied");
+    }
     Err(reject(StatusCode::FORBIDDEN, &message))
 }
 
-/// Returns whether a request comes from this machine, and not through a proxy.
-fn is_local(parts: &Parts) -> bool {
+/// Returns which channels and bindings the caller may see.
+pub(super) fn viewer(shared: &Shared, parts: &Parts) -> Viewer {
+    let caller = authenticate(shared, parts).unwrap_or_default();
+    if is_admin(shared, parts, &caller) {
+        return Viewer::default();
+    }
+    Viewer { access: shared.admission.security.access().clone(), client: caller.client.unwrap_or_default() }
+}
+
+fn authenticate(shared: &Shared, parts: &Parts) -> Result<Authenticated, Rejection> {
+    let peer = parts.extensions.get::<ConnectionInfo>().cloned().unwrap_or_default();
+    shared.admission.security.authenticate(&parts.headers, &peer)
+}
+
+fn is_admin(shared: &Shared, parts: &Parts, caller: &Authenticated) -> bool {
+    let security = &shared.admission.security;
+    if security.identifies_callers() { security.is_listed_admin(caller) } else { is_local(shared, parts) }
+}
+
+/// Returns whether a request comes from this machine, and neither through a proxy nor from a foreign web page.
+fn is_local(shared: &Shared, parts: &Parts) -> bool {
     let address = parts.extensions.get::<ConnectionInfo>().and_then(|peer| peer.address);
     address.is_some_and(|address| address.to_canonical().is_loopback())
         && !FORWARDING_HEADERS.iter().any(|name| parts.headers.contains_key(*name))
+        && shared.admission.security.check_host(parts).is_ok()
 }

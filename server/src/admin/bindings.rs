@@ -1,6 +1,6 @@
 //! `/bindings`: lists bindings and their statistics, pauses and resumes them, and sends test requests to their targets.
 //!
-//! Any caller admitted to this port may read, because secrets are masked. Calling a target needs extra authorization.
+//! A caller sees the bindings that the policy lets it see, without their secrets. Calling a target needs a permission.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use kubemq_connectors::Engine;
 use serde::Deserialize;
-use serde_json::json;
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
 use super::{Shared, error_response, json_response};
 
@@ -26,12 +26,25 @@ fn engine(shared: &Shared) -> Result<Arc<Engine>, Box<Response>> {
         .ok_or_else(|| Box::new(error_response(StatusCode::SERVICE_UNAVAILABLE, "the node is not serving yet")))
 }
 
-pub(super) async fn list(State(shared): State<Shared>) -> Response {
-    engine(&shared).map_or_else(|rejection| *rejection, |engine| json_response(StatusCode::OK, &engine.list()))
+pub(super) async fn list(State(shared): State<Shared>, parts: Parts) -> Response {
+    visible_rows(&shared, &parts, Engine::list)
 }
 
-pub(super) async fn stats(State(shared): State<Shared>) -> Response {
-    engine(&shared).map_or_else(|rejection| *rejection, |engine| json_response(StatusCode::OK, &engine.stats()))
+pub(super) async fn stats(State(shared): State<Shared>, parts: Parts) -> Response {
+    visible_rows(&shared, &parts, Engine::stats)
+}
+
+/// Responds with the rows of a report whose bindings the caller may see.
+fn visible_rows(shared: &Shared, parts: &Parts, report: fn(&Engine) -> Value) -> Response {
+    let engine = match engine(shared) {
+        Ok(engine) => engine,
+        Err(rejection) => return *rejection,
+    };
+    let (viewer, mut rows) = (super::access::viewer(shared, parts), report(&engine));
+    if let Value::Array(rows) = &mut rows {
+        rows.retain(|row| viewer.may_see_binding(&engine, row["binding"].as_str().unwrap_or_default()));
+    }
+    json_response(StatusCode::OK, &rows)
 }
 
 /// A test request for a binding's target.

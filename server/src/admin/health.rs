@@ -7,15 +7,9 @@ use axum::response::{IntoResponse, Response};
 
 use super::Shared;
 use crate::admission::Phase;
-use crate::peers::members::Members;
 
-/// Returns whether the node is healthy, and whether it is ready.
-fn health_and_readiness(phase: &Phase) -> (bool, bool) {
-    match phase {
-        Phase::Starting | Phase::Failed => (false, false),
-        Phase::Serving(gateway) => (true, gateway.replica().is_ready()),
-        Phase::Stopping(_) => (true, false),
-    }
+fn is_healthy(phase: &Phase) -> bool {
+    matches!(phase, Phase::Serving(_) | Phase::Stopping(_))
 }
 
 fn status(is_ok: bool) -> StatusCode {
@@ -23,14 +17,13 @@ fn status(is_ok: bool) -> StatusCode {
 }
 
 pub(super) async fn health(State(shared): State<Shared>) -> Response {
-    let (healthy, _) = health_and_readiness(&shared.admission.phase());
+    let healthy = is_healthy(&shared.admission.phase());
     let process = [(kubemq_cli::client::PROCESS_HEADER, shared.admission.server_info.started.0)];
     (status(healthy), process, if healthy { "healthy" } else { "not healthy" }).into_response()
 }
 
 pub(super) async fn ready(State(shared): State<Shared>) -> Response {
-    let (healthy, ready) = health_and_readiness(&shared.admission.phase());
-    let ready = ready && shared.handles.members.get().is_none_or(Members::is_admitted);
+    let (healthy, ready) = (is_healthy(&shared.admission.phase()), shared.admission.is_ready());
     let body = format!("{{\"is_healthy\":{healthy},\"is_ready\":{ready}}}");
     (status(ready), [(header::CONTENT_TYPE, "application/json")], body).into_response()
 }

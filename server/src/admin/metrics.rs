@@ -1,20 +1,23 @@
 //! `/metrics`: the node's metrics in the Prometheus text format.
 
 use axum::extract::State;
+use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use super::Shared;
+use super::{Shared, access};
 use crate::admission::Phase;
-use crate::metrics::bindings;
+use crate::metrics::{Viewer, bindings};
 
-pub(super) async fn metrics(State(shared): State<Shared>) -> Response {
+pub(super) async fn metrics(State(shared): State<Shared>, parts: Parts) -> Response {
+    let is_open = shared.admission.security.metrics_are_public();
+    let viewer = if is_open { Viewer::default() } else { access::viewer(&shared, &parts) };
     match (shared.admission.phase(), shared.handles.metrics.get()) {
         (Phase::Serving(gateway), Some(metrics)) => {
             let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
-            let mut text = metrics.render().await;
+            let mut text = metrics.render(&viewer).await;
             if let Some(engine) = shared.handles.engine.get() {
-                text.push_str(&bindings::render(engine, &gateway));
+                text.push_str(&bindings::render(engine, &gateway, &viewer));
             }
             (kind, text).into_response()
         }

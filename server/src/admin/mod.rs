@@ -10,22 +10,26 @@ mod health;
 mod metrics;
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use kubemq_connectors::Engine;
-use kubemq_node::session::stream::Stop;
+use kubemq_listener::body::{self, BodyLimits};
+use kubemq_listener::browser::LOCAL;
+use kubemq_listener::http::{self, Handler, Open, Server};
+use kubemq_node::types::log_limiter::LogLimiter;
 use serde::Serialize as _;
 use serde_json::{Value, json};
+use tokio::net::TcpListener;
 
 use crate::admission::{Admission, IncomingCall};
-use crate::auth::Origins;
-use crate::http;
-use crate::incoming::Incoming;
+use crate::auth::Port;
 use crate::metrics::Metrics;
 use crate::peers::members::Members;
 
@@ -40,10 +44,22 @@ pub(crate) struct NodeHandles {
     pub(crate) members: Arc<OnceLock<Members>>,
 }
 
+/// The limits of a request body.
+pub(crate) const BODY_LIMITS: BodyLimits = BodyLimits { max_bytes: 2 * 1024 * 1024, timeout: Duration::from_secs(30) };
+
 /// Serves the API until the process exits. Requests for unknown paths are pointed to the gRPC port.
-pub(crate) async fn serve(incoming: Incoming, admission: Arc<Admission>, handles: NodeHandles, grpc_port: u16) {
-    let runtime = admission.runtime.clone();
-    http::serve(incoming, routes(admission, handles, grpc_port), runtime, Stop::new()).await;
+pub(crate) async fn serve(listener: TcpListener, admission: Arc<Admission>, handles: NodeHandles, grpc_port: u16) {
+    let (runtime, security) = (admission.runtime.clone(), admission.security.clone());
+    let (router, options) = (routes(admission, handles, grpc_port), security.accept_options(Port::Management));
+    let open: Open = Arc::new(move |io, peer| {
+        let (router, info) = (router.clone(), security.connection_info(&peer));
+        let handler: Handler = Box::new(move |mut request: http::Request| {
+            request.extensions_mut().insert(info.clone());
+            http::route(&router, request)
+        });
+        (Box::new(io), handler)
+    });
+    Server { listener, options, is_grpc: false, open }.serve(runtime, std::future::pending()).await;
 }
 
 /// Returns the path and handler of every endpoint.
@@ -65,25 +81,28 @@ pub(crate) fn endpoints() -> [(&'static str, MethodRouter<Shared>); 9] {
 pub(crate) const PUBLIC_PATHS: [&str; 2] = ["/health", "/ready"];
 const METRICS_PATH: &str = "/metrics";
 
-/// Middleware that authenticates a request, if authentication is configured.
+/// Middleware that authenticates a request, if authentication is configured, and reads its body.
 async fn admit(State(admission): State<Arc<Admission>>, request: Request, next: Next) -> Response {
+    let (parts, body) = request.into_parts();
     // Localhost is trusted, but a foreign web page must not gain that trust through the user's browser.
-    if !Origins::default().admit(request.headers()) {
-        return (StatusCode::FORBIDDEN, "browser requests from this origin are not allowed\n").into_response();
+    if let Err(error) = admission.security.check_browser(&parts, &[LOCAL.to_owned()]) {
+        return (StatusCode::FORBIDDEN, format!("{error}\n")).into_response();
     }
-    let path = request.uri().path();
+    let path = parts.uri.path();
     let is_public = PUBLIC_PATHS.contains(&path) || path == METRICS_PATH && admission.security.metrics_are_public();
-    let call = IncomingCall { method: None, headers: request.headers(), extensions: request.extensions(), is_public };
-    let admitted = match admission.caller(&call) {
-        Ok(_) => Ok(()),
-        Err(rejection) => admission.retry_or_reject(rejection, &call).await,
-    };
-    match admitted {
-        Ok(()) => next.run(request).await,
-        Err(rejection) => {
-            let scheme = [(header::WWW_AUTHENTICATE, "Bearer")];
-            (StatusCode::UNAUTHORIZED, scheme, format!("{rejection}\n")).into_response()
+    let call = IncomingCall { method: None, headers: &parts.headers, extensions: &parts.extensions, is_public };
+    if let Err(rejection) = admission.authenticate(&call).await {
+        let scheme = [(header::WWW_AUTHENTICATE, "Bearer")];
+        return (StatusCode::UNAUTHORIZED, scheme, format!("{rejection}\n")).into_response();
+    }
+    // An unauthenticated caller must not take memory from the budget.
+    let (body, mut memory) = (if is_public { Body::empty() } else { body }, admission.ingest.reservation());
+    match body::read(body, BODY_LIMITS, &mut memory, &admission.runtime.clock).await {
+        Ok(body) => {
+            let _memory = memory.take();
+            next.run(Request::from_parts(parts, body.into())).await
         }
+        Err(error) => error_response(error.status(), &error.to_string()),
     }
 }
 
@@ -94,7 +113,7 @@ pub(crate) fn routes(admission: Arc<Admission>, handles: NodeHandles, grpc_port:
         .fold(Router::new(), |router, (path, handler)| router.route(path, handler))
         .fallback(async move || not_found(grpc_port))
         .layer(from_fn_with_state(Arc::clone(&admission), admit))
-        .with_state(Shared { admission, handles })
+        .with_state(Shared { admission, handles, denials: Arc::default() })
 }
 
 /// Responds to an unknown path, usually requested by a messaging client that uses the wrong port. The header is for
@@ -124,6 +143,7 @@ fn json_response(status: StatusCode, value: &Value) -> Response {
 pub(crate) struct Shared {
     admission: Arc<Admission>,
     handles: NodeHandles,
+    denials: Arc<LogLimiter>,
 }
 
 #[cfg(test)]

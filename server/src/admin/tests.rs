@@ -92,7 +92,7 @@ async fn rights(options: &auth::Options, address: &str, headers: &[(&str, &str)]
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         request.extension(peer).body(Body::from("{}")).unwrap()
     };
-    let shared = Shared { admission: Arc::clone(&admission), handles: NodeHandles::default() };
+    let shared = Shared { admission: Arc::clone(&admission), handles: NodeHandles::default(), denials: Arc::default() };
     let is_admin = access::require_admin(&shared, &request().into_parts().0).is_ok();
     let status = routes(admission, NodeHandles::default(), 50_001).oneshot(request()).await.unwrap().status();
     // An authorized caller learns that this node is standalone.
@@ -106,6 +106,7 @@ async fn without_authentication_only_a_local_caller_is_an_admin() {
     assert_eq!(rights(&open, "::ffff:127.0.0.1", &[]).await, (true, true));
     assert_eq!(rights(&open, "192.0.2.1", &[]).await, (false, false));
     assert_eq!(rights(&open, "127.0.0.1", &[("x-forwarded-for", "192.0.2.1")]).await, (false, false));
+    assert_eq!(rights(&open, "127.0.0.1", &[("host", "page.example")]).await, (false, false));
 }
 
 #[tokio::test]

@@ -24,8 +24,10 @@ pub(crate) struct ConnectionInfo {
     pub(crate) seen: ObservedSizes,
     /// The client's IP address.
     pub(crate) address: Option<IpAddr>,
-    /// The common name of the client's verified certificate.
+    /// The name in the client's verified certificate.
     pub(crate) certificate: Option<Arc<str>>,
+    /// Whether the client connected to a port that only this machine can reach.
+    pub(crate) is_loopback_port: bool,
 }
 
 /// An incoming call whose message has not been read yet.
@@ -45,9 +47,15 @@ impl Admission {
     /// This is the only place that turns credentials into a [`Caller`]: the token in the headers (or gRPC metadata),
     /// and the client certificate in the [`ConnectionInfo`]. Every listener calls it once for each call, before the
     /// message is read, and once when a stream or WebSocket is opened. A [`Session`](kubemq_node::session::Session)
-    /// authorizes its operations by the resulting [`Caller::identity`]. This function must not block, so keys are
-    /// fetched elsewhere.
-    pub(crate) fn caller(&self, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
+    /// authorizes its operations by the resulting [`Caller::identity`].
+    pub(crate) async fn authenticate(&self, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
+        match self.caller(call) {
+            Ok(caller) => Ok(caller),
+            Err(rejection) => Box::pin(self.retry_or_reject(rejection, call)).await,
+        }
+    }
+
+    fn caller(&self, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
         let peer = call.extensions.get::<ConnectionInfo>().map_or_else(Cow::default, Cow::Borrowed);
         let Authenticated { client, expires_at: until, .. } = match call.is_public {
             true => Authenticated::default(),
@@ -67,21 +75,12 @@ impl Admission {
             stop: stop.clone(),
         })
     }
-}
 
-impl Admission {
-    /// Handles a failed authentication. Returns `Ok` if the call should be retried because the token's key has just
-    /// been fetched; otherwise delays the rejection. Rejections unrelated to authentication are returned immediately.
-    ///
-    /// # Errors
-    ///
-    /// The rejection, if the call still cannot be admitted.
-    pub(crate) async fn retry_or_reject(&self, rejection: Rejection, call: &IncomingCall<'_>) -> Result<(), Rejection> {
-        if !matches!(rejection, Rejection::NoToken | Rejection::TokenHeader | Rejection::AuthenticationFailed(_)) {
-            return Err(rejection);
-        }
+    /// Handles a failed authentication. Retries it if the token's key has just been fetched; otherwise delays the
+    /// rejection.
+    async fn retry_or_reject(&self, rejection: Rejection, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
         if self.security.refresh_keys_for(call.headers).await {
-            return Ok(());
+            return self.caller(call);
         }
         let address = call.extensions.get::<ConnectionInfo>().and_then(|peer| peer.address);
         self.security.failures().add(&rejection.to_string(), address).await;

@@ -1,33 +1,39 @@
 //! Admission control. Every call passes through here, whichever listener received it.
 //!
-//! It tracks the process's lifecycle ([`Phase`]), authenticates callers ([`Admission::caller`]), reserves memory for
-//! large messages before they are read ([`IngestBudget`]), counts the calls in progress, and records their latency
+//! It tracks the process's lifecycle ([`Phase`]), authenticates callers ([`Admission::caller`]), bounds the memory
+//! of requests ([`IngestBudget`], [`elements`]), counts the calls in progress, and records their latency
 //! ([`Durations`]). An admitted caller gets a [`Session`], which checks its permissions.
 
 mod caller;
 mod durations;
-pub(crate) mod ingest;
+pub(crate) mod elements;
+mod in_progress;
 mod phase;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+pub use kubemq_listener::ingest::IngestBudget;
 use kubemq_node::session::Session;
 use kubemq_node::session::stream::Stop;
 use kubemq_proto::strings::Rejection;
-use kubemq_runtime::sync::{Notify, OwnedSemaphorePermit, watch};
+use kubemq_runtime::sync::{Semaphore, watch};
 use kubemq_runtime::{Instant, Runtime, UnixNanos};
 
 use crate::auth::Security;
+use crate::peers::members::Members;
 
 pub(crate) use self::caller::{ConnectionInfo, IncomingCall};
 pub use self::durations::Durations;
-#[cfg(test)]
-pub(crate) use self::ingest::BYTES_PER_PERMIT;
-pub use self::ingest::IngestBudget;
-pub(crate) use self::ingest::MAX_UNRESERVED_BYTES;
+pub(crate) use self::in_progress::{CallGuard, InProgress};
 pub use self::phase::Phase;
 
+/// How long a call waits for the node to start.
+pub(crate) const STARTUP_WAIT: Duration = Duration::from_secs(60);
+/// The max number of calls that wait for it. Further ones are rejected.
+pub(crate) const MAX_CALLS_AWAITING_STARTUP: usize = 10_000;
+/// The max size of a request that carries no message, such as a receive. It is kept for as long as the call waits.
+pub(crate) const MAX_CONTROL_REQUEST_BYTES: usize = 4 * 1024 * 1024;
 /// The method that responders use to send a response.
 const RESPONSE_METHOD: &str = "SendResponse";
 
@@ -55,9 +61,14 @@ pub(crate) struct Admission {
     pub(crate) final_stop: Stop,
     pub(crate) ingest: IngestBudget,
     pub(crate) durations: Durations,
+    /// Cluster membership. Never set on a standalone node.
+    pub(crate) members: Arc<OnceLock<Members>>,
+    /// The calls that shutdown waits for.
+    pub(crate) calls: InProgress,
+    /// The open WebSockets, which get time to close after that.
+    pub(crate) web_sockets: InProgress,
     phase: watch::Receiver<Phase>,
-    in_progress: AtomicUsize,
-    idle: Notify,
+    startup_waiters: Semaphore,
 }
 
 impl Admission {
@@ -78,15 +89,21 @@ impl Admission {
             ingest,
             durations,
             phase,
-            in_progress: AtomicUsize::new(0),
-            idle: Notify::new(),
+            members: Arc::default(),
+            calls: InProgress::default(),
+            web_sockets: InProgress::default(),
+            startup_waiters: Semaphore::new(MAX_CALLS_AWAITING_STARTUP),
         })
     }
 
     /// Admits an API call and returns the caller's session. It authenticates first, so that unauthenticated callers
-    /// learn nothing about the node's state.
-    pub(crate) fn admit(&self, call: &IncomingCall<'_>) -> Result<Session, Rejection> {
-        let caller = self.caller(call)?;
+    /// learn nothing about the node's state. If the node is still starting, it waits.
+    pub(crate) async fn admit(&self, call: &IncomingCall<'_>) -> Result<Session, Rejection> {
+        let caller = self.authenticate(call).await?;
+        let is_starting = matches!(*self.phase.borrow(), Phase::Starting);
+        if is_starting {
+            Box::pin(self.wait_for_startup(caller.deadline.expires_at())).await;
+        }
         let gateway = match &*self.phase.borrow() {
             Phase::Starting | Phase::Failed => return Err(Rejection::NotReady),
             // Responses are still accepted, because a call in progress may be waiting for one.
@@ -96,20 +113,23 @@ impl Admission {
         Ok(gateway.session(caller))
     }
 
+    async fn wait_for_startup(&self, deadline: Option<Instant>) {
+        let Ok(_waiting) = self.startup_waiters.try_acquire() else { return };
+        let (clock, mut phase) = (&self.runtime.clock, self.phase.clone());
+        let until = clock.now() + STARTUP_WAIT;
+        let started = async { phase.wait_for(|phase| !matches!(phase, Phase::Starting)).await.is_ok() };
+        clock.timeout_at(deadline.map_or(until, |deadline| deadline.min(until)), started).await.ok();
+    }
+
     /// Returns the current lifecycle phase.
     pub(crate) fn phase(&self) -> Phase {
         self.phase.borrow().clone()
     }
 
-    /// Counts a call as in progress until the guard is dropped.
-    pub(crate) fn enter(self: &Arc<Self>) -> CallGuard {
-        self.in_progress.fetch_add(1, Ordering::AcqRel);
-        CallGuard(Arc::clone(self))
-    }
-
-    /// Reserves ingest memory for a body of the given size, before it is read.
-    pub(crate) async fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        if bytes <= MAX_UNRESERVED_BYTES { None } else { self.ingest.clone().reserve(bytes).await }
+    /// Returns whether clients should be routed to this node.
+    pub(crate) fn is_ready(&self) -> bool {
+        matches!(self.phase(), Phase::Serving(gateway) if gateway.replica().is_ready())
+            && self.members.get().is_none_or(Members::is_admitted)
     }
 
     /// Waits until the node starts shutting down or the phase's sender is dropped.
@@ -117,29 +137,6 @@ impl Admission {
         let mut phase = self.phase.clone();
         // If the sender is gone, the node will never serve again either.
         phase.wait_for(|phase| matches!(phase, Phase::Stopping(_))).await.ok();
-    }
-
-    /// Waits until no call is in progress.
-    pub(crate) async fn idle(&self) {
-        loop {
-            let mut notified = std::pin::pin!(self.idle.notified());
-            notified.as_mut().enable();
-            if self.in_progress.load(Ordering::Acquire) == 0 {
-                return;
-            }
-            notified.await;
-        }
-    }
-}
-
-/// A guard for one call in progress.
-pub(crate) struct CallGuard(Arc<Admission>);
-
-impl Drop for CallGuard {
-    fn drop(&mut self) {
-        if self.0.in_progress.fetch_sub(1, Ordering::AcqRel) == 1 {
-            self.0.idle.notify_waiters();
-        }
     }
 }
 

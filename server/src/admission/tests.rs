@@ -1,20 +1,20 @@
 //! Checks that unauthenticated callers are rejected on every endpoint of every listener, using the lists that the
 //! listeners serve from.
 
-use std::convert::Infallible;
-
 use axum::body::Body as HttpBody;
-use axum::http::{Request, Response, StatusCode, header};
+use axum::http::{Request, StatusCode, header};
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use kubemq_proto::FILE_DESCRIPTOR_SET;
 use prost::Message as _;
 use tonic::body::Body;
-use tower::{Layer as _, ServiceExt as _, service_fn};
+use tonic::service::Routes;
+use tower::ServiceExt as _;
 
 use super::*;
 use crate::admin::{self, NodeHandles};
 use crate::auth::{Options, Origins, SignatureAlgorithm, Source, TokenOptions, TokenRules};
-use crate::grpc::{CallsLayer, server as grpc};
+use crate::grpc::{Calls, server as grpc};
 use crate::rest;
 
 /// Returns the admission control of a node that has not started yet and requires tokens.
@@ -40,17 +40,14 @@ async fn unauthenticated_callers_reach_only_public_grpc_methods() {
     // Services that libraries add, and paths that may be added in the future.
     paths.extend(["v1", "v1alpha"].map(|v| format!("/grpc.reflection.{v}.ServerReflection/ServerReflectionInfo")));
     paths.extend(["/any.Service/Method", "/kubemq.kubemq/Ping/", "/grpc.health.v1.HealthX/Check"].map(str::to_owned));
-    let reached = service_fn(async |_: Request<Body>| {
-        Ok::<_, Infallible>(Response::builder().header("grpc-status", "0").body(Body::empty()).unwrap())
-    });
-    let calls = CallsLayer { admission, max_message_bytes: 1 << 20 }.layer(reached);
+    let calls = Calls::new(admission, Routes::default(), 1 << 20);
     let probes = join_all(paths.iter().map(|path| {
         let request = Request::post(path.as_str()).body(Body::empty()).unwrap();
         let calls = calls.clone();
-        async move { calls.oneshot(request).await.unwrap().headers()["grpc-status"].clone() }
+        async move { calls.handle(request).await.headers()["grpc-status"].clone() }
     }));
     for (path, status) in paths.iter().zip(probes.await) {
-        // Ping is public, so it gets UNAVAILABLE (14) from a node that has not started. Everything else gets
+        // Ping is public, so it gets UNAVAILABLE (14) from a node that never starts. Everything else gets
         // UNAUTHENTICATED (16).
         let expected = if path == "/kubemq.kubemq/Ping" { "14" } else { "16" };
         assert_eq!(status, expected, "{path}");
@@ -87,4 +84,24 @@ async fn unauthenticated_callers_reach_only_health_and_readiness() {
         assert_eq!(response.status() != StatusCode::UNAUTHORIZED, is_public, "{method} {path}: {}", response.status());
     }))
     .await;
+}
+
+#[tokio::test]
+async fn calls_wait_for_startup_within_their_limits() {
+    let runtime = Runtime::real();
+    let (phase, phases) = watch::channel(Phase::Starting);
+    let admission =
+        grpc::new_admission(&grpc::GrpcOptions::default(), runtime.clone(), Security::disabled(&runtime), phases);
+    let admit = async |timeout: &str| {
+        let (parts, ()) = Request::builder().header("grpc-timeout", timeout).body(()).unwrap().into_parts();
+        let (headers, extensions) = (&parts.headers, &parts.extensions);
+        admission.admit(&IncomingCall { method: Some("Ping"), headers, extensions, is_public: true }).await.err()
+    };
+    assert_eq!(admit("10m").await, Some(Rejection::NotReady), "the call's deadline ends the wait");
+    let mut waiting = std::pin::pin!(admit("1H"));
+    assert!(waiting.as_mut().now_or_never().is_none());
+    let _others = admission.startup_waiters.try_acquire_many(u32::try_from(MAX_CALLS_AWAITING_STARTUP - 1).unwrap());
+    assert_eq!(admit("1H").now_or_never(), Some(Some(Rejection::NotReady)));
+    phase.send(Phase::Failed);
+    assert_eq!(waiting.now_or_never(), Some(Some(Rejection::NotReady)));
 }

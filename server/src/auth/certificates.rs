@@ -1,27 +1,22 @@
 //! TLS: the server certificate and the verification of client certificates.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+use kubemq_listener::accept;
+use kubemq_listener::tls::{ClientAuth, Protocol, TlsError, server_config};
 use parking_lot::RwLock;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
-use x509_parser::certificate::X509Certificate;
-use x509_parser::prelude::FromDer as _;
 
+use super::AuthFailures;
 use super::source::{Source, decode_if_base64};
 
 /// The prefix of PEM text.
 const PEM: &[&str] = &["-----BEGIN "];
-
-/// Returns the crypto provider for TLS.
-#[expect(deprecated, reason = "the replacement would add a second cryptography library")]
-pub(crate) fn crypto_provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
-}
 
 /// Where the certificates are loaded from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,25 +114,16 @@ fn build(
     key: PrivateKeyDer<'static>,
     clients: Option<Arc<RootCertStore>>,
 ) -> Result<Arc<ServerConfig>, CertificateError> {
-    let invalid = |error: String| CertificateError(format!("error creating x509 key pair: {error}"));
-    let provider = Arc::new(crypto_provider());
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| invalid(error.to_string()))?;
-    let builder = match clients {
-        None => builder.with_no_client_auth(),
-        Some(roots) => {
-            let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
-            let verifier = if port == Port::Management { verifier.allow_unauthenticated() } else { verifier };
-            let verifier = verifier.build().map_err(|error| CertificateError(format!("invalid ca data: {error}")))?;
-            builder.with_client_cert_verifier(verifier)
-        }
+    let clients = match clients {
+        None => ClientAuth::None,
+        Some(cas) if port == Port::Management => ClientAuth::Optional(cas),
+        Some(cas) => ClientAuth::Required(cas),
     };
-    let mut config = builder.with_single_cert(chain, key).map_err(|error| invalid(error.to_string()))?;
-    config.alpn_protocols = match port {
-        Port::Grpc => vec![b"h2".to_vec()],
-        Port::Rest | Port::Management => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
-    };
-    Ok(Arc::new(config))
+    let protocol = if port == Port::Grpc { Protocol::Grpc } else { Protocol::Http };
+    server_config(chain, key, clients, protocol).map_err(|error| match error {
+        TlsError::KeyPair(error) => CertificateError(format!("error creating x509 key pair: {error}")),
+        TlsError::ClientCa(error) => CertificateError(format!("invalid ca data: {error}")),
+    })
 }
 
 /// The server's reloadable TLS configuration. Open connections keep the configuration they started with. Clones share
@@ -153,30 +139,26 @@ impl Tls {
     pub(super) fn replace(&self, server: ServerConfigs) {
         *self.0.write() = server;
     }
+}
 
-    /// Returns the current configuration for new connections to the given port.
-    pub(crate) fn config_for(&self, port: Port) -> Arc<ServerConfig> {
-        let server = self.0.read();
-        Arc::clone(match port {
+/// The TLS configuration of one port. A failed handshake counts as a failed authentication.
+pub(super) struct PortTls {
+    pub(super) tls: Tls,
+    pub(super) port: Port,
+    pub(super) failures: AuthFailures,
+}
+
+impl accept::Tls for PortTls {
+    fn config(&self) -> Arc<ServerConfig> {
+        let server = self.tls.0.read();
+        Arc::clone(match self.port {
             Port::Grpc => &server.grpc,
             Port::Rest => &server.rest,
             Port::Management => &server.management,
         })
     }
-}
 
-/// Returns the common name of a verified certificate.
-///
-/// # Errors
-///
-/// If the certificate has no common name, or more than one.
-pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> io::Result<Arc<str>> {
-    let unusable = |reason| io::Error::new(io::ErrorKind::InvalidData, reason);
-    let (_, certificate) =
-        X509Certificate::from_der(certificate).map_err(|_| unusable("cannot parse the client certificate"))?;
-    let mut names = certificate.subject().iter_common_name();
-    match (names.next().map(|name| name.as_str()), names.next()) {
-        (Some(Ok(name)), None) if !name.is_empty() => Ok(Arc::from(name)),
-        _ => Err(unusable("the client certificate must have exactly one common name")),
+    fn reject(&self, error: io::Error, from: IpAddr) -> BoxFuture<'_, ()> {
+        Box::pin(async move { self.failures.add(&error.to_string(), Some(from)).await })
     }
 }

@@ -5,16 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kubemq_node::types::log_limiter::LogLimiter;
+use kubemq_runtime::Clock;
 use kubemq_runtime::sync::Semaphore;
-use kubemq_runtime::{Clock, Instant};
-use parking_lot::Mutex;
 
 /// How long the response to a failed authentication is delayed.
 const FAILURE_DELAY: Duration = Duration::from_millis(500);
 /// The max number of responses delayed at a time. Further ones are sent immediately, to bound memory.
 pub(crate) const MAX_DELAYED: usize = 1024;
-/// The min interval between log lines about failures.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Tracks failed authentications. Clones share state.
 #[derive(Clone)]
@@ -24,19 +22,13 @@ struct AuthFailuresInner {
     clock: Clock,
     count: AtomicU64,
     delay_permits: Semaphore,
-    /// The time of the last log line, and the failure count at that time.
-    last_logged: Mutex<Option<(Instant, u64)>>,
+    log: LogLimiter,
 }
 
 impl AuthFailures {
     pub(crate) fn new(clock: Clock) -> Self {
         let delay_permits = Semaphore::new(MAX_DELAYED);
-        Self(Arc::new(AuthFailuresInner {
-            clock,
-            count: AtomicU64::new(0),
-            delay_permits,
-            last_logged: Mutex::default(),
-        }))
+        Self(Arc::new(AuthFailuresInner { clock, count: AtomicU64::new(0), delay_permits, log: LogLimiter::default() }))
     }
 
     /// Returns the total number of failures.
@@ -47,27 +39,14 @@ impl AuthFailures {
 
     /// Records a failure, then waits until the error may be sent to the caller.
     pub(crate) async fn add(&self, reason: &str, from: Option<IpAddr>) {
-        let count = self.0.count.fetch_add(1, Ordering::Relaxed) + 1;
-        if let Some(new_failures) = self.count_to_log(count) {
+        self.0.count.fetch_add(1, Ordering::Relaxed);
+        if let Some(new_failures) = self.0.log.admit(self.0.clock.now(), reason) {
             let from = from.map(|from| from.to_canonical().to_string()).unwrap_or_default();
             tracing::warn!(callers = new_failures, from, reason, "rejected callers that failed to authenticate");
         }
         if let Ok(_permit) = self.0.delay_permits.try_acquire() {
             self.0.clock.sleep(FAILURE_DELAY).await;
         }
-    }
-
-    /// Returns the number of failures since the last log line, if a new line is due.
-    fn count_to_log(&self, count: u64) -> Option<u64> {
-        let now = self.0.clock.now();
-        let mut last_logged = self.0.last_logged.lock();
-        let before = match *last_logged {
-            Some((at, _)) if now.since(at) < LOG_INTERVAL => return None,
-            Some((_, before)) => before,
-            None => 0,
-        };
-        *last_logged = Some((now, count));
-        Some(count - before)
     }
 }
 
@@ -78,16 +57,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn failures_are_counted_delayed_and_logged_at_a_limited_rate() {
+    async fn failures_are_counted_and_delayed() {
         let clock = Clock::real();
         let failures = AuthFailures::new(clock.clone());
         let begin = clock.now();
         failures.add("no token", None).await;
         assert!(clock.now().since(begin) >= FAILURE_DELAY);
-        assert_eq!((failures.count(), failures.count_to_log(2)), (1, None));
-        // Simulate that the log interval has passed.
-        *failures.0.last_logged.lock() = None;
-        assert_eq!(failures.count_to_log(7), Some(7));
+        assert_eq!(failures.count(), 1);
     }
 
     #[tokio::test]

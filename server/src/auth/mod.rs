@@ -21,8 +21,14 @@ use std::str::FromStr as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use jsonwebtoken::{Algorithm, AlgorithmFamily};
+use kubemq_listener::accept::{self, Peer};
+use kubemq_listener::browser::{self, ForeignHost};
+use kubemq_listener::open_files::{FDS_RESERVED_FROM_CLIENTS, FDS_RESERVED_FROM_OPERATORS};
+pub(crate) use kubemq_listener::tls::crypto_provider;
+use kubemq_listener::tls::{NameField, certificate_name};
 use kubemq_node::types::access::{Access, Matching, Policy, PolicyError};
 use kubemq_proto::strings::Rejection;
 use kubemq_runtime::{Clock, Instant, Runtime};
@@ -32,7 +38,8 @@ use crate::admission::ConnectionInfo;
 
 pub use self::ca::{CaError, CertificateAndKey, CertificateAuthority};
 pub use self::certificates::{CertificateError, Certificates};
-pub(crate) use self::certificates::{Port, Tls, TlsMaterial, common_name, crypto_provider};
+pub(crate) use self::certificates::{Port, TlsMaterial};
+use self::certificates::{PortTls, Tls};
 pub use self::failures::AuthFailures;
 #[cfg(test)]
 pub(crate) use self::issue::sign;
@@ -52,8 +59,10 @@ const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 pub struct Options {
     /// Enables TLS on every port.
     pub certificates: Option<Certificates>,
-    /// Whether a client must use the common name of its certificate as its `ClientID`.
+    /// Whether a client must use the name in its certificate as its `ClientID`.
     pub client_id_from_certificate: bool,
+    /// The part of a client certificate that names the client.
+    pub certificate_name: NameField,
     /// Requires a token on every call.
     pub tokens: Option<TokenOptions>,
     /// The authorization policy.
@@ -62,6 +71,8 @@ pub struct Options {
     pub metrics_are_public: bool,
     /// The admins: client names, and group names prefixed with `group:`.
     pub admins: Vec<String>,
+    /// The accepted host names, in addition to addresses and `localhost`.
+    pub hosts: Vec<String>,
 }
 
 /// How tokens are verified.
@@ -137,6 +148,15 @@ pub enum SecurityError {
     Policy(#[from] PolicyError),
 }
 
+/// A request may come from a foreign web page.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BrowserError {
+    #[error(transparent)]
+    Host(#[from] ForeignHost),
+    #[error("browser requests from this origin are not allowed")]
+    Origin,
+}
+
 /// The result of authenticating a caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Authenticated {
@@ -162,6 +182,8 @@ struct SecurityInner {
     failures: AuthFailures,
     metrics_are_public: bool,
     admins: Vec<String>,
+    hosts: Vec<String>,
+    certificate_name: NameField,
 }
 
 struct Verifier {
@@ -184,6 +206,8 @@ impl Security {
             failures: AuthFailures::new(runtime.clock.clone()),
             metrics_are_public: true,
             admins: Vec::new(),
+            hosts: Vec::new(),
+            certificate_name: NameField::default(),
         }))
     }
 
@@ -219,12 +243,55 @@ impl Security {
             failures: AuthFailures::new(runtime.clock.clone()),
             metrics_are_public: options.metrics_are_public,
             admins: options.admins.clone(),
+            hosts: options.hosts.clone(),
+            certificate_name: options.certificate_name,
         })))
     }
 
-    /// Returns the TLS configuration, if TLS is enabled.
-    pub(crate) fn tls(&self) -> Option<&Tls> {
-        self.0.tls.as_ref()
+    /// Returns how a port accepts connections.
+    pub(crate) fn accept_options(&self, port: Port) -> accept::Options {
+        let (name, reserved_fds) = match port {
+            Port::Grpc => ("grpc-connection", FDS_RESERVED_FROM_CLIENTS),
+            Port::Rest => ("rest-connection", FDS_RESERVED_FROM_CLIENTS),
+            Port::Management => ("http-connection", FDS_RESERVED_FROM_OPERATORS),
+        };
+        let tls = self.0.tls.clone().map(|tls| Arc::new(PortTls { tls, port, failures: self.0.failures.clone() }) as _);
+        accept::Options { reserved_fds, tls, ..accept::Options::new(name) }
+    }
+
+    /// Returns what the calls of a new connection know about their client.
+    pub(crate) fn connection_info(&self, peer: &Peer) -> ConnectionInfo {
+        ConnectionInfo {
+            address: Some(peer.address),
+            certificate: peer.certificate.as_ref().and_then(|leaf| certificate_name(leaf, self.0.certificate_name)),
+            is_loopback_port: peer.is_loopback_port,
+            ..ConnectionInfo::default()
+        }
+    }
+
+    /// Returns whether callers need a token or a certificate.
+    pub(crate) fn authenticates(&self) -> bool {
+        self.0.verifier.is_some() || self.0.requires_client_certificate
+    }
+
+    /// Returns the accepted host names, in addition to addresses and `localhost`.
+    pub(crate) fn hosts(&self) -> &[String] {
+        &self.0.hosts
+    }
+
+    /// Checks a request's `Host`. With authentication any is accepted, because a foreign page has no credentials.
+    pub(crate) fn check_host(&self, request: &Parts) -> Result<(), ForeignHost> {
+        if self.authenticates() { Ok(()) } else { browser::check_host(request, &self.0.hosts) }
+    }
+
+    /// Rejects a request that may come from a foreign web page, unless its origin is one of `origins`.
+    pub(crate) fn check_browser(&self, request: &Parts, origins: &[String]) -> Result<(), BrowserError> {
+        let is_loopback_port = request.extensions.get::<ConnectionInfo>().is_some_and(|peer| peer.is_loopback_port);
+        match self.check_host(request) {
+            Err(foreign) if is_loopback_port => Err(foreign.into()),
+            host if browser::accepts_origin(request, origins, host.is_ok()) => Ok(()),
+            _ => Err(BrowserError::Origin),
+        }
     }
 
     /// Returns the authorization policy.
@@ -262,7 +329,8 @@ impl Security {
     /// If credentials are missing or invalid, or the token and the certificate name different clients.
     pub(crate) fn authenticate(&self, headers: &HeaderMap, peer: &ConnectionInfo) -> Result<Authenticated, Rejection> {
         if self.0.requires_client_certificate && peer.certificate.is_none() {
-            return Err(Rejection::AuthenticationFailed("a client certificate is required".to_owned()));
+            let reason = "a client certificate is required, with a name in the field `security.certificateName`";
+            return Err(Rejection::AuthenticationFailed(reason.to_owned()));
         }
         let certificate_client = peer.certificate.clone().filter(|_| self.0.client_id_from_certificate);
         let Some(verifier) = &self.0.verifier else {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::poll_fn;
 use kubemq_connectors::broker::{
-    Broker, IncomingMessage, LocalBroker, Pattern, Policy, PubSubSubscriber, ReplyTo, RpcResponse, Start,
+    Broker, IncomingMessage, LocalBroker, Pattern, Policy, PortSettings, PubSubSubscriber, ReplyTo, RpcResponse, Start,
     StoredConsumer, Subscription, TokenRequirements, Verifier,
 };
 use kubemq_connectors::{Failure, Message};
@@ -23,7 +23,8 @@ use kubemq_runtime::sync::watch;
 
 use super::failure::{classify, classify_stored};
 use super::stored::{QueueConsumer, StoredEvents};
-use crate::auth::{BearerVerifier, SignatureAlgorithm, TokenRules};
+use crate::admission::IngestBudget;
+use crate::auth::{BearerVerifier, Security, SignatureAlgorithm, TokenRules};
 
 /// The local node, its authorization policy and its gRPC address.
 pub struct NodeBroker {
@@ -31,13 +32,20 @@ pub struct NodeBroker {
     access: Access,
     address: SocketAddr,
     raft_status: watch::Receiver<Status>,
+    ports: PortSettings,
 }
 
 impl NodeBroker {
     /// Creates the interface for a node with the given gRPC address and Raft status.
     #[must_use]
     pub fn new(gateway: Gateway, access: Access, address: SocketAddr, raft_status: watch::Receiver<Status>) -> Self {
-        Self { gateway, access, address, raft_status }
+        Self { gateway, access, address, raft_status, ports: PortSettings::default() }
+    }
+
+    /// Makes the ports of bindings share the node's ingest budget and security settings.
+    pub(crate) fn with_ports(self, security: &Security, ingest: IngestBudget) -> Self {
+        let ports = PortSettings { ingest, hosts: security.hosts().to_vec(), authenticates: security.authenticates() };
+        Self { ports, ..self }
     }
 }
 
@@ -61,6 +69,10 @@ impl LocalBroker for NodeBroker {
         let is_local = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified() || ip == self.address.ip();
         port.parse() == Ok(self.address.port())
             && (host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(is_local))
+    }
+
+    fn port_settings(&self) -> PortSettings {
+        self.ports.clone()
     }
 
     fn verifier(&self, tokens: &TokenRequirements) -> Result<Verifier, Failure> {
@@ -196,8 +208,8 @@ impl PubSubSubscription {
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<IncomingMessage, Failure>> {
         let encoded = match self.subscription.poll_next(cx) {
             Poll::Pending => return Poll::Pending,
-            Poll::Ready(Some(encoded)) => encoded,
-            Poll::Ready(None) => return Poll::Ready(Err(Failure::unavailable("the subscription ended"))),
+            Poll::Ready(Ok(encoded)) => encoded,
+            Poll::Ready(Err(error)) => return Poll::Ready(Err(classify(error))),
         };
         let event_arrival = |event: session::DeliveredEvent| IncomingMessage {
             message: to_message(event.message, 0, 0),

@@ -151,7 +151,7 @@ impl StoredConsumer for StoredEvents {
         self.clock.timeout(wait, filling).await.ok();
         let mut deliveries = Vec::with_capacity(frames.len());
         for frame in frames {
-            let event = frame.map_err(|why| classify(why.into()))?.into_event().map_err(Failure::retryable)?;
+            let event = frame.map_err(classify)?.into_event().map_err(Failure::retryable)?;
             self.progress.lock().in_flight.push_back((event.sequence, false));
             let message = to_message(event.message, event.sequence, event.stored_at);
             deliveries.push(Delivery { message, receive_count: 1, ..Delivery::default() });

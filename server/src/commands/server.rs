@@ -9,7 +9,7 @@ use kubemq_runtime::{Runtime, chain};
 use super::settings::Settings;
 use crate::serve::{self, ServerError};
 use crate::telemetry::lines::{LogBuffer, LogWriterThread};
-use crate::{open_files, permissions, telemetry};
+use crate::{permissions, telemetry};
 
 /// The exit code when the node's stored state or disk has failed.
 const EXIT_STATE_FAILED: u8 = 70;
@@ -76,7 +76,7 @@ impl Server {
             }
         };
         telemetry::start(&config.log, lines);
-        open_files::raise_limit();
+        kubemq_listener::open_files::raise_limit();
         permissions::restrict_umask(&config.data);
         let Err(stopped) = serve::run(config, runtime.clone(), lines).await else { return ExitCode::SUCCESS };
         lines.write_line(format_args!("error: {}", chain(&stopped)));

@@ -147,7 +147,10 @@ impl Checked {
             port_is_explicit: port.is_some_and(|setting| setting.origin != Origin::Default),
             options: rest::RestOptions {
                 body_limit: self.size(&keys::REST_BODY),
-                read_timeout: Duration::from_secs(60),
+                read_timeout: Duration::from_secs(match self.number(&keys::REST_READ_TIMEOUT) {
+                    0 => 86_400,
+                    seconds => seconds,
+                }),
                 write_timeout: Duration::from_secs(60),
                 origins: self.origins(),
             },

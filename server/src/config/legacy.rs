@@ -26,7 +26,6 @@ pub(super) static KEYS: &[&str] = &[
 /// Environment variables. They are listed individually because a prefix cannot tell them apart from other programs'
 /// variables.
 pub(super) static ENVIRONMENT: &[&str] = &[
-    "REST_READ_TIMEOUT",
     "REST_WRITE_TIMEOUT",
     "REST_SUB_BUFF_SIZE",
     "CONNECTORS_GRPC_ENABLE",
@@ -82,7 +81,7 @@ mod tests {
 
     #[test]
     fn kubemq_keys_are_recognized_and_others_are_not() {
-        let known = ["broker.diskSyncSeconds", "BROKER.DISKSYNCSECONDS", "rest.readTimeout", "store.cleanstore"];
+        let known = ["broker.diskSyncSeconds", "BROKER.DISKSYNCSECONDS", "rest.subBuffSize", "store.cleanstore"];
         let unknown = ["brokers.port", "broker", "store.cleanStores", "authentication.enabled", "security.cert"];
         assert!(known.iter().all(|path| is_known(path)));
         assert!(!unknown.iter().any(|path| is_known(path)));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kubemq_listener::tls::NameField;
 use kubemq_node::types::access::Matching;
 use kubemq_schema::{file, secret};
 
@@ -33,6 +34,13 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
         policy,
         metrics_are_public: checked.is_on(&keys::METRICS_OPEN),
         admins: checked.list(&keys::API_ADMINS),
+        hosts: checked.list(&keys::API_HOSTS),
+        certificate_name: match checked.text(&keys::CERTIFICATE_NAME).as_str() {
+            "uri" => NameField::Uri,
+            "dns" => NameField::Dns,
+            "email" => NameField::Email,
+            _ => NameField::CommonName,
+        },
     }
 }
 

@@ -1,14 +1,13 @@
-//! Middleware for every gRPC call: [admission](crate::admission) first, then the deadline, and panic recovery so that a
-//! bug does not take down the connection.
+//! Runs every gRPC call: [admission](crate::admission) first, then the limits of its request, the deadline, and panic
+//! recovery so that a bug does not take down the connection.
 
 use std::any::Any;
-use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
+use kubemq_listener::ingest::MAX_UNRESERVED_BYTES;
 use kubemq_node::session::ResponseLimit;
 use kubemq_node::session::subscription::WriteProgress;
 use kubemq_proto::strings::Rejection;
@@ -16,14 +15,15 @@ use kubemq_runtime::Clock;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response};
-use tower::{Layer, Service};
+use tonic::service::Routes;
+use tower::ServiceExt as _;
 
 use super::UnwrittenResponses;
-use super::expiring::Expiring;
-use super::metered::{IngestReservation, Metered};
+use super::incoming::{KeptMemory, MessageReader, Rules, UploadTurns};
 use super::outgoing::{PendingAck, SendingBody};
 use super::subscription::WriteTrackingBody;
-use crate::admission::{Admission, IncomingCall};
+use crate::admission::elements::RepeatedFields;
+use crate::admission::{Admission, IncomingCall, MAX_CONTROL_REQUEST_BYTES};
 
 /// The path prefix of the API. Reflection is outside it and is served in every phase.
 const SERVICE_PATH: &str = "/kubemq.kubemq/";
@@ -32,137 +32,100 @@ const PUBLIC_PATHS: [&str; 2] = ["/kubemq.kubemq/Ping", "/grpc.health.v1.Health/
 /// The client-streaming methods.
 const CLIENT_STREAMING_METHODS: [&str; 4] =
     ["SendEventsStream", "QueuesUpstream", "QueuesDownstream", "StreamQueueMessage"];
+/// The unary methods whose message stays in memory until it is stored.
+const STORING_METHODS: [&str; 3] = ["SendEvent", "SendQueueMessage", "SendQueueMessagesBatch"];
 const STATUS_HEADER: &str = "grpc-status";
-/// `OUT_OF_RANGE`: tonic's status for an oversized message.
+/// `OUT_OF_RANGE`: the status for an oversized message.
 const OUT_OF_RANGE: &[u8] = b"11";
 /// `RESOURCE_EXHAUSTED`: the status that clients expect instead.
 const RESOURCE_EXHAUSTED: HeaderValue = HeaderValue::from_static("8");
 
-/// Wraps the services in [`Calls`].
+/// Runs the calls of one connection.
 #[derive(Clone)]
-pub(crate) struct CallsLayer {
-    pub(crate) admission: Arc<Admission>,
-    /// The max message size in bytes.
-    pub(crate) max_message_bytes: usize,
-}
-
-impl<S> Layer<S> for CallsLayer {
-    type Service = Calls<S>;
-
-    fn layer(&self, inner: S) -> Self::Service {
-        Calls { inner, admission: Arc::clone(&self.admission), max_message_bytes: self.max_message_bytes }
-    }
-}
-
-/// See the module documentation.
-#[derive(Clone)]
-pub(crate) struct Calls<S> {
-    inner: S,
+pub(crate) struct Calls {
     admission: Arc<Admission>,
+    routes: Routes,
     max_message_bytes: usize,
+    turns: UploadTurns,
 }
 
-impl<S> Service<Request<Body>> for Calls<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send + 'static,
-{
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.inner.poll_ready(cx)
+impl Calls {
+    pub(crate) fn new(admission: Arc<Admission>, routes: Routes, max_message_bytes: usize) -> Self {
+        Self { turns: UploadTurns::new(&admission.ingest), admission, routes, max_message_bytes }
     }
 
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        let call = incoming_call(&request);
-        let method = call.method;
-        let admitted = match method {
-            Some(_) => self
-                .admission
-                .admit(&call)
-                .map(|session| (session.caller.deadline, session.caller.credentials_expire_at, Some(session))),
-            None => self.admission.caller(&call).map(|caller| (caller.deadline, caller.credentials_expire_at, None)),
+    /// Runs a call and returns its response.
+    pub(crate) async fn handle(self, request: Request<Body>) -> Response<Body> {
+        self.run(request).await.unwrap_or_else(error_response)
+    }
+
+    async fn run(self, request: Request<Body>) -> Result<Response<Body>, Rejection> {
+        let Self { admission, routes, max_message_bytes, turns } = self;
+        let (mut parts, body) = request.into_parts();
+        let path = parts.uri.path();
+        let method = path.strip_prefix(SERVICE_PATH);
+        let is_public = PUBLIC_PATHS.iter().any(|open| path == *open || open.ends_with('/') && path.starts_with(open));
+        let call = IncomingCall { method, headers: &parts.headers, extensions: &parts.extensions, is_public };
+        let (deadline, expires_at, session) = if method.is_some() {
+            let session = admission.admit(&call).await?;
+            (session.caller.deadline, session.caller.credentials_expire_at, Some(session))
+        } else {
+            let caller = admission.authenticate(&call).await?;
+            (caller.deadline, caller.credentials_expire_at, None)
         };
-        let (deadline, until, session) = match admitted {
-            Ok(admitted) => admitted,
-            Err(rejection) => return self.retry_or_reject(rejection, request),
-        };
-        let is_stream = method.is_some_and(|method| CLIENT_STREAMING_METHODS.contains(&method));
-        let clock = self.admission.runtime.clock.clone();
-        let timer = method.and_then(|method| self.admission.durations.begin(method, &clock));
+        let clock = &admission.runtime.clock;
+        let _call = (admission.calls.enter(), method.and_then(|method| admission.durations.begin(method, clock)));
         let response_limit = session.as_ref().map(|session| session.caller.response_limit.clone()).unwrap_or_default();
+
+        let is_api_stream = method.is_some_and(|method| CLIENT_STREAMING_METHODS.contains(&method));
+        let fields = method.and_then(RepeatedFields::of);
+        let rules = Rules {
+            max_message_bytes: match fields {
+                Some(_) => max_message_bytes,
+                // An unauthenticated caller must not take memory from the budget.
+                None if is_public => max_message_bytes.min(MAX_UNRESERVED_BYTES),
+                None => max_message_bytes.min(MAX_CONTROL_REQUEST_BYTES),
+            },
+            fields: fields.unwrap_or_default(),
+            // The only other service that needs authentication is reflection, which streams.
+            is_stream: is_api_stream || (method.is_none() && !is_public),
+            is_gzip: parts.headers.get("grpc-encoding").is_some_and(|encoding| encoding == "gzip"),
+        };
+        let (memory, keeps_memory) =
+            (KeptMemory::default(), method.is_some_and(|method| STORING_METHODS.contains(&method)));
+        let _kept = keeps_memory.then(|| Arc::clone(&memory));
+        let (reservation, chunk) = (admission.ingest.reservation(), Bytes::new());
+        let reader = MessageReader {
+            body,
+            chunk,
+            rules,
+            reservation,
+            previous: memory,
+            keeps_memory,
+            turns,
+            clock: clock.clone(),
+        };
+        let messages = reader.messages(expires_at);
+        let body = if is_api_stream {
+            parts.extensions.insert(messages.into_extension());
+            Body::empty()
+        } else {
+            messages.into_body()
+        };
         if let Some(session) = session {
-            request.extensions_mut().insert(session);
+            parts.extensions.insert(session);
         }
-        let call_guard = self.admission.enter();
-        let reservation = IngestReservation::default();
-        let (ingest, max_message_bytes) = (self.admission.ingest.clone(), self.max_message_bytes);
-        let meter = |body| Metered::new(body, ingest, clock.clone(), max_message_bytes, is_stream, reservation.clone());
-        let request = request.map(|body| Body::new(meter(body)));
-        let outcome = AssertUnwindSafe(self.inner.call(request)).catch_unwind();
-        Box::pin(async move {
-            let _call = (call_guard, reservation, timer);
-            let outcome = match deadline.expires_at() {
-                None => outcome.await,
-                // Tonic has its own timer, but clients mistake its status for a lost server. This timer was created
-                // first, so it fires first.
-                Some(deadline) => match clock.timeout_at(deadline, outcome).await {
-                    Ok(outcome) => outcome,
-                    Err(_) => return Ok(error_response(Rejection::DeadlineExceeded)),
-                },
-            };
-            Ok(match outcome {
-                Ok(Ok(response)) => {
-                    let response =
-                        track_writes(hold_reservations(with_expected_code(response), (response_limit, clock.clone())));
-                    match until {
-                        None => response,
-                        Some(until) => response.map(|body| Body::new(Expiring::new(body, until, clock))),
-                    }
-                }
-                Ok(Err(never)) => match never {},
-                Err(panic) => {
-                    tracing::error!(panic = panic_message(&*panic), "a call panicked");
-                    error_response(Rejection::Crashed)
-                }
-            })
-        })
-    }
-}
 
-impl<S> Calls<S>
-where
-    Self: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send> + Clone + Send + 'static,
-{
-    /// Responds to a rejected call, or retries it if it can now be admitted.
-    fn retry_or_reject(
-        &mut self,
-        rejection: Rejection,
-        request: Request<Body>,
-    ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-        // Only this instance was polled for readiness, so use it and leave the clone behind.
-        let another = self.clone();
-        let mut this = std::mem::replace(self, another);
-        Box::pin(async move {
-            let admission = Arc::clone(&this.admission);
-            let decision = admission.retry_or_reject(rejection, &incoming_call(&request)).await;
-            match decision {
-                Ok(()) => this.call(request).await,
-                Err(rejection) => Ok(error_response(rejection)),
-            }
-        })
-    }
-}
-
-fn incoming_call(request: &Request<Body>) -> IncomingCall<'_> {
-    let path = request.uri().path();
-    IncomingCall {
-        method: path.strip_prefix(SERVICE_PATH),
-        headers: request.headers(),
-        extensions: request.extensions(),
-        is_public: PUBLIC_PATHS.iter().any(|open| path == *open || open.ends_with('/') && path.starts_with(open)),
+        let outcome = AssertUnwindSafe(routes.oneshot(Request::from_parts(parts, body))).catch_unwind();
+        let outcome = match deadline.expires_at() {
+            None => outcome.await,
+            Some(deadline) => clock.timeout_at(deadline, outcome).await.map_err(|_| Rejection::DeadlineExceeded)?,
+        };
+        let Ok(response) = outcome.map_err(|panic| {
+            tracing::error!(panic = panic_message(&*panic), "a call panicked");
+            Rejection::Crashed
+        })?;
+        Ok(track_writes(hold_reservations(with_expected_code(response), (response_limit, clock.clone()))))
     }
 }
 

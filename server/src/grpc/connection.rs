@@ -21,7 +21,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use kubemq_runtime::Clock;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tonic::transport::server::Connected;
 
 use kubemq_node::session::ObservedSizes;
 use kubemq_node::types::connection::{Connection, Pinger};
@@ -45,13 +44,11 @@ impl Connections {
     }
 }
 
-/// Wraps a connection's byte stream. Its calls find a [`ConnectionInfo`] in their request extensions.
+/// Wraps a connection's byte stream.
 pub(crate) struct MonitoredConnection<T> {
     io: T,
     clock: Clock,
     connection: Connection,
-    seen: ObservedSizes,
-    peer: ConnectionInfo,
     connections: Connections,
     scanner: Scanner,
     received_goaway: bool,
@@ -94,13 +91,10 @@ impl<T> MonitoredConnection<T> {
     pub(crate) fn new(io: T, clock: Clock, connections: Connections) -> Self {
         connections.0.fetch_add(1, Ordering::Relaxed);
         let connection = Connection::over_network(clock.clone());
-        let seen = ObservedSizes::new(connection.clone());
         Self {
             io,
             clock,
             connection,
-            seen,
-            peer: ConnectionInfo::default(),
             connections,
             scanner: Scanner::default(),
             received_goaway: false,
@@ -123,10 +117,13 @@ impl<T> MonitoredConnection<T> {
         self
     }
 
-    /// Sets the connection information that its calls see.
-    pub(crate) fn with_peer(mut self, peer: ConnectionInfo) -> Self {
-        self.peer = peer;
-        self
+    /// Adds this connection to what is known about its client.
+    pub(crate) fn info(&self, peer: ConnectionInfo) -> ConnectionInfo {
+        ConnectionInfo {
+            connection: self.connection.clone(),
+            seen: ObservedSizes::new(self.connection.clone()),
+            ..peer
+        }
     }
 
     /// Returns whether the client is known to be dead.
@@ -199,14 +196,6 @@ impl<T> Drop for MonitoredConnection<T> {
         // it.
         self.mark_lost();
         self.connections.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-impl<T> Connected for MonitoredConnection<T> {
-    type ConnectInfo = ConnectionInfo;
-
-    fn connect_info(&self) -> ConnectionInfo {
-        ConnectionInfo { connection: self.connection.clone(), seen: self.seen.clone(), ..self.peer.clone() }
     }
 }
 
@@ -302,7 +291,7 @@ mod tests {
         let (io, mut client) = tokio::io::duplex(64);
         let clock = Clock::real();
         let mut monitored = MonitoredConnection::new(io, clock.clone(), Connections::default());
-        let connection = monitored.connect_info().connection;
+        let connection = monitored.connection.clone();
         client.write_all(b"ab").await.unwrap();
         drop(client);
         let mut read = [0; 8];
@@ -318,7 +307,7 @@ mod tests {
     async fn connection_closed_with_goaway_is_not_lost() {
         let (io, mut client) = tokio::io::duplex(128);
         let mut monitored = MonitoredConnection::new(io, Clock::real(), Connections::default());
-        let connection = monitored.connect_info().connection;
+        let connection = monitored.connection.clone();
         client.write_all(&frames(&[(GOAWAY, &[0; 8])])).await.unwrap();
         assert_eq!(monitored.read(&mut [0; 128]).await.unwrap(), PREFACE_BYTES + 17);
         drop(client);
@@ -335,7 +324,7 @@ mod tests {
         let (io, _client) = tokio::io::duplex(64);
         let connections = Connections::default();
         let monitored = MonitoredConnection::new(io, Clock::real(), connections.clone());
-        let connection = monitored.connect_info().connection;
+        let connection = monitored.connection.clone();
         assert_eq!(connections.open(), 1);
         drop(monitored);
         assert!(connection.is_lost() && connections.open() == 0);

@@ -8,7 +8,7 @@ use tonic::{Request, Streaming};
 
 use super::outgoing::detect_size_rejection;
 use super::queues::consumer_session;
-use super::{Outgoing, RpcResult, WithMessages};
+use super::{Outgoing, RpcResult, WithMessages, incoming};
 use crate::admission::Admission;
 
 /// The max number of responses buffered for the connection. Each may hold many messages.
@@ -21,7 +21,7 @@ pub(crate) fn open(
     mut request: Request<Streaming<QueuesDownstreamRequest>>,
 ) -> RpcResult<DownstreamResponses> {
     let (session, durations) = (consumer_session(&mut request)?, Arc::clone(&admission.durations.downstream));
-    let requests = detect_size_rejection(request.into_inner(), &session.caller);
+    let requests = detect_size_rejection(incoming::requests(request)?, &session.caller);
     let drive = |responses| async move { downstream::serve(&session, requests, responses, durations).await };
     Ok(WithMessages::respond(Outgoing::start(admission, "downstream", MAX_BUFFERED_RESPONSES, drive)))
 }

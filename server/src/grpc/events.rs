@@ -11,7 +11,7 @@ use kubemq_proto::subscribe::MAX_EVENTS_KEY;
 use tonic::{Request, Response, Streaming};
 
 use super::subscription::Frames;
-use super::{Outgoing, RpcResult, Session, session};
+use super::{Outgoing, RpcResult, Session, incoming, session};
 use crate::admission::Admission;
 
 /// The max number of results buffered for the connection.
@@ -27,7 +27,7 @@ pub(crate) fn open(
     mut request: Request<Streaming<Event>>,
 ) -> RpcResult<Outgoing<EventResult>> {
     let (session, durations) = (session(&mut request)?, Arc::clone(&admission.durations.events));
-    let requests = request.into_inner();
+    let requests = incoming::requests(request)?;
     let drive = |results| async move { events::serve(&session, requests, results, durations).await };
     Ok(Response::new(Outgoing::start(admission, "events", MAX_BUFFERED_RESULTS, drive)))
 }

@@ -9,7 +9,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-use crate::admission::{Admission, Phase};
+use crate::admission::Admission;
 
 /// The service names that can be checked: the empty name for the whole server, and the API.
 const SERVICE_NAMES: [&str; 2] = ["", "kubemq.kubemq"];
@@ -24,8 +24,7 @@ impl Health for HealthService {
         if !SERVICE_NAMES.contains(&request.get_ref().service.as_str()) {
             return Err(Status::not_found("unknown service"));
         }
-        let is_ready = matches!(self.0.phase(), Phase::Serving(gateway) if gateway.replica().is_ready());
-        let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
+        let status = if self.0.is_ready() { ServingStatus::Serving } else { ServingStatus::NotServing };
         Ok(Response::new(HealthCheckResponse { status: status.into() }))
     }
 

@@ -10,11 +10,10 @@ mod connection;
 mod dead_clients;
 pub(crate) mod downstream;
 pub(crate) mod events;
-mod expiring;
 pub mod frames;
 mod health;
+pub(crate) mod incoming;
 mod management;
-mod metered;
 mod outgoing;
 pub(crate) mod queue_stream;
 mod queues;
@@ -38,7 +37,7 @@ use kubemq_proto::strings::Rejection;
 use tonic::{Request, Response, Status, Streaming};
 
 #[cfg(test)]
-pub(crate) use calls::CallsLayer;
+pub(crate) use calls::Calls;
 pub use connection::Connections;
 pub(crate) use events::subscribe_to_events;
 pub(crate) use management::ping;

@@ -17,8 +17,9 @@ use kubemq_runtime::task::Task;
 use kubemq_runtime::{Clock, OnFailure};
 use parking_lot::Mutex;
 use tonic::body::Body;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Code, Response, Status};
 
+use super::incoming::Requests;
 use crate::admission::{Admission, CallGuard};
 
 /// The chunk size for a response whose transfer is tracked.
@@ -42,13 +43,13 @@ impl<T: Send + 'static> Outgoing<T> {
         D: FnOnce(mpsc::Sender<T>) -> F,
     {
         let (sender, responses) = mpsc::channel(capacity);
-        let call_guard = admission.enter();
+        let call_guard = admission.calls.enter();
         let driver = drive(sender);
         let driver = admission.runtime.tasks.spawn(name, OnFailure::Log, async move {
             let _call_guard = call_guard;
             driver.await
         });
-        Self { responses, driver: Some(driver), _call_guard: admission.enter() }
+        Self { responses, driver: Some(driver), _call_guard: admission.calls.enter() }
     }
 }
 
@@ -199,7 +200,7 @@ impl<T> Stream for WithMessages<T> {
 /// Wraps a stream's requests to record when the client aborts the stream because a response was too large. Client
 /// libraries signal that in the reset code.
 pub(crate) fn detect_size_rejection<T>(
-    requests: Streaming<T>,
+    requests: Requests<T>,
     client: &Caller,
 ) -> impl Stream<Item = Result<T, Status>> + Send + Unpin + use<T>
 where
@@ -266,7 +267,7 @@ impl http_body::Body for DeferredAckBody {
 
 fn with_expected_code(status: Status) -> Status {
     match status.code() {
-        // This is tonic's status for an oversized message.
+        // The status for an oversized request. It differs at first, because a client's reset also has the other.
         Code::OutOfRange => Status::resource_exhausted(status.message()),
         _ => status,
     }

@@ -8,7 +8,7 @@ use tonic::{Request, Streaming};
 
 use super::outgoing::detect_size_rejection;
 use super::queues::consumer_session;
-use super::{Outgoing, RpcResult, WithMessages};
+use super::{Outgoing, RpcResult, WithMessages, incoming};
 use crate::admission::Admission;
 
 /// The max number of responses buffered for the connection: one with a message, and some small ones.
@@ -21,7 +21,7 @@ pub(crate) fn open(
     mut request: Request<Streaming<StreamQueueMessagesRequest>>,
 ) -> RpcResult<QueueStreamResponses> {
     let (session, durations) = (consumer_session(&mut request)?, Arc::clone(&admission.durations.queue_stream));
-    let requests = detect_size_rejection(request.into_inner(), &session.caller);
+    let requests = detect_size_rejection(incoming::requests(request)?, &session.caller);
     let drive = |responses| async move { queue_stream::serve(&session, requests, responses, durations).await };
     Ok(WithMessages::respond(Outgoing::start(admission, "queue-stream", MAX_BUFFERED_RESPONSES, drive)))
 }

@@ -55,18 +55,13 @@ impl Stream for Frames {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
         let frame = match &mut this.source {
-            FrameSource::PubSub(subscription) => match subscription.poll_next(cx) {
-                Poll::Ready(Some(frame)) => Poll::Ready(Ok(frame.into())),
-                Poll::Ready(None) | Poll::Pending => Poll::Pending,
-            },
+            FrameSource::PubSub(subscription) => subscription.poll_next(cx),
             // A backlog of stored events could delay shutdown for a long time.
             FrameSource::Stored(_) if this.signal.is_raised() => Poll::Pending,
-            FrameSource::Stored(subscription) => {
-                subscription.poll_next(cx).map_ok(Frame::from).map_err(super::unavailable)
-            }
+            FrameSource::Stored(subscription) => subscription.poll_next(cx),
         };
         if let Poll::Ready(frame) = frame {
-            return Poll::Ready(Some(frame));
+            return Poll::Ready(Some(frame.map(Frame::from).map_err(|error| Rejection::from(error).into())));
         }
         let Some(stop) = &mut self.stop else { return Poll::Ready(None) };
         if stop.as_mut().poll(cx).is_pending() {

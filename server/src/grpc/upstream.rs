@@ -6,7 +6,7 @@ use kubemq_node::kubemq::upstream;
 use kubemq_proto::kubemq::QueuesUpstreamRequest;
 use tonic::{Request, Response, Streaming};
 
-use super::{Outgoing, RpcResult, session};
+use super::{Outgoing, RpcResult, incoming, session};
 use crate::admission::Admission;
 
 /// The max number of responses buffered for the connection.
@@ -19,7 +19,7 @@ pub(crate) fn open(
     mut request: Request<Streaming<QueuesUpstreamRequest>>,
 ) -> RpcResult<UpstreamResponses> {
     let (session, durations) = (session(&mut request)?, Arc::clone(&admission.durations.upstream));
-    let requests = request.into_inner();
+    let requests = incoming::requests(request)?;
     let drive = |responses| async move { upstream::serve(&session, requests, responses, durations).await };
     Ok(Response::new(Outgoing::start(admission, "upstream", MAX_BUFFERED_RESPONSES, drive)))
 }

@@ -1,12 +1,14 @@
 //! The list of limits, in the order in which a message meets them. The manual shows the configurable ones first.
 
 use kubemq_broker::limits as broker;
+use kubemq_listener as listener;
 use kubemq_node::limits as node;
 use kubemq_raft::limits as raft;
 use kubemq_storage::limits as storage;
 
 use super::Limit;
 use super::Quantity::{Bytes, Count, Time};
+use crate::admission::{self, elements};
 use crate::config::keys;
 
 /// See [the parent module](super).
@@ -21,69 +23,153 @@ pub static LIMITS: &[Limit] = &[
     ),
     Limit::configured(
         &keys::REST_BODY,
-        "size of one REST request body or WebSocket frame",
-        "the request fails with status 413, or the WebSocket is closed",
+        "size of one REST request body or WebSocket message",
+        "the request fails with status 413, or the WebSocket is closed with code 1009",
         "none: the sender gets an error",
-        "s15_to_s24_malformed_requests_and_unknown_routes",
+        "oversized_request_gets_a_readable_error_on_every_port",
+    ),
+    Limit::configured(
+        &keys::REST_READ_TIMEOUT,
+        "time to send the body of a REST request, in seconds",
+        "the request fails with status 408",
+        "none: the sender gets an error",
+        "silent_connections_and_half_requests_are_closed_on_every_port",
+    ),
+    Limit::fixed(
+        Bytes(admission::MAX_CONTROL_REQUEST_BYTES as u64),
+        "size of a request that carries no message, such as a receive",
+        "the call fails with RESOURCE_EXHAUSTED or status 413",
+        "none: the sender gets an error",
+        "oversized_request_gets_a_readable_error_on_every_port",
+    ),
+    Limit::fixed(
+        Bytes(crate::admin::BODY_LIMITS.max_bytes as u64),
+        "size of a request body on the management port",
+        "the request fails with status 413",
+        "none: the sender gets an error",
+        "oversized_request_gets_a_readable_error_on_every_port",
+    ),
+    Limit::fixed(
+        Count(elements::MAX_MESSAGES as u64),
+        "messages in one batch",
+        "the call fails with RESOURCE_EXHAUSTED or status 413",
+        "none: the sender gets an error",
+        "batch_of_millions_of_empty_messages_is_rejected",
+    ),
+    Limit::fixed(
+        Count(elements::MAX_ENTRIES as u64),
+        "tags, sequence numbers and JSON fields in one request",
+        "the call fails with RESOURCE_EXHAUSTED or status 413",
+        "none: the sender gets an error",
+        "elements_beyond_the_limits_are_rejected_and_many_reserve_memory",
+    ),
+    Limit::fixed(
+        Time(listener::http::FIRST_LINE_TIMEOUT),
+        "time for a new connection to send its first request line or the HTTP/2 preface",
+        "the connection is closed",
+        "process_open_fds",
+        "silent_connections_and_half_requests_are_closed_on_every_port",
+    ),
+    Limit::fixed(
+        Time(listener::http::HEADER_READ_TIMEOUT),
+        "time to send the headers of an HTTP/1 request, including the idle time before it",
+        "the connection is closed",
+        "process_open_fds",
+        "silent_connections_and_half_requests_are_closed_on_every_port",
+    ),
+    Limit::fixed(
+        Time(crate::grpc::incoming::READ_TIMEOUT),
+        "pause within a gRPC message, or before the message of a unary call",
+        "the call fails with DEADLINE_EXCEEDED",
+        "none: the sender gets an error",
+        "silent_connections_and_half_requests_are_closed_on_every_port",
+    ),
+    Limit::fixed(
+        Time(crate::admin::BODY_LIMITS.timeout),
+        "time to send a request body to the management port",
+        "the request fails with status 408",
+        "none: the sender gets an error",
+        "silent_connections_and_half_requests_are_closed_on_every_port",
+    ),
+    Limit::fixed(
+        Time(admission::STARTUP_WAIT),
+        "time that a call waits for the node to start, unless its deadline is earlier",
+        "the call fails with UNAVAILABLE or status 503",
+        "none: metrics are not served yet",
+        "calls_wait_for_startup_within_their_limits",
+    ),
+    Limit::fixed(
+        Count(admission::MAX_CALLS_AWAITING_STARTUP as u64),
+        "calls that wait for the node to start",
+        "further calls fail with UNAVAILABLE or status 503",
+        "none: metrics are not served yet",
+        "calls_wait_for_startup_within_their_limits",
+    ),
+    Limit::fixed(
+        Count(node::log_limiter::MAX_LOG_LINES as u64),
+        "log lines in ten seconds about denials, and about failed authentications",
+        "further ones are only counted, in the next line",
+        "kubemq_refused_callers_total",
+        "each_event_is_logged_once_per_interval_up_to_a_limit",
     ),
     Limit::configured(
         &keys::INGEST,
-        "memory for large incoming messages",
+        "memory for large incoming requests on all ports; one request at a time may exceed it",
         "the connection is not read until memory is available",
         "kubemq_buffer_used{buffer=\"ingest_bytes\"}",
         "concurrent_large_uploads_stay_within_budget_and_block_no_other_client",
     ),
     Limit::fixed(
-        Bytes(crate::admission::ingest::MAX_UNRESERVED_BYTES as u64),
+        Bytes(listener::ingest::MAX_UNRESERVED_BYTES as u64),
         "largest message that does not count against `limits.ingest`",
         "a larger message waits until it can reserve memory from `limits.ingest`",
         "kubemq_ingest_waiting",
-        "only_large_messages_reserve_memory_before_buffering",
+        "small_requests_never_wait_and_large_ones_count_completely",
     ),
     Limit::fixed(
-        Time(crate::admission::ingest::STALL_TIMEOUT),
-        "time that an upload holding ingest memory may stall while others wait",
+        Time(listener::ingest::STALL_TIMEOUT),
+        "time in which an upload that holds ingest memory must send 256 KiB while others wait",
         "its call is aborted",
         "kubemq_ingest_waiting",
         "stalled_upload_is_aborted_only_when_others_wait",
     ),
     Limit::fixed(
-        Bytes(crate::grpc::server::STREAM_WINDOW_BYTES as u64),
+        Bytes(listener::http::GRPC_STREAM_WINDOW_BYTES as u64),
         "unread bytes of one gRPC stream (flow-control window)",
         "flow control blocks the client",
         "`kubemq_stream_unanswered_requests` shows why a stream is not being read",
         "backpressure_applies_per_stream_and_then_per_connection",
     ),
     Limit::fixed(
-        Bytes(crate::grpc::server::CONNECTION_WINDOW_BYTES as u64),
+        Bytes(listener::http::GRPC_CONNECTION_WINDOW_BYTES as u64),
         "unread bytes of all gRPC streams on one connection",
         "flow control blocks the client",
         "`kubemq_stream_unanswered_requests` shows why streams are not being read",
         "backpressure_applies_per_stream_and_then_per_connection",
     ),
     Limit::fixed(
-        Time(crate::grpc::server::KEEP_ALIVE_INTERVAL),
-        "idle time of a gRPC connection",
+        Time(listener::http::KEEP_ALIVE_INTERVAL),
+        "idle time of a gRPC or other HTTP/2 connection",
         "the server sends a keepalive ping",
         "kubemq_connections",
         "idle_connection_is_pinged",
     ),
     Limit::fixed(
-        Count(crate::open_files::FDS_RESERVED_FROM_CLIENTS),
+        Count(listener::open_files::FDS_RESERVED_FROM_CLIENTS),
         "file descriptors kept free from client connections",
         "new client connections are closed immediately",
         "process_open_fds",
         "long_backlog_and_many_connections_do_not_stop_the_node",
     ),
     Limit::fixed(
-        Count(crate::open_files::FDS_RESERVED_FROM_OPERATORS),
+        Count(listener::open_files::FDS_RESERVED_FROM_OPERATORS),
         "file descriptors kept free from connections to the management port",
         "new management connections are closed immediately",
         "process_open_fds",
         "long_backlog_and_many_connections_do_not_stop_the_node",
     ),
     Limit::fixed(
-        Time(crate::incoming::HANDSHAKE_TIMEOUT),
+        Time(listener::accept::HANDSHAKE_TIMEOUT),
         "duration of a client's TLS handshake",
         "the connection is closed",
         "process_open_fds",
@@ -911,7 +997,7 @@ pub static LIMITS: &[Limit] = &[
         "shutdown_aborts_an_endless_call_and_its_connection",
     ),
     Limit::fixed(
-        Time(crate::grpc::server::CLOSE_TIMEOUT),
+        Time(listener::http::CLOSE_TIMEOUT),
         "time for connections to close after the calls have ended at shutdown",
         "the connections are dropped",
         "none: metrics are no longer served",

@@ -9,6 +9,7 @@ use kubemq_node::session::Gateway;
 use prometheus::TextEncoder;
 use prometheus::proto::{MetricFamily, MetricType};
 
+use super::Viewer;
 use super::families::{family, histogram, metric};
 
 /// A metric's name suffix, help text, type and accessor.
@@ -32,10 +33,10 @@ const BINDING_METRICS: [BindingMetric; 9] = [
     ("ready", "1 while the binding is running", MetricType::GAUGE, |of| u64::from(of.phase == Phase::Running)),
 ];
 
-/// Renders the metrics of all bindings in the Prometheus text format.
-pub(crate) fn render(engine: &Engine, gateway: &Gateway) -> String {
+/// Renders the metrics of the bindings that the viewer may see in the Prometheus text format.
+pub(crate) fn render(engine: &Engine, gateway: &Gateway, viewer: &Viewer) -> String {
     let mut by_name: BTreeMap<&str, Vec<Status>> = BTreeMap::new();
-    for status in engine.status() {
+    for status in engine.status().into_iter().filter(|status| viewer.may_see_binding(engine, &status.name)) {
         by_name.entry(status.family).or_default().push(status);
     }
     let families = by_name.iter().flat_map(|(name, all)| families(name, all, gateway));

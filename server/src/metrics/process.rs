@@ -1,9 +1,9 @@
 //! Process metrics from the kernel, under the names that the standard Prometheus clients use.
 
+use kubemq_listener::open_files;
 use prometheus::proto::MetricFamily;
 
 use super::{counter, gauge};
-use crate::open_files;
 
 /// The tick rate of the kernel's CPU time accounting, which is fixed in its user-space ABI.
 const TICKS_PER_SECOND: u64 = 100;

@@ -6,13 +6,14 @@
 
 use std::sync::Arc;
 
+use kubemq_listener::tls::{ClientAuth, Protocol, server_config};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 
 use super::secret::PeerTls;
 use crate::auth::{TlsMaterial, crypto_provider};
@@ -120,12 +121,8 @@ pub(super) fn peer_tls(texts: &[String]) -> Result<PeerTls, String> {
     let provider = Arc::new(crypto_provider());
     let verifier = Arc::new(NodeCertVerifier { trusted_cas, algorithms: provider.signature_verification_algorithms });
     let unusable = |error: rustls::Error| format!("invalid node certificate: {error}");
-    let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(unusable)?
-        .with_client_cert_verifier(Arc::clone(&verifier) as _)
-        .with_single_cert(chain.clone(), key.clone_key())
-        .map_err(unusable)?;
+    let server = server_config(chain.clone(), key.clone_key(), ClientAuth::Custom(verifier.clone()), Protocol::Peer)
+        .map_err(|error| format!("invalid node certificate: {error}"))?;
     let client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(unusable)?
@@ -134,5 +131,5 @@ pub(super) fn peer_tls(texts: &[String]) -> Result<PeerTls, String> {
         .with_client_auth_cert(chain, key)
         .map_err(unusable)?;
     let method = "certificates from the cluster's CA";
-    Ok(PeerTls { acceptor: Arc::new(server).into(), connector: Arc::new(client).into(), method })
+    Ok(PeerTls { server, connector: Arc::new(client).into(), method })
 }

@@ -1,16 +1,15 @@
 //! The server side of the peer transport: connections that other nodes open.
-#![expect(clippy::disallowed_types, reason = "this module is the transport between nodes")]
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use kubemq_listener::accept;
+use kubemq_listener::open_files::FDS_RESERVED_FROM_PEERS;
 use kubemq_node::node::Endpoint;
 use kubemq_raft::PeerError;
 use kubemq_raft::network::{Frame, StreamKind};
-use kubemq_runtime::{OnFailure, Runtime};
+use kubemq_runtime::Runtime;
 use tokio::io::{AsyncWriteExt as _, BufReader, BufWriter, ReadHalf, WriteHalf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::net::TcpListener;
 
 use super::members::Members;
 use super::secret::{PeerStream, Secret};
@@ -21,8 +20,6 @@ use crate::auth::AuthFailures;
 
 /// The max number of concurrent peer connections. Further ones wait.
 const MAX_CONNECTIONS: usize = 1024;
-/// The backoff after a failed accept.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Serves the other nodes of the cluster for as long as this future is polled.
 pub async fn serve(
@@ -33,14 +30,9 @@ pub async fn serve(
     members: Members,
     runtime: Runtime,
 ) {
-    let (inner, authenticator) = (runtime.clone(), PeerAuthenticator::new(secret, &runtime));
-    let serve = move |connection| {
-        let (cluster, authenticator, node, runtime) =
-            (Arc::clone(&cluster), authenticator.clone(), node.clone(), inner.clone());
-        let members = members.clone();
-        async move { serve_one(connection, &cluster, &authenticator, node, members, &runtime).await }
-    };
-    accept(&listener, serve, &runtime).await;
+    let inner = runtime.clone();
+    let serve = move |connection| async move { serve_one(connection, &cluster, node, members, &inner).await };
+    accept(&listener, &secret, serve, &runtime).await;
 }
 
 /// Responds to handshakes before the node has started, for as long as this future is polled. Peers wait until a startup
@@ -55,82 +47,52 @@ pub async fn serve_during_startup(
     let mut startup_response = sockets.startup_response();
     // The sender lives as long as the sockets.
     startup_response.wait_for(Option::is_some).await.ok();
-    let authenticator = PeerAuthenticator::new(secret.clone(), runtime);
-    let serve = |connection| {
+    let (cluster, clock) = (Arc::clone(cluster), runtime.clock.clone());
+    let serve = move |connection| {
         let mut own = startup_response.borrow().clone().unwrap_or_default();
         own.refused = format!("the node has not joined yet: {}", own.health_problem);
-        let (cluster, authenticator, clock) = (Arc::clone(cluster), authenticator.clone(), runtime.clock.clone());
         async move {
-            let handshake_result =
-                clock.timeout(HANDSHAKE_TIMEOUT, handshake(connection, &cluster, own, &authenticator)).await;
+            let handshake_result = clock.timeout(HANDSHAKE_TIMEOUT, handshake(connection, &cluster, own)).await;
             handshake_result.map_err(|_| std::io::ErrorKind::TimedOut)?.map(drop)
         }
     };
-    accept(listener, serve, runtime).await;
+    accept(listener, secret, serve, runtime).await;
 }
 
-/// Authenticates peers and records failures.
-#[derive(Clone)]
-struct PeerAuthenticator {
-    secret: Secret,
-    failures: AuthFailures,
-}
-
-impl PeerAuthenticator {
-    fn new(secret: Secret, runtime: &Runtime) -> Self {
-        Self { secret, failures: AuthFailures::new(runtime.clock.clone()) }
-    }
-
-    async fn accept(&self, connection: TcpStream) -> std::io::Result<PeerStream> {
-        let from = connection.peer_addr().ok().map(|address| address.ip());
-        let accepted = self.secret.accept(connection).await;
-        if let Err(error) = &accepted
-            && error.kind() == std::io::ErrorKind::InvalidData
-        {
-            self.failures.add(&error.to_string(), from).await;
-        }
-        accepted
-    }
-}
-
-/// Accepts connections and serves each in its own task.
-async fn accept<F>(listener: &TcpListener, serve: impl Fn(TcpStream) -> F, runtime: &Runtime)
-where
+/// Accepts connections from nodes that authenticate with the secret, and serves each in its own task.
+async fn accept<F>(
+    listener: &TcpListener,
+    secret: &Secret,
+    serve: impl FnOnce(PeerStream) -> F + Clone + Send + 'static,
+    runtime: &Runtime,
+) where
     F: Future<Output = std::io::Result<()>> + Send + 'static,
 {
-    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    // The semaphore is never closed.
-    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
-        let connection = match listener.accept().await {
-            Ok((connection, _)) => connection,
-            Err(error) => {
-                tracing::debug!(%error, "could not accept a peer connection");
-                runtime.clock.sleep(ACCEPT_BACKOFF).await;
-                continue;
-            }
-        };
-        let serving = serve(connection);
-        let serving = async move {
-            if let Err(error) = serving.await {
-                tracing::debug!(%error, "a peer connection failed");
-            }
-            drop(permit);
-        };
-        runtime.tasks.spawn("peer", OnFailure::Log, serving);
-    }
+    let options = accept::Options {
+        name: "peer",
+        reserved_fds: FDS_RESERVED_FROM_PEERS,
+        max_connections: MAX_CONNECTIONS,
+        tls: secret.port_tls(AuthFailures::new(runtime.clock.clone())),
+        handshake_timeout: HANDSHAKE_TIMEOUT,
+    };
+    let serve = move |connection, _| async move {
+        if let Err(error) = serve(connection).await {
+            tracing::debug!(%error, "a peer connection failed");
+        }
+    };
+    accept::accept(listener, &options, runtime, serve).await;
 }
 
 async fn serve_one(
-    connection: TcpStream,
+    connection: PeerStream,
     cluster: &str,
-    authenticator: &PeerAuthenticator,
     node: Endpoint,
     members: Members,
     runtime: &Runtime,
 ) -> std::io::Result<()> {
     let handshake_result = runtime
         .clock
-        .timeout(HANDSHAKE_TIMEOUT, handshake(connection, cluster, members.handshake_response(&node), authenticator))
+        .timeout(HANDSHAKE_TIMEOUT, handshake(connection, cluster, members.handshake_response(&node)))
         .await;
     let Some((hello, reader, mut writer)) = handshake_result.map_err(|_| std::io::ErrorKind::TimedOut)?? else {
         return Ok(());
@@ -166,13 +128,12 @@ type AcceptedPeer = (HandshakeRequest, BufReader<ReadHalf<PeerStream>>, BufWrite
 
 /// Does the handshake. Returns `None` if the peer was rejected.
 async fn handshake(
-    connection: TcpStream,
+    connection: PeerStream,
     cluster: &str,
     mut own: HandshakeResponse,
-    authenticator: &PeerAuthenticator,
 ) -> std::io::Result<Option<AcceptedPeer>> {
-    configure_socket(&connection)?;
-    let (reader, writer) = tokio::io::split(authenticator.accept(connection).await?);
+    configure_socket(connection.socket())?;
+    let (reader, writer) = tokio::io::split(connection);
     let (mut reader, mut writer) =
         (BufReader::with_capacity(IO_BUFFER_BYTES, reader), BufWriter::with_capacity(IO_BUFFER_BYTES, writer));
     let hello: HandshakeRequest = wire::read_handshake(&mut reader).await?;

@@ -27,7 +27,7 @@ pub use self::listener::{serve, serve_during_startup};
 pub use self::secret::{PeerAuth, Secret};
 pub use self::sockets::Sockets;
 
-/// The timeout from a connection's first byte to the end of the handshake.
+/// The timeout for a connection's handshake. The accepting side allows as much again for TLS.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a peer's machine may acknowledge nothing before its connections are closed.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);

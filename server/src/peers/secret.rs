@@ -10,24 +10,27 @@
 
 use std::fmt;
 use std::io;
+use std::net::IpAddr;
 use std::num::NonZeroU32;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
+use futures_util::future::BoxFuture;
+pub(super) use kubemq_listener::Stream as PeerStream;
+use kubemq_listener::accept;
+use kubemq_listener::tls::{ClientAuth, Protocol, server_config};
 use kubemq_runtime::Runtime;
 use parking_lot::RwLock;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ED25519};
 use ring::pbkdf2;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
-use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use tokio_rustls::TlsConnector;
 
 use super::certificates;
-use crate::auth::{Certificates, FILE_POLL_INTERVAL, Reload, Source, WatchedSources, crypto_provider, read};
+use crate::auth::{
+    AuthFailures, Certificates, FILE_POLL_INTERVAL, Reload, Source, WatchedSources, crypto_provider, read,
+};
 
 /// The min length of a secret. Anyone who can reach the port can test guesses against a node's certificate, at the cost
 /// of [`PBKDF2_ITERATIONS`] iterations each.
@@ -65,7 +68,7 @@ pub struct Secret(Option<Arc<RwLock<PeerTls>>>);
 /// A node's TLS configuration for both directions.
 #[derive(Clone)]
 pub(super) struct PeerTls {
-    pub(super) acceptor: TlsAcceptor,
+    pub(super) server: Arc<ServerConfig>,
     pub(super) connector: TlsConnector,
     /// The authentication method, for error messages.
     pub(super) method: &'static str,
@@ -184,14 +187,29 @@ impl Secret {
         Ok(PeerStream::Tls(Box::new(connected.map_err(|error| keys.explain(error))?.into())))
     }
 
-    pub(super) async fn accept(&self, connection: TcpStream) -> io::Result<PeerStream> {
-        let Some(keys) = self.keys() else { return Ok(PeerStream::Plain(connection)) };
-        let accepted = keys.acceptor.accept(connection).await;
-        Ok(PeerStream::Tls(Box::new(accepted.map_err(|error| keys.explain(error))?.into())))
+    /// Returns the TLS configuration for the peer port, which reports to `failures`.
+    pub(super) fn port_tls(&self, failures: AuthFailures) -> Option<Arc<dyn accept::Tls>> {
+        self.0.clone().map(|keys| Arc::new(PeerPortTls { keys, failures }) as _)
     }
 
     fn keys(&self) -> Option<PeerTls> {
         self.0.as_ref().map(|keys| keys.read().clone())
+    }
+}
+
+struct PeerPortTls {
+    keys: Arc<RwLock<PeerTls>>,
+    failures: AuthFailures,
+}
+
+impl accept::Tls for PeerPortTls {
+    fn config(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.keys.read().server)
+    }
+
+    fn reject(&self, error: io::Error, from: IpAddr) -> BoxFuture<'_, ()> {
+        let reason = self.keys.read().explain(error).to_string();
+        Box::pin(async move { self.failures.add(&reason, Some(from)).await })
     }
 }
 
@@ -230,56 +248,13 @@ fn keys(text: &str, secondary: &[String], cluster: &str) -> Result<PeerTls, Box<
     let roots = Arc::new(roots);
     let private = || PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
 
-    let provider = Arc::new(crypto_provider());
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider)).build()?;
-    let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(chain.clone(), private())?;
-    let client = ClientConfig::builder_with_provider(provider)
+    let server = server_config(chain.clone(), private(), ClientAuth::Required(Arc::clone(&roots)), Protocol::Peer)?;
+    let client = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, private())?;
     let method = "the cluster secret";
-    Ok(PeerTls { acceptor: Arc::new(server).into(), connector: Arc::new(client).into(), method })
-}
-
-/// A connection between two nodes.
-pub(super) enum PeerStream {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-}
-
-impl AsyncRead for PeerStream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(connection) => Pin::new(connection).poll_read(cx, buf),
-            Self::Tls(connection) => Pin::new(connection).poll_read(cx, buf),
-        }
-    }
-}
-
-impl AsyncWrite for PeerStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Plain(connection) => Pin::new(connection).poll_write(cx, buf),
-            Self::Tls(connection) => Pin::new(connection).poll_write(cx, buf),
-        }
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(connection) => Pin::new(connection).poll_flush(cx),
-            Self::Tls(connection) => Pin::new(connection).poll_flush(cx),
-        }
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(connection) => Pin::new(connection).poll_shutdown(cx),
-            Self::Tls(connection) => Pin::new(connection).poll_shutdown(cx),
-        }
-    }
+    Ok(PeerTls { server, connector: Arc::new(client).into(), method })
 }
 
 #[cfg(test)]
@@ -303,7 +278,11 @@ mod tests {
             connection.shutdown().await
         };
         let receiving = async {
-            let mut connection = to.accept(listener.accept().await?.0).await?;
+            let (socket, _) = listener.accept().await?;
+            let mut connection = match to.keys() {
+                Some(keys) => accept::handshake(socket, keys.server).await?,
+                None => PeerStream::Plain(socket),
+            };
             let mut received = Vec::new();
             connection.read_to_end(&mut received).await?;
             io::Result::Ok(received)

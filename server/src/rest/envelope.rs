@@ -11,6 +11,7 @@ use kubemq_proto::strings::Rejection;
 use serde::Serialize;
 
 use super::settling::SettlingBody;
+use crate::admission::elements::TooManyElements;
 use crate::grpc::UnwrittenResponses;
 
 /// The result of a handler.
@@ -25,6 +26,8 @@ pub(super) enum RestError {
     Other(String),
     /// The request exceeds the size limit.
     TooLarge,
+    /// The request has too many messages or tags.
+    TooManyElements(TooManyElements),
     /// Reading the request timed out.
     TimedOut,
 }
@@ -35,6 +38,7 @@ impl fmt::Display for RestError {
             Self::Rejected(rejection) => rejection.fmt(f),
             Self::Other(text) => f.write_str(text),
             Self::TooLarge => f.write_str("the request is too large"),
+            Self::TooManyElements(error) => error.fmt(f),
             Self::TimedOut => f.write_str("timed out reading the request"),
         }
     }
@@ -138,6 +142,7 @@ impl IntoResponse for RestError {
             Self::Rejected(rejection) => error_response(StatusCode::BAD_REQUEST, &rejection.to_string()),
             Self::Other(text) => error_response(StatusCode::BAD_REQUEST, &text),
             Self::TooLarge => http_error(StatusCode::PAYLOAD_TOO_LARGE, "Request Entity Too Large"),
+            Self::TooManyElements(error) => error_response(StatusCode::PAYLOAD_TOO_LARGE, &error.to_string()),
             Self::TimedOut => http_error(StatusCode::REQUEST_TIMEOUT, "Request Timeout"),
         }
     }

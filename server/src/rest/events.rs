@@ -1,6 +1,5 @@
 //! Events: publishing, by single request or on a WebSocket, and subscribing.
 
-use axum::extract::ws::close_code;
 use axum::extract::{OriginalUri, State};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
@@ -12,8 +11,9 @@ use kubemq_proto::kubemq::{Event, EventReceive, Result as EventResult};
 use super::Rest;
 use super::envelope::{RestError, RestResult, ok};
 use super::middleware::Admitted;
-use super::request::{Json, Query, parse};
-use super::socket::{Disconnected, Socket, Upgrade};
+use super::request::{JsonToStore, Query};
+use super::socket::{CloseCode, Disconnected, Socket};
+use super::upgrade::Upgrade;
 use crate::grpc::subscribe_to_events;
 
 /// The max number of events on one WebSocket that are waiting for their result.
@@ -21,7 +21,7 @@ const MAX_IN_FLIGHT: usize = 256;
 /// The error for a frame that is not a valid event.
 const INVALID_EVENT_ERROR: &str = "Error 202: marshal object error";
 
-pub(super) async fn send(Admitted(session): Admitted, Json(event): Json<Event>) -> RestResult {
+pub(super) async fn send(Admitted(session): Admitted, JsonToStore(event, _memory): JsonToStore<Event>) -> RestResult {
     Ok(ok(publish(&session, event).await?))
 }
 
@@ -33,18 +33,21 @@ async fn publish(session: &Session, event: Event) -> Result<EventResult, RestErr
 }
 
 pub(super) async fn open(Admitted(session): Admitted, upgrade: Upgrade) -> RestResult {
-    Ok(upgrade.accept(move |socket| async move {
-        tokio::select! {
+    Ok(upgrade.accept(move |mut socket| async move {
+        let code = tokio::select! {
             biased;
-            () = publish_all(socket, &session) => {}
             // The outcome of events in flight is unknown, so the client sends them again.
-            () = session.caller.stop.raised() => {}
+            () = session.caller.stop.raised() => Ok(CloseCode::Away),
+            published = publish_all(&mut socket, &session) => published.map(|()| CloseCode::Normal),
+        };
+        if let Ok(code) = code {
+            socket.close(code).await;
         }
     }))
 }
 
-/// Responds to each event with its result, in order.
-async fn publish_all(mut socket: Socket, session: &Session) {
+/// Responds to each event with its result, in order, until the client closes.
+async fn publish_all(socket: &mut Socket, session: &Session) -> Result<(), Disconnected> {
     let mut in_flight = FuturesOrdered::new();
     let mut is_open = true;
     while is_open || !in_flight.is_empty() {
@@ -52,25 +55,23 @@ async fn publish_all(mut socket: Socket, session: &Session) {
             biased;
             Some(result) = in_flight.next() => result,
             event = socket.next(), if is_open && in_flight.len() < MAX_IN_FLIGHT => {
-                match event {
-                    Ok(Some(text)) => in_flight.push_back(async move {
-                        match parse(text.as_bytes()) {
-                            Ok(event) => publish(session, event).await.map_err(|failure| failure.to_string()),
+                match event? {
+                    Some(text) => in_flight.push_back(async move {
+                        match text.parse() {
+                            Ok((event, _memory)) => publish(session, event).await.map_err(|error| error.to_string()),
+                            Err(RestError::TooManyElements(error)) => Err(error.to_string()),
                             Err(_) => Err(INVALID_EVENT_ERROR.to_owned()),
                         }
                     }),
-                    Ok(None) => is_open = false,
-                    Err(Disconnected) => return,
+                    None => is_open = false,
                 }
                 continue;
             }
         };
         let result = result.unwrap_or_else(|error| EventResult { error, ..EventResult::default() });
-        if socket.send(&result).await.is_err() {
-            return;
-        }
+        socket.send(&result).await?;
     }
-    socket.close(close_code::NORMAL).await;
+    Ok(())
 }
 
 pub(super) async fn subscribe(

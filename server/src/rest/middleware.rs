@@ -1,5 +1,4 @@
-//! Middleware for every REST call: [admission](crate::admission), and reserving memory for a large request before it is
-//! read.
+//! Middleware for every REST call: the checks for browsers, and [admission](crate::admission).
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -7,7 +6,7 @@ use std::task::{Context, Poll};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{FromRequestParts, Request, State};
 use axum::http::request::Parts;
-use axum::http::{Method, StatusCode, header};
+use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use kubemq_node::session::Session;
@@ -15,8 +14,9 @@ use kubemq_proto::strings::Rejection;
 use kubemq_runtime::Instant;
 
 use super::envelope::{self, RestError};
-use super::{Rest, envelope::ok};
+use super::{Rest, envelope::ok, upgrade};
 use crate::admission::{CallGuard, IncomingCall};
+use crate::auth::BrowserError;
 use crate::grpc::ping as pinged;
 
 /// When the caller's credentials expire.
@@ -47,21 +47,22 @@ pub(super) async fn handle(State(rest): State<Rest>, request: Request, next: Nex
 }
 
 /// Admits a call and counts it as in progress until its response is written.
-async fn admit(rest: &Rest, mut request: Request, next: Next) -> Response {
-    let path = request.uri().path();
-    let method = rest.methods.get(path).copied().unwrap_or(path);
-    let (headers, extensions) = (request.headers(), request.extensions());
+async fn admit(rest: &Rest, request: Request, next: Next) -> Response {
+    let (mut parts, body) = request.into_parts();
+    if let Err(error) = rest.admission.security.check_browser(&parts, &rest.options.origins.allowed) {
+        let text = match error {
+            BrowserError::Origin => format!("{error}: rest.cors.allowOrigins lists the allowed origins"),
+            BrowserError::Host(_) => error.to_string(),
+        };
+        return envelope::error_response(StatusCode::FORBIDDEN, &text);
+    }
+    upgrade::move_token_to_header(&mut parts);
+    let path = parts.uri.path();
+    let method = Some(rest.methods.get(path).copied().unwrap_or(path));
     // A CORS preflight carries no credentials. It goes no further than the CORS layer.
-    let is_public = request.method() == Method::OPTIONS;
-    let call = IncomingCall { method: Some(method), headers, extensions, is_public };
-    let admitted = match rest.admission.admit(&call) {
-        Err(rejection) => match Box::pin(rest.admission.retry_or_reject(rejection, &call)).await {
-            Ok(()) => rest.admission.admit(&call),
-            Err(rejection) => Err(rejection),
-        },
-        admitted => admitted,
-    };
-    let session = match admitted {
+    let is_public = parts.method == Method::OPTIONS;
+    let call = IncomingCall { method, headers: &parts.headers, extensions: &parts.extensions, is_public };
+    let session = match rest.admission.admit(&call).await {
         Ok(session) => session,
         Err(Rejection::NoToken) => {
             return envelope::error_response(StatusCode::UNAUTHORIZED, &Rejection::TokenHeader.to_string());
@@ -75,22 +76,10 @@ async fn admit(rest: &Rest, mut request: Request, next: Next) -> Response {
         }
         Err(rejection) => return axum::response::IntoResponse::into_response(RestError::from(rejection)),
     };
-    // Browsers send a preflight only for some requests, and never for a WebSocket.
-    if !rest.options.origins.admit(request.headers()) {
-        let text =
-            "browser requests from this origin are not allowed: rest.cors.allowOrigins lists the allowed origins";
-        return envelope::error_response(StatusCode::FORBIDDEN, text);
-    }
-    request.extensions_mut().insert(ExpiresAt(session.caller.credentials_expire_at));
-    request.extensions_mut().insert(session);
-    let call_guard = rest.admission.enter();
-    let length = request.headers().get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-    // A body of unknown length reserves the max size. A request without a body reserves nothing.
-    let is_unchunked = !request.headers().contains_key(header::TRANSFER_ENCODING);
-    let length = length.unwrap_or(if is_unchunked { 0 } else { rest.options.body_limit });
-    let reservation = rest.admission.reserve(length.min(rest.options.body_limit)).await;
-    let response = next.run(request).await;
-    drop(reservation);
+    parts.extensions.insert(ExpiresAt(session.caller.credentials_expire_at));
+    parts.extensions.insert(session);
+    let call_guard = rest.admission.calls.enter();
+    let response = next.run(Request::from_parts(parts, body)).await;
     response.map(|body| Body::new(GuardedBody { body, _call_guard: call_guard }))
 }
 

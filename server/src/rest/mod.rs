@@ -8,12 +8,15 @@
 
 mod envelope;
 mod events;
+mod flushes;
+mod fragments;
 mod middleware;
 pub(crate) mod queues;
 mod request;
 mod requests;
 mod settling;
 mod socket;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,12 +27,15 @@ use axum::http::header::HeaderName;
 use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode, Version};
 use axum::middleware::from_fn_with_state;
 use axum::routing::{MethodRouter, get, post};
+use kubemq_listener::http::{self, CLOSE_TIMEOUT, Handler, Open, Server};
+use tokio::net::TcpListener;
 use tower_http::catch_panic::CatchPanicLayer;
 use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{DefaultPredicate, Predicate as _};
 
+use self::flushes::{FlushCounter, FlushCountingIo};
 use crate::admission::Admission;
-use crate::auth::Origins;
+use crate::auth::{Origins, Port};
 
 /// The REST interface's settings.
 #[derive(Clone, Debug)]
@@ -75,6 +81,28 @@ pub(crate) fn endpoints() -> [(&'static str, &'static str, MethodRouter<Rest>); 
         ("/queue/ack_all", "AckAllQueueMessages", post(queues::ack_all)),
         ("/queue/stream", "StreamQueueMessage", get(queues::open)),
     ]
+}
+
+/// Serves the API until the node's last calls have ended and its WebSockets have closed.
+pub(crate) async fn serve(listener: TcpListener, admission: Arc<Admission>, options: RestOptions) {
+    let (router, security) = (routes(Arc::clone(&admission), options), admission.security.clone());
+    let options = security.accept_options(Port::Rest);
+    let open: Open = Arc::new(move |io, peer| {
+        let (router, info, flushes) = (router.clone(), security.connection_info(&peer), FlushCounter::default());
+        let io = FlushCountingIo { io, flushes: flushes.clone() };
+        let handler: Handler = Box::new(move |mut request: http::Request| {
+            request.extensions_mut().insert(flushes.clone());
+            request.extensions_mut().insert(info.clone());
+            http::route(&router, request)
+        });
+        (Box::new(io), handler)
+    });
+    let (server, runtime) = (Server { listener, options, is_grpc: false, open }, &admission.runtime);
+    let web_sockets = async {
+        admission.final_stop.raised().await;
+        runtime.clock.timeout(CLOSE_TIMEOUT, admission.web_sockets.idle()).await.ok();
+    };
+    tokio::join!(server.serve(runtime.clone(), admission.final_stop.raised()), web_sockets);
 }
 
 /// Builds the router.

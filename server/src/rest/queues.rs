@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::extract::{OriginalUri, State};
 use kubemq_node::kubemq::queue_stream;
+use kubemq_node::session::stream::Ended;
 use kubemq_proto::kubemq::{
     AckAllQueueMessagesRequest, QueueMessage, QueueMessagesBatchRequest, QueuesInfoRequest,
     ReceiveQueueMessagesRequest, StreamQueueMessagesRequest, StreamQueueMessagesResponse,
@@ -15,22 +16,26 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::Rest;
 use super::envelope::{RestResult, ok, ok_settling, ok_with_reservation};
+use super::flushes::FlushCounter;
 use super::middleware::Admitted;
-use super::request::{Json, Query, parse};
+use super::request::{Json, JsonToStore, Query};
 use super::settling::SettlingBody;
-use super::socket::{Disconnected, Socket, Upgrade};
-use crate::http::FlushCounter;
+use super::socket::{CloseCode, Disconnected, Socket};
+use super::upgrade::Upgrade;
 
 /// The max number of responses buffered for the connection: one with a message, and some small ones.
 pub(crate) const MAX_BUFFERED_RESPONSES: usize = 4;
 
-pub(super) async fn send(Admitted(session): Admitted, Json(message): Json<QueueMessage>) -> RestResult {
+pub(super) async fn send(
+    Admitted(session): Admitted,
+    JsonToStore(message, _memory): JsonToStore<QueueMessage>,
+) -> RestResult {
     Ok(ok(session.kubemq().send(message).await?))
 }
 
 pub(super) async fn send_batch(
     Admitted(session): Admitted,
-    Json(batch): Json<QueueMessagesBatchRequest>,
+    JsonToStore(batch, _memory): JsonToStore<QueueMessagesBatchRequest>,
 ) -> RestResult {
     let response = session.kubemq().send_batch(batch).await?.map_err(|rejection| match rejection {
         // KubeMQ's REST interface has its own text for this.
@@ -78,12 +83,16 @@ pub(super) async fn info(
 
 pub(super) async fn open(State(rest): State<Rest>, Admitted(session): Admitted, upgrade: Upgrade) -> RestResult {
     let durations = Arc::clone(&rest.admission.durations.queue_stream);
-    Ok(upgrade.accept(move |socket| async move {
+    Ok(upgrade.accept(move |mut socket| async move {
         let (requests, received) = mpsc::channel(1);
         let (responses, to_send) = mpsc::channel(MAX_BUFFERED_RESPONSES);
         let serving = queue_stream::serve(&session, ReceiverStream::new(received), responses, durations);
         // The driver ends when the requests end, and the exchange ends when the driver does.
-        tokio::join!(serving, exchange(socket, requests, to_send)).0.ok();
+        match tokio::join!(serving, exchange(&mut socket, requests, to_send)) {
+            (Err(Disconnected), _) | (_, Err(Disconnected)) => {}
+            (Ok(Ended::Stopped), Ok(())) => socket.close(CloseCode::Away).await,
+            (Ok(_), Ok(())) => socket.close_gracefully().await,
+        }
     }))
 }
 
@@ -91,13 +100,17 @@ type Requests = mpsc::Sender<Result<StreamQueueMessagesRequest, Disconnected>>;
 type SocketResponses<T> = mpsc::Receiver<(StreamQueueMessagesResponse, T)>;
 
 /// Relays requests and responses between the client and the stream's driver.
-async fn exchange<T>(mut socket: Socket, requests: Requests, mut responses: SocketResponses<T>) {
+async fn exchange<T>(
+    socket: &mut Socket,
+    requests: Requests,
+    mut responses: SocketResponses<T>,
+) -> Result<(), Disconnected> {
     let mut slot = None;
     loop {
         tokio::select! {
             biased;
             response = responses.recv() => match response {
-                Some((response, _reservation)) => if socket.send(&response).await.is_err() { return },
+                Some((response, _reservation)) => socket.send(&response).await?,
                 None => break,
             },
             // Backpressure: read only when the driver has capacity.
@@ -107,13 +120,11 @@ async fn exchange<T>(mut socket: Socket, requests: Requests, mut responses: Sock
             },
             frame = socket.next(), if slot.is_some() => {
                 let request = match frame {
-                    Ok(Some(text)) => match parse(text.as_bytes()) {
-                        Ok(request) => Ok(request),
+                    Ok(Some(text)) => match text.parse() {
+                        Ok((request, _)) => Ok(request),
                         Err(failure) => {
                             let response = StreamQueueMessagesResponse { is_error: true, error: failure.to_string(), ..Default::default() };
-                            if socket.send(&response).await.is_err() {
-                                return;
-                            }
+                            socket.send(&response).await?;
                             continue;
                         }
                     },
@@ -130,9 +141,7 @@ async fn exchange<T>(mut socket: Socket, requests: Requests, mut responses: Sock
     drop(requests);
     // Responses are useless to a client that is leaving, but the driver blocks until they are taken.
     while let Some((response, _reservation)) = responses.recv().await {
-        if socket.send(&response).await.is_err() {
-            return;
-        }
+        socket.send(&response).await?;
     }
-    socket.close_gracefully().await;
+    Ok(())
 }

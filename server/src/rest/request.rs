@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use axum::body::to_bytes;
 use axum::extract::{FromRequest, Request};
 use axum::http::header;
-use bytes::Bytes;
-use http_body_util::LengthLimitError;
+use kubemq_listener::body::{self, BodyError, BodyLimits};
+use kubemq_listener::ingest::Reservation;
 use kubemq_proto::kubemq::Subscribe;
 use kubemq_proto::kubemq::subscribe::{EventsStoreType, SubscribeType};
 use kubemq_proto::strings::Rejection;
@@ -15,23 +14,47 @@ use serde_json::error::Category;
 
 use super::Rest;
 use super::envelope::RestError;
+use crate::admission::MAX_CONTROL_REQUEST_BYTES;
+use crate::admission::elements::{RepeatedFields, json_memory};
 
-/// Extracts the message in a request body. An empty body gives the default message.
+/// Extracts the message in a request body, and releases its memory. An empty body gives the default message.
 pub(super) struct Json<T>(pub(super) T);
 
 impl<T: DeserializeOwned + Default> FromRequest<Rest> for Json<T> {
     type Rejection = RestError;
 
     async fn from_request(request: Request, rest: &Rest) -> Result<Self, RestError> {
+        JsonToStore::from_request(request, rest).await.map(|JsonToStore(message, _)| Self(message))
+    }
+}
+
+/// Like [`Json`], for a message that stays in memory until it is stored. The handler keeps the reservation until then.
+pub(super) struct JsonToStore<T>(pub(super) T, pub(super) Reservation);
+
+impl<T: DeserializeOwned + Default> FromRequest<Rest> for JsonToStore<T> {
+    type Rejection = RestError;
+
+    async fn from_request(request: Request, rest: &Rest) -> Result<Self, RestError> {
         let is_json = may_be_json(&request);
-        let bytes = read(request, rest).await?;
+        let has_payload = rest.methods.get(request.uri().path()).copied().and_then(RepeatedFields::of).is_some();
+        let max_bytes = rest.options.body_limit.min(if has_payload { usize::MAX } else { MAX_CONTROL_REQUEST_BYTES });
+        let limits = BodyLimits { max_bytes, timeout: rest.options.read_timeout };
+        let mut memory = rest.admission.ingest.reservation();
+        let bytes = body::read(request.into_body(), limits, &mut memory, &rest.admission.runtime.clock).await;
+        let bytes = bytes.map_err(|error| match error {
+            BodyError::TooLarge(_) => RestError::TooLarge,
+            BodyError::TimedOut => RestError::TimedOut,
+            BodyError::Broken(error) => RestError::Other(format!("code=400, message={error}")),
+        })?;
         if bytes.is_empty() {
-            return Ok(Self(T::default()));
+            return Ok(Self(T::default(), memory));
         }
         if !is_json {
             return Err(RestError::Other("code=415, message=Unsupported Media Type".to_owned()));
         }
-        parse(&bytes).map(Self)
+        let elements = json_memory(&bytes).map_err(RestError::TooManyElements)?;
+        memory.add(elements).await;
+        Ok(Self(parse(&bytes)?, memory.take()))
     }
 }
 
@@ -40,23 +63,6 @@ fn may_be_json(request: &Request) -> bool {
     let Some(kind) = request.headers().get(header::CONTENT_TYPE) else { return true };
     let kind = kind.to_str().unwrap_or_default().split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     kind.is_empty() || kind.ends_with("json") || kind == "application/x-www-form-urlencoded"
-}
-
-async fn read(request: Request, rest: &Rest) -> Result<Bytes, RestError> {
-    let limit = rest.options.body_limit;
-    let length = request.headers().get(header::CONTENT_LENGTH);
-    if length.and_then(|length| length.to_str().ok()?.parse().ok()).is_some_and(|length: usize| length > limit) {
-        return Err(RestError::TooLarge);
-    }
-    let reading = to_bytes(request.into_body(), limit);
-    match rest.admission.runtime.clock.timeout(rest.options.read_timeout, reading).await {
-        Ok(Ok(bytes)) => Ok(bytes),
-        Ok(Err(error)) => {
-            let is_too_large = std::error::Error::source(&error).is_some_and(|cause| cause.is::<LengthLimitError>());
-            Err(if is_too_large { RestError::TooLarge } else { RestError::Other(format!("code=400, message={error}")) })
-        }
-        Err(_) => Err(RestError::TimedOut),
-    }
 }
 
 /// Parses a message. The error prefixes match KubeMQ's.

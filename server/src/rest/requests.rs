@@ -8,7 +8,7 @@ use kubemq_proto::kubemq::{Request, Response};
 use super::envelope::{RestResult, ok, ok_empty};
 use super::middleware::Admitted;
 use super::request::{Json, Query};
-use super::socket::Upgrade;
+use super::upgrade::Upgrade;
 use crate::grpc::subscribe_to_requests;
 
 pub(super) async fn send(Admitted(session): Admitted, Json(request): Json<Request>) -> RestResult {

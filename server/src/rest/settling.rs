@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use http_body::Frame;
 use kubemq_node::session::{DeferredAck, MemoryReservation, Unavailable};
 
-use crate::http::FlushCounter;
+use super::flushes::FlushCounter;
 
 /// The body of such a response.
 pub(super) struct SettlingBody {

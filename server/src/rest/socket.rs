@@ -2,21 +2,31 @@
 
 use std::time::Duration;
 
-use axum::extract::FromRequestParts;
-use axum::extract::ws::{CloseFrame, Message, Utf8Bytes, WebSocket, WebSocketUpgrade, close_code};
-use axum::http::request::Parts;
-use axum::response::Response;
 use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use kubemq_listener::http::LINGER_TIMEOUT;
+use kubemq_listener::ingest::Reservation;
 use kubemq_node::session::subscription::WriteProgress;
 use kubemq_node::types::connection::{Connection, Pinger};
 use kubemq_proto::frame::Frame;
+use kubemq_proto::strings::Rejection;
 use kubemq_runtime::{Clock, Instant};
 use prost::Message as _;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::AsyncWriteExt as _;
+use tokio_tungstenite::WebSocketStream;
+pub(super) use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
+use tonic::{Code, Status};
 
 use super::Rest;
 use super::envelope::{RestError, error_frame};
-use super::middleware::ExpiresAt;
+use super::fragments::{FRAGMENT_BYTES, Fragmenting};
+use super::request::parse;
+use crate::admission::elements::{TooManyElements, json_memory};
 use crate::grpc::Frames;
 
 /// How often a keepalive ping is sent.
@@ -25,61 +35,26 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_MISSED_PINGS: u32 = 2;
 /// How long the client has to close the connection itself after its last response.
 const CLOSE_DELAY: Duration = Duration::from_millis(50);
+/// How long the client has to read the close frame and close its side. Closing earlier could reset the connection.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The max number of subscription frames per write.
 const MAX_FRAMES_PER_WRITE: usize = 64;
+/// The library clears this much of its buffer for every read.
+const READ_BUFFER_BYTES: usize = 4096;
 
-/// A request that can be upgraded to a WebSocket.
-pub(super) struct Upgrade {
-    upgrade: WebSocketUpgrade,
-    rest: Rest,
-    expires_at: Option<Instant>,
+/// A text message from the client.
+pub(super) struct Text {
+    text: Utf8Bytes,
+    memory: Reservation,
+    /// The memory that its elements need when they are decoded.
+    elements: Result<usize, TooManyElements>,
 }
 
-impl FromRequestParts<Rest> for Upgrade {
-    type Rejection = RestError;
-
-    async fn from_request_parts(parts: &mut Parts, rest: &Rest) -> Result<Self, RestError> {
-        let upgrade = WebSocketUpgrade::from_request_parts(parts, rest).await;
-        let upgrade = upgrade.map_err(|rejection| RestError::Other(rejection.body_text()))?;
-        let expires_at = parts.extensions.get().and_then(|ExpiresAt(expires_at)| *expires_at);
-        Ok(Self { upgrade: upgrade.max_message_size(rest.options.body_limit), rest: rest.clone(), expires_at })
-    }
-}
-
-impl Upgrade {
-    /// Accepts the upgrade and passes the socket to the handler. The call counts as in progress until the handler ends.
-    pub(super) fn accept<F>(self, serve: impl FnOnce(Socket) -> F + Send + 'static) -> Response
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        let call_guard = self.rest.admission.enter();
-        self.accept_untracked(move |socket| async move {
-            serve(socket).await;
-            drop(call_guard);
-        })
-    }
-
-    /// Accepts the upgrade without counting the call as in progress. This is for responders: on shutdown, the node
-    /// waits only for the requests that they serve.
-    pub(super) fn accept_untracked<F>(self, serve: impl FnOnce(Socket) -> F + Send + 'static) -> Response
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        let Self { upgrade, rest, expires_at } = self;
-        upgrade.on_upgrade(move |socket| async move {
-            let clock = rest.admission.runtime.clock.clone();
-            let last_ping = clock.now();
-            serve(Socket {
-                socket,
-                clock,
-                write_timeout: rest.options.write_timeout,
-                last_ping,
-                missed_pings: 0,
-                connection: None,
-                expires_at,
-            })
-            .await;
-        })
+impl Text {
+    /// Decodes the message. Its memory stays reserved until the reservation is dropped.
+    pub(super) fn parse<T: DeserializeOwned>(self) -> Result<(T, Reservation), RestError> {
+        self.elements.map_err(RestError::TooManyElements)?;
+        Ok((parse(self.text.as_bytes())?, self.memory))
     }
 }
 
@@ -89,7 +64,9 @@ pub(super) struct Disconnected;
 
 /// The server side of a WebSocket.
 pub(super) struct Socket {
-    socket: WebSocket,
+    socket: WebSocketStream<Fragmenting<TokioIo<Upgraded>>>,
+    /// A message that waits for the memory to decode it.
+    received: Option<(Utf8Bytes, Result<usize, TooManyElements>)>,
     clock: Clock,
     /// How long the client may take to read a frame.
     write_timeout: Duration,
@@ -103,22 +80,55 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    /// Returns the next text frame, or `None` once the client has sent a close frame. Cancel safe.
+    pub(super) async fn new(connection: Upgraded, rest: &Rest, expires_at: Option<Instant>) -> Self {
+        let (limit, clock) = (rest.options.body_limit, rest.admission.runtime.clock.clone());
+        let connection = Fragmenting::new(TokioIo::new(connection), limit, rest.admission.ingest.reservation());
+        let config = WebSocketConfig::default()
+            .read_buffer_size(READ_BUFFER_BYTES)
+            .max_frame_size(Some(FRAGMENT_BYTES))
+            .max_message_size(Some(limit));
+        Self {
+            socket: WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await,
+            received: None,
+            last_ping: clock.now(),
+            clock,
+            write_timeout: rest.options.write_timeout,
+            missed_pings: 0,
+            connection: None,
+            expires_at,
+        }
+    }
+
+    /// Returns the next text message, or `None` once the client has sent a close frame. Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Disconnected`] if the connection is lost.
-    pub(super) async fn next(&mut self) -> Result<Option<Utf8Bytes>, Disconnected> {
+    /// [`Disconnected`] if the connection is lost, or was closed because of the token or the size of a message.
+    pub(super) async fn next(&mut self) -> Result<Option<Text>, Disconnected> {
         loop {
+            if self.expires_at.is_some_and(|expires_at| self.clock.now() >= expires_at) {
+                self.send_close(CloseCode::Policy, "token is expired", CLOSE_TIMEOUT).await;
+                return Err(Disconnected);
+            }
+            let memory = &mut self.socket.get_mut().memory;
+            if let Some((_, Ok(bytes))) = self.received {
+                memory.add(bytes).await;
+            }
+            if let Some((text, elements)) = self.received.take() {
+                return Ok(Some(Text { text, memory: memory.take(), elements }));
+            }
             let next_ping = self.last_ping + PING_INTERVAL;
             let due = self.expires_at.map_or(next_ping, |expires_at| expires_at.min(next_ping));
             let message = match self.clock.timeout_at(due, self.socket.next()).await {
-                Ok(message) => message.ok_or(Disconnected)?.map_err(|_| Disconnected)?,
-                Err(_) if self.expires_at == Some(due) => {
-                    let frame = CloseFrame { code: close_code::POLICY, reason: "token is expired".into() };
-                    self.write(Message::Close(Some(frame))).await?;
+                Ok(Some(Ok(message))) => message,
+                Ok(_) => {
+                    if self.socket.get_ref().is_too_large() {
+                        // The client is still sending the message, and reads the close frame only after that.
+                        self.send_close(CloseCode::Size, "the message exceeds rest.bodyLimit", LINGER_TIMEOUT).await;
+                    }
                     return Err(Disconnected);
                 }
+                Err(_) if self.expires_at == Some(due) => continue,
                 Err(_) => {
                     self.missed_pings += 1;
                     if self.missed_pings > MAX_MISSED_PINGS {
@@ -131,15 +141,19 @@ impl Socket {
             };
             self.missed_pings = 0;
             match message {
-                Message::Text(text) => return Ok(Some(text)),
+                Message::Text(text) => {
+                    let elements = json_memory(text.as_bytes());
+                    self.received = Some((text, elements));
+                }
                 Message::Close(_) => return Ok(None),
                 Message::Pong(number) => {
                     if let (Some(connection), Ok(number)) = (&self.connection, number.as_ref().try_into()) {
                         connection.record_ping_ack(u64::from_be_bytes(number));
                     }
                 }
-                // Binary frames are ignored, and the library responds to pings.
-                Message::Binary(_) | Message::Ping(_) => {}
+                // Binary messages are ignored, and the library responds to pings.
+                Message::Binary(_) => drop(self.socket.get_mut().memory.take()),
+                Message::Ping(_) | Message::Frame(_) => {}
             }
         }
     }
@@ -166,14 +180,25 @@ impl Socket {
         let clock = self.clock.clone();
         let client_close = async { while let Ok(Some(_)) = self.next().await {} };
         clock.timeout(CLOSE_DELAY, client_close).await.ok();
-        self.close(close_code::NORMAL).await;
+        self.close(CloseCode::Normal).await;
     }
 
     /// Closes the connection with a code that the client can act on.
-    pub(super) async fn close(mut self, code: u16) {
-        let frame = CloseFrame { code, reason: Utf8Bytes::default() };
-        // The write fails if the client is gone, which is fine.
-        self.write(Message::Close(Some(frame))).await.ok();
+    pub(super) async fn close(mut self, code: CloseCode) {
+        self.send_close(code, "", CLOSE_TIMEOUT).await;
+    }
+
+    /// Sends a close frame, and discards the client's input until it closes its side or `linger` has passed.
+    async fn send_close(&mut self, code: CloseCode, reason: &'static str, linger: Duration) {
+        self.received = None;
+        drop(self.socket.get_mut().memory.take());
+        // The write fails if the client is gone or has closed first. The flush then sends the library's reply.
+        self.write(Message::Close(Some(CloseFrame { code, reason: reason.into() }))).await.ok();
+        let shutdown = async {
+            self.socket.flush().await.ok();
+            self.socket.get_mut().shutdown().await
+        };
+        self.clock.timeout(linger, shutdown).await.ok();
     }
 
     /// Sends a subscription's messages, one `T` per frame, until it ends or the client disconnects. For stored events,
@@ -188,7 +213,7 @@ impl Socket {
     {
         self.connection = written.is_some().then(|| connection.clone());
         let mut pinger = Pinger::default();
-        loop {
+        let end = loop {
             let frame = tokio::select! {
                 biased;
                 number = ping(&connection, &mut pinger), if written.is_some() => {
@@ -201,50 +226,53 @@ impl Socket {
                 incoming = self.next() => match incoming {
                     // Frames from a subscriber are ignored.
                     Ok(Some(_)) => continue,
-                    Ok(None) => return self.close(close_code::NORMAL).await,
+                    Ok(None) => break None,
                     Err(Disconnected) => return connection.mark_lost(),
                 },
                 frame = frames.next() => frame,
             };
             let sent = match frame {
                 Some(Ok(frame)) => self.send_batch::<T>(frame, &mut frames).await,
-                Some(Err(status)) => {
-                    let text = format!("reason {}: Error 205: connection was closed by server", status.message());
-                    self.write(Message::Text(error_frame(&text).into())).await.ok();
-                    return self.close(close_code::AWAY).await;
-                }
-                None => return self.close(close_code::AWAY).await,
+                Some(Err(status)) => break Some(status),
+                None => break Some(Rejection::StreamClosedForShutdown.into()),
             };
-            if sent.is_err() {
-                return connection.mark_lost();
-            }
+            let Ok(error) = sent else { return connection.mark_lost() };
             if let Some(written) = &written {
                 written.record_written(written.taken().0);
             }
-        }
+            if error.is_some() {
+                break error;
+            }
+        };
+        // Closing may take a while, and the client may subscribe again meanwhile.
+        drop(frames);
+        let Some(status) = end else { return self.close(CloseCode::Normal).await };
+        let text = format!("reason {}: Error 205: connection was closed by server", status.message());
+        self.write(Message::Text(error_frame(&text).into())).await.ok();
+        let is_denied = matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated);
+        self.close(if is_denied { CloseCode::Policy } else { CloseCode::Away }).await;
     }
 
-    /// Sends a frame together with any others that are ready.
-    async fn send_batch<T>(&mut self, first: Frame, frames: &mut Frames) -> Result<(), Disconnected>
+    /// Sends a frame together with any others that are ready. Returns the subscription's error if it follows them.
+    async fn send_batch<T>(&mut self, first: Frame, frames: &mut Frames) -> Result<Option<Status>, Disconnected>
     where
         T: prost::Message + Default + Serialize,
     {
         let (clock, write_timeout) = (self.clock.clone(), self.write_timeout);
         let sending = async {
-            let mut next = Some(first);
+            let mut next = Some(Ok(first));
             let mut count = 0;
-            while let Some(frame) = next.take() {
+            while let Some(Ok(frame)) = next.take_if(|next| next.is_ok()) {
                 // Frames are encoded once for all subscribers, in the gRPC format.
                 let object = T::decode(frame.encode_to_vec().as_slice()).map_err(|_| Disconnected)?;
                 self.socket.feed(Message::Text(text(&object).into())).await.map_err(|_| Disconnected)?;
                 count += 1;
-                if count < MAX_FRAMES_PER_WRITE
-                    && let Some(Some(Ok(frame))) = frames.next().now_or_never()
-                {
-                    next = Some(frame);
+                if count < MAX_FRAMES_PER_WRITE {
+                    next = frames.next().now_or_never().flatten();
                 }
             }
-            self.socket.flush().await.map_err(|_| Disconnected)
+            self.socket.flush().await.map_err(|_| Disconnected)?;
+            Ok(next.and_then(Result::err))
         };
         clock.timeout(write_timeout, sending).await.map_err(|_| Disconnected)?
     }

@@ -2,9 +2,8 @@
 //! down.
 //!
 //! Everything that can be rejected is checked before anything is written: first the ports, then the data directory.
-//! Calls that arrive before the node serves get a not-ready error. This module knows nothing about queues.
+//! Calls that arrive before the node serves wait for it. This module knows nothing about queues.
 
-mod listen;
 mod member;
 mod memory;
 mod preflight;
@@ -18,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use kubemq_listener::bind::{self, BindError, listen};
 use kubemq_node::node::{Node, NodeResources, Options, StartError};
 use kubemq_raft::Peers;
 use kubemq_raft::network::NoPeers;
@@ -29,27 +29,23 @@ use kubemq_storage::index::{IndexWriter, SledIndex, SledOptions};
 use kubemq_storage::log::SyncPolicy;
 use tokio::net::TcpListener;
 
-pub use self::listen::BindError;
-use self::listen::listen;
 pub use self::preflight::preflight;
 use self::ready::{Addresses, Ready};
 use self::signals::Signals;
 use crate::admin::{self, NodeHandles};
 use crate::admission::{IngestBudget, Phase};
-use crate::auth::{self, Port, Security, SecurityError};
+use crate::auth::{self, Security, SecurityError};
 use crate::bindings::{self, NodeBroker};
 use crate::config::Config;
 use crate::data_dir::{self, DataDir, DataDirError};
 use crate::grpc::server as grpc;
-use crate::incoming::Incoming;
 use crate::metrics::Metrics;
-use crate::open_files::ConnectionLimit;
 use crate::peers::Cluster;
 use crate::peers::members::Members;
 use crate::peers::secret::SecretError;
 use crate::power::{self, RunningMarker};
+use crate::rest;
 use crate::telemetry::lines::LogBuffer;
-use crate::{http, rest};
 
 /// The part of the shutdown grace period that is reserved for the process to exit.
 const EXIT_MARGIN: Duration = Duration::from_millis(300);
@@ -144,7 +140,8 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
         process.handles.members.get_or_init(|| members);
     }
     process.phase.send(Phase::Serving(node.gateway().clone()));
-    let broker = NodeBroker::new(node.gateway().clone(), security.access().clone(), grpc_address, node.raft().watch());
+    let broker = NodeBroker::new(node.gateway().clone(), security.access().clone(), grpc_address, node.raft().watch())
+        .with_ports(&security, grpc_options.ingest.clone());
     let bindings = std::mem::take(&mut config.bindings);
     let members = process.handles.members.get().cloned();
     process.handles.engine.get_or_init(|| bindings::start(broker, bindings, node.replica(), members.clone()));
@@ -220,7 +217,7 @@ fn warn_if_insecure(security: &auth::Options, grpc: SocketAddr) {
                  certificates to verify it"
             );
         }
-        if listen::is_reachable_remotely(grpc) && !has_certificates {
+        if bind::is_reachable_remotely(grpc) && !has_certificates {
             let missing =
                 if security.certificates.is_some() { "no authentication" } else { "neither TLS nor authentication" };
             tracing::warn!(
@@ -230,13 +227,17 @@ fn warn_if_insecure(security: &auth::Options, grpc: SocketAddr) {
         }
         return;
     };
-    if security.certificates.is_none() && listen::is_reachable_remotely(grpc) {
+    if security.certificates.is_none() && bind::is_reachable_remotely(grpc) {
         tracing::warn!("{grpc} has no TLS: tokens can be intercepted and reused");
     }
-    if security.policy.is_some() && !tokens.rules.require_client_id && !has_certificates {
+    if security.policy.is_some()
+        && !tokens.rules.require_client_id
+        && tokens.rules.identity_claim.is_none()
+        && !has_certificates
+    {
         tracing::warn!(
             "a token without the claim ClientID can act as any client in the policy: set \
-             authentication.requireClientId to reject such tokens"
+             authentication.identityClaim to the claim that names the client, or authentication.requireClientId"
         );
     }
 }
@@ -408,6 +409,7 @@ struct Process {
     phase: watch::Sender<Phase>,
     handles: NodeHandles,
     grpc: Task<Result<(), grpc::ServeError>>,
+    rest: Option<Task<()>>,
     http: Task<()>,
 }
 
@@ -423,21 +425,15 @@ impl Process {
         let Listeners { http, grpc, rest, addresses } = listeners;
         let (phase, phases) = watch::channel(Phase::Starting);
         let admission = grpc::new_admission(&grpc_options, runtime.clone(), security.clone(), phases);
-        let handles = NodeHandles::default();
-        let incoming = Incoming::new(http, Port::Management, security, &runtime, ConnectionLimit::for_operators());
-        let serving = admin::serve(incoming, Arc::clone(&admission), handles.clone(), addresses.grpc.port());
+        let handles = NodeHandles { members: Arc::clone(&admission.members), ..NodeHandles::default() };
+        let serving = admin::serve(http, Arc::clone(&admission), handles.clone(), addresses.grpc.port());
         let http = runtime.tasks.spawn("http", OnFailure::Log, serving);
-        if let Some(listener) = rest {
-            let router = rest::routes(Arc::clone(&admission), options);
-            // REST stops with the last calls, which admission tracks.
-            let stop = admission.final_stop.clone();
-            let incoming = Incoming::new(listener, Port::Rest, security, &runtime, ConnectionLimit::for_clients());
-            runtime.tasks.spawn("rest", OnFailure::StopNode, http::serve(incoming, router, runtime.clone(), stop));
-        }
-        let incoming = Incoming::new(grpc, Port::Grpc, security, &runtime, ConnectionLimit::for_clients());
-        let grpc = grpc::serve_with_admission(incoming, grpc_options, admission);
+        let rest = rest.map(|listener| {
+            runtime.tasks.spawn("rest", OnFailure::StopNode, rest::serve(listener, Arc::clone(&admission), options))
+        });
+        let grpc = grpc::serve_with_admission(grpc, grpc_options, admission);
         let grpc = runtime.tasks.spawn("grpc", OnFailure::StopNode, grpc);
-        Self { runtime, phase, handles, grpc, http }
+        Self { runtime, phase, handles, grpc, rest, http }
     }
 
     /// Waits for a stop signal or a fatal error.
@@ -465,13 +461,14 @@ impl Process {
     async fn stop(&mut self, node: Node, grace: Duration) -> bool {
         self.phase.send(Phase::Stopping(node.gateway().clone()));
         let (grpc, engine) = (&mut self.grpc, self.handles.engine.get());
+        let rest = futures_util::future::OptionFuture::from(self.rest.take());
         let bindings = async {
             if let Some(engine) = engine {
                 engine.stop(grace / 2).await;
             }
         };
         let stopping = async {
-            if let (Ok(Err(error)), ()) = tokio::join!(grpc, bindings) {
+            if let (Ok(Err(error)), ..) = tokio::join!(grpc, rest, bindings) {
                 tracing::warn!(error = %kubemq_runtime::chain(&error), "the gRPC interface did not close cleanly");
             }
             Box::pin(node.stop()).await;

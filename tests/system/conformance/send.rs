@@ -13,7 +13,9 @@ use kubemq_proto::kubemq::{
 };
 use kubemq_tests::client::{attributes, bodies, message, message_with, sequences};
 use kubemq_tests::errors::error_message;
+use kubemq_tests::http::http_get;
 use kubemq_tests::pubsub::texts;
+use kubemq_tests::rest::Rest;
 use kubemq_tests::wait::{WAIT_TIMEOUT, timeout, wall};
 use kubemq_tests::{Client, Options, Server, assert_soon, connected, now, sleep, timed, wait_until};
 use tonic::Code;
@@ -113,7 +115,7 @@ async fn w_06_more_than_the_body_limit_is_resource_exhausted() {
 }
 
 #[tokio::test]
-async fn w_07_a_starting_server_reports_not_ready() {
+async fn w_07_a_call_to_a_starting_server_waits_until_it_is_ready() {
     let mut server = Server::start().await;
     let client = Client::connect(&server.grpc()).await;
     for _ in 0..20 {
@@ -123,31 +125,22 @@ async fn w_07_a_starting_server_reports_not_ready() {
     for _ in 0..20 {
         server.kill();
         server.launch();
-        let rejected = count_rejected_pings(&server.grpc()).await;
-        server.wait_ready().await;
-        if rejected > 0 {
+        let started = now();
+        let client = loop {
+            assert!(now().since(started) < WAIT_TIMEOUT, "the port did not open");
+            if let Ok(client) = Client::try_connect(&server.grpc()).await {
+                break client;
+            }
+        };
+        let was_starting = http_get(&server.http(), "/health").unwrap().0 != 200;
+        let rest = Rest::new(server.rest());
+        let (sent, pinged) = tokio::join!(client.send(message("w-07", "first")), rest.get("/ping"));
+        assert_eq!((sent.error.as_str(), pinged.status), ("", 200));
+        if was_starting {
             return;
         }
     }
-    panic!("no ping was rejected before the server was ready");
-}
-
-/// Sends pings until one succeeds, and returns how many were rejected.
-async fn count_rejected_pings(address: &str) -> usize {
-    let mut rejected = 0;
-    let started = now();
-    loop {
-        assert!(now().since(started) < WAIT_TIMEOUT, "no ping succeeded");
-        let Ok(mut client) = Client::try_connect(address).await else { continue };
-        match client.api.ping(Empty {}).await {
-            Ok(_) => return rejected,
-            Err(status) => {
-                assert_eq!(status.code(), Code::Unavailable, "{status}");
-                assert_eq!(status.message(), "grpc server is not ready to accept requests");
-                rejected += 1;
-            }
-        }
-    }
+    panic!("no call arrived before the server was ready");
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ mod idle_cpu;
 mod index_memory;
 mod large_uploads;
 mod open_files;
+mod ports;
 mod slow_consumers;
 mod slow_subscribers;
 mod small_frames;

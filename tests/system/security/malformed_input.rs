@@ -208,8 +208,11 @@ async fn huge_names_and_reply_tokens_are_rejected() {
     let deep = "a.".repeat(16_000) + "a";
     let status = client.send_event(event(&huge, "b")).await.unwrap_err();
     assert_eq!(status.code(), Code::Internal, "{}", status.code());
-    let status = client.try_events(subscribe(SubscribeType::Events, "a", &huge)).await.err().unwrap();
-    assert_eq!(status.code(), Code::Internal, "{}", status.code());
+    // A subscription has a lower size limit than a message.
+    for (group, code) in [(&huge[..3 << 20], Code::Internal), (&huge, Code::ResourceExhausted)] {
+        let status = client.try_events(subscribe(SubscribeType::Events, "a", group)).await.err().unwrap();
+        assert_eq!(status.code(), code);
+    }
     let forged = Request { reply_channel: huge, ..request(RequestType::Query, "a", "b", 1000) };
     assert_eq!(client.send_response(executed(&forged)).await.unwrap_err().code(), Code::Internal);
     // A name with the maximum number of tokens.

@@ -1,6 +1,8 @@
 //! Authentication, authorization and malformed input.
 
 mod access;
+mod browsers;
 mod malformed_input;
 mod peer_certificates;
+mod policy;
 mod secret_rotation;

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response as HttpResponse;
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use ipnet::IpNet;
+use kubemq_listener::body::{self, BodyError, BodyLimits};
+use kubemq_listener::browser;
 use kubemq_runtime::Runtime;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -24,6 +24,7 @@ use super::caller::{self, Auth};
 use super::rate::{Key, RateDecision, RateLimiter};
 use super::record::Recorder;
 use super::response;
+use crate::broker::PortSettings;
 use crate::{Response, Sink};
 
 /// The settings and limits for a binding's requests.
@@ -35,6 +36,11 @@ pub(super) struct HandlerConfig {
     pub(super) proxies: Vec<IpNet>,
     /// In lower case. Empty accepts any type.
     pub(super) content_types: BTreeSet<String>,
+    /// The origins that may call from a browser.
+    pub(super) origins: Vec<String>,
+    /// Whether only this machine can reach the port.
+    pub(super) is_loopback: bool,
+    pub(super) port: PortSettings,
     pub(super) body_limit: usize,
     pub(super) timeout: Duration,
     pub(super) gives_receipts: bool,
@@ -66,6 +72,8 @@ pub(super) struct RouteHandler {
 #[derive(Default)]
 struct AccessRecord {
     consumer: Option<String>,
+    /// Whether the body is still arriving, or waiting for memory.
+    is_reading: bool,
     bytes: usize,
     id: String,
 }
@@ -81,6 +89,7 @@ impl RouteHandler {
             clock.timeout(self.config.timeout, self.process(&head, body, from, certificate, &mut access)).await;
         let http_response = match outcome {
             Ok(Ok(http_response) | Err(http_response)) => http_response,
+            Err(_) if access.is_reading => response::rejection(StatusCode::REQUEST_TIMEOUT, BodyError::TimedOut),
             Err(_) => {
                 response::rejection(StatusCode::GATEWAY_TIMEOUT, "request timed out; the message may have been stored")
             }
@@ -115,6 +124,7 @@ impl RouteHandler {
         if self.is_closing.is_cancelled() {
             return Err(closing());
         }
+        self.check_browser(head)?;
         let caller = caller::address(from, &head.headers, &config.proxies);
         let authenticated_name = config
             .auth
@@ -124,7 +134,14 @@ impl RouteHandler {
         let decision = self.apply_rate_limit(&head.headers, caller, access.consumer.as_deref()).await?;
         self.check_content_type(&head.headers)?;
         let _permit = config.in_flight.acquire().await.map_err(|_| closing())?;
-        let body = self.read_body(&head.headers, body).await?;
+        let limits = BodyLimits { max_bytes: config.body_limit, timeout: config.timeout };
+        let mut reservation = config.port.ingest.reservation();
+        access.is_reading = true;
+        let body = body::read(body, limits, &mut reservation, &config.runtime.clock).await;
+        access.is_reading = false;
+        let body = body.map_err(|error| response::rejection(error.status(), error))?;
+        // The body stays in memory until it is delivered.
+        let _memory = reservation.take();
         access.bytes = body.len();
         config.auth.check_signature(&head.headers, &body).map_err(|caller| response::unauthorized(&caller))?;
         access.id = kubemq_proto::id::nuid(&config.runtime.random);
@@ -212,24 +229,21 @@ impl RouteHandler {
         ))
     }
 
-    async fn read_body(&self, headers: &HeaderMap, body: Body) -> Result<Bytes, HttpResponse> {
-        let max_bytes = self.config.body_limit;
-        let too_large = || {
-            response::rejection(
-                StatusCode::PAYLOAD_TOO_LARGE,
-                format_args!("the body is larger than {max_bytes} bytes"),
-            )
-        };
-        let length = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
-        if length.is_some_and(|length| length > max_bytes) {
-            return Err(too_large());
-        }
-        match Limited::new(body, max_bytes).collect().await {
-            Ok(body) => Ok(body.to_bytes()),
-            Err(error) if error.is::<LengthLimitError>() => Err(too_large()),
-            Err(error) => Err(response::rejection(
-                StatusCode::BAD_REQUEST,
-                format_args!("could not read the whole body: {error}"),
+    /// Rejects a request that may come from a foreign web page.
+    #[expect(clippy::result_large_err, reason = "the error is the response itself, which is built once and sent")]
+    fn check_browser(&self, head: &Parts) -> Result<(), HttpResponse> {
+        let config = &self.config;
+        let host =
+            if matches!(config.auth, Auth::None) { browser::check_host(head, &config.port.hosts) } else { Ok(()) };
+        match host {
+            // Browsers send `Origin` with every other method, so gateways may pass on any host name with those.
+            Err(foreign) if config.is_loopback && head.method.is_safe() => {
+                Err(response::rejection(StatusCode::FORBIDDEN, foreign))
+            }
+            host if browser::accepts_origin(head, &config.origins, host.is_ok()) => Ok(()),
+            _ => Err(response::rejection(
+                StatusCode::FORBIDDEN,
+                "browser requests from this origin are not allowed: the source's `allowed_origins` lists the allowed ones",
             )),
         }
     }

@@ -4,36 +4,26 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
-use axum::Router;
+use axum::body::Body;
 use axum::extract::Request;
 use axum::http::Method;
 use axum::response::Response;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto::Builder;
-use hyper_util::service::TowerToHyperService;
+use kubemq_listener::accept::Options;
+use kubemq_listener::bind;
+use kubemq_listener::http::{self, Handler, Open, Server};
 use kubemq_runtime::{OnFailure, Runtime};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::handler::RouteHandler;
 use super::response;
 use super::route::Route;
-use super::tls::Tls;
+use super::tls::{Tls, client_name};
 use crate::Failure;
 
 /// Maximum number of connections per port. Further connections wait until one closes.
 const MAX_CONNECTIONS: usize = 10_000;
-/// Timeout for the TLS handshake, and for receiving a request's headers.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long open connections may continue after the port is closed.
-const CLOSE_GRACE_PERIOD: Duration = Duration::from_secs(2);
-/// How long to wait before accepting again after an accept error.
-const ACCEPT_RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The open listeners. The list is global because a port belongs to the process.
 static LISTENERS: LazyLock<Mutex<BTreeMap<SocketAddr, Arc<Listener>>>> = LazyLock::new(Mutex::default);
@@ -42,7 +32,6 @@ struct Listener {
     tls: Option<Tls>,
     /// The registered handlers, by registration id.
     handlers: Mutex<BTreeMap<u64, (Route, Arc<RouteHandler>)>>,
-    runtime: Runtime,
     stop: CancellationToken,
     is_closed: CancellationToken,
 }
@@ -120,86 +109,36 @@ impl Drop for Registration {
 
 impl Listener {
     fn open(address: SocketAddr, tls: Option<Tls>) -> Result<Arc<Self>, Failure> {
-        let listen_error = |error| Failure::unavailable(format_args!("cannot listen on {address}: {error}"));
-        let socket = std::net::TcpListener::bind(address).map_err(listen_error)?;
-        socket.set_nonblocking(true).map_err(listen_error)?;
-        let socket = TcpListener::from_std(socket).map_err(listen_error)?;
-        let listener = Arc::new(Self {
-            tls,
-            handlers: Mutex::default(),
-            runtime: Runtime::real(),
-            stop: CancellationToken::new(),
-            is_closed: CancellationToken::new(),
+        let (socket, _) = bind::listen("the binding", address, "`listen`").map_err(Failure::unavailable)?;
+        let options = Options {
+            max_connections: MAX_CONNECTIONS,
+            tls: tls.clone().map(|tls| Arc::new(tls) as _),
+            ..Options::new("http-source-connection")
+        };
+        let (stop, is_closed) = (CancellationToken::new(), CancellationToken::new());
+        // Wakes those waiting for the port to close, however the task ends.
+        let (stopped, closed) = (stop.clone().cancelled_owned(), is_closed.clone().drop_guard());
+        let listener = Arc::new(Self { tls, handlers: Mutex::default(), stop, is_closed });
+        let server = Server { listener: socket, options, is_grpc: false, open: Arc::clone(&listener).connections() };
+        let runtime = Runtime::real();
+        runtime.tasks.clone().spawn("http-source", OnFailure::Log, async move {
+            let _closed = closed;
+            server.serve(runtime, stopped).await;
         });
-        let accepting = listener.clone().accept(socket);
-        listener.runtime.tasks.spawn("http-source", OnFailure::Log, accepting);
         Ok(listener)
     }
 
-    async fn accept(self: Arc<Self>, socket: TcpListener) {
-        // Wakes those waiting for the port to close, however this task ends.
-        let _closed = self.is_closed.clone().drop_guard();
-        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-        loop {
-            let accepted = tokio::select! {
-                biased;
-                () = self.stop.cancelled() => return,
-                accepted = async {
-                    let permit = permits.clone().acquire_owned().await;
-                    (socket.accept().await, permit)
-                } => accepted,
-            };
-            let (connection, caller) = match accepted.0 {
-                Ok(connection) => connection,
-                Err(error) => {
-                    tracing::debug!(%error, "could not accept a connection");
-                    self.runtime.clock.sleep(ACCEPT_RETRY_BACKOFF).await;
-                    continue;
-                }
-            };
-            // Otherwise each small response would wait for the TCP ACK of the previous one.
-            connection.set_nodelay(true).ok();
-            let listener = self.clone();
-            self.runtime.tasks.spawn("http-source-connection", OnFailure::Log, async move {
-                let _permit = accepted.1;
-                match &listener.tls {
-                    None => listener.serve(connection, caller.ip(), None).await,
-                    Some(tls) => {
-                        match listener.runtime.clock.timeout(HEADER_TIMEOUT, tls.handshake(connection)).await {
-                            Ok(Ok((connection, name))) => listener.serve(connection, caller.ip(), name).await,
-                            Ok(Err(error)) => tracing::debug!(%error, "TLS handshake failed"),
-                            Err(_) => {}
-                        }
-                    }
-                }
+    /// Returns the function that sets up each connection.
+    fn connections(self: Arc<Self>) -> Open {
+        Arc::new(move |stream, peer| {
+            let (listener, caller) = (Arc::clone(&self), peer.address.to_canonical());
+            let certificate = peer.certificate.as_ref().map(client_name);
+            let handler: Handler = Box::new(move |request: http::Request| {
+                let (listener, certificate) = (Arc::clone(&listener), certificate.clone());
+                Box::pin(async move { listener.dispatch(request.map(Body::new), caller, certificate).await })
             });
-        }
-    }
-
-    async fn serve<T>(self: &Arc<Self>, connection: T, caller: IpAddr, certificate: Option<Arc<str>>)
-    where
-        T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    {
-        let listener = self.clone();
-        let router = Router::new().fallback(move |request: Request| {
-            let (listener, certificate) = (listener.clone(), certificate.clone());
-            async move { listener.dispatch(request, caller, certificate).await }
-        });
-        let mut builder = Builder::new(TokioExecutor::new());
-        builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
-        let serving = builder.serve_connection(TokioIo::new(connection), TowerToHyperService::new(router));
-        let mut serving = std::pin::pin!(serving);
-        let result = tokio::select! {
-            biased;
-            result = serving.as_mut() => result,
-            () = self.stop.cancelled() => {
-                serving.as_mut().graceful_shutdown();
-                self.runtime.clock.timeout(CLOSE_GRACE_PERIOD, serving).await.unwrap_or(Ok(()))
-            }
-        };
-        if let Err(error) = result {
-            tracing::debug!(%error, "connection closed with an error");
-        }
+            (Box::new(stream), handler)
+        })
     }
 
     /// Dispatches a request to the handler with the most specific matching route.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
+use kubemq_listener::bind::is_reachable_remotely;
 use tokio_util::sync::CancellationToken;
 
 use self::caller::Auth;
@@ -40,9 +41,9 @@ pub const KIND: SourceKind = SourceKind {
         fields: FIELDS,
         ignored: &[],
         tested_with: "the test suite's HTTP clients",
-        notes: "A 2xx status means that the message is stored. Retry after 429, 502, 503 and 504. After a 503 the \
-             message is not stored. After a 504 or a broken connection it may be stored, and a retry then creates a \
-             second message. `Authorization`, `Cookie` and similar headers are never stored.",
+        notes: "A 2xx status means that the message is stored. Retry after 408, 429, 502, 503 and 504. After a 408 or a \
+             503 the message is not stored. After a 504 or a broken connection it may be stored, and a retry then \
+             creates a second message. `Authorization`, `Cookie` and similar headers are never stored.",
         example: "methods: post\npath: /orders\nlisten: 127.0.0.1:8083",
     },
     on_error: &[],
@@ -67,6 +68,12 @@ const FIELDS: &[Field] = &[
     Field::bytes("body_limit", 1, 104_857_600, "maximum body size in bytes; a larger body is rejected with 413")
         .default("104857600"),
     Field::list("content_types", "the accepted content types; others are rejected with 415"),
+    Field::list(
+        "allowed_origins",
+        "the origins of web pages that may call, such as `https://shop.example`; `local` allows pages on localhost, \
+         and `*` all. Other origins are rejected with 403",
+    )
+    .default("local"),
     Field::choice("auth", &["none", "api-key", "basic", "jwt", "hmac", "mtls"], "how callers authenticate")
         .default("none"),
     Field::text(
@@ -132,8 +139,13 @@ const FIELDS: &[Field] = &[
         "whether callers may set their message's queue policy with the headers `X-KubeMQ-Delay-Seconds`, \
          `-Expiration-Seconds`, `-Max-Receive-Count` and `-Dead-Letter-Queue`",
     ),
-    Field::number("request_timeout_ms", 1, 3_600_000, "request timeout; a request that exceeds it gets a 504")
-        .default("10000"),
+    Field::number(
+        "request_timeout_ms",
+        1,
+        3_600_000,
+        "request timeout; a request that exceeds it gets a 504, or a 408 if its body was not read",
+    )
+    .default("10000"),
     Field::number("concurrency", 1, 10_000, "maximum number of requests in flight; further requests wait")
         .aliases(&["max_inflight"])
         .default("256"),
@@ -153,6 +165,9 @@ impl HttpSource {
         let listen = values.text("listen");
         let address =
             if listen.starts_with(':') { format!("0.0.0.0{listen}") } else { listen.replace("localhost", "127.0.0.1") };
+        let address: SocketAddr = address.parse().map_err(|_| {
+            Failure::permanent(format_args!("`listen: {listen}` is not an address and port such as 0.0.0.0:8083"))
+        })?;
         let tls = Tls::read(values)?;
         let auth = Auth::read(settings)?;
         if matches!(auth, Auth::Certificate) && !tls.as_ref().is_some_and(Tls::requests_client_certificates) {
@@ -165,6 +180,9 @@ impl HttpSource {
             rate: RateLimiter::read(values)?,
             proxies: caller::networks(&values.list("trusted_proxies"))?,
             content_types: values.list("content_types").into_iter().map(str::to_ascii_lowercase).collect(),
+            origins: values.list("allowed_origins").into_iter().map(str::to_owned).collect(),
+            is_loopback: !is_reachable_remotely(address),
+            port: settings.local_broker.as_ref().map(|broker| broker.port_settings()).unwrap_or_default(),
             body_limit: values.count("body_limit"),
             timeout: values.milliseconds("request_timeout_ms"),
             gives_receipts: values.text("response_mode") == "receipt",
@@ -174,9 +192,7 @@ impl HttpSource {
             runtime: kubemq_runtime::Runtime::real(),
         };
         Ok(Self {
-            address: address.parse().map_err(|_| {
-                Failure::permanent(format_args!("`listen: {listen}` is not an address and port such as 0.0.0.0:8083"))
-            })?,
+            address,
             tls,
             route: Route::read(&values.list("methods"), values.text("path"))?,
             rules: Arc::new(rules),
@@ -189,6 +205,14 @@ impl Source for HttpSource {
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         let handler = Arc::new(RouteHandler { config: self.rules.clone(), sink, is_closing: stop.clone() });
         let registration = Registration::new(self.address, self.tls.as_ref(), self.route.clone(), handler)?;
+        if self.rules.port.authenticates && !self.rules.is_loopback && matches!(self.rules.auth, Auth::None) {
+            tracing::warn!(
+                binding = %self.rules.binding,
+                listen = %self.address,
+                "the http source accepts messages from the network without authentication, although the broker \
+                 requires it: set `auth`, or listen on 127.0.0.1"
+            );
+        }
         stop.cancelled().await;
         // New requests are now told to retry. Requests in flight still get their response.
         self.rules.drain().await;

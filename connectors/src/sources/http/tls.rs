@@ -1,25 +1,25 @@
 //! TLS for listeners, including client certificates.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+use kubemq_listener::accept;
+use kubemq_listener::tls::{
+    ClientAuth, NameField, Protocol, TlsError, certificate_name, certificate_subject, server_config,
+};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::encryption::provider;
 use crate::{Failure, Values};
 
 /// A listener's TLS configuration. Two are equal if their settings are equal.
 #[derive(Clone)]
 pub(super) struct Tls {
     settings: [String; 3],
-    acceptor: TlsAcceptor,
+    config: Arc<ServerConfig>,
 }
 
 impl PartialEq for Tls {
@@ -40,12 +40,8 @@ impl Tls {
             |field: &str, reason: &dyn std::fmt::Display| Failure::permanent(format_args!("`{field}`: {reason}"));
         let chain = certificates("tls_certificate", certificate)?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| invalid("tls_key", &error))?;
-        let provider = Arc::new(provider());
-        let config = ServerConfig::builder_with_provider(provider.clone())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| invalid("tls_certificate", &error))?;
-        let config = if client_ca.is_empty() {
-            config.with_no_client_auth()
+        let clients = if client_ca.is_empty() {
+            ClientAuth::None
         } else {
             let mut roots = RootCertStore::empty();
             for root in certificates("client_authority", client_ca)? {
@@ -53,31 +49,29 @@ impl Tls {
             }
             // Bindings that require a client certificate reject callers without one themselves, because other bindings
             // may share the port.
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
-                .allow_unauthenticated()
-                .build()
-                .map_err(|error| invalid("client_authority", &error))?;
-            config.with_client_cert_verifier(verifier)
+            ClientAuth::Optional(Arc::new(roots))
         };
-        let mut config = config.with_single_cert(chain, key).map_err(|error| invalid("tls_key", &error))?;
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(Some(Self { acceptor: Arc::new(config).into(), settings }))
+        let config = server_config(chain, key, clients, Protocol::Http).map_err(|error| match error {
+            TlsError::KeyPair(error) => invalid("tls_key", &error),
+            TlsError::ClientCa(error) => invalid("client_authority", &error),
+        })?;
+        Ok(Some(Self { settings, config }))
     }
 
     /// Returns whether callers are asked for a client certificate.
     pub(super) fn requests_client_certificates(&self) -> bool {
         !self.settings[2].is_empty()
     }
+}
 
-    /// Performs the TLS handshake. Also returns the name in the client certificate, if there is one.
-    pub(super) async fn handshake<T>(&self, connection: T) -> io::Result<(TlsStream<T>, Option<Arc<str>>)>
-    where
-        T: AsyncRead + AsyncWrite + Unpin,
-    {
-        let connection = self.acceptor.accept(connection).await?;
-        let presented = connection.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let name = presented.map(|certificate| name(certificate).into());
-        Ok((connection, name))
+impl accept::Tls for Tls {
+    fn config(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.config)
+    }
+
+    fn reject(&self, error: io::Error, from: IpAddr) -> BoxFuture<'_, ()> {
+        tracing::debug!(%error, %from, "TLS handshake failed");
+        Box::pin(std::future::ready(()))
     }
 }
 
@@ -88,10 +82,7 @@ fn certificates(field: &str, text: &str) -> Result<Vec<CertificateDer<'static>>,
         .ok_or_else(|| Failure::permanent(format_args!("`{field}` does not contain a PEM certificate")))
 }
 
-/// Returns a certificate's common name, or its whole subject if it has none.
-fn name(certificate: &CertificateDer<'_>) -> String {
-    let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return String::new() };
-    let subject = certificate.subject();
-    let common = subject.iter_common_name().find_map(|name| name.as_str().ok());
-    common.map_or_else(|| subject.to_string(), str::to_owned)
+/// Returns the name in a client certificate, or its whole subject if it has none.
+pub(super) fn client_name(certificate: &CertificateDer<'_>) -> Arc<str> {
+    certificate_name(certificate, NameField::CommonName).unwrap_or_else(|| certificate_subject(certificate).into())
 }

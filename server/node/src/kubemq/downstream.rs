@@ -36,7 +36,7 @@ use super::{remote_settlement, validate};
 use crate::session::stream::{Ended, ResponseSender, StreamLatencies};
 use crate::session::transactions::StreamTransactions;
 use crate::session::{
-    Consumer, DeferredAck, DeliveryBatch, Fetch, Held, MemoryReservation, OversizeWatch, Session, Unavailable,
+    Consumer, DeferredAck, DeliveryBatch, Error, Fetch, Held, MemoryReservation, OversizeWatch, Session, Unavailable,
 };
 
 /// The maximum number of Gets waiting on one stream. Further Gets are rejected.
@@ -190,7 +190,7 @@ struct Downstream {
     /// Gets that have not started, each with the number of settlements that must be applied first.
     blocked: VecDeque<(u64, Get)>,
     /// Gets that wait for messages. Dropping one releases its messages.
-    taking: FuturesUnordered<BoxFuture<'static, (Get, Result<Held, Unavailable>)>>,
+    taking: FuturesUnordered<BoxFuture<'static, (Get, Result<Held, Error>)>>,
     /// Gets whose messages are being auto-acked. Each yields whether the ack took effect.
     acking: FuturesUnordered<BoxFuture<'static, (Get, bool)>>,
     /// Completed Gets whose responses are not sent yet.
@@ -395,8 +395,8 @@ impl Downstream {
     }
 
     /// Handles a Get that has its messages or has timed out.
-    fn on_taken(&mut self, mut get: Get, taken: Result<Held, Unavailable>) {
-        match taken.and_then(DeliveryBatch::new) {
+    fn on_taken(&mut self, mut get: Get, taken: Result<Held, Error>) {
+        match taken.and_then(|held| Ok(DeliveryBatch::new(held)?)) {
             Ok(batch) if batch.messages.is_empty() => {}
             Ok(batch) if get.auto_ack && !self.session.caller.response_limit.may_reject(batch.bytes) => {
                 let deadline = self.session.caller.deadline;
@@ -413,7 +413,7 @@ impl Downstream {
                 get.bytes = batch.bytes;
                 (get.response.messages, get.memory, get.held) = (batch.messages, batch.memory, Some(batch.held));
             }
-            Err(unavailable) => get.response = self.error_response(get.response, &unavailable.into()),
+            Err(error) => get.response = self.error_response(get.response, &error.into()),
         }
         self.done.push_back(get);
     }

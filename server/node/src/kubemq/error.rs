@@ -32,6 +32,7 @@ impl From<Error> for Rejection {
             Error::StartTime => Self::StartTime,
             Error::StartAge => Self::StartTimeDelta,
             Error::AccessDenied => Self::AccessDenied,
+            Error::CredentialsExpired => Self::AuthenticationFailed("token is expired".to_owned()),
             Error::AlreadySubscribed => Self::StoreClientRegistered,
             Error::TooManyChannels => Self::TooManyChannels,
             Error::TooManySubscriptions => Self::TooManySubscriptions,

@@ -21,7 +21,7 @@ use super::validate::{self, StreamStep};
 use crate::session::stream::{Ended, ResponseSender, StreamLatencies};
 use crate::session::validate::{queue_destination, queue_source};
 use crate::session::{
-    DeliveryBatch, Destination, Fetch, Held, MemoryReservation, OversizeWatch, Session, Submitted, Unavailable,
+    DeliveryBatch, Destination, Error, Fetch, Held, MemoryReservation, OversizeWatch, Session, Submitted,
 };
 use crate::types::traffic::Side;
 
@@ -94,7 +94,7 @@ enum StreamState {
         client_id: String,
         visibility: Duration,
         began: Instant,
-        taken: BoxFuture<'static, Result<Held, Unavailable>>,
+        taken: BoxFuture<'static, Result<Held, Error>>,
     },
     /// The client holds a message.
     Active { ids: RequestRef, held: Held, sequence: u64 },
@@ -115,7 +115,7 @@ struct QueueStream {
 }
 
 /// Waits until the requested message arrives or the wait times out. Stays pending if none was requested. Cancel safe.
-async fn received(state: &mut StreamState) -> Result<Held, Unavailable> {
+async fn received(state: &mut StreamState) -> Result<Held, Error> {
     match state {
         StreamState::Waiting { taken, .. } => taken.await,
         _ => pending().await,
@@ -216,16 +216,16 @@ impl QueueStream {
     }
 
     /// Handles the arrival of the requested message, or the timeout of the wait.
-    async fn on_received(&mut self, taken: Result<Held, Unavailable>) -> Step {
+    async fn on_received(&mut self, taken: Result<Held, Error>) -> Step {
         let StreamState::Waiting { ids, client_id, visibility, began, .. } =
             std::mem::replace(&mut self.state, StreamState::Finished)
         else {
             return Ok(());
         };
         self.latencies.gets.observe(self.now().since(began));
-        let mut batch = match taken.and_then(DeliveryBatch::new) {
+        let mut batch = match taken.and_then(|held| Ok(DeliveryBatch::new(held)?)) {
             Ok(batch) => batch,
-            Err(unavailable) => return self.end(ids, Some(&unavailable.into())).await,
+            Err(error) => return self.end(ids, Some(&error.into())).await,
         };
         let Some(sequence) = batch.held.unsettled().next() else {
             let cause =

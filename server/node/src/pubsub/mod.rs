@@ -31,6 +31,7 @@ use self::inbox::{Budget, Owner};
 use self::interests::Interests;
 pub(crate) use self::interests::RemoteNode;
 use self::pending::Pending;
+pub(crate) use self::pending::request_channel;
 use self::routes::{Route, Routes};
 
 pub use self::counters::OTHERS;
@@ -230,7 +231,8 @@ impl PubSub {
     }
 
     /// Delivers a validated `request` to its responders and waits for the first response, at most until `deadline`. The
-    /// response is returned unchanged. Cancel safe: dropping the future leaves nothing behind.
+    /// response is returned unchanged. Under a policy, the reply token names the channel, so that any node can
+    /// authorize a response. Cancel safe: dropping the future leaves nothing behind.
     ///
     /// # Errors
     ///
@@ -240,9 +242,12 @@ impl PubSub {
         pattern: Pattern,
         mut request: Request,
         deadline: Instant,
+        access: &Access,
     ) -> Result<Response, NoResponse> {
         let PubSubInner { runtime, pending, .. } = &*self.0;
-        let mut waiting = pending.register(&runtime.random, self.0.interests.node()).ok_or(NoResponse::TooMany)?;
+        let channel = access.is_limited().then_some((pattern, request.channel.as_str()));
+        let mut waiting =
+            pending.register(&runtime.random, channel, self.0.interests.node()).ok_or(NoResponse::TooMany)?;
         let route = self.routes(pattern).route(&request.channel);
         let (sent, bytes) = self.count(pattern, &request);
         waiting.token().clone_into(&mut request.reply_channel);
@@ -499,6 +504,7 @@ mod tests {
         let mut other = pubsub.subscribe(Pattern::Queries, &subscribe("a"), &Access::default());
         let request = Request { channel: "a".to_owned(), ..Request::default() };
         let deadline = pubsub.0.runtime.clock.now() + Duration::from_secs(60);
+        let access = Access::default();
         let responding = async {
             let frame = std::future::poll_fn(|cx| responder.poll_next(cx)).await.unwrap();
             let received_request = Request::decode(frame.encode_to_vec().as_slice()).unwrap();
@@ -507,7 +513,7 @@ mod tests {
             pubsub.respond(Response { reply_channel: "_INBOX.forged".to_owned(), ..Response::default() });
             pubsub.respond(Response { reply_channel, request_id: "yes".to_owned(), ..Response::default() });
         };
-        let (response, ()) = tokio::join!(pubsub.request(Pattern::Commands, request, deadline), responding);
+        let (response, ()) = tokio::join!(pubsub.request(Pattern::Commands, request, deadline, &access), responding);
         assert_eq!(response.unwrap().request_id, "yes");
         assert!(received(&mut other).is_empty());
         assert_eq!(pubsub.totals().pending_requests, 0);
@@ -518,10 +524,11 @@ mod tests {
         let pubsub = PubSub::new(&Runtime::real(), Limits { pending_requests: 1, ..Limits::default() });
         let request = || Request { channel: "a".to_owned(), ..Request::default() };
         let deadline = pubsub.0.runtime.clock.now() + Duration::from_millis(50);
-        let silent = pubsub.request(Pattern::Queries, request(), deadline);
+        let access = Access::default();
+        let silent = pubsub.request(Pattern::Queries, request(), deadline, &access);
         let mut silent = std::pin::pin!(silent);
         assert!(futures_util::poll!(silent.as_mut()).is_pending());
-        assert_eq!(pubsub.request(Pattern::Queries, request(), deadline).await, Err(NoResponse::TooMany));
+        assert_eq!(pubsub.request(Pattern::Queries, request(), deadline, &access).await, Err(NoResponse::TooMany));
         assert_eq!(silent.await, Err(NoResponse::TimedOut));
         assert_eq!(pubsub.totals().pending_requests, 0);
         let sent = pubsub.traffic().snapshot(|_, _| true).into_values().next().unwrap();

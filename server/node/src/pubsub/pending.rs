@@ -1,7 +1,9 @@
 //! Requests that wait for a response, keyed by the reply token that their responders receive.
 //!
-//! Only a token from this table reaches a requester. It is too long to guess and is valid for one response. In a
-//! cluster it ends with the id of the requester's node.
+//! Only a token from this table reaches a requester. It is too long to guess and is valid for one response. Under a
+//! policy it also names the request's channel, and in a cluster it ends with the id of the requester's node:
+//! `_INBOX.RANDOM[-PATTERN-CHANNEL-][.NODE]`. A responder cannot change either part, because the token would no longer
+//! be in the table.
 
 use std::sync::Arc;
 
@@ -11,6 +13,8 @@ use kubemq_runtime::sync::oneshot;
 use kubemq_runtime::{FixedHashMap, Random};
 use parking_lot::Mutex;
 
+use super::Pattern;
+
 /// The prefix of a token. Responders see it, and KubeMQ 2.4 uses the same one.
 const PREFIX: &str = "_INBOX.";
 
@@ -18,6 +22,13 @@ const PREFIX: &str = "_INBOX.";
 pub(super) fn node_of(token: &str) -> Option<u64> {
     let (_, node) = token.strip_prefix(PREFIX)?.rsplit_once('.')?;
     u64::from_str_radix(node, 16).ok()
+}
+
+/// Returns the pattern and the channel of the request that `token` belongs to, if it names them.
+pub(crate) fn request_channel(token: &str) -> Option<(Pattern, &str)> {
+    let (_, rest) = token.strip_prefix(PREFIX)?.split_once('-')?;
+    let (pattern, rest) = rest.split_once('-')?;
+    Some((Pattern::from_index(pattern.parse().ok()?)?, rest.rsplit_once('-')?.0))
 }
 
 /// The pending requests.
@@ -34,9 +45,15 @@ impl Pending {
 
     /// Registers a request. Returns `None` if too many are pending. `node` is the id of this node, if it is part of a
     /// cluster.
-    pub(super) fn register(self: &Arc<Self>, random: &Random, node: Option<u64>) -> Option<PendingRequest> {
+    pub(super) fn register(
+        self: &Arc<Self>,
+        random: &Random,
+        channel: Option<(Pattern, &str)>,
+        node: Option<u64>,
+    ) -> Option<PendingRequest> {
+        let channel = channel.map(|(pattern, name)| format!("-{}-{name}-", pattern.index())).unwrap_or_default();
         let node = node.map(|node| format!(".{node:x}")).unwrap_or_default();
-        let token: Arc<str> = format!("{PREFIX}{}{node}", id::nuid(random)).into();
+        let token: Arc<str> = format!("{PREFIX}{}{channel}{node}", id::nuid(random)).into();
         let (sender, response) = oneshot::channel();
         let mut waiting = self.waiting.lock();
         if waiting.len() >= self.max_requests {
@@ -98,7 +115,7 @@ mod tests {
     fn only_the_first_response_counts() {
         let (pending, random) = (Pending::new(10), Random::from_seed(1));
         let (mut one, mut two) =
-            (pending.register(&random, None).unwrap(), pending.register(&random, Some(0xab)).unwrap());
+            (pending.register(&random, None, None).unwrap(), pending.register(&random, None, Some(0xab)).unwrap());
         assert_ne!(one.token(), two.token());
         assert_eq!((node_of(one.token()), node_of(two.token())), (None, Some(0xab)));
         let token = one.token().to_owned();
@@ -111,9 +128,20 @@ mod tests {
     }
 
     #[test]
+    fn a_token_names_its_channel_and_its_node() {
+        let (pending, random) = (Pending::new(10), Random::from_seed(1));
+        for channel in [None, Some((Pattern::Queries, "a-1-b.beef")), Some((Pattern::Commands, "-"))] {
+            for node in [None, Some(0xab)] {
+                let request = pending.register(&random, channel, node).unwrap();
+                assert_eq!((request_channel(request.token()), node_of(request.token())), (channel, node));
+            }
+        }
+    }
+
+    #[test]
     fn a_canceled_request_leaves_nothing_behind() {
         let (pending, random) = (Pending::new(10), Random::from_seed(1));
-        let waiting = pending.register(&random, None).unwrap();
+        let waiting = pending.register(&random, None, None).unwrap();
         let token = waiting.token().to_owned();
         drop(waiting);
         assert_eq!(pending.len(), 0);
@@ -123,9 +151,9 @@ mod tests {
     #[test]
     fn the_table_is_bounded() {
         let (pending, random) = (Pending::new(3), Random::from_seed(1));
-        let all: Vec<PendingRequest> = std::iter::from_fn(|| pending.register(&random, None)).take(10).collect();
+        let all: Vec<PendingRequest> = std::iter::from_fn(|| pending.register(&random, None, None)).take(10).collect();
         assert_eq!(all.len(), 3);
         drop(all);
-        assert!(pending.register(&random, None).is_some());
+        assert!(pending.register(&random, None, None).is_some());
     }
 }

@@ -46,6 +46,9 @@ use crate::types::access::{Access, Action};
 use crate::types::connection::Connection;
 use crate::types::traffic::Side;
 
+/// The max length of a client id or channel name in the log.
+const MAX_LOGGED_BYTES: usize = 256;
+
 /// The identity that a caller proved with a token or a certificate. The default is unauthenticated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity(Option<Arc<str>>);
@@ -121,10 +124,31 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// If the caller authenticated as another client, or the policy does not allow the action.
+    /// If the caller's credentials have expired, it authenticated as another client, or the policy does not allow the
+    /// action.
     pub(super) fn check(&self, client_id: &str, kind: Kind, channel: &str, action: Action) -> Result<(), Error> {
-        let client = self.effective_client_id(client_id)?;
-        if self.caller.access.allows(client, kind, channel, action) { Ok(()) } else { Err(Error::AccessDenied) }
+        self.check_credentials()?;
+        let checked = self.effective_client_id(client_id).and_then(|client| {
+            if self.caller.access.allows(client, kind, channel, action) { Ok(()) } else { Err(Error::AccessDenied) }
+        });
+        checked.inspect_err(|error| self.log_denial(client_id, kind, channel, action, error))
+    }
+
+    pub(super) fn check_credentials(&self) -> Result<(), Error> {
+        match self.caller.credentials_expire_at {
+            Some(expires_at) if self.runtime().clock.now() >= expires_at => Err(Error::CredentialsExpired),
+            _ => Ok(()),
+        }
+    }
+
+    fn log_denial(&self, client_id: &str, kind: Kind, channel: &str, action: Action, error: &Error) {
+        let client = self.caller.identity.client().unwrap_or(client_id);
+        let event = (client, kind.name(), channel, action);
+        if let Some(denials) = self.gateway.0.denials.admit(self.runtime().clock.now(), &event) {
+            let [client, channel] = [client, channel].map(|name| &name[..name.floor_char_boundary(MAX_LOGGED_BYTES)]);
+            let right = if action == Action::Read { "Read" } else { "Write" };
+            tracing::warn!(client, channel, pattern = kind.name(), right, denials, %error, "access denied");
+        }
     }
 
     /// Returns the node's clock, randomness and task spawner.

@@ -6,11 +6,11 @@ use kubemq_broker::Kind;
 use kubemq_runtime::Instant;
 
 use super::receive::DELIVERY_MARGIN;
-use super::{Error, Held, Session, Take, Unavailable};
+use super::{Error, Held, Session, Take};
 use crate::types::access::Action;
 use crate::types::traffic::{Side, TrafficRow};
 
-/// Reads one queue for one client. The permission is checked once, when the consumer is created.
+/// Reads one queue for one client. The permission is checked when the consumer is created, and during every take.
 pub struct Consumer {
     pub(super) session: Session,
     client: String,
@@ -83,9 +83,9 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// If this node cannot deliver messages. Nothing is taken then.
-    pub async fn take(&self, fetch: Fetch) -> Result<Held, Unavailable> {
-        self.session.take_authorized(self.take_for(fetch)).await
+    /// If the client may no longer read the queue, or this node cannot deliver messages. Nothing is taken then.
+    pub async fn take(&self, fetch: Fetch) -> Result<Held, Error> {
+        self.session.take_as(&self.client, self.take_for(fetch)).await
     }
 
     pub(super) fn take_for(&self, Fetch { max, max_bytes, max_message_bytes, deadline }: Fetch) -> Take {

@@ -82,6 +82,9 @@ pub enum Error {
     /// The access policy does not allow this.
     #[error("the access policy does not allow this")]
     AccessDenied,
+    /// The caller's credentials have expired.
+    #[error("the caller's credentials have expired")]
+    CredentialsExpired,
     /// The client already subscribes to these stored events.
     #[error("the client already subscribes to these stored events")]
     AlreadySubscribed,

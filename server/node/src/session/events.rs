@@ -11,6 +11,7 @@ use kubemq_proto::validate::is_deliverable;
 use prost::Message as _;
 
 use super::notices::Rejected;
+use super::permit::Permit;
 use super::{Encoded, Error, Message, Producer, Published, Receipt, Session, Subscriber, validate};
 use crate::pubsub::{self, Pattern};
 use crate::types::access::Action;
@@ -65,12 +66,12 @@ impl Session {
     }
 
     pub(super) async fn subscribe(&self, pattern: Pattern, subscriber: &Subscriber) -> Result<Subscription, Error> {
-        validate::subscriber(subscriber)
-            .and_then(|()| self.check(&subscriber.client, pattern.kind(), &subscriber.channel, Action::Read))
+        let permit = validate::subscriber(subscriber)
+            .and_then(|()| self.permit(&subscriber.client, pattern.kind(), &subscriber.channel, Action::Read))
             .inspect_err(|_| self.count_rejected(pattern.kind(), Side::Receive))?;
         let subscription = self.gateway.pubsub().subscribe(pattern, &subscriber.into(), &self.caller.access);
         self.gateway.pubsub().wait_for_propagation().await;
-        Ok(Subscription(subscription))
+        Ok(Subscription { subscription, permit })
     }
 
     /// Validates and authorizes an event, and counts a rejection.
@@ -101,11 +102,18 @@ impl Session {
 }
 
 /// A subscription to events that are not stored, to commands or to queries. Dropping it unsubscribes.
-pub struct Subscription(pubsub::Subscription);
+pub struct Subscription {
+    subscription: pubsub::Subscription,
+    permit: Permit,
+}
 
 impl Subscription {
-    /// Polls for the next message; `None` means that the subscription has ended.
-    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Encoded>> {
-        self.0.poll_next(cx).map(|frame| frame.map(Encoded))
+    /// Polls for the next message. Fails once the subscriber may no longer read the channel.
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Encoded, Error>> {
+        self.permit.check()?;
+        match self.subscription.poll_next(cx) {
+            Poll::Ready(Some(frame)) => Poll::Ready(Ok(Encoded(frame))),
+            Poll::Ready(None) | Poll::Pending => self.permit.poll_ended(cx).map(Err),
+        }
     }
 }

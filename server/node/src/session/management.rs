@@ -100,11 +100,6 @@ impl Session {
         Error::first_of(&outcomes).map_or(Ok(()), Err)
     }
 
-    /// Returns whether `client` may see a channel, which requires read or write permission.
-    fn may_see(&self, client: &str, kind: Kind, channel: &str) -> bool {
-        [Action::Read, Action::Write].into_iter().any(|action| self.caller.access.allows(client, kind, channel, action))
-    }
-
     /// Lists the channels of a kind that `client` may read or write and whose names pass `filter`.
     ///
     /// # Errors
@@ -112,7 +107,7 @@ impl Session {
     /// If the caller is another client, or the state cannot be read now.
     pub async fn channels(&self, client: &str, kind: Kind, filter: impl Fn(&str) -> bool) -> Result<Channels, Error> {
         let client = self.effective_client_id(client)?;
-        let is_listed = |name: &str| self.may_see(client, kind, name) && filter(name);
+        let is_listed = |name: &str| self.caller.access.may_see(client, kind, name) && filter(name);
         let mut stored = self.channel_views(kind).await?;
         let counters = match pattern_of(kind) {
             Some(pattern) => self.pubsub_counters(pattern).await,
@@ -182,7 +177,7 @@ impl Session {
             }
         };
         let client = self.caller.identity.client().unwrap_or_default();
-        queues.retain(|queue| self.may_see(client, Kind::Queue, &queue.name));
+        queues.retain(|queue| self.caller.access.may_see(client, Kind::Queue, &queue.name));
         for queue in &mut queues {
             queue.consumers = replica.dispatcher().view(|view| view.consumer_count(queue.id));
             queue.last_activity = replica.offset().to_wall_time(queue.last_activity);

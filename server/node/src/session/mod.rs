@@ -16,6 +16,7 @@ mod held;
 pub mod lag;
 mod management;
 mod notices;
+mod permit;
 mod producer;
 pub mod publishing;
 mod receive;
@@ -49,6 +50,7 @@ pub use crate::replication::outbox::Submitted;
 use crate::replication::replica::Replica;
 pub use crate::replication::replica::Unavailable;
 pub use crate::types::codec::Encoded;
+use crate::types::log_limiter::LogLimiter;
 pub use crate::types::message::{
     DeliveredEvent, Dequeued, Enqueue, Message, Partition, Policy, Request, RequestKind, Response, Subscriber,
 };
@@ -80,6 +82,7 @@ struct GatewayInner {
     replica: Replica,
     counters: GatewayCounters,
     notices: Notices,
+    denials: LogLimiter,
     pubsub: PubSub,
     limits: QueueLimits,
     response_budget: ResponseBudget,
@@ -106,6 +109,7 @@ impl Gateway {
             notices: Notices::new(replica.runtime().clock.clone()),
             replica,
             counters: GatewayCounters::default(),
+            denials: LogLimiter::default(),
             pubsub,
             limits,
             response_budget,

@@ -73,7 +73,7 @@ impl Consumer {
     /// If the node shuts down, or the messages cannot be read now.
     pub async fn peek<M: From<Dequeued>>(&self, fetch: Fetch) -> Result<Received<M>, Error> {
         let (session, limit) = (&self.session, &self.session.caller.response_limit);
-        let mut peeked = self.unless_stopped(session.peek_authorized(self.take_for(fetch))).await?;
+        let mut peeked = self.unless_stopped(session.peek_as(self.client(), self.take_for(fetch))).await?;
         let bytes = peeked.deliveries.iter().map(|delivery| delivery.message.len() as u64).sum();
         let begin = || DeferredAck::begin(limit, bytes, &mut peeked.memory, &session.runtime().clock);
         let deferred_ack = limit.may_reject(bytes).then(begin).flatten();
@@ -81,10 +81,10 @@ impl Consumer {
         Ok(Received { messages, expired: peeked.expired, memory: peeked.memory, deferred_ack })
     }
 
-    async fn unless_stopped<T>(&self, wait: impl Future<Output = Result<T, Unavailable>>) -> Result<T, Error> {
+    async fn unless_stopped<T>(&self, wait: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         tokio::select! {
             biased;
-            result = wait => Ok(result?),
+            result = wait => result,
             () = self.session.caller.stop.raised() => Err(Error::ShuttingDown),
         }
     }

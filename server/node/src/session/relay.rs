@@ -62,8 +62,7 @@ impl Relay {
     ///
     /// The same.
     pub async fn request(&self, request: Request) -> Result<Response, Error> {
-        self.check(request.kind.into(), &request.message.channel)?;
-        self.unrestricted.request(request).await
+        self.own.request_as(Some(""), request).await
     }
 
     fn check(&self, kind: Kind, channel: &str) -> Result<(), Error> {

@@ -1,12 +1,13 @@
 //! Commands and queries: requests, responses and the query cache.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use kubemq_proto::{id, stored};
 use prost::Message as _;
 
-use super::{Error, Request, RequestKind, Response, Session, Subscriber, Subscription, validate};
-use crate::pubsub::{NoResponse, Pattern};
+use super::{Error, Message, Request, RequestKind, Response, Session, Subscriber, Subscription, validate};
+use crate::pubsub::{NoResponse, Pattern, request_channel};
 use crate::types::access::Action;
 use crate::types::codec::{RequestRecord, ResponseRecord};
 use crate::types::traffic::Side;
@@ -21,7 +22,12 @@ impl Session {
     ///
     /// If the request is invalid or not allowed, or no response arrived before its timeout, the caller's deadline or
     /// shutdown.
-    pub async fn request(&self, mut request: Request) -> Result<Response, Error> {
+    pub async fn request(&self, request: Request) -> Result<Response, Error> {
+        self.request_as(None, request).await
+    }
+
+    /// Sends a request with the permissions of `client`, which defaults to the one that the request names.
+    pub(super) async fn request_as(&self, client: Option<&str>, mut request: Request) -> Result<Response, Error> {
         let pattern = pattern(request.kind);
         let rejected = |error| {
             self.count_rejected(pattern.kind(), Side::Send);
@@ -29,13 +35,14 @@ impl Session {
         };
         validate::request(&request).map_err(rejected)?;
         let message = &mut request.message;
-        self.check(&message.client, pattern.kind(), &message.channel, Action::Write).map_err(rejected)?;
+        let client = client.unwrap_or(&message.client);
+        let mut permit = self.permit(client, pattern.kind(), &message.channel, Action::Write).map_err(rejected)?;
         message.id = id::or_nuid(std::mem::take(&mut message.id), &self.runtime().random);
         let record = RequestRecord::from(request);
         if !self.is_deliverable(record.encoded_len()) {
             return Err(rejected(Error::RequestTooLarge));
         }
-        self.send_request(pattern, record).await.map(Response::from)
+        permit.guard(pin!(self.send_request(pattern, record))).await?.map(Response::from)
     }
 
     /// Sends a checked request, unless its response is cached.
@@ -72,7 +79,7 @@ impl Session {
         let until = if shortened + 2 * RESPONSE_MARGIN >= until { shortened } else { until };
         let result = tokio::select! {
             biased;
-            result = self.gateway.pubsub().request(pattern, request, until) => result,
+            result = self.gateway.pubsub().request(pattern, request, until, &self.caller.access) => result,
             // The node is shutting down and cannot wait any longer.
             () = self.caller.stop.raised() => return Err(Error::Interrupted),
         };
@@ -98,15 +105,19 @@ impl Session {
         self.subscribe(pattern(kind), subscriber).await
     }
 
-    /// Passes a response to its requester, if that is still waiting. No channel permission is checked: only a client
-    /// that received the request knows the reply address, and that client had read permission.
+    /// Passes a response to its requester, if that is still waiting.
     ///
     /// # Errors
     ///
-    /// If the response is invalid or names another client.
+    /// If the response is invalid, names another client, or its client may not read the request's channel.
     pub fn respond(&self, response: Response) -> Result<(), Error> {
         validate::response(&response)?;
-        self.effective_client_id(&response.message.client)?;
+        let Message { client, channel: token, .. } = &response.message;
+        match request_channel(token) {
+            Some((pattern, channel)) => self.check(client, pattern.kind(), channel, Action::Read)?,
+            // There is no policy, or no request has this token.
+            None => self.check_credentials().and_then(|()| self.effective_client_id(client).map(drop))?,
+        }
         self.gateway.pubsub().respond(response.into());
         Ok(())
     }

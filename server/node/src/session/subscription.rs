@@ -7,7 +7,7 @@
 //! leader](super::remote_events).
 
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -16,6 +16,7 @@ use kubemq_proto::frame::Frame;
 use kubemq_proto::subscribe::{self, CompatibilityMode, Position};
 use kubemq_storage::Error as StorageError;
 
+use super::permit::Permit;
 use super::remote_events::RemoteEvents;
 use super::{Encoded, Error, Gateway, Session, Subscriber, Unavailable, validate};
 use crate::dispatch::{FetchLimit, Leave, Member, Span, StoredEvent, SubscriptionKey};
@@ -72,7 +73,7 @@ impl Session {
     async fn subscribe_locally(&self, subscribe: &Subscriber, position: Position) -> Result<StoredSubscription, Error> {
         let gateway = &self.gateway;
         validate::stored_subscriber(subscribe, position)?;
-        self.check(&subscribe.client, Kind::EventsStore, &subscribe.channel, Action::Read)?;
+        let permit = self.permit(&subscribe.client, Kind::EventsStore, &subscribe.channel, Action::Read)?;
         let reader = if subscribe.group.is_empty() {
             Name::new(&subscribe.client).map(|client| SubscriberKey::client(&client))
         } else {
@@ -117,6 +118,7 @@ impl Session {
                     row,
                     uncounted: (0, 0),
                     remote: None,
+                    permit,
                     _exclusive: exclusive,
                 })
             }
@@ -250,6 +252,7 @@ pub struct StoredSubscription {
     uncounted: (u64, u64),
     /// The events from the leader, for a group member while another node leads.
     remote: Option<RemoteEvents>,
+    permit: Permit,
     _exclusive: Option<PendingSubscription>,
 }
 
@@ -278,9 +281,11 @@ impl StoredSubscription {
         WriteProgress(Arc::clone(&self.member))
     }
 
-    /// Returns the next event, encoded for the subscriber.
-    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Encoded, Unavailable>> {
-        let StoredEvent { sequence, time, event } = ready!(self.poll_event(cx))?;
+    /// Returns the next event, encoded for the subscriber. Fails once the subscriber may no longer read the channel.
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Encoded, Error>> {
+        self.permit.check()?;
+        let Poll::Ready(event) = self.poll_event(cx) else { return self.permit.poll_ended(cx).map(Err) };
+        let StoredEvent { sequence, time, event } = event?;
         let time = self.gateway.replica().offset().to_wall_time(time);
         let frame = Frame::stored_event(&self.key.channel, time, sequence, event.unwrap_or_default());
         self.uncounted = (self.uncounted.0 + 1, self.uncounted.1 + frame.len() as u64);

@@ -3,6 +3,7 @@
 //! A message whose body cannot be read is skipped for all consumers (see
 //! [`corruption`](crate::replication::corruption)). No consumer holds it, so none settles it.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -75,11 +76,16 @@ impl Session {
     ///
     /// If the caller may not read the queue, or this node cannot deliver messages. Nothing is taken then.
     pub async fn take(&self, take: Take) -> Result<Held, Error> {
-        self.check("", Kind::Queue, &take.channel, Action::Read)?;
-        Ok(self.take_authorized(take).await?)
+        self.take_as("", take).await
     }
 
-    pub(super) async fn take_authorized(&self, take: Take) -> Result<Held, Unavailable> {
+    /// Takes messages for `client`, for as long as it may read the queue.
+    pub(super) async fn take_as(&self, client: &str, take: Take) -> Result<Held, Error> {
+        let mut permit = self.permit(client, Kind::Queue, &take.channel, Action::Read)?;
+        Ok(permit.guard(pin!(self.take_authorized(take))).await??)
+    }
+
+    async fn take_authorized(&self, take: Take) -> Result<Held, Unavailable> {
         let gateway = &self.gateway;
         let clock = &gateway.runtime().clock;
         let leader_deadline = self.leader_deadline(take.deadline);
@@ -164,11 +170,16 @@ impl Session {
     ///
     /// If the caller may not read the queue, or this node cannot read it.
     pub async fn peek(&self, take: Take) -> Result<Peeked, Error> {
-        self.check("", Kind::Queue, &take.channel, Action::Read)?;
-        Ok(self.peek_authorized(take).await?)
+        self.peek_as("", take).await
     }
 
-    pub(super) async fn peek_authorized(&self, take: Take) -> Result<Peeked, Unavailable> {
+    /// Peeks for `client`, for as long as it may read the queue.
+    pub(super) async fn peek_as(&self, client: &str, take: Take) -> Result<Peeked, Error> {
+        let mut permit = self.permit(client, Kind::Queue, &take.channel, Action::Read)?;
+        Ok(permit.guard(pin!(self.peek_authorized(take))).await??)
+    }
+
+    async fn peek_authorized(&self, take: Take) -> Result<Peeked, Unavailable> {
         let gateway = &self.gateway;
         let (leader_deadline, mut expired) = (self.leader_deadline(take.deadline), 0);
         loop {

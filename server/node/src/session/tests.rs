@@ -1,5 +1,6 @@
 //! Every operation of a session checks its own permission.
 
+use std::future::poll_fn;
 use std::time::Duration;
 
 use kubemq_broker::Kind;
@@ -105,5 +106,116 @@ async fn only_a_relay_may_send_under_another_client_id() {
     writer.relay().send(forwarded()).await.unwrap().result.unwrap();
     let policy = Some(Policy { dead_letter_queue: "dead".to_owned(), ..Policy::default() });
     assert_eq!(writer.relay().send(Enqueue { policy, ..forwarded() }).await, Err(Error::AccessDenied));
+    node.stop().await;
+}
+
+fn policy_for(client: &str) -> access::Policy {
+    let kinds = r#""Queues": true, "Events": true, "EventsStore": true, "Queries": true"#;
+    let text = format!(r#"[{{"ClientID": "{client}", "Channel": "q", {kinds}, "Read": true, "Write": true}}]"#);
+    access::Policy::parse(&text, Matching::Whole).unwrap()
+}
+
+fn query(client: &str) -> Request {
+    let timeout = Duration::from_secs(3600);
+    Request { kind: RequestKind::Query, message: message(client, "q"), timeout, ..Request::default() }
+}
+
+/// Starts everything that can wait for the client `c`, calls `meanwhile`, and returns the error that ends each wait.
+async fn errors_of_all_waits(session: &Session, meanwhile: impl Future<Output = ()>) -> [Option<Error>; 6] {
+    let subscriber = Subscriber { client: "c".to_owned(), channel: "q".to_owned(), group: String::new() };
+    let consumer = session.consumer("c".to_owned(), "q".to_owned()).unwrap();
+    let fetch = consumer.fetch(1, session.after(Duration::from_secs(3600)));
+    let mut stored = session.subscribe_stored(&subscriber, Position::New).await.unwrap();
+    let mut events = session.subscribe_events(&subscriber).await.unwrap();
+    let mut queries = session.subscribe_requests(RequestKind::Query, &subscriber).await.unwrap();
+    let all = Box::pin(async {
+        tokio::join!(
+            biased;
+            async { consumer.take(fetch).await.err() },
+            async { consumer.peek::<Dequeued>(fetch).await.err() },
+            async { session.request(query("c")).await.err() },
+            async { poll_fn(|cx| stored.poll_next(cx)).await.err() },
+            async { poll_fn(|cx| events.poll_next(cx)).await.err() },
+            async {
+                poll_fn(|cx| queries.poll_next(cx)).await.ok();
+                poll_fn(|cx| queries.poll_next(cx)).await.err()
+            },
+            meanwhile,
+        )
+    });
+    let (take, peek, request, stored, events, queries, ()) =
+        session.runtime().clock.timeout(Duration::from_secs(60), all).await.unwrap();
+    [take, peek, request, stored, events, queries]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_wait_ends_when_a_new_policy_denies_it() {
+    let node = start(&MemoryDisk::default()).await;
+    let access = Access::with_policy(policy_for("c"));
+    let session = node.gateway().session(Caller { access: access.clone(), ..Caller::default() });
+    let revoke = async {
+        access.replace(policy_for("c|d"));
+        tokio::task::yield_now().await;
+        access.replace(policy_for("d"));
+    };
+    assert_eq!(errors_of_all_waits(&session, revoke).await, [const { Some(Error::AccessDenied) }; 6]);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_wait_ends_when_the_credentials_expire() {
+    let node = start(&MemoryDisk::default()).await;
+    node.ready().await;
+    let credentials_expire_at = Some(node.session().after(Duration::from_secs(3)));
+    let session = node.gateway().session(Caller { credentials_expire_at, ..Caller::default() });
+    assert_eq!(errors_of_all_waits(&session, async {}).await, [const { Some(Error::CredentialsExpired) }; 6]);
+    assert_eq!(session.send_event(message("c", "q")).err(), Some(Error::CredentialsExpired));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backlog_is_not_delivered_after_the_permission_has_ended() {
+    let node = start(&MemoryDisk::default()).await;
+    let access = Access::with_policy(policy_for("c"));
+    let session = node.gateway().session(Caller { access: access.clone(), ..Caller::default() });
+    let subscriber = Subscriber { client: "c".to_owned(), channel: "q".to_owned(), group: String::new() };
+    let mut stored = session.subscribe_stored(&subscriber, Position::New).await.unwrap();
+    let consumer = session.consumer("c".to_owned(), "q".to_owned()).unwrap();
+    for _ in 0..2 {
+        session.store_event(message("c", "q")).await.unwrap().result.unwrap();
+    }
+    session.send(message("c", "q").into()).await.result.unwrap();
+    access.replace(policy_for("c|d"));
+    assert!(poll_fn(|cx| stored.poll_next(cx)).await.is_ok(), "this policy still allows it");
+    access.replace(policy_for("d"));
+    assert_eq!(poll_fn(|cx| stored.poll_next(cx)).await.err(), Some(Error::AccessDenied));
+    assert_eq!(consumer.take(consumer.fetch(1, session.after(Duration::ZERO))).await.err(), Some(Error::AccessDenied));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_reader_of_the_channel_may_respond() {
+    let node = start(&MemoryDisk::default()).await;
+    let session = |client: &str| {
+        let access = Access::with_policy(policy_for("c"));
+        node.gateway().session(Caller { identity: Identity::of(client), access, ..Caller::default() })
+    };
+    let (own, subscriber) =
+        (session("c"), Subscriber { client: "c".into(), channel: "q".into(), group: String::new() });
+    let mut queries = own.subscribe_requests(RequestKind::Query, &subscriber).await.unwrap();
+    let responding = async {
+        let request = poll_fn(|cx| queries.poll_next(cx)).await.unwrap().into_request().unwrap();
+        let respond = |client: &str, token: &str| {
+            let message = Message { id: request.message.id.clone(), ..message(client, token) };
+            session(client).respond(Response { message, ..Response::default() })
+        };
+        assert_eq!(respond("other", &request.reply_to), Err(Error::AccessDenied));
+        // Without the channel, the token belongs to no request.
+        assert_eq!(respond("other", request.reply_to.split('-').next().unwrap()), Ok(()));
+        assert_eq!(respond("c", &request.reply_to), Ok(()));
+    };
+    let relay = own.relay();
+    let (response, ()) = Box::pin(async { tokio::join!(relay.request(query("origin")), responding) }).await;
+    assert_eq!(response.unwrap().message.client, "c");
     node.stop().await;
 }

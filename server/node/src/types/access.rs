@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kubemq_broker::Kind;
+use kubemq_runtime::sync::Notify;
 use parking_lot::RwLock;
 use regex::bytes::{RegexBuilder, RegexSet, RegexSetBuilder};
 use serde_json::{Map, Value};
@@ -26,7 +27,7 @@ const PATTERNS: [(&str, Kind); 5] = [
 ];
 
 /// A kind of access to a channel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// Receiving, peeking or subscribing.
     Read,
@@ -42,13 +43,15 @@ struct SharedPolicy {
     policy: RwLock<Arc<Policy>>,
     /// How many times the policy was replaced.
     version: AtomicU64,
+    replaced: Notify,
 }
 
 impl Access {
     /// Returns the access that `policy` grants.
     #[must_use]
     pub fn with_policy(policy: Policy) -> Self {
-        Self(Some(Arc::new(SharedPolicy { policy: RwLock::new(Arc::new(policy)), version: AtomicU64::new(0) })))
+        let policy = RwLock::new(Arc::new(policy));
+        Self(Some(Arc::new(SharedPolicy { policy, version: AtomicU64::new(0), replaced: Notify::new() })))
     }
 
     /// Replaces the current policy. Does nothing if there is none.
@@ -56,6 +59,7 @@ impl Access {
         if let Some(shared) = &self.0 {
             *shared.policy.write() = Arc::new(policy);
             shared.version.fetch_add(1, Ordering::Release);
+            shared.replaced.notify_waiters();
         }
     }
 
@@ -70,6 +74,22 @@ impl Access {
         self.0.as_ref().map_or(0, |shared| shared.version.load(Ordering::Acquire))
     }
 
+    /// Waits until the policy is no longer the one with this version. Cancel safe.
+    pub(crate) async fn changed(&self, version: u64) {
+        let Some(shared) = &self.0 else { return std::future::pending().await };
+        // Created before the version is read, so that a replacement in between is not missed.
+        let replaced = shared.replaced.notified();
+        if self.version() == version {
+            replaced.await;
+        }
+    }
+
+    /// Returns whether `client` may see a channel, which requires read or write permission.
+    #[must_use]
+    pub fn may_see(&self, client: &str, kind: Kind, channel: &str) -> bool {
+        [Action::Read, Action::Write].into_iter().any(|action| self.allows(client, kind, channel, action))
+    }
+
     /// Returns whether `client` may perform `action` on a channel.
     #[must_use]
     pub fn allows(&self, client: &str, kind: Kind, channel: &str, action: Action) -> bool {
@@ -78,9 +98,7 @@ impl Access {
             Some(shared) => Arc::clone(&shared.policy.read()).allows(client, kind, channel, action),
         }
     }
-}
 
-impl Access {
     /// Returns whether a record that spells out the name of the channel lets `client` perform `action` on it. A
     /// wildcard such as `.*` does not count, and neither does the absence of a policy.
     #[must_use]

@@ -4,6 +4,7 @@ pub mod access;
 pub(crate) mod channel_counters;
 pub mod codec;
 pub mod connection;
+pub mod log_limiter;
 pub mod message;
 pub mod traffic;
 pub(crate) mod wildcard;

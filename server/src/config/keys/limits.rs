@@ -123,9 +123,8 @@ keys! {
         env: &["LIMITS_INGEST"],
         kind: Kind::Bytes { min: MIB, max: 1024 * GIB },
         default: "256MiB",
-        doc: "Memory for large incoming requests. A message larger than 64 KiB that does not fit waits for its turn, \
-             and its connection is not read in the meantime. A message larger than the whole limit reserves all of \
-             it.",
+        doc: "Memory for incoming requests larger than 64 KiB, on all ports. It is reserved as bytes arrive; when it \
+             is used up, those requests are not read. One request at a time may exceed it, in order to finish.",
         since: "0.1",
     }
 

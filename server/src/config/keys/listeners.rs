@@ -76,6 +76,16 @@ keys! {
         since: "0.2",
     }
 
+    REST_READ_TIMEOUT {
+        name: "rest.readTimeout",
+        aliases: &["connectors.rest.readTimeout"],
+        env: &["CONNECTORS_REST_READ_TIMEOUT", "REST_READ_TIMEOUT"],
+        kind: Kind::Number { min: 0, max: 86_400, unit: "seconds" },
+        default: "60",
+        doc: "How long a client may take to send the body of a REST request; 0 means one day.",
+        since: "0.3",
+    }
+
     CORS_ORIGINS {
         name: "rest.cors.allowOrigins",
         aliases: &["connectors.rest.cors.allowOrigins"],
@@ -157,6 +167,18 @@ keys! {
         default: "",
         doc: "The admins, who may do everything on the management port: client names, or group:NAME for a group in a \
              token. Without authentication, a caller on localhost is an admin.",
+        since: "0.3",
+    }
+
+    API_HOSTS {
+        name: "api.hosts",
+        aliases: &[],
+        env: &["API_HOSTS"],
+        kind: Kind::List,
+        default: "",
+        doc: "The host names under which a broker without authentication is reached, for example through a proxy; * \
+             allows all. On localhost, REST and the management port reject any other Host header, except an IP \
+             address or localhost.",
         since: "0.3",
     }
 

@@ -71,8 +71,20 @@ keys! {
         env: &["SECURITY_CERTIFICATES_NAME_CLIENTS"],
         kind: Kind::Switch,
         default: "true",
-        doc: "Whether a client must use the common name (CN) of its certificate as its ClientID. If false, the \
-             certificate only allows the client to connect.",
+        doc: "Whether a client must use the name in its certificate as its ClientID. If false, the certificate \
+             only allows the client to connect.",
+        since: "0.3",
+    }
+
+    CERTIFICATE_NAME {
+        name: "security.certificateName",
+        aliases: &[],
+        env: &["SECURITY_CERTIFICATE_NAME"],
+        kind: Kind::Word(&["cn", "uri", "dns", "email"]),
+        default: "cn",
+        doc: "The field of a client certificate that names the client: the common name, or the first subject \
+             alternative name (SAN) of the given type. With cn, a certificate without a common name is named by its \
+             first SAN.",
         since: "0.3",
     }
 

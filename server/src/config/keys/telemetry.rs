@@ -20,7 +20,8 @@ keys! {
         env: &["METRICS_OPEN"],
         kind: Kind::Switch,
         default: "false",
-        doc: "Whether /metrics is served without a token or certificate even when other endpoints require them.",
+        doc: "Whether /metrics is served in full to everyone: without a token or certificate even when other endpoints \
+             require them, and not filtered by the policy.",
         since: "0.3",
     }
 

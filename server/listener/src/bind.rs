@@ -1,4 +1,4 @@
-//! Binds the ports, before anything else is done.
+//! Binds ports, with errors that say what to do.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -20,7 +20,11 @@ pub struct BindError {
 
 /// Binds an interface's port and returns the listener and its address. `::` means all IPv6 and IPv4 interfaces, or only
 /// IPv4 if the machine has no IPv6. The flag is named in errors.
-pub(super) fn listen(
+///
+/// # Errors
+///
+/// [`BindError`] if the port cannot be used.
+pub fn listen(
     interface: &'static str,
     address: SocketAddr,
     flag: &'static str,
@@ -58,7 +62,8 @@ fn bind(address: SocketAddr, only_v6: bool) -> io::Result<TcpSocket> {
 }
 
 /// Returns whether other machines can reach the address.
-pub(super) fn is_reachable_remotely(address: SocketAddr) -> bool {
+#[must_use]
+pub fn is_reachable_remotely(address: SocketAddr) -> bool {
     !address.ip().to_canonical().is_loopback()
 }
 

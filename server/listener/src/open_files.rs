@@ -6,20 +6,23 @@ use std::os::fd::AsRawFd;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The descriptors that client connections must leave free.
-pub(crate) const FDS_RESERVED_FROM_CLIENTS: u64 = 64;
+pub const FDS_RESERVED_FROM_CLIENTS: u64 = 64;
 /// The descriptors that management connections must leave free. It is lower, so that operators can still connect when
 /// clients have used up theirs.
-pub(crate) const FDS_RESERVED_FROM_OPERATORS: u64 = 32;
+pub const FDS_RESERVED_FROM_OPERATORS: u64 = 32;
+/// The descriptors that connections from other nodes must leave free. It is the lowest, because the cluster needs them.
+pub const FDS_RESERVED_FROM_PEERS: u64 = 16;
 /// A lower limit causes a warning at startup.
 const MIN_RECOMMENDED_LIMIT: u64 = 4096;
 
 /// Returns the process's limit on open files.
-pub(crate) fn limit() -> u64 {
+#[must_use]
+pub fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
 /// Raises the soft limit on open files to the hard limit, and warns if that is low.
-pub(crate) fn raise_limit() {
+pub fn raise_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum
         && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
@@ -41,12 +44,8 @@ pub(crate) struct ConnectionLimit {
 }
 
 impl ConnectionLimit {
-    pub(crate) fn for_clients() -> Self {
-        Self { reserved_fds: FDS_RESERVED_FROM_CLIENTS, has_warned: false }
-    }
-
-    pub(crate) fn for_operators() -> Self {
-        Self { reserved_fds: FDS_RESERVED_FROM_OPERATORS, has_warned: false }
+    pub(crate) fn new(reserved_fds: u64) -> Self {
+        Self { reserved_fds, has_warned: false }
     }
 
     /// Returns whether a newly accepted connection may be kept.

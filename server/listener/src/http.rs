@@ -1,0 +1,196 @@
+//! The HTTP server, for HTTP/1.1, HTTP/2 and gRPC.
+//!
+//! A connection is closed if it does not send its first line in time, if it takes too long over a request's headers or
+//! idles between requests, or if it ignores HTTP/2 pings. The time for a request's body is up to its handler: see
+//! [`body`](crate::body).
+
+mod opening;
+mod stream;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::{StatusCode, Version};
+use axum::response::Response;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use hyper::body::{Body as _, Incoming};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use kubemq_runtime::sync::mpsc;
+use kubemq_runtime::{Clock, Runtime};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+use tower::ServiceExt as _;
+
+pub use self::stream::{HttpStream, LINGER_TIMEOUT};
+use crate::Stream;
+use crate::accept::{Options, Peer, accept};
+
+/// The timeout for the first line of a connection's first request, or for the HTTP/2 preface.
+pub const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for a request's headers, including the idle time before them.
+pub const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an HTTP/2 connection may be idle before a keepalive ping is sent.
+pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
+/// How long the client may take to acknowledge that ping.
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a connection may stay open after the server has stopped.
+pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The flow-control window of one gRPC stream.
+pub const GRPC_STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
+/// The flow-control window of one gRPC connection, across all its streams. The HTTP/2 library closes a connection when
+/// unread frames smaller than 256 bytes waste more than half of this. A stream that the node does not read for a while
+/// can hold a full window of such frames, because many clients send each message in its own frame.
+pub const GRPC_CONNECTION_WINDOW_BYTES: u32 = 64 * GRPC_STREAM_WINDOW_BYTES;
+/// The max frame size. Larger frames mean fewer, larger reads.
+const GRPC_MAX_FRAME_BYTES: u32 = 1024 * 1024;
+/// This is high because clients put all their subscriptions on one connection.
+const GRPC_MAX_STREAMS: u32 = 1_000_000;
+/// The max number of streams that a client may reset before they are accepted. Above it, the connection is closed.
+const GRPC_MAX_PENDING_RESET_STREAMS: usize = 1024;
+/// The max number of concurrent requests on an HTTP/2 connection that is not gRPC, and the flow-control window of each.
+const MAX_STREAMS: u32 = 200;
+const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
+
+/// A request whose body has not been read.
+pub type Request = axum::http::Request<Incoming>;
+/// Handles the requests of one connection.
+pub type Handler = Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
+/// Sets up a new connection. Returns its byte stream, possibly wrapped, and its handler.
+pub type Open = Arc<dyn Fn(HttpStream, Peer) -> (Box<dyn Io>, Handler) + Send + Sync>;
+
+/// A byte stream.
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// Passes a request to a router.
+pub fn route(router: &Router, request: Request) -> BoxFuture<'static, Response> {
+    router.clone().oneshot(request).map(|Ok(response)| response).boxed()
+}
+
+/// An HTTP server.
+pub struct Server {
+    /// The bound port.
+    pub listener: TcpListener,
+    /// How it accepts connections.
+    pub options: Options,
+    /// Whether it serves gRPC: only HTTP/2, with many long-lived streams, and connections may be idle.
+    pub is_grpc: bool,
+    /// Sets up each connection.
+    pub open: Open,
+}
+
+impl Server {
+    /// Serves until `stop` completes. Then it closes the port, and waits until the open connections have finished their
+    /// current requests. It does not wait for connections that were upgraded.
+    pub async fn serve(self, runtime: Runtime, stop: impl Future<Output = ()>) {
+        let Self { listener, options, is_grpc, open } = self;
+        let stopping = CancellationToken::new();
+        let stop_connections = stopping.clone().drop_guard();
+        // Nothing is sent: each connection holds a sender, so the receiver learns when the last one has ended.
+        let (is_open, mut all_closed) = mpsc::channel::<()>(1);
+        let (weak_is_open, clock) = (is_open.downgrade(), runtime.clock.clone());
+        let shared = Arc::new(Shared { builder: builder(is_grpc), is_grpc, open, clock, stopping });
+        let serve = move |stream, peer| async move {
+            if let Some(_is_open) = weak_is_open.upgrade() {
+                shared.serve_connection(stream, peer).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = stop => {}
+            () = accept(&listener, &options, &runtime, serve) => {}
+        }
+        drop((listener, stop_connections, is_open));
+        runtime.clock.timeout(CLOSE_TIMEOUT, all_closed.recv()).await.ok();
+    }
+}
+
+/// What the connections of a server share.
+struct Shared {
+    builder: Builder<TokioExecutor>,
+    is_grpc: bool,
+    open: Open,
+    clock: Clock,
+    stopping: CancellationToken,
+}
+
+fn builder(is_grpc: bool) -> Builder<TokioExecutor> {
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
+    let mut http2 = builder.http2();
+    http2.timer(TokioTimer::new()).keep_alive_interval(KEEP_ALIVE_INTERVAL).keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
+    if is_grpc {
+        http2
+            .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(GRPC_CONNECTION_WINDOW_BYTES)
+            .max_frame_size(GRPC_MAX_FRAME_BYTES)
+            .max_concurrent_streams(GRPC_MAX_STREAMS)
+            .max_pending_accept_reset_streams(GRPC_MAX_PENDING_RESET_STREAMS)
+            // The library counts these over the connection's lifetime, which may be months.
+            .max_local_error_reset_streams(None);
+    } else {
+        // Requests that wait for memory must not use up the connection's window, or they would block the others.
+        http2
+            .max_concurrent_streams(MAX_STREAMS)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(MAX_STREAMS * STREAM_WINDOW_BYTES);
+    }
+    builder
+}
+
+impl Shared {
+    async fn serve_connection(&self, mut stream: Stream, peer: Peer) {
+        // Each connection polls its own token, so that they do not contend for one lock.
+        let (clock, stopping) = (&self.clock, self.stopping.child_token());
+        let reading = stopping.run_until_cancelled(opening::read(&mut stream));
+        let Ok(Some(Ok(opening))) = clock.timeout(FIRST_LINE_TIMEOUT, reading).await else { return };
+        if self.is_grpc && !opening.starts_with(opening::HTTP2_PREFACE) {
+            return;
+        }
+        let [has_request, lingers]: [Arc<AtomicBool>; 2] = Default::default();
+        let (io, handler) = (self.open)(HttpStream::new(stream, opening, Arc::clone(&lingers), clock.clone()), peer);
+        let note_request = Arc::clone(&has_request);
+        let service = service_fn(move |request: Request| {
+            note_request.store(true, Ordering::Relaxed);
+            let has_body = !request.body().is_end_stream();
+            let lingers = (request.version() != Version::HTTP_2).then(|| Arc::clone(&lingers));
+            handler(request).map(move |response| {
+                if let Some(lingers) = lingers {
+                    let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+                    lingers.store(is_upgrade || (has_body && !response.status().is_success()), Ordering::Relaxed);
+                }
+                Ok::<_, Infallible>(response)
+            })
+        });
+        let mut serving = Box::pin(self.builder.serve_connection_with_upgrades(TokioIo::new(io), service));
+        // The HTTP/2 library has no timeout for a connection that only acknowledges pings.
+        let stays_unused = async {
+            if !self.is_grpc {
+                clock.sleep(HEADER_READ_TIMEOUT).await;
+            }
+            !self.is_grpc && !has_request.load(Ordering::Relaxed)
+        };
+        let result = tokio::select! {
+            biased;
+            result = serving.as_mut() => result,
+            true = stays_unused => return,
+            () = stopping.cancelled() => {
+                serving.as_mut().graceful_shutdown();
+                clock.timeout(CLOSE_TIMEOUT, serving).await.unwrap_or(Ok(()))
+            }
+        };
+        if let Err(error) = result {
+            // The error concerns the client, which already knows.
+            tracing::debug!(%error, "connection closed with an error");
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! What every port shares: gRPC, REST, the management port, the peer port and the `http` source of bindings.
+//!
+//! [`bind`] opens a port, and [`accept`] is the only accept loop: it applies the connection limits and does the [`tls`]
+//! handshake. On top of it, [`http`] is the only HTTP server. Requests reserve their memory from one [`ingest`] budget,
+//! and [`browser`] keeps foreign web pages out.
+//!
+//! Start reading at [`accept`].
+#![expect(clippy::disallowed_types, reason = "this crate owns the sockets")]
+
+pub mod accept;
+pub mod bind;
+pub mod body;
+pub mod browser;
+pub mod http;
+pub mod ingest;
+pub mod open_files;
+mod stream;
+pub mod tls;
+
+pub use self::stream::Stream;

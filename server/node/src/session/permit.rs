@@ -1,0 +1,92 @@
+//! A permission that lasts: that of a subscription, or of a call that waits. It ends when the caller's credentials
+//! expire, or when a new policy no longer grants it.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures_util::future::BoxFuture;
+use kubemq_broker::Kind;
+
+use super::{Error, Session};
+use crate::types::access::Action;
+
+/// A permission that was granted. It is empty if it can never end.
+pub(super) struct Permit(Option<Box<Revocable>>);
+
+struct Revocable {
+    session: Session,
+    client: String,
+    kind: Kind,
+    channel: String,
+    action: Action,
+    /// The version of the policy that granted it last.
+    version: u64,
+    /// Completes when the policy changes or the credentials expire.
+    change: Option<BoxFuture<'static, ()>>,
+}
+
+impl Session {
+    /// Like [`Session::check`], but returns a permit that tells when the permission ends.
+    pub(super) fn permit(&self, client: &str, kind: Kind, channel: &str, action: Action) -> Result<Permit, Error> {
+        let version = self.caller.access.version();
+        self.check(client, kind, channel, action)?;
+        let can_end = self.caller.access.is_limited() || self.caller.credentials_expire_at.is_some();
+        Ok(Permit(can_end.then(|| {
+            let (session, client, channel) = (self.clone(), client.to_owned(), channel.to_owned());
+            Box::new(Revocable { session, client, kind, channel, action, version, change: None })
+        })))
+    }
+}
+
+impl Permit {
+    /// Checks that the permission has not ended. This is cheap enough to do for every message.
+    pub(super) fn check(&mut self) -> Result<(), Error> {
+        self.0.as_mut().map_or(Ok(()), |permit| permit.check())
+    }
+
+    /// Completes with the reason when the permission ends.
+    pub(super) fn poll_ended(&mut self, cx: &mut Context<'_>) -> Poll<Error> {
+        let Some(permit) = &mut self.0 else { return Poll::Pending };
+        loop {
+            if let Err(error) = permit.check() {
+                return Poll::Ready(error);
+            }
+            let change = permit.change.get_or_insert_with(|| next_change(&permit.session, permit.version));
+            ready!(change.as_mut().poll(cx));
+            permit.change = None;
+        }
+    }
+
+    /// Awaits `work`, unless the permission ends before it is complete. Cancel safe if `work` is.
+    pub(super) async fn guard<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>) -> Result<T, Error> {
+        poll_fn(|cx| match work.as_mut().poll(cx) {
+            Poll::Ready(result) => Poll::Ready(self.check().map(|()| result)),
+            Poll::Pending => self.poll_ended(cx).map(Err),
+        })
+        .await
+    }
+}
+
+impl Revocable {
+    fn check(&mut self) -> Result<(), Error> {
+        let version = self.session.caller.access.version();
+        if version == self.version {
+            return self.session.check_credentials();
+        }
+        self.session.check(&self.client, self.kind, &self.channel, self.action)?;
+        self.version = version;
+        Ok(())
+    }
+}
+
+fn next_change(session: &Session, version: u64) -> BoxFuture<'static, ()> {
+    let (access, clock) = (session.caller.access.clone(), session.runtime().clock.clone());
+    let expires_at = session.caller.credentials_expire_at;
+    Box::pin(async move {
+        match expires_at {
+            Some(expires_at) => clock.timeout_at(expires_at, access.changed(version)).await.unwrap_or(()),
+            None => access.changed(version).await,
+        }
+    })
+}

@@ -1,0 +1,46 @@
+//! Which channels and bindings a caller of the management port may see.
+
+use std::sync::Arc;
+
+use kubemq_broker::Kind;
+use kubemq_connectors::Engine;
+use kubemq_node::types::access::Access;
+use prometheus::proto::{Metric, MetricFamily};
+
+/// A caller, and the policy that limits what it sees. The default sees everything.
+#[derive(Default)]
+pub(crate) struct Viewer {
+    pub(crate) access: Access,
+    pub(crate) client: Arc<str>,
+}
+
+impl Viewer {
+    /// Returns whether the caller has a permission on the commands channel `bindings.NAME`, or on all of the binding's
+    /// own channels.
+    pub(crate) fn may_see_binding(&self, engine: &Engine, name: &str) -> bool {
+        let may_see = |kind, channel: &str| self.access.may_see(&self.client, kind, channel);
+        may_see(Kind::Commands, &format!("bindings.{name}")) || {
+            let channels = engine.channels(name);
+            !channels.is_empty() && channels.iter().all(|(kind, channel)| may_see(*kind, channel))
+        }
+    }
+
+    /// Removes the metrics of channels that the caller may not see.
+    pub(super) fn filter(&self, families: &mut Vec<MetricFamily>) {
+        if self.access.is_limited() {
+            families.iter_mut().for_each(|family| family.mut_metric().retain(|metric| self.may_see(metric)));
+            families.retain(|family| !family.get_metric().is_empty());
+        }
+    }
+
+    fn may_see(&self, metric: &Metric) -> bool {
+        let label =
+            |name| metric.get_label().iter().find(|label| label.name() == name).map_or("", |label| label.value());
+        if label("channel").is_empty() {
+            return ["", &self.client].contains(&label("client_id"));
+        }
+        // In the lag of a subscriber, `type` describes the subscriber.
+        let kind = Kind::ALL.into_iter().find(|kind| kind.name() == label("type")).unwrap_or(Kind::EventsStore);
+        self.access.may_see(&self.client, kind, label("channel"))
+    }
+}
