@@ -31,7 +31,26 @@ pub const FIELDS: &[Field] = &[
     ),
     Field::text("dead_letter_queue", "the queue for failed messages that do not name their own dead-letter queue")
         .aliases(&["dead_letter_channel"]),
+    Field::choice(
+        "placement",
+        &["one_node", "every_node"],
+        "where the binding runs in a cluster; `every_node` is for the sources `http`, where it is the default, and \
+         `storage.filesystem`",
+    ),
 ];
+
+/// The kinds of source whose input belongs to one machine, and their default placement.
+const LOCAL_SOURCES: [(&str, Placement); 2] =
+    [("http", Placement::EveryNode), ("storage.filesystem", Placement::OneNode)];
+
+/// Where a binding runs in a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Placement {
+    /// On one of the nodes that have it. It fails over to another.
+    OneNode,
+    /// On every node that has it.
+    EveryNode,
+}
 
 /// What to do with a message that failed permanently or reached its retry limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,8 +100,30 @@ pub struct Binding {
     pub on_error: OnError,
     /// The dead-letter queue.
     pub dead_letter_queue: String,
+    /// Where it runs in a cluster, if configured.
+    pub placement: Option<Placement>,
     /// The raw configuration, used to detect changes.
     pub(crate) raw_settings: RawSettings,
+}
+
+impl Binding {
+    /// Returns whether the binding runs on every node that has it.
+    #[must_use]
+    pub fn runs_on_every_node(&self) -> bool {
+        self.placement.or_else(|| local_placement(&self.sources)) == Some(Placement::EveryNode)
+    }
+
+    /// Returns whether the source reads from the machine that it runs on.
+    #[must_use]
+    pub fn has_local_source(&self) -> bool {
+        local_placement(&self.sources).is_some()
+    }
+}
+
+/// Returns the default placement of sources whose input belongs to one machine, and `None` for all others.
+pub(crate) fn local_placement(sources: &[BindingEndpoint<SourceType>]) -> Option<Placement> {
+    let name = sources.first()?.kind.about().name;
+    LOCAL_SOURCES.iter().find(|(kind, _)| *kind == name).map(|(_, placement)| *placement)
 }
 
 /// A binding's raw settings with all references resolved. It includes secrets, so it is never displayed.

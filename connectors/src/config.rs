@@ -10,7 +10,7 @@ use kubemq_schema::spelling::did_you_mean;
 pub use kubemq_schema::{Entry, Resolver as ValueResolver, Tree};
 
 pub use self::file::{File, read_file};
-use crate::binding::{self, Binding, BindingEndpoint, OnError, Order, SourceType, TargetType};
+use crate::binding::{self, Binding, BindingEndpoint, OnError, Order, Placement, SourceType, TargetType};
 use crate::describe::KindInfo;
 use crate::{Field, Values, channels, known, middleware, registry};
 
@@ -111,6 +111,7 @@ impl ConfigReader<'_> {
                 line_of(entries, "concurrency")
             ));
         }
+        let placement = self.placement(own.text("placement"), &sources, line_of(entries, "placement"));
         if self.problems.len() > before {
             return None;
         }
@@ -129,8 +130,19 @@ impl ConfigReader<'_> {
             properties,
             order,
             concurrency,
+            placement,
             raw_settings,
         })
+    }
+
+    fn placement(&mut self, text: &str, sources: &[BindingEndpoint<SourceType>], line: usize) -> Option<Placement> {
+        if text == "every_node" && !sources.is_empty() && binding::local_placement(sources).is_none() {
+            self.problem(format_args!(
+                "`placement: every_node` needs the source `http` or `storage.filesystem`; with this source, the nodes \
+                 would share one input: remove `placement` (line {line})"
+            ));
+        }
+        (!text.is_empty()).then_some(if text == "every_node" { Placement::EveryNode } else { Placement::OneNode })
     }
 
     /// Parses the sources or the targets: either one with `properties`, or several of one kind under `connections`.

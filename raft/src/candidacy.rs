@@ -18,12 +18,13 @@ struct CandidacyInner {
     /// A candidate's log must reach at least this entry.
     min_last_id: Option<LogId>,
     abstains: AtomicBool,
+    has_withdrawn: AtomicBool,
 }
 
 impl Candidacy {
     /// Creates the restrictions for a node that rejects candidates whose log ends before the given entry.
     pub(crate) fn new(min_last_id: Option<LogId>) -> Self {
-        Self(Arc::new(CandidacyInner { min_last_id, abstains: AtomicBool::default() }))
+        Self(Arc::new(CandidacyInner { min_last_id, ..CandidacyInner::default() }))
     }
 
     /// Stops or resumes voting and campaigning.
@@ -31,9 +32,15 @@ impl Candidacy {
         self.0.abstains.store(abstains, Ordering::Relaxed);
     }
 
+    /// Stops voting and campaigning for good, because this node has forgotten votes or entries.
+    pub(crate) fn withdraw(&self) {
+        self.0.has_withdrawn.store(true, Ordering::Relaxed);
+    }
+
     /// Returns whether a node whose log ends with `last` may become leader.
     pub(crate) fn is_eligible(&self, last: Option<LogId>) -> bool {
-        !self.0.abstains.load(Ordering::Relaxed) && last >= self.0.min_last_id
+        let CandidacyInner { min_last_id, abstains, has_withdrawn } = &*self.0;
+        !abstains.load(Ordering::Relaxed) && !has_withdrawn.load(Ordering::Relaxed) && last >= *min_last_id
     }
 }
 

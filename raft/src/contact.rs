@@ -22,34 +22,47 @@ pub(crate) struct SentAt {
 pub(crate) struct FollowerContact {
     node: u64,
     /// For each follower, the send time of the latest request that it acknowledged.
-    record_response: Mutex<BTreeMap<u64, SentAt>>,
+    latest: Mutex<BTreeMap<u64, SentAt>>,
+    /// For each follower, the term in which it last acknowledged entries, and the highest index in that term.
+    acknowledged: Mutex<BTreeMap<u64, (u64, u64)>>,
 }
 
 impl FollowerContact {
     /// Creates the tracker for `node`, which has no followers yet.
     pub(crate) fn new(node: u64) -> Self {
-        Self { node, record_response: Mutex::default() }
+        Self { node, latest: Mutex::default(), acknowledged: Mutex::default() }
     }
 
     /// Records that `follower` responded to the request sent at `sent` and knew of no newer leader.
     pub(crate) fn record_response(&self, follower: u64, sent: SentAt) {
-        let mut record_response = self.record_response.lock();
-        let latest = record_response.entry(follower).or_insert(sent);
+        let mut all = self.latest.lock();
+        let latest = all.entry(follower).or_insert(sent);
         *latest = sent.max(*latest);
+    }
+
+    /// Records that `follower` acknowledged the entries up to `index` in `term`.
+    pub(crate) fn record_acknowledged(&self, follower: u64, term: u64, index: u64) {
+        let mut all = self.acknowledged.lock();
+        let highest = all.entry(follower).or_default();
+        *highest = (term, index).max(*highest);
+    }
+
+    /// Returns whether `follower` acknowledged the entry at `index` in `term`.
+    pub(crate) fn has_acknowledged(&self, follower: u64, term: u64, index: u64) -> bool {
+        self.acknowledged.lock().get(&follower).is_some_and(|highest| highest.0 == term && highest.1 >= index)
     }
 
     /// Returns whether `follower` responded to a request sent at `since` or later.
     pub(crate) fn responded_since(&self, follower: u64, since: Instant) -> bool {
-        self.record_response.lock().get(&follower).is_some_and(|sent| sent.at >= since)
+        self.latest.lock().get(&follower).is_some_and(|sent| sent.at >= since)
     }
 
     /// Returns whether a majority of each voter set responded to a request sent at `since` or later in the same term.
     /// This node counts as having responded.
     pub(crate) fn has_quorum(&self, voters: &[BTreeSet<u64>], since: SentAt) -> bool {
-        let record_response = self.record_response.lock();
+        let latest = self.latest.lock();
         let confirmed = |id: &u64| {
-            *id == self.node
-                || record_response.get(id).is_some_and(|sent| sent.term == since.term && sent.at >= since.at)
+            *id == self.node || latest.get(id).is_some_and(|sent| sent.term == since.term && sent.at >= since.at)
         };
         voters.iter().all(|voters| voters.iter().filter(|id| confirmed(id)).count() > voters.len() / 2)
     }

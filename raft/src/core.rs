@@ -1,18 +1,18 @@
 //! Wraps openraft in an interface that hides its type parameters.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use futures_util::task::noop_waker;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, StreamExt, stream};
 use kubemq_runtime::{Clock, Instant};
 use kubemq_storage as storage;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardReason, ForwardToLeader, InitializeError, RaftError};
-use openraft::raft::TransferLeaderRequest;
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest};
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{AsyncRuntime, Raft, RaftMetrics, ReadPolicy, ServerState, Snapshot};
 
@@ -20,12 +20,13 @@ use crate::batcher::{Completion, Outcome, Proposer};
 use crate::candidacy::Candidacy;
 use crate::contact::{FollowerContact, SentAt};
 use crate::error::{Error, PeerError, Unavailable};
-use crate::machine::{DurableSnapshot, MachineAdapter, SnapshotHandle, State, StateView};
+use crate::leader_check::Mismatch;
+use crate::machine::{DurableSnapshot, Export, MachineAdapter, Shared, SnapshotHandle, State, StateView};
 use crate::network::{Call, Frame, Replies, frame};
 use crate::snapshot::Install;
 use crate::state_machine::StateMachine;
 use crate::status::{Member, Role, Status};
-use crate::types::{self, Callback, Proposal, Types, Vote, WriteResult};
+use crate::types::{self, Callback, LogId, Proposal, Types, Vote, WriteResult};
 
 /// A kind of progress through the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -73,6 +74,7 @@ pub(crate) trait Engine: Send + Sync + 'static {
     fn append(&self, requests: Replies) -> Replies;
     fn install(&self) -> Install;
     fn state_view(&self) -> StateView;
+    fn export(&self) -> Export;
     /// Records the newest durable snapshot and notifies the state machine.
     fn set_durable_snapshot(&self, durable: DurableSnapshot);
     /// Returns whether writing a snapshot would let the state machine free memory.
@@ -125,8 +127,20 @@ impl<R: AsyncRuntime, M: StateMachine> Core<R, M> {
             && self.contact.has_quorum(voters, SentAt { term: metrics.current_term, at })
     }
 
-    pub(crate) fn run(&self) {
+    /// Starts openraft, and waits until the status reflects the stored log.
+    pub(crate) async fn run(&self) -> Result<(), Error> {
         self.raft.run();
+        // openraft publishes its first status before it handles a request.
+        self.vote().await.map(drop)
+    }
+
+    /// Decodes a request for a vote, and rejects it if the candidate must not become the leader.
+    fn vote_request(&self, request: Frame) -> Result<VoteRequest<Types<R>>, PeerError> {
+        let request = frame::decode_vote::<R>(request)?;
+        let last = request.last_log_id.as_ref().map(types::stored_id);
+        self.check_eligible(last)?;
+        self.machine.shared.leaders.check_candidate(request.vote.leader_id.node_id, last)?;
+        Ok(request)
     }
 
     /// Rejects an election or leader transfer if a node whose log ends with `last` is not eligible to lead.
@@ -147,6 +161,23 @@ impl<R: AsyncRuntime, M: StateMachine> Core<R, M> {
         self.raft.handle_transfer_leader(request).await.map_err(|fatal| stopped(&fatal))?.ok();
         Ok(())
     }
+}
+
+/// Decodes a leader's entries or heartbeat, and rejects them if they contradict this node's applied entries.
+fn append_request<R: AsyncRuntime>(shared: &Shared, frame: Frame) -> Result<AppendEntriesRequest<Types<R>>, PeerError> {
+    let request = frame::decode_append::<R>(frame)?;
+    let leader = request.vote.leader_id.node_id;
+    shared.leaders.check(leader)?;
+    let history = shared.leaders.history();
+    let differs = |id: &LogId| history.contradicts(types::stored_id(id));
+    // A deposed leader may have uncommitted entries that differ, and openraft tells it about the newer vote.
+    let is_current = || request.vote >= types::raft_vote(shared.log.state().vote);
+    let log_differs = request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id)).any(differs);
+    if request.leader_commit.as_ref().is_some_and(differs) || (log_differs && is_current()) {
+        return Err(shared.leaders.reject(leader, Mismatch::Diverged));
+    }
+    shared.leaders.record_contact(shared.runtime.clock.now());
+    Ok(request)
 }
 
 fn stopped<R: AsyncRuntime>(fatal: &Fatal<Types<R>>) -> Error {
@@ -383,22 +414,26 @@ impl<R: AsyncRuntime, M: StateMachine> Engine for Core<R, M> {
         let rejected = |error: Fatal<Types<R>>| PeerError::Rejected(error.to_string());
         match call {
             Call::Heartbeat => {
-                let request = frame::decode_append::<R>(request)?;
-                let before = request.prev_log_id;
+                let request = append_request::<R>(&self.machine.shared, request)?;
+                let (leader, before) = (request.vote.leader_id.node_id, request.prev_log_id);
                 let last = request.entries.last().map(|entry| entry.log_id).or(before);
                 let response = self.raft.append_entries(request).await;
                 let response = response.map_err(|error| rejected(error.unwrap_fatal()))?;
-                Ok(frame::encode_append_response::<R>(&response.into_stream_result(before, last)))
+                let result = response.into_stream_result(before, last);
+                // A heartbeat names the last entry that this node has acknowledged to that leader.
+                if matches!(result, Err(StreamAppendError::Conflict(_))) {
+                    self.candidacy.withdraw();
+                    return Err(self.machine.shared.leaders.reject(leader, Mismatch::LostEntries));
+                }
+                Ok(frame::encode_append_response::<R>(&result))
             }
             Call::Vote => {
-                let request = frame::decode_vote(request)?;
-                self.check_eligible(request.last_log_id.as_ref().map(types::stored_id))?;
+                let request = self.vote_request(request)?;
                 let response = self.raft.vote(request).await;
                 Ok(frame::encode_vote_response(&response.map_err(|error| rejected(error.unwrap_fatal()))?))
             }
             Call::PreVote => {
-                let request = frame::decode_vote(request)?;
-                self.check_eligible(request.last_log_id.as_ref().map(types::stored_id))?;
+                let request = self.vote_request(request)?;
                 let response = self.raft.pre_vote(request).await;
                 Ok(frame::encode_vote_response(&response.map_err(|error| rejected(error.unwrap_fatal()))?))
             }
@@ -416,12 +451,16 @@ impl<R: AsyncRuntime, M: StateMachine> Engine for Core<R, M> {
     }
 
     fn append(&self, requests: Replies) -> Replies {
-        // A frame that cannot be decoded ends the stream, and the leader opens a new one.
+        // A frame that is malformed or rejected ends the stream, and the leader opens a new one.
+        let (shared, rejection) = (Arc::clone(&self.machine.shared), Arc::new(OnceLock::new()));
+        let recorded = Arc::clone(&rejection);
         let requests = requests
-            .map(|frame| frame.and_then(|frame| Ok(frame::decode_append::<R>(frame)?)))
-            .take_while(|request| {
-                if let Err(error) = request {
-                    tracing::debug!(%error, "replication stream ended");
+            .map(move |frame| frame.and_then(|frame| append_request::<R>(&shared, frame)))
+            .take_while(move |request| {
+                match request {
+                    Err(error @ PeerError::Rejected(_)) => drop(recorded.set(error.clone())),
+                    Err(error) => tracing::debug!(%error, "replication stream ended"),
+                    Ok(_) => {}
                 }
                 std::future::ready(request.is_ok())
             })
@@ -432,6 +471,7 @@ impl<R: AsyncRuntime, M: StateMachine> Engine for Core<R, M> {
                 Ok(result) => Ok(frame::encode_append_response::<R>(&result)),
                 Err(fatal) => Err(PeerError::Rejected(fatal.to_string())),
             })
+            .chain(stream::once(async move { stream::iter(rejection.get().cloned().map(Err)) }).flatten())
             .boxed()
     }
 
@@ -450,6 +490,10 @@ impl<R: AsyncRuntime, M: StateMachine> Engine for Core<R, M> {
 
     fn state_view(&self) -> StateView {
         self.machine.state_view()
+    }
+
+    fn export(&self) -> Export {
+        self.machine.export()
     }
 
     fn set_durable_snapshot(&self, durable: DurableSnapshot) {

@@ -36,6 +36,9 @@ pub enum Error {
     /// The cluster already has members.
     #[error("the cluster has already been formed")]
     AlreadyFormed,
+    /// The node cannot run alone, because its group has other members.
+    #[error("this node has peers")]
+    HasPeers,
     /// The membership change was rejected.
     #[error("the membership change was rejected: {0}")]
     Membership(String),

@@ -15,6 +15,8 @@ mod candidacy;
 mod contact;
 mod core;
 pub mod error;
+mod history;
+mod leader_check;
 pub mod limits;
 mod log_store;
 mod machine;
@@ -22,6 +24,7 @@ mod maintenance;
 mod membership;
 pub mod network;
 pub mod node;
+mod offline;
 mod options;
 mod reclaim;
 mod restore;
@@ -31,6 +34,7 @@ mod state_machine;
 mod status;
 #[cfg(test)]
 mod suite;
+mod term_skip;
 mod time;
 mod types;
 mod walk;
@@ -38,16 +42,19 @@ mod watch;
 
 pub use batch::{Batch, Envelope, Origin};
 pub use error::{Error, PeerError, ProposeError, Unavailable};
-pub use machine::snapshot_end;
+pub use leader_check::Mismatch;
+pub use machine::{Export, snapshot_end};
 pub use network::{LeftBehind, LogEnd, Peers};
 pub use node::{Node, Store, start};
+pub use offline::StoppedNode;
 pub use openraft::AsyncRuntime;
 pub use openraft::impls::TokioRuntime;
 pub use options::Options;
 pub use snapshot_file::SnapshotStats;
 pub use state_machine::{
-    CommittedEntry, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker, WalkStep,
+    CommittedEntry, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker, Unsupported, WalkStep,
 };
 pub use status::{Member, Role, Status};
 pub use time::{ClockOffset, ClusterTime, TimeFile};
+pub use walk::BackgroundWalk;
 pub use watch::{FifoReceiver, FifoSender, FifoWatch};

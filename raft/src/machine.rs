@@ -22,6 +22,8 @@ use parking_lot::Mutex;
 
 use crate::batch;
 use crate::error::Error;
+use crate::history::History;
+use crate::leader_check::LeaderCheck;
 use crate::options::Options;
 use crate::snapshot::{Incoming, Outgoing};
 use crate::snapshot_file;
@@ -29,7 +31,7 @@ use crate::state_machine::{CommittedEntry, PartRange, RestoreError, Restorer, Sn
 use crate::status::Member;
 use crate::time::{ClockOffset, Stamp};
 use crate::types::{self, Entry, LeaderId, LogId, Malformed, SnapshotMeta, StoredMembership, Types};
-use crate::walk::Walk;
+use crate::walk::{BackgroundWalk, Walk};
 
 /// Max entries applied per lock acquisition.
 const MAX_CHUNK_ENTRIES: usize = 1024;
@@ -42,6 +44,7 @@ pub(crate) struct Meta {
     pub(crate) raft: SnapshotMeta,
     /// The timestamp of the last applied entry that has one.
     pub(crate) last: Stamp,
+    pub(crate) history: History,
 }
 
 const META_VERSION: u8 = 2;
@@ -67,6 +70,8 @@ impl Meta {
             bytes.put_u64_le(id.index);
         }
         bytes.put_slice(&types::encode_membership(membership.membership()));
+        // Version 0.2.0 ignores whatever follows the membership.
+        self.history.encode(&mut bytes);
         bytes.freeze()
     }
 
@@ -81,7 +86,8 @@ impl Meta {
         let (last_log_id, log_id) = (decode_id(&mut bytes)?, decode_id(&mut bytes)?);
         let membership = types::decode_membership(&mut bytes)?;
         let last_membership = StoredMembership::new(log_id, membership);
-        Ok(Self { raft: SnapshotMeta { last_log_id, last_membership }, last: Stamp { time, offset } })
+        let history = History::decode(&mut bytes, last_log_id.as_ref().map(types::stored_id))?;
+        Ok(Self { raft: SnapshotMeta { last_log_id, last_membership }, last: Stamp { time, offset }, history })
     }
 }
 
@@ -123,6 +129,7 @@ pub(crate) struct Shared {
     pub(crate) tracker: Mutex<SnapshotTracker>,
     /// Held while a snapshot is written or installed, so that the snapshot pointer never moves backward.
     pub(crate) writing: sync::Mutex<()>,
+    pub(crate) leaders: LeaderCheck,
 }
 
 #[derive(Default)]
@@ -208,6 +215,21 @@ pub(crate) struct StateView {
     previous: Option<OpenSnapshot>,
 }
 
+/// The state as of one entry, for a backup. The bodies that it references stay on disk until it is dropped.
+pub struct Export {
+    /// The metadata that a snapshot file of this state needs.
+    pub meta: Bytes,
+    /// The index of the last entry that it includes.
+    pub entry: u64,
+    /// The state machine's digest.
+    pub digest: u64,
+    /// The encoded state.
+    pub chunks: BackgroundWalk<Bytes>,
+    /// The log parts that the state references. The order is arbitrary, and a range may appear twice.
+    pub referenced: BackgroundWalk<Vec<PartRange>>,
+    _lease: RetentionLease,
+}
+
 impl StateView {
     /// Returns a walk over the encoded state.
     pub(crate) fn chunks(&self) -> Walk<Bytes> {
@@ -232,6 +254,7 @@ impl<R: AsyncRuntime, M: StateMachine> MachineAdapter<R, M> {
                 max_compaction_ranges,
                 tracker,
                 writing: sync::Mutex::new(()),
+                leaders: LeaderCheck::default(),
             }),
             state: Arc::new(Mutex::new(state)),
             runtime: PhantomData,
@@ -240,7 +263,28 @@ impl<R: AsyncRuntime, M: StateMachine> MachineAdapter<R, M> {
 
     /// Returns a view of the current state, to be written or sent.
     pub(crate) fn state_view(&self) -> StateView {
-        let mut state = self.state.lock();
+        self.view_of(&mut self.state.lock())
+    }
+
+    /// Returns the current state for a backup.
+    pub(crate) fn export(&self) -> Export {
+        let lease = self.shared.lease(0);
+        let (view, digest) = {
+            let mut state = self.state.lock();
+            (self.view_of(&mut state), state.machine.digest())
+        };
+        let tasks = &self.shared.runtime.tasks;
+        Export {
+            meta: view.meta.encode(),
+            entry: view.meta.index(),
+            digest,
+            chunks: view.chunks().in_background(tasks, "export-state"),
+            referenced: view.referenced_parts().in_background(tasks, "export-parts"),
+            _lease: lease,
+        }
+    }
+
+    fn view_of(&self, state: &mut State<M>) -> StateView {
         // Take both under the same lock: data that is evicted from memory later may exist only in a later snapshot.
         let previous = self.shared.tracker.lock().durable.as_ref().map(|durable| durable.handle.clone());
         StateView { source: state.machine.snapshot(), previous, meta: state.meta.clone() }
@@ -280,6 +324,7 @@ impl<R: AsyncRuntime, M: StateMachine> MachineAdapter<R, M> {
         let mut state = self.state.lock();
         state.machine.restore(restoring)?;
         state.meta = meta.clone();
+        self.shared.leaders.set_history(meta.history.clone());
         // The data that the new state keeps out of memory exists only in this file.
         let before = self.shared.tracker.lock().durable.replace(DurableSnapshot { meta, bytes, handle });
         drop(state);
@@ -297,6 +342,11 @@ impl<R: AsyncRuntime, M: StateMachine> MachineAdapter<R, M> {
         {
             let mut state = self.state.lock();
             let state = &mut *state;
+            if let Err(error) = state.machine.check(&committed) {
+                tracing::error!(%error, "stopping, because skipping the entry would make this node diverge");
+                self.shared.runtime.tasks.fail("apply");
+                return Err(io::Error::other(error));
+            }
             if !committed.is_empty() {
                 let last = committed.last().map(|last| Stamp { time: last.time, offset: batch::offset(&last.parts) });
                 // A panic leaves the state machine in an unknown state, so nothing may be applied after it.
@@ -311,6 +361,10 @@ impl<R: AsyncRuntime, M: StateMachine> MachineAdapter<R, M> {
                 state.meta.raft.last_membership = membership;
             }
             state.meta.raft.last_log_id = chunk.last.or(state.meta.raft.last_log_id);
+            for id in chunk.leader_changes.iter().chain(&chunk.last) {
+                state.meta.history.record(types::stored_id(id));
+            }
+            self.shared.leaders.set_history(state.meta.history.clone());
         }
         if let Some(last) = chunk.last.take() {
             self.shared.log.applied(last.index);
@@ -370,6 +424,8 @@ struct Chunk<R: AsyncRuntime> {
     responders: Vec<ApplyResponder<Types<R>>>,
     membership: Option<StoredMembership>,
     last: Option<LogId>,
+    /// The entries whose leader is not that of the entry before them in this chunk, and the first entry.
+    leader_changes: Vec<LogId>,
     entries: usize,
     bytes: usize,
     has_operations: bool,
@@ -382,6 +438,7 @@ impl<R: AsyncRuntime> Chunk<R> {
             responders: Vec::new(),
             membership: None,
             last: None,
+            leader_changes: Vec::new(),
             entries: 0,
             bytes: 0,
             has_operations: false,
@@ -403,6 +460,9 @@ impl<R: AsyncRuntime> Chunk<R> {
             }
         }
         self.responders.extend(responder);
+        if self.last.is_none_or(|last| last.leader_id != log_id.leader_id) {
+            self.leader_changes.push(log_id);
+        }
         self.last = Some(log_id);
         self.entries += 1;
     }

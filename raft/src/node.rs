@@ -24,12 +24,13 @@ use crate::candidacy::Candidacy;
 use crate::contact::FollowerContact;
 use crate::core::{Core, Engine, Progress, RaftProposer};
 use crate::error::{Error, PeerError, ProposeError, Unavailable};
+use crate::leader_check::Mismatch;
 use crate::log_store::LogStore;
-use crate::machine::{MachineAdapter, Shared};
+use crate::machine::{Export, MachineAdapter, Shared};
 use crate::maintenance::{EarlySnapshotSchedule, Maintenance, RetryState, SnapshotRequest};
 use crate::membership::MembershipChanges;
 use crate::network::client::ClientFactory;
-use crate::network::{Call, Frame, LogEnd, Peer, Peers, Replies, StreamKind, frame};
+use crate::network::{Addresses, Call, Frame, LogEnd, Peer, Peers, Replies, StreamKind, frame};
 use crate::options::Options;
 use crate::reclaim::ReclaimPlan;
 use crate::restore::{apply_committed, restore};
@@ -37,6 +38,7 @@ use crate::snapshot::{Install, Receiver};
 use crate::snapshot_file::SnapshotStats;
 use crate::state_machine::{PartRange, StateMachine};
 use crate::status::{Member, Role, Status};
+use crate::term_skip::TermSkip;
 use crate::time::{ClusterTime, Stamp, TimeFile, save_time_loop};
 use crate::types;
 
@@ -132,14 +134,17 @@ pub async fn start<R: AsyncRuntime>(
     apply_committed(&mut machine, &mut store).await.map_err(typed_error)?;
     let candidacy = Candidacy::new(required_log_end(&machine, &options, &*peers).await?);
     let contact = Arc::new(FollowerContact::new(options.node));
+    let (addresses, term_skip) = (Addresses::default(), TermSkip::new(Arc::clone(&machine.shared)));
     let network = ClientFactory::<R> {
         node: options.node,
         peers: Arc::clone(&peers),
+        addresses: addresses.clone(),
         log,
         clock: runtime.clock.clone(),
         tasks: runtime.tasks.clone(),
         contact: Arc::clone(&contact),
         candidacy: candidacy.clone(),
+        term_skip: term_skip.clone(),
         options: Arc::clone(&options),
         runtime: PhantomData,
     };
@@ -149,11 +154,24 @@ pub async fn start<R: AsyncRuntime>(
     shared.tracker.lock().running = true;
     let core =
         Arc::new(Core::new(raft, machine, contact, candidacy, runtime.clock.clone(), options.election_timeout_max));
-    core.run();
+    core.run().await.map_err(typed_error)?;
     let batcher = Batcher::new(Box::new(RaftProposer(Arc::clone(&core))), time.clone(), runtime.clone());
     let time_saver = save_time_loop(time.clone(), time_file, runtime.clone());
     let time_saver = runtime.tasks.spawn("raft-time", OnFailure::StopNode, time_saver).abort_on_drop();
-    Ok(assemble(NodeParts { engine: core, shared, batcher, peers, time, options, runtime, reclaim_plan, time_saver }))
+    let campaign = term_skip.campaign_after_skip(Arc::clone(&core) as _);
+    let tasks = [time_saver, runtime.tasks.spawn("raft-term", OnFailure::Log, campaign).abort_on_drop()];
+    Ok(assemble(NodeParts {
+        engine: core,
+        shared,
+        batcher,
+        peers,
+        addresses,
+        time,
+        options,
+        runtime,
+        reclaim_plan,
+        tasks,
+    }))
 }
 
 /// If this node's log may be incomplete, returns the entry that a candidate's log must reach.
@@ -183,7 +201,7 @@ async fn check_node_id(log: &Log, node: u64) -> Result<(), Error> {
 }
 
 /// Returns the timestamp of the last log entry that has one.
-async fn last_stamp(log: &Log) -> Result<Option<Stamp>, Error> {
+pub(crate) async fn last_stamp(log: &Log) -> Result<Option<Stamp>, Error> {
     let state = log.state();
     let first = state.purged.map_or(0, |purged| purged.index + 1);
     let mut to = state.last.map_or(0, |last| last.index + 1);
@@ -203,15 +221,17 @@ struct NodeParts {
     shared: Arc<Shared>,
     batcher: Batcher,
     peers: Arc<dyn Peers>,
+    addresses: Addresses,
     time: ClusterTime,
     options: Arc<Options>,
     runtime: Runtime,
     reclaim_plan: ReclaimPlan,
-    time_saver: AbortOnDrop<()>,
+    tasks: [AbortOnDrop<()>; 2],
 }
 
 fn assemble(parts: NodeParts) -> Node {
-    let NodeParts { engine, shared, batcher, peers, time, options, runtime, reclaim_plan, time_saver } = parts;
+    let NodeParts { engine, shared, batcher, peers, addresses, time, options, runtime, reclaim_plan, tasks } = parts;
+    let [time_saver, campaign] = tasks;
     let (sender, status) = watch::channel(engine.status());
     let (requests, receiver) = mpsc::channel(SNAPSHOT_REQUEST_CAPACITY);
     let status_publisher = {
@@ -219,6 +239,7 @@ fn assemble(parts: NodeParts) -> Node {
         async move {
             let publish = |status: Status| {
                 time.set_leader(status.is_leader());
+                addresses.update(&status);
                 sender.send(status);
             };
             engine.publish_status(&publish).await;
@@ -242,6 +263,7 @@ fn assemble(parts: NodeParts) -> Node {
     let finishing = changes.clone().finish_abandoned(status.clone());
     let tasks = vec![
         time_saver,
+        campaign,
         runtime.tasks.spawn("raft-changes", OnFailure::StopNode, finishing).abort_on_drop(),
         runtime.tasks.spawn("raft-status", OnFailure::StopNode, status_publisher).abort_on_drop(),
         runtime.tasks.spawn("raft-maintenance", OnFailure::StopNode, maintenance.run()).abort_on_drop(),
@@ -340,6 +362,25 @@ impl Node {
         self.0.shared.tracker.lock().durable.as_ref().map(|durable| durable.handle.clone())
     }
 
+    /// Returns the current state for a backup.
+    #[must_use]
+    pub fn export(&self) -> Export {
+        self.0.engine.export()
+    }
+
+    /// Returns the leaders that this node rejects because its log disagrees with theirs. If one of them has a quorum
+    /// without this node, this node must discard its files and rejoin under a new id.
+    #[must_use]
+    pub fn mismatches(&self) -> BTreeMap<u64, Mismatch> {
+        self.0.shared.leaders.mismatches()
+    }
+
+    /// Returns whether this node received entries or a heartbeat from a leader within the last `window`.
+    #[must_use]
+    pub fn heard_from_leader_within(&self, window: Duration) -> bool {
+        self.0.shared.leaders.last_contact().is_some_and(|at| self.0.runtime.clock.now().since(at) <= window)
+    }
+
     /// Folds over the ranges of log parts that the current state references, on a dedicated thread. The order is
     /// arbitrary, and a range may appear twice. `visit` receives the accumulator and each range.
     ///
@@ -352,7 +393,7 @@ impl Node {
         mut visit: impl FnMut(&mut T, PartRange) + Send + 'static,
     ) -> Result<T, Error> {
         let mut walk = self.0.engine.state_view().referenced_parts();
-        let walked = self.0.runtime.tasks.spawn_thread("living", OnFailure::Log, async move {
+        let walked = self.0.runtime.tasks.spawn_thread("referenced", OnFailure::Log, async move {
             let mut accumulator = start;
             while let Some(ranges) = walk.next().await? {
                 ranges.into_iter().for_each(|range| visit(&mut accumulator, range));
@@ -414,18 +455,14 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Fails if the node is a member of another group, or is not ready within `timeout`.
+    /// Returns [`Error::HasPeers`] if its group has other members. Also fails if it is not ready within `timeout`.
     pub async fn start_standalone(&self, timeout: Duration) -> Result<(), Error> {
         let node = self.0.options.node;
         let status = self.status();
         if status.voters.is_empty() && status.last.is_none() {
-            // Right after startup the status may not reflect the log yet, so the node may turn out not to be empty.
-            match self.initialize(BTreeMap::from([(node, Member::default())])).await {
-                Ok(()) | Err(Error::AlreadyFormed) => {}
-                Err(error) => return Err(error),
-            }
-        } else if status.voters.keys().ne([&node]) {
-            return Err(Error::Membership("this node has peers".to_owned()));
+            self.initialize(BTreeMap::from([(node, Member::default())])).await?;
+        } else if status.members().map(|(id, _)| id).ne([node]) {
+            return Err(Error::HasPeers);
         }
         self.0.engine.elect_alone().await?;
         self.wait_for_recovery(timeout).await
@@ -609,8 +646,7 @@ impl Node {
             install(vote, incoming)
         });
         let snapshot = Receiver {
-            log: self.0.shared.log.clone(),
-            snapshots: self.0.shared.snapshots.clone(),
+            shared: Arc::clone(&self.0.shared),
             clock: self.0.runtime.clock.clone(),
             stall_timeout: self.0.options.snapshot_stall_timeout,
             replies: sender,

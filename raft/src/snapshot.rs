@@ -17,7 +17,7 @@ use kubemq_runtime::clock::Elapsed;
 use kubemq_runtime::sync::mpsc;
 use kubemq_runtime::{Clock, Tasks, chain};
 use kubemq_storage::log::{Body, Log};
-use kubemq_storage::snapshot::{SnapshotWriter, Snapshots};
+use kubemq_storage::snapshot::SnapshotWriter;
 use parking_lot::Mutex;
 
 use crate::error::PeerError;
@@ -150,7 +150,7 @@ impl Sender {
         if let Some(frame) = frames.finish() {
             transfer.send(frame).await?;
         }
-        let mut referenced = view.referenced_parts().in_background(&self.tasks, "snapshot-living");
+        let mut referenced = view.referenced_parts().in_background(&self.tasks, "snapshot-parts");
         drop(view);
         let mut ranges = Vec::new();
         while let Some(more) = transfer.next_with_keepalive(&mut referenced).await? {
@@ -305,8 +305,7 @@ pub(crate) type Install = Box<dyn FnOnce(Vote, Incoming) -> BoxFuture<'static, R
 
 /// The receiving side of a transfer.
 pub(crate) struct Receiver {
-    pub(crate) log: Log,
-    pub(crate) snapshots: Snapshots,
+    pub(crate) shared: Arc<Shared>,
     pub(crate) clock: Clock,
     pub(crate) stall_timeout: Duration,
     pub(crate) replies: mpsc::Sender<Result<Frame, PeerError>>,
@@ -331,7 +330,8 @@ impl Receiver {
     async fn receive(self, mut requests: Replies) -> Result<(), PeerError> {
         let mut begin = Reader::expect_kind(self.next(&mut requests).await?, Kind::SnapshotBegin)?;
         let (vote, meta) = (begin.vote()?, Meta::decode(begin.bytes()?)?);
-        let writer = self.snapshots.begin(meta.encode()).await.map_err(|error| rejected(&error))?;
+        self.shared.leaders.check_snapshot(vote.leader_id.node_id, &meta.history)?;
+        let writer = self.shared.snapshots.begin(meta.encode()).await.map_err(|error| rejected(&error))?;
         let writer = Arc::new(Mutex::new(Some(writer)));
         let incoming = Incoming { meta, writer: Arc::clone(&writer) };
         let result = self.fill_and_install(vote, incoming, &mut requests).await;
@@ -357,7 +357,7 @@ impl Receiver {
                 self.reply(write_ranges(Kind::SnapshotMissing, &missing)).await?;
             } else if kind == Kind::SnapshotBodies as u8 {
                 let bodies = read_bodies(reader)?;
-                self.log.insert_bodies(bodies).await.map_err(|error| rejected(&error))?;
+                self.shared.log.insert_bodies(bodies).await.map_err(|error| rejected(&error))?;
             } else if kind == Kind::SnapshotEnd as u8 {
                 reader.end()?;
                 break;
@@ -394,8 +394,8 @@ impl Receiver {
                 // An uncommitted local entry may be a different entry with the same index. Body files hold only
                 // committed data, so bodies that were received earlier, possibly from this same sender, are not
                 // requested again.
-                if self.log.has_body(range.entry, part)
-                    || (range.entry <= self.committed && self.log.has_part(range.entry, part))
+                if self.shared.log.has_body(range.entry, part)
+                    || (range.entry <= self.committed && self.shared.log.has_part(range.entry, part))
                 {
                     continue;
                 }

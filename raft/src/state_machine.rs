@@ -26,6 +26,15 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Accumulates a snapshot while it is read, separately from the current state.
     type Restorer: Restorer;
 
+    /// Checks that this program can apply the entries, before any of them is applied.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Unsupported`] for an entry that a newer program wrote. The node then stops.
+    fn check(&self, _entries: &[CommittedEntry]) -> Result<(), Unsupported> {
+        Ok(())
+    }
+
     /// Applies a chunk of committed entries. Must not do I/O. The state machine reports results through its own
     /// channels.
     fn apply(&mut self, entries: Vec<CommittedEntry>);
@@ -125,7 +134,7 @@ pub struct PartRange {
 impl PartRange {
     /// Sorts ranges in log order and merges those that overlap or are adjacent, so that each part is in exactly one
     /// range. Duplicate parts count twice in the byte totals.
-    pub(crate) fn sort_and_merge(ranges: &mut Vec<Self>) {
+    pub fn sort_and_merge(ranges: &mut Vec<Self>) {
         ranges.sort_unstable();
         ranges.dedup_by(|range, before| {
             let (end, before_end) = (range.end(), before.end());
@@ -144,6 +153,16 @@ impl PartRange {
     fn end(&self) -> u32 {
         u32::from(self.first) + u32::from(self.count)
     }
+}
+
+/// A committed entry that this program cannot apply.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("cannot apply entry {index} ({reason}): a newer version of kubemq wrote it, so upgrade this node")]
+pub struct Unsupported {
+    /// The entry's index.
+    pub index: u64,
+    /// What this program does not know.
+    pub reason: String,
 }
 
 /// A snapshot could not be read.

@@ -68,4 +68,22 @@ impl Status {
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }
+
+    /// Returns all members with their ids, voters first.
+    pub fn members(&self) -> impl Iterator<Item = (u64, &Member)> {
+        self.voters.iter().chain(&self.learners).map(|(id, member)| (*id, member))
+    }
+
+    /// Returns the member with this id.
+    #[must_use]
+    pub fn member(&self, id: u64) -> Option<&Member> {
+        self.voters.get(&id).or_else(|| self.learners.get(&id))
+    }
+
+    /// Returns how many more voters may fail without losing the quorum, given which of the other voters are available.
+    #[must_use]
+    pub fn tolerated_failures(&self, is_available: impl Fn(u64) -> bool) -> u64 {
+        let available = self.voters.keys().filter(|id| **id == self.node || is_available(**id)).count();
+        available.saturating_sub(self.voters.len() / 2 + 1) as u64
+    }
 }

@@ -87,15 +87,15 @@ impl PreviousSnapshot {
 }
 
 /// Receives the items of a walk that runs on another thread.
-pub(crate) struct BackgroundWalk<T>(mpsc::Receiver<Result<Option<T>, Error>>);
+pub struct BackgroundWalk<T>(mpsc::Receiver<Result<Option<T>, Error>>);
 
 impl<T> BackgroundWalk<T> {
     /// Returns the next item, or `None` at the end. Cancel safe.
     ///
     /// # Errors
     ///
-    /// Same as [`Walk::next`]. Also fails if the walk panicked.
-    pub(crate) async fn next(&mut self) -> Result<Option<T>, Error> {
+    /// Fails if the previous snapshot is needed and cannot be read, or if the walk panicked.
+    pub async fn next(&mut self) -> Result<Option<T>, Error> {
         self.0.recv().await.unwrap_or_else(|| Err(Error::Stopped("the task that walks the state panicked".to_owned())))
     }
 }

@@ -1,7 +1,7 @@
 //! Runs bindings in this process. Each binding acts as a separate client of the broker, and binding files are reloaded
 //! while the server runs.
 //!
-//! In a cluster each binding runs on one node and fails over to another when that node goes down. See `assignment`.
+//! In a cluster most bindings run on one node and fail over to another when that node goes down. See `assignment`.
 //!
 //! The engine is in [`kubemq_connectors`]. This module gives it in-process access to the broker, without a socket and
 //! without copying bodies, and watches the binding files.
@@ -9,20 +9,23 @@
 mod assignment;
 mod broker;
 mod failure;
+mod local;
+mod reconcile;
 pub(crate) mod stored;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_connectors::{Binding, Engine};
+use kubemq_node::catalog::Catalog;
 use kubemq_node::replication::replica::Replica;
+use kubemq_runtime::sync::watch;
 use kubemq_runtime::{Clock, OnFailure};
 
-use crate::config::bindings::Bindings;
-
-use self::assignment::{Assignment, HANDOVER_DELAY};
+pub(crate) use self::assignment::published_names;
 pub use self::broker::NodeBroker;
+pub use self::local::{LocalBindings, NodeBindings, PauseError};
+use crate::config::bindings::Bindings;
 use crate::peers::members::Members;
 
 /// How often binding files are polled for changes.
@@ -32,68 +35,49 @@ const RELOAD_DEBOUNCE: Duration = Duration::from_millis(200);
 
 /// Starts the bindings and watches their files. In a cluster, only the bindings assigned to this node run.
 #[must_use]
-pub fn start(broker: NodeBroker, bindings: Bindings, replica: &Replica, members: Option<Members>) -> Arc<Engine> {
-    let (engine, runtime) = (Arc::new(Engine::new(Arc::new(broker))), replica.runtime());
+pub fn start(broker: NodeBroker, bindings: Bindings, replica: &Replica, members: Option<Members>) -> LocalBindings {
+    let (tasks, catalog) = (&replica.runtime().tasks, Catalog::new(replica));
+    let (reloaded, configured) = watch::channel(Arc::<[Binding]>::from(bindings.all.clone()));
+    let local = LocalBindings::new(Arc::new(Engine::new(Arc::new(broker))), catalog.clone(), configured.clone());
     if let Some(members) = &members {
-        members.set_engine(&engine);
+        members.set_bindings(local.clone());
+        drop(tasks.spawn("binding-names", OnFailure::Log, publish_names(catalog, configured.clone())));
     }
     if bindings.all.is_empty() && !bindings.may_change() {
-        return engine;
+        return local;
     }
-    let assignment = match members {
-        Some(members) => Assignment::for_member(replica.node(), members, runtime),
-        None => Assignment::Standalone(replica.leadership().leading()),
-    };
-    let task = reconcile(Arc::clone(&engine), bindings, assignment, runtime.clock.clone());
-    drop(runtime.tasks.spawn("bindings", OnFailure::Log, task));
-    engine
-}
-
-async fn reconcile(engine: Arc<Engine>, mut bindings: Bindings, mut assignment: Assignment, clock: Clock) {
     if !bindings.all.is_empty() {
         tracing::info!("{} bindings loaded", bindings.all.len());
     }
-    let mut previous_members = BTreeSet::new();
+    if bindings.may_change() {
+        let watching = watch_files(bindings, reloaded, replica.runtime().clock.clone());
+        drop(tasks.spawn("binding-files", OnFailure::Log, watching));
+    }
+    drop(tasks.spawn("binding-pauses", OnFailure::Log, local.clone().follow_pauses()));
+    drop(tasks.spawn("bindings", OnFailure::Log, reconcile::run(local.clone(), configured, replica.clone(), members)));
+    local
+}
+
+/// Tells the other members which bindings this node has.
+async fn publish_names(catalog: Catalog, mut configured: watch::Receiver<Arc<[Binding]>>) {
     loop {
-        let live_members = assignment.live_members();
-        if assignment.is_clustered() && !live_members.is_subset(&previous_members) {
-            // Stop bindings that moved away immediately. Start those that moved here only once their previous owner has
-            // had time to learn of the change.
-            let stays = |binding: &&Binding| {
-                assignment.includes(binding, &previous_members) && assignment.includes(binding, &live_members)
-            };
-            engine.apply(bindings.all.iter().filter(stays).cloned().collect()).await;
-            clock.sleep(HANDOVER_DELAY).await;
-            if assignment.live_members() != live_members {
-                continue;
-            }
-        }
-        engine
-            .apply(bindings.all.iter().filter(|binding| assignment.includes(binding, &live_members)).cloned().collect())
-            .await;
-        previous_members = live_members;
-        let moved = assignment.changed();
-        if !bindings.may_change() {
-            if moved.await.is_err() {
-                return;
-            }
-            continue;
-        }
-        let changed = async {
-            loop {
-                clock.sleep(FILE_POLL_INTERVAL).await;
-                if bindings.have_changed() {
-                    return clock.sleep(RELOAD_DEBOUNCE).await;
-                }
-            }
-        };
-        let has_moved = tokio::select! {
+        let names: Vec<String> =
+            configured.borrow_and_update().iter().map(|binding| binding.name.to_string()).collect();
+        tokio::select! {
             biased;
-            moved = moved => if moved.is_err() { return } else { true },
-            () = changed => false,
-        };
-        if !has_moved {
+            Ok(()) = configured.changed() => {}
+            () = catalog.keep_published(assignment::NAMES_DOCUMENT, &names) => return,
+        }
+    }
+}
+
+async fn watch_files(mut bindings: Bindings, reloaded: watch::Sender<Arc<[Binding]>>, clock: Clock) {
+    while !reloaded.is_closed() {
+        clock.sleep(FILE_POLL_INTERVAL).await;
+        if bindings.have_changed() {
+            clock.sleep(RELOAD_DEBOUNCE).await;
             reload(&mut bindings);
+            reloaded.send(bindings.all.clone().into());
         }
     }
 }

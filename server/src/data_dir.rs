@@ -6,11 +6,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
-use kubemq_storage::fs::{DirLock, Disk};
+use kubemq_storage::fs::{DirLock, Disk, small};
 
 /// The format version that this program writes.
-pub const FORMAT_VERSION: u32 = 2;
+pub const FORMAT_VERSION: u32 = 3;
 /// The oldest supported version. An older directory is upgraded to [`FORMAT_VERSION`] when a node starts on it. Every
 /// component can read the older formats, so only the marker changes. That keeps out older programs, which would not
 /// understand newly written data.
@@ -20,11 +19,8 @@ const FORMAT_FILE: &str = "FORMAT";
 const FORMAT_TEMP_FILE: &str = "FORMAT.temporary";
 /// The file that names the node's cluster. A standalone node has none.
 const CLUSTER_FILE: &str = "CLUSTER";
-const CLUSTER_TEMP_FILE: &str = "CLUSTER.temporary";
 /// The prefix of the `FORMAT` file, followed by the version.
 const FORMAT_PREFIX: &str = "kubemq data directory, format ";
-/// The max bytes read from a marker file.
-const MAX_MARKER_BYTES: usize = 256;
 /// Subdirectories that hold durable state.
 const DURABLE_DIRS: [&str; 2] = ["log", "snapshots"];
 
@@ -65,7 +61,8 @@ pub enum DataDirError {
     #[error(
         "the data directory {} belongs to a node of the cluster {found}: {}",
         dir.display(),
-        if *is_standalone { "list the cluster's nodes with --peers, or choose another directory with --data" }
+        if *is_standalone { "list the cluster's nodes with --peers, or choose another directory with --data; if the \
+        other nodes are lost for good, see `kubemq cluster recover --help`" }
         else { "cluster.name names a different cluster; choose another directory with --data" }
     )]
     Cluster {
@@ -144,27 +141,25 @@ impl DataDir {
     }
 }
 
-/// Records which cluster the directory belongs to, if any, and rejects a directory that belongs to a different one.
-/// Returns whether the node is part of the given cluster. A node that has run standalone joins a cluster only if that
-/// was configured explicitly.
+/// Returns the name of the cluster that the directory belongs to, if any.
+///
+/// # Errors
+///
+/// An I/O error.
+pub async fn cluster_name(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, DataDirError> {
+    let text = small::read(disk, &dir.join(CLUSTER_FILE)).await.map_err(disk_error(dir))?;
+    Ok(text.map(|text| text.trim().to_owned()))
+}
+
+/// Records that the directory belongs to a cluster, and rejects a directory that belongs to a different one. Returns
+/// whether the node is part of the cluster. A node that has run standalone joins a cluster only if that was configured
+/// explicitly.
 ///
 /// # Errors
 ///
 /// [`DataDirError::Cluster`], or an I/O error.
-pub async fn check_cluster(disk: &dyn Disk, dir: &Path, cluster: Option<(&str, bool)>) -> Result<bool, DataDirError> {
-    let failed = |cause| DataDirError::Disk { dir: dir.to_owned(), cause };
-    let found = match disk.open(&dir.join(CLUSTER_FILE)).await {
-        Err(error) if error.is_missing() => None,
-        file => {
-            let bytes = file.map_err(failed)?.read_at(0, MAX_MARKER_BYTES).await.map_err(failed)?;
-            Some(String::from_utf8_lossy(&bytes).trim().to_owned())
-        }
-    };
-    let Some((name, is_explicit)) = cluster else {
-        let standalone_error = |found| Err(DataDirError::Cluster { dir: dir.to_owned(), found, is_standalone: true });
-        return found.map_or(Ok(false), standalone_error);
-    };
-    match found {
+pub async fn enter_cluster(disk: &dyn Disk, dir: &Path, name: &str, is_explicit: bool) -> Result<bool, DataDirError> {
+    match cluster_name(disk, dir).await? {
         Some(found) if found == name => return Ok(true),
         Some(found) => return Err(DataDirError::Cluster { dir: dir.to_owned(), found, is_standalone: false }),
         None => {}
@@ -173,8 +168,31 @@ pub async fn check_cluster(disk: &dyn Disk, dir: &Path, cluster: Option<(&str, b
     if has_log && !is_explicit {
         return Ok(false);
     }
-    write_atomically(disk, dir, CLUSTER_FILE, CLUSTER_TEMP_FILE, format!("{name}\n")).await.map_err(failed)?;
+    small::write(
+        disk,
+        dir,
+        CLUSTER_FILE,
+        format!(
+            "{name}
+"
+        ),
+    )
+    .await
+    .map_err(disk_error(dir))?;
     Ok(true)
+}
+
+/// Records that the directory belongs to a standalone node again.
+///
+/// # Errors
+///
+/// An I/O error.
+pub async fn leave_cluster(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
+    small::remove(disk, &dir.join(CLUSTER_FILE)).await.map_err(disk_error(dir))
+}
+
+fn disk_error(dir: &Path) -> impl Fn(kubemq_storage::Error) -> DataDirError {
+    move |cause| DataDirError::Disk { dir: dir.to_owned(), cause }
 }
 
 async fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn DirLock>, DataDirError> {
@@ -186,13 +204,7 @@ async fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn DirLock>, DataDirEr
 
 /// Returns the directory's format version, or `None` if it has no `FORMAT` file. An unknown version is an error.
 async fn read_format(disk: &dyn Disk, dir: &Path) -> Result<Option<u32>, DataDirError> {
-    let failed = |cause| DataDirError::Disk { dir: dir.to_owned(), cause };
-    let file = match disk.open(&dir.join(FORMAT_FILE)).await {
-        Err(error) if error.is_missing() => return Ok(None),
-        file => file.map_err(failed)?,
-    };
-    let bytes = file.read_at(0, MAX_MARKER_BYTES).await.map_err(failed)?;
-    let text = String::from_utf8_lossy(&bytes);
+    let Some(text) = small::read(disk, &dir.join(FORMAT_FILE)).await.map_err(disk_error(dir))? else { return Ok(None) };
     let version =
         text.lines().next().and_then(|line| line.strip_prefix(FORMAT_PREFIX)).and_then(|text| text.parse().ok());
     match version {
@@ -225,32 +237,22 @@ async fn reject_foreign_files(disk: &dyn Disk, dir: &Path) -> Result<(), DataDir
 }
 
 pub(crate) async fn write_format(disk: &dyn Disk, dir: &Path) -> Result<(), kubemq_storage::Error> {
-    write_atomically(disk, dir, FORMAT_FILE, FORMAT_TEMP_FILE, format!("{FORMAT_PREFIX}{FORMAT_VERSION}\n")).await
-}
-
-/// Writes a small file atomically.
-async fn write_atomically(
-    disk: &dyn Disk,
-    dir: &Path,
-    name: &str,
-    temporary: &str,
-    text: String,
-) -> Result<(), kubemq_storage::Error> {
-    let temporary = dir.join(temporary);
-    match disk.remove(&temporary).await {
-        Err(error) if !error.is_missing() => return Err(error),
-        _ => {}
-    }
-    let file = disk.create(&temporary).await?;
-    file.write_at(0, &[Bytes::from(text)]).await?;
-    file.sync_data().await?;
-    disk.rename(&temporary, &dir.join(name)).await?;
-    disk.sync_dir(dir).await
+    small::write(
+        disk,
+        dir,
+        FORMAT_FILE,
+        format!(
+            "{FORMAT_PREFIX}{FORMAT_VERSION}
+"
+        ),
+    )
+    .await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
     use kubemq_runtime::Random;
     use kubemq_storage::fs::memory::Observer;
     use kubemq_storage::fs::{MemoryDisk, RealDisk};
@@ -282,8 +284,8 @@ mod tests {
         let rows = [
             (
                 "FORMAT",
-                "kubemq data directory, format 3\n",
-                "has format version 3, but this program supports up to version 2",
+                "kubemq data directory, format 4\n",
+                "has format version 4, but this program supports up to version 3",
             ),
             ("FORMAT", "something\n", "its FORMAT file has unexpected contents"),
             ("FORMAT", "", "its FORMAT file has unexpected contents"),

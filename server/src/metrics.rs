@@ -16,10 +16,11 @@ mod viewer;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kubemq_broker::{DropReason, Kind, State, Totals};
+use kubemq_node::catalog::Catalog;
 use kubemq_node::maintenance::scrub::{ScrubStats, Scrubber};
 use kubemq_node::node::Node;
 use kubemq_node::pubsub::Pattern;
@@ -136,6 +137,9 @@ struct NodeStats {
     index: IndexStats,
     term: u64,
     is_leader: bool,
+    tolerated_failures: u64,
+    is_on_hold: bool,
+    last_backup: u64,
     committed: u64,
     applied: u64,
 }
@@ -170,6 +174,8 @@ struct MetricSources {
     auth_failures: AuthFailures,
     ages: Ages,
     counters: Mutex<Counters>,
+    /// When the last complete backup from this process was started, in seconds since the Unix epoch.
+    last_backup: AtomicU64,
 }
 
 impl Metrics {
@@ -189,8 +195,16 @@ impl Metrics {
             auth_failures: auth_failures.clone(),
             ages: Ages::default(),
             counters: Mutex::default(),
+            last_backup: AtomicU64::default(),
         };
         Self { sources: Some(Arc::new(sources)), host: grpc.host.as_str().into() }
+    }
+
+    /// Records that a backup, started at this Unix time, is complete.
+    pub(crate) fn record_backup(&self, saved_at: u64) {
+        if let Some(sources) = &self.sources {
+            sources.last_backup.fetch_max(saved_at, Ordering::Relaxed);
+        }
     }
 
     /// Returns the metrics of an idle node.
@@ -272,6 +286,9 @@ impl MetricSources {
         let status = raft.status();
         stats.term = status.term;
         stats.is_leader = status.is_leader();
+        stats.tolerated_failures = gateway.replica().tolerated_failures();
+        stats.is_on_hold = Catalog::new(gateway.replica()).is_on_hold();
+        stats.last_backup = self.last_backup.load(Ordering::Relaxed);
         stats.committed = status.committed.map_or(0, |id| id.index);
         stats.applied = status.applied.map_or(0, |id| id.index);
         let last = status.last.unwrap_or(0);
@@ -458,6 +475,19 @@ impl NodeStats {
             gauge("kubemq_log_tail_bytes", "memory used to cache the newest part of the log", &[], self.log.tail_bytes),
             gauge("kubemq_raft_term", "current Raft term", &[], self.term),
             gauge("kubemq_raft_leader", "1 if this node is the leader", &[], u64::from(self.is_leader)),
+            gauge(
+                "kubemq_cluster_tolerated_failures",
+                "how many more voters may fail before writes stop, as this node sees it",
+                &[],
+                self.tolerated_failures,
+            ),
+            gauge("kubemq_on_hold", "1 from a restore until `kubemq cluster resume`", &[], u64::from(self.is_on_hold)),
+            gauge(
+                "kubemq_backup_last_success_timestamp_seconds",
+                "Unix time of the last complete backup from this node; 0 if there was none since it started",
+                &[],
+                self.last_backup,
+            ),
             gauge("kubemq_raft_committed_index", "index of the last entry known to be committed", &[], self.committed),
             gauge("kubemq_raft_applied_index", "index of the last entry applied on this node", &[], self.applied),
             counter(

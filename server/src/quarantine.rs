@@ -1,7 +1,7 @@
-//! Quarantines the files of a node that must resync because they are corrupt or may lack acknowledged writes.
+//! Quarantines the files of a node that must resync because they are corrupt, outdated or not its own.
 //!
 //! The files are moved aside, not deleted, before the node restarts empty. They are deleted once it has received all
-//! stored data from its peers. `kubemq doctor` can read them like any data directory.
+//! stored data from its peers, unless they may hold messages that the peers do not have. `kubemq doctor` can read them like any data directory.
 
 use std::path::{Path, PathBuf};
 
@@ -12,17 +12,35 @@ use crate::data_dir::write_format;
 
 /// The directories that are moved. The log comes last, because its absence is what lets a node start empty.
 const QUARANTINED_DIRS: [&str; 2] = ["snapshots", "log"];
-/// The name prefix of quarantine directories.
-const DIR_PREFIX: &str = "quarantine-";
+
+/// How long quarantined files are kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Keep {
+    /// Until the node has resynced.
+    UntilResynced,
+    /// Until an operator deletes them.
+    Forever,
+}
+
+impl Keep {
+    /// Returns the name prefix of the quarantine directories.
+    const fn prefix(self) -> &'static str {
+        match self {
+            Self::UntilResynced => "quarantine-",
+            Self::Forever => "diverged-",
+        }
+    }
+}
 
 /// Moves the node's stored data into a quarantine directory and returns that directory's path.
-pub(crate) async fn move_aside(disk: &dyn Disk, data: &Path) -> Result<PathBuf, Error> {
+pub(crate) async fn move_aside(disk: &dyn Disk, data: &Path, keep: Keep) -> Result<PathBuf, Error> {
+    let quarantine_dir = |number: u64| data.join(format!("{}{number}", keep.prefix()));
     let mut number = 1;
     // A quarantine directory without a log is left over from an interrupted move, and is reused.
-    while has_files(disk, &quarantine_dir(data, number).join("log")).await? {
+    while has_files(disk, &quarantine_dir(number).join("log")).await? {
         number += 1;
     }
-    let quarantine = quarantine_dir(data, number);
+    let quarantine = quarantine_dir(number);
     disk.create_dir_all(&quarantine).await?;
     write_format(disk, &quarantine).await?;
     for name in QUARANTINED_DIRS {
@@ -36,20 +54,17 @@ pub(crate) async fn move_aside(disk: &dyn Disk, data: &Path) -> Result<PathBuf, 
     Ok(quarantine)
 }
 
-/// Deletes all quarantine directories in the data directory.
+/// Deletes the quarantine directories that are kept only until the node has resynced.
 pub(crate) fn delete_all(data: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(data)? {
         let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with(DIR_PREFIX) && entry.file_type()?.is_dir() {
+        if entry.file_name().to_string_lossy().starts_with(Keep::UntilResynced.prefix()) && entry.file_type()?.is_dir()
+        {
             std::fs::remove_dir_all(entry.path())?;
             tracing::info!(path = %entry.path().display(), "resync complete; deleted the quarantined files");
         }
     }
     Ok(())
-}
-
-fn quarantine_dir(data: &Path, number: u64) -> PathBuf {
-    data.join(format!("{DIR_PREFIX}{number}"))
 }
 
 async fn has_files(disk: &dyn Disk, dir: &Path) -> Result<bool, Error> {
@@ -81,7 +96,7 @@ mod tests {
         std::fs::create_dir_all(data.join("quarantine-1")).unwrap();
         std::fs::rename(data.join("snapshots"), data.join("quarantine-1/snapshots")).unwrap();
         std::fs::create_dir_all(data.join("snapshots")).unwrap();
-        assert_eq!(move_aside(&RealDisk, data).await.unwrap(), data.join("quarantine-1"));
+        assert_eq!(move_aside(&RealDisk, data, Keep::UntilResynced).await.unwrap(), data.join("quarantine-1"));
         let read = |path: &str| std::fs::read_to_string(data.join(path)).unwrap();
         assert_eq!(
             (read("quarantine-1/log/1.seg"), read("quarantine-1/snapshots/1.snapshot")),
@@ -90,8 +105,11 @@ mod tests {
         assert!(!data.join("log").exists() && read("quarantine-1/FORMAT").starts_with("kubemq data directory"));
 
         write(&data.join("log/2.seg"), "two");
-        assert_eq!(move_aside(&RealDisk, data).await.unwrap(), data.join("quarantine-2"));
+        assert_eq!(move_aside(&RealDisk, data, Keep::UntilResynced).await.unwrap(), data.join("quarantine-2"));
+        write(&data.join("log/3.seg"), "three");
+        move_aside(&RealDisk, data, Keep::Forever).await.unwrap();
         delete_all(data).unwrap();
+        assert_eq!(read("diverged-1/log/3.seg"), "three");
         assert_eq!(read("FORMAT"), "format");
         assert!(!data.join("quarantine-1").exists() && !data.join("quarantine-2").exists());
     }

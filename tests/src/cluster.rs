@@ -37,8 +37,15 @@ impl Cluster {
 
     /// Starts three nodes, each with the options for its index, and waits until all are ready.
     pub async fn start_each(options: impl Fn(usize) -> Options) -> Self {
+        let mut cluster = Self::prepare(options);
+        cluster.start_all().await;
+        cluster
+    }
+
+    /// Configures three nodes, each with the options for its index, without starting them.
+    pub fn prepare(options: impl Fn(usize) -> Options) -> Self {
         let (reserved_ports, ports): (Vec<TcpSocket>, Vec<u16>) = NAMES.iter().map(|_| free_port()).unzip();
-        Self::start_at(&ports, reserved_ports, options).await
+        Self::prepare_at(&ports, reserved_ports, options)
     }
 
     /// Like [`Self::start_each`], with a proxy in front of each node's peer port.
@@ -50,25 +57,61 @@ impl Cluster {
             options.environment.insert("CLUSTER_PORT".to_owned(), ports[node].to_string());
             options
         };
-        (
-            Self::start_at(&proxies.iter().map(Proxy::port).collect::<Vec<_>>(), reserved_ports, proxied_options).await,
-            proxies,
-        )
+        let proxy_ports: Vec<u16> = proxies.iter().map(Proxy::port).collect();
+        let mut cluster = Self::prepare_at(&proxy_ports, reserved_ports, proxied_options);
+        cluster.start_all().await;
+        (cluster, proxies)
     }
 
-    async fn start_at(ports: &[u16], reserved_ports: Vec<TcpSocket>, options: impl Fn(usize) -> Options) -> Self {
+    fn prepare_at(ports: &[u16], reserved_ports: Vec<TcpSocket>, options: impl Fn(usize) -> Options) -> Self {
         let peers: Vec<String> =
             NAMES.iter().zip(ports).map(|(name, port)| format!("{name}=127.0.0.1:{port}")).collect();
-        let start = |(node, name)| {
+        let prepare = |(node, name)| {
             let mut options = options(node);
-            options.arguments.extend(["--name", name, "--peers", &peers.join(",")].map(str::to_owned));
-            Server::start_without_waiting(options)
+            options.set_peers(name, &peers);
+            Server::prepare(options)
         };
-        let mut nodes: Vec<Server> = NAMES.into_iter().enumerate().map(start).collect();
-        for node in &mut nodes {
+        Self { nodes: NAMES.into_iter().enumerate().map(prepare).collect(), peers, _reserved_ports: reserved_ports }
+    }
+
+    /// Starts all nodes, which must be stopped, and waits until they are ready.
+    pub async fn start_all(&mut self) {
+        self.nodes.iter_mut().for_each(Server::launch);
+        for node in &mut self.nodes {
             node.wait_ready().await;
         }
-        Self { nodes, peers, _reserved_ports: reserved_ports }
+    }
+
+    /// Stops all nodes with SIGTERM.
+    pub async fn stop_all(&mut self) {
+        futures_util::future::join_all(self.nodes.iter_mut().map(Server::stop)).await;
+    }
+
+    /// Waits until all nodes know the cluster's id, and returns it.
+    pub async fn id(&self) -> String {
+        wait_until("the cluster id in every directory", WAIT_TIMEOUT, async || {
+            let id = self.status(0)?["id"].as_str()?.to_owned();
+            let has_id = |node: &Server| {
+                std::fs::read_to_string(node.data().join("CLUSTER_ID")).is_ok_and(|stored| stored.trim() == id)
+            };
+            self.nodes.iter().all(has_id).then_some(id)
+        })
+        .await
+    }
+
+    /// Waits until the members are exactly [`Self::peers`], and all are healthy voters that have caught up.
+    pub async fn wait_until_healthy(&self) {
+        let is_healthy = |member: &serde_json::Value| {
+            let peer =
+                format!("{}={}", member["name"].as_str().unwrap_or(""), member["address"].as_str().unwrap_or(""));
+            self.peers.contains(&peer)
+                && member["ails"].is_null()
+                && member["behind"] == 0
+                && member["role"] != "learner"
+        };
+        let all_are_healthy =
+            |all: &Vec<serde_json::Value>| all.len() == self.peers.len() && all.iter().all(is_healthy);
+        wait_until("a healthy cluster", WAIT_TIMEOUT, async || self.members(0).filter(all_are_healthy)).await;
     }
 
     /// Waits until a running node reports a healthy cluster with a running leader, and returns the leader's index.

@@ -22,6 +22,7 @@ pub mod http_source;
 pub mod ledger;
 pub mod manual;
 pub mod network;
+pub mod operator;
 pub mod process;
 pub mod proxy;
 pub mod pubsub;

@@ -18,6 +18,8 @@ use crate::wait::{WAIT_TIMEOUT, now, sleep, wait_until};
 /// Options for starting the server.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
+    /// The program to run. Defaults to the [`binary`] under test.
+    pub program: Option<PathBuf>,
     /// The data directory. Defaults to a directory inside the server's temporary directory.
     pub data: Option<PathBuf>,
     /// The gRPC port. Defaults to a port reserved for this server.
@@ -135,7 +137,9 @@ impl Server {
         }
     }
 
-    fn prepare(options: Options) -> Self {
+    /// Creates a server's directory and reserves its ports, without starting it.
+    #[must_use]
+    pub fn prepare(options: Options) -> Self {
         let directory = tempfile::Builder::new().prefix("kubemq-test-").tempdir().expect("a temporary directory");
         let [(grpc, free_port), (http, http_port), (rest, rest_port)] = [free_port(), free_port(), free_port()];
         let grpc_port = options.grpc_port.unwrap_or(free_port);
@@ -242,13 +246,14 @@ impl Server {
         self.starts += 1;
         let output = output_file(&self.output_path());
         let errors = output.try_clone().expect("a second handle");
+        let program = self.options.program.clone().unwrap_or_else(binary);
         let mut command = match &self.options.shell {
             Some(script) => {
                 let mut shell = Command::new("sh");
-                shell.args(["-c", script, "sh"]).arg(binary());
+                shell.args(["-c", script, "sh"]).arg(&program);
                 shell
             }
-            None => Command::new(binary()),
+            None => Command::new(&program),
         };
         command.arg("server").arg("--data").arg(self.data());
         command.arg("--grpc-port").arg(self.grpc_port.to_string());
@@ -260,7 +265,7 @@ impl Server {
             command.envs(std::env::var_os(name).map(|value| (name, value)));
         }
         command.stdin(Stdio::null()).stdout(output).stderr(errors);
-        let child = command.spawn().unwrap_or_else(|error| panic!("could not start {:?}: {error}", binary()));
+        let child = command.spawn().unwrap_or_else(|error| panic!("could not start {}: {error}", program.display()));
         record_pid(child.id());
         self.child = Some(child);
     }

@@ -61,6 +61,7 @@ fn each_error_is_reported_with_its_line() {
         ("name: one", "name: ''", "binding must have name"),
         ("name: one", "name: one\n  order: random", "`order: random` is not one of: strict, key:TAG, none"),
         ("name: one", "name: one\n  concurrency: ten", "`concurrency: ten` is not an integer"),
+        ("name: one", "name: one\n  placement: every_node", "needs the source `http` or `storage.filesystem`"),
         ("name: one", "name: one\n  concurency: 2", "did you mean `concurrency`?"),
         ("name: one", "name: one\n  order: strict\n  concurrency: 2", "delivers one message at a time"),
         ("name: one", "name: one\n  properties:\n    retry_atempts: 2", "did you mean `retry_attempts`?"),

@@ -19,6 +19,7 @@ mod stored;
 mod tests;
 mod worker;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -43,6 +44,8 @@ pub struct Engine {
     local_broker: Arc<dyn LocalBroker>,
     /// In configuration order.
     running: Mutex<Vec<Running>>,
+    /// The names of the paused bindings, including those that do not run here. Locked before `running`.
+    paused: Mutex<BTreeSet<String>>,
     /// The lock ensures that one configuration is applied at a time, and none after the engine has stopped.
     has_stopped: tokio::sync::Mutex<bool>,
 }
@@ -56,7 +59,12 @@ impl Engine {
     /// Returns an engine without bindings.
     #[must_use]
     pub fn new(local_broker: Arc<dyn LocalBroker>) -> Self {
-        Self { local_broker, running: Mutex::default(), has_stopped: tokio::sync::Mutex::default() }
+        Self {
+            local_broker,
+            running: Mutex::default(),
+            paused: Mutex::default(),
+            has_stopped: tokio::sync::Mutex::default(),
+        }
     }
 
     /// Runs exactly these bindings. Unchanged bindings keep running. A changed binding finishes its in-flight work,
@@ -76,10 +84,14 @@ impl Engine {
         }
         *self.lock() = kept;
         stop_all(previous, STOP_GRACE_PERIOD).await;
+        let paused = self.paused.lock().unwrap_or_else(PoisonError::into_inner);
         let started: Vec<Running> = new
             .into_iter()
             .map(|binding| {
                 let worker = Worker::new(binding, Arc::clone(&self.local_broker));
+                if paused.contains(&*worker.binding.name) {
+                    worker.pause();
+                }
                 Running { task: tokio::spawn(Arc::clone(&worker).run()), worker }
             })
             .collect();
@@ -94,15 +106,17 @@ impl Engine {
         stop_all(running, grace).await;
     }
 
-    /// Pauses or resumes a binding. Returns whether a binding with this name exists.
-    pub fn pause(&self, name: &str, is_paused: bool) -> bool {
-        let Some(worker) = self.find(name) else { return false };
-        if is_paused {
-            worker.pause();
-        } else {
-            worker.resume();
+    /// Pauses exactly these bindings, now and whenever they start, and resumes all others.
+    pub fn set_paused(&self, names: BTreeSet<String>) {
+        let mut paused = self.paused.lock().unwrap_or_else(PoisonError::into_inner);
+        for Running { worker, .. } in &*self.lock() {
+            if names.contains(&*worker.binding.name) {
+                worker.pause();
+            } else {
+                worker.resume();
+            }
         }
-        true
+        *paused = names;
     }
 
     fn find(&self, name: &str) -> Option<Arc<Worker>> {

@@ -25,25 +25,29 @@ use openraft::raft::{
 use openraft::{AsyncRuntime, OptionalSend, Snapshot};
 
 use super::window::Window;
-use super::{Call, Frame, Peer, Peers, Replies, StreamKind, frame};
+use super::{Addresses, Call, Frame, Peer, Peers, Replies, StreamKind, frame};
 use crate::candidacy::Candidacy;
 use crate::contact::{FollowerContact, SentAt};
 use crate::error::PeerError;
+use crate::leader_check::Mismatch;
 use crate::machine::SnapshotHandle;
 use crate::options::Options;
 use crate::snapshot::Sender;
 use crate::status::Member;
+use crate::term_skip::TermSkip;
 use crate::types::{self, LeaderId, Types, Vote};
 
 /// Creates a [`Client`] for each peer.
 pub(crate) struct ClientFactory<R> {
     pub(crate) node: u64,
     pub(crate) peers: Arc<dyn Peers>,
+    pub(crate) addresses: Addresses,
     pub(crate) log: Log,
     pub(crate) clock: Clock,
     pub(crate) tasks: Tasks,
     pub(crate) contact: Arc<FollowerContact>,
     pub(crate) candidacy: Candidacy,
+    pub(crate) term_skip: TermSkip,
     pub(crate) options: Arc<Options>,
     pub(crate) runtime: PhantomData<fn() -> R>,
 }
@@ -51,13 +55,16 @@ pub(crate) struct ClientFactory<R> {
 /// The client for one peer.
 pub(crate) struct Client<R> {
     node: u64,
+    /// The peer, with the address that it had when this client was created.
     peer: Peer,
+    addresses: Addresses,
     peers: Arc<dyn Peers>,
     log: Log,
     clock: Clock,
     tasks: Tasks,
     contact: Arc<FollowerContact>,
     candidacy: Candidacy,
+    term_skip: TermSkip,
     options: Arc<Options>,
     heartbeat: bool,
     runtime: PhantomData<fn() -> R>,
@@ -68,12 +75,14 @@ impl<R> ClientFactory<R> {
         Client {
             node: self.node,
             peer: Peer { id: target, address: member.address.as_str().into() },
+            addresses: self.addresses.clone(),
             peers: Arc::clone(&self.peers),
             log: self.log.clone(),
             clock: self.clock.clone(),
             tasks: self.tasks.clone(),
             contact: Arc::clone(&self.contact),
             candidacy: self.candidacy.clone(),
+            term_skip: self.term_skip.clone(),
             options: Arc::clone(&self.options),
             heartbeat,
             runtime: PhantomData,
@@ -95,13 +104,16 @@ impl<R: AsyncRuntime> RaftNetworkFactory<Types<R>> for ClientFactory<R> {
 
 impl<R: AsyncRuntime> Client<R> {
     async fn call(&self, call: Call, request: Frame, timeout: Duration) -> Result<Frame, PeerError> {
-        self.clock.timeout(timeout, self.peers.call(&self.peer, call, request, timeout)).await?
+        let peer = self.addresses.current(&self.peer);
+        self.clock.timeout(timeout, self.peers.call(&peer, call, request, timeout)).await?
     }
 
     fn rpc_error(&self, error: PeerError, action: RPCTypes, timeout: Duration) -> RPCError<Types<R>> {
         match error {
             PeerError::Timeout => RPCError::Timeout(Timeout { action, id: self.node, target: self.peer.id, timeout }),
             PeerError::Unreachable(_) | PeerError::Gone(_) => RPCError::Unreachable(Unreachable::new(&error)),
+            // The peer would reject an immediate retry too. openraft backs off only if a peer is unreachable.
+            PeerError::Rejected(_) if action != RPCTypes::Vote => RPCError::Unreachable(Unreachable::new(&error)),
             _ => RPCError::Network(NetworkError::new(&error)),
         }
     }
@@ -119,7 +131,7 @@ impl<R: AsyncRuntime> Client<R> {
             let sent = SentAt { term: request.vote.leader_id.term, at: self.clock.now() };
             let reply = self.call(Call::Heartbeat, frame::encode_append(request), timeout).await?;
             let result = frame::decode_append_response(reply)?;
-            self.record_response(&result, sent);
+            self.record_response(&result, sent)?;
             results.push(result);
         }
         Ok(results)
@@ -142,10 +154,22 @@ impl<R: AsyncRuntime> Client<R> {
     }
 
     /// Records the response to the request sent at `sent`, unless the peer has seen a higher vote.
-    fn record_response(&self, result: &StreamAppendResult<Types<R>>, sent: SentAt) {
-        if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
-            self.contact.record_response(self.peer.id, sent);
+    ///
+    /// # Errors
+    ///
+    /// Fails if the peer lacks an entry that it has acknowledged. openraft assumes that this never happens.
+    fn record_response(&self, result: &StreamAppendResult<Types<R>>, sent: SentAt) -> Result<(), PeerError> {
+        let (peer, contact) = (self.peer.id, &self.contact);
+        match result {
+            Err(StreamAppendError::HigherVote(_)) => return Ok(()),
+            Err(StreamAppendError::Conflict(id)) if contact.has_acknowledged(peer, sent.term, id.index) => {
+                return Err(PeerError::Rejected(Mismatch::LostEntries.to_string()));
+            }
+            Ok(Some(id)) => contact.record_acknowledged(peer, sent.term, id.index),
+            Ok(None) | Err(StreamAppendError::Conflict(_)) => {}
         }
+        contact.record_response(peer, sent);
+        Ok(())
     }
 }
 
@@ -172,8 +196,8 @@ impl<R: AsyncRuntime> NetStreamAppend<Types<R>> for Client<R> {
             let frames = input.map(|request| (request.vote.leader_id.term, frame::encode_append(request)));
             let requests = window.requests(frames, &self.clock);
             let stall_timeout = self.options.append_stall_timeout;
-            let opened =
-                self.clock.timeout(stall_timeout, self.peers.open(&self.peer, StreamKind::Append, requests)).await;
+            let peer = self.addresses.current(&self.peer);
+            let opened = self.clock.timeout(stall_timeout, self.peers.open(&peer, StreamKind::Append, requests)).await;
             let replies = opened.unwrap_or(Err(PeerError::Timeout));
             let replies = replies.map_err(|error| self.rpc_error(error, RPCTypes::AppendEntries, stall_timeout))?;
             let this = &*self;
@@ -181,11 +205,15 @@ impl<R: AsyncRuntime> NetStreamAppend<Types<R>> for Client<R> {
             let results = stream::unfold(state, move |state| async move {
                 let (mut replies, window) = state?;
                 let next = next_reply(&mut replies, &window, stall_timeout, &this.clock).await?;
-                match next.and_then(|reply| Ok(frame::decode_append_response(reply)?)) {
+                let recorded = next.and_then(|reply| {
+                    let result = frame::decode_append_response(reply)?;
+                    if let Some(sent) = window.acknowledge(&this.clock) {
+                        this.record_response(&result, sent)?;
+                    }
+                    Ok(result)
+                });
+                match recorded {
                     Ok(result) => {
-                        if let Some(sent) = window.acknowledge(&this.clock) {
-                            this.record_response(&result, sent);
-                        }
                         let rest = result.is_ok().then_some((replies, window));
                         Some((Ok(result), rest))
                     }
@@ -228,6 +256,10 @@ impl<R: AsyncRuntime> NetVote<Types<R>> for Client<R> {
         request: VoteRequest<Types<R>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types<R>>, RPCError<Types<R>>> {
+        if let Some(term) = self.term_skip.instead_of(request.vote.leader_id.term) {
+            // openraft adopts the term of a rejection.
+            return Ok(VoteResponse::new(Vote::new(term, self.peer.id), None, false));
+        }
         self.request_vote(Call::Vote, &request, option.soft_ttl()).await
     }
 
@@ -268,7 +300,7 @@ impl<R: AsyncRuntime> NetSnapshot<Types<R>> for Client<R> {
         };
         let sender = Sender {
             peers: Arc::clone(&self.peers),
-            peer: self.peer.clone(),
+            peer: self.addresses.current(&self.peer),
             log: self.log.clone(),
             clock: self.clock.clone(),
             tasks: self.tasks.clone(),
@@ -342,6 +374,7 @@ mod tests {
         let clients = ClientFactory {
             node: 1,
             peers: Arc::new(mock_peer),
+            addresses: Addresses::default(),
             log,
             clock: runtime.clock.clone(),
             tasks: runtime.tasks.clone(),

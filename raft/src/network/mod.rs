@@ -13,9 +13,10 @@ use async_trait::async_trait;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::stream::BoxStream;
 use kubemq_storage::LogId;
+use parking_lot::Mutex;
 
 use crate::error::PeerError;
-use crate::status::Member;
+use crate::status::{Member, Status};
 
 pub(crate) mod client;
 pub mod frame;
@@ -107,6 +108,22 @@ pub struct Peer {
     pub address: Arc<str>,
 }
 
+/// The members' current addresses. openraft keeps a peer's client when its address changes, so clients look here.
+/// Clones share their state.
+#[derive(Clone, Default)]
+pub(crate) struct Addresses(Arc<Mutex<BTreeMap<u64, Arc<str>>>>);
+
+impl Addresses {
+    pub(crate) fn update(&self, status: &Status) {
+        *self.0.lock() = status.members().map(|(id, member)| (id, member.address.as_str().into())).collect();
+    }
+
+    /// Returns `peer` with its current address.
+    pub(crate) fn current(&self, peer: &Peer) -> Peer {
+        Peer { id: peer.id, address: Arc::clone(self.0.lock().get(&peer.id).unwrap_or(&peer.address)) }
+    }
+}
+
 /// Frames that this node sends.
 pub type Requests = BoxStream<'static, Frame>;
 /// Frames that this node receives. The stream ends after the first error.
@@ -147,6 +164,11 @@ pub trait Peers: Send + Sync + 'static {
     /// Returns [`LeftBehind`] if the other nodes have a leader.
     async fn compare_logs(&self, local: LogEnd) -> Result<Option<LogId>, LeftBehind> {
         Ok(local.last)
+    }
+
+    /// Returns the highest protocol version that `peer` is known to support. By default all nodes run the same program.
+    fn protocol(&self, _peer: &Peer) -> u32 {
+        u32::MAX
     }
 }
 

@@ -157,6 +157,12 @@ pub enum DecodeError {
         /// The version.
         version: u8,
     },
+    /// This version does not support the protocol level.
+    #[error("operation raises the protocol to unknown level {0}")]
+    UnknownLevel(u32),
+    /// A chain contains another chain, or more than one publish.
+    #[error("chain contains another chain or more than one publish")]
+    Chain,
     /// The channel kind is unknown.
     #[error("operation has unknown channel kind {0}")]
     UnknownKind(u8),

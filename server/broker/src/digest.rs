@@ -1,6 +1,7 @@
 //! A hash of the state, for comparing replicas. It does not need evicted blocks, and costs one traversal of everything
 //! else.
 
+use crate::catalog::CATALOG_LEVEL;
 use crate::channel::Channel;
 use crate::codec::Checksum;
 use crate::snapshot::{outcome_as_numbers, totals_as_list};
@@ -30,6 +31,15 @@ pub(crate) fn digest(state: &State) -> u64 {
                 sum.word(first);
                 sum.word(second);
             }
+        }
+    }
+    // Below this level the digest must equal that of version 0.2.0.
+    if state.documents.level() >= CATALOG_LEVEL {
+        sum.word(u64::from(state.documents.level()));
+        for (name, document) in state.documents.list("") {
+            sum.slice(name.as_bytes());
+            sum.word(document.revision);
+            sum.slice(&document.value);
         }
     }
     sum.value()

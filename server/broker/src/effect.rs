@@ -10,7 +10,7 @@ use crate::name::{ChannelId, Kind};
 use crate::operation::DropReason;
 use crate::sequences::Sequences;
 
-/// Why an operation was rejected and changed nothing.
+/// Why an operation was rejected and changed nothing. The earlier steps of a rejected chain stay applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OperationError {
     /// The bytes are not an operation that this version knows.
@@ -31,6 +31,12 @@ pub enum OperationError {
     /// The channel has run out of sequences, or the log has run out of indexes.
     #[error("the log has run out of sequence numbers or indexes")]
     Exhausted,
+    /// A document has another revision than expected, or a guard of a chain does not hold.
+    #[error("a concurrent change came first")]
+    Conflict,
+    /// The document is too large, or the catalog has reached a limit.
+    #[error("the document is too large or the catalog is full")]
+    CatalogFull,
 }
 
 impl From<DecodeError> for OperationError {
@@ -93,8 +99,13 @@ pub enum Outcome {
     },
     /// A `DeleteIfIdle` kept its channel because the channel is in use.
     Kept,
-    /// A `Tick` or a `FailDelivery` was applied.
+    /// A `Tick`, a `FailDelivery` or a `Raise` was applied.
     Recorded,
+    /// A `Put` was applied.
+    Written {
+        /// The document's new revision; 0 if it was removed.
+        revision: u64,
+    },
     /// A `Trim` was applied.
     Trimmed {
         /// Number of events removed.

@@ -4,6 +4,8 @@
 //! blocks, fails or panics, so every node that applies the same entries reaches the same state. Bodies are not kept
 //! here: a message is a reference to the log entry and the part of that entry that contains it.
 
+mod catalog;
+mod chain;
 mod channel;
 mod codec;
 mod copies;
@@ -32,6 +34,8 @@ mod state;
 mod timer;
 mod timers;
 
+pub use catalog::{CATALOG_LEVEL, Document, Documents, FIRST_LEVEL, NEWEST_LEVEL};
+pub use chain::Step;
 pub use channel::{Channel, Location, Lookup, MessageRange, Totals};
 pub use codec::DecodeError;
 pub use copies::MessageCopy;

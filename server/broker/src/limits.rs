@@ -32,6 +32,18 @@ pub const MAX_RELEASE_TIMERS: usize = 1_024;
 /// Max number of cursors in one events-store channel.
 pub const MAX_CURSORS_PER_CHANNEL: usize = 100_000;
 
+/// Max number of steps in one `Chain`.
+pub const MAX_CHAIN_STEPS: usize = 64;
+
+/// Max size of one catalog document.
+pub const MAX_DOCUMENT_BYTES: usize = 64 << 10;
+
+/// Max number of catalog documents.
+pub const MAX_DOCUMENTS: usize = 10_000;
+
+/// Max total size of the names and contents of all catalog documents.
+pub const MAX_CATALOG_BYTES: usize = 16 << 20;
+
 /// How many of an origin's latest batches have their results kept, so that a retry gets the same response.
 pub const BATCHES_KEPT: usize = 4;
 

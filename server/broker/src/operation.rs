@@ -1,9 +1,12 @@
 //! Operations are the changes that log entries contain. This module defines them and their encoding, which starts with
 //! an operation code and a format version. Decoding never panics: unknown or malformed input gives a [`DecodeError`],
-//! and `apply` rejects the operation.
+//! and `apply` rejects the operation. A node must not apply an operation of a newer program at all; see
+//! [`Operation::check_supported`].
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::catalog::NEWEST_LEVEL;
+use crate::chain::{self, Step};
 use crate::codec::{DecodeError, put_number, take_byte, take_bytes, take_number, take_number_u16, take_number_u32};
 use crate::cursors::{Start, SubscriberKey};
 use crate::limits::{ENTRY_BOUND, MAX_MOVE_ITEMS, MAX_RELEASE_TIMERS};
@@ -37,6 +40,9 @@ const OPEN_CURSOR: u8 = 12;
 const MOVE_CURSOR: u8 = 13;
 const REMOVE_STALE_CURSORS: u8 = 14;
 const FAIL_DELIVERY: u8 = 15;
+const RAISE: u8 = 16;
+const PUT: u8 = 17;
+pub(crate) const CHAIN: u8 = 18;
 
 /// How an [`Operation::Move`] treats the copies that it stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -239,6 +245,26 @@ pub enum Operation {
         /// The sequences of the messages.
         sequences: Sequences,
     },
+    /// Raises the protocol level. It may be proposed only once every member supports that level.
+    Raise {
+        /// The new level.
+        level: u32,
+    },
+    /// Writes or removes a catalog document. Needs level 3.
+    Put {
+        /// The document's name.
+        name: Name,
+        /// The revision that it must have, where 0 means that it must not exist. `None` accepts any.
+        revision: Option<u64>,
+        /// The new content. An empty value removes the document.
+        value: Bytes,
+    },
+    /// Runs operations and guards in order, up to the first rejection. The outcome is that rejection, or else the
+    /// outcome of the first operation. Needs level 3.
+    Chain {
+        /// The steps.
+        steps: Vec<Step>,
+    },
 }
 
 /// Writes the header of an [`Operation::Publish`]; everything appended to `out` afterward is the message. This saves a
@@ -352,6 +378,22 @@ impl Operation {
                 put_number(out, channel.0);
                 sequences.encode(out);
             }
+            Self::Raise { level } => {
+                put_header(out, RAISE);
+                put_number(out, u64::from(*level));
+            }
+            Self::Put { name, revision, value } => {
+                put_header(out, PUT);
+                put_name(out, name);
+                // Revisions are entry indexes, so they are far below the maximum.
+                put_number(out, revision.unwrap_or(u64::MAX));
+                put_number(out, value.len() as u64);
+                out.put_slice(value);
+            }
+            Self::Chain { steps } => {
+                put_header(out, CHAIN);
+                chain::encode(steps, out);
+            }
         }
     }
 
@@ -363,17 +405,38 @@ impl Operation {
         out.freeze()
     }
 
+    /// Checks that `bytes` are not an operation of a newer program. Skipping such an operation would leave this node
+    /// with a different state than the others. Other malformed input passes, because every version rejects it alike.
+    ///
+    /// # Errors
+    ///
+    /// The code, version or level that this program does not know.
+    pub fn check_supported(bytes: &[u8]) -> Result<(), DecodeError> {
+        use DecodeError::{UnknownCode, UnknownLevel, UnknownVersion};
+        match *bytes {
+            [code, version, ..] if code < RAISE => check_header(code, version),
+            _ => match Self::decode(&Bytes::copy_from_slice(bytes)) {
+                Err(error @ (UnknownCode(_) | UnknownVersion { .. } | UnknownLevel(_))) => Err(error),
+                _ => Ok(()),
+            },
+        }
+    }
+
+    /// Decodes a part of an entry and returns its [`Operation::Publish`], which may be a step of a chain.
+    pub fn decode_message(bytes: &Bytes) -> Result<Option<Self>, DecodeError> {
+        let is_publish = |operation: &Self| matches!(operation, Self::Publish { .. });
+        Ok(match Self::decode(bytes)? {
+            Self::Chain { steps } => steps.into_iter().filter_map(Step::into_operation).find(is_publish),
+            operation => Some(operation).filter(is_publish),
+        })
+    }
+
     /// Decodes an operation. The name and the message are slices of `bytes`.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut rest = bytes.clone();
         let code = take_byte(&mut rest)?;
-        if !(PUBLISH..=FAIL_DELIVERY).contains(&code) {
-            return Err(DecodeError::UnknownCode(code));
-        }
         let version = take_byte(&mut rest)?;
-        if version == 0 || version > latest_version(code) {
-            return Err(DecodeError::UnknownVersion { code, version });
-        }
+        check_header(code, version)?;
         let operation = match code {
             PUBLISH => {
                 let (kind, channel) = take_channel(&mut rest)?;
@@ -424,10 +487,30 @@ impl Operation {
             FAIL_DELIVERY => {
                 Self::FailDelivery { channel: take_id(&mut rest)?, sequences: Sequences::decode(&mut rest)? }
             }
+            RAISE => match take_number_u32(&mut rest)? {
+                level @ ..=NEWEST_LEVEL => Self::Raise { level },
+                level => return Err(DecodeError::UnknownLevel(level)),
+            },
+            PUT => {
+                let name = Name::from_bytes(take_bytes(&mut rest)?)?;
+                let revision = Some(take_number(&mut rest)?).filter(|revision| *revision != u64::MAX);
+                Self::Put { name, revision, value: take_bytes(&mut rest)? }
+            }
+            CHAIN => Self::Chain { steps: chain::decode(&mut rest)? },
             _ => Self::Tick,
         };
         if rest.is_empty() { Ok(operation) } else { Err(DecodeError::Trailing) }
     }
+}
+
+fn check_header(code: u8, version: u8) -> Result<(), DecodeError> {
+    if !(PUBLISH..=CHAIN).contains(&code) {
+        return Err(DecodeError::UnknownCode(code));
+    }
+    if version == 0 || version > latest_version(code) {
+        return Err(DecodeError::UnknownVersion { code, version });
+    }
+    Ok(())
 }
 
 fn put_header(out: &mut BytesMut, code: u8) {
@@ -613,6 +696,16 @@ mod tests {
             },
             Operation::RemoveStaleCursors { channel: ChannelId(9), before: 1 << 60 },
             Operation::FailDelivery { channel: ChannelId(9), sequences: Sequences::range(7, 1 << 40) },
+            Operation::Raise { level: NEWEST_LEVEL },
+            Operation::Put { name: name("a/b"), revision: None, value: Bytes::from_static(b"{}") },
+            Operation::Put { name: name("a/b"), revision: Some(0), value: Bytes::new() },
+            Operation::Chain {
+                steps: vec![
+                    Step::Revision { name: name("a/b"), revision: 7 },
+                    Step::Alive { channel: ChannelId(9), sequences: Sequences::one(3) },
+                    Step::Run(Operation::Tick),
+                ],
+            },
         ]
     }
 

@@ -48,9 +48,12 @@ impl State {
         if self.channels.len() as u64 >= self.limits.channels {
             return Err(OperationError::TooManyChannels);
         }
-        // The id is unique, because no two operations share both entry and part, and each operation creates at most one
-        // channel.
+        // The id is unique, because no two operations share both entry and part. The steps of a chain do, so only one
+        // of them may create a channel.
         let id = ChannelId(at.word());
+        if context.created.replace(id) == Some(id) {
+            return Err(OperationError::Malformed);
+        }
         let name: Arc<str> = Arc::from(name.as_str());
         let channel = Channel::new(id, kind, Arc::clone(&name), context.time);
         self.channel_memory.replace(ChannelMemory::default(), ChannelMemory::of(&channel));

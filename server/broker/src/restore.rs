@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
+use crate::catalog::{CATALOG_LEVEL, Documents, NEWEST_LEVEL};
 use crate::channel::{Channel, Totals};
 use crate::codec::{
     Checksum, Malformed, take_byte, take_bytes, take_number, take_number_u16, take_number_u32, take_word,
@@ -24,9 +25,9 @@ use crate::reference::Reference;
 use crate::runs::{Run, Runs, SEALED_LIST_BYTES, Seal};
 use crate::settled::{Bits, Settled};
 use crate::snapshot::{
-    CHANNEL, COPIES, CURSORS, END, EXPIRIES, FAILED_DELIVERIES, FULL, HEADER, MAGIC, OLDEST_VERSION, ORIGIN, PARTIAL,
-    RESULTS, RUNS, TIMER_BLOCK, TIMERS, VERSION, WITHOUT_EXPIRIES, WITHOUT_LAST_USED, WITHOUT_SIZES,
-    WITHOUT_TIMER_BLOCKS,
+    CHANNEL, COPIES, CURSORS, DOCUMENT, END, EXPIRIES, FAILED_DELIVERIES, FULL, HEADER, MAGIC, OLDEST_VERSION, ORIGIN,
+    PARTIAL, RESULTS, RUNS, TIMER_BLOCK, TIMERS, VERSION, WITHOUT_CATALOG, WITHOUT_EXPIRIES, WITHOUT_LAST_USED,
+    WITHOUT_SIZES, WITHOUT_TIMER_BLOCKS,
 };
 use crate::snapshot_reader::Records;
 use crate::state::State;
@@ -52,6 +53,9 @@ pub enum RestoreError {
     /// The snapshot has an unsupported format version.
     #[error("the snapshot has unknown version {0}")]
     UnknownVersion(u8),
+    /// The snapshot has a protocol level that this program does not support.
+    #[error("the snapshot has unknown protocol level {0}: use the version of kubemq that wrote it")]
+    UnknownLevel(u32),
     /// The checksum does not match.
     #[error("the snapshot is corrupt: checksum mismatch")]
     Checksum,
@@ -215,10 +219,16 @@ fn read_header(header: &mut Bytes) -> Result<(u8, State), RestoreError> {
         number()?;
     }
     let (origins, entry, time) = (number()?, number()?, number()?);
+    let mut state = State::new(Limits { channels, origins });
+    if version > WITHOUT_CATALOG {
+        match take_number_u32(header).map_err(unreadable)? {
+            level @ CATALOG_LEVEL..=NEWEST_LEVEL => state.documents.raise(level),
+            level => return Err(RestoreError::UnknownLevel(level)),
+        }
+    }
     if !header.is_empty() {
         return Err(RestoreError::Record(HEADER));
     }
-    let mut state = State::new(Limits { channels, origins });
     state.entry = entry;
     state.time = time;
     if version <= WITHOUT_TIMER_BLOCKS {
@@ -271,6 +281,7 @@ impl PartialState {
                 Ok(())
             }
             RESULTS => self.results(record).ok_or(RestoreError::Record(tag)),
+            DOCUMENT => read_document(record, &mut self.state.documents).ok_or(RestoreError::Record(tag)),
             other => Err(RestoreError::Record(other)),
         }
     }
@@ -595,6 +606,13 @@ fn intern_name(record: &mut Bytes, names: &mut BTreeSet<Arc<str>>) -> Option<Arc
     Some(name)
 }
 
+fn read_document(record: &mut Bytes, documents: &mut Documents) -> Option<()> {
+    let name = Name::from_bytes(take_bytes(record).ok()?).ok()?;
+    let revision = take_number(record).ok().filter(|revision| *revision > 0)?;
+    let value = take_bytes(record).ok().filter(|value| !value.is_empty())?;
+    documents.put(revision, name.as_str(), Some(0), &value).ok().map(drop)
+}
+
 fn read_origin(record: &mut Bytes) -> Result<PartialOrigin, Malformed> {
     let node = take_number(record)?;
     let epoch = take_number(record)?;
@@ -629,12 +647,15 @@ fn read_outcome(record: &mut Bytes) -> Option<Outcome> {
             // Up to version 3, the state had an index size limit, and 4 meant that it had been reached.
             4 | 6 => OperationError::Exhausted,
             7 => OperationError::TooManyCursors,
+            8 => OperationError::Conflict,
+            9 => OperationError::CatalogFull,
             _ => return None,
         }),
         12 => Outcome::Trimmed { count: first },
         13 => Outcome::Opened { channel: ChannelId(first), after: second },
         14 => Outcome::Advanced { after: first },
         15 => Outcome::CursorsRemoved { count: first },
+        16 => Outcome::Written { revision: first },
         _ => return None,
     })
 }

@@ -4,13 +4,15 @@
 //!
 //! A record consists of its length, its tag and its content. The stream starts with a header and ends with a checksum
 //! of everything before it. Each channel is written as its header, its settled set, its cursors, its blocks of runs and
-//! its blocks of copies. The blocks of delayed messages follow, minute by minute, and then the expiry lists.
+//! its blocks of copies. The blocks of delayed messages follow, minute by minute, and then the expiry lists, the
+//! origins and the catalog.
 
 use std::collections::btree_map;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::catalog::CATALOG_LEVEL;
 use crate::channel::{Channel, Totals};
 use crate::codec::{Checksum, put_number, put_text};
 use crate::copies::MessageCopy;
@@ -29,7 +31,10 @@ use crate::state::State;
 use crate::timer::{BUCKET_NANOS, Timer};
 
 pub(crate) const MAGIC: &[u8; 4] = b"KMQB";
-pub(crate) const VERSION: u8 = 6;
+pub(crate) const VERSION: u8 = 7;
+/// The last version without a protocol level and a catalog. It is written until the level is raised, because members of
+/// version 0.2.0 must be able to read it.
+pub(crate) const WITHOUT_CATALOG: u8 = 6;
 /// The last version without expiry lists and failed-delivery counts.
 pub(crate) const WITHOUT_EXPIRIES: u8 = 5;
 /// The last version that stores delayed messages individually instead of in blocks.
@@ -55,6 +60,7 @@ pub(crate) const CURSORS: u8 = 11;
 pub(crate) const TIMER_BLOCK: u8 = 12;
 pub(crate) const FAILED_DELIVERIES: u8 = 13;
 pub(crate) const EXPIRIES: u8 = 14;
+pub(crate) const DOCUMENT: u8 = 15;
 
 /// Max number of items in one record.
 const ITEMS_PER_RECORD: usize = 1024;
@@ -240,6 +246,7 @@ impl SnapshotChunks {
             Stage::Expiries(from, written) => self.expiries(from, written),
             Stage::Origins => {
                 self.origins();
+                self.documents();
                 Stage::End
             }
             Stage::End => {
@@ -274,10 +281,11 @@ impl SnapshotChunks {
 
     fn header(&mut self) {
         let (limits, entry, time) = (self.state.limits, self.state.entry, self.state.time);
+        let level = Some(self.state.documents.level()).filter(|level| *level >= CATALOG_LEVEL);
         self.record(HEADER, |out| {
             out.put_slice(MAGIC);
-            out.put_u8(VERSION);
-            for number in [limits.channels, limits.origins, entry, time] {
+            out.put_u8(if level.is_some() { VERSION } else { WITHOUT_CATALOG });
+            for number in [limits.channels, limits.origins, entry, time].into_iter().chain(level.map(u64::from)) {
                 put_number(out, number);
             }
         });
@@ -416,6 +424,18 @@ impl SnapshotChunks {
         }
     }
 
+    fn documents(&mut self) {
+        let documents = self.state.documents.clone();
+        for (name, document) in documents.list("") {
+            self.record(DOCUMENT, |out| {
+                put_text(out, name);
+                put_number(out, document.revision);
+                put_number(out, document.value.len() as u64);
+                out.put_slice(&document.value);
+            });
+        }
+    }
+
     /// Writes the results of one batch as records, each with a flag that says whether another follows.
     fn results(&mut self, results: &[Outcome]) {
         let mut rest = results;
@@ -526,6 +546,7 @@ pub(crate) fn outcome_as_numbers(outcome: Outcome) -> (u8, u64, u64) {
         Outcome::Opened { channel, after } => (13, channel.0, after),
         Outcome::Advanced { after } => (14, after, 0),
         Outcome::CursorsRemoved { count } => (15, count, 0),
+        Outcome::Written { revision } => (16, revision, 0),
     }
 }
 
@@ -538,6 +559,8 @@ fn error_number(error: OperationError) -> u64 {
         OperationError::NotStored => 5,
         OperationError::Exhausted => 6,
         OperationError::TooManyCursors => 7,
+        OperationError::Conflict => 8,
+        OperationError::CatalogFull => 9,
     }
 }
 

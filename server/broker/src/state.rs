@@ -1,11 +1,12 @@
 //! The replicated state, and the only way to change it: [`State::apply`]. The individual operations are implemented in
-//! [`crate::queue`] and [`crate::events_store`]; no other code changes the state.
+//! [`crate::queue`], [`crate::events_store`], [`crate::catalog`] and [`crate::chain`]; no other code changes the state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::catalog::Documents;
 use crate::channel::Channel;
 use crate::effect::{Applied, BatchOutcome, BatchResponse, Effect, OperationError, Outcome};
 use crate::expiries::Expiries;
@@ -34,6 +35,7 @@ pub struct State {
     pub(crate) expiries: Expiries,
     pub(crate) origins: Origins,
     pub(crate) channel_memory: ChannelMemory,
+    pub(crate) documents: Documents,
 }
 
 /// A delayed message: its due time and its location.
@@ -59,6 +61,8 @@ pub(crate) struct ApplyContext {
     pub(crate) ready: Vec<ChannelId>,
     /// When the earliest new timer is due.
     pub(crate) due: Option<u64>,
+    /// The channel that was created last.
+    pub(crate) created: Option<ChannelId>,
 }
 
 impl Default for State {
@@ -81,6 +85,7 @@ impl State {
             expiries: Expiries::default(),
             origins: Origins::default(),
             channel_memory: ChannelMemory::default(),
+            documents: Documents::default(),
         }
     }
 
@@ -99,7 +104,8 @@ impl State {
         }
         self.entry = entry;
         self.time = self.time.max(time);
-        let mut context = ApplyContext { time: self.time, effects: Vec::new(), ready: Vec::new(), due: None };
+        let mut context =
+            ApplyContext { time: self.time, effects: Vec::new(), ready: Vec::new(), due: None, created: None };
         for batch in batches {
             let batch_outcome = match self.origins.check(batch) {
                 Some(batch_outcome) => batch_outcome,
@@ -117,8 +123,8 @@ impl State {
             let part = u16::try_from(index).ok().and_then(|index| batch.first_part.checked_add(index));
             let outcome = match part {
                 Some(part) if entry < ENTRY_BOUND => {
-                    let at = Reference::new(entry, part);
-                    self.apply_operation(at, bytes, context).unwrap_or_else(Outcome::Rejected)
+                    let (at, decoded) = (Reference::new(entry, part), Operation::decode(bytes).map_err(Into::into));
+                    decoded.and_then(|operation| self.run(at, operation, context)).unwrap_or_else(Outcome::Rejected)
                 }
                 _ => Outcome::Rejected(OperationError::Exhausted),
             };
@@ -129,13 +135,14 @@ impl State {
         BatchOutcome::Results(results)
     }
 
-    fn apply_operation(
+    /// Runs the operation that is stored at `at`, or a step of it.
+    pub(crate) fn run(
         &mut self,
         at: Reference,
-        bytes: &Bytes,
+        operation: Operation,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        match Operation::decode(bytes)? {
+        match operation {
             Operation::Publish { kind, channel, delay_ms, expiration_ms, message } => {
                 let bytes = u32::try_from(message.len()).unwrap_or(u32::MAX);
                 self.publish(at, Destination { kind, name: &channel }, delay_ms, expiration_ms, bytes, context)
@@ -166,7 +173,19 @@ impl State {
             }
             Operation::RemoveStaleCursors { channel, before } => Ok(self.remove_stale_cursors(channel, before)),
             Operation::FailDelivery { channel, sequences } => Ok(self.fail_delivery(channel, &sequences, context)),
+            Operation::Raise { level } => {
+                self.documents.raise(level);
+                Ok(Outcome::Recorded)
+            }
+            Operation::Put { name, revision, value } => self.documents.put(at.entry(), name.as_str(), revision, &value),
+            Operation::Chain { steps } => self.run_chain(at, steps, context),
         }
+    }
+
+    /// The protocol level and the catalog.
+    #[must_use]
+    pub fn documents(&self) -> &Documents {
+        &self.documents
     }
 
     /// Index of the last entry that was applied.
@@ -278,6 +297,7 @@ impl State {
             expiries: self.expiries.clone(),
             origins: self.origins.clone(),
             channel_memory: self.channel_memory,
+            documents: self.documents.clone(),
         })
     }
 

@@ -12,18 +12,24 @@
 //! | [`node`] | Assembles, starts and stops a node, and serves the links that other nodes open |
 //! | [`kubemq`] | KubeMQ's stream protocols and message mapping |
 //! | [`session`] | What an authenticated caller can do, with every permission check |
+//! | [`backup`] | Saves, verifies and restores backups, and recovers from a lost majority |
 //! | [`maintenance`] | Background work: delays, expiration, retention, offsets, scrubbing and repair |
 //! | [`pubsub`] | Events, commands and queries, which bypass the log. It shares a layer with `maintenance` |
+//! | [`membership`] | The cluster id, founding and joining, addresses, the protocol level. Also in that layer |
+//! | [`catalog`] | Replicated documents, with a watch |
 //! | [`replication`] | The outbox, the state machine, leader changes, and the local or remote leader |
 //! | [`cluster`] | Links to the other nodes, typed requests and broadcasts |
 //! | `dispatch` | The [`Dispatcher`]: the replicated state with its deliveries, polls and groups. Its lock is private |
 //! | [`types`] | Small types that several layers share |
 
+pub mod backup;
+pub mod catalog;
 pub mod cluster;
 mod dispatch;
 pub mod kubemq;
 pub mod limits;
 pub mod maintenance;
+pub mod membership;
 pub mod node;
 pub mod pubsub;
 pub mod replication;

@@ -11,14 +11,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use kubemq_broker::{Limits, State};
+use futures_util::{StreamExt as _, stream};
+use kubemq_broker::{Documents, Limits, NEWEST_LEVEL, State};
 use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
 use kubemq_raft::network::{Call, Frame, Peers, Replies, StreamKind};
 use kubemq_raft::{Member, Node as Raft, PeerError, Store, TimeFile};
+use kubemq_runtime::sync::watch;
 use kubemq_runtime::task::AbortOnDrop;
 use kubemq_runtime::{OnFailure, Runtime};
-use kubemq_storage::LogId;
 use kubemq_storage::fs::Disk;
 use kubemq_storage::index::IndexWriter;
 use kubemq_storage::log::Log;
@@ -26,6 +27,7 @@ use kubemq_storage::snapshot::Snapshots;
 use parking_lot::Mutex;
 
 use self::serve::Server;
+use crate::catalog::Catalog;
 use crate::cluster::message::Hello;
 use crate::cluster::{FollowerRegistry, Links};
 use crate::dispatch::Dispatcher;
@@ -36,7 +38,10 @@ use crate::maintenance::offsets::commit_offsets;
 use crate::maintenance::repair::repair_from_peers;
 use crate::maintenance::retention::{Retention, enforce_retention};
 use crate::maintenance::scrub::{ScrubOptions, Scrubber, scrub_periodically};
+use crate::maintenance::shared_retention::SharedRetention;
 use crate::maintenance::timers::release_when_due;
+use crate::membership::routes::Routes;
+use crate::membership::{ClusterSetup, Identity, Membership, Profile, Standing, level, new_node_id, profile};
 use crate::pubsub::{self, PubSub};
 use crate::replication::corruption::CorruptionTracker;
 use crate::replication::index_feed::IndexFeed;
@@ -54,6 +59,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a standalone node may take to replay its log.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// How long a standalone node waits for its protocol level to be raised before it serves anyway.
+const RAISE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The settings of a node.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -63,6 +71,10 @@ pub struct Options {
     pub id: Option<u64>,
     /// How the node forms or joins a cluster.
     pub formation: Formation,
+    /// The highest protocol version that the node uses.
+    pub protocol: u32,
+    /// What the node tells the other members about itself.
+    pub profile: Profile,
     /// Settings of the log.
     pub log: kubemq_storage::log::Options,
     /// Settings of Raft.
@@ -96,6 +108,8 @@ impl Options {
             data: data.into(),
             id: None,
             formation: Formation::Standalone,
+            protocol: NEWEST_LEVEL,
+            profile: Profile::default(),
             log: kubemq_storage::log::Options::default(),
             raft: kubemq_raft::Options::new(0),
             queue: QueueLimits::default(),
@@ -112,7 +126,7 @@ impl Options {
 }
 
 /// How a node becomes a member of a cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub enum Formation {
     /// The node is standalone.
     Standalone,
@@ -121,6 +135,8 @@ pub enum Formation {
     Bootstrap(BTreeMap<u64, Member>),
     /// With an empty data directory, the node waits until the leader of an existing cluster adds it.
     Join,
+    /// The node finds its cluster through its configured peers. The caller must run [`Membership::supervise`].
+    Discover(ClusterSetup),
 }
 
 /// The interfaces through which a node reaches the outside world.
@@ -187,9 +203,8 @@ pub struct Node {
 #[derive(Clone)]
 pub struct Endpoint {
     raft: Raft,
-    log: Log,
     links: Server,
-    replica: Replica,
+    membership: Option<Membership>,
 }
 
 impl Endpoint {
@@ -199,41 +214,25 @@ impl Endpoint {
     ///
     /// If the request is malformed or the node has stopped.
     pub async fn call(&self, call: Call, request: Frame) -> Result<Frame, PeerError> {
+        self.check_cleared()?;
         self.raft.handle(call, request).await
     }
 
     /// Serves a stream. Called and polled by tasks of this node.
     #[must_use]
     pub fn stream(&self, channel: StreamKind, requests: Replies) -> Replies {
+        if let Err(error) = self.check_cleared() {
+            return stream::iter([Err(error)]).boxed();
+        }
         match channel {
             StreamKind::Link => self.links.serve(requests),
             StreamKind::Append | StreamKind::Snapshot => self.raft.handle_stream(channel, requests),
         }
     }
 
-    /// Returns the Raft node.
-    #[must_use]
-    pub fn raft(&self) -> &Raft {
-        &self.raft
-    }
-
-    /// Returns the last entry of the log.
-    #[must_use]
-    pub fn last_entry(&self) -> Option<LogId> {
-        self.log.state().last
-    }
-
-    /// Returns whether the node neither votes nor leads because of corrupt files.
-    #[must_use]
-    pub fn is_corrupt(&self) -> bool {
-        self.replica.corruption().repairs().is_corrupt
-    }
-
-    /// Returns whether this node has never been a member of a cluster.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        // Just after start-up, Raft's status may not reflect the log yet.
-        self.log.state().last.is_none() && self.raft.status().voters.is_empty()
+    fn check_cleared(&self) -> Result<(), PeerError> {
+        let rejected = || PeerError::Rejected("the node is still checking its data directory".to_owned());
+        self.membership.as_ref().is_none_or(Membership::is_cleared).then_some(()).ok_or_else(rejected)
     }
 }
 
@@ -266,22 +265,47 @@ impl Node {
         let id = match known {
             Some(id) => id,
             None => {
-                let id = options.id.unwrap_or_else(|| runtime.random.branch("node id").u64() >> 1 | 1);
+                let id = options.id.unwrap_or_else(|| new_node_id(&runtime));
                 log.save_node_id(id).await.map_err(storage_error)?;
                 id
             }
         };
         let snapshots = Snapshots::open(Arc::clone(&disk), options.data.join("snapshots"), &runtime).await;
         let snapshots = snapshots.map_err(storage_error)?;
+        let setup = if let Formation::Discover(setup) = &options.formation { Some(setup.clone()) } else { None };
+        let identity = match &setup {
+            Some(setup) => setup.identity.clone(),
+            None => Identity::load(Arc::clone(&disk), options.data.clone(), &runtime).await.map_err(storage_error)?,
+        };
+        if log.state().last.is_none() {
+            // A node without a log belongs to no cluster.
+            identity.set_cluster_id(None).await.map_err(storage_error)?;
+        }
+        let standing = watch::channel(Standing::unchecked()).0;
+        let mut routes = None;
+        if let Some(setup) = &setup {
+            let loading = Routes::load(Arc::clone(&peers), identity.clone(), &setup.topology, standing.subscribe());
+            routes = Some(loading.await.map_err(storage_error)?);
+        }
+        let peers = routes.clone().map_or(peers, |routes| Arc::new(routes) as _);
         let store = Store { log: log.clone(), snapshots, time: TimeFile::new(disk, options.data.join("CLOCK")) };
 
         let dispatcher = Dispatcher::new(State::new(options.state));
         let outbox_cell = Arc::new(OnceLock::new());
         let feed = IndexFeed::new(index.clone());
         let memory = IndexMemory::new(options.index_bytes, options.index_goal_bytes);
-        let machine = Machine::new(dispatcher.clone(), id, Arc::clone(&outbox_cell), feed.clone(), memory.clone());
+        let (publisher, documents) = watch::channel(Documents::default());
+        let machine = Machine {
+            dispatcher: dispatcher.clone(),
+            node: id,
+            outbox: Arc::clone(&outbox_cell),
+            feed: feed.clone(),
+            memory: memory.clone(),
+            documents: publisher,
+        };
+        let is_standalone = matches!(options.formation, Formation::Standalone);
         let mut settings = kubemq_raft::Options { node: id, ..options.raft };
-        if options.formation == Formation::Standalone {
+        if is_standalone {
             // Without peers there are no heartbeats to send and no failover, so Raft need not wake up fifty times a
             // second.
             settings.heartbeat_interval = Duration::from_secs(1);
@@ -294,11 +318,11 @@ impl Node {
         let outbox = Outbox::new(leader.clone(), runtime.clock.clone(), runtime.random.branch("epochs"), id);
         outbox_cell.set(Arc::downgrade(&outbox)).ok();
         let pubsub = PubSub::new(&runtime, options.pubsub);
-        if options.formation != Formation::Standalone {
+        if !is_standalone {
             pubsub.set_clustered(id);
         }
         let own = Hello { node: id, incarnation: runtime.random.branch("life").u64() };
-        let links = Links::new(own, peers, raft.clone(), Box::new(pubsub.clone()), runtime.clone());
+        let links = Links::new(own, Arc::clone(&peers), raft.clone(), Box::new(pubsub.clone()), runtime.clone());
         let followers = FollowerRegistry::default();
         let routing = LeaderRouting {
             leader,
@@ -320,7 +344,12 @@ impl Node {
             leadership,
             memory: memory.clone(),
             corruption: CorruptionTracker::default(),
+            documents,
         });
+        let catalog = Catalog::new(&replica);
+        identity.set_level(catalog.documents().level());
+        let membership =
+            setup.zip(routes).map(|(setup, routes)| Membership::new(replica.clone(), setup, routes, standing));
         let settings = Settings {
             limits: options.queue,
             subscriptions: options.subscriptions,
@@ -330,45 +359,61 @@ impl Node {
         let server = Server { gateway: gateway.clone(), leader: local, followers };
         let scrubber = Arc::new(Scrubber::default());
         let follow_leadership = {
-            let replica = replica.clone();
-            async move { replica.leadership().follow_leadership().await }
+            let (replica, membership) = (replica.clone(), membership.clone());
+            async move {
+                match membership {
+                    Some(membership) => membership.follow_leadership().await,
+                    None => replica.leadership().follow_leadership().await,
+                }
+            }
         };
-        let Retention { offset_ttl, idle, .. } = options.retention;
+        let offset_ttl = options.retention.offset_ttl;
+        let retention = SharedRetention::new(options.retention);
         let load_blocks = memory.clone().load_requested_blocks(replica.clone(), index.clone(), feed.clone());
         let evict_blocks = memory.evict_cold_blocks(replica.clone(), index.clone());
         let own =
             |name, task: BoxFuture<'static, ()>| runtime.tasks.spawn(name, OnFailure::StopNode, task).abort_on_drop();
         let spawn_optional =
             |name, task: BoxFuture<'static, ()>| runtime.tasks.spawn(name, OnFailure::Log, task).abort_on_drop();
-        let tasks = vec![
+        let mut tasks = vec![
             own("outbox", Box::pin(outbox.send_batches())),
             own("leadership", Box::pin(follow_leadership)),
             own("links", Box::pin(links.maintain())),
             own("timers", Box::pin(release_when_due(replica.clone()))),
             own("expiry", Box::pin(drop_expired_messages(replica.clone()))),
             own("drops", Box::pin(log_drops_periodically(replica.clone()))),
-            own("places", Box::pin(commit_offsets(replica.clone(), offset_ttl))),
-            own("retention", Box::pin(enforce_retention(replica.clone(), options.retention))),
-            own("idle", Box::pin(delete_idle_channels(replica.clone(), idle))),
+            own("offsets", Box::pin(commit_offsets(replica.clone(), offset_ttl))),
+            own("retention", Box::pin(enforce_retention(replica.clone(), retention.clone()))),
+            own("idle", Box::pin(delete_idle_channels(replica.clone(), retention.clone()))),
+            own("level", Box::pin(level::raise_level(replica.clone(), peers, options.protocol))),
+            own("identity", Box::pin(level::track_identity(replica.clone(), identity))),
             spawn_optional(
                 "scrub",
                 Box::pin(scrub_periodically(replica.clone(), Arc::clone(&scrubber), options.scrub)),
             ),
-            own("index-come", Box::pin(load_blocks)),
-            own("index-go", Box::pin(evict_blocks)),
-            spawn_optional("index-feed", Box::pin(feed.maintain(replica, known.is_none()))),
+            own("index-load", Box::pin(load_blocks)),
+            own("index-evict", Box::pin(evict_blocks)),
+            spawn_optional("index-feed", Box::pin(feed.maintain(replica.clone(), known.is_none()))),
         ];
-        let mut tasks = tasks;
-        if options.formation != Formation::Standalone {
-            tasks.push(spawn_optional("repair", Box::pin(repair_from_peers(gateway.replica().clone()))));
+        if !is_standalone {
+            tasks.extend([
+                spawn_optional("repair", Box::pin(repair_from_peers(replica.clone()))),
+                own("profile", Box::pin(profile::publish_and_compare(replica.clone(), options.profile))),
+                own("shared-retention", Box::pin(retention.publish(replica))),
+                own("former-members", Box::pin(catalog.clone().remove_former_members())),
+            ]);
         }
         match options.formation {
-            Formation::Standalone => raft.start_standalone(RECOVERY_TIMEOUT).await?,
+            Formation::Standalone => {
+                raft.start_standalone(RECOVERY_TIMEOUT).await?;
+                if options.protocol >= NEWEST_LEVEL {
+                    runtime.clock.timeout(RAISE_TIMEOUT, catalog.wait_for(level::is_raised)).await.ok();
+                }
+            }
             Formation::Bootstrap(members) if raft.status().voters.is_empty() => form(&raft, members).await?,
-            Formation::Bootstrap(_) | Formation::Join => {}
+            Formation::Bootstrap(_) | Formation::Join | Formation::Discover(_) => {}
         }
-        let replica = gateway.replica().clone();
-        let endpoint = Endpoint { raft: raft.clone(), log: log.clone(), links: server, replica };
+        let endpoint = Endpoint { raft: raft.clone(), links: server, membership };
         Ok(Self { id, gateway, raft, log, index, runtime, endpoint, scrubber, tasks })
     }
 
@@ -381,6 +426,12 @@ impl Node {
     #[must_use]
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
+    }
+
+    /// Returns the node's membership, if it was started with [`Formation::Discover`].
+    #[must_use]
+    pub fn membership(&self) -> Option<&Membership> {
+        self.endpoint.membership.as_ref()
     }
 
     /// Returns the node's id.

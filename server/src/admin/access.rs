@@ -21,7 +21,6 @@ const FORWARDING_HEADERS: [&str; 6] =
 const CLUSTER_CHANNEL: &str = "cluster";
 
 /// Requires an admin: a caller in `api.admins` or, if the broker does not authenticate, a local caller.
-#[cfg_attr(not(test), allow(dead_code, reason = "for routes that no policy rule can grant"))]
 pub(super) fn require_admin(shared: &Shared, parts: &Parts) -> Result<(), Box<Response>> {
     require(shared, parts, "", |_| false)
 }

@@ -15,36 +15,50 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::{Shared, error_response, json_response};
+use crate::bindings::{NodeBindings, PauseError};
 
 /// Returns the binding engine, or an error response if it has not started.
 fn engine(shared: &Shared) -> Result<Arc<Engine>, Box<Response>> {
-    shared
-        .handles
-        .engine
-        .get()
-        .cloned()
-        .ok_or_else(|| Box::new(error_response(StatusCode::SERVICE_UNAVAILABLE, "the node is not serving yet")))
+    shared.handles.engine.get().cloned().ok_or_else(not_serving)
+}
+
+fn not_serving() -> Box<Response> {
+    Box::new(error_response(StatusCode::SERVICE_UNAVAILABLE, "the node is not serving yet"))
 }
 
 pub(super) async fn list(State(shared): State<Shared>, parts: Parts) -> Response {
-    visible_rows(&shared, &parts, Engine::list)
+    visible_rows(&shared, &parts, |report| report.list).await.unwrap_or_else(|rejection| *rejection)
 }
 
 pub(super) async fn stats(State(shared): State<Shared>, parts: Parts) -> Response {
-    visible_rows(&shared, &parts, Engine::stats)
+    visible_rows(&shared, &parts, |report| report.stats).await.unwrap_or_else(|rejection| *rejection)
 }
 
-/// Responds with the rows of a report whose bindings the caller may see.
-fn visible_rows(shared: &Shared, parts: &Parts, report: fn(&Engine) -> Value) -> Response {
-    let engine = match engine(shared) {
-        Ok(engine) => engine,
-        Err(rejection) => return *rejection,
-    };
-    let (viewer, mut rows) = (super::access::viewer(shared, parts), report(&engine));
-    if let Value::Array(rows) = &mut rows {
-        rows.retain(|row| viewer.may_see_binding(&engine, row["binding"].as_str().unwrap_or_default()));
+/// Reports on the bindings that run on this node or, with `?scope=cluster`, on all nodes' running and idle bindings.
+async fn report(shared: &Shared, parts: &Parts) -> Result<NodeBindings, Box<Response>> {
+    let local = shared.handles.bindings.get().ok_or_else(not_serving)?;
+    let mut query = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
+    let scope = query.find(|(name, _)| name == "scope").map(|(_, scope)| scope.into_owned());
+    match (scope.as_deref(), shared.handles.members.get()) {
+        (Some("cluster"), Some(members)) => Ok(members.all_bindings().await),
+        (Some("cluster"), None) => Ok(local.report()),
+        (None | Some("node"), _) => Ok(local.running()),
+        (Some(_), _) => {
+            Err(Box::new(error_response(StatusCode::BAD_REQUEST, "unknown scope: use `node` or `cluster`")))
+        }
     }
-    json_response(StatusCode::OK, &rows)
+}
+
+/// Responds with those rows of a report whose bindings the caller may see.
+async fn visible_rows(
+    shared: &Shared,
+    parts: &Parts,
+    select: fn(NodeBindings) -> Vec<Value>,
+) -> Result<Response, Box<Response>> {
+    let mut rows = select(report(shared, parts).await?);
+    let (viewer, engine) = (super::access::viewer(shared, parts), engine(shared)?);
+    rows.retain(|row| viewer.may_see_binding(&engine, row["binding"].as_str().unwrap_or_default()));
+    Ok(json_response(StatusCode::OK, &rows.into()))
 }
 
 /// A test request for a binding's target.
@@ -68,32 +82,25 @@ pub(super) async fn request(State(shared): State<Shared>, parts: Parts, body: By
     }
 }
 
-/// Pauses or resumes a binding on every node that runs it.
+/// Pauses or resumes a binding in the whole cluster.
 pub(super) async fn pause(
     State(shared): State<Shared>,
     parts: Parts,
     Path((name, action)): Path<(String, String)>,
 ) -> Response {
-    let engine = match authorized_engine(&shared, &parts, &name) {
-        Ok(engine) => engine,
-        Err(rejection) => return *rejection,
-    };
+    if let Err(rejection) = authorized_engine(&shared, &parts, &name) {
+        return *rejection;
+    }
+    let Some(bindings) = shared.handles.bindings.get() else { return *not_serving() };
     let is_paused = match action.as_str() {
         "pause" => true,
         "resume" => false,
         _ => return error_response(StatusCode::NOT_FOUND, "unknown action: use `pause` or `resume`"),
     };
-    let found_locally = engine.pause(&name, is_paused);
-    let found_remotely = match shared.handles.members.get() {
-        Some(members) => members.pause_on_peers(&name, is_paused).await,
-        None => Ok(false),
-    };
-    match (found_locally, found_remotely) {
-        (true, _) | (_, Ok(true)) => json_response(StatusCode::OK, &json!({"binding": name, "paused": is_paused})),
-        (false, Ok(false)) => error_response(StatusCode::NOT_FOUND, &format!("no such binding, {name}")),
-        (false, Err(reason)) => {
-            error_response(StatusCode::NOT_FOUND, &format!("no such binding, {name}, on this node; {reason}"))
-        }
+    match bindings.pause(&name, is_paused, shared.handles.members.get()).await {
+        Ok(()) => json_response(StatusCode::OK, &json!({"binding": name, "paused": is_paused})),
+        Err(error @ PauseError::Catalog(_)) => error_response(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
+        Err(error) => error_response(StatusCode::NOT_FOUND, &error.to_string()),
     }
 }
 

@@ -5,7 +5,8 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
-use serde_json::{Map, Value};
+use kubemq_node::catalog::Catalog;
+use serde_json::{Map, Value, json};
 
 use super::access::require_cluster_right;
 use super::{Shared, error_response, json_response};
@@ -39,6 +40,9 @@ pub(super) async fn change(
     if let Err(rejection) = require_cluster_right(&shared, &parts) {
         return *rejection;
     }
+    if operation == "resume" {
+        return resume(&shared).await.unwrap_or_else(|rejection| *rejection);
+    }
     let members = match members(&shared) {
         Ok(members) => members,
         Err(rejection) => return *rejection,
@@ -55,6 +59,15 @@ pub(super) async fn change(
         Ok(change) => to_response(members.execute(change).await),
         Err(error) => error_response(StatusCode::BAD_REQUEST, &format!("invalid request, {error}")),
     }
+}
+
+/// Ends the hold after a restore. A standalone node can be on hold too.
+async fn resume(shared: &Shared) -> Result<Response, Box<Response>> {
+    let resumed = Catalog::new(&shared.replica()?).resume().await;
+    if resumed == Ok(true) {
+        tracing::info!("the hold has ended: bindings, retention and expiry are active");
+    }
+    Ok(to_response(resumed.map(|was_on_hold| json!({"was_on_hold": was_on_hold})).map_err(|error| error.to_string())))
 }
 
 fn to_response(result: Result<Value, String>) -> Response {

@@ -24,6 +24,8 @@ pub(super) async fn health(State(shared): State<Shared>) -> Response {
 
 pub(super) async fn ready(State(shared): State<Shared>) -> Response {
     let (healthy, ready) = (is_healthy(&shared.admission.phase()), shared.admission.is_ready());
-    let body = format!("{{\"is_healthy\":{healthy},\"is_ready\":{ready}}}");
+    let problem = shared.handles.members.get().and_then(|members| members.membership().problem()).filter(|_| !ready);
+    let reason = problem.map(|problem| format!(",\"reason\":{}", serde_json::Value::from(problem))).unwrap_or_default();
+    let body = format!("{{\"is_healthy\":{healthy},\"is_ready\":{ready}{reason}}}");
     (status(ready), [(header::CONTENT_TYPE, "application/json")], body).into_response()
 }

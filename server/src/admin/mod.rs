@@ -1,9 +1,10 @@
-//! The HTTP management API: liveness, readiness, metrics, bindings and cluster membership.
+//! The HTTP management API: liveness, readiness, metrics, bindings, cluster membership and backups.
 //!
 //! It starts first and stops last, so that monitoring can see why a node is not serving. It can change only bindings
 //! and cluster membership, and only for authorized callers.
 
 mod access;
+pub(crate) mod backup;
 mod bindings;
 mod cluster;
 mod health;
@@ -23,13 +24,15 @@ use kubemq_connectors::Engine;
 use kubemq_listener::body::{self, BodyLimits};
 use kubemq_listener::browser::LOCAL;
 use kubemq_listener::http::{self, Handler, Open, Server};
+use kubemq_node::replication::replica::Replica;
 use kubemq_node::types::log_limiter::LogLimiter;
 use serde::Serialize as _;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use crate::admission::{Admission, IncomingCall};
+use crate::admission::{Admission, IncomingCall, Phase};
 use crate::auth::Port;
+use crate::bindings::LocalBindings;
 use crate::metrics::Metrics;
 use crate::peers::members::Members;
 
@@ -40,6 +43,8 @@ pub(crate) struct NodeHandles {
     pub(crate) metrics: Arc<OnceLock<Metrics>>,
     /// The binding engine.
     pub(crate) engine: Arc<OnceLock<Arc<Engine>>>,
+    /// The bindings that this node has, whether or not they run here.
+    pub(crate) bindings: Arc<OnceLock<LocalBindings>>,
     /// Cluster membership. Never set on a standalone node.
     pub(crate) members: Arc<OnceLock<Members>>,
 }
@@ -63,7 +68,7 @@ pub(crate) async fn serve(listener: TcpListener, admission: Arc<Admission>, hand
 }
 
 /// Returns the path and handler of every endpoint.
-pub(crate) fn endpoints() -> [(&'static str, MethodRouter<Shared>); 9] {
+pub(crate) fn endpoints() -> [(&'static str, MethodRouter<Shared>); 10] {
     [
         ("/health", get(health::health)),
         ("/ready", get(health::ready)),
@@ -74,6 +79,7 @@ pub(crate) fn endpoints() -> [(&'static str, MethodRouter<Shared>); 9] {
         ("/bindings/{name}/{what}", post(bindings::pause)),
         ("/cluster", get(cluster::status)),
         ("/cluster/{what}", post(cluster::change)),
+        ("/api/v1/backup", get(backup::save)),
     ]
 }
 
@@ -113,7 +119,7 @@ pub(crate) fn routes(admission: Arc<Admission>, handles: NodeHandles, grpc_port:
         .fold(Router::new(), |router, (path, handler)| router.route(path, handler))
         .fallback(async move || not_found(grpc_port))
         .layer(from_fn_with_state(Arc::clone(&admission), admit))
-        .with_state(Shared { admission, handles, denials: Arc::default() })
+        .with_state(Shared { admission, handles, denials: Arc::default(), backups: backup::Slots::default() })
 }
 
 /// Responds to an unknown path, usually requested by a messaging client that uses the wrong port. The header is for
@@ -144,6 +150,17 @@ pub(crate) struct Shared {
     admission: Arc<Admission>,
     handles: NodeHandles,
     denials: Arc<LogLimiter>,
+    backups: backup::Slots,
+}
+
+impl Shared {
+    /// Returns the node's replica, or an error response if it is not serving.
+    fn replica(&self) -> Result<Replica, Box<Response>> {
+        match self.admission.phase() {
+            Phase::Serving(gateway) => Ok(gateway.replica().clone()),
+            _ => Err(Box::new(error_response(StatusCode::SERVICE_UNAVAILABLE, "the node is not serving"))),
+        }
+    }
 }
 
 #[cfg(test)]

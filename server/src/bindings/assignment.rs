@@ -1,15 +1,16 @@
-//! Assigns bindings to nodes. In a cluster, they are spread across the live members.
+//! Assigns bindings to nodes. In a cluster, they are spread across the live members that have them.
 //!
-//! Every node computes its own assignment from the leader's list of live members, by rendezvous hashing: a binding
-//! belongs to the member with the highest hash of binding name and member id. Most bindings therefore stay where they
-//! are when a member joins or leaves.
+//! Every node computes its own assignment from the leader's list of live members and the binding names that each member
+//! has published, by rendezvous hashing: a binding belongs to the member with the highest hash of binding name and
+//! member id. Most bindings therefore stay where they are when a member joins or leaves.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kubemq_connectors::Binding;
-use kubemq_runtime::sync::watch::{self, Closed};
-use kubemq_runtime::{OnFailure, Runtime};
+use kubemq_node::catalog::Catalog;
+use kubemq_runtime::Runtime;
+use kubemq_runtime::sync::watch;
 
 use crate::peers::liveness::{HEARTBEAT_INTERVAL, LEASE_DURATION};
 use crate::peers::members::Members;
@@ -17,55 +18,75 @@ use crate::peers::members::Members;
 /// How long to wait before starting a binding that another member may still be running. By then, all members have the
 /// new list.
 pub(super) const HANDOVER_DELAY: Duration = Duration::from_millis(1500);
+/// The kind of member document that lists the names of a node's bindings.
+pub(super) const NAMES_DOCUMENT: &str = "bindings";
 
-/// This node's view of the live members.
-pub(super) enum Assignment {
-    /// A standalone node, which runs all bindings once it is the leader.
-    Standalone(watch::Receiver<bool>),
-    /// A cluster member: its id and the live members. It runs bindings only while it is one of them.
-    Member(u64, watch::Receiver<BTreeSet<u64>>),
+/// Returns the names of each member's bindings. A member that has published none is left out.
+pub(crate) fn published_names(catalog: &Catalog) -> BTreeMap<u64, BTreeSet<String>> {
+    catalog.of_members(NAMES_DOCUMENT)
+}
+
+/// Everything that the assignment depends on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Assignment {
+    /// This node's id.
+    pub(super) node: u64,
+    /// The members with a vote. Only they run bindings that must run on one node.
+    pub(super) voters: BTreeSet<u64>,
+    /// The live voters that have bindings. Empty while no leader confirms them.
+    pub(super) live: BTreeSet<u64>,
+    /// See [`published_names`]. A member that is left out is assumed to have every binding.
+    pub(super) names: BTreeMap<u64, BTreeSet<String>>,
+    /// Whether the data was restored from a backup and has not been resumed.
+    pub(super) is_on_hold: bool,
+}
+
+/// Where a binding runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    /// On this node.
+    Here,
+    /// On another node, which a replica does not know.
+    Elsewhere(Option<u64>),
+    /// Nowhere, because the cluster is on hold.
+    OnHold,
+    /// Nowhere, because no voter has it.
+    OnlyOnReplicas,
+    /// Not here, because no leader has confirmed this node, or the other nodes do not know yet that it has the binding.
+    Unassigned,
 }
 
 impl Assignment {
-    /// Starts polling the leader for the live members.
-    pub(super) fn for_member(node: u64, members: Members, runtime: &Runtime) -> Self {
-        let (sender, live_members) = watch::channel(BTreeSet::new());
-        let task = poll_live_members(members, runtime.clone(), sender);
-        drop(runtime.tasks.spawn("bindings-share", OnFailure::Log, task));
-        Self::Member(node, live_members)
-    }
-
-    /// Returns the current live members. A standalone node is member 0.
-    pub(super) fn live_members(&mut self) -> BTreeSet<u64> {
-        match self {
-            Self::Standalone(leads) => BTreeSet::from_iter(leads.borrow_and_update().then_some(0)),
-            Self::Member(_, live_members) => live_members.borrow_and_update().clone(),
+    /// Returns where one of this node's bindings runs.
+    pub(super) fn place(&self, binding: &Binding) -> Place {
+        match (self.is_on_hold, binding.runs_on_every_node()) {
+            (true, _) => Place::OnHold,
+            (false, true) => Place::Here,
+            (false, false) => self.place_on_one_node(&binding.name),
         }
     }
 
-    /// Waits until the live members may have changed. Cancel safe.
-    pub(super) async fn changed(&mut self) -> Result<(), Closed> {
-        match self {
-            Self::Standalone(leads) => leads.changed().await,
-            Self::Member(_, live_members) => live_members.changed().await,
+    fn place_on_one_node(&self, name: &str) -> Place {
+        let has_binding = |member: &u64| self.names.get(member).is_none_or(|names| names.contains(name));
+        if !self.voters.contains(&self.node) {
+            return if self.voters.iter().any(has_binding) { Place::Elsewhere(None) } else { Place::OnlyOnReplicas };
+        }
+        match owner(name, self.live.iter().copied().filter(has_binding)).filter(|_| self.live.contains(&self.node)) {
+            Some(owner) if owner == self.node => Place::Here,
+            Some(owner) => Place::Elsewhere(Some(owner)),
+            None => Place::Unassigned,
         }
     }
 
-    /// Returns whether other members could be running bindings.
-    pub(super) fn is_clustered(&self) -> bool {
-        matches!(self, Self::Member(..))
-    }
-
-    /// Returns whether a binding is assigned to this node, given the live members.
-    pub(super) fn includes(&self, binding: &Binding, live_members: &BTreeSet<u64>) -> bool {
-        let node = if let Self::Member(node, _) = self { *node } else { 0 };
-        // HTTP clients can connect to any node.
-        let is_everywhere = binding.sources.iter().any(|end| end.kind.about().name == "http");
-        live_members.contains(&node) && (is_everywhere || owner(&binding.name, live_members) == Some(node))
+    /// Returns whether a binding that this node gains with this assignment may still be running on another node. A
+    /// member that is no longer live has already stopped its bindings.
+    pub(super) fn needs_handover(&self, previous: &Self) -> bool {
+        self.voters.len() > 1 && (!self.live.is_subset(&previous.live) || self.names != previous.names)
     }
 }
 
-async fn poll_live_members(members: Members, runtime: Runtime, sender: watch::Sender<BTreeSet<u64>>) {
+/// Sends heartbeats to the leader and publishes the live members, for as long as there is a receiver.
+pub(super) async fn poll_live_members(members: Members, runtime: Runtime, sender: watch::Sender<BTreeSet<u64>>) {
     let clock = &runtime.clock;
     let mut last_success = None;
     while !sender.is_closed() {
@@ -92,9 +113,9 @@ async fn poll_live_members(members: Members, runtime: Runtime, sender: watch::Se
     }
 }
 
-/// Returns the member that a binding is assigned to.
-fn owner(name: &str, live_members: &BTreeSet<u64>) -> Option<u64> {
-    live_members.iter().copied().max_by_key(|member| weight(name, *member))
+/// Returns the candidate that a binding is assigned to.
+fn owner(name: &str, candidates: impl IntoIterator<Item = u64>) -> Option<u64> {
+    candidates.into_iter().max_by_key(|member| weight(name, *member))
 }
 
 /// Hashes a binding name and a member id with FNV-1a, then mixes the result so that the last bytes affect all bits. All
@@ -113,16 +134,30 @@ mod tests {
 
     #[test]
     fn bindings_are_balanced_and_only_those_of_a_lost_member_move() {
-        let (all, two): (BTreeSet<u64>, BTreeSet<u64>) = ([11, 22, 33].into(), [11, 33].into());
+        let (all, two) = ([11, 22, 33], [11, 33]);
         let names: Vec<String> = (0..300).map(|number| format!("orders-{number}")).collect();
-        for member in &all {
-            let own = names.iter().filter(|name| owner(name, &all) == Some(*member)).count();
+        for member in all {
+            let own = names.iter().filter(|name| owner(name, all) == Some(member)).count();
             assert!((70..130).contains(&own), "{member} has {own} of 300");
         }
         for name in &names {
-            let (before, after) = (owner(name, &all), owner(name, &two));
+            let (before, after) = (owner(name, all), owner(name, two));
             assert!(before == after || before == Some(22), "{name}");
         }
-        assert_eq!(owner("a", &BTreeSet::new()), None);
+        assert_eq!(owner("a", []), None);
+    }
+
+    #[test]
+    fn a_binding_runs_on_a_live_voter_that_has_it() {
+        let has = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+        let names = [(1, has(&["a"])), (2, has(&["b"])), (3, has(&[])), (4, has(&["a", "c"]))].into();
+        let cluster =
+            Assignment { node: 1, voters: [1, 2, 3].into(), live: [1, 2, 3].into(), names, is_on_hold: false };
+        assert_eq!(cluster.place_on_one_node("a"), Place::Here);
+        assert_eq!(cluster.place_on_one_node("b"), Place::Elsewhere(Some(2)));
+        assert_eq!(Assignment { live: BTreeSet::new(), ..cluster.clone() }.place_on_one_node("a"), Place::Unassigned);
+        let replica = Assignment { node: 4, live: BTreeSet::new(), ..cluster };
+        assert_eq!(replica.place_on_one_node("a"), Place::Elsewhere(None));
+        assert_eq!(replica.place_on_one_node("c"), Place::OnlyOnReplicas);
     }
 }

@@ -15,6 +15,9 @@ use super::management::Management;
 use super::settings;
 use crate::config::bindings::Bindings as Configured;
 
+/// The position of the column that `list` adds for a cluster. It follows the columns that scripts may count.
+const NODE_COLUMN: usize = 6;
+
 /// Manage the bindings that connect channels to databases, caches and services
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -34,7 +37,7 @@ pub struct BindingsArguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum BindingsCommand {
-    /// List a broker's bindings with their state and counters
+    /// List the bindings of all nodes with their state and counters
     #[command(visible_alias = "l")]
     List,
     /// Validate a bindings file and list all its errors
@@ -131,8 +134,8 @@ impl BindingsCommand {
                 print_line(&format!("{name} is resumed"))
             }
             Self::List | Self::Check { .. } | Self::Kinds { .. } => {
-                let bindings = management.request(runtime, "/bindings".to_owned(), None).await?;
-                let stats = management.request(runtime, "/bindings/stats".to_owned(), None).await?;
+                let bindings = management.request(runtime, "/bindings?scope=cluster".to_owned(), None).await?;
+                let stats = management.request(runtime, "/bindings/stats?scope=cluster".to_owned(), None).await?;
                 list(&bindings, &stats, management.output())
             }
         }
@@ -154,10 +157,12 @@ fn list(bindings: &Value, stats: &Value, format: Format) -> Result<CommandOutcom
         return print_line("there are no bindings; `kubemq bindings kinds` lists the available sources and targets");
     }
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let is_cluster = bindings.iter().any(|binding| binding["node"].is_string());
     let rows = bindings.iter().map(|binding| {
-        let own = stats.and_then(|all| all.iter().find(|other| other["binding"] == binding["binding"]));
+        let is_own = |other: &&Value| ["binding", "node"].iter().all(|key| other[key] == binding[key]);
+        let own = stats.and_then(|all| all.iter().find(is_own));
         let number = |name: &str| own.map_or(0, |own| own[name].as_u64().unwrap_or(0)).to_string();
-        vec![
+        let mut row = vec![
             text(&binding["binding"]),
             text(&binding["state"]),
             text(&binding["source_type"]),
@@ -165,9 +170,16 @@ fn list(bindings: &Value, stats: &Value, format: Format) -> Result<CommandOutcom
             number("request_count"),
             number("errors_count"),
             text(&binding["error"]).replace('\n', " "),
-        ]
+        ];
+        if is_cluster {
+            row.insert(NODE_COLUMN, text(&binding["node"]));
+        }
+        row
     });
-    let header = ["BINDING", "STATE", "SOURCE", "TARGET", "REQUESTS", "ERRORS", "REASON"];
+    let mut header = vec!["BINDING", "STATE", "SOURCE", "TARGET", "REQUESTS", "ERRORS", "REASON"];
+    if is_cluster {
+        header.insert(NODE_COLUMN, "NODE");
+    }
     output::table(&header, &rows.collect::<Vec<_>>())?;
     Ok(CommandOutcome::Done)
 }

@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 
 use super::local_cluster;
 use super::management::Management;
+use super::recover::Recover;
+use crate::peers::control::ClusterStatus;
 
 /// Manage a cluster through any of its nodes
 #[derive(Debug, clap::Args)]
@@ -20,6 +22,7 @@ use super::management::Management;
   kubemq cluster add node-4:5228
   kubemq cluster replace c node-5:5228
   kubemq cluster remove a
+  kubemq cluster recover --data /var/lib/kubemq
 
 A node whose --peers lists the other nodes joins automatically, and a node that
 lost its data rejoins in the same way. Use `add` and `replace` for nodes that
@@ -64,6 +67,9 @@ enum ClusterCommand {
     },
     /// Make the leader write a snapshot of its index
     Snapshot,
+    Recover(Box<Recover>),
+    /// End the hold after a restore, so that bindings, retention and expiry run again
+    Resume,
     /// Run a three-node cluster on this machine, for development
     Dev {
         /// Parent directory of the nodes' data directories
@@ -106,6 +112,13 @@ impl ClusterCommand {
                 let status = management.request(runtime, "/cluster".to_owned(), None).await?;
                 return show(&status, management.output());
             }
+            Self::Recover(recover) => return recover.execute(runtime).await,
+            Self::Resume => {
+                let response = management.request(runtime, "/cluster/resume".to_owned(), Some("{}".to_owned())).await?;
+                let was_on_hold = response["was_on_hold"] == true;
+                output::line(if was_on_hold { "resumed: bindings, retention and expiry run" } else { "not on hold" })?;
+                return Ok(CommandOutcome::Done);
+            }
             Self::Transfer { to } => ("transfer", json!({ "to": to }), "leadership transferred".to_owned()),
             Self::Add { address } => ("add", json!({ "address": address }), format!("{address} is now a member")),
             Self::Replace { member, address } => {
@@ -125,6 +138,20 @@ impl ClusterCommand {
     }
 }
 
+/// Returns the lines that follow the table. They go to standard error, because scripts read the table's rows.
+fn summary(status: &Value) -> Vec<String> {
+    let status: ClusterStatus = serde_json::from_value(status.clone()).unwrap_or_default();
+    let cluster = status.id.map_or_else(|| "the cluster".to_owned(), |id| format!("cluster {id}"));
+    let tolerance = status.tolerated_failures.filter(|_| status.problem.is_none()).map(|failures| match failures {
+        0 => format!("warning: {cluster} tolerates no further failure: if a voter fails, all writes stop"),
+        1 => format!("{cluster} tolerates 1 more failure"),
+        _ => format!("{cluster} tolerates {failures} more failures"),
+    });
+    let hold = status.on_hold.then(|| "warning: the restored data is on hold until `kubemq cluster resume`".to_owned());
+    let differences = status.differences.iter().map(|difference| format!("warning: {difference}"));
+    tolerance.into_iter().chain(hold).chain(differences).collect()
+}
+
 fn show(status: &Value, format: Format) -> Result<CommandOutcome, Failure> {
     if format == Format::Json {
         output::json(status)?;
@@ -142,6 +169,7 @@ fn show(status: &Value, format: Format) -> Result<CommandOutcome, Failure> {
         vec![text(&member["name"]), text(&member["address"]), text(&member["role"]), behind, state]
     });
     output::table(&["NODE", "ADDRESS", "ROLE", "BEHIND", "STATE"], &rows.collect::<Vec<_>>())?;
+    summary(status).iter().for_each(|line| output::note(format_args!("{line}")));
     if let Some(problem) = status["problem"].as_str() {
         output::note(format_args!("leader unreachable; showing this node's local view: {problem}"));
     }

@@ -53,14 +53,29 @@ impl Management {
         body: Option<String>,
     ) -> Result<Value, Failure> {
         let address = self.address(runtime).await?;
+        let exchange = async { read_body(self.call(&address, &path, body).await?, &address).await };
+        let text = runtime.clock.timeout(RESPONSE_TIMEOUT, exchange).await.map_err(|_| timed_out(&address))??;
+        Ok(serde_json::from_slice(&text).unwrap_or_default())
+    }
+
+    /// Sends a GET request and returns the body of the response, which has not been read yet.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::request`].
+    pub(super) async fn download(&self, runtime: &Runtime, path: &str) -> Result<Body, Failure> {
+        let address = self.address(runtime).await?;
+        runtime
+            .clock
+            .timeout(RESPONSE_TIMEOUT, self.call(&address, path, None))
+            .await
+            .map_err(|_| timed_out(&address))?
+    }
+
+    async fn call(&self, address: &str, path: &str, body: Option<String>) -> Result<Body, Failure> {
         let mut connection = self.connection.clone();
-        connection.address = Some(address.clone());
-        match runtime.clock.timeout(RESPONSE_TIMEOUT, call(&connection, &address, &path, body)).await {
-            Ok(json) => json,
-            Err(_) => {
-                Err(Failure::Failed(format!("no response from {address} within {} s", RESPONSE_TIMEOUT.as_secs())))
-            }
-        }
+        connection.address = Some(address.to_owned());
+        call(&connection, address, path, body).await
     }
 
     /// Returns the address of the management port. Flags take precedence over variables.
@@ -78,10 +93,21 @@ impl Management {
     }
 }
 
-async fn call(connection: &Connection, address: &str, path: &str, body: Option<String>) -> Result<Value, Failure> {
-    let transport_error = |error: &(dyn std::error::Error + 'static)| {
-        Failure::Failed(format!("{address} does not respond like a broker's management port ({})", chain(error)))
-    };
+fn timed_out(address: &str) -> Failure {
+    Failure::Failed(format!("no response from {address} within {} s", RESPONSE_TIMEOUT.as_secs()))
+}
+
+fn not_a_broker(address: &str, error: &(dyn std::error::Error + 'static)) -> Failure {
+    Failure::Failed(format!("{address} does not respond like a broker's management port ({})", chain(error)))
+}
+
+async fn read_body(body: Body, address: &str) -> Result<Bytes, Failure> {
+    Ok(body.collect().await.map_err(|error| not_a_broker(address, &error))?.to_bytes())
+}
+
+/// Sends a request and returns the body of a successful response.
+async fn call(connection: &Connection, address: &str, path: &str, body: Option<String>) -> Result<Body, Failure> {
+    let transport_error = |error: &(dyn std::error::Error + 'static)| not_a_broker(address, error);
     let method = if body.is_some() { Method::POST } else { Method::GET };
     let mut request = Request::new(Body::new(Full::new(Bytes::from(body.unwrap_or_default()))));
     *request.method_mut() = method;
@@ -99,12 +125,11 @@ async fn call(connection: &Connection, address: &str, path: &str, body: Option<S
             "{address} is a gRPC port, but this command needs the broker's management port (8080 by default)"
         )));
     }
-    let status = response.status();
-    let text = response.into_body().collect().await.map_err(|error| transport_error(&error))?.to_bytes();
-    let json: Value = serde_json::from_slice(&text).unwrap_or_default();
-    if status.is_success() {
-        return Ok(json);
+    if response.status().is_success() {
+        return Ok(response.into_body());
     }
+    let text = read_body(response.into_body(), address).await?;
+    let json: Value = serde_json::from_slice(&text).unwrap_or_default();
     let message = json["Error"].as_str().map_or_else(|| String::from_utf8_lossy(&text).into_owned(), str::to_owned);
     Err(Failure::Failed(message.trim().to_owned()))
 }

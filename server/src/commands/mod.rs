@@ -1,5 +1,6 @@
 //! The command line, and the operator commands, one per file. The client commands are in [`kubemq_cli`].
 
+pub mod backup;
 pub mod bindings;
 pub mod cluster;
 pub mod completion;
@@ -8,6 +9,8 @@ pub mod doctor;
 mod local_cluster;
 pub mod man;
 mod management;
+mod offline;
+mod recover;
 pub mod server;
 pub mod settings;
 pub mod tls;
@@ -63,6 +66,7 @@ enum Command {
     #[command(visible_aliases = ["binding", "b"])]
     Bindings(bindings::BindingsArguments),
     Cluster(cluster::ClusterArguments),
+    Backup(backup::BackupArguments),
     Ping(ping::Ping),
     Bench(bench::Bench),
     Config(config::Configuration),
@@ -89,6 +93,7 @@ impl Cli {
             Command::Channels(channels) => channels.run(),
             Command::Bindings(bindings) => bindings.run(),
             Command::Cluster(cluster) => cluster.run(),
+            Command::Backup(backup) => backup.run(),
             Command::Ping(ping) => ping.run(),
             Command::Bench(bench) => bench.run(),
             Command::Config(config) => config.run(),
@@ -143,6 +148,11 @@ mod tests {
             "kubemq cluster s --management localhost:8080",
             "kubemq cluster replace a b:5228",
             "kubemq cluster dev --data d --grpc-port 1 --http-port 2 --cluster-port 3",
+            "kubemq cluster recover --data d --yes",
+            "kubemq cluster resume",
+            "kubemq backup save backups --keep 7 --management localhost:8080",
+            "kubemq backup verify - --output json",
+            "kubemq backup restore a.backup --data d",
             "kubemq bindings try a {} --management localhost:8080",
             "kubemq e s a hello",
             "kubemq events sub a.> -g g",

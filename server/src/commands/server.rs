@@ -1,13 +1,14 @@
 //! `kubemq server`: runs the broker.
 
 use std::num::NonZeroUsize;
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
 
 use kubemq_cli::output;
 use kubemq_runtime::{Runtime, chain};
 
 use super::settings::Settings;
-use crate::serve::{self, ServerError};
+use crate::serve::{self, Ended, ServerError};
 use crate::telemetry::lines::{LogBuffer, LogWriterThread};
 use crate::{permissions, telemetry};
 
@@ -28,9 +29,10 @@ output. Logs go to standard error. SIGTERM, SIGINT and SIGQUIT stop it after
 the calls in progress have finished. A second signal stops it immediately (the
 same signal repeated within a second counts once).
 
-Exit codes: 0 clean shutdown, 1 the configuration is invalid or a port or the
-data directory is in use, 2 usage error, 70 the data directory cannot be opened
-or the disk failed, 130 stopped by a second signal.")]
+Exit codes: 0 clean shutdown, 1 the configuration is invalid, a port or the data
+directory is in use, or the directory does not fit the peers, 2 usage error,
+70 the data directory cannot be opened or the disk failed, 130 stopped by a
+second signal.")]
 pub struct Server {
     #[command(flatten)]
     settings: Settings,
@@ -54,37 +56,56 @@ impl Server {
                 return ExitCode::from(EXIT_STATE_FAILED);
             }
         };
-        let code = executor.block_on(async {
+        let ended = executor.block_on(async {
             let runtime = Runtime::real();
             let log_writer = LogWriterThread::start(&runtime);
-            let code = Box::pin(self.serve(&runtime, log_writer.lines())).await;
+            let ended = Box::pin(self.serve(&runtime, log_writer.lines())).await;
             log_writer.finish(&runtime.clock).await;
-            code
+            ended
         });
         // Tasks that are still running have nothing left to persist.
         executor.shutdown_background();
-        code
+        match ended {
+            Ok(Ended::Stopped) => ExitCode::SUCCESS,
+            Ok(Ended::NeedsRestart) => {
+                output::note(format_args!("error: could not restart ({}); start the server again", restart()));
+                ExitCode::from(EXIT_STATE_FAILED)
+            }
+            Err(code) => code,
+        }
     }
 
     /// Runs the server, and logs the cause if it stops without being asked to.
-    async fn serve(self, runtime: &Runtime, lines: &LogBuffer) -> ExitCode {
+    async fn serve(self, runtime: &Runtime, lines: &LogBuffer) -> Result<Ended, ExitCode> {
         let config = match self.settings.load() {
             Ok(config) => config,
             Err(invalid) => {
                 lines.write_line(invalid);
-                return ExitCode::FAILURE;
+                return Err(ExitCode::FAILURE);
             }
         };
         telemetry::start(&config.log, lines);
         kubemq_listener::open_files::raise_limit();
         permissions::restrict_umask(&config.data);
-        let Err(stopped) = serve::run(config, runtime.clone(), lines).await else { return ExitCode::SUCCESS };
+        let stopped = match serve::run(config, runtime.clone(), lines).await {
+            Ok(ended) => return Ok(ended),
+            Err(stopped) => stopped,
+        };
         lines.write_line(format_args!("error: {}", chain(&stopped)));
         if matches!(stopped, ServerError::Start(_)) && !stopped.is_rejection() {
             lines.write_line("run `kubemq doctor` to diagnose the files and export their messages");
         }
-        exit_code(&stopped)
+        Err(exit_code(&stopped))
     }
+}
+
+/// Replaces this process with a new one that has the same id, arguments and environment. Returns only if that fails.
+fn restart() -> std::io::Error {
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    // The executable has no path if a package upgrade has replaced it.
+    let path = std::env::current_exe().ok().filter(|path| path.exists());
+    Command::new(path.unwrap_or_else(|| name.clone().into())).arg0(name).args(arguments).exec()
 }
 
 fn exit_code(stopped: &ServerError) -> ExitCode {

@@ -1082,6 +1082,27 @@ pub static LIMITS: &[Limit] = &[
         "a_leader_waits_for_the_claims_of_connected_followers",
     ),
     Limit::fixed(
+        Count(broker::MAX_DOCUMENTS as u64),
+        "documents in the replicated catalog: one for each paused binding, and a few for each node",
+        "pausing another binding is rejected",
+        "none: the command fails",
+        "the_catalog_is_bounded_and_survives_a_snapshot_when_full",
+    ),
+    Limit::fixed(
+        Bytes(broker::MAX_DOCUMENT_BYTES as u64),
+        "size of one document in the catalog, such as the names of one node's bindings",
+        "the node logs a warning, and the others assume that it has every binding",
+        "none: the node logs it",
+        "the_catalog_is_bounded_and_survives_a_snapshot_when_full",
+    ),
+    Limit::fixed(
+        Count(crate::admin::backup::MAX_BACKUPS as u64),
+        "backups that one node saves at the same time",
+        "further ones are rejected with status 429",
+        "kubemq_backup_last_success_timestamp_seconds",
+        "backups_are_limited_to_admins_and_to_two_at_a_time",
+    ),
+    Limit::fixed(
         Bytes(crate::peers::wire::MAX_MESSAGE_BYTES as u64),
         "size of one message from another node",
         "the connection is closed",

@@ -9,10 +9,12 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use kubemq_node::cluster::request::{Request, RequestError, Transport};
+use kubemq_node::membership::{ClusterId, Difference};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::sockets::Sockets;
+use crate::bindings::NodeBindings;
 
 /// The transport to the node at an address. It connects once for each request.
 pub struct Control {
@@ -50,6 +52,8 @@ pub enum ControlRequest {
     Heartbeat(Heartbeat),
     /// See [`PauseBinding`].
     Pause(PauseBinding),
+    /// See [`ListBindings`].
+    Bindings,
 }
 
 /// Implements [`Request`] for a request type, given its response type and the constructor of its wire form.
@@ -81,6 +85,7 @@ request!(RemoveMember => Completed, ControlRequest::Remove);
 request!(TakeSnapshot => Completed, |_| ControlRequest::Snapshot);
 request!(Heartbeat => Option<BTreeSet<u64>>, ControlRequest::Heartbeat);
 request!(PauseBinding => bool, ControlRequest::Pause);
+request!(ListBindings => NodeBindings, |_| ControlRequest::Bindings);
 
 /// Asks the leader for the members and their health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,7 +126,12 @@ pub struct Heartbeat {
     pub node: u64,
 }
 
-/// Pauses or resumes a binding on any node, leader or not. The response tells whether the binding runs on that node.
+/// Asks any node for its bindings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListBindings;
+
+/// Pauses or resumes a binding on any node of a cluster that has no catalog yet. The response tells whether the
+/// binding runs there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PauseBinding {
     /// The binding's name.
@@ -138,9 +148,12 @@ pub struct Completed {}
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterStatus {
+    /// The cluster's id. It has none until all members are upgraded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<ClusterId>,
     /// The Raft term.
     pub term: u64,
-    /// The newest protocol version that all members support.
+    /// The protocol version in use.
     pub protocol: u32,
     /// The index of the last log entry.
     pub last: u64,
@@ -148,8 +161,17 @@ pub struct ClusterStatus {
     pub committed: u64,
     /// False if the node leads but has lost contact with its quorum.
     pub quorum: bool,
+    /// How many more voters may fail before writes stop. A leader of version 0.2.0 does not say.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tolerated_failures: Option<usize>,
+    /// Whether the cluster was restored from a backup and has not been resumed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub on_hold: bool,
     /// Voters first, then learners.
     pub members: Vec<MemberStatus>,
+    /// The settings that are not the same on all members.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub differences: Vec<Difference>,
     /// Why the leader did not respond, if this is a follower's local view.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
@@ -210,8 +232,15 @@ mod tests {
 
         let (name, address, node, role) = (text("a"), text("a:1"), text("7"), text("leader"));
         let members = vec![MemberStatus { name, address, node, role, problem: None, behind: Some(0) }];
-        let status =
-            ClusterStatus { term: 3, protocol: 2, last: 9, committed: 8, quorum: true, members, problem: None };
+        let status = ClusterStatus {
+            term: 3,
+            protocol: 2,
+            last: 9,
+            committed: 8,
+            quorum: true,
+            members,
+            ..ClusterStatus::default()
+        };
         let json = r#"{"term":3,"protocol":2,"last":9,"committed":8,"quorum":true,"members":[
             {"name":"a","address":"a:1","node":"7","role":"leader","ails":null,"behind":0}]}"#;
         check(GetStatus, r#""status""#, status, json);

@@ -2,9 +2,10 @@
 
 use std::io;
 
+use kubemq_node::membership::Report;
 use kubemq_raft::network::Frame;
 
-use super::wire::{self, HandshakeRequest, HandshakeResponse};
+use super::wire::{self, HandshakeRequest};
 
 /// Decodes a handshake request, a handshake response and all messages that follow them.
 ///
@@ -13,7 +14,7 @@ use super::wire::{self, HandshakeRequest, HandshakeResponse};
 /// If the bytes are malformed or truncated.
 pub async fn decode_connection(mut bytes: &[u8]) -> io::Result<Vec<(u8, Frame)>> {
     wire::read_handshake::<_, HandshakeRequest>(&mut bytes).await?;
-    wire::read_handshake::<_, HandshakeResponse>(&mut bytes).await?;
+    wire::read_handshake::<_, Report>(&mut bytes).await?;
     let mut messages = Vec::new();
     while let Some(message) = wire::read(&mut bytes).await? {
         messages.push(message);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use kubemq_listener::accept;
 use kubemq_listener::open_files::FDS_RESERVED_FROM_PEERS;
+use kubemq_node::membership::Report;
 use kubemq_node::node::Endpoint;
 use kubemq_raft::PeerError;
 use kubemq_raft::network::{Frame, StreamKind};
@@ -14,7 +15,7 @@ use tokio::net::TcpListener;
 use super::members::Members;
 use super::secret::{PeerStream, Secret};
 use super::sockets::{Sockets, call_for_tag, replies, send};
-use super::wire::{self, ChangeResponse, HandshakeRequest, HandshakeResponse, Purpose, TAG_ERROR, TAG_FRAME};
+use super::wire::{self, ChangeResponse, HandshakeRequest, Purpose, TAG_ERROR, TAG_FRAME};
 use super::{HANDSHAKE_TIMEOUT, IO_BUFFER_BYTES, configure_socket};
 use crate::auth::AuthFailures;
 
@@ -22,39 +23,23 @@ use crate::auth::AuthFailures;
 const MAX_CONNECTIONS: usize = 1024;
 
 /// Serves the other nodes of the cluster for as long as this future is polled.
-pub async fn serve(
-    listener: TcpListener,
-    cluster: Arc<str>,
-    secret: Secret,
-    node: Endpoint,
-    members: Members,
-    runtime: Runtime,
-) {
-    let inner = runtime.clone();
-    let serve = move |connection| async move { serve_one(connection, &cluster, node, members, &inner).await };
+pub async fn serve(listener: TcpListener, sockets: Arc<Sockets>, node: Endpoint, members: Members, runtime: Runtime) {
+    let secret = sockets.secret().clone();
+    let serve = move |connection| async move { serve_one(connection, &sockets, node, members).await };
     accept(&listener, &secret, serve, &runtime).await;
 }
 
 /// Responds to handshakes before the node has started, for as long as this future is polled. Peers wait until a startup
 /// response has been set.
-pub async fn serve_during_startup(
-    listener: &TcpListener,
-    cluster: &Arc<str>,
-    secret: &Secret,
-    sockets: &Sockets,
-    runtime: &Runtime,
-) {
+pub async fn serve_during_startup(listener: &TcpListener, sockets: &Arc<Sockets>, runtime: &Runtime) {
     let mut startup_response = sockets.startup_response();
     // The sender lives as long as the sockets.
     startup_response.wait_for(Option::is_some).await.ok();
-    let (cluster, clock) = (Arc::clone(cluster), runtime.clock.clone());
+    let (secret, sockets) = (sockets.secret(), Arc::clone(sockets));
     let serve = move |connection| {
         let mut own = startup_response.borrow().clone().unwrap_or_default();
         own.refused = format!("the node has not joined yet: {}", own.health_problem);
-        async move {
-            let handshake_result = clock.timeout(HANDSHAKE_TIMEOUT, handshake(connection, &cluster, own)).await;
-            handshake_result.map_err(|_| std::io::ErrorKind::TimedOut)?.map(drop)
-        }
+        async move { handshake(connection, &sockets, own).await.map(drop) }
     };
     accept(listener, secret, serve, runtime).await;
 }
@@ -83,26 +68,18 @@ async fn accept<F>(
     accept::accept(listener, &options, runtime, serve).await;
 }
 
-async fn serve_one(
-    connection: PeerStream,
-    cluster: &str,
-    node: Endpoint,
-    members: Members,
-    runtime: &Runtime,
-) -> std::io::Result<()> {
-    let handshake_result = runtime
-        .clock
-        .timeout(HANDSHAKE_TIMEOUT, handshake(connection, cluster, members.handshake_response(&node)))
-        .await;
-    let Some((hello, reader, mut writer)) = handshake_result.map_err(|_| std::io::ErrorKind::TimedOut)?? else {
+async fn serve_one(connection: PeerStream, sockets: &Sockets, node: Endpoint, members: Members) -> std::io::Result<()> {
+    let membership = members.membership();
+    let Some((hello, reader, mut writer)) = handshake(connection, sockets, membership.report()).await? else {
         return Ok(());
     };
+    if membership.identity().check(hello.version, hello.cluster_id).is_ok() {
+        membership.on_handshake(&hello.address);
+    }
     let channel = match hello.purpose {
         Purpose::Probe => {
-            if let Some(joiner) = hello.newcomer
-                && let Err(error) = members.admit(joiner).await
-            {
-                tracing::warn!(%error, "could not add a joining node to the cluster");
+            if let Some(request) = hello.newcomer {
+                members.admit(request).await;
             }
             return Ok(());
         }
@@ -127,29 +104,19 @@ async fn serve_one(
 type AcceptedPeer = (HandshakeRequest, BufReader<ReadHalf<PeerStream>>, BufWriter<WriteHalf<PeerStream>>);
 
 /// Does the handshake. Returns `None` if the peer was rejected.
-async fn handshake(
-    connection: PeerStream,
-    cluster: &str,
-    mut own: HandshakeResponse,
-) -> std::io::Result<Option<AcceptedPeer>> {
+async fn handshake(connection: PeerStream, sockets: &Sockets, own: Report) -> std::io::Result<Option<AcceptedPeer>> {
     configure_socket(connection.socket())?;
     let (reader, writer) = tokio::io::split(connection);
     let (mut reader, mut writer) =
         (BufReader::with_capacity(IO_BUFFER_BYTES, reader), BufWriter::with_capacity(IO_BUFFER_BYTES, writer));
-    let hello: HandshakeRequest = wire::read_handshake(&mut reader).await?;
-    let rejection = if hello.cluster != cluster {
-        format!("this node belongs to the cluster `{}`, not to `{}`", cluster, hello.cluster)
-    } else if hello.purpose != Purpose::Probe && !own.refused.is_empty() {
-        std::mem::take(&mut own.refused)
-    } else if hello.expects != 0 && hello.expects != own.node {
-        format!("this is node {}, not {}", own.node, hello.expects)
-    } else {
-        String::new()
+    let exchange = async {
+        let hello: HandshakeRequest = wire::read_handshake(&mut reader).await?;
+        let refused = sockets.check_handshake(&hello, &own).err().unwrap_or_default();
+        let response = Report { version: hello.version.min(sockets.own_version()), refused, ..own };
+        wire::write_handshake(&mut writer, &response).await?;
+        Ok(response.refused.is_empty().then_some((hello, reader, writer)))
     };
-    let is_accepted = rejection.is_empty();
-    let response = HandshakeResponse { version: hello.version.min(own.version), refused: rejection, ..own };
-    wire::write_handshake(&mut writer, &response).await?;
-    Ok(is_accepted.then_some((hello, reader, writer)))
+    sockets.clock().timeout(HANDSHAKE_TIMEOUT, exchange).await.map_err(|_| std::io::ErrorKind::TimedOut)?
 }
 
 /// Serves calls one at a time until the peer disconnects.

@@ -1,11 +1,10 @@
 //! The TCP transport between the nodes of a cluster.
 //!
 //! Each replication stream, snapshot transfer and link has its own connection, to avoid head-of-line blocking. Unary
-//! calls use pooled connections. Both ends authenticate before anything else is sent: see [`secret`]. [`bootstrap`]
-//! covers cluster bootstrap, and [`members`] covers membership changes.
+//! calls use pooled connections. Both ends authenticate before anything else is sent: see [`secret`]. [`members`]
+//! serves operators' requests. How a node finds its cluster is in [`kubemq_node::membership`].
 #![expect(clippy::disallowed_types, reason = "this module is the transport between nodes")]
 
-pub mod bootstrap;
 mod certificates;
 pub mod control;
 pub mod fuzzing;
@@ -20,9 +19,9 @@ pub(crate) mod wire;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+pub use kubemq_node::membership::Topology;
 use tokio::net::TcpStream;
 
-pub use self::bootstrap::Topology;
 pub use self::listener::{serve, serve_during_startup};
 pub use self::secret::{PeerAuth, Secret};
 pub use self::sockets::Sockets;

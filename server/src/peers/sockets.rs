@@ -10,6 +10,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use kubemq_node::cluster::request::RequestError;
+use kubemq_node::membership::startup::{self, Startup};
+use kubemq_node::membership::{Discovery, HEALTH_MAY_HAVE_LOST_WRITES, Identity, JoinRequest, Report};
 use kubemq_raft::network::{Call, Frame, Peer, Peers, Replies, Requests, StreamKind};
 use kubemq_raft::{LeftBehind, LogEnd, PeerError};
 use kubemq_runtime::sync::watch;
@@ -19,12 +21,11 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncWriteExt as _, BufReader, BufWriter, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 
-use super::bootstrap;
 use super::control::ControlRequest;
 use super::secret::{PeerStream, Secret};
 use super::versions::Versions;
-use super::wire::{self, ChangeResponse, HandshakeRequest, HandshakeResponse, JoinRequest, Purpose, TAG_FRAME};
-use super::{HANDSHAKE_TIMEOUT, IO_BUFFER_BYTES, configure_socket};
+use super::wire::{self, HandshakeRequest, Purpose, TAG_FRAME};
+use super::{Cluster, HANDSHAKE_TIMEOUT, IO_BUFFER_BYTES, configure_socket};
 
 /// The max number of idle call connections per peer. Heartbeats, votes and reads each use one at a time.
 const MAX_IDLE_CONNECTIONS: usize = 4;
@@ -34,12 +35,13 @@ pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Connects to other nodes over TCP.
 pub struct Sockets {
-    cluster: String,
+    cluster: Cluster,
+    identity: Identity,
     secret: Secret,
     versions: Versions,
     runtime: Runtime,
     idle: Mutex<IdleConnections>,
-    startup_response: watch::Sender<Option<HandshakeResponse>>,
+    startup_response: watch::Sender<Option<Report>>,
 }
 
 /// The pool of idle call connections, by node id and address.
@@ -52,31 +54,45 @@ struct PeerConnection {
 }
 
 impl Sockets {
-    /// Creates the transport for a cluster, with the given credentials and max protocol version.
+    /// Creates the transport of a node with the given identity and credentials.
     #[must_use]
-    pub fn new(cluster: impl Into<String>, secret: Secret, version: u32, runtime: Runtime) -> Self {
-        let versions = Versions::new(version);
-        Self {
-            cluster: cluster.into(),
-            secret,
-            versions,
-            runtime,
-            idle: Mutex::default(),
-            startup_response: watch::channel(None).0,
-        }
+    pub fn new(cluster: Cluster, identity: Identity, secret: Secret, runtime: Runtime) -> Self {
+        let (versions, idle, startup_response) = (Versions::default(), Mutex::default(), watch::channel(None).0);
+        Self { cluster, identity, secret, versions, runtime, idle, startup_response }
+    }
+
+    /// Waits until the other nodes have a leader without this node, and reports a health problem to them meanwhile.
+    pub async fn wait_for_other_leader(&self, health_problem: &str) {
+        self.set_startup_response(Report { health_problem: health_problem.to_owned(), ..Report::default() });
+        startup::wait_for_other_leader(self.startup()).await;
+    }
+
+    /// Returns whether anything accepts connections at an address.
+    pub async fn is_listening(&self, address: &str) -> bool {
+        matches!(self.clock().timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
+    }
+
+    fn startup(&self) -> Startup<'_> {
+        Startup { topology: &self.cluster.plan, discovery: self, identity: &self.identity, clock: self.clock() }
     }
 
     /// Sets the handshake response that peers get until the node has started.
-    pub(super) fn set_startup_response(&self, response: HandshakeResponse) {
-        self.startup_response.send(Some(HandshakeResponse { version: self.versions.own(), ..response }));
+    fn set_startup_response(&self, report: Report) {
+        let (name, cluster_id) = (self.cluster.plan.name.clone(), self.identity.cluster_id());
+        self.startup_response.send(Some(Report { is_member: true, name, cluster_id, ..report }));
     }
 
     /// Watches that response. Peers wait while it is `None`.
-    pub(super) fn startup_response(&self) -> watch::Receiver<Option<HandshakeResponse>> {
+    pub(super) fn startup_response(&self) -> watch::Receiver<Option<Report>> {
         self.startup_response.subscribe()
     }
 
-    /// Returns the protocol versions of this node and its peers.
+    /// Returns the highest protocol version that this node uses. The setting cannot lower it below the cluster's level.
+    pub(super) fn own_version(&self) -> u32 {
+        self.cluster.version.max(self.identity.required_version())
+    }
+
+    /// Returns the protocol versions of this node's peers.
     pub(super) fn versions(&self) -> &Versions {
         &self.versions
     }
@@ -86,16 +102,33 @@ impl Sockets {
         &self.runtime.clock
     }
 
-    /// Probes the node at an address and returns its handshake response.
-    pub(super) async fn probe(&self, address: &str) -> Result<HandshakeResponse, PeerError> {
-        Ok(self.connect(address, self.hello(0, Purpose::Probe)).await?.1)
+    /// Returns the credentials that peers must present.
+    pub(super) fn secret(&self) -> &Secret {
+        &self.secret
     }
 
-    /// Asks the node at an address to add a joining node. This is asynchronous: the joining node learns later that it
-    /// is a member.
-    pub(super) async fn request_join(&self, address: &str, joiner: JoinRequest) -> Result<(), PeerError> {
-        let hello = HandshakeRequest { newcomer: Some(joiner), ..self.hello(0, Purpose::Probe) };
-        self.connect(address, hello).await.map(|_| ())
+    /// Checks a handshake request against this node's own response. Any node with the cluster's name may probe.
+    ///
+    /// # Errors
+    ///
+    /// Why the connection is rejected.
+    pub(super) fn check_handshake(&self, hello: &HandshakeRequest, own: &Report) -> Result<(), String> {
+        if hello.cluster != self.cluster.name {
+            return Err(format!(
+                "this node belongs to the cluster `{}`, not to `{}`",
+                self.cluster.name, hello.cluster
+            ));
+        }
+        if hello.purpose != Purpose::Probe {
+            self.identity.check(hello.version, hello.cluster_id).map_err(|error| error.to_string())?;
+            if !own.refused.is_empty() {
+                return Err(own.refused.clone());
+            }
+        }
+        if hello.expects != 0 && hello.expects != own.node {
+            return Err(format!("this is node {}, not {}", own.node, hello.expects));
+        }
+        Ok(())
     }
 
     /// Sends a control request to the node at `address` and waits for the response.
@@ -107,30 +140,30 @@ impl Sockets {
         let failed = |why: String| RequestError::Failed(why.into());
         let hello = HandshakeRequest { change: Some(request), ..self.hello(0, Purpose::Change) };
         let (mut line, _) = self.connect(address, hello).await.map_err(|error| failed(error.to_string()))?;
-        let done = self
-            .runtime
-            .clock
-            .timeout(CHANGE_TIMEOUT, wire::read_handshake::<_, ChangeResponse>(&mut line.reader))
-            .await;
+        let done = self.runtime.clock.timeout(CHANGE_TIMEOUT, wire::read_control_response(&mut line.reader)).await;
         let done = done.map_err(|_| failed(format!("{address} did not respond in time")))?;
         let done = done.map_err(|error| failed(format!("{address} did not respond: {error}")))?;
         if done.refused.is_empty() { Ok(done.value) } else { Err(RequestError::Rejected(done.refused.into())) }
     }
 
     fn hello(&self, expects: u64, purpose: Purpose) -> HandshakeRequest {
-        let cluster = self.cluster.clone();
-        HandshakeRequest { version: self.versions.own(), cluster, expects, newcomer: None, change: None, purpose }
+        HandshakeRequest {
+            version: self.own_version(),
+            cluster: self.cluster.name.clone(),
+            cluster_id: self.identity.cluster_id(),
+            address: self.cluster.plan.address().to_owned(),
+            expects,
+            newcomer: None,
+            change: None,
+            purpose,
+        }
     }
 
     async fn connect_to_peer(&self, peer: &Peer, purpose: Purpose) -> Result<PeerConnection, PeerError> {
         Ok(self.connect(&peer.address, self.hello(peer.id, purpose)).await?.0)
     }
 
-    async fn connect(
-        &self,
-        address: &str,
-        hello: HandshakeRequest,
-    ) -> Result<(PeerConnection, HandshakeResponse), PeerError> {
+    async fn connect(&self, address: &str, hello: HandshakeRequest) -> Result<(PeerConnection, Report), PeerError> {
         let connecting = async {
             let connection = TcpStream::connect(address).await?;
             configure_socket(&connection)?;
@@ -141,7 +174,7 @@ impl Sockets {
                 writer: BufWriter::with_capacity(IO_BUFFER_BYTES, writer),
             };
             wire::write_handshake(&mut peer_connection.writer, &hello).await?;
-            let response: HandshakeResponse = wire::read_handshake(&mut peer_connection.reader).await?;
+            let response: Report = wire::read_handshake(&mut peer_connection.reader).await?;
             io::Result::Ok((peer_connection, response))
         };
         let connected = self.runtime.clock.timeout(HANDSHAKE_TIMEOUT, connecting).await;
@@ -155,7 +188,16 @@ impl Sockets {
             Err(_) => return Err(unreachable("the handshake timed out".to_owned())),
         };
         self.versions.record(address, response.version);
-        if response.refused.is_empty() { Ok((peer_connection, response)) } else { Err(unreachable(response.refused)) }
+        if !response.refused.is_empty() {
+            return Err(unreachable(response.refused));
+        }
+        if hello.purpose != Purpose::Probe {
+            // Version 0.2.0 accepts any node, so this side checks too.
+            self.identity
+                .check(response.version, response.cluster_id)
+                .map_err(|error| unreachable(error.to_string()))?;
+        }
+        Ok((peer_connection, response))
     }
 
     fn idle(&self, peer: &Peer) -> Option<PeerConnection> {
@@ -168,6 +210,18 @@ impl Sockets {
         if pool.len() < MAX_IDLE_CONNECTIONS {
             pool.push(peer_connection);
         }
+    }
+}
+
+#[async_trait]
+impl Discovery for Sockets {
+    async fn probe(&self, address: &str) -> Result<Report, PeerError> {
+        Ok(self.connect(address, self.hello(0, Purpose::Probe)).await?.1)
+    }
+
+    async fn request_join(&self, address: &str, request: JoinRequest) -> Result<(), PeerError> {
+        let hello = HandshakeRequest { newcomer: Some(request), ..self.hello(0, Purpose::Probe) };
+        self.connect(address, hello).await.map(|_| ())
     }
 }
 
@@ -214,7 +268,18 @@ impl Peers for Sockets {
     }
 
     async fn compare_logs(&self, own: LogEnd) -> Result<Option<LogId>, LeftBehind> {
-        bootstrap::compare_logs(own, self, &self.runtime).await
+        let end = own.last.unwrap_or_default();
+        self.set_startup_response(Report {
+            node: own.node,
+            last_entry: Some((end.term, end.node, end.index)),
+            health_problem: HEALTH_MAY_HAVE_LOST_WRITES.to_owned(),
+            ..Report::default()
+        });
+        startup::compare_logs(&own, self.startup()).await
+    }
+
+    fn protocol(&self, peer: &Peer) -> u32 {
+        self.versions.of(&peer.address)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tracks the members' protocol versions, so that a cluster can be upgraded one node at a time.
 //!
 //! In each handshake, two nodes agree on the lower of their versions. A feature that affects all members, such as a new
-//! request or a new log operation, is used only once [all of them](Versions::common) support the version that
+//! request or a new log operation, is used only once all of them support the version that
 //! introduced it.
 
 use std::collections::BTreeMap;
@@ -12,37 +12,28 @@ use parking_lot::Mutex;
 pub const FIRST: u32 = 1;
 /// The version that added pausing and resuming bindings on other nodes.
 pub const PAUSES_BINDINGS: u32 = 2;
+/// The version that added the cluster id and the catalog. From here on, the version in use is recorded in the log.
+pub const CATALOG: u32 = kubemq_broker::CATALOG_LEVEL;
 /// The highest version that this program supports.
-pub const NEWEST: u32 = PAUSES_BINDINGS;
+pub const NEWEST: u32 = kubemq_broker::NEWEST_LEVEL;
 
-/// This node's version, and the versions negotiated with its peers.
+/// The versions negotiated with this node's peers.
+#[derive(Default)]
 pub(super) struct Versions {
-    own: u32,
     /// Indexed by address. It stays current because each member has a link to every other one, and reopens it when that
     /// one restarts.
     negotiated: Mutex<BTreeMap<String, u32>>,
 }
 
 impl Versions {
-    pub(super) fn new(own: u32) -> Self {
-        Self { own, negotiated: Mutex::default() }
-    }
-
-    /// Returns the highest version that this node uses.
-    pub(super) fn own(&self) -> u32 {
-        self.own
-    }
-
     /// Records the version negotiated with the node at an address.
     pub(super) fn record(&self, address: &str, version: u32) {
         self.negotiated.lock().insert(address.to_owned(), version);
     }
 
-    /// Returns the highest version that this node and all the given peers support. A peer that has never responded
-    /// counts as the oldest version.
-    pub(super) fn common<'a>(&self, others: impl IntoIterator<Item = &'a str>) -> u32 {
-        let negotiated = self.negotiated.lock();
-        others.into_iter().map(|address| negotiated.get(address).copied().unwrap_or(FIRST)).fold(self.own, u32::min)
+    /// Returns the version negotiated with the node at an address, or the oldest one if it has never responded.
+    pub(super) fn of(&self, address: &str) -> u32 {
+        self.negotiated.lock().get(address).copied().unwrap_or(FIRST)
     }
 }
 
@@ -51,13 +42,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_member_decides() {
-        let versions = Versions::new(3);
+    fn the_latest_handshake_decides() {
+        let versions = Versions::default();
         versions.record("b", 3);
-        assert_eq!((versions.common(["b"]), versions.common(["b", "c"])), (3, FIRST));
-        versions.record("c", 3);
-        assert_eq!(versions.common(["b", "c"]), 3);
+        assert_eq!((versions.of("b"), versions.of("c")), (3, FIRST));
         versions.record("b", 2);
-        assert_eq!(versions.common(["b", "c"]), 2, "a node was downgraded");
+        assert_eq!(versions.of("b"), 2, "a node was downgraded");
     }
 }

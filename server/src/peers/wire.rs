@@ -6,7 +6,9 @@
 use std::io;
 
 use bytes::BytesMut;
+use kubemq_node::membership::{ClusterId, JoinRequest};
 use kubemq_raft::network::Frame;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
@@ -14,6 +16,8 @@ use super::control::ControlRequest;
 
 /// The max size of a handshake message.
 pub(crate) const MAX_HANDSHAKE_BYTES: usize = 16 * 1024;
+/// The max size of the response to a control request, which may list all bindings of a node.
+const MAX_CONTROL_RESPONSE_BYTES: usize = 16 << 20;
 /// The max size of a message: an entry with the largest possible body, plus overhead.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 512 << 20;
 /// The initial read buffer size. The buffer grows as data arrives, rather than trusting the declared length.
@@ -43,13 +47,19 @@ pub(super) enum Purpose {
     Link,
 }
 
-/// The handshake request, sent by the connecting node.
+/// The handshake request, sent by the connecting node. The response is a [`kubemq_node::membership::Report`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct HandshakeRequest {
     /// The highest version that the sender supports.
     pub(super) version: u32,
     /// The name of the sender's cluster.
     pub(super) cluster: String,
+    /// The id of the sender's cluster, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) cluster_id: Option<ClusterId>,
+    /// The sender's configured address. Version 0.2.0 sends none.
+    #[serde(default)]
+    pub(super) address: String,
     /// The node id that the sender expects to reach, or 0 for any.
     pub(super) expects: u64,
     /// The node that asks to join.
@@ -60,49 +70,6 @@ pub(super) struct HandshakeRequest {
     pub(super) change: Option<ControlRequest>,
     /// What the connection is for.
     pub(super) purpose: Purpose,
-}
-
-/// A node that asks to join the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct JoinRequest {
-    /// The node's id.
-    pub(super) node: u64,
-    /// The node's peer address.
-    pub(super) address: String,
-    /// Whether it is a non-voting replica.
-    #[serde(default)]
-    pub(super) is_replica: bool,
-}
-
-/// The handshake response.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct HandshakeResponse {
-    /// The negotiated version.
-    pub(super) version: u32,
-    /// The responder's node id.
-    pub(super) node: u64,
-    /// Whether the responder belongs to an initialized cluster.
-    pub(super) is_member: bool,
-    /// Whether it is configured as a non-voting replica.
-    #[serde(default)]
-    pub(super) is_replica: bool,
-    /// Whether it is the leader. The next field says whether a quorum has just confirmed that.
-    #[serde(default)]
-    pub(super) leads: bool,
-    #[serde(default)]
-    pub(super) is_confirmed: bool,
-    /// Its last log entry (term, node, index), for when all nodes must compare their logs before taking part.
-    #[serde(rename = "compares", default, skip_serializing_if = "Option::is_none")]
-    pub(super) last_entry: Option<(u64, u64, u64)>,
-    /// The health problem that keeps it from voting and leading. Empty if it is healthy.
-    #[serde(rename = "ails", default, skip_serializing_if = "String::is_empty")]
-    pub(super) health_problem: String,
-    /// The leader's address. Empty if no leader is known.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(super) leader: String,
-    /// Why the connection is rejected. Empty if it is accepted.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(super) refused: String,
 }
 
 /// The response to a [`ControlRequest`].
@@ -125,17 +92,24 @@ pub(super) async fn write_handshake<W: AsyncWrite + Unpin>(to: &mut W, message: 
 }
 
 /// Reads a handshake message.
-pub(super) async fn read_handshake<R, G>(from: &mut R) -> io::Result<G>
-where
-    R: AsyncRead + Unpin,
-    G: for<'a> Deserialize<'a>,
-{
-    let length = from.read_u32_le().await? as usize;
-    if length > MAX_HANDSHAKE_BYTES {
+pub(super) async fn read_handshake<R: AsyncRead + Unpin, G: DeserializeOwned>(from: &mut R) -> io::Result<G> {
+    read_json(from, MAX_HANDSHAKE_BYTES).await
+}
+
+/// Reads the response to a control request.
+pub(super) async fn read_control_response<R: AsyncRead + Unpin>(from: &mut R) -> io::Result<ChangeResponse> {
+    read_json(from, MAX_CONTROL_RESPONSE_BYTES).await
+}
+
+async fn read_json<R: AsyncRead + Unpin, G: DeserializeOwned>(from: &mut R, max_bytes: usize) -> io::Result<G> {
+    let length = from.read_u32_le().await?;
+    if length as usize > max_bytes {
         return Err(malformed("the other side uses a different protocol"));
     }
-    let mut text = vec![0; length];
-    from.read_exact(&mut text).await?;
+    let mut text = Vec::new();
+    if from.take(length.into()).read_to_end(&mut text).await? < length as usize {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
     Ok(serde_json::from_slice(&text)?)
 }
 
@@ -197,6 +171,8 @@ mod tests {
         let hello = HandshakeRequest {
             version: 1,
             cluster: "kubemq".into(),
+            cluster_id: Some("00000000000000ab".to_owned().try_into().unwrap()),
+            address: "a:5228".into(),
             expects: 1 << 60,
             newcomer: None,
             change: None,

@@ -1,17 +1,42 @@
-//! Starts a cluster node and makes it a member, even if its files are corrupt or may lack acknowledged writes.
+//! Starts a cluster node and keeps it a member, even if its files are corrupt, outdated or not its own.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use kubemq_node::membership::{
+    ClusterSetup, HEALTH_CORRUPT, HEALTH_MAY_HAVE_LOST_WRITES, Identity, Membership, Resync, Verdict,
+};
 use kubemq_node::node::{Formation, Node, Options};
+use kubemq_runtime::sync::watch;
 use kubemq_runtime::{OnFailure, chain};
 use tokio::net::TcpListener;
 
 use super::{NodeEnvironment, ServerError};
-use crate::peers::bootstrap::{self, HEALTH_CORRUPT, HEALTH_MAY_HAVE_LOST_WRITES};
 use crate::peers::members::Members;
 use crate::peers::{self, Cluster, PeerAuth, Secret, Sockets};
 use crate::power::RunningMarker;
-use crate::quarantine;
+use crate::quarantine::{self, Keep};
+
+/// What a cluster node has in addition to a standalone one.
+#[derive(Clone)]
+pub(super) struct Member {
+    pub(super) members: Members,
+    verdict: watch::Receiver<Option<Verdict>>,
+}
+
+impl Member {
+    /// Waits until the node cannot continue on its data directory.
+    pub(super) async fn verdict(&self) -> Verdict {
+        let mut verdict = self.verdict.clone();
+        verdict.wait_for(Option::is_some).await.ok();
+        let verdict = verdict.borrow().clone();
+        match verdict {
+            Some(verdict) => verdict,
+            // The supervisor has panicked, which stops the node.
+            None => std::future::pending().await,
+        }
+    }
+}
 
 /// Starts a cluster node, which listens for its peers and joins in the background. After a power loss the node may have
 /// lost acknowledged writes, so this returns only once it is a member with complete data.
@@ -21,7 +46,7 @@ pub(super) async fn start(
     environment: &NodeEnvironment,
     options: Options,
     lost_power: bool,
-) -> Result<(Node, Members, RunningMarker), ServerError> {
+) -> Result<(Node, Member, RunningMarker), ServerError> {
     let runtime = &environment.runtime;
     let secret = Secret::load(&cluster.protection, &cluster.name, runtime).await?;
     if cluster.protection == PeerAuth::Name {
@@ -30,32 +55,44 @@ pub(super) async fn start(
              CLUSTER_SECRET on every node to keep others out"
         );
     }
-    let sockets = Arc::new(Sockets::new(cluster.name.clone(), secret.clone(), cluster.version, runtime.clone()));
+    let identity = Identity::load(Arc::clone(&environment.disk), environment.data.clone(), runtime).await;
+    let (identity, topology, protocol) = (identity.map_err(ServerError::Log)?, cluster.plan.clone(), cluster.version);
+    let sockets = Arc::new(Sockets::new(cluster, identity.clone(), secret, runtime.clone()));
     // Keep the old marker until the node has recovered, so that the next start detects the power loss too.
     let running = if lost_power { None } else { Some(environment.mark_running().await?) };
-    let mut options = Options { formation: Formation::Join, ..options };
+    let setup = ClusterSetup { topology, discovery: Arc::clone(&sockets) as _, identity };
+    let mut options = Options { formation: Formation::Discover(setup), protocol, ..options };
     options.raft.may_lack_entries = lost_power;
-    let name: Arc<str> = cluster.name.as_str().into();
     let node = tokio::select! {
         biased;
-        node = start_node(options, environment, &cluster, &sockets) => node?,
-        () = peers::serve_during_startup(&listener, &name, &secret, &sockets, runtime) => {
+        node = start_node(options, environment, &sockets) => node?,
+        () = peers::serve_during_startup(&listener, &sockets, runtime) => {
             return Err(ServerError::Task { task: "peers" });
         }
     };
-    let members = Members::new(node.raft().clone(), cluster.plan.clone(), Arc::clone(&sockets));
-    let endpoint = node.endpoint().clone();
-    let serving = peers::serve(listener, name, secret, endpoint, members.clone(), runtime.clone());
+    let membership = node.membership().cloned().ok_or(ServerError::Task { task: "membership" })?;
+    let members = Members::new(node.replica(), membership.clone(), Arc::clone(&sockets));
+    let serving = peers::serve(listener, sockets, node.endpoint().clone(), members.clone(), runtime.clone());
     drop(runtime.tasks.spawn("peers", OnFailure::StopNode, serving));
-    drop(runtime.tasks.spawn("join", OnFailure::StopNode, join(&node, cluster, sockets, environment)));
+    drop(runtime.tasks.spawn("resync", OnFailure::Log, end_quarantine(&node, membership.clone(), environment)));
+    let (conclude, verdict) = watch::channel(None);
+    let supervising = async move { conclude.send(Some(membership.supervise().await)) };
+    drop(runtime.tasks.spawn("membership", OnFailure::StopNode, supervising));
+    let member = Member { members, verdict };
     let running = match running {
         Some(running) => running,
         None => {
-            node.ready().await;
+            tokio::select! {
+                biased;
+                () = node.ready() => {}
+                verdict = member.verdict() => if let Verdict::Refuse(refusal) = verdict {
+                    return Err(refusal.into());
+                },
+            }
             environment.mark_running().await?
         }
     };
-    Ok((node, members, running))
+    Ok((node, member, running))
 }
 
 /// Starts a node on the existing files. If they are corrupt, or the cluster moved on while this node may lack entries,
@@ -63,7 +100,6 @@ pub(super) async fn start(
 async fn start_node(
     mut options: Options,
     environment: &NodeEnvironment,
-    cluster: &Cluster,
     sockets: &Arc<Sockets>,
 ) -> Result<Node, ServerError> {
     let resources = environment.resources(Arc::clone(sockets) as _, options.raft.may_lack_entries);
@@ -85,30 +121,54 @@ async fn start_node(
         tracing::warn!("this node rejoins as a new member and resyncs from the other nodes: {error}");
         HEALTH_MAY_HAVE_LOST_WRITES
     };
-    bootstrap::wait_for_other_leader(&cluster.plan, sockets, health_problem, &environment.runtime).await;
-    let (disk, data) = (Arc::clone(&environment.disk), environment.data.clone());
-    let moving = async move { quarantine::move_aside(&*disk, &data).await };
-    let moved = environment.runtime.tasks.spawn_thread("quarantine", OnFailure::Log, moving).await;
-    let quarantine_dir = moved.map_err(|_| ServerError::Task { task: "quarantine" })?.map_err(ServerError::Log)?;
-    tracing::warn!(path = %quarantine_dir.display(), "quarantined the old files until the resync is complete");
+    sockets.wait_for_other_leader(health_problem).await;
+    quarantine_files(environment, Keep::UntilResynced).await?;
     options.raft.may_lack_entries = false;
     Ok(Node::start(options, environment.resources(Arc::clone(sockets) as _, true)).await?)
 }
 
-/// Joins the cluster, then deletes any quarantined files once no data is missing.
-fn join(
+/// Empties the data directory of a node that has stopped in order to resync.
+pub(super) async fn prepare_resync(environment: &NodeEnvironment, reason: &Resync) -> Result<(), ServerError> {
+    let index = environment.index_dir();
+    let removing = environment.runtime.tasks.spawn_blocking("quarantine", move || std::fs::remove_dir_all(index));
+    if let Ok(Err(error)) = removing.await {
+        // A node with an empty log resets its index anyway.
+        tracing::debug!(%error, "could not remove the index");
+    }
+    let keep = if reason.may_hold_other_messages() { Keep::Forever } else { Keep::UntilResynced };
+    quarantine_files(environment, keep).await
+}
+
+async fn quarantine_files(environment: &NodeEnvironment, keep: Keep) -> Result<(), ServerError> {
+    let (disk, data) = (Arc::clone(&environment.disk), environment.data.clone());
+    let moving = async move { quarantine::move_aside(&*disk, &data, keep).await };
+    let moved = environment.runtime.tasks.spawn_thread("quarantine", OnFailure::Log, moving).await;
+    let path: PathBuf = moved.map_err(|_| ServerError::Task { task: "quarantine" })?.map_err(ServerError::Log)?;
+    let path = path.display();
+    match keep {
+        Keep::UntilResynced => tracing::warn!(%path, "quarantined the old files until the resync is complete"),
+        Keep::Forever => tracing::warn!(
+            %path,
+            "quarantined the old files, which may hold messages that the cluster does not have: save them with \
+             `kubemq doctor export`, then delete the directory"
+        ),
+    }
+    Ok(())
+}
+
+/// Deletes any quarantined files once the node has joined and no data is missing.
+fn end_quarantine(
     node: &Node,
-    cluster: Cluster,
-    sockets: Arc<Sockets>,
+    membership: Membership,
     environment: &NodeEnvironment,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let (endpoint, environment) = (node.endpoint().clone(), environment.clone());
+    let (replica, environment) = (node.replica().clone(), environment.clone());
     async move {
-        bootstrap::join(&endpoint, &cluster.plan, &sockets, &environment.runtime).await;
-        let raft = endpoint.raft();
+        membership.joined().await;
+        replica.leadership().wait_until_serving().await;
         // Writing a snapshot checks for missing message bodies.
-        let written = raft.snapshot().await;
-        if written.is_err() || raft.missing_bodies() > 0 {
+        let written = replica.raft().snapshot().await;
+        if written.is_err() || replica.raft().missing_bodies() > 0 {
             return;
         }
         let cleanup =

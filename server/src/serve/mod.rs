@@ -7,6 +7,7 @@
 mod member;
 mod memory;
 mod preflight;
+mod profile;
 mod ready;
 mod signals;
 
@@ -17,7 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::OptionFuture;
 use kubemq_listener::bind::{self, BindError, listen};
+use kubemq_node::backup::{Directory, Survivor};
+use kubemq_node::catalog::Catalog;
+use kubemq_node::membership::{Refusal, Verdict};
 use kubemq_node::node::{Node, NodeResources, Options, StartError};
 use kubemq_raft::Peers;
 use kubemq_raft::network::NoPeers;
@@ -29,6 +34,7 @@ use kubemq_storage::index::{IndexWriter, SledIndex, SledOptions};
 use kubemq_storage::log::SyncPolicy;
 use tokio::net::TcpListener;
 
+use self::member::Member;
 pub use self::preflight::preflight;
 use self::ready::{Addresses, Ready};
 use self::signals::Signals;
@@ -65,6 +71,9 @@ pub enum ServerError {
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
+    /// The data directory does not fit the node's peers.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
     /// The node could not start from the data directory's contents.
     #[error("the node could not start")]
     Start(#[from] StartError),
@@ -93,7 +102,7 @@ impl ServerError {
     #[must_use]
     pub fn is_rejection(&self) -> bool {
         match self {
-            Self::Bind(_) | Self::Security(_) | Self::Secret(_) => true,
+            Self::Bind(_) | Self::Security(_) | Self::Secret(_) | Self::Refused(_) => true,
             Self::DataDir(error) => !matches!(error, DataDirError::Disk { .. }),
             Self::Start(StartError::Storage { cause, .. }) => {
                 matches!(cause, StorageError::Locked { .. } | StorageError::UnknownVersion { .. })
@@ -103,12 +112,27 @@ impl ServerError {
     }
 }
 
+/// How a run of the server ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ended {
+    /// A signal stopped it.
+    Stopped,
+    /// The node has quarantined its files. It resyncs from its peers once the process has been restarted.
+    NeedsRestart,
+}
+
+/// Why a serving node stops.
+enum StopReason {
+    Signal(&'static str),
+    Verdict(Verdict),
+}
+
 /// Runs a node on real files and sockets until a signal stops it.
 ///
 /// # Errors
 ///
 /// [`ServerError`] if the node failed to start or stopped unexpectedly.
-pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Result<(), ServerError> {
+pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Result<Ended, ServerError> {
     let mut signals = Signals::install(runtime.clock.clone()).map_err(ServerError::Signals)?;
     log_configuration(&config);
     install_crypto_provider();
@@ -126,35 +150,42 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
     let listeners = Listeners { http, grpc, rest, addresses };
     let mut process = Process::start(runtime, &security, listeners, grpc_options.clone(), config.rest.options.clone());
 
-    let started = Box::pin(start(&config, cluster, &process.runtime));
-    let (node, members, data_dir, running) = tokio::select! {
+    let environment = NodeEnvironment::new(&config, process.runtime.clone());
+    let started = Box::pin(start(&config, cluster, &environment));
+    let (node, member, data_dir, running) = tokio::select! {
         biased;
         signal = signals.next() => {
             tracing::info!(signal, "stopped before the node was ready");
-            return Ok(());
+            return Ok(Ended::Stopped);
         }
         started = started => started?,
     };
     process.handles.metrics.get_or_init(|| Metrics::new(&node, &grpc_options, lines, security.failures()));
-    if let Some(members) = members {
-        process.handles.members.get_or_init(|| members);
+    if let Some(member) = &member {
+        process.handles.members.get_or_init(|| member.members.clone());
     }
     process.phase.send(Phase::Serving(node.gateway().clone()));
     let broker = NodeBroker::new(node.gateway().clone(), security.access().clone(), grpc_address, node.raft().watch())
         .with_ports(&security, grpc_options.ingest.clone());
     let bindings = std::mem::take(&mut config.bindings);
     let members = process.handles.members.get().cloned();
-    process.handles.engine.get_or_init(|| bindings::start(broker, bindings, node.replica(), members.clone()));
+    let bindings = bindings::start(broker, bindings, node.replica(), members.clone());
+    process.handles.engine.get_or_init(|| Arc::clone(bindings.engine()));
+    process.handles.bindings.get_or_init(|| bindings);
     announce_when_ready(&node, members, &config, addresses);
 
-    let signal = match process.serve(&node, &mut signals).await {
-        Ok(signal) => signal,
+    let reason = match process.serve(&node, member.as_ref(), &mut signals).await {
+        Ok(reason) => reason,
         Err(error) => {
             process.phase.send(Phase::Failed);
             return Err(error);
         }
     };
-    tracing::info!(signal, "kubemq server shutdown started");
+    match &reason {
+        StopReason::Signal(signal) => tracing::info!(signal, "kubemq server shutdown started"),
+        StopReason::Verdict(Verdict::Resync(why)) => tracing::warn!("{why}; it restarts empty and resyncs"),
+        StopReason::Verdict(Verdict::Refuse(_)) => {}
+    }
     tokio::select! {
         biased;
         _ = signals.next() => return Err(ServerError::Interrupted),
@@ -164,9 +195,17 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
             }
         }
     }
-    drop(data_dir);
-    tracing::info!("kubemq server shutdown completed");
-    Ok(())
+    match reason {
+        StopReason::Signal(_) => {
+            drop(data_dir);
+            tracing::info!("kubemq server shutdown completed");
+            Ok(Ended::Stopped)
+        }
+        StopReason::Verdict(Verdict::Refuse(refusal)) => Err(refusal.into()),
+        StopReason::Verdict(Verdict::Resync(why)) => {
+            member::prepare_resync(&environment, &why).await.map(|()| Ended::NeedsRestart)
+        }
+    }
 }
 
 /// Announces readiness once a leader is known.
@@ -175,9 +214,15 @@ fn announce_when_ready(node: &Node, members: Option<Members>, config: &Config, a
     let tasks = replica.runtime().tasks.clone();
     let task = async move {
         if let Some(members) = members {
-            members.admitted().await;
+            members.membership().admitted().await;
         }
         replica.leadership().wait_until_serving().await;
+        if Catalog::new(&replica).is_on_hold() {
+            tracing::warn!(
+                "the data was restored from a backup and is on hold: bindings, retention and expiry are suspended \
+                 until you run `kubemq cluster resume`"
+            );
+        }
         let ready = Ready::new(&config, addresses, replica.runtime());
         // Print on a separate thread, because standard output may block.
         let printing = async move { ready.announce(config.log.format) };
@@ -257,18 +302,10 @@ fn log_configuration(config: &Config) {
 async fn start(
     config: &Config,
     cluster: Option<(Cluster, TcpListener)>,
-    runtime: &Runtime,
-) -> Result<(Node, Option<Members>, DataDir, RunningMarker), ServerError> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
+    environment: &NodeEnvironment,
+) -> Result<(Node, Option<Member>, DataDir, RunningMarker), ServerError> {
+    let runtime = &environment.runtime;
     let membership = cluster.as_ref().map(|(cluster, _)| (cluster.name.clone(), cluster.is_explicit));
-    let environment = NodeEnvironment {
-        boot_id: runtime.clock.boot().map(|boot_id| boot_id.id).unwrap_or_default(),
-        syncs_at_intervals: config.flush != SyncPolicy::EveryGroup,
-        disk,
-        data,
-        runtime: runtime.clone(),
-    };
     let opening = open(environment.clone(), membership);
     let opened = runtime.tasks.spawn_thread("data-directory", OnFailure::Log, opening).await;
     let OpenedDataDir { data_dir, is_in_cluster, lost_power } =
@@ -277,8 +314,9 @@ async fn start(
     let options = options(config, environment.data.clone());
     let starting = Box::pin(async {
         if let Some((cluster, listener)) = cluster.filter(|_| is_in_cluster) {
-            let (node, members, running) = member::start(cluster, listener, &environment, options, lost_power).await?;
-            return Ok((node, Some(members), running));
+            let options = Options { profile: profile::profile(config, &cluster.plan.name), ..options };
+            let (node, member, running) = member::start(cluster, listener, environment, options, lost_power).await?;
+            return Ok((node, Some(member), running));
         }
         let running = environment.mark_running().await?;
         // After a power loss, the index may refer to messages that were lost.
@@ -292,11 +330,11 @@ async fn start(
         started = starting => started,
     };
     // A failed task is the root cause, so report it rather than the errors that follow from it.
-    let (node, members, running) = match runtime.tasks.failure().now_or_never() {
+    let (node, member, running) = match runtime.tasks.failure().now_or_never() {
         Some(task) => Err(ServerError::Task { task }),
         None => node,
     }?;
-    Ok((node, members, data_dir, running))
+    Ok((node, member, data_dir, running))
 }
 
 /// The environment that a node runs in.
@@ -312,6 +350,20 @@ struct NodeEnvironment {
 }
 
 impl NodeEnvironment {
+    fn new(config: &Config, runtime: Runtime) -> Self {
+        Self {
+            disk: Arc::new(RealDisk),
+            data: std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone()),
+            boot_id: runtime.clock.boot().map(|boot_id| boot_id.id).unwrap_or_default(),
+            syncs_at_intervals: config.flush != SyncPolicy::EveryGroup,
+            runtime,
+        }
+    }
+
+    fn index_dir(&self) -> PathBuf {
+        self.data.join("index")
+    }
+
     /// Records in the data directory that a node is running.
     async fn mark_running(&self) -> Result<RunningMarker, ServerError> {
         let Self { disk, data, boot_id, syncs_at_intervals, runtime } = self.clone();
@@ -322,7 +374,7 @@ impl NodeEnvironment {
 
     /// Returns the runtime, disk, peers and index for a node, optionally clearing the on-disk index first.
     fn resources(&self, peers: Arc<dyn Peers>, clear_index: bool) -> NodeResources {
-        let dir = self.data.join("index");
+        let dir = self.index_dir();
         let open = if clear_index { SledIndex::open_empty } else { SledIndex::open };
         let index = IndexWriter::start(move || open(&dir, SledOptions::default()), &self.runtime);
         NodeResources { runtime: self.runtime.clone(), disk: Arc::clone(&self.disk), peers, index }
@@ -341,10 +393,16 @@ struct OpenedDataDir {
 /// Locks the data directory and checks it against the cluster, which is given by its name and whether it was configured
 /// explicitly. Warns if the node may have lost recently acknowledged writes.
 async fn open(environment: NodeEnvironment, cluster: Option<(String, bool)>) -> Result<OpenedDataDir, ServerError> {
-    let NodeEnvironment { disk, data, boot_id, .. } = environment;
+    let NodeEnvironment { disk, data, boot_id, runtime, .. } = environment;
     let data_dir = DataDir::open(Arc::clone(&disk), data.clone()).await?;
-    let membership = cluster.as_ref().map(|(name, is_explicit)| (name.as_str(), *is_explicit));
-    let is_in_cluster = data_dir::check_cluster(&*disk, &data, membership).await?;
+    let is_in_cluster = match &cluster {
+        Some((name, is_explicit)) => data_dir::enter_cluster(&*disk, &data, name, *is_explicit).await?,
+        None => {
+            let log = kubemq_storage::log::Options::default();
+            leave_cluster(&Directory { disk: Arc::clone(&disk), data: data.clone(), log, runtime }).await?;
+            false
+        }
+    };
     if cluster.is_some() && !is_in_cluster {
         tracing::warn!(
             "the node has run standalone so far and stays standalone: set cluster.size or --peers to make it the \
@@ -359,6 +417,17 @@ async fn open(environment: NodeEnvironment, cluster: Option<(String, bool)>) -> 
         );
     }
     Ok(OpenedDataDir { data_dir, is_in_cluster, lost_power })
+}
+
+/// Prepares a directory for a standalone node. A node can leave its cluster only if it is the last member.
+async fn leave_cluster(directory: &Directory) -> Result<(), DataDirError> {
+    let Directory { disk, data, .. } = directory;
+    let Some(found) = data_dir::cluster_name(&**disk, data).await? else { return Ok(()) };
+    if !Survivor::read(directory).await.is_ok_and(|own| own.members.keys().eq([&own.node])) {
+        return Err(DataDirError::Cluster { dir: data.clone(), found, is_standalone: true });
+    }
+    tracing::info!("this node was the last member of the cluster {found} and now runs standalone");
+    data_dir::leave_cluster(&**disk, data).await
 }
 
 fn options(config: &Config, data: PathBuf) -> Options {
@@ -436,8 +505,13 @@ impl Process {
         Self { runtime, phase, handles, grpc, rest, http }
     }
 
-    /// Waits for a stop signal or a fatal error.
-    async fn serve(&mut self, node: &Node, signals: &mut Signals) -> Result<&'static str, ServerError> {
+    /// Waits for a reason to stop, or a fatal error.
+    async fn serve(
+        &mut self,
+        node: &Node,
+        member: Option<&Member>,
+        signals: &mut Signals,
+    ) -> Result<StopReason, ServerError> {
         let mut log = node.log().failure();
         let failed = async {
             log.wait_for(Option::is_some).await.ok();
@@ -445,7 +519,8 @@ impl Process {
         };
         tokio::select! {
             biased;
-            signal = signals.next() => Ok(signal),
+            signal = signals.next() => Ok(StopReason::Signal(signal)),
+            Some(verdict) = OptionFuture::from(member.map(Member::verdict)) => Ok(StopReason::Verdict(verdict)),
             error = failed => Err(ServerError::Log(error)),
             task = self.runtime.tasks.failure() => Err(ServerError::Task { task }),
             ended = &mut self.grpc => match ended {

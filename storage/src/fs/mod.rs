@@ -16,6 +16,7 @@ pub mod faulty;
 pub mod memory;
 mod pages;
 pub mod real;
+pub mod small;
 
 pub use faulty::FaultyDisk;
 pub use memory::MemoryDisk;

@@ -159,6 +159,11 @@ impl Parts {
         Some(self.0.slice(start..end))
     }
 
+    /// Returns all parts in order.
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        (0..self.count()).filter_map(|n| self.row(n)).map(|(start, end, _)| &self.0[start..end])
+    }
+
     /// Returns part `n` if it exists and passes its checksum.
     #[must_use]
     pub fn get_checked(&self, n: u16) -> Option<Bytes> {

@@ -7,9 +7,9 @@ use std::time::Duration;
 use kubemq_tests::client::bodies;
 use kubemq_tests::cluster::{Cluster, send_until, take_sent};
 use kubemq_tests::http::http_get;
-use kubemq_tests::process::binary;
+use kubemq_tests::process::{binary, free_port};
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, sleep, wait_until};
+use kubemq_tests::{Client, Options, Server, sleep, wait_until};
 use serde_json::Value;
 
 /// Enough bindings that every node gets some, whatever the node ids are.
@@ -143,7 +143,8 @@ async fn any_node_pauses_a_binding_once_all_are_upgraded() {
         take_sent(&client, count).await;
         wait_until("all bindings", WAIT_TIMEOUT, async || spread(&cluster).filter(|now| *now == all)).await;
     }
-    assert_eq!(cluster.status(0).expect("a status")["protocol"], 2);
+    cluster.id().await;
+    assert_eq!(cluster.status(0).expect("a status")["protocol"], 3);
     wait_until("the pause command to succeed", WAIT_TIMEOUT, async || {
         run_on_first("pause").status.success().then_some(())
     })
@@ -151,4 +152,85 @@ async fn any_node_pauses_a_binding_once_all_are_upgraded() {
     wait_until("the binding to pause", WAIT_TIMEOUT, async || running(&cluster).is_none().then_some(())).await;
     assert!(run_on_first("resume").status.success());
     wait_until("the binding to run", WAIT_TIMEOUT, async || running(&cluster)).await;
+}
+
+/// Returns the rows of `bindings list` on a node as binding, node and state.
+fn listed(node: &Server) -> Option<Vec<String>> {
+    let rows: Vec<Value> = serde_json::from_str(&http_get(&node.http(), "/bindings?scope=cluster").ok()?.1).ok()?;
+    let text = |row: &Value| ["binding", "node", "state"].map(|key| row[key].as_str().unwrap_or("?")).join(" ");
+    Some(rows.iter().map(text).collect())
+}
+
+async fn wait_for_list(node: &Server, expected: &[&str]) {
+    wait_until(&expected.join(", "), WAIT_TIMEOUT, async || listed(node).filter(|rows| rows == expected)).await;
+}
+
+fn with_bindings(bindings: &[String]) -> Options {
+    Options {
+        environment: [("KUBEMQ_BINDINGS".to_owned(), format!("[{}]", bindings.join(",")))].into(),
+        ..Options::default()
+    }
+}
+
+fn to_queue(name: &str, source: &str, properties: &str) -> String {
+    format!(
+        "{{name: {name}, source: {{kind: {source}, properties: {{{properties}}}}}, \
+         target: {{kind: kubemq.queue, properties: {{channel: {name}-out}}}}}}"
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_binding_runs_on_a_node_that_has_it_and_stays_paused() {
+    let binding = |name: &str| to_queue(name, "kubemq.queue", &format!("channel: {name}-in"));
+    let own = |node: usize| with_bindings(&["one", "two"].map(|name| binding(&format!("{name}-of-{node}"))));
+    let mut cluster = Cluster::start_each(|node| if node == 0 { Options::default() } else { own(node) }).await;
+    let mut expected = ["one-of-1 b running", "one-of-2 c running", "two-of-1 b running", "two-of-2 c running"];
+    wait_for_list(&cluster.nodes[0], &expected).await;
+    cluster.nodes[0].manage(&["bindings", "pause", "one-of-2"]).await;
+    cluster.nodes[0].fill("one-of-2-in", &["waits"]).await;
+
+    // Move the paused binding to another node, and restart all of them.
+    cluster.stop_all().await;
+    cluster.nodes[0].options().environment = std::mem::take(&mut cluster.nodes[2].options().environment);
+    cluster.start_all().await;
+    (expected[1], expected[3]) = ("one-of-2 a paused", "two-of-2 a running");
+    wait_for_list(&cluster.nodes[2], &expected).await;
+    cluster.nodes[2].wait_for_queue("one-of-2-in", &["waits"]).await;
+    cluster.nodes[2].manage(&["bindings", "resume", "one-of-2"]).await;
+    cluster.nodes[2].wait_for_queue("one-of-2-out", &["waits"]).await;
+
+    cluster.nodes[1].kill();
+    wait_for_list(
+        &cluster.nodes[2],
+        &["one-of-1 b unknown", "one-of-2 a running", "two-of-1 b unknown", "two-of-2 a running"],
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn local_sources_run_on_every_node_or_say_that_they_are_idle() {
+    let (folders, ports) = (tempfile::tempdir().unwrap(), [free_port(), free_port(), free_port()]);
+    let folder = |name: &str, node: usize| {
+        let path = folders.path().join(format!("{name}-{node}"));
+        std::fs::create_dir(&path).unwrap();
+        to_queue(name, "storage.filesystem", &format!("folders: '{}'", path.display()))
+    };
+    let options = |node: usize| {
+        let mut options = with_bindings(&[
+            folder("all", node).replacen('{', "{placement: every_node, ", 1),
+            folder("one", node),
+            to_queue("web", "http", &format!("methods: post, path: /in, listen: '127.0.0.1:{}'", ports[node].1)),
+        ]);
+        options.environment.insert("CLUSTER_REPLICA".to_owned(), (node == 2).to_string());
+        options
+    };
+    let cluster = Cluster::start_each(options).await;
+    let expected = |a: &str, b: &str| {
+        let one = [format!("one a {a}"), format!("one b {b}"), "one c idle".to_owned()];
+        let everywhere = |name: &str| ["a", "b", "c"].map(|node| format!("{name} {node} running"));
+        [everywhere("all"), one, everywhere("web")].concat()
+    };
+    let is_placed = |rows: &Vec<String>| *rows == expected("running", "idle") || *rows == expected("idle", "running");
+    wait_until("the bindings", WAIT_TIMEOUT, async || listed(&cluster.nodes[2]).filter(is_placed)).await;
+    cluster.nodes[2].wait_for_log("placement: every_node").await;
 }

@@ -1,61 +1,77 @@
 //! Guarantee: this version opens data written by older versions, without loss.
 //!
 //! `tests/data` holds one data directory per older format, written by the version of that time, which was then killed.
-//! All have the same content.
+//! All have the same content. Format 1 had no clusters.
 
 use std::path::Path;
 use std::process::Command;
 
 use kubemq_tests::client::{attributes, bodies};
+use kubemq_tests::cluster::{Cluster, NAMES};
 use kubemq_tests::process::Options;
 use kubemq_tests::stored::from_first;
 use kubemq_tests::{Client, Server};
+use tempfile::TempDir;
 
-/// The formats for which there is a test directory.
-const FORMATS: [u32; 1] = [1];
+fn unpack(name: &str) -> TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/{name}.tar.gz"));
+    let unpacked = Command::new("tar").arg("-xzf").arg(&packed).arg("-C").arg(directory.path()).status();
+    assert!(unpacked.unwrap().success(), "{}", packed.display());
+    directory
+}
+
+fn options(data: &Path) -> Options {
+    // Disable retention, because the stored events get older every day.
+    let environment = [("STORE_MAX_RETENTION".to_owned(), "0".to_owned())].into();
+    Options { data: Some(data.to_owned()), environment, ..Options::default() }
+}
+
+async fn assert_contents(server: &Server, is_restart: bool) {
+    let client = Client::connect(&server.grpc()).await;
+    let peeked = client.peek("orders", 10, 1).await;
+    assert_eq!(bodies(&peeked.messages), ["second", "settled", "third"], "after restart: {is_restart}");
+    let sequences: Vec<u64> = peeked.messages.iter().map(|message| attributes(message).sequence).collect();
+    assert_eq!(sequences, [2, 3, 4]);
+    let policy = peeked.messages[0].policy.clone().unwrap();
+    assert_eq!((policy.max_receive_count, policy.max_receive_queue.as_str()), (3, "dead"));
+    assert!(client.peek("gone", 10, 1).await.messages.is_empty(), "the message had a TTL of five seconds");
+    // This message was sent with a twelve-hour delay, which may or may not have elapsed.
+    let later = client.peek("later", 10, 1).await.messages.len() as f64;
+    assert_eq!(server.metric("kubemq_messages_delayed") + later, 1.0);
+
+    let mut all = client.read(from_first("history", &kubemq_tests::client::unique("new"))).await;
+    assert_eq!(all.sequences(4).await, [1, 2, 3, 4]);
+    if !is_restart {
+        // This subscriber has a saved offset after the third event.
+        let mut known = client.read(from_first("history", "reader")).await;
+        assert_eq!(known.sequences(1).await, [4]);
+    }
+    let format = std::fs::read_to_string(server.data().join("FORMAT")).unwrap();
+    assert_eq!(format, "kubemq data directory, format 3\n");
+}
 
 #[tokio::test]
 async fn data_in_older_formats_is_served() {
-    for format in FORMATS {
-        let directory = tempfile::tempdir().unwrap();
-        let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/format-{format}.tar.gz"));
-        let unpacked = Command::new("tar").arg("-xzf").arg(&packed).arg("-C").arg(directory.path()).status();
-        assert!(unpacked.unwrap().success(), "{}", packed.display());
-        let options = Options {
-            data: Some(directory.path().to_owned()),
-            // Disable retention, because the stored events get older every day.
-            environment: [("STORE_MAX_RETENTION".to_owned(), "0".to_owned())].into(),
-            ..Options::default()
-        };
-        let mut server = Server::start_with(options).await;
-        for is_restart in [false, true] {
-            let client = Client::connect(&server.grpc()).await;
-            let peeked = client.peek("orders", 10, 1).await;
-            assert_eq!(
-                bodies(&peeked.messages),
-                ["second", "settled", "third"],
-                "format {format}, after restart: {is_restart}"
-            );
-            let sequences: Vec<u64> = peeked.messages.iter().map(|message| attributes(message).sequence).collect();
-            assert_eq!(sequences, [2, 3, 4]);
-            let policy = peeked.messages[0].policy.clone().unwrap();
-            assert_eq!((policy.max_receive_count, policy.max_receive_queue.as_str()), (3, "dead"));
-            assert!(client.peek("gone", 10, 1).await.messages.is_empty(), "the message had a TTL of five seconds");
-            // This message was sent with a twelve-hour delay, which may or may not have elapsed.
-            let later = client.peek("later", 10, 1).await.messages.len() as f64;
-            assert_eq!(server.metric("kubemq_messages_delayed") + later, 1.0);
-
-            let mut all = client.read(from_first("history", &kubemq_tests::client::unique("new"))).await;
-            assert_eq!(all.sequences(4).await, [1, 2, 3, 4]);
-            if !is_restart {
-                // This subscriber has a saved offset after the third event.
-                let mut known = client.read(from_first("history", "reader")).await;
-                assert_eq!(known.sequences(1).await, [4]);
-            }
-            server.kill();
-            server.restart().await;
-        }
-        let now = std::fs::read_to_string(directory.path().join("FORMAT")).unwrap();
-        assert_eq!(now, "kubemq data directory, format 2\n");
+    for name in ["format-1", "format-2"] {
+        let directory = unpack(name);
+        let mut server = Server::start_with(options(directory.path())).await;
+        assert_contents(&server, false).await;
+        server.kill();
+        server.restart().await;
+        assert_contents(&server, true).await;
     }
+}
+
+/// The nodes also get new addresses, because the stored ports may be in use.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_in_format_2_is_served_and_gets_an_id() {
+    let directory = unpack("format-2-cluster");
+    let mut cluster = Cluster::start_each(|node| options(&directory.path().join(NAMES[node]))).await;
+    let id = cluster.id().await;
+    assert_contents(&cluster.nodes[0], false).await;
+    cluster.nodes.iter_mut().for_each(Server::kill);
+    cluster.start_all().await;
+    assert_contents(&cluster.nodes[2], true).await;
+    assert_eq!(cluster.id().await, id);
 }

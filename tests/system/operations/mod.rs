@@ -1,5 +1,6 @@
 //! The server as an operator sees it: start-up, shutdown, logs, metrics and volumes.
 
+mod backup;
 mod blocked_log;
 mod doctor;
 mod metrics;

@@ -354,6 +354,9 @@ impl Model {
                 }
                 Outcome::Recorded
             }
+            Operation::Raise { .. } | Operation::Put { .. } | Operation::Chain { .. } => {
+                panic!("the model covers channels only; see the tests of the catalog")
+            }
         }
     }
 

@@ -11,14 +11,14 @@ const SECOND: u64 = 1_000_000_000;
 const START: u64 = 1_700_000_000 * SECOND;
 
 /// A state with one origin, and one second between entries.
-struct Broker {
-    state: State,
+pub(crate) struct Broker {
+    pub(crate) state: State,
     entry: u64,
     time: u64,
 }
 
 impl Broker {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::with_limits(Limits::default())
     }
 
@@ -26,7 +26,7 @@ impl Broker {
         Self { state: State::new(limits), entry: 0, time: START }
     }
 
-    fn apply_all(&mut self, operations: &[Operation]) -> (Vec<Outcome>, Vec<Effect>) {
+    pub(crate) fn apply_all(&mut self, operations: &[Operation]) -> (Vec<Outcome>, Vec<Effect>) {
         self.entry += 1;
         self.time += SECOND;
         let operations: Vec<Bytes> = operations.iter().map(Operation::to_bytes).collect();
@@ -36,12 +36,12 @@ impl Broker {
         (results.to_vec(), effects)
     }
 
-    fn apply(&mut self, operation: Operation) -> Outcome {
+    pub(crate) fn apply(&mut self, operation: Operation) -> Outcome {
         self.apply_all(&[operation]).0[0]
     }
 
     /// Publishes messages of these sizes to a queue, in one entry.
-    fn publish(&mut self, name: &str, sizes: &[usize]) -> ChannelId {
+    pub(crate) fn publish(&mut self, name: &str, sizes: &[usize]) -> ChannelId {
         let operations: Vec<Operation> = sizes.iter().map(|size| publish(name, 0, 0, *size)).collect();
         self.apply_all(&operations);
         self.id(name)
@@ -51,7 +51,7 @@ impl Broker {
         self.state.channel(Kind::Queue, name).expect("the channel exists").id()
     }
 
-    fn unsettled(&self, name: &str) -> Vec<u64> {
+    pub(crate) fn unsettled(&self, name: &str) -> Vec<u64> {
         let channel = self.state.channel(Kind::Queue, name).expect("the channel exists");
         let mut unsettled = Vec::new();
         while let Some(next) = channel.next_unsettled(unsettled.last().map_or(0, |last| last + 1)) {
@@ -62,11 +62,11 @@ impl Broker {
     }
 }
 
-fn name(text: &str) -> Name {
+pub(crate) fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-fn publish(channel: &str, delay_ms: u64, expiration_ms: u64, size: usize) -> Operation {
+pub(crate) fn publish(channel: &str, delay_ms: u64, expiration_ms: u64, size: usize) -> Operation {
     let message = Bytes::from(vec![b'm'; size]);
     Operation::Publish { kind: Kind::Queue, channel: name(channel), delay_ms, expiration_ms, message }
 }

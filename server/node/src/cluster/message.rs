@@ -34,7 +34,7 @@ pub(crate) enum LinkMessage {
 struct WireMessage {
     #[prost(oneof = "Notification", tags = "1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 18, 20, 21, 22, 23, 26")]
     notification: Option<Notification>,
-    #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25")]
+    #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27")]
     request: Option<WireRequest>,
 }
 
@@ -76,6 +76,9 @@ pub(crate) enum WireRequest {
     SettleTransaction(Settle),
     #[prost(message, tag = "25")]
     ReadCounters(PatternRequest),
+    /// Only the entry is set.
+    #[prost(message, tag = "27")]
+    AwaitEntry(Part),
 }
 
 impl WireRequest {
@@ -85,6 +88,7 @@ impl WireRequest {
         | Self::AwaitArrival(QueueRequest { call, .. })
         | Self::PreparePurge(QueueRequest { call, .. })
         | Self::ReadPart(Part { call, .. })
+        | Self::AwaitEntry(Part { call, .. })
         | Self::Flush(call)
         | Self::SettleTransaction(Settle { call, .. })
         | Self::ReadCounters(PatternRequest { call, .. })) = self;

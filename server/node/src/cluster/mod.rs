@@ -102,6 +102,11 @@ impl Links {
         });
     }
 
+    /// Returns whether a link to `node` is open.
+    pub(crate) fn is_open(&self, node: u64) -> bool {
+        self.0.open.borrow().contains_key(&node)
+    }
+
     /// Waits for a link to `node`. Cancel safe.
     pub(crate) async fn wait_for_link(&self, node: u64) -> Link {
         let mut open = self.0.open.subscribe();
@@ -295,8 +300,8 @@ async fn receive_loop(link: &Link, observer: &dyn LinkObserver, mut replies: Rep
 }
 
 fn others(status: &Status) -> BTreeMap<u64, Arc<str>> {
-    let members = status.voters.iter().chain(&status.learners).filter(|(id, _)| **id != status.node);
-    members.map(|(id, member)| (*id, member.address.as_str().into())).collect()
+    let members = status.members().filter(|(id, _)| *id != status.node);
+    members.map(|(id, member)| (id, member.address.as_str().into())).collect()
 }
 
 #[cfg(test)]

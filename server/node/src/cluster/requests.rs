@@ -249,6 +249,29 @@ impl Request for ReadCounters {
     }
 }
 
+/// Asks a node to respond once it has applied an entry. Needs protocol level 3.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct AwaitEntry {
+    pub(crate) entry: u64,
+}
+
+impl Request for AwaitEntry {
+    type Response = ();
+    type Transport = Link;
+
+    fn encode(self) -> EncodedRequest {
+        WireRequest::AwaitEntry(Part { call: 0, entry: self.entry, part: 0 }).into()
+    }
+
+    fn encode_response((): Self::Response) -> Reply {
+        Reply::default()
+    }
+
+    fn decode_response(_: Reply) -> Result<Self::Response, RequestError> {
+        Ok(())
+    }
+}
+
 /// A request that arrived on a link, with the means to respond to it.
 #[derive(Debug)]
 pub(crate) enum Incoming {
@@ -260,6 +283,7 @@ pub(crate) enum Incoming {
     Flush(Flush, Responder<Flush>),
     SettleTransaction(SettleTransaction, Responder<SettleTransaction>),
     ReadCounters(ReadCounters, Responder<ReadCounters>),
+    AwaitEntry(AwaitEntry, Responder<AwaitEntry>),
 }
 
 impl Incoming {
@@ -282,6 +306,9 @@ impl Incoming {
             WireRequest::ReadPart(Part { call, entry, part }) => {
                 let part = u16::try_from(part).unwrap_or(u16::MAX);
                 Self::ReadPart(ReadPart { entry, part }, Responder::new(call))
+            }
+            WireRequest::AwaitEntry(Part { call, entry, .. }) => {
+                Self::AwaitEntry(AwaitEntry { entry }, Responder::new(call))
             }
             WireRequest::Flush(call) => Self::Flush(Flush, Responder::new(call)),
             WireRequest::SettleTransaction(Settle { call, client }) => {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_broker::{DropReason, ExpiryKey, Operation};
 
+use crate::catalog::Catalog;
 use crate::replication::replica::Replica;
 
 /// How often the expiry lists are scanned.
@@ -30,7 +31,7 @@ pub(crate) async fn drop_expired_messages(replica: Replica) {
     let mut later = ExpiryKey::default();
     loop {
         clock.sleep(SCAN_INTERVAL).await;
-        replica.leadership().wait_until_leader().await;
+        Catalog::new(&replica).wait_until_active_leader().await;
         let mut next = Some(ExpiryKey::default());
         while let Some(from) = next.filter(|from| !from.is_after(cutoff(&replica))) {
             next = scan_step(&replica, from).await;

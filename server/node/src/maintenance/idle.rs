@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use kubemq_broker::{ChannelId, Limits, Operation};
 
+use super::shared_retention::SharedRetention;
+use crate::catalog::Catalog;
 use crate::replication::replica::{Replica, Unavailable};
 
 /// The minimum time between two scans of all channels.
@@ -22,15 +24,16 @@ const STEP_DELAY: Duration = Duration::from_millis(10);
 /// The idle timeout that applies when the channel limit is nearly reached.
 const IDLE_TIMEOUT_NEAR_LIMIT: Duration = Duration::from_secs(60);
 
-/// Deletes channels that have been unused for longer than `idle`, until the node stops. Only a leader's proposals take
-/// effect.
-pub(crate) async fn delete_idle_channels(replica: Replica, idle: Option<Duration>) {
-    let Some(idle) = idle else { return };
+/// Deletes channels that have been unused for longer than every member allows, until the node stops. Only a leader's
+/// proposals take effect.
+pub(crate) async fn delete_idle_channels(replica: Replica, mut retention: SharedRetention) {
+    let Some(own_idle) = retention.own().idle else { return };
     let clock = replica.runtime().clock.clone();
     loop {
-        replica.leadership().wait_until_leader().await;
+        Catalog::new(&replica).wait_until_active_leader().await;
         // Sleep before the first scan too, so that the clients of the previous leader have time to reconnect.
-        clock.sleep((idle / 4).clamp(MIN_SCAN_INTERVAL, MAX_SCAN_INTERVAL)).await;
+        clock.sleep((own_idle / 4).clamp(MIN_SCAN_INTERVAL, MAX_SCAN_INTERVAL)).await;
+        let Some(idle) = retention.of_members(&replica).and_then(|members| members.idle()) else { continue };
         if let Err(error) = scan(&replica, idle).await {
             tracing::debug!(%error, "could not delete idle channels; will retry");
         }

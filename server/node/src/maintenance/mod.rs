@@ -8,4 +8,5 @@ pub(crate) mod offsets;
 pub(crate) mod repair;
 pub mod retention;
 pub mod scrub;
+pub(crate) mod shared_retention;
 pub(crate) mod timers;

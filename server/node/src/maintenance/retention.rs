@@ -1,5 +1,6 @@
 //! Retention of stored events by age, count and size, with defaults and per-channel rules, and retention of subscriber
-//! offsets. See [`idle`](super::idle) for the channels themselves.
+//! offsets. See [`idle`](super::idle) for the channels themselves, and
+//! [`shared_retention`](super::shared_retention) for members whose settings differ.
 //!
 //! The leader checks every ten seconds and proposes what to trim. It removes whole ranges, oldest first, and reads the
 //! log only to find the age of events.
@@ -9,15 +10,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::{Channel, ChannelId, Kind, Operation};
+use serde::{Deserialize, Serialize};
 
+use super::shared_retention::SharedRetention;
+use crate::catalog::Catalog;
 use crate::replication::replica::{Replica, Unavailable};
 use crate::types::wildcard;
 
 /// How often retention is enforced.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The backoff while a member has not published its settings.
+const UNKNOWN_SETTINGS_BACKOFF: Duration = Duration::from_millis(500);
 
 /// The retention limits of a channel. `None` means unlimited.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetentionLimits {
     /// The maximum age of an event.
     pub age: Option<Duration>,
@@ -28,7 +34,7 @@ pub struct RetentionLimits {
 }
 
 /// The retention settings of all channels.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
     /// The default limits, which apply where a channel's rule sets none.
     pub defaults: RetentionLimits,
@@ -85,11 +91,15 @@ impl RetainedChannel {
 }
 
 /// Enforces retention until the node stops. Only a leader's proposals take effect.
-pub(crate) async fn enforce_retention(replica: Replica, retention: Retention) {
+pub(crate) async fn enforce_retention(replica: Replica, mut shared: SharedRetention) {
     let clock = replica.runtime().clock.clone();
     let mut oldest = OldestEvents::default();
     loop {
-        replica.leadership().wait_until_leader().await;
+        Catalog::new(&replica).wait_until_active_leader().await;
+        let Some(retention) = shared.of_members(&replica) else {
+            clock.sleep(UNKNOWN_SETTINGS_BACKOFF).await;
+            continue;
+        };
         let retained: Vec<RetainedChannel> = replica.dispatcher().read(|state| {
             let channels = state.channels(Kind::EventsStore);
             channels.filter_map(|channel| RetainedChannel::new(channel, retention.limits_for(channel.name()))).collect()
@@ -106,7 +116,7 @@ pub(crate) async fn enforce_retention(replica: Replica, retention: Retention) {
                 trims.push(Operation::Trim { channel: channel.id, upto }.to_bytes());
             }
         }
-        trims.extend(stale_offset_removals(&replica, retention.offset_ttl));
+        trims.extend(stale_offset_removals(&replica, retention.offset_ttl()));
         if !trims.is_empty()
             && let Err(error) = replica.propose(trims).await
         {

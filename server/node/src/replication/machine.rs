@@ -3,10 +3,12 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use kubemq_broker::{BatchOutcome, ReferencedRange, State};
+use kubemq_broker::{BatchOutcome, Documents, Operation, ReferencedRange, State};
+use kubemq_raft::batch::{Envelope, EnvelopeError};
 use kubemq_raft::{
-    CommittedEntry, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker, WalkStep,
+    CommittedEntry, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker, Unsupported, WalkStep,
 };
+use kubemq_runtime::sync::watch;
 
 use crate::dispatch::Dispatcher;
 use crate::replication::index_feed::IndexFeed;
@@ -15,25 +17,33 @@ use crate::replication::outbox::Outbox;
 
 /// See the module documentation.
 pub(crate) struct Machine {
-    dispatcher: Dispatcher,
-    node: u64,
+    pub(crate) dispatcher: Dispatcher,
+    pub(crate) node: u64,
     /// Set once Raft runs; entries replayed before that have no waiting caller. Weak, because the outbox owns Raft and
     /// Raft owns this machine, so a stopped node would never be freed.
-    outbox: Arc<OnceLock<Weak<Outbox>>>,
-    feed: IndexFeed,
-    memory: IndexMemory,
+    pub(crate) outbox: Arc<OnceLock<Weak<Outbox>>>,
+    pub(crate) feed: IndexFeed,
+    pub(crate) memory: IndexMemory,
+    /// Publishes the catalog, so that it can be read and watched without the dispatcher's lock.
+    pub(crate) documents: watch::Sender<Documents>,
 }
 
 impl Machine {
-    pub(crate) fn new(
-        dispatcher: Dispatcher,
-        node: u64,
-        outbox: Arc<OnceLock<Weak<Outbox>>>,
-        feed: IndexFeed,
-        memory: IndexMemory,
-    ) -> Self {
-        Self { dispatcher, node, outbox, feed, memory }
+    fn observe(&self, state: &State) {
+        self.memory.update(state);
+        if !state.documents().is_unchanged_since(&self.documents.borrow()) {
+            self.documents.send(state.documents().clone());
+        }
     }
+}
+
+/// Returns what this program does not know about an entry, if anything.
+fn unsupported_part(entry: &CommittedEntry) -> Option<String> {
+    let mut parts = entry.parts.iter();
+    if let Some(Err(error @ EnvelopeError::Version(_))) = parts.next().map(Envelope::decode) {
+        return Some(error.to_string());
+    }
+    parts.find_map(|operation| Operation::check_supported(operation).err()).map(|error| error.to_string())
 }
 
 /// A state that is being restored from a snapshot.
@@ -52,10 +62,16 @@ fn unreadable(error: kubemq_broker::RestoreError) -> RestoreError {
 impl StateMachine for Machine {
     type Restorer = StateRestorer;
 
+    fn check(&self, entries: &[CommittedEntry]) -> Result<(), Unsupported> {
+        let unsupported =
+            |entry: &CommittedEntry| Some(Unsupported { index: entry.id.index, reason: unsupported_part(entry)? });
+        entries.iter().find_map(unsupported).map_or(Ok(()), Err)
+    }
+
     fn apply(&mut self, entries: Vec<CommittedEntry>) {
         let responses = self.dispatcher.apply(&entries, self.node, |state, effects| {
             self.feed.apply_effects(effects);
-            self.memory.update(state);
+            self.observe(state);
         });
         let Some(outbox) = self.outbox.get().and_then(Weak::upgrade) else { return };
         for response in responses {
@@ -85,7 +101,7 @@ impl StateMachine for Machine {
 
     fn restore(&mut self, read: StateRestorer) -> Result<(), RestoreError> {
         let state = read.0.finish().map_err(unreadable)?;
-        self.memory.update(&state);
+        self.observe(&state);
         self.dispatcher.restore(state);
         if let Some(outbox) = self.outbox.get().and_then(Weak::upgrade) {
             outbox.resend_unconfirmed();

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kubemq_broker::State;
+use kubemq_broker::{Documents, State};
 use kubemq_raft::{ClockOffset, Node};
+use kubemq_runtime::sync::watch;
 use kubemq_runtime::{Runtime, UnixNanos};
 use kubemq_storage::log::Log;
 
@@ -55,6 +56,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) leadership: Leadership,
     pub(crate) memory: IndexMemory,
     pub(crate) corruption: CorruptionTracker,
+    pub(crate) documents: watch::Receiver<Documents>,
 }
 
 impl Replica {
@@ -102,6 +104,16 @@ impl Replica {
     #[must_use]
     pub fn corruption(&self) -> &CorruptionTracker {
         &self.0.corruption
+    }
+
+    /// Returns how many more voters may fail, counting those to which this node has a link as available.
+    #[must_use]
+    pub fn tolerated_failures(&self) -> u64 {
+        self.0.raft.status().tolerated_failures(|node| self.0.links.is_open(node))
+    }
+
+    pub(crate) fn documents(&self) -> &watch::Receiver<Documents> {
+        &self.0.documents
     }
 
     pub(crate) fn links(&self) -> &Links {
@@ -162,7 +174,9 @@ impl Replica {
         &self.0.log
     }
 
-    pub(crate) fn raft(&self) -> &Node {
+    /// Returns the Raft node.
+    #[must_use]
+    pub fn raft(&self) -> &Node {
         &self.0.raft
     }
 }

@@ -152,10 +152,11 @@ impl From<broker::OperationError> for Error {
         match reason {
             broker::OperationError::TooManyChannels => Self::TooManyChannels,
             broker::OperationError::TooManyCursors => Self::TooManySubscriptions,
-            broker::OperationError::Exhausted => Self::NoSpace,
-            broker::OperationError::Malformed | broker::OperationError::Name | broker::OperationError::NotStored => {
-                Self::Destination
-            }
+            broker::OperationError::Exhausted | broker::OperationError::CatalogFull => Self::NoSpace,
+            broker::OperationError::Malformed
+            | broker::OperationError::Conflict
+            | broker::OperationError::Name
+            | broker::OperationError::NotStored => Self::Destination,
         }
     }
 }

@@ -43,8 +43,8 @@ pub struct Delivery {
 impl Delivery {
     /// Builds a delivery from the log's operation and, for a moved message, the attributes of its copy in the state.
     pub(crate) fn decode(reserved: &Reserved, time: u64, operation: &Bytes) -> Result<Self, Unreadable> {
-        let operation = Operation::decode(operation).map_err(|error| Unreadable::Content(error.to_string()))?;
-        let Operation::Publish { expiration_ms, message, .. } = operation else {
+        let operation = Operation::decode_message(operation).map_err(|error| Unreadable::Content(error.to_string()))?;
+        let Some(Operation::Publish { expiration_ms, message, .. }) = operation else {
             return Err(Unreadable::Content("an operation other than a publish".to_owned()));
         };
         let bytes = u32::try_from(reserved.bytes).unwrap_or(u32::MAX);

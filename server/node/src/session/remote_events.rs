@@ -60,7 +60,7 @@ impl RemoteEvents {
     pub(super) fn begin(replica: &Replica, subscribe: &SubscriberRecord, member: Arc<Member>) -> Self {
         let shared = Arc::new(Feed::default());
         let feeding = feed(replica.clone(), subscribe.encode_to_vec().into(), Arc::clone(&member), Arc::clone(&shared));
-        let task = replica.runtime().tasks.spawn("far-events", OnFailure::Log, feeding).abort_on_drop();
+        let task = replica.runtime().tasks.spawn("remote-events", OnFailure::Log, feeding).abort_on_drop();
         Self { shared, member, _task: task }
     }
 

@@ -463,8 +463,8 @@ fn events(range: &MessageRange, time: u64, parts: Vec<bytes::Bytes>) -> impl Ite
 }
 
 fn message(operation: &bytes::Bytes) -> Option<bytes::Bytes> {
-    match Operation::decode(operation) {
-        Ok(Operation::Publish { message, .. }) => Some(message),
+    match Operation::decode_message(operation) {
+        Ok(Some(Operation::Publish { message, .. })) => Some(message),
         _ => None,
     }
 }

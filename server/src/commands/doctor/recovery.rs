@@ -182,8 +182,8 @@ async fn read(snapshots: &Snapshots, file: &SnapshotFile) -> Result<(Bytes, Resu
 
 async fn content(salvage: &mut Salvage, entry: u64, part: u16) -> Result<Content, String> {
     let PartRead { time, bytes } = salvage.part(entry, part).await.map_err(|error| chain(&error).to_string())?;
-    match Operation::decode(&bytes) {
-        Ok(Operation::Publish { expiration_ms, message, .. }) => Ok(Content { time, expiration_ms, message }),
+    match Operation::decode_message(&bytes) {
+        Ok(Some(Operation::Publish { expiration_ms, message, .. })) => Ok(Content { time, expiration_ms, message }),
         Ok(_) => Err(format!("part {part} of entry {entry} is not a message")),
         Err(error) => Err(error.to_string()),
     }

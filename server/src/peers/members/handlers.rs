@@ -1,18 +1,21 @@
-//! The handlers of control requests. All but [`PauseBinding`] run only on the leader.
+//! The handlers of control requests. All but those about bindings run only on the leader.
 
 use std::collections::BTreeSet;
 
 use kubemq_node::cluster::request::Request;
+use kubemq_node::membership::ChangeError;
 use kubemq_raft::{Error, Status};
 use serde_json::Value;
 
 use super::Members;
-use crate::peers::bootstrap;
+use crate::bindings::{LocalBindings, NodeBindings};
 use crate::peers::control::{
-    AddMember, ClusterStatus, Completed, Control, ControlRequest, GetStatus, Heartbeat, PauseBinding, RemoveMember,
-    TakeSnapshot, TransferLeadership,
+    AddMember, ClusterStatus, Completed, Control, ControlRequest, GetStatus, Heartbeat, ListBindings, PauseBinding,
+    RemoveMember, TakeSnapshot, TransferLeadership,
 };
-use crate::peers::wire::JoinRequest;
+
+/// How often a leader attempts a membership change.
+const MAX_CHANGE_ATTEMPTS: usize = 3;
 
 /// Executes requests of type `R` on this node.
 pub(super) trait Handler<R: Request> {
@@ -31,6 +34,7 @@ impl Members {
             ControlRequest::Snapshot => self.respond(TakeSnapshot).await,
             ControlRequest::Heartbeat(request) => self.respond(request).await,
             ControlRequest::Pause(request) => self.respond(request).await,
+            ControlRequest::Bindings => self.respond(ListBindings).await,
         }
     }
 
@@ -41,6 +45,27 @@ impl Members {
         self.handle(request).await.map(R::encode_response)
     }
 
+    async fn find_optional(&self, status: &Status, name: Option<String>) -> Result<Option<u64>, String> {
+        let Some(name) = name else { return Ok(None) };
+        self.find(status, &name).await.map(Some)
+    }
+
+    /// Makes a membership change. A leader rejects changes while its lease has lapsed, so it tries again once a quorum
+    /// has confirmed it.
+    async fn change<F>(&self, change: impl Fn() -> F) -> Result<Completed, String>
+    where
+        F: Future<Output = Result<(), ChangeError>>,
+    {
+        for _ in 1..MAX_CHANGE_ATTEMPTS {
+            match change().await {
+                Err(ChangeError::Raft(Error::NotLeader { .. })) => self.wait_for_leader().await,
+                result => return completed(result),
+            }
+            self.status_as_leader()?;
+        }
+        completed(change().await)
+    }
+
     /// Returns the Raft status if this node leads.
     fn status_as_leader(&self) -> Result<Status, String> {
         let status = self.node.status();
@@ -48,7 +73,7 @@ impl Members {
     }
 }
 
-fn completed(result: Result<(), Error>) -> Result<Completed, String> {
+fn completed<E: std::error::Error + 'static>(result: Result<(), E>) -> Result<Completed, String> {
     result.map(|()| Completed {}).map_err(|error| kubemq_runtime::chain(&error).to_string())
 }
 
@@ -61,7 +86,7 @@ impl Handler<GetStatus> for Members {
 impl Handler<TransferLeadership> for Members {
     async fn handle(&self, request: TransferLeadership) -> Result<Completed, String> {
         let status = self.status_as_leader()?;
-        let to = request.to.map(|name| self.find(&status, &name)).transpose()?;
+        let to = self.find_optional(&status, request.to).await?;
         if to.is_some_and(|to| !status.voters.contains_key(&to)) {
             return Err("the node is not a voter, so it cannot become the leader".to_owned());
         }
@@ -71,30 +96,23 @@ impl Handler<TransferLeadership> for Members {
 
 impl Handler<AddMember> for Members {
     async fn handle(&self, request: AddMember) -> Result<Completed, String> {
-        let (AddMember { address, replaces }, status) = (request, self.status_as_leader()?);
-        let replaces = replaces.map(|name| self.find(&status, &name)).transpose()?;
-        let probed = self.sockets.probe(&address).await.map_err(|error| error.to_string())?;
-        if probed.is_member && !self.all(&status).any(|(id, _)| *id == probed.node) {
-            return Err(format!("the node at {address} is a member of another cluster"));
-        }
-        let joiner = JoinRequest { node: probed.node, address, is_replica: probed.is_replica };
-        let _guard = self.lock_membership().await?;
-        completed(bootstrap::add_member(&self.node, joiner, replaces).await)
+        let replaces = self.find_optional(&self.status_as_leader()?, request.replaces).await?;
+        self.change(|| self.membership.add(request.address.clone(), replaces)).await
     }
 }
 
 impl Handler<RemoveMember> for Members {
     async fn handle(&self, request: RemoveMember) -> Result<Completed, String> {
-        self.status_as_leader()?;
-        let _guard = self.lock_membership().await?;
-        // Reread the status, because the previous change may have altered the membership.
-        let status = self.node.status();
-        let id = self.find(&status, &request.member)?;
-        completed(if status.learners.contains_key(&id) {
-            self.node.remove_learners(BTreeSet::from([id])).await
-        } else {
-            self.node.change_voters(self.voters_without(&status, id).await?, false).await
-        })
+        let status = self.status_as_leader()?;
+        let member = self.find(&status, &request.member).await?;
+        if member != status.node {
+            return self.change(|| self.membership.remove(member)).await;
+        }
+        // A leader that removed itself would leave the others to hold an election after a timeout.
+        completed(self.membership.voters_without(member).await.map(drop))?;
+        completed(self.node.step_down(None).await)?;
+        self.wait_for_leader().await;
+        self.send_to_leader(request).await
     }
 }
 
@@ -117,6 +135,12 @@ impl Handler<Heartbeat> for Members {
 
 impl Handler<PauseBinding> for Members {
     async fn handle(&self, request: PauseBinding) -> Result<bool, String> {
-        Ok(self.engine.get().is_some_and(|engine| engine.pause(&request.binding, request.is_paused)))
+        Ok(self.bindings.get().is_some_and(|bindings| bindings.pause_in_memory(&request.binding, request.is_paused)))
+    }
+}
+
+impl Handler<ListBindings> for Members {
+    async fn handle(&self, _: ListBindings) -> Result<NodeBindings, String> {
+        Ok(self.bindings.get().map(LocalBindings::report).unwrap_or_default())
     }
 }

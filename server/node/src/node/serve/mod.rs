@@ -301,7 +301,7 @@ impl ServedLink {
             }
             server.replica().dispatcher().failover().release_all(peer.node);
         };
-        drop(runtime.tasks.spawn("give-back", OnFailure::Log, release));
+        drop(runtime.tasks.spawn("release-held", OnFailure::Log, release));
     }
 }
 

@@ -40,6 +40,10 @@ impl ServedLink {
                 let log = replica.log().clone();
                 self.respond(responder, async move { log.read_part(read.entry, read.part).await.ok() });
             }
+            Incoming::AwaitEntry(request, responder) => {
+                let dispatcher = replica.dispatcher().clone();
+                self.respond(responder, async move { dispatcher.wait_until_applied(request.entry).await }.map(Some));
+            }
             Incoming::Flush(_flush, responder) => self.sender.send(responder.respond(())),
             Incoming::SettleTransaction(settle, responder) => {
                 let outcome = server.gateway.settle_forwarded(settle);

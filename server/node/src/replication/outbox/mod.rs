@@ -22,7 +22,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{ChannelId, Operation, Outcome, Sequences};
+use kubemq_broker::{ChannelId, Operation, Outcome, Sequences, Step};
 use kubemq_raft::batch::{MAX_BYTES, MAX_OPERATION_BYTES, MAX_OPERATIONS, exceeds_limits};
 use kubemq_raft::{Batch, Origin};
 use kubemq_runtime::latency::Latency;
@@ -593,7 +593,12 @@ impl OutboxInner {
     }
 
     fn record_unsettled(&mut self, operations: &[Bytes]) {
-        self.unsettled.extend(operations.iter().filter_map(|operation| match Operation::decode(operation).ok()? {
+        let decoded = operations.iter().filter_map(|operation| Operation::decode(operation).ok());
+        let steps = decoded.flat_map(|operation| match operation {
+            Operation::Chain { steps } => steps.into_iter().filter_map(Step::into_operation).collect(),
+            operation => vec![operation],
+        });
+        self.unsettled.extend(steps.filter_map(|operation| match operation {
             Operation::Ack { channel, sequences }
             | Operation::Drop { channel, sequences, .. }
             | Operation::FailDelivery { channel, sequences } => Some((channel, sequences)),

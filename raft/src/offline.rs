@@ -1,0 +1,112 @@
+//! Changes to the files of a stopped node, for restoring a backup and for recovering from a lost majority.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kubemq_runtime::sync::oneshot;
+use kubemq_storage::log::Log;
+use kubemq_storage::snapshot::{SnapshotFile, Snapshots};
+use kubemq_storage::{self as storage, Parts};
+use openraft::{EntryPayload, Membership};
+
+use crate::batch::{Envelope, Header, Origin};
+use crate::error::Error;
+use crate::machine::Meta;
+use crate::node::last_stamp;
+use crate::state_machine::RestoreError;
+use crate::status::Member;
+use crate::types::{self, Entry, Malformed, Proposal};
+
+/// Max bytes per read when the log is searched for the membership.
+const SEARCH_READ_BYTES: u64 = 4 << 20;
+
+/// The log and the snapshots of a node that is not running.
+pub struct StoppedNode {
+    /// Its log.
+    pub log: Log,
+    /// Its snapshots.
+    pub snapshots: Snapshots,
+}
+
+impl StoppedNode {
+    /// Returns the members according to the end of the log, whether or not that is committed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or the snapshot cannot be read.
+    pub async fn members(&self) -> Result<BTreeMap<u64, Member>, Error> {
+        let meta = self.snapshot_meta().await?;
+        let mut membership = meta.raft.last_membership.membership().clone();
+        let mut next = meta.raft.last_log_id.map_or(0, |last| last.index + 1);
+        let end = self.log.state().last.map_or(0, |last| last.index + 1);
+        while next < end {
+            for entry in self.log.entries(next, end, SEARCH_READ_BYTES).await? {
+                next = entry.id.index + 1;
+                if let EntryPayload::Membership(newer) = types::raft_entry(entry).map_err(unreadable)?.payload {
+                    membership = newer;
+                }
+            }
+        }
+        Ok(membership.nodes().map(|(id, member)| (*id, member.clone())).collect())
+    }
+
+    /// Makes an empty log continue from a snapshot that was written with the metadata of an [`Export`](crate::Export).
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error, or if the metadata is malformed.
+    pub async fn continue_from(&self, file: &SnapshotFile) -> Result<(), Error> {
+        let last = self.read_meta(file).await?.raft.last_log_id.ok_or_else(|| unreadable(Malformed))?;
+        self.log.save_snapshot_pointer(types::stored_id(&last), &file.name).await?;
+        Ok(self.log.purge(types::stored_id(&last)).await?)
+    }
+
+    /// Makes this node the only member of its group, under the new id `node`. Its whole log becomes committed, followed
+    /// by `operations`. After an interruption it can be called again.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or the snapshot cannot be read or written.
+    pub async fn found_alone(&self, node: u64, member: Member, operations: &[Bytes]) -> Result<(), Error> {
+        let state = self.log.state();
+        let last = state.last.ok_or_else(|| Error::Membership("the log is empty".to_owned()))?;
+        let in_snapshot = self.snapshot_meta().await?.last;
+        let stamp = last_stamp(&self.log).await?.filter(|last| last.time > in_snapshot.time).unwrap_or(in_snapshot);
+        let term = state.vote.term.max(last.term) + 1;
+        let id = |after: u64| storage::LogId { term, node, index: last.index + after };
+
+        let membership = Membership::new(vec![[node].into()], BTreeMap::from([(node, member)]))
+            .map_err(|error| Error::Membership(error.to_string()))?;
+        let count = u16::try_from(operations.len()).unwrap_or(u16::MAX);
+        let batch = Header { origin: Origin { node, epoch: 1 }, number: 1, operations: count };
+        let mut parts = Parts::builder();
+        parts.push(&Envelope { offset: stamp.offset, batches: vec![batch] }.encode());
+        operations.iter().for_each(|operation| parts.push(operation));
+        let proposal = Proposal { time: stamp.time + 1, parts: parts.finish() };
+        let entries = [(id(1), EntryPayload::Membership(membership)), (id(2), EntryPayload::Normal(proposal))]
+            .map(|(id, payload)| types::stored_entry(Entry { log_id: types::raft_id(id), payload }));
+
+        self.log.save_vote(storage::Vote { term, node, committed: true }).await?;
+        let (sender, appended) = oneshot::channel();
+        self.log.append(entries.into(), Box::new(move |result| drop(sender.send(result))));
+        appended.await.unwrap_or(Err(storage::Error::Closed))?;
+        // The commit index is written together with the next frame.
+        self.log.save_committed(id(2));
+        Ok(self.log.save_node_id(node).await?)
+    }
+
+    /// Returns the metadata of the snapshot that the log points to, or the default if there is none.
+    async fn snapshot_meta(&self) -> Result<Meta, Error> {
+        let Some((_, name)) = self.log.state().snapshot else { return Ok(Meta::default()) };
+        self.read_meta(&self.snapshots.find(&name).ok_or(Error::NoSnapshot { name })?).await
+    }
+
+    async fn read_meta(&self, file: &SnapshotFile) -> Result<Meta, Error> {
+        let meta: Bytes = self.snapshots.open_snapshot(file).await?.reader().await?.meta().clone();
+        Meta::decode(meta).map_err(unreadable)
+    }
+}
+
+fn unreadable(error: Malformed) -> Error {
+    RestoreError(error.to_string()).into()
+}

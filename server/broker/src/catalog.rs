@@ -1,0 +1,114 @@
+//! The protocol level and the catalog: named documents that the core replicates but does not read.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::effect::{OperationError, Outcome};
+use crate::limits::{MAX_CATALOG_BYTES, MAX_DOCUMENT_BYTES, MAX_DOCUMENTS};
+
+/// The level of a state that was never raised. Every release can apply its operations.
+pub const FIRST_LEVEL: u32 = 2;
+/// The level that added documents and chains.
+pub const CATALOG_LEVEL: u32 = 3;
+/// The highest level whose operations this program can apply.
+pub const NEWEST_LEVEL: u32 = CATALOG_LEVEL;
+
+/// One document.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Document {
+    /// The index of the entry that last wrote it.
+    pub revision: u64,
+    /// Its content, which is never empty.
+    pub value: Bytes,
+}
+
+/// The protocol level and all documents as of one entry. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Documents {
+    level: u32,
+    all: Arc<BTreeMap<Arc<str>, Document>>,
+    /// The total size of the names and values.
+    bytes: usize,
+}
+
+impl Default for Documents {
+    fn default() -> Self {
+        Self { level: FIRST_LEVEL, all: Arc::default(), bytes: 0 }
+    }
+}
+
+impl Documents {
+    /// Returns the protocol level. An operation may be proposed only if it belongs to this level or a lower one.
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        self.level
+    }
+
+    /// Returns the document with this name.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&Document> {
+        self.all.get(name)
+    }
+
+    /// Returns the revision of a document, or 0 if there is none.
+    #[must_use]
+    pub fn revision(&self, name: &str) -> u64 {
+        self.get(name).map_or(0, |document| document.revision)
+    }
+
+    /// Returns the documents whose names start with `prefix`, in order, each with the rest of its name.
+    pub fn list<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a Document)> {
+        let from_prefix = self.all.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        from_prefix.map_while(move |(name, document)| Some((name.strip_prefix(prefix)?, document)))
+    }
+
+    /// Returns whether nothing has changed since `earlier` was cloned from this value. Takes constant time.
+    #[must_use]
+    pub fn is_unchanged_since(&self, earlier: &Self) -> bool {
+        self.level == earlier.level && Arc::ptr_eq(&self.all, &earlier.all)
+    }
+
+    /// Raises the level. It never falls.
+    pub(crate) fn raise(&mut self, level: u32) {
+        self.level = self.level.max(level);
+    }
+
+    /// Rejects an operation that belongs to a higher level than the current one.
+    pub(crate) fn require(&self, level: u32) -> Result<(), OperationError> {
+        if self.level >= level { Ok(()) } else { Err(OperationError::Malformed) }
+    }
+
+    /// Writes or removes a document in entry `entry`, if it has the `expected` revision.
+    pub(crate) fn put(
+        &mut self,
+        entry: u64,
+        name: &str,
+        expected: Option<u64>,
+        value: &[u8],
+    ) -> Result<Outcome, OperationError> {
+        self.require(CATALOG_LEVEL)?;
+        if expected.is_some_and(|expected| expected != self.revision(name)) {
+            return Err(OperationError::Conflict);
+        }
+        let replaced = self.get(name).map(|document| name.len() + document.value.len());
+        let others = self.bytes - replaced.unwrap_or(0);
+        if value.is_empty() {
+            Arc::make_mut(&mut self.all).remove(name);
+            self.bytes = others;
+            return Ok(Outcome::Written { revision: 0 });
+        }
+        let bytes = others + name.len() + value.len();
+        let is_one_too_many = replaced.is_none() && self.all.len() >= MAX_DOCUMENTS;
+        if value.len() > MAX_DOCUMENT_BYTES || bytes > MAX_CATALOG_BYTES || is_one_too_many {
+            return Err(OperationError::CatalogFull);
+        }
+        // Copy the value, because a slice would keep its whole log entry in memory.
+        let document = Document { revision: entry, value: Bytes::copy_from_slice(value) };
+        Arc::make_mut(&mut self.all).insert(name.into(), document);
+        self.bytes = bytes;
+        Ok(Outcome::Written { revision: entry })
+    }
+}

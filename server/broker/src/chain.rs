@@ -1,0 +1,133 @@
+//! Chains: several operations and guards that take up one part of an entry, so that nothing can come between them.
+//!
+//! Bodies and channels are identified by entry and part. A chain therefore holds at most one publish, and creates at
+//! most one channel.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use crate::catalog::CATALOG_LEVEL;
+use crate::codec::{DecodeError, put_number, put_text, take_byte, take_bytes, take_number};
+use crate::effect::{OperationError, Outcome};
+use crate::limits::MAX_CHAIN_STEPS;
+use crate::name::{ChannelId, Name};
+use crate::operation::{CHAIN, Operation};
+use crate::reference::Reference;
+use crate::sequences::Sequences;
+use crate::state::{ApplyContext, State};
+
+const RUN: u8 = 1;
+const REVISION: u8 = 2;
+const ALIVE: u8 = 3;
+
+/// One step of an [`Operation::Chain`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Runs an operation, which must not be another chain.
+    Run(Operation),
+    /// Ends the chain unless a document has this revision.
+    Revision {
+        /// The document's name.
+        name: Name,
+        /// The expected revision; 0 if the document must not exist.
+        revision: u64,
+    },
+    /// Ends the chain unless all these messages are still unsettled.
+    Alive {
+        /// The channel.
+        channel: ChannelId,
+        /// The sequences of the messages.
+        sequences: Sequences,
+    },
+}
+
+impl Step {
+    /// Returns the step's operation, unless it is a guard.
+    #[must_use]
+    pub fn into_operation(self) -> Option<Operation> {
+        match self {
+            Self::Run(operation) => Some(operation),
+            Self::Revision { .. } | Self::Alive { .. } => None,
+        }
+    }
+}
+
+pub(crate) fn encode(steps: &[Step], out: &mut BytesMut) {
+    put_number(out, steps.len() as u64);
+    for step in steps {
+        match step {
+            Step::Run(operation) => {
+                let bytes = operation.to_bytes();
+                out.put_u8(RUN);
+                put_number(out, bytes.len() as u64);
+                out.put_slice(&bytes);
+            }
+            Step::Revision { name, revision } => {
+                out.put_u8(REVISION);
+                put_text(out, name.as_str());
+                put_number(out, *revision);
+            }
+            Step::Alive { channel, sequences } => {
+                out.put_u8(ALIVE);
+                put_number(out, channel.0);
+                sequences.encode(out);
+            }
+        }
+    }
+}
+
+pub(crate) fn decode(from: &mut Bytes) -> Result<Vec<Step>, DecodeError> {
+    let count = take_number(from)?;
+    if count > MAX_CHAIN_STEPS as u64 {
+        return Err(DecodeError::TooMany);
+    }
+    let steps = (0..count).map(|_| decode_step(from)).collect::<Result<Vec<Step>, DecodeError>>()?;
+    let publishes = steps.iter().filter(|step| matches!(step, Step::Run(Operation::Publish { .. })));
+    if publishes.count() > 1 { Err(DecodeError::Chain) } else { Ok(steps) }
+}
+
+fn decode_step(from: &mut Bytes) -> Result<Step, DecodeError> {
+    match take_byte(from)? {
+        RUN => {
+            let bytes = take_bytes(from)?;
+            // Check before decoding, so that nested chains cannot exhaust the stack.
+            if bytes.first() == Some(&CHAIN) {
+                Err(DecodeError::Chain)
+            } else {
+                Operation::decode(&bytes).map(Step::Run)
+            }
+        }
+        REVISION => Ok(Step::Revision { name: Name::from_bytes(take_bytes(from)?)?, revision: take_number(from)? }),
+        ALIVE => Ok(Step::Alive { channel: ChannelId(take_number(from)?), sequences: Sequences::decode(from)? }),
+        other => Err(DecodeError::UnknownCode(other)),
+    }
+}
+
+impl State {
+    /// Runs the steps up to the first rejection. Returns that, or else the outcome of the first operation.
+    pub(crate) fn run_chain(
+        &mut self,
+        at: Reference,
+        steps: Vec<Step>,
+        context: &mut ApplyContext,
+    ) -> Result<Outcome, OperationError> {
+        self.documents.require(CATALOG_LEVEL)?;
+        let mut first = None;
+        for step in steps {
+            let holds = match step {
+                Step::Run(operation) => {
+                    let outcome = self.run(at, operation, context)?;
+                    first.get_or_insert(outcome);
+                    true
+                }
+                Step::Revision { name, revision } => self.documents.revision(name.as_str()) == revision,
+                Step::Alive { channel, sequences } => self
+                    .channel_by_id(channel)
+                    .is_some_and(|channel| sequences.iter().all(|sequence| channel.is_unsettled(sequence))),
+            };
+            if !holds {
+                return Err(OperationError::Conflict);
+            }
+        }
+        Ok(first.unwrap_or(Outcome::Recorded))
+    }
+}

@@ -1,0 +1,278 @@
+//! The catalog: JSON documents that are replicated through the log, with a watch.
+//!
+//! | Name | Content |
+//! |---|---|
+//! | `cluster/id` | The cluster's id |
+//! | `cluster/hold` | Exists while a restored cluster is on hold |
+//! | `members/ID/KIND` | What a member publishes about itself. The leader removes those of former members |
+//! | `paused/BINDING` | Exists while the binding is paused |
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kubemq_broker::{CATALOG_LEVEL, Documents, Name, Operation, OperationError, Outcome, State};
+use kubemq_runtime::sync::watch;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::cluster::requests::AwaitEntry;
+use crate::replication::replica::{Replica, Unavailable};
+
+/// The document that holds the cluster's id.
+pub(crate) const CLUSTER_ID: &str = "cluster/id";
+/// The document that exists while the cluster is on hold.
+pub(crate) const HOLD: &str = "cluster/hold";
+/// The prefix of the members' own documents.
+const MEMBERS: &str = "members/";
+
+/// How long a write waits for the other nodes to apply it.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The backoff after a background write has failed.
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+
+/// Why a document was not written.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CatalogError {
+    /// The cluster does not have a catalog yet.
+    #[error("this needs protocol version {CATALOG_LEVEL}, which is enabled once all nodes are upgraded")]
+    NotUpgraded,
+    /// The state machine rejected the write.
+    #[error(transparent)]
+    Rejected(#[from] OperationError),
+    /// There is no leader, or the outcome is unknown.
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
+}
+
+/// See the module documentation. Cheap to create and to clone.
+#[derive(Clone)]
+pub struct Catalog(Replica);
+
+/// Returns the operation that writes `value` as JSON, or removes the document for `None`.
+pub(crate) fn put_operation<T: Serialize>(
+    name: &str,
+    revision: Option<u64>,
+    value: Option<&T>,
+) -> Result<Operation, OperationError> {
+    let name = Name::new(name).map_err(|_| OperationError::Name)?;
+    let value = value.map(serde_json::to_vec).transpose().map_err(|_| OperationError::Malformed)?;
+    Ok(Operation::Put { name, revision, value: value.map(Bytes::from).unwrap_or_default() })
+}
+
+/// Decodes a document. Returns `None` if it is missing or has another shape.
+pub(crate) fn decode<T: DeserializeOwned>(documents: &Documents, name: &str) -> Option<T> {
+    serde_json::from_slice(&documents.get(name)?.value).ok()
+}
+
+impl Catalog {
+    /// Returns the catalog of a replica.
+    #[must_use]
+    pub fn new(replica: &Replica) -> Self {
+        Self(replica.clone())
+    }
+
+    /// Returns this node's copy of the documents, which may lag behind the leader's.
+    #[must_use]
+    pub fn documents(&self) -> Documents {
+        self.0.documents().borrow().clone()
+    }
+
+    /// Returns a watch that is updated when a document or the protocol level changes.
+    #[must_use]
+    pub fn watch(&self) -> watch::Receiver<Documents> {
+        self.0.documents().clone()
+    }
+
+    /// Returns whether documents can be written, which needs all members to be upgraded.
+    #[must_use]
+    pub fn is_enabled(&self) -> bool {
+        self.documents().level() >= CATALOG_LEVEL
+    }
+
+    /// Writes a document, or removes it for `None`. With a `revision`, the document must have that revision, where 0
+    /// means that it must not exist. Returns once all reachable nodes have applied the change.
+    ///
+    /// # Errors
+    ///
+    /// [`CatalogError`] if nothing was written or the outcome is unknown.
+    pub async fn put<T: Serialize + Sync>(
+        &self,
+        name: &str,
+        revision: Option<u64>,
+        value: Option<&T>,
+    ) -> Result<(), CatalogError> {
+        self.0.leadership().available().await?;
+        if !self.is_enabled() {
+            return Err(CatalogError::NotUpgraded);
+        }
+        let operation = put_operation(name, revision, value)?;
+        if let [Outcome::Rejected(error)] = self.0.submit(vec![operation.to_bytes()]).await?[..] {
+            return Err(error.into());
+        }
+        let request = AwaitEntry { entry: self.0.dispatcher().read(State::entry) };
+        self.0.links().broadcast(&request).gather(&self.0.runtime().clock, APPLY_TIMEOUT).await;
+        Ok(())
+    }
+
+    /// Removes a document, like [`Self::put`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::put`].
+    pub async fn remove(&self, name: &str) -> Result<(), CatalogError> {
+        self.put::<()>(name, None, None).await
+    }
+
+    /// Returns whether the cluster was restored from a backup and has not been resumed. Bindings, retention and the
+    /// removal of expired messages and idle channels are suspended until then.
+    #[must_use]
+    pub fn is_on_hold(&self) -> bool {
+        self.documents().get(HOLD).is_some()
+    }
+
+    /// Ends the hold. Returns whether the cluster was on hold.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::put`].
+    pub async fn resume(&self) -> Result<bool, CatalogError> {
+        let is_on_hold = self.0.read(|state| state.documents().get(HOLD).is_some()).await?;
+        if is_on_hold {
+            self.remove(HOLD).await?;
+        }
+        Ok(is_on_hold)
+    }
+
+    /// Waits until this node is the leader and the cluster is not on hold, so that it may remove data.
+    pub(crate) async fn wait_until_active_leader(&self) {
+        loop {
+            self.0.leadership().wait_until_leader().await;
+            if !self.is_on_hold() {
+                return;
+            }
+            self.wait_for(|documents| documents.get(HOLD).is_none()).await;
+        }
+    }
+
+    /// Waits until the documents satisfy a condition.
+    pub(crate) async fn wait_for(&self, condition: impl Fn(&Documents) -> bool + Send) {
+        if self.watch().wait_for(condition).await.is_err() {
+            // The node has stopped, and its tasks are about to be dropped.
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Returns what a member has published under `kind`.
+    #[must_use]
+    pub fn of_member<T: DeserializeOwned>(&self, member: u64, kind: &str) -> Option<T> {
+        decode(&self.documents(), &member_document(member, kind))
+    }
+
+    /// Returns what the current members have published under `kind`, by node id.
+    #[must_use]
+    pub fn of_members<T: DeserializeOwned>(&self, kind: &str) -> BTreeMap<u64, T> {
+        self.0.raft().status().members().filter_map(|(id, _)| Some((id, self.of_member(id, kind)?))).collect()
+    }
+
+    /// Keeps `value` published as this node's document of this `kind`, for as long as the future is polled. If the
+    /// catalog has no room for it, the document is `null` instead.
+    pub async fn keep_published<T: Serialize + Sync>(&self, kind: &str, value: &T) {
+        let name = member_document(self.0.node(), kind);
+        let mut value = Some(value);
+        loop {
+            let json = serde_json::to_vec(&value).unwrap_or_default();
+            self.wait_for(|documents| {
+                documents.level() >= CATALOG_LEVEL && documents.get(&name).is_none_or(|current| current.value != json)
+            })
+            .await;
+            self.0.leadership().wait_until_serving().await;
+            // The document may have arrived while this node caught up.
+            if self.documents().get(&name).is_some_and(|current| current.value == json) {
+                continue;
+            }
+            match self.put(&name, None, Some(&value)).await {
+                Ok(()) => {}
+                Err(CatalogError::Rejected(error)) if value.take().is_some() => {
+                    tracing::warn!(kind, %error, "could not tell the other nodes about this node's configuration");
+                }
+                Err(error) => tracing::debug!(kind, %error, "could not publish a document; will retry"),
+            }
+            // Also after a success, because the leader keeps removing the document of a node that it has just removed.
+            self.0.runtime().clock.sleep(RETRY_BACKOFF).await;
+        }
+    }
+
+    /// While this node leads, removes the documents of nodes that are no longer members. Runs until the node stops.
+    pub(crate) async fn remove_former_members(self) {
+        let (mut status, mut changes) = (self.0.raft().watch(), self.watch());
+        loop {
+            self.0.leadership().wait_until_leader().await;
+            let (members, documents) = (self.0.raft().status(), self.documents());
+            let is_former = |name: &str| {
+                let id = name.split('/').next().and_then(|id| id.parse().ok());
+                id.is_some_and(|id| members.member(id).is_none())
+            };
+            let former = documents.list(MEMBERS).filter(|(name, _)| is_former(name));
+            let removals: Vec<Bytes> = former
+                .filter_map(|(name, _)| put_operation::<()>(&format!("{MEMBERS}{name}"), None, None).ok())
+                .map(|operation| operation.to_bytes())
+                .collect();
+            if !removals.is_empty() && self.0.propose(removals).await.is_err() {
+                self.0.runtime().clock.sleep(RETRY_BACKOFF).await;
+                continue;
+            }
+            let changed = tokio::select! {
+                biased;
+                changed = status.changed() => changed,
+                changed = changes.changed() => changed,
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+fn member_document(member: u64, kind: &str) -> String {
+    format!("{MEMBERS}{member}/{kind}")
+}
+
+#[cfg(test)]
+mod tests {
+    use kubemq_storage::fs::MemoryDisk;
+
+    use super::*;
+    use crate::node::tests::start;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn documents_are_watched_and_survive_snapshots_and_restarts() {
+        let disk = MemoryDisk::default();
+        let node = start(&disk).await;
+        let catalog = Catalog::new(node.replica());
+        let mut changes = catalog.watch();
+        catalog.put("a", Some(0), Some(&1)).await.unwrap();
+        changes.wait_for(|documents| documents.get("a").is_some()).await.unwrap();
+        assert_eq!(catalog.put("a", Some(0), Some(&2)).await, Err(OperationError::Conflict.into()));
+        node.raft().snapshot().await.unwrap();
+        catalog.put("b", None, Some(&3)).await.unwrap();
+        let id: String = decode(&catalog.documents(), CLUSTER_ID).unwrap();
+        node.stop().await;
+
+        let node = start(&disk).await;
+        let documents = Catalog::new(node.replica()).documents();
+        assert_eq!((decode(&documents, "a"), decode(&documents, "b")), (Some(1), Some(3)));
+        assert_eq!(decode(&documents, CLUSTER_ID), Some(id));
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_operation_of_a_newer_program_stops_the_node() {
+        let node = start(&MemoryDisk::default()).await;
+        let (replica, before) = (node.replica(), node.raft().digest());
+        replica.submit(vec![Bytes::from_static(&[200, 1])]).forget();
+        let runtime = replica.runtime();
+        assert_eq!(runtime.clock.timeout(Duration::from_secs(60), runtime.tasks.failure()).await, Ok("apply"));
+        assert_eq!(node.raft().digest(), before, "the entry was not applied");
+    }
+}

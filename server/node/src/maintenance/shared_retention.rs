@@ -1,0 +1,99 @@
+//! Combines the retention settings of all members. The most generous value applies, so that one node with a wrong
+//! setting does not delete data for the whole cluster when it becomes the leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kubemq_runtime::Instant;
+
+use super::retention::{Retention, RetentionLimits};
+use crate::catalog::Catalog;
+use crate::replication::replica::Replica;
+
+/// The kind of member document that holds a [`Retention`].
+const DOCUMENT: &str = "retention";
+/// How long a leader waits for a voter to publish its settings before it goes on without them.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// This node's settings, and access to those of the others.
+#[derive(Clone)]
+pub(crate) struct SharedRetention {
+    own: Arc<Retention>,
+    /// Since when the settings of a voter have been missing.
+    missing_since: Option<Instant>,
+}
+
+impl SharedRetention {
+    pub(crate) fn new(own: Retention) -> Self {
+        Self { own: Arc::new(own), missing_since: None }
+    }
+
+    pub(super) fn own(&self) -> &Retention {
+        &self.own
+    }
+
+    /// Keeps this node's settings published, until the node stops.
+    pub(crate) async fn publish(self, replica: Replica) {
+        Catalog::new(&replica).keep_published(DOCUMENT, &*self.own).await;
+    }
+
+    /// Returns the settings of all members, or `None` if nothing may be removed yet because some are unknown. Until all
+    /// members are upgraded, only this node's settings count.
+    pub(super) fn of_members(&mut self, replica: &Replica) -> Option<MemberSettings> {
+        let (catalog, status, now) = (Catalog::new(replica), replica.raft().status(), replica.runtime().clock.now());
+        // A member whose settings are too large for a document publishes `null`.
+        let mut others = catalog.of_members::<Option<Retention>>(DOCUMENT);
+        others.remove(&status.node);
+        let is_missing = |id: &u64| *id != status.node && !others.contains_key(id);
+        let are_complete = !catalog.is_enabled() || !status.voters.keys().any(is_missing);
+        self.missing_since = (!are_complete).then(|| self.missing_since.unwrap_or(now));
+        let all = others.into_values().flatten().filter(|other| *other != *self.own).chain([self.own().clone()]);
+        self.missing_since
+            .is_none_or(|since| now.since(since) >= PUBLISH_TIMEOUT)
+            .then(|| MemberSettings(all.collect()))
+    }
+}
+
+/// The settings of one or more members.
+pub(super) struct MemberSettings(Vec<Retention>);
+
+impl MemberSettings {
+    pub(super) fn limits_for(&self, channel: &str) -> RetentionLimits {
+        let generous = |one: RetentionLimits, other: RetentionLimits| RetentionLimits {
+            age: most_generous(one.age, other.age),
+            events: most_generous(one.events, other.events),
+            bytes: most_generous(one.bytes, other.bytes),
+        };
+        self.0.iter().map(|member| member.limits_for(channel)).reduce(generous).unwrap_or_default()
+    }
+
+    pub(super) fn offset_ttl(&self) -> Option<Duration> {
+        self.0.iter().map(|member| member.offset_ttl).reduce(most_generous).flatten()
+    }
+
+    pub(super) fn idle(&self) -> Option<Duration> {
+        self.0.iter().map(|member| member.idle).reduce(most_generous).flatten()
+    }
+}
+
+/// Returns the higher limit, where `None` means unlimited.
+fn most_generous<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
+    Some(one?.max(other?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_highest_limit_applies_and_no_limit_beats_any() {
+        let limits = |events, bytes| RetentionLimits { age: None, events, bytes };
+        let one = Retention { defaults: limits(Some(5), Some(100)), idle: None, ..Retention::default() };
+        let rules = vec![("audit".to_owned(), limits(Some(90), Some(1)))];
+        let other = Retention { defaults: limits(Some(7), None), rules, ..Retention::default() };
+        let members = MemberSettings(vec![one, other]);
+        assert_eq!(members.limits_for("orders"), limits(Some(7), None));
+        assert_eq!(members.limits_for("audit"), limits(Some(90), Some(100)));
+        assert_eq!((members.idle(), members.offset_ttl()), (None, Retention::default().offset_ttl));
+    }
+}

@@ -1,0 +1,70 @@
+//! Raises the protocol level once all members support it, and gives the cluster its id at the same time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kubemq_broker::{Documents, NEWEST_LEVEL, Operation};
+use kubemq_raft::Peers;
+use kubemq_raft::network::Peer;
+use kubemq_runtime::chain;
+
+use super::identity::{ClusterId, Identity};
+use crate::catalog::{self, CLUSTER_ID, Catalog};
+use crate::replication::replica::Replica;
+
+/// How often the leader checks whether all members are upgraded.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns whether the level is this program's newest, and the cluster has an id.
+pub(crate) fn is_raised(documents: &Documents) -> bool {
+    documents.level() >= NEWEST_LEVEL && documents.get(CLUSTER_ID).is_some()
+}
+
+/// While this node leads, waits until all members support the newest level and raises it. `protocol` is the highest
+/// version that this node may use.
+pub(crate) async fn raise_level(replica: Replica, peers: Arc<dyn Peers>, protocol: u32) {
+    let catalog = Catalog::new(&replica);
+    while protocol >= NEWEST_LEVEL {
+        replica.leadership().wait_until_leader().await;
+        if is_raised(&catalog.documents()) {
+            return;
+        }
+        let status = replica.raft().status();
+        let mut others = status.members().filter(|(id, _)| *id != status.node);
+        let are_upgraded = others
+            .all(|(id, member)| peers.protocol(&Peer { id, address: member.address.as_str().into() }) >= NEWEST_LEVEL);
+        if are_upgraded {
+            // The write is rejected if the cluster already has an id.
+            let create_id = catalog::put_operation(CLUSTER_ID, Some(0), Some(&ClusterId::random(replica.runtime())));
+            let operations = [Operation::Raise { level: NEWEST_LEVEL }].into_iter().chain(create_id);
+            if replica.propose(operations.map(|operation| operation.to_bytes()).collect()).await.is_ok() {
+                continue;
+            }
+        }
+        replica.runtime().clock.sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Copies the level and the cluster id from the log to the node's identity, until the node stops.
+pub(crate) async fn track_identity(replica: Replica, identity: Identity) {
+    let catalog = Catalog::new(&replica);
+    let track_level = async {
+        let mut changes = catalog.watch();
+        loop {
+            identity.set_level(changes.borrow_and_update().level());
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    };
+    let record_id = async {
+        catalog.wait_for(|documents| documents.get(CLUSTER_ID).is_some()).await;
+        // The log of a recovered cluster starts with its former id, so wait until this node has caught up.
+        replica.leadership().wait_until_serving().await;
+        let id = catalog::decode(&catalog.documents(), CLUSTER_ID);
+        if let Err(error) = identity.set_cluster_id(id).await {
+            tracing::warn!(error = %chain(&error), "could not record the cluster id; will retry at the next start");
+        }
+    };
+    tokio::join!(track_level, record_id);
+}

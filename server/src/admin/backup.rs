@@ -1,0 +1,66 @@
+//! `GET /api/v1/backup`: streams a backup of the whole cluster. Only admins may call it, because it holds every message.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use futures_util::{StreamExt as _, stream};
+use kubemq_node::backup::{self, BackupError};
+use kubemq_runtime::{OnFailure, chain};
+use tokio::sync::Semaphore;
+
+use super::access::require_admin;
+use super::{Shared, error_response};
+
+/// The max number of backups that a node streams at the same time.
+pub(crate) const MAX_BACKUPS: usize = 2;
+
+/// One permit for each backup that may run.
+#[derive(Clone)]
+pub(super) struct Slots(Arc<Semaphore>);
+
+impl Default for Slots {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(MAX_BACKUPS)))
+    }
+}
+
+pub(super) async fn save(State(shared): State<Shared>, parts: Parts) -> Response {
+    start(shared, &parts).await.unwrap_or_else(|rejection| *rejection)
+}
+
+async fn start(shared: Shared, parts: &Parts) -> Result<Response, Box<Response>> {
+    require_admin(&shared, parts)?;
+    let replica = shared.replica()?;
+    let busy = |_| {
+        let reason = format!("this node is already saving {MAX_BACKUPS} backups; try again when one has finished");
+        error_response(StatusCode::TOO_MANY_REQUESTS, &reason)
+    };
+    let slot = Arc::clone(&shared.backups.0).try_acquire_owned().map_err(busy)?;
+    let unavailable =
+        |error| error_response(StatusCode::SERVICE_UNAVAILABLE, &format!("cannot save a backup: {error}"));
+    let (pieces, saving) = backup::save(&replica).await.map_err(unavailable)?;
+    // This is a task of its own, so that it also ends when the response is dropped or never read.
+    let finishing = async move {
+        let saved = saving.await.unwrap_or(Err(BackupError::Canceled));
+        drop(slot);
+        match &saved {
+            Ok(header) => {
+                tracing::info!(entry = header.entry, "saved a backup");
+                shared.handles.metrics.get().inspect(|metrics| metrics.record_backup(header.saved_at));
+            }
+            Err(error) => tracing::warn!(error = %chain(error), "a backup failed"),
+        }
+        saved
+    };
+    let finishing = replica.runtime().tasks.spawn("backup-result", OnFailure::Log, finishing);
+    let pieces = stream::unfold(pieces, async |mut pieces| Some((Ok(pieces.recv().await?), pieces)));
+    // An error aborts the response, so that no HTTP client takes a partial backup for a whole one.
+    let failure =
+        stream::once(finishing).filter_map(async |saved| saved.unwrap_or(Err(BackupError::Canceled)).err().map(Err));
+    let headers = [(header::CONTENT_TYPE, "application/octet-stream"), (header::CACHE_CONTROL, "no-store")];
+    Ok((headers, Body::from_stream(pieces.chain(failure))).into_response())
+}

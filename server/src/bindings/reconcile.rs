@@ -1,0 +1,87 @@
+//! Keeps the engine running exactly the bindings that are assigned to this node.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use kubemq_connectors::Binding;
+use kubemq_node::catalog::Catalog;
+use kubemq_node::replication::replica::Replica;
+use kubemq_runtime::OnFailure;
+use kubemq_runtime::sync::watch;
+
+use super::LocalBindings;
+use super::assignment::{Assignment, HANDOVER_DELAY, Place, poll_live_members, published_names};
+use super::local::Idle;
+use crate::peers::members::Members;
+
+/// Applies each change of the configuration or the assignment, until the node stops.
+pub(super) async fn run(
+    local: LocalBindings,
+    mut configured: watch::Receiver<Arc<[Binding]>>,
+    replica: Replica,
+    members: Option<Members>,
+) {
+    let (runtime, catalog) = (replica.runtime(), Catalog::new(&replica));
+    // Until the node has caught up, it may not know of a pause or a hold.
+    replica.leadership().wait_until_serving().await;
+    let (heartbeats, mut live) = watch::channel(BTreeSet::from_iter(members.is_none().then(|| replica.node())));
+    if let Some(members) = members.clone().filter(|members| !members.membership().topology().is_replica) {
+        let polling = poll_live_members(members, runtime.clone(), heartbeats);
+        drop(runtime.tasks.spawn("binding-heartbeats", OnFailure::Log, polling));
+    }
+    let current = |live: &mut watch::Receiver<BTreeSet<u64>>| Assignment {
+        node: replica.node(),
+        voters: replica.raft().status().voters.into_keys().collect(),
+        live: live.borrow_and_update().clone(),
+        names: if members.is_some() { published_names(&catalog) } else { [].into() },
+        is_on_hold: catalog.is_on_hold(),
+    };
+    let (mut documents, mut previous) = (catalog.watch(), Assignment::default());
+    loop {
+        documents.borrow_and_update();
+        let (all, assignment) = (Arc::clone(&configured.borrow_and_update()), current(&mut live));
+        let is_here = |binding: &&Binding| assignment.place(binding) == Place::Here;
+        let stays = |binding: &&Binding| binding.runs_on_every_node() || previous.place(binding) == Place::Here;
+        local.apply_pauses();
+        if assignment.needs_handover(&previous) && !all.iter().filter(is_here).all(|binding| stays(&binding)) {
+            // Stop bindings that moved away immediately. Start those that moved here only once their previous owner has
+            // had time to learn of the change.
+            local.engine().apply(all.iter().filter(is_here).filter(stays).cloned().collect()).await;
+            runtime.clock.sleep(HANDOVER_DELAY).await;
+            if current(&mut live) != assignment {
+                continue;
+            }
+        }
+        local.engine().apply(all.iter().filter(is_here).cloned().collect()).await;
+        local.set_idle(all.iter().filter_map(|binding| idle(binding, &assignment, members.as_ref())).collect());
+        previous = assignment;
+        tokio::select! {
+            biased;
+            Ok(()) = live.changed() => {}
+            Ok(()) = configured.changed() => {}
+            changed = documents.changed() => if changed.is_err() {
+                return;
+            },
+        }
+    }
+}
+
+/// Returns why a binding does not run here, unless another node does its work.
+fn idle(binding: &Binding, assignment: &Assignment, members: Option<&Members>) -> Option<Idle> {
+    let (reason, is_warning) = match assignment.place(binding) {
+        Place::OnHold => ("the restored data is on hold until you run `kubemq cluster resume`".to_owned(), false),
+        Place::Unassigned => ("it is waiting for the leader to assign it to a node".to_owned(), false),
+        Place::OnlyOnReplicas => ("only replicas have it, and they do not run it: add it to a voter".to_owned(), true),
+        Place::Elsewhere(owner) if binding.has_local_source() && binding.placement.is_none() => {
+            let name = members.zip(owner).and_then(|(members, owner)| members.membership().names().remove(&owner));
+            let reason = format!(
+                "it runs on {}, so this node's folders are not read: set `placement: every_node` if each node has its \
+                 own folders, or `placement: one_node` if they are shared",
+                name.map_or_else(|| "another node".to_owned(), |name| format!("the node {name}"))
+            );
+            (reason, true)
+        }
+        Place::Here | Place::Elsewhere(_) => return None,
+    };
+    Some(Idle { binding: binding.clone(), reason, is_warning })
+}

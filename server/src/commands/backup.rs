@@ -1,0 +1,153 @@
+//! `kubemq backup`: saves, verifies and restores backups.
+
+mod destination;
+mod restore;
+
+use std::fs::File;
+use std::io::Read;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use http_body_util::BodyExt as _;
+use kubemq_cli::client;
+use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
+use kubemq_node::backup::{self, Decoder, KindTotals, STALL_TIMEOUT, Summary};
+use kubemq_runtime::{Runtime, chain};
+use serde_json::json;
+
+use self::destination::Destination;
+use super::management::Management;
+use super::offline;
+use super::settings::Settings;
+
+/// How long the node may send nothing. It may have to fetch a corrupt message from another node.
+const IDLE_TIMEOUT: Duration = STALL_TIMEOUT.saturating_mul(2);
+
+/// Save, verify and restore backups
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  kubemq backup save kubemq.backup
+  kubemq backup save /var/backups/kubemq --keep 7
+  kubemq backup save - | gzip > kubemq.backup.gz
+  kubemq backup verify kubemq.backup
+  kubemq backup restore kubemq.backup --data /var/lib/kubemq
+
+A backup holds all messages, subscriber offsets and pauses of the whole cluster
+at one point in time. It holds no configuration, and it is not encrypted.
+
+Exit codes: 0 success, 1 failed or corrupt, 2 usage error.")]
+pub struct BackupArguments {
+    #[command(subcommand)]
+    command: BackupCommand,
+    #[command(flatten)]
+    management: Management,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum BackupCommand {
+    /// Save a backup from any running node; this needs admin rights
+    Save {
+        /// The file to write, `-` for standard output, or a directory for a file named after the time
+        path: PathBuf,
+        /// After saving to a directory, delete all but the newest N backups in it
+        #[arg(long, value_name = "N")]
+        keep: Option<NonZeroUsize>,
+    },
+    /// Check that a backup is complete and intact, and print what it holds
+    Verify {
+        /// The backup, or `-` for standard input
+        file: PathBuf,
+    },
+    /// Restore a backup into an empty data directory, as the first node of a new cluster
+    Restore {
+        /// The backup, or `-` for standard input
+        file: PathBuf,
+        /// The data directory [default: the configured one, ./kubemq-data]
+        #[arg(long, value_name = "DIR")]
+        data: Option<String>,
+        /// Configuration file that sets the data directory, as for `kubemq server`
+        #[arg(long, value_name = "FILE")]
+        config: Option<PathBuf>,
+    },
+}
+
+impl BackupArguments {
+    /// Runs the command and returns the exit code of the process.
+    #[must_use]
+    pub fn run(self) -> ExitCode {
+        let Self { command, management } = self;
+        output::finish(client::run(|runtime| async move {
+            match command {
+                BackupCommand::Save { path, keep } => save(&management, &path, keep, &runtime).await?,
+                BackupCommand::Verify { file } => {
+                    let summary = backup::verify(open(&file)?).map_err(|error| failed(&file, &error))?;
+                    show(&summary, management.output())?;
+                }
+                BackupCommand::Restore { file, data, config } => {
+                    let (_, directory) = offline::load(Settings::for_data(config, data), &runtime)?;
+                    restore::run(file, directory, management.output()).await?;
+                }
+            }
+            Ok(CommandOutcome::Done)
+        }))
+    }
+}
+
+async fn save(
+    management: &Management,
+    path: &Path,
+    keep: Option<NonZeroUsize>,
+    runtime: &Runtime,
+) -> Result<(), Failure> {
+    let now = Duration::from_nanos(runtime.clock.wall().0).as_secs();
+    let mut destination = Destination::create(path, keep, to_timestamp(now))?;
+    let mut body = management.download(runtime, "/api/v1/backup").await?;
+    let incomplete = |why: String| Failure::Failed(format!("the backup was not saved: {why}; see the node's log"));
+    let stalled = |_| incomplete(format!("the node sent nothing for {} s", IDLE_TIMEOUT.as_secs()));
+    let mut decoder = Decoder::default();
+    while let Some(frame) = runtime.clock.timeout(IDLE_TIMEOUT, body.frame()).await.map_err(stalled)? {
+        let frame = frame.map_err(|status| incomplete(format!("the download was cut off ({})", status.message())))?;
+        let bytes = frame.into_data().unwrap_or_default();
+        decoder.check(&bytes).map_err(|error| incomplete(error.to_string()))?;
+        destination.write(&bytes)?;
+    }
+    let bytes = decoder.finish().map_err(|error| incomplete(error.to_string()))?;
+    match (destination.finish()?, management.output()) {
+        (None, _) => output::note(format_args!("saved {bytes} bytes")),
+        (Some(file), Format::Json) => output::json(&json!({"file": file.to_string_lossy(), "bytes": bytes}))?,
+        (Some(file), _) => output::line(format_args!("saved {} ({bytes} bytes)", file.display()))?,
+    }
+    Ok(())
+}
+
+/// Opens a backup for reading.
+fn open(file: &Path) -> Result<Box<dyn Read + Send>, Failure> {
+    if file == Path::new("-") {
+        return Ok(Box::new(std::io::stdin()));
+    }
+    Ok(Box::new(File::open(file).map_err(|error| failed(file, &error))?))
+}
+
+fn failed(path: &Path, error: &(dyn std::error::Error + 'static)) -> Failure {
+    Failure::Failed(format!("{}: {}", path.display(), chain(error)))
+}
+
+fn to_timestamp(seconds: u64) -> jiff::Timestamp {
+    i64::try_from(seconds).ok().and_then(|seconds| jiff::Timestamp::from_second(seconds).ok()).unwrap_or_default()
+}
+
+fn show(summary: &Summary, format: Format) -> std::io::Result<()> {
+    if format == Format::Json {
+        return output::json(summary);
+    }
+    let Summary { header, bytes, queues, events_store } = summary;
+    let cluster = header.cluster_id.map(|id| format!(" from cluster {id}")).unwrap_or_default();
+    let (time, version) = (to_timestamp(header.saved_at), &header.version);
+    output::line(format_args!("the backup is intact: {bytes} bytes, saved at {time}{cluster} by kubemq {version}"))?;
+    let row = |kind: &str, totals: &KindTotals| {
+        vec![kind.to_owned(), totals.channels.to_string(), totals.messages.to_string()]
+    };
+    output::table(&["KIND", "CHANNELS", "MESSAGES"], &[row("queues", queues), row("events_store", events_store)])
+}

@@ -1,0 +1,80 @@
+//! `kubemq backup restore`. The `FORMAT` file is written last, so no server starts on an interrupted restore.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kubemq_cli::output::{self, Failure, Format};
+use kubemq_node::backup::{self, Directory, Summary};
+use kubemq_node::membership::ClusterId;
+use serde_json::json;
+
+use super::{failed, open, show};
+use crate::commands::offline::{self, failure};
+use crate::data_dir::{self, DataDir};
+
+/// What an empty directory may contain: our lock file, and what a new file system comes with.
+const IGNORED_NAMES: [&str; 2] = ["lock", "lost+found"];
+
+pub(super) async fn run(file: PathBuf, directory: Directory, format: Format) -> Result<(), Failure> {
+    let (data, runtime) = (directory.data.clone(), directory.runtime.clone());
+    let (summary, id) = offline::on_thread(&runtime, restore(file, directory)).await?;
+    if format == Format::Json {
+        output::json(&json!({"data": data.to_string_lossy(), "cluster_id": id, "backup": summary}))?;
+    } else {
+        show(&summary, format)?;
+        output::line(format_args!("restored into {} as cluster {id}", data.display()))?;
+    }
+    output::note(format_args!(
+        "Start this node, alone or with --peers, and any other nodes with empty data directories.\n\
+         Bindings, retention and expiry are on hold until you run `kubemq cluster resume`.\n\
+         Messages that were consumed after the backup are delivered again, and the sequence numbers that were assigned \
+         after it are assigned again."
+    ));
+    Ok(())
+}
+
+async fn restore(file: PathBuf, directory: Directory) -> Result<(Summary, ClusterId), Failure> {
+    let Directory { disk, data, .. } = &directory;
+    let input = open(&file)?;
+    disk.create_dir_all(data).await.map_err(failure)?;
+    require_empty(data)?;
+    let _lock = DataDir::open_without_format(Arc::clone(disk), data.clone()).await.map_err(failure)?;
+    // Another process may have written files just before the lock was taken.
+    require_empty(data)?;
+    let restoring = async {
+        let restored = backup::restore(input, &directory).await.map_err(|error| failed(&file, &error))?;
+        data_dir::write_format(&**disk, data).await.map_err(failure)?;
+        Ok(restored)
+    };
+    restoring.await.inspect_err(|_| {
+        if let Err(error) = remove_contents(data) {
+            output::note(format_args!("could not remove the partial files in {}: {error}", data.display()));
+        }
+    })
+}
+
+fn contents(data: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(data)?.collect::<io::Result<Vec<_>>>()?.into_iter();
+    let is_ignored =
+        |entry: &fs::DirEntry| IGNORED_NAMES.iter().any(|name| entry.file_name().eq_ignore_ascii_case(name));
+    Ok(entries.filter(|entry| !is_ignored(entry)).map(|entry| entry.path()).collect())
+}
+
+fn require_empty(data: &Path) -> Result<(), Failure> {
+    if contents(data).map_err(|error| failed(data, &error))?.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Failed(format!(
+        "{} is not empty, and a restore overwrites nothing: stop the server and move the files away, or choose another \
+         directory with --data",
+        data.display()
+    )))
+}
+
+fn remove_contents(data: &Path) -> io::Result<()> {
+    contents(data)?
+        .iter()
+        .try_for_each(|path| if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) })
+}

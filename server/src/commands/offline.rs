@@ -1,0 +1,40 @@
+//! What the commands that change a stopped node's data directory have in common.
+
+use std::sync::Arc;
+
+use kubemq_cli::output::Failure;
+use kubemq_node::backup::Directory;
+use kubemq_runtime::{OnFailure, Runtime, chain};
+use kubemq_storage::fs::RealDisk;
+use kubemq_storage::log;
+
+use super::settings::Settings;
+use crate::config::Config;
+use crate::permissions;
+
+/// Loads the configuration and returns it with its data directory.
+pub(super) fn load(settings: Settings, runtime: &Runtime) -> Result<(Config, Directory), Failure> {
+    let config = settings.load().map_err(|invalid| Failure::Failed(invalid.to_string()))?;
+    permissions::restrict_umask(&config.data);
+    let log = log::Options {
+        segment_bytes: config.segment_bytes,
+        reserve_bytes: config.memory.free_disk_bytes,
+        ..log::Options::default()
+    };
+    let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
+    Ok((config, Directory { disk: Arc::new(RealDisk), data, log, runtime: runtime.clone() }))
+}
+
+/// Runs work that does blocking I/O on a thread of its own.
+pub(super) async fn on_thread<T: Send + 'static>(
+    runtime: &Runtime,
+    work: impl Future<Output = Result<T, Failure>> + Send + 'static,
+) -> Result<T, Failure> {
+    let done = runtime.tasks.spawn_thread("offline", OnFailure::Log, work).await;
+    done.map_err(|_| Failure::Failed("the command was aborted".to_owned()))?
+}
+
+/// Turns an error and its causes into a command's failure.
+pub(super) fn failure(error: impl std::error::Error + 'static) -> Failure {
+    Failure::Failed(chain(&error).to_string())
+}

@@ -1,0 +1,78 @@
+//! Builds the cluster's status from this node's log and a probe of every member.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use kubemq_raft::Status;
+
+use super::Members;
+use crate::peers::control::{ClusterStatus, MemberStatus};
+
+/// The result of probing a member.
+#[derive(Clone, Default)]
+struct Health {
+    /// What it reports, or why it does not respond.
+    problem: Option<String>,
+    is_replica: bool,
+}
+
+impl Members {
+    /// Returns this node's view of the cluster.
+    pub(super) async fn local_view(&self, status: &Status) -> ClusterStatus {
+        let probes = status.members().map(|(id, _)| async move { (id, self.probe_health(id, status).await) });
+        let health: BTreeMap<u64, Health> = join_all(probes.collect::<Vec<_>>()).await.into_iter().collect();
+        let (names, last) = (self.membership.names(), status.last.unwrap_or(0));
+        let members = status.voters.iter().chain(&status.learners).map(|(id, member)| {
+            let Health { problem, is_replica } = health.get(id).cloned().unwrap_or_default();
+            let role = match (status.leader == Some(*id), status.voters.contains_key(id)) {
+                (true, _) => "leader",
+                (false, true) => "follower",
+                (false, false) if is_replica => "replica",
+                (false, false) => "learner",
+            };
+            // Only the leader knows the followers' progress.
+            let matched = if *id == status.node { Some(last) } else { status.matched.get(id).copied().flatten() };
+            MemberStatus {
+                name: names.get(id).unwrap_or(&member.address).clone(),
+                address: member.address.clone(),
+                node: id.to_string(),
+                role: role.to_owned(),
+                problem,
+                behind: matched.filter(|_| status.is_leader()).map(|matched| last.saturating_sub(matched)),
+            }
+        });
+        let is_healthy = |id: &&u64| health.get(id).is_some_and(|health| health.problem.is_none());
+        let quorum_size = status.voters.len() / 2 + 1;
+        ClusterStatus {
+            id: self.membership.identity().cluster_id(),
+            term: status.term,
+            protocol: self.version(status),
+            last,
+            committed: status.committed.map_or(0, |id| id.index),
+            quorum: !status.is_leader() || status.quorum_contact,
+            tolerated_failures: Some(status.voters.keys().filter(is_healthy).count().saturating_sub(quorum_size)),
+            on_hold: self.catalog.is_on_hold(),
+            members: members.collect(),
+            differences: self.membership.differences(),
+            problem: None,
+        }
+    }
+
+    async fn probe_health(&self, member: u64, status: &Status) -> Health {
+        let probed =
+            if member == status.node { Ok(self.membership.report()) } else { self.membership.probe(member).await };
+        let report = match probed {
+            Ok(report) => report,
+            Err(error) => return Health { problem: Some(error.to_string()), is_replica: false },
+        };
+        let problem = match self.membership.identity().check(u32::MAX, report.cluster_id) {
+            Err(incompatible) => incompatible.to_string(),
+            Ok(()) if report.node != 0 && report.node != member => "a different node is at its address".to_owned(),
+            Ok(()) if member != status.node && report.version < self.membership.identity().required_version() => {
+                format!("it supports only protocol version {}: upgrade it", report.version)
+            }
+            Ok(()) => report.health_problem,
+        };
+        Health { problem: Some(problem).filter(|problem| !problem.is_empty()), is_replica: report.is_replica }
+    }
+}

@@ -1,0 +1,68 @@
+//! Guarantee: a backup is one point in time, only an admin gets it, and a cut or corrupt one is never restored.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt as _;
+
+use kubemq_tests::client::bodies;
+use kubemq_tests::cluster::send_until;
+use kubemq_tests::operator::{kubemq, printed};
+use kubemq_tests::rest::Rest;
+use kubemq_tests::wait::WAIT_TIMEOUT;
+use kubemq_tests::{Client, Options, Server, wait_until};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_under_load_restores_and_a_damaged_one_does_not() {
+    let (server, directory) = (Server::start().await, tempfile::tempdir().unwrap());
+    let path = directory.path().join("a.backup");
+    let (file, client) = (path.to_str().unwrap(), Client::connect(&server.grpc()).await);
+    client.store("history", 0..100).await;
+    let (count, _) = send_until(&client, async { drop(server.manage(&["backup", "save", file]).await) }).await;
+    assert_eq!(path.metadata().unwrap().permissions().mode() & 0o077, 0, "only the owner may read it");
+    let summary = printed(&kubemq(&["backup", "verify", file, "--output", "json"]).await, 0);
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&summary).unwrap()["events_store"]["messages"], 100);
+
+    let mut restored = Server::prepare(Options::default());
+    let (data, intact) = (restored.data(), std::fs::read(&path).unwrap());
+    let restore = ["backup", "restore", file, "--data", data.to_str().unwrap()];
+    let mut flipped = intact.clone();
+    flipped[intact.len() * 3 / 4] ^= 1;
+    for damaged in [&intact[..intact.len() - 1], &flipped, b"", b"not a backup at all, but some text"] {
+        std::fs::write(&path, damaged).unwrap();
+        assert!(printed(&kubemq(&["backup", "verify", file]).await, 1).contains(file));
+        assert!(printed(&kubemq(&restore).await, 1).contains(file));
+    }
+    std::fs::write(&path, &intact).unwrap();
+    assert!(printed(&kubemq(&restore).await, 0).contains("kubemq cluster resume"));
+    assert!(printed(&kubemq(&restore).await, 1).contains("is not empty"));
+    restored.restart().await;
+    let saved = bodies(&Client::connect(&restored.grpc()).await.peek("sent", 1000, 1).await.messages);
+    assert!(
+        saved.len() <= count && saved.iter().zip(0..).all(|(body, number)| *body == format!("{number}")),
+        "{saved:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_are_limited_to_admins_and_to_two_at_a_time() {
+    let server = Server::start().await;
+    let through_proxy =
+        Rest::new(server.http()).call("GET", "/api/v1/backup", &[("x-forwarded-for", "10.0.0.1")], "").await;
+    assert!(through_proxy.json()["Error"].as_str().unwrap().contains("forbidden"), "{}", through_proxy.json());
+
+    // More than the buffers between the node and a client that does not read can hold.
+    let client = Client::connect(&server.grpc()).await;
+    for _ in 0..24 {
+        client.fill("large", [vec![7; 1 << 20]]).await;
+    }
+    let begin = || {
+        let (mut connection, mut status) = (TcpStream::connect(server.http()).unwrap(), [0; 12]);
+        write!(connection, "GET /api/v1/backup HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+        connection.read_exact(&mut status).unwrap();
+        (connection, String::from_utf8_lossy(&status[9..]).into_owned())
+    };
+    let downloads = [begin(), begin(), begin()];
+    assert_eq!(downloads.each_ref().map(|(_, status)| status.as_str()), ["200", "200", "429"]);
+    drop(downloads);
+    wait_until("a free slot", WAIT_TIMEOUT, async || (begin().1 == "200").then_some(())).await;
+}
