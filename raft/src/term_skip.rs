@@ -19,39 +19,46 @@ const MAX_SKIPPED_TERMS: u64 = 1 << 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const MAX_POLLS: usize = 250;
 
-/// See the module documentation. Clones share their state.
-#[derive(Clone)]
-pub(crate) struct TermSkip {
+/// See the module documentation. Clones share their state. The default skips nothing.
+#[derive(Clone, Default)]
+pub(crate) struct TermSkip(Option<Arc<Skip>>);
+
+struct Skip {
     shared: Arc<Shared>,
-    /// The term to skip to. It is 0 for a node that starts without a log, which has nothing to forget.
+    /// The term to skip to.
     target: u64,
-    has_skipped: watch::Sender<bool>,
+    is_done: watch::Sender<bool>,
 }
 
 impl TermSkip {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         let stored = shared.log.state();
-        let skipped = || 2 + shared.runtime.random.branch("term").below(MAX_SKIPPED_TERMS);
-        let target = stored.last.map_or(0, |_| stored.vote.term + skipped());
-        Self { shared, target, has_skipped: watch::channel(false).0 }
+        // A node that starts without a log has nothing to forget.
+        Self(stored.last.map(|_| {
+            let target = stored.vote.term + 2 + shared.runtime.random.branch("term").below(MAX_SKIPPED_TERMS);
+            Arc::new(Skip { shared, target, is_done: watch::channel(false).0 })
+        }))
     }
 
     /// Returns the term to skip to, if this node must not ask for votes in `term`.
     pub(crate) fn instead_of(&self, term: u64) -> Option<u64> {
-        let must_skip = term <= self.target && self.shared.leaders.last_contact().is_none();
-        must_skip.then(|| self.has_skipped.send(true)).map(|_| self.target)
+        let skip =
+            self.0.as_ref().filter(|skip| term <= skip.target && skip.shared.leaders.last_contact().is_none())?;
+        skip.is_done.send(true);
+        Some(skip.target)
     }
 
     /// Campaigns again right after the skip, instead of after another election timeout.
     pub(crate) async fn campaign_after_skip(self, engine: Arc<dyn Engine>) {
-        self.has_skipped.subscribe().wait_for(|has_skipped| *has_skipped).await.ok();
+        let Some(skip) = self.0 else { return };
+        skip.is_done.subscribe().wait_for(|is_done| *is_done).await.ok();
         for _ in 0..MAX_POLLS {
-            if engine.status().term >= self.target {
+            if engine.status().term >= skip.target {
                 // This fails only if the node has stopped.
                 engine.elect().await.ok();
                 return;
             }
-            self.shared.runtime.clock.sleep(POLL_INTERVAL).await;
+            skip.shared.runtime.clock.sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -380,6 +380,7 @@ mod tests {
             tasks: runtime.tasks.clone(),
             contact: Arc::new(FollowerContact::new(1)),
             candidacy: Candidacy::default(),
+            term_skip: TermSkip::default(),
             options: Arc::new(Options::new(1)),
             runtime: PhantomData,
         };

@@ -92,7 +92,12 @@ async fn rights(options: &auth::Options, address: &str, headers: &[(&str, &str)]
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         request.extension(peer).body(Body::from("{}")).unwrap()
     };
-    let shared = Shared { admission: Arc::clone(&admission), handles: NodeHandles::default(), denials: Arc::default() };
+    let shared = Shared {
+        admission: Arc::clone(&admission),
+        handles: NodeHandles::default(),
+        denials: Arc::default(),
+        backups: super::backup::Slots::default(),
+    };
     let is_admin = access::require_admin(&shared, &request().into_parts().0).is_ok();
     let status = routes(admission, NodeHandles::default(), 50_001).oneshot(request()).await.unwrap().status();
     // An authorized caller learns that this node is standalone.
