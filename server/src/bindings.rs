@@ -8,6 +8,7 @@
 
 mod assignment;
 mod broker;
+mod check;
 mod failure;
 mod local;
 mod reconcile;
@@ -26,6 +27,7 @@ pub(crate) use self::assignment::published_names;
 pub use self::broker::NodeBroker;
 pub use self::local::{LocalBindings, NodeBindings, PauseError};
 use crate::config::bindings::Bindings;
+pub use self::check::check;
 use crate::peers::members::Members;
 
 /// How often binding files are polled for changes.

@@ -35,6 +35,7 @@ pub use self::report::Status;
 pub use self::settle::{ATTEMPTS_TAG, BINDING_TAG, ORIGIN_TAG, REASON_TAG};
 pub use self::state::Phase;
 pub use self::stored::MAX_PENDING_MESSAGES;
+pub(crate) use self::worker::dry_run;
 
 /// How long a binding that was removed from the configuration may take to finish its in-flight work.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);

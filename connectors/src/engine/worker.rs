@@ -23,6 +23,10 @@ use crate::target::Target;
 use crate::targets::channel::Channel;
 use crate::{Failure, FailureClass, Settings, Values, path};
 
+mod dry_run;
+
+pub(crate) use self::dry_run::dry_run;
+
 /// Default concurrency for commands and queries. It is high because each has a sender waiting.
 const DEFAULT_RPC_CONCURRENCY: usize = 256;
 /// A binding that ran this long before it failed restarts with the initial backoff.

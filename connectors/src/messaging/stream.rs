@@ -24,6 +24,7 @@ pub(crate) async fn connect(
     port: u16,
     tls: Option<&Arc<rustls::ClientConfig>>,
 ) -> Result<Box<dyn Stream>, Failure> {
+    crate::check::before_connecting()?;
     let connecting = async {
         let plain = TcpStream::connect((host, port)).await.map_err(Failure::unavailable)?;
         plain.set_nodelay(true).map_err(Failure::unavailable)?;

@@ -76,14 +76,18 @@ impl LocalBroker for NodeBroker {
     }
 
     fn verifier(&self, tokens: &TokenRequirements) -> Result<Verifier, Failure> {
-        let TokenRequirements { key, algorithm, issuers, audiences } = tokens;
-        let signature_algorithm =
-            algorithm.as_deref().map(SignatureAlgorithm::from_name).transpose().map_err(Failure::permanent)?;
-        let rules = TokenRules { audience: audiences.clone(), issuer: issuers.clone(), ..TokenRules::default() };
-        let verifier = BearerVerifier::new(key, signature_algorithm, rules, self.gateway.runtime().clock.clone());
-        let verifier = verifier.map_err(|error| Failure::permanent(format_args!("invalid token key: {error}")))?;
-        Ok(Arc::new(move |token| verifier.verify(token)))
+        verifier(tokens, self.gateway.runtime().clock.clone())
     }
+}
+
+pub(super) fn verifier(tokens: &TokenRequirements, clock: kubemq_runtime::Clock) -> Result<Verifier, Failure> {
+    let TokenRequirements { key, algorithm, issuers, audiences } = tokens;
+    let signature_algorithm =
+        algorithm.as_deref().map(SignatureAlgorithm::from_name).transpose().map_err(Failure::permanent)?;
+    let rules = TokenRules { audience: audiences.clone(), issuer: issuers.clone(), ..TokenRules::default() };
+    let verifier = BearerVerifier::new(key, signature_algorithm, rules, clock);
+    let verifier = verifier.map_err(|error| Failure::permanent(format_args!("invalid token key: {error}")))?;
+    Ok(Arc::new(move |token| verifier.verify(token)))
 }
 
 /// The client that one binding acts as.

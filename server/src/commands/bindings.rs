@@ -83,11 +83,11 @@ impl BindingsArguments {
         let output = management.output();
         match command {
             BindingsCommand::Check { file } => match Configured::from_file(&file) {
-                Ok(bindings) => output::finish(print_line(&format!(
-                    "{}: {} bindings are valid",
-                    file.display(),
-                    bindings.all.len()
-                ))),
+                Ok(bindings) => {
+                    let (file, problems) = (file.display().to_string(), crate::bindings::check(&bindings.all));
+                    let success = format!("{file}: {} bindings are valid", bindings.all.len());
+                    output::finish(settings::conclude(&file, &bindings.warnings, &problems, &success))
+                }
                 Err(invalid) => {
                     settings::print_errors(&invalid);
                     ExitCode::FAILURE

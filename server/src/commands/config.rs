@@ -92,10 +92,9 @@ impl Configuration {
 }
 
 async fn check(config: Config, runtime: Runtime) -> Result<CommandOutcome, Failure> {
-    warn(&config.warnings);
     let problems = serve::preflight(&config, &runtime).await;
     let source = config.file.as_deref().unwrap_or("the configuration (no file)");
-    settings::conclude(source, &problems, &format!("{source} is valid"))
+    settings::conclude(source, &config.warnings, &problems, &format!("{source} is valid"))
 }
 
 fn text(text: &str) -> ExitCode {

@@ -94,8 +94,18 @@ pub fn print_errors(invalid: &InvalidConfig) {
     output::note(format_args!("{invalid}"));
 }
 
-/// Ends a check of `source`: prints its problems and fails, or prints `success` if there are none.
-pub(super) fn conclude(source: &str, problems: &[String], success: &str) -> Result<CommandOutcome, Failure> {
+/// Ends a check of `source`: prints its warnings and problems, and fails if it has problems. Otherwise prints
+/// `success`.
+pub(super) fn conclude(
+    source: &str,
+    warnings: &[String],
+    problems: &[String],
+    success: &str,
+) -> Result<CommandOutcome, Failure> {
+    // Some mistakes fail a check but cause only a warning at start. Print them once.
+    for warning in warnings.iter().filter(|warning| !problems.iter().any(|problem| warning.ends_with(problem))) {
+        output::note(format_args!("warning: {warning}"));
+    }
     for problem in problems {
         output::note(format_args!("configuration validation error: {problem}"));
     }

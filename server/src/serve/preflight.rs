@@ -30,6 +30,7 @@ pub async fn preflight(config: &Config, runtime: &Runtime) -> Vec<String> {
         let loaded = Secret::load(&cluster.protection, &cluster.name, runtime).await;
         problems.extend(loaded.err().map(|error| chain(&error).to_string()));
     }
+    problems.extend(crate::bindings::check(&config.bindings.all));
     problems.extend(shared_ports(config));
     problems.extend(unusable_directory(&config.data));
     problems

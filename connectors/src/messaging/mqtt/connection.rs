@@ -82,6 +82,7 @@ pub(crate) struct Receipt {
 impl Options {
     /// Connects, and returns once the broker has accepted the connection.
     pub(crate) async fn connect(self) -> Result<(Client, Events, Session), Failure> {
+        crate::check::before_connecting()?;
         let mut network = NetworkOptions::new();
         // Each message awaits a response, so it must not be delayed until the next one is written.
         network.set_tcp_nodelay(true);

@@ -102,6 +102,7 @@ pub(crate) async fn connect(settings: &Settings, request_timeout: Duration) -> R
             None => options.token(percent_decode(user)),
         };
     }
+    crate::check::before_connecting()?;
     let client = options.connect(servers).await.map_err(|error| {
         let text = format!("cannot connect to NATS: {error}");
         match error.kind() {

@@ -52,6 +52,7 @@ pub(crate) async fn connect(settings: &Settings) -> Result<Connection, Failure> 
         AMQPScheme::AMQP => None,
         AMQPScheme::AMQPS => Some(RustlsConnector::from(tls::config(&settings.values)?)),
     };
+    crate::check::before_connecting()?;
     let name = format!("kubemq/{}", settings.binding);
     let sockets = lapin::runtime::default_runtime().map_err(Failure::unavailable)?;
     let connecting = Connection::connector(

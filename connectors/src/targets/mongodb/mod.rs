@@ -109,6 +109,7 @@ impl Mongodb {
     async fn new(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
         let (client, collection, _certificates) = options::read(values).await?;
+        crate::check::before_connecting()?;
         let client = Client::with_options(client).map_err(|error| classify(&error))?;
         Ok(Self {
             collection: client

@@ -28,6 +28,10 @@ pub(super) async fn read(
     };
     let invalid =
         || Failure::permanent("`host`, `database` and `params` do not form a valid MongoDB connection string");
+    if address.starts_with("mongodb+srv:") {
+        // Parsing such an address looks up its DNS records.
+        crate::check::before_connecting()?;
+    }
     let mut options = ClientOptions::parse(&address).await.map_err(|_| invalid())?;
     options.connect_timeout = Some(CONNECT_TIMEOUT);
     options.server_selection_timeout = Some(CONNECT_TIMEOUT);

@@ -1,0 +1,46 @@
+//! Starts each source and target of a binding as the engine does, but only up to its first connection.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use tokio_util::sync::CancellationToken;
+
+use super::Worker;
+use crate::binding::{Binding, BindingEndpoint, SourceType, TargetType};
+use crate::broker::LocalBroker;
+use crate::targets::echo;
+use crate::{Failure, FailureClass, Values};
+
+/// Returns one message for each endpoint whose start fails permanently.
+pub(crate) fn dry_run(binding: &Binding, local_broker: &Arc<dyn LocalBroker>) -> Vec<String> {
+    let worker = Worker::new(binding.clone(), Arc::clone(local_broker));
+    let mut problems = Vec::new();
+    for source in &worker.binding.sources {
+        let failure = match source.kind {
+            SourceType::External(kind) => first_step((kind.open)(worker.settings(&source.values))),
+            // A channel is opened only after the targets have connected, so give it one that needs no connection.
+            SourceType::Channel(_) => {
+                let alone = Binding { sources: vec![source.clone()], targets: echo_target(), ..binding.clone() };
+                first_step(Worker::new(alone, Arc::clone(local_broker)).run_session(&CancellationToken::new()))
+            }
+        };
+        problems.extend(failure.map(|failure| format!("source {}: {failure}", source.kind.about().name)));
+    }
+    for target in &worker.binding.targets {
+        let failure = first_step(worker.connect(target));
+        problems.extend(failure.map(|failure| format!("target {}: {failure}", target.kind.about().name)));
+    }
+    problems
+}
+
+fn echo_target() -> Vec<BindingEndpoint<TargetType>> {
+    let kind = TargetType::External(&echo::KIND);
+    let values = Values::check(&[kind.about().fields], []);
+    values.map(|values| BindingEndpoint { kind, values, masked: Default::default() }).into_iter().collect()
+}
+
+/// Runs a start until it has to wait, and returns its failure if that is permanent.
+fn first_step<T>(start: impl Future<Output = Result<T, Failure>>) -> Option<Failure> {
+    let failure = tokio::task::unconstrained(start).now_or_never()?.err();
+    failure.filter(|failure| failure.class() == FailureClass::Permanent)
+}

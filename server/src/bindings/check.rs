@@ -1,0 +1,150 @@
+//! Checks bindings without a running node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use kubemq_connectors::broker::{
+    Broker, LocalBroker, Pattern, Policy, PubSubSubscriber, ReplyTo, RpcResponse, StoredConsumer, Subscription,
+    TokenRequirements, Verifier,
+};
+use kubemq_connectors::{Binding, Failure, Message};
+use kubemq_node::session::{Error, Subscriber, validate};
+use kubemq_runtime::Clock;
+
+/// Returns what would prevent these bindings from running, as far as it shows without connecting to anything.
+#[must_use]
+pub fn check(bindings: &[Binding]) -> Vec<String> {
+    let broker: Arc<dyn LocalBroker> = Arc::new(OfflineBroker { client: String::new() });
+    kubemq_connectors::check::problems(bindings, &broker)
+}
+
+/// A broker that validates names and keys like a node, and is otherwise unavailable.
+struct OfflineBroker {
+    client: String,
+}
+
+impl OfflineBroker {
+    fn subscriber(&self, Subscription { channel, group, .. }: &Subscription) -> Subscriber {
+        Subscriber { client: self.client.clone(), channel: channel.clone(), group: group.clone() }
+    }
+}
+
+fn unavailable<T>(validated: Result<(), Error>) -> Result<T, Failure> {
+    validated.map_err(Failure::permanent)?;
+    Err(Failure::unavailable("no node is running"))
+}
+
+impl LocalBroker for OfflineBroker {
+    fn client(&self, client: &str) -> Arc<dyn Broker> {
+        Arc::new(Self { client: client.to_owned() })
+    }
+
+    fn id(&self) -> String {
+        "offline".to_owned()
+    }
+
+    fn is_own_address(&self, _: &str) -> bool {
+        false
+    }
+
+    fn verifier(&self, tokens: &TokenRequirements) -> Result<Verifier, Failure> {
+        super::broker::verifier(tokens, Clock::real())
+    }
+}
+
+#[async_trait]
+impl Broker for OfflineBroker {
+    async fn open(&self, pattern: Pattern, subscription: &Subscription) -> Result<Box<dyn StoredConsumer>, Failure> {
+        let channel = &subscription.channel;
+        unavailable(match pattern {
+            Pattern::Queue => validate::queue_name(channel).and_then(|()| validate::queue_source(channel)),
+            _ => validate::stored_subscriber_names(&self.subscriber(subscription)),
+        })
+    }
+
+    async fn subscribe(&self, _: Pattern, subscription: &Subscription) -> Result<Box<dyn PubSubSubscriber>, Failure> {
+        unavailable(validate::subscriber_names(&self.subscriber(subscription)))
+    }
+
+    async fn send(&self, _: Pattern, _: Message, _: &Policy) -> Result<(), Failure> {
+        unavailable(Ok(()))
+    }
+
+    async fn request(&self, _: Pattern, _: Message, _: Duration) -> Result<RpcResponse, Failure> {
+        unavailable(Ok(()))
+    }
+
+    async fn respond(&self, _: &ReplyTo, _: RpcResponse) -> Result<(), Failure> {
+        unavailable(Ok(()))
+    }
+
+    async fn probe(&self) -> Result<(), Failure> {
+        unavailable(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use kubemq_connectors::{catalog, config};
+    use kubemq_schema::{Resolver, file};
+
+    use super::*;
+
+    const QUEUE: &str = "{kind: queue, properties: {channel: q}}";
+    const ECHO: &str = "{kind: echo}";
+
+    fn problems(source: &str, target: &str) -> String {
+        let text = format!("bindings:\n- name: b\n  source: {source}\n  target: {target}\n");
+        let tree = file::parse(&text, Path::new("bindings.yaml")).unwrap();
+        check(&config::read_file(&tree, &Resolver::default(), |_| false).unwrap().bindings).concat()
+    }
+
+    #[test]
+    fn what_would_fail_at_start_is_found() {
+        let end = |kind: &str, properties: &str| format!("{{kind: {kind}, properties: {{{properties}}}}}");
+        let http = |more: &str| end("http", &format!("methods: post, path: /, listen: '127.0.0.1:1', {more}"));
+        let mut rows = vec![
+            (QUEUE.to_owned(), QUEUE.to_owned(), "the channel `q` is bound to itself"),
+            (end("queue", "channel: a b"), ECHO.to_owned(), "source kubemq.queue: the queue name is invalid"),
+            (end("events-store", "channel: a, start_from: soon"), ECHO.to_owned(), "`start_from: soon`"),
+            (QUEUE.to_owned(), end("queue", "channel: a, address: 127.0.0.1"), "is not of the form host:port"),
+            (QUEUE.to_owned(), end("queue", "channel: 'a.{nothing}'"), "target kubemq.queue"),
+        ];
+        if cfg!(feature = "full") {
+            let pem = "jwt_key: 'file:src/auth/fixtures/rsa.pub.pem'";
+            rows.extend([
+                (http("tls_certificate: none, tls_key: none"), ECHO.to_owned(), "source http"),
+                (http(&format!("auth: jwt, jwt_algorithm: HS256, {pem}")), ECHO.to_owned(), "needs a shared secret"),
+                (QUEUE.to_owned(), end("cache.redis", "url: nonsense"), "target cache.redis"),
+                (QUEUE.to_owned(), end("messaging.nats", "url: 'tls://127.0.0.1:1', ca_cert: none"), "`ca_cert`"),
+            ]);
+        }
+        for (source, target, expected) in rows {
+            let problems = problems(&source, &target);
+            assert!(problems.contains(expected), "{source} to {target}: {problems}");
+        }
+        assert_eq!(problems(QUEUE, ECHO), "");
+    }
+
+    #[test]
+    fn the_example_of_each_kind_passes_and_nothing_connects() {
+        let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        server.set_nonblocking(true).unwrap();
+        let address = server.local_addr().unwrap().to_string();
+        let sources = catalog::sources().into_iter().map(|about| (true, about));
+        let mut checked = 0;
+        for (is_source, about) in sources.chain(catalog::targets().into_iter().map(|about| (false, about))) {
+            let Some((before, after)) = about.example.split_once("localhost:") else { continue };
+            let example = format!("{before}{address}{}", after.trim_start_matches(|it: char| it.is_ascii_digit()));
+            let end =
+                format!("\n    kind: {}\n    properties:\n      {}", about.name, example.replace('\n', "\n      "));
+            assert_eq!(if is_source { problems(&end, ECHO) } else { problems(QUEUE, &end) }, "");
+            assert!(server.accept().is_err(), "{} connected", about.name);
+            checked += 1;
+        }
+        assert!(checked >= if cfg!(feature = "full") { 15 } else { 1 }, "{checked}");
+    }
+}
