@@ -75,10 +75,16 @@ store:
   # 52704000 minutes. Environment: STORE_READER_RETENTION. Since 0.1.
   readerRetention: 43200
 
+  # The maximum number of queues and events store channels. 0 means one for every 2 KiB of `limits.index`, which
+  # follows the memory limit, and at least 100000. In a cluster the leader's value applies, once all nodes are
+  # upgraded. Lowering it removes no channel. Values: 0 to 9223372036854775807 channels. Environment:
+  # STORE_MAX_QUEUES. Since 0.3.
+  maxQueues: 0
+
   # How long an empty, unused queue or events store channel is kept; 0 means forever. A channel is never removed
   # if it was created explicitly, holds messages or has a subscriber's offset. The next message recreates a
-  # removed channel. Once 90% of the limit of 100000 channels is in use, idle channels are removed after one
-  # minute. Values: 0 to 52704000 minutes. Environment: STORE_MAX_PURGE_INACTIVE. Since 0.1.
+  # removed channel. Once 90% of `store.maxQueues` is in use, idle channels are removed after one minute. Values:
+  # 0 to 52704000 minutes. Environment: STORE_MAX_PURGE_INACTIVE. Since 0.1.
   maxPurgeInactive: 1440
 
   # The compatibility mode for events store subscriptions. lenient: a start time may be in seconds, milliseconds,

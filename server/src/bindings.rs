@@ -25,9 +25,9 @@ use kubemq_runtime::{Clock, OnFailure};
 
 pub(crate) use self::assignment::published_names;
 pub use self::broker::NodeBroker;
+pub use self::check::check;
 pub use self::local::{LocalBindings, NodeBindings, PauseError};
 use crate::config::bindings::Bindings;
-pub use self::check::check;
 use crate::peers::members::Members;
 
 /// How often binding files are polled for changes.

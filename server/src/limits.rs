@@ -14,6 +14,7 @@ use std::time::Duration;
 pub use table::LIMITS;
 
 use crate::config::key::Key;
+use crate::config::keys;
 
 /// One limit.
 #[derive(Debug)]
@@ -102,6 +103,7 @@ pub fn markdown() -> String {
     let configured = |limit: &&Limit| matches!(limit.value, LimitValue::Configured(_));
     for limit in LIMITS.iter().filter(configured).chain(LIMITS.iter().filter(|limit| !configured(limit))) {
         let value = match &limit.value {
+            LimitValue::Configured(key) if key.name == keys::MAX_CHANNELS.name => format!("`{}`, auto", key.name),
             LimitValue::Configured(key) => {
                 format!("`{}`, {}", key.name, if key.default == "0" { "none" } else { key.default })
             }

@@ -68,7 +68,7 @@ pub struct Limits {
     pub origins: u64,
 }
 
-/// The default of [`Limits::channels`].
+/// The initial [`Limits::channels`], which [`Operation::LimitChannels`](crate::Operation::LimitChannels) changes.
 pub const MAX_CHANNELS: u64 = 100_000;
 
 /// The default of [`Limits::origins`].

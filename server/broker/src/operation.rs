@@ -43,6 +43,7 @@ const FAIL_DELIVERY: u8 = 15;
 const RAISE: u8 = 16;
 const PUT: u8 = 17;
 pub(crate) const CHAIN: u8 = 18;
+const LIMIT_CHANNELS: u8 = 19;
 
 /// How an [`Operation::Move`] treats the copies that it stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -265,6 +266,11 @@ pub enum Operation {
         /// The steps.
         steps: Vec<Step>,
     },
+    /// Sets the max number of channels. Existing channels stay, even beyond it. Needs level 3.
+    LimitChannels {
+        /// The new limit.
+        channels: u64,
+    },
 }
 
 /// Writes the header of an [`Operation::Publish`]; everything appended to `out` afterward is the message. This saves a
@@ -394,6 +400,10 @@ impl Operation {
                 put_header(out, CHAIN);
                 chain::encode(steps, out);
             }
+            Self::LimitChannels { channels } => {
+                put_header(out, LIMIT_CHANNELS);
+                put_number(out, *channels);
+            }
         }
     }
 
@@ -497,6 +507,7 @@ impl Operation {
                 Self::Put { name, revision, value: take_bytes(&mut rest)? }
             }
             CHAIN => Self::Chain { steps: chain::decode(&mut rest)? },
+            LIMIT_CHANNELS => Self::LimitChannels { channels: take_number(&mut rest)? },
             _ => Self::Tick,
         };
         if rest.is_empty() { Ok(operation) } else { Err(DecodeError::Trailing) }
@@ -504,7 +515,7 @@ impl Operation {
 }
 
 fn check_header(code: u8, version: u8) -> Result<(), DecodeError> {
-    if !(PUBLISH..=CHAIN).contains(&code) {
+    if !(PUBLISH..=LIMIT_CHANNELS).contains(&code) {
         return Err(DecodeError::UnknownCode(code));
     }
     if version == 0 || version > latest_version(code) {
@@ -697,6 +708,7 @@ mod tests {
             Operation::RemoveStaleCursors { channel: ChannelId(9), before: 1 << 60 },
             Operation::FailDelivery { channel: ChannelId(9), sequences: Sequences::range(7, 1 << 40) },
             Operation::Raise { level: NEWEST_LEVEL },
+            Operation::LimitChannels { channels: 1 << 40 },
             Operation::Put { name: name("a/b"), revision: None, value: Bytes::from_static(b"{}") },
             Operation::Put { name: name("a/b"), revision: Some(0), value: Bytes::new() },
             Operation::Chain {

@@ -178,6 +178,11 @@ impl State {
                 Ok(Outcome::Recorded)
             }
             Operation::Put { name, revision, value } => self.documents.put(at.entry(), name.as_str(), revision, &value),
+            Operation::LimitChannels { channels } => {
+                self.documents.require(crate::CATALOG_LEVEL)?;
+                self.limits.channels = channels;
+                Ok(Outcome::Recorded)
+            }
             Operation::Chain { steps } => self.run_chain(at, steps, context),
         }
     }

@@ -31,6 +31,7 @@ use crate::catalog::Catalog;
 use crate::cluster::message::Hello;
 use crate::cluster::{FollowerRegistry, Links};
 use crate::dispatch::Dispatcher;
+use crate::maintenance::channel_limit::enforce_channel_limit;
 use crate::maintenance::drops::{log_drops, log_drops_periodically};
 use crate::maintenance::expiry::drop_expired_messages;
 use crate::maintenance::idle::delete_idle_channels;
@@ -89,8 +90,10 @@ pub struct Options {
     pub subscriptions: CompatibilityMode,
     /// Whether everything else behaves as in KubeMQ 2.4.
     pub compatibility: CompatibilityMode,
-    /// Limits of the replicated state.
+    /// The initial limits of the replicated state, which must be the same on all nodes.
     pub state: Limits,
+    /// The limit on channels that this node sets while it leads. `None` keeps the current one.
+    pub max_channels: Option<u64>,
     /// The maximum memory for the index of stored messages, in bytes.
     pub index_bytes: u64,
     /// The target size of the index in memory. The remainder up to the maximum is for growth until the next snapshot,
@@ -118,6 +121,7 @@ impl Options {
             subscriptions: CompatibilityMode::default(),
             compatibility: CompatibilityMode::default(),
             state: Limits::default(),
+            max_channels: None,
             index_bytes: 256 << 20,
             index_goal_bytes: 128 << 20,
             scrub: ScrubOptions::default(),
@@ -382,6 +386,7 @@ impl Node {
             own("timers", Box::pin(release_when_due(replica.clone()))),
             own("expiry", Box::pin(drop_expired_messages(replica.clone()))),
             own("drops", Box::pin(log_drops_periodically(replica.clone()))),
+            own("channel-limit", Box::pin(enforce_channel_limit(replica.clone(), options.max_channels))),
             own("offsets", Box::pin(commit_offsets(replica.clone(), offset_ttl))),
             own("retention", Box::pin(enforce_retention(replica.clone(), retention.clone()))),
             own("idle", Box::pin(delete_idle_channels(replica.clone(), retention.clone()))),

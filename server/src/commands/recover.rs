@@ -104,6 +104,7 @@ async fn check_peers(config: &Config, directory: &Directory, survivor: &Survivor
 /// Returns the settings for probing the members of a cluster that has no secret.
 fn unconfigured(name: String) -> Cluster {
     Cluster {
+        unresolved_secret: None,
         name,
         plan: Topology { name: String::new(), nodes: [].into(), is_replica: false, founds_alone: false },
         address: ([0, 0, 0, 0], 0).into(),

@@ -49,7 +49,10 @@ pub(super) fn check(raw: RawConfig, host_name: &str) -> Result<Config, InvalidCo
                         key.name
                     ));
                 }
-                settings.push(Setting { key, value, origin });
+                let written = given.filter(|_| key::takes_references(key)).map(|it| it.tree.text().trim().to_owned());
+                let reference =
+                    written.filter(|text| *text != value.to_string() && !text.starts_with(reference::LITERAL_PREFIX));
+                settings.push(Setting { key, value, origin, reference });
             }
             Err(text) => {
                 let line = given.and_then(|given| given.line).map(|line| format!(" (line {line})")).unwrap_or_default();
@@ -125,6 +128,7 @@ impl Checked {
                 page_cache_bytes: self.number(&keys::PAGE_CACHE),
                 ingest_bytes: self.size(&keys::INGEST),
                 index_bytes: Some(self.number(&keys::INDEX)).filter(|bytes| *bytes > 0),
+                max_channels: Some(self.number(&keys::MAX_CHANNELS)).filter(|channels| *channels > 0),
                 free_disk_bytes: self.number(&keys::FREE_DISK),
             },
             bindings: Bindings::default(),
@@ -245,6 +249,11 @@ impl Checked {
 
     fn size(&self, key: &Key) -> usize {
         usize::try_from(self.number(key)).unwrap_or(usize::MAX)
+    }
+
+    /// Returns a key's text as written, if it is a reference to a variable or a file.
+    pub(super) fn reference(&self, key: &Key) -> Option<String> {
+        self.settings.iter().find(|setting| setting.key.name == key.name)?.reference.clone()
     }
 
     /// Returns the origin of a key's value.

@@ -58,6 +58,7 @@ fn read(checked: &Checked) -> Result<Option<Cluster>, (&'static Key, String)> {
     Ok(Some(Cluster {
         name: checked.text(&keys::CLUSTER),
         protection: protection(checked, is_local)?,
+        unresolved_secret: checked.reference(&keys::SECRET).map(Source::Text),
         plan,
         version: u32::try_from(checked.number(&keys::PROTOCOL)).unwrap_or(versions::FIRST),
         address: SocketAddr::new(interface, port),

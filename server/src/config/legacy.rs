@@ -9,7 +9,6 @@ pub(super) static SECTIONS: &[&str] = &["client", "broker", "rest", "routing", "
 /// Individual keys, as KubeMQ spells them.
 pub(super) static KEYS: &[&str] = &[
     "store.cleanStore",
-    "store.maxQueues",
     "store.maxSubscribers",
     "queue.maxInflight",
     "queue.pubAckWaitSeconds",
@@ -43,7 +42,6 @@ pub(super) static ENVIRONMENT: &[&str] = &[
     "BROKER_SLICE_MAX_AGE_SECONDS",
     "BROKER_PARALLEL_RECOVERY",
     "STORE_CLEAN_STORE",
-    "STORE_MAX_QUEUES",
     "STORE_MAX_SUBSCRIBERS",
     "QUEUE_MAX_INFLIGHT",
     "QUEUE_PUB_ACK_WAIT_SECONDS",

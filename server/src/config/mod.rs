@@ -153,6 +153,8 @@ pub struct Memory {
     pub ingest_bytes: usize,
     /// Memory for the index of stored messages, in bytes. `None` means a fraction of the available memory.
     pub index_bytes: Option<u64>,
+    /// The max number of stored channels. `None` means as many as the index has memory for.
+    pub max_channels: Option<u64>,
     /// The disk space to keep free, in bytes.
     pub free_disk_bytes: u64,
 }
@@ -163,6 +165,8 @@ struct Setting {
     key: &'static Key,
     value: Value,
     origin: Origin,
+    /// The text as written, if it is a reference to a variable or a file.
+    reference: Option<String>,
 }
 
 impl fmt::Debug for Setting {

@@ -530,12 +530,12 @@ pub static LIMITS: &[Limit] = &[
         "kubemq_buffer_used{buffer=\"index_bytes\"}",
         "sends_are_rejected_at_the_limit_until_settlements_free_memory",
     ),
-    Limit::fixed(
-        Count(broker::MAX_CHANNELS),
-        "stored channels (queues and events store)",
-        "a send to a new channel is rejected",
+    Limit::configured(
+        &keys::MAX_CHANNELS,
+        "stored channels (queues and events store); by default it follows the memory limit",
+        "a send to a new channel is rejected, and a warning is logged",
         "kubemq_buffer_used{buffer=\"channels\"}",
-        "publish_is_rejected_if_the_message_cannot_be_stored",
+        "the_limit_on_channels_is_a_setting",
     ),
     Limit::fixed(
         Count(broker::MAX_ORIGINS),

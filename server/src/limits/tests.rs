@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use super::*;
 use crate::config::key::Kind;
-use crate::config::keys;
 
 /// Numeric keys that are defaults or intervals, not limits.
 const NOT_LIMITS: [&str; 6] = [

@@ -34,7 +34,7 @@ use crate::auth::{
 
 /// The min length of a secret. Anyone who can reach the port can test guesses against a node's certificate, at the cost
 /// of [`PBKDF2_ITERATIONS`] iterations each.
-const MIN_SECRET_LENGTH: usize = 16;
+pub(crate) const MIN_SECRET_LENGTH: usize = 16;
 /// Makes each guess take a large fraction of a second.
 const PBKDF2_ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
 /// The server name in node certificates.

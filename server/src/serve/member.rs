@@ -48,7 +48,6 @@ pub(super) async fn start(
     lost_power: bool,
 ) -> Result<(Node, Member, RunningMarker), ServerError> {
     let runtime = &environment.runtime;
-    let secret = Secret::load(&cluster.protection, &cluster.name, runtime).await?;
     if cluster.protection == PeerAuth::Name {
         tracing::warn!(
             "the nodes authenticate each other only by the cluster's name, which is not secret: set the same \
@@ -57,6 +56,9 @@ pub(super) async fn start(
     }
     let identity = Identity::load(Arc::clone(&environment.disk), environment.data.clone(), runtime).await;
     let (identity, topology, protocol) = (identity.map_err(ServerError::Log)?, cluster.plan.clone(), cluster.version);
+    let has_id = identity.cluster_id().is_some();
+    let credentials = super::old_secret::credentials(&cluster, has_id, &*environment.disk, &environment.data).await;
+    let secret = Secret::load(&credentials, &cluster.name, runtime).await?;
     let sockets = Arc::new(Sockets::new(cluster, identity.clone(), secret, runtime.clone()));
     // Keep the old marker until the node has recovered, so that the next start detects the power loss too.
     let running = if lost_power { None } else { Some(environment.mark_running().await?) };

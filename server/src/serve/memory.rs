@@ -6,10 +6,17 @@ use std::path::{Path, PathBuf};
 const INDEX_MEMORY_DIVISOR: u64 = 8;
 /// The min default for the index.
 const MIN_INDEX_BYTES: u64 = 256 * 1024 * 1024;
+/// The index memory that each channel gets by default. An empty one needs far less; the rest is for messages.
+const INDEX_BYTES_PER_CHANNEL: u64 = 2048;
 
 /// Returns the default memory limit of the index.
 pub(super) fn default_index_bytes() -> u64 {
     (limit(Path::new("/")).unwrap_or(0) / INDEX_MEMORY_DIVISOR).max(MIN_INDEX_BYTES)
+}
+
+/// Returns the default limit on channels for an index of this size.
+pub(super) fn default_max_channels(index_bytes: u64) -> u64 {
+    (index_bytes / INDEX_BYTES_PER_CHANNEL).max(kubemq_broker::limits::MAX_CHANNELS)
 }
 
 /// Returns the lowest memory limit of this process in bytes, or `None` if the kernel reports none.
@@ -71,6 +78,11 @@ mod tests {
         let limited = ("sys/fs/cgroup/memory/x/memory.limit_in_bytes", "7000\n");
         let other = ("sys/fs/cgroup/cpu/x/memory.limit_in_bytes", "1\n");
         assert_eq!(found(&[machine, old, limited, other]), Some(7_000), "a cgroup v1 limit");
+    }
+
+    #[test]
+    fn the_limit_on_channels_follows_the_memory() {
+        assert_eq!([1 << 20, MIN_INDEX_BYTES, 2 << 30].map(default_max_channels), [100_000, 131_072, 1_048_576]);
     }
 
     #[test]

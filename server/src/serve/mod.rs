@@ -6,6 +6,7 @@
 
 mod member;
 mod memory;
+mod old_secret;
 mod preflight;
 mod profile;
 mod ready;
@@ -448,6 +449,7 @@ fn options(config: &Config, data: PathBuf) -> Options {
         subscriptions: config.subscriptions,
         compatibility: config.compatibility,
         index_bytes,
+        max_channels: Some(config.memory.max_channels.unwrap_or_else(|| memory::default_max_channels(index_bytes))),
         index_goal_bytes: index_bytes / 2,
         scrub: config.scrub,
         ..Options::new(data)

@@ -5,12 +5,13 @@ use kubemq_node::membership::Profile;
 use crate::config::{self, Config};
 
 /// The keys, or prefixes of keys, whose values clients can observe. None of them is secret.
-const COMPARED: [&str; 17] = [
+const COMPARED: [&str; 18] = [
     "durability",
     "compatibility",
     "queue.",
     "store.maxRetention",
     "store.maxMessages",
+    "store.maxQueues",
     "store.maxQueueSize",
     "store.retention",
     "store.readerRetention",

@@ -1,5 +1,6 @@
 //! Memory, disk, files and CPU stay bounded, and one client cannot starve another.
 
+mod channels;
 mod connections;
 mod delayed_memory;
 mod disk_space;

@@ -37,6 +37,7 @@ fn nothing_new_is_applied_or_written_before_the_level_is_raised() {
     let mut broker = Broker::new();
     assert_eq!(broker.apply(put("a", None, "1")), MALFORMED);
     assert_eq!(broker.apply(chain([Step::Run(Operation::Tick)])), MALFORMED);
+    assert_eq!(broker.apply(Operation::LimitChannels { channels: 1 }), MALFORMED);
     assert_eq!((broker.state.documents().level(), snapshot_version(&broker.state)), (FIRST_LEVEL, 6));
     broker.apply(Operation::Raise { level: CATALOG_LEVEL });
     broker.apply(Operation::Raise { level: FIRST_LEVEL });

@@ -354,7 +354,10 @@ impl Model {
                 }
                 Outcome::Recorded
             }
-            Operation::Raise { .. } | Operation::Put { .. } | Operation::Chain { .. } => {
+            Operation::Raise { .. }
+            | Operation::Put { .. }
+            | Operation::Chain { .. }
+            | Operation::LimitChannels { .. } => {
                 panic!("the model covers channels only; see the tests of the catalog")
             }
         }

@@ -1,6 +1,7 @@
 //! A node's background work: it releases delayed messages, drops expired ones, commits offsets, enforces retention,
 //! scrubs its files, and repairs corruption from its peers.
 
+pub(crate) mod channel_limit;
 pub(crate) mod drops;
 pub(crate) mod expiry;
 pub(crate) mod idle;

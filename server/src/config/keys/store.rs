@@ -139,6 +139,18 @@ keys! {
         since: "0.1",
     }
 
+    MAX_CHANNELS {
+        name: "store.maxQueues",
+        aliases: &["store.maxChannels"],
+        env: &["STORE_MAX_QUEUES"],
+        kind: Kind::Number { min: 0, max: I64_MAX, unit: "channels" },
+        default: "0",
+        doc: "The maximum number of queues and events store channels. 0 means one for every 2 KiB of `limits.index`, \
+             which follows the memory limit, and at least 100000. In a cluster the leader's value applies, once all \
+             nodes are upgraded. Lowering it removes no channel.",
+        since: "0.3",
+    }
+
     IDLE_CHANNELS {
         name: "store.maxPurgeInactive",
         aliases: &[],
@@ -147,7 +159,7 @@ keys! {
         default: "1440",
         doc: "How long an empty, unused queue or events store channel is kept; 0 means forever. A channel is never \
              removed if it was created explicitly, holds messages or has a subscriber's offset. The next message \
-             recreates a removed channel. Once 90% of the limit of 100000 channels is in use, idle channels are \
+             recreates a removed channel. Once 90% of `store.maxQueues` is in use, idle channels are \
              removed after one minute.",
         since: "0.1",
     }

@@ -27,7 +27,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many connections or streams are opened concurrently.
 const OPEN_CONCURRENCY: usize = 64;
 
-/// Creates 100,000 channels, which is the maximum. Each holds ten messages, except the one that the other clients use.
+/// Creates 100,000 channels. Each holds ten messages, except the one that the other clients use.
 pub(super) async fn channels(fixture: &mut Fixture) -> anyhow::Result<()> {
     let count = fixture.plan.scaled(100_000) - 1;
     let channels = usize::try_from(count)?;
