@@ -68,6 +68,11 @@ async fn every_command_in_the_manual_has_valid_flags() {
     let lines: Vec<&str> = lines.filter(|line| line.starts_with("kubemq ") && !line.ends_with('\\')).collect();
     assert!(lines.len() >= 10, "{lines:?}");
     for line in lines {
+        // The output of a nested command stands for one word.
+        let line = match (line.split_once("$("), line.rsplit_once(')')) {
+            (Some((before, _)), Some((_, after))) => format!("{before}word{after}"),
+            _ => line.to_owned(),
+        };
         let command = line.split(['#', '>', '<', '|', '&']).next().unwrap().replace('$', "");
         run(&server, directory.path(), &format!("{command} --help")).await;
     }
