@@ -13,13 +13,15 @@ use crate::Failure;
 
 /// The name prefix of a file that is still being written.
 const TEMP_FILE_PREFIX: &str = ".kubemq-";
+/// How many numbered names are tried for a file whose name is taken, before a random one.
+const MAX_NUMBERED_NAMES: u64 = 100;
 /// Maximum number of entries in one listing.
 pub(crate) const MAX_LISTED_FILES: usize = 100_000;
 
-/// An open folder. Clones refer to the same folder.
+/// A folder. It is opened anew for each operation, so that it may be replaced or mounted again.
 #[derive(Clone)]
 pub(crate) struct Folder {
-    dir: Arc<Dir>,
+    root: Arc<Path>,
     tasks: Tasks,
     random: Random,
 }
@@ -31,29 +33,27 @@ pub(crate) struct FolderEntry {
     pub(crate) path: PathBuf,
     /// Its metadata. Symbolic links are not followed.
     pub(crate) metadata: Metadata,
+    /// Whether it is a folder whose contents this user may not list.
+    pub(crate) is_unreadable: bool,
 }
 
 impl Folder {
-    /// Opens a folder.
+    /// Checks that a folder can be opened.
     ///
     /// # Errors
     ///
     /// Fails as unavailable if the folder does not exist or is not readable.
     pub(crate) async fn open(path: &str) -> Result<Self, Failure> {
-        let (tasks, owned) = (Tasks::tokio(), path.to_owned());
-        let opened = tasks.spawn_blocking("folder", move || Dir::open_ambient_dir(owned, ambient_authority())).await;
-        match opened {
-            Ok(Ok(dir)) => Ok(Self { dir: Arc::new(dir), tasks, random: Random::from_system() }),
-            Ok(Err(error)) => Err(Failure::unavailable(format_args!("cannot open the folder {path}: {error}"))),
-            Err(task_error) => Err(Failure::unavailable(task_error)),
-        }
+        let folder = Self { root: Path::new(path).into(), tasks: Tasks::tokio(), random: Random::from_system() };
+        folder.run_blocking(PathBuf::new(), |_, _| Ok(())).await?;
+        Ok(folder)
     }
 
     /// Writes a file atomically, replacing an existing one and creating missing parent folders. The file is fsynced
     /// when this returns.
     pub(crate) async fn save(&self, path: PathBuf, data: Bytes) -> Result<(), Failure> {
         let temp_name = format!("{TEMP_FILE_PREFIX}{:016x}", self.random.u64());
-        self.run_blocking(path, move |dir, path| {
+        self.run_classified(path, classify_write, move |dir, path| {
             let name = path.file_name().ok_or(ErrorKind::InvalidFilename)?;
             let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
             let is_new = parent.is_some_and(|parent| !dir.exists(parent));
@@ -103,22 +103,25 @@ impl Folder {
         .await
     }
 
-    /// Moves a file to the same path in another folder, replacing an existing file.
+    /// Moves a file to the same path in another folder. If that name is taken, it gets a number, as in `a-1.txt`.
     pub(crate) async fn move_to(&self, path: PathBuf, to: &Self) -> Result<(), Failure> {
-        let to = to.dir.clone();
+        let (to, random) = (Arc::clone(&to.root), self.random.u64());
         self.run_blocking(path, move |dir, path| {
+            let to = Dir::open_ambient_dir(to, ambient_authority())?;
             if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
                 to.create_dir_all(parent)?;
             }
-            match dir.rename(path, &to, path) {
+            let reserved = reserve(&to, path, random)?;
+            match dir.rename(path, &to, &reserved) {
                 // The destination is on another file system.
-                Err(error) if error.kind() == ErrorKind::CrossesDevices => {
-                    dir.copy(path, &to, path)?;
-                    to.open(path)?.sync_all()?;
-                    dir.remove_file(path)
-                }
+                Err(error) if error.kind() == ErrorKind::CrossesDevices => dir
+                    .copy(path, &to, &reserved)
+                    .and_then(|_| to.open(&reserved)?.sync_all())
+                    .and_then(|()| dir.remove_file(path)),
                 moved => moved,
             }
+            // The original is still there, and a failure to remove the copy must not hide the error.
+            .inspect_err(|_| drop(to.remove_file(&reserved)))
         })
         .await
     }
@@ -135,7 +138,11 @@ impl Folder {
             let mut found = Vec::new();
             let start = if path.as_os_str().is_empty() { Path::new(".") } else { path };
             let metadata = dir.metadata(start)?;
-            list(&dir.open_dir(start)?, FolderEntry { path: path.to_owned(), metadata }, &mut found)?;
+            list(
+                &dir.open_dir(start)?,
+                FolderEntry { path: path.to_owned(), metadata, is_unreadable: false },
+                &mut found,
+            )?;
             Ok(found)
         })
         .await
@@ -147,12 +154,44 @@ impl Folder {
         path: PathBuf,
         work: impl FnOnce(&Dir, &Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Failure> {
-        let (dir, named) = (self.dir.clone(), path.clone());
-        match self.tasks.spawn_blocking("folder", move || work(&dir, &path)).await {
-            Ok(done) => done.map_err(|error| classify(&named, &error)),
-            Err(task_error) => Err(Failure::unavailable(task_error)),
+        self.run_classified(path, classify, work).await
+    }
+
+    async fn run_classified<T: Send + 'static>(
+        &self,
+        path: PathBuf,
+        classify: fn(&Path, &io::Error) -> Failure,
+        work: impl FnOnce(&Dir, &Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let root = Arc::clone(&self.root);
+        let done = self.tasks.spawn_blocking("folder", move || {
+            let dir = Dir::open_ambient_dir(&root, ambient_authority()).map_err(|error| {
+                Failure::unavailable(format_args!("cannot open the folder {}: {error}", root.display()))
+            })?;
+            work(&dir, &path).map_err(|error| classify(&path, &error))
+        });
+        done.await.unwrap_or_else(|task_error| Err(Failure::unavailable(task_error)))
+    }
+}
+
+/// Creates an empty file at `path`, or under a similar name if that is taken, and returns its path.
+fn reserve(dir: &Dir, path: &Path, random: u64) -> io::Result<PathBuf> {
+    let numbered = (1..=MAX_NUMBERED_NAMES).chain([random]).map(|number| {
+        let mut name = path.file_stem().unwrap_or_default().to_owned();
+        name.push(format!("-{number}"));
+        if let Some(extension) = path.extension() {
+            name.push(".");
+            name.push(extension);
+        }
+        path.with_file_name(name)
+    });
+    for candidate in std::iter::once(path.to_owned()).chain(numbered) {
+        match dir.open_with(&candidate, OpenOptions::new().write(true).create_new(true)) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            created => return created.map(|_| candidate),
         }
     }
+    Err(ErrorKind::AlreadyExists.into())
 }
 
 fn write(folder: &Dir, name: &str, data: &[u8]) -> io::Result<()> {
@@ -178,14 +217,29 @@ fn list(dir: &Dir, root: FolderEntry, found: &mut Vec<FolderEntry>) -> io::Resul
         }
         // Skip entries that were deleted after the folder was read.
         let Ok(metadata) = entry.metadata() else { continue };
-        let child = FolderEntry { path: path.join(&name), metadata };
-        if child.metadata.is_dir() {
-            list(&entry.open_dir()?, child, found)?;
-        } else {
+        let child = FolderEntry { path: path.join(&name), metadata, is_unreadable: false };
+        if !child.metadata.is_dir() {
             found.push(child);
+            continue;
+        }
+        let length = found.len();
+        match entry.open_dir().and_then(|inner| list(&inner, child.clone(), found)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => found.truncate(length),
+            // Such as `lost+found` in the root of a volume.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                found.truncate(length);
+                found.push(FolderEntry { is_unreadable: true, ..child });
+            }
+            listed => listed?,
         }
     }
     Ok(())
+}
+
+/// Classifies the error of a write. The whole folder may have the wrong owner, or only the one for this message.
+fn classify_write(path: &Path, error: &io::Error) -> Failure {
+    let is_denied = error.kind() == ErrorKind::PermissionDenied && error.raw_os_error().is_some();
+    if is_denied { Failure::ambiguous(format_args!("{}: {error}", path.display())) } else { classify(path, error) }
 }
 
 /// Classifies an I/O error.

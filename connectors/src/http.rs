@@ -1,19 +1,26 @@
 //! The HTTP client code shared by the kinds that call a service over HTTP.
 
-use std::time::Duration;
+use std::io::Read as _;
+use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
 use kubemq_runtime::chain;
-use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::header::{
+    CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER,
+};
 use reqwest::redirect::Policy;
-use reqwest::{Client, ClientBuilder, StatusCode};
+use reqwest::{Client, ClientBuilder, Method, RequestBuilder, StatusCode, Url};
 
 use crate::encryption::provider;
-use crate::{Failure, Request};
+use crate::{Failure, FailureClass, Request};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of idle connections kept open to one host.
 const MAX_IDLE_CONNECTIONS: usize = 64;
+/// How long an idle connection is kept, and how often an HTTP/2 connection is pinged. Firewalls drop idle connections
+/// without telling either end.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many bytes of a response body an error message includes.
 const MAX_ERROR_BODY_BYTES: usize = 300;
 
@@ -25,6 +32,9 @@ pub(crate) fn client(timeout: Duration) -> ClientBuilder {
         .timeout(timeout)
         .connect_timeout(CONNECT_TIMEOUT.min(timeout))
         .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS)
+        .pool_idle_timeout(IDLE_TIMEOUT)
+        .http2_keep_alive_interval(IDLE_TIMEOUT)
+        .http2_keep_alive_timeout(CONNECT_TIMEOUT)
         .redirect(Policy::none())
         .referer(false)
         .user_agent("kubemq")
@@ -35,14 +45,85 @@ pub(crate) fn build(builder: ClientBuilder) -> Result<Client, Failure> {
     builder.build().map_err(|error| Failure::permanent(chain(&error.without_url())))
 }
 
-/// Classifies a call that got no response. The URL is omitted because it may contain a password.
-pub(crate) fn transport_failure(error: reqwest::Error) -> Failure {
-    let is_invalid_request = error.is_builder();
-    let error = error.without_url();
-    if is_invalid_request { Failure::permanent(chain(&error)) } else { Failure::unavailable(chain(&error)) }
+/// Begins a call. An empty body gets an explicit length, which S3 and some gateways insist on.
+pub(crate) fn request(
+    client: &Client,
+    method: Method,
+    url: Url,
+    mut headers: HeaderMap,
+    body: Bytes,
+) -> RequestBuilder {
+    if body.is_empty() && matches!(method, Method::POST | Method::PUT | Method::PATCH) {
+        headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+    }
+    client.request(method, url).headers(headers).body(body)
 }
 
-/// Reads a response body. Returns `None` if it exceeds the size limit.
+/// Classifies a call that got no response. The URL is omitted because it may contain a password.
+pub(crate) fn transport_failure(error: reqwest::Error) -> Failure {
+    let (is_invalid_request, is_unreachable) = (error.is_builder(), error.is_connect());
+    let address = error.url().and_then(|url| Some(format!("{}:{}", url.host_str()?, url.port_or_known_default()?)));
+    let text = chain(&error.without_url()).to_string();
+    let text = address.map_or_else(|| text.clone(), |address| format!("{address}: {text}"));
+    match (is_invalid_request, is_unreachable) {
+        (true, _) => Failure::permanent(text),
+        (_, true) => Failure::unavailable(text),
+        // The service hung or crashed, perhaps over this request.
+        _ => Failure::ambiguous(text),
+    }
+}
+
+/// A service's response.
+pub(crate) struct Reply {
+    pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
+    /// `None` if it exceeds the size limit.
+    pub(crate) body: Option<Bytes>,
+}
+
+impl Reply {
+    /// Reads a response, and decompresses it if it is gzip-encoded. The size limit applies before and after that.
+    pub(crate) async fn read(response: reqwest::Response, max_bytes: usize) -> Result<Self, Failure> {
+        let (status, mut headers) = (response.status(), response.headers().clone());
+        let mut body = read(response, max_bytes).await?;
+        let encoding = headers.get(CONTENT_ENCODING).map(HeaderValue::as_bytes).unwrap_or_default();
+        let is_gzip = encoding.eq_ignore_ascii_case(b"gzip") || encoding.eq_ignore_ascii_case(b"x-gzip");
+        if let Some(packed) = body.clone().filter(|packed| is_gzip && !packed.is_empty()) {
+            let unpacking = tokio::task::spawn_blocking(move || {
+                let mut unpacked = Vec::new();
+                let mut decoder = flate2::read::MultiGzDecoder::new(&packed[..]).take(max_bytes as u64 + 1);
+                decoder.read_to_end(&mut unpacked).map(|_| unpacked)
+            });
+            // The service has done its work, so a corrupt body is passed on as it is instead of causing a retry.
+            if let Ok(Ok(unpacked)) = unpacking.await {
+                headers.remove(CONTENT_ENCODING);
+                headers.remove(CONTENT_LENGTH);
+                body = (unpacked.len() <= max_bytes).then(|| unpacked.into());
+            }
+        }
+        Ok(Self { status, headers, body })
+    }
+
+    /// Checks the status of a call that has an effect. Status 303 says that it was executed, and where its result is.
+    pub(crate) fn check(&self, sender_reads_response: bool) -> Result<(), Failure> {
+        if self.status == StatusCode::SEE_OTHER {
+            return Ok(());
+        }
+        check(self.status, &self.headers, self.body.as_deref().unwrap_or_default(), sender_reads_response)
+    }
+}
+
+/// Adds the delay in `Retry-After`, which is a number of seconds or a date, to an outage.
+pub(crate) fn with_retry_after(failure: Failure, headers: &HeaderMap) -> Failure {
+    let text = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()).unwrap_or_default().trim();
+    let until = || httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok();
+    match text.parse().ok().map(Duration::from_secs).or_else(until) {
+        Some(delay) if failure.class() == FailureClass::Unavailable => failure.with_retry_after(delay),
+        _ => failure,
+    }
+}
+
+/// Reads a response body as it was sent. Returns `None` if it exceeds the size limit.
 ///
 /// # Errors
 ///
@@ -68,12 +149,17 @@ pub(crate) fn sender_is_waiting(request: &Request) -> bool {
 /// # Errors
 ///
 /// The failure that [`status_failure`] builds.
-pub(crate) fn check(status: StatusCode, body: &[u8], sender_reads_response: bool) -> Result<(), Failure> {
+pub(crate) fn check(
+    status: StatusCode,
+    headers: &HeaderMap,
+    body: &[u8],
+    sender_reads_response: bool,
+) -> Result<(), Failure> {
     let is_transient = status.is_server_error() || matches!(status.as_u16(), 408 | 425 | 429);
     if status.is_success() || sender_reads_response && !is_transient {
         Ok(())
     } else {
-        Err(status_failure(status, body))
+        Err(with_retry_after(status_failure(status, body), headers))
     }
 }
 
@@ -86,8 +172,9 @@ fn status_failure(status: StatusCode, body: &[u8]) -> Failure {
     };
     let failure = match status.as_u16() {
         501 | 505 => Failure::retryable(text),
+        500 => Failure::ambiguous(text),
         // Credentials can be fixed on the service's side, and until then no message is at fault.
-        401 | 407 | 408 | 425 | 429 | 500.. => Failure::unavailable(text),
+        401 | 407 | 408 | 425 | 429 | 502.. => Failure::unavailable(text),
         // The request is invalid, and will be on every retry.
         400 | 405 | 406 | 411 | 413..=417 | 422 | 431 => Failure::permanent(text),
         // A permission, path or state that an operator can fix.
@@ -95,6 +182,12 @@ fn status_failure(status: StatusCode, body: &[u8]) -> Failure {
     };
     // The service may be another binding whose command or query timed out.
     failure.detect_timeout()
+}
+
+/// Percent-encodes all characters except those that are safe anywhere in a URL.
+pub(crate) fn percent_encode(text: &str) -> String {
+    const UNSAFE: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, UNSAFE).to_string()
 }
 
 /// Adds name-value pairs to headers, replacing existing values.
@@ -151,7 +244,6 @@ pub(crate) fn canonical_name(name: &HeaderName) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::FailureClass;
 
     #[test]
     fn statuses_are_classified() {
@@ -161,6 +253,23 @@ mod tests {
         assert_eq!([401, 408, 429, 500, 502, 503, 504].map(class), [FailureClass::Unavailable; 7]);
         let message = status_failure(StatusCode::NOT_FOUND, b" no such order\n").to_string();
         assert_eq!(message, "the service responded with 404 Not Found: no such order");
+    }
+
+    #[test]
+    fn only_status_500_can_be_the_fault_of_a_message_that_is_not_rejected() {
+        let is_ambiguous = |status| status_failure(StatusCode::from_u16(status).unwrap(), b"").is_ambiguous();
+        assert_eq!([500, 429, 502, 503, 504].map(is_ambiguous), [true, false, false, false, false]);
+    }
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let delay = |text: &str| {
+            let headers = HeaderMap::from_iter([(RETRY_AFTER, HeaderValue::from_str(text).unwrap())]);
+            check(StatusCode::TOO_MANY_REQUESTS, &headers, b"", false).unwrap_err().retry_after()
+        };
+        assert_eq!(delay("25"), Some(Duration::from_secs(25)));
+        assert!(delay("Fri, 01 Jan 2100 00:00:00 GMT").is_some());
+        assert_eq!([delay("Sun, 06 Nov 1994 08:49:37 GMT"), delay("soon"), delay("-1")], [None; 3]);
     }
 
     #[test]

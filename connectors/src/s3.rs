@@ -12,6 +12,7 @@ use reqwest::{Client, StatusCode, Url};
 use rusty_s3::actions::{ListObjectsV2, ListObjectsV2Response, PutObject};
 use rusty_s3::{Bucket, Credentials, Method, S3Action, UrlStyle, signing};
 
+use crate::http::Reply;
 use crate::{Failure, http};
 
 /// How long a presigned URL is valid.
@@ -37,6 +38,8 @@ pub(crate) struct S3 {
     style: UrlStyle,
     region: String,
     credentials: Credentials,
+    /// Whether the binding names the bucket, so that no message is at fault if it is missing.
+    pub(crate) has_fixed_bucket: bool,
 }
 
 /// A response from the service.
@@ -76,7 +79,7 @@ impl S3 {
         let url = Url::parse(endpoint).ok().filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
         let endpoint = url.ok_or_else(|| Failure::permanent("`endpoint` or `region` does not form a valid URL"))?;
         let client = http::build(http::client(timeout))?;
-        Ok(Self { client, endpoint, style, region: region.to_owned(), credentials })
+        Ok(Self { client, endpoint, style, region: region.to_owned(), credentials, has_fixed_bucket: false })
     }
 
     /// Returns a bucket by name.
@@ -99,8 +102,8 @@ impl S3 {
             .ok_or_else(|| Failure::permanent(format_args!("`{name}` is not a valid bucket name")))
     }
 
-    pub(crate) async fn buckets(&self) -> Result<Vec<(String, String)>, Failure> {
-        let url = signing::sign(
+    fn list_buckets_url(&self) -> Url {
+        signing::sign(
             &Timestamp::now(),
             Method::Get,
             self.endpoint.clone(),
@@ -111,8 +114,28 @@ impl S3 {
             SIGNATURE_TTL.as_secs(),
             std::iter::empty(),
             std::iter::empty(),
+        )
+    }
+
+    /// Checks that the service accepts the credentials, and has the bucket if one is given. The credentials need not
+    /// permit a listing.
+    pub(crate) async fn probe(&self, bucket: Option<&Bucket>) -> Result<(), Failure> {
+        let url = bucket.map_or_else(
+            || self.list_buckets_url(),
+            |bucket| {
+                let mut action = bucket.list_objects_v2(Some(&self.credentials));
+                action.with_max_keys(1);
+                action.sign(SIGNATURE_TTL)
+            },
         );
-        let response = self.call(Method::Get, url, HeaderMap::new(), Bytes::new(), MAX_RESPONSE_BYTES).await?;
+        let response = self.client.get(url).send().await.map_err(http::transport_failure)?;
+        let reply = Reply::read(response, MAX_RESPONSE_BYTES).await?;
+        if element(&text_of(&reply), "Code") == "AccessDenied" { Ok(()) } else { self.check(&reply) }
+    }
+
+    pub(crate) async fn buckets(&self) -> Result<Vec<(String, String)>, Failure> {
+        let url = self.list_buckets_url();
+        let response = self.call(Method::Get, url, HeaderMap::new(), Bytes::new(), None).await?;
         let text = String::from_utf8_lossy(&response.body).into_owned();
         let buckets = text.split("<Bucket>").skip(1);
         Ok(buckets
@@ -138,7 +161,7 @@ impl S3 {
             StatusCode::NOT_FOUND => Ok(false),
             // A HEAD response has no body that gives the reason.
             StatusCode::FORBIDDEN => Err(Failure::unavailable("the service denied access to the bucket")),
-            status => http::check(status, b"", false).map(|()| true),
+            status => http::check(status, response.headers(), b"", false).map(|()| true),
         }
     }
 
@@ -164,7 +187,7 @@ impl S3 {
     /// Returns an object, or fails if it exceeds the size limit.
     pub(crate) async fn get(&self, bucket: &Bucket, key: &str, max_bytes: usize) -> Result<S3Response, Failure> {
         let url = bucket.get_object(Some(&self.credentials), validate_key(key)?).sign(SIGNATURE_TTL);
-        self.call(Method::Get, url, HeaderMap::new(), Bytes::new(), max_bytes).await
+        self.call(Method::Get, url, HeaderMap::new(), Bytes::new(), Some(max_bytes)).await
     }
 
     /// Returns an object's ETag.
@@ -186,7 +209,7 @@ impl S3 {
         let url = action.sign(SIGNATURE_TTL);
         let mut headers = HeaderMap::new();
         http::add(&mut headers, [("x-amz-copy-source", source)])?;
-        let response = self.call(Method::Put, url, headers, Bytes::new(), MAX_RESPONSE_BYTES).await?;
+        let response = self.call(Method::Put, url, headers, Bytes::new(), None).await?;
         // A copy that fails late reports the error in the body of a success response.
         let text = String::from_utf8_lossy(&response.body);
         if text.contains("<Error>") {
@@ -203,43 +226,60 @@ impl S3 {
     }
 
     async fn send_action<'a, A: S3Action<'a>>(&self, action: &A, body: Bytes) -> Result<S3Response, Failure> {
-        self.call(A::METHOD, action.sign(SIGNATURE_TTL), HeaderMap::new(), body, MAX_RESPONSE_BYTES).await
+        self.call(A::METHOD, action.sign(SIGNATURE_TTL), HeaderMap::new(), body, None).await
     }
 
+    /// Makes a call. If `max_object_bytes` is given it reads an object, which stays exactly as it was stored.
     async fn call(
         &self,
         method: Method,
         url: Url,
         mut headers: HeaderMap,
         body: Bytes,
-        max_bytes: usize,
+        max_object_bytes: Option<usize>,
     ) -> Result<S3Response, Failure> {
         if !body.is_empty() {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         }
         let method = reqwest::Method::from_bytes(method.to_str().as_bytes()).map_err(Failure::permanent)?;
-        let response = self
-            .client
-            .request(method, url)
-            .headers(headers)
-            .body(body)
-            .send()
-            .await
-            .map_err(http::transport_failure)?;
-        let (status, headers) = (response.status(), response.headers().clone());
-        let body = http::read(response, if status.is_success() { max_bytes } else { MAX_RESPONSE_BYTES }).await?;
-        let body =
-            body.ok_or_else(|| Failure::permanent(format_args!("the response is larger than {max_bytes} bytes")))?;
-        if !status.is_success() {
-            let text = String::from_utf8_lossy(&body);
-            // These codes come with a client error status, but the request is not at fault.
-            if TRANSIENT_ERROR_CODES.contains(&element(&text, "Code")) {
-                return Err(Failure::unavailable(error_message(&text)));
+        let call = http::request(&self.client, method, url, headers, body);
+        let response = call.send().await.map_err(http::transport_failure)?;
+        let max_object_bytes = max_object_bytes.filter(|_| response.status().is_success());
+        let reply = match max_object_bytes {
+            Some(max_bytes) => {
+                let (status, headers) = (response.status(), response.headers().clone());
+                Reply { status, headers, body: http::read(response, max_bytes).await? }
             }
-            http::check(status, error_message(&text).as_bytes(), false)?;
-        }
-        Ok(S3Response { headers, body })
+            None => Reply::read(response, MAX_RESPONSE_BYTES).await?,
+        };
+        self.check(&reply)?;
+        let max_bytes = max_object_bytes.unwrap_or(MAX_RESPONSE_BYTES);
+        let body = reply
+            .body
+            .ok_or_else(|| Failure::permanent(format_args!("the response is larger than {max_bytes} bytes")))?;
+        Ok(S3Response { headers: reply.headers, body })
     }
+
+    fn check(&self, reply: &Reply) -> Result<(), Failure> {
+        if reply.status.is_success() {
+            return Ok(());
+        }
+        let text = text_of(reply);
+        // These codes come with a client error status, but the request is not at fault.
+        match element(&text, "Code") {
+            code if TRANSIENT_ERROR_CODES.contains(&code) => Err(Failure::unavailable(error_message(&text))),
+            "NoSuchBucket" | "PermanentRedirect" if self.has_fixed_bucket => {
+                Err(Failure::unavailable(error_message(&text)))
+            }
+            // A policy may deny only some keys.
+            "AccessDenied" if self.has_fixed_bucket => Err(Failure::ambiguous(error_message(&text))),
+            _ => http::check(reply.status, &reply.headers, error_message(&text).as_bytes(), false),
+        }
+    }
+}
+
+fn text_of(reply: &Reply) -> std::borrow::Cow<'_, str> {
+    String::from_utf8_lossy(reply.body.as_deref().unwrap_or_default())
 }
 
 /// Rejects keys that cannot be part of a URL, because they would refer to the bucket itself or to another object.
@@ -285,6 +325,7 @@ mod tests {
             assert!(validate_key(invalid).is_err(), "{invalid}");
         }
         assert!(validate_key("a/b..c/.d").is_ok());
+        assert_eq!(s3().bucket("orders").unwrap().object_url("..\n/\\?#").path(), "/orders/..%0A/%5C%3F%23");
     }
 
     #[test]

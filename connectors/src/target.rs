@@ -80,21 +80,57 @@ impl Batching {
 pub struct BatchOutcome {
     /// The responses to the first requests, which succeeded. The other requests are sent again.
     pub confirmed: Vec<Response>,
-    /// Why the others did not succeed. It need not be known which of them caused it.
+    /// Why the others did not succeed.
     pub failure: Option<Failure>,
+    /// Whether the first of the others is known to have caused that. Otherwise the engine finds it by halving.
+    pub blames_first: bool,
 }
 
 impl BatchOutcome {
+    /// The outcome of a batch whose first requests succeeded, and whose others were not tried.
+    #[must_use]
+    pub fn confirmed(confirmed: Vec<Response>) -> Self {
+        Self { confirmed, ..Self::default() }
+    }
+
     /// The outcome of a batch of which no request is known to have succeeded.
     #[must_use]
     pub fn failed(failure: Failure) -> Self {
-        Self { confirmed: Vec::new(), failure: Some(failure) }
+        Self { failure: Some(failure), ..Self::default() }
+    }
+
+    /// The outcome of a batch whose first request failed, and whose others were not tried.
+    #[must_use]
+    pub fn first_failed(failure: Failure) -> Self {
+        Self { blames_first: true, ..Self::failed(failure) }
+    }
+
+    /// Executes a batch one request after the other.
+    pub async fn one_by_one(target: &(impl Target + ?Sized), requests: &[Request]) -> Self {
+        let mut confirmed = Vec::with_capacity(requests.len());
+        for request in requests {
+            match target.execute(request.clone()).await {
+                Ok(response) => confirmed.push(response),
+                Err(failure) => return Self { confirmed, ..Self::first_failed(failure) },
+            }
+        }
+        Self::confirmed(confirmed)
+    }
+
+    /// Returns the result of a batch of one.
+    ///
+    /// # Errors
+    ///
+    /// The batch's failure.
+    pub fn into_single(mut self) -> Result<Response, Failure> {
+        let unconfirmed = || Failure::retryable("the target did not confirm the message");
+        self.confirmed.pop().ok_or_else(|| self.failure.unwrap_or_else(unconfirmed))
     }
 }
 
 impl From<Result<Response, Failure>> for BatchOutcome {
     fn from(result: Result<Response, Failure>) -> Self {
-        result.map_or_else(Self::failed, |response| Self { confirmed: vec![response], failure: None })
+        result.map_or_else(Self::failed, |response| Self::confirmed(vec![response]))
     }
 }
 
@@ -142,14 +178,7 @@ pub trait Target: Send + Sync + 'static {
     /// Executes requests with the same effect as one after the other. Requests behind a failed one are sent again, so
     /// they may take effect only if repeating them is harmless.
     async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
-        let mut confirmed = Vec::with_capacity(requests.len());
-        for request in requests {
-            match self.execute(request.clone()).await {
-                Ok(response) => confirmed.push(response),
-                Err(failure) => return BatchOutcome { confirmed, failure: Some(failure) },
-            }
-        }
-        BatchOutcome { confirmed, failure: None }
+        BatchOutcome::one_by_one(self, requests).await
     }
 
     /// Returns how long one call may take before the engine abandons it. It must exceed the target's own timeouts if

@@ -11,7 +11,10 @@
 //! | `body.customer.id` | a field of a JSON body |
 //! | `tags.NAME` | a tag |
 
-use serde_json::Value;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde_json::value::RawValue;
 
 use crate::{Failure, Message};
 
@@ -34,6 +37,17 @@ pub enum MessagePart {
     Field(Vec<String>),
     /// One of its tags.
     Tag(String),
+}
+
+/// The value of a part of a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Extracted<'a> {
+    /// The field or tag is missing, or the field is `null`.
+    Missing,
+    /// Plain text.
+    Text(&'a str),
+    /// A JSON value exactly as it was written, so that a number keeps all of its digits.
+    Json(Cow<'a, str>),
 }
 
 impl MessagePart {
@@ -63,34 +77,51 @@ impl MessagePart {
         })
     }
 
-    /// Returns this part of a message. A missing field or tag is `null`. A body that is not UTF-8 is an error because
-    /// JSON cannot represent it, so callers that accept bytes should use [`Message::body`] for [`MessagePart::Body`].
+    /// Returns this part of a message. A body that is not UTF-8 is an error, so callers that accept bytes should
+    /// use [`Message::body`] for [`MessagePart::Body`].
     ///
     /// # Errors
     ///
     /// A permanent failure if a field is requested from a body that is not JSON, or if the body is not UTF-8.
-    pub fn extract(&self, message: &Message) -> Result<Value, Failure> {
+    pub fn extract<'a>(&self, message: &'a Message) -> Result<Extracted<'a>, Failure> {
         Ok(match self {
-            Self::Id => message.id.as_str().into(),
-            Self::Channel => message.channel.as_str().into(),
-            Self::Sequence => message.sequence.into(),
-            Self::Client => message.client.as_str().into(),
-            Self::Metadata => message.metadata.as_str().into(),
-            Self::Body => std::str::from_utf8(&message.body)
-                .map_err(|_| Failure::permanent("the body is not valid UTF-8"))?
-                .into(),
-            Self::Tag(name) => message.tags.get(name).map_or(Value::Null, |tag| tag.as_str().into()),
-            Self::Field(path) => {
-                let body: Value = serde_json::from_slice(&message.body)
-                    .map_err(|error| Failure::permanent(format_args!("the body is not JSON: {error}")))?;
-                let found = path.iter().try_fold(&body, |value, name| match value {
-                    Value::Array(items) => items.get(name.parse::<usize>().ok()?),
-                    other => other.get(name),
-                });
-                found.cloned().unwrap_or(Value::Null)
-            }
+            Self::Id => Extracted::Text(&message.id),
+            Self::Channel => Extracted::Text(&message.channel),
+            Self::Sequence => Extracted::Json(message.sequence.to_string().into()),
+            Self::Client => Extracted::Text(&message.client),
+            Self::Metadata => Extracted::Text(&message.metadata),
+            Self::Body => Extracted::Text(
+                std::str::from_utf8(&message.body).map_err(|_| Failure::permanent("the body is not valid UTF-8"))?,
+            ),
+            Self::Tag(name) => message.tags.get(name).map_or(Extracted::Missing, |tag| Extracted::Text(tag)),
+            Self::Field(path) => match field(&message.body, path).map_err(not_json)? {
+                None | Some("null") => Extracted::Missing,
+                Some(json) => Extracted::Json(json.into()),
+            },
         })
     }
+}
+
+/// Returns the JSON text at a path of member names and array indexes.
+fn field<'a>(body: &'a [u8], path: &[String]) -> Result<Option<&'a str>, serde_json::Error> {
+    let (mut json, mut found) = (body, None);
+    for name in path {
+        let inner = match json.trim_ascii_start().first() {
+            Some(b'{') => serde_json::from_slice::<BTreeMap<String, &RawValue>>(json)?.remove(name),
+            Some(b'[') => {
+                let items: Vec<&RawValue> = serde_json::from_slice(json)?;
+                name.parse::<usize>().ok().and_then(|index| items.get(index).copied())
+            }
+            _ => serde_json::from_slice::<&RawValue>(json).map(|_| None)?,
+        };
+        let Some(inner) = inner else { return Ok(None) };
+        (json, found) = (inner.get().as_bytes(), Some(inner.get()));
+    }
+    Ok(found)
+}
+
+fn not_json(error: serde_json::Error) -> Failure {
+    Failure::permanent(format_args!("the body is not JSON: {error}"))
 }
 
 /// A string with placeholders, such as `customers/{body.id}`.
@@ -147,18 +178,51 @@ impl Template {
     /// As [`MessagePart::extract`]. Also a permanent failure if the message lacks a part, because the key or URL would
     /// then refer to something else.
     pub fn render(&self, message: &Message, escape: fn(&str) -> String) -> Result<String, Failure> {
+        self.try_render(message, |value| Ok(escape(value)))
+    }
+
+    /// Like [`render`](Self::render), for a target whose syntax cannot express every value.
+    ///
+    /// # Errors
+    ///
+    /// Also the failure of `escape`.
+    pub fn try_render(
+        &self,
+        message: &Message,
+        escape: impl Fn(&str) -> Result<String, Failure>,
+    ) -> Result<String, Failure> {
         let mut output = String::new();
         for piece in &self.0 {
             match piece {
                 TemplatePiece::Text(text) => output.push_str(text),
-                TemplatePiece::MessagePart(part) => match part.extract(message)? {
-                    Value::Null => return Err(Failure::permanent(format_args!("the message has no {part}"))),
-                    Value::String(text) => output.push_str(&escape(&text)),
-                    other => output.push_str(&escape(&other.to_string())),
-                },
+                TemplatePiece::MessagePart(part) => output.push_str(&match part.extract(message)? {
+                    Extracted::Missing => return Err(Failure::permanent(format_args!("the message has no {part}"))),
+                    Extracted::Text(text) => escape(text)?,
+                    Extracted::Json(json) if json.starts_with('"') => {
+                        escape(&serde_json::from_str::<String>(&json).map_err(not_json)?)?
+                    }
+                    Extracted::Json(json) => escape(&json)?,
+                }),
             }
         }
         Ok(output)
+    }
+
+    /// Returns the text before the first placeholder.
+    #[must_use]
+    pub fn prefix(&self) -> &str {
+        match self.0.first() {
+            Some(TemplatePiece::Text(text)) => text,
+            _ => "",
+        }
+    }
+
+    /// Returns the placeholders.
+    pub fn parts(&self) -> impl Iterator<Item = &MessagePart> {
+        self.0.iter().filter_map(|piece| match piece {
+            TemplatePiece::MessagePart(part) => Some(part),
+            TemplatePiece::Text(_) => None,
+        })
     }
 }
 
@@ -223,6 +287,18 @@ mod tests {
         assert_eq!(write("a/{body.lines.0.sku}").unwrap(), "a/a%2Fb");
         assert_eq!(write("{{{sequence}}}").unwrap(), "{7}");
         assert_eq!(write("plain").unwrap(), "plain");
+    }
+
+    #[test]
+    fn numbers_keep_their_digits() {
+        let body = br#" {"id": 89014103211118510721, "doc": {"n": 1.10}, "none": null}"#;
+        let message = Message { body: (&body[..]).into(), ..Message::default() };
+        let render = |text| {
+            Template::parse(text).unwrap().render(&message, str::to_owned).map_err(|failure| failure.to_string())
+        };
+        assert_eq!(render("{body.id} {body.doc} {body.doc.n}").unwrap(), r#"89014103211118510721 {"n": 1.10} 1.10"#);
+        assert_eq!(render("{body.none}").unwrap_err(), "the message has no body.none");
+        assert_eq!(render("{body.id.x}").unwrap_err(), "the message has no body.id.x");
     }
 
     #[test]

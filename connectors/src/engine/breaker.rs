@@ -53,6 +53,10 @@ impl Breaker {
         matches!(self.circuit, Circuit::Closed)
     }
 
+    pub(super) fn is_half_open(&self) -> bool {
+        matches!(self.circuit, Circuit::HalfOpen)
+    }
+
     /// Returns how many requests may be in flight now.
     pub(super) fn capacity(&self, concurrency: usize) -> usize {
         match self.circuit {
@@ -75,7 +79,7 @@ impl Breaker {
 
     /// Records that a request failed through its own fault.
     pub(super) fn record_rejection(&mut self) {
-        if matches!(self.circuit, Circuit::HalfOpen) {
+        if self.is_half_open() {
             self.circuit = Circuit::Closed;
         }
     }

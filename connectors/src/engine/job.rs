@@ -38,8 +38,8 @@ pub(super) struct Job<P> {
     pub(super) failures: u32,
     /// How many attempts found the target unavailable.
     pub(super) stalls: u32,
-    /// The number of the first request that started after the target was first unavailable for this message.
-    pub(super) stalled_since: Option<u64>,
+    /// The number of the first request that started after the target was first unavailable for this message alone.
+    pub(super) suspect_since: Option<u64>,
     /// The size of the largest batch that it may join. It is halved each time its batch fails.
     pub(super) max_batch: usize,
     pub(super) progress: Progress,
@@ -54,7 +54,7 @@ impl<P: Payload> Job<P> {
             arrived_at: Instant::now(),
             failures: 0,
             stalls: 0,
-            stalled_since: None,
+            suspect_since: None,
             max_batch: usize::MAX,
             progress: Progress::default(),
         }

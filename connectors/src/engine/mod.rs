@@ -4,6 +4,7 @@
 //! `scheduler.rs`, which decides what a failure means.
 
 mod backlog;
+mod blame;
 mod breaker;
 mod context;
 mod external;

@@ -15,6 +15,7 @@ use kubemq_runtime::Backoff;
 use tokio::time::Instant;
 
 use super::backlog::Backlog;
+use super::blame::{Evidence, Stall};
 use super::breaker::{Breaker, OUTAGE_BACKOFF};
 use super::job::{Job, Payload, RetryRule};
 use super::state::State;
@@ -57,10 +58,7 @@ pub(super) struct Scheduler<P> {
     pub(super) verdicts: Vec<(Job<P>, Verdict)>,
     next_position: u64,
     next_request: u64,
-    /// The highest number of a request that the target confirmed.
-    last_confirmed: Option<u64>,
-    /// Whether the target has confirmed a request since the last sign of an outage.
-    accepts_others: bool,
+    evidence: Evidence,
     last_request_was_retry: bool,
     wake_at: Option<Instant>,
 }
@@ -86,8 +84,7 @@ impl<P: Payload> Scheduler<P> {
             verdicts: Vec::new(),
             next_position: 0,
             next_request: 0,
-            last_confirmed: None,
-            accepts_others: false,
+            evidence: Evidence::default(),
             last_request_was_retry: false,
             wake_at: None,
         }
@@ -172,8 +169,7 @@ impl<P: Payload> Scheduler<P> {
     fn finish(&mut self, Attempt { number, jobs, outcome }: Attempt<P>) {
         let is_alone = jobs.len() == 1;
         if !outcome.confirmed.is_empty() {
-            self.last_confirmed = self.last_confirmed.max(Some(number));
-            self.accepts_others = true;
+            self.evidence.record_confirmation(number);
             self.breaker.record_success();
             if self.breaker.is_closed() {
                 self.state.set_target_healthy(String::new());
@@ -185,13 +181,16 @@ impl<P: Payload> Scheduler<P> {
         }
         let mut jobs: Vec<Job<P>> = jobs.collect();
         let Some(failure) = outcome.failure else { return self.backlog.put_back(jobs) };
-        let is_suspect = |job: &Job<P>| job.stalled_since.is_some() && job.stalled_since <= self.last_confirmed;
-        let is_blamed = is_alone && failure.is_ambiguous() && self.accepts_others && jobs.iter().all(is_suspect);
+        let is_blamed =
+            is_alone && failure.is_ambiguous() && jobs.iter().all(|job| self.evidence.blames(job.suspect_since));
         if failure.class() == FailureClass::Unavailable && !is_blamed {
             return self.stall(jobs, &failure);
         }
         self.breaker.record_rejection();
-        if !is_alone {
+        if !is_alone && outcome.blames_first {
+            jobs.iter_mut().take(1).for_each(|job| job.max_batch = 1);
+            self.backlog.put_back(jobs);
+        } else if !is_alone {
             self.split(jobs);
         } else if let Some(job) = jobs.pop() {
             self.reject(job, failure);
@@ -212,15 +211,14 @@ impl<P: Payload> Scheduler<P> {
 
     /// Holds messages for which the target was unavailable.
     fn stall(&mut self, mut jobs: Vec<Job<P>>, failure: &Failure) {
+        let (is_ambiguous, is_trial) = (failure.is_ambiguous(), self.breaker.is_half_open());
+        let stall = Stall { is_ambiguous, is_trial, next_request: self.next_request };
         self.breaker.record_outage(failure);
-        // A message that fails once more says nothing new about the others.
-        if !failure.is_ambiguous() || jobs.iter().any(|job| job.stalls == 0) {
-            self.accepts_others = false;
+        match jobs.as_mut_slice() {
+            [job] => job.suspect_since = Some(self.evidence.record_stall(job.suspect_since, &stall)),
+            _ => drop(self.evidence.record_stall(None, &Stall { is_trial: false, ..stall })),
         }
-        for job in &mut jobs {
-            job.stalls = job.stalls.saturating_add(1);
-            job.stalled_since.get_or_insert(self.next_request);
-        }
+        jobs.iter_mut().for_each(|job| job.stalls = job.stalls.saturating_add(1));
         if failure.is_ambiguous() && jobs.len() > 1 {
             self.split(jobs);
         } else if self.resumes_in_order {

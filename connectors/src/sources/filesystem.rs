@@ -1,6 +1,6 @@
 //! Ingests the files that appear in local folders.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -30,7 +30,11 @@ pub const KIND: SourceKind = SourceKind {
                 "bucket_name",
                 "the bucket named in the generated requests, for `bucket_type: aws`, `gcp` and `minio`",
             ),
-            Field::text("backup_folder", "the folder that ingested files are moved to; by default they are deleted"),
+            Field::text(
+                "backup_folder",
+                "the folder that ingested files are moved to; by default they are deleted. If a name is taken \
+                 there, the file gets a number, as in `a-1.txt`",
+            ),
             Field::seconds("scan_interval", 1, 1_314_000, "seconds between scans of the folders").default("5"),
             Field::number(
                 "concurrency",
@@ -47,7 +51,7 @@ pub const KIND: SourceKind = SourceKind {
         notes: "A file is ingested once two consecutive scans find it unchanged. It is deleted or moved only after \
              its message is stored, so it is ingested again if the broker stops between these two steps. A slow \
              writer should write to another folder on the same disk, and move the file here when it is complete. \
-             Symbolic links are skipped.",
+             Symbolic links and subfolders that the broker may not read are skipped.",
         example: "folders: /tmp/incoming\nbackup_folder: /tmp/taken",
     },
     on_error: &[OnError::Requeue, OnError::Skip, OnError::DeadLetter],
@@ -64,6 +68,8 @@ struct FilesystemSource {
     max_file_bytes: u64,
     clock: Clock,
     seen: BTreeMap<FileKey, SeenFile>,
+    /// The subfolders that the last scan could not read, so that each is logged once.
+    unreadable: BTreeSet<PathBuf>,
 }
 
 /// Identifies a file by the index of its folder and its path within it.
@@ -105,16 +111,19 @@ impl FilesystemSource {
             max_file_bytes: values.count("max_file_bytes") as u64,
             clock: Clock::real(),
             seen: BTreeMap::new(),
+            unreadable: BTreeSet::new(),
         })
     }
 
     /// Scans the folders and returns the files that are unchanged since the last scan, oldest first.
     async fn scan(&mut self) -> Result<Vec<(FileKey, FileVersion)>, Failure> {
         let mut found = BTreeMap::new();
-        let mut ready = Vec::new();
-        for (index, (_, folder)) in self.folders.iter().enumerate() {
+        let (mut ready, mut unreadable) = (Vec::new(), BTreeSet::new());
+        for (index, (name, folder)) in self.folders.iter().enumerate() {
             let files = folder.list(PathBuf::new()).await?;
-            for FolderEntry { path, metadata } in files.into_iter().filter(|file| file.metadata.is_file()) {
+            unreadable
+                .extend(files.iter().filter(|file| file.is_unreadable).map(|file| Path::new(name).join(&file.path)));
+            for FolderEntry { path, metadata, .. } in files.into_iter().filter(|file| file.metadata.is_file()) {
                 let (file_key, state) = ((index, path), state(&metadata));
                 let before = self.seen.remove(&file_key).filter(|seen| seen.state == state);
                 if before.as_ref().is_some_and(|seen| !seen.is_settled) {
@@ -123,7 +132,10 @@ impl FilesystemSource {
                 found.insert(file_key, before.unwrap_or(SeenFile { state, is_settled: false }));
             }
         }
-        self.seen = found;
+        for folder in unreadable.difference(&self.unreadable) {
+            tracing::warn!(folder = %folder.display(), "subfolder is not readable and is skipped");
+        }
+        (self.seen, self.unreadable) = (found, unreadable);
         ready.sort_by(|(a, (_, a_time)), (b, (_, b_time))| (a_time, a).cmp(&(b_time, b)));
         Ok(ready)
     }

@@ -5,14 +5,20 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::{Certificate, Client, Method, StatusCode, Url};
-use serde_json::Value;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
 use crate::describe::KindInfo;
-use crate::targets::MAX_RESPONSE_BYTES;
+use crate::http::Reply;
 use crate::targets::keys::{self, Action, KeyMapping};
+use crate::targets::{MAX_RESPONSE_BYTES, push_json_line, valid_prefix};
 use crate::template::Template;
-use crate::{Failure, Field, InputFormat, Operation, Request, Response, Settings, Target, TargetKind, http};
+use crate::{
+    BatchOutcome, Batching, Failure, FailureClass, Field, InputFormat, Message, Operation, Request, Response, Settings,
+    Target, TargetKind, http,
+};
 
 const INDEX: Field = Field::text("index", "the index").required().example("orders");
 const ID: Field = Field::text("id", "the document id").required().example("5");
@@ -44,7 +50,9 @@ pub const KIND: TargetKind = TargetKind {
         tested_with: "OpenSearch 2.19",
         notes: "With `index` and `key`, each message is stored as the document with that id, and its body must be a \
              JSON object. A redelivered message overwrites the same document. A new document becomes searchable after \
-             a short delay.",
+             a short delay. Messages that are waiting are written with one `_bulk` request, in which a line break \
+             between JSON values becomes a space. Documents behind a rejected one may already be written while it is \
+             retried, and are then written again.",
         example: "urls: http://localhost:9200\nindex: orders\nkey: \"{message_id}\"",
     },
     operations: &[
@@ -61,6 +69,9 @@ pub const KIND: TargetKind = TargetKind {
     ],
     connect: |settings| async move { Ok(Box::new(Elasticsearch::new(&settings)?) as Box<dyn Target>) }.boxed(),
 };
+
+/// The characters that no index name contains. Several have a meaning in a request, such as a list or a wildcard.
+const INDEX_SYNTAX: &[char] = &['\\', '/', '*', '?', '"', '<', '>', '|', ' ', ',', '#', ':', '{', '}'];
 
 struct Elasticsearch {
     client: Client,
@@ -104,32 +115,29 @@ impl Elasticsearch {
     }
 
     /// Calls a node, failing over to the next if it is unreachable. All calls are idempotent.
-    async fn call(&self, method: Method, path: &[&str], body: Bytes) -> Result<(StatusCode, Bytes), Failure> {
-        if path.iter().any(|part| matches!(*part, "" | "." | "..")) {
-            return Err(Failure::permanent("`index` and `id` must not be empty, `.` or `..`"));
+    async fn call(&self, method: Method, path: &[&str], body: Bytes) -> Result<Reply, Failure> {
+        path.iter().try_for_each(|segment| check_segment(segment))?;
+        // The URL library would drop tabs and line breaks, and so turn a name into another one.
+        let escaped: String = path.iter().map(|segment| format!("/{}", http::percent_encode(segment))).collect();
+        let mut headers = HeaderMap::new();
+        if !body.is_empty() {
+            let content_type = if path == ["_bulk"] { "application/x-ndjson" } else { "application/json" };
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         }
         let first = self.current.load(Ordering::Relaxed);
         let mut last_failure = None;
         for attempt in 0..self.nodes.len() {
             let node = (first + attempt) % self.nodes.len();
             let mut url = self.nodes[node].clone();
-            if let Ok(mut parts) = url.path_segments_mut() {
-                parts.pop_if_empty().extend(path);
-            }
-            let mut call = self.client.request(method.clone(), url);
+            url.set_path(&format!("{}{escaped}", self.nodes[node].path().trim_end_matches('/')));
+            let mut call = http::request(&self.client, method.clone(), url, headers.clone(), body.clone());
             if let Some((name, password)) = &self.login {
                 call = call.basic_auth(name, Some(password));
-            }
-            if !body.is_empty() {
-                call = call.header("content-type", "application/json").body(body.clone());
             }
             match call.send().await {
                 Ok(response) => {
                     self.current.store(node, Ordering::Relaxed);
-                    let status = response.status();
-                    let body = http::read(response, MAX_RESPONSE_BYTES).await?;
-                    let body = body.ok_or_else(|| Failure::permanent("the response is larger than 100 MB"))?;
-                    return Ok((status, body));
+                    return Reply::read(response, MAX_RESPONSE_BYTES).await;
                 }
                 Err(error) => last_failure = Some(http::transport_failure(error)),
             }
@@ -139,21 +147,44 @@ impl Elasticsearch {
 
     async fn document(&self, action: Action, index: &str, id: &str) -> Result<Response, Failure> {
         let path = [index, "_doc", id];
-        let (response, what) = match action {
+        let (reply, what) = match action {
             Action::Get => {
                 // This endpoint returns the document exactly as it was written.
-                let (status, body) = self.call(Method::GET, &[index, "_source", id], Bytes::new()).await?;
-                parse_response(status, &body)?;
-                return Ok(Response::with_data(body).with_metadata("id", id));
+                let reply = self.call(Method::GET, &[index, "_source", id], Bytes::new()).await?;
+                parse_response(&reply)?;
+                return Ok(Response::with_data(reply.body.unwrap_or_default()).with_metadata("id", id));
             }
             Action::Set { value, .. } => (self.call(Method::PUT, &path, value).await?, "set document"),
             Action::Delete => (self.call(Method::DELETE, &path, Bytes::new()).await?, "delete"),
         };
-        let reply = parse_response(response.0, &response.1)
-            .map_err(|failure| failure.with_context(format_args!("failed to {what} id {id}")))?;
-        Ok(Response::done()
-            .with_metadata("id", id)
-            .with_metadata("result", reply["result"].as_str().unwrap_or_default()))
+        // A redelivered message finds its document already deleted.
+        if self.plan.is_some() && reply.status == StatusCode::NOT_FOUND && json_of(&reply)["result"] == "not_found" {
+            return Ok(written(id, &json_of(&reply)));
+        }
+        let result =
+            parse_response(&reply).map_err(|failure| failure.with_context(format_args!("failed to {what} id {id}")))?;
+        Ok(written(id, &result))
+    }
+
+    /// Writes documents with one request, and confirms those before the first that failed.
+    async fn bulk(&self, ids: &[String], lines: Vec<u8>) -> Result<BatchOutcome, Failure> {
+        let reply = self.call(Method::POST, &["_bulk"], lines.into()).await?;
+        if reply.status == StatusCode::FORBIDDEN {
+            // Single writes need other permissions, so they are worth a try.
+            return Err(Failure::retryable("the user may not send bulk requests"));
+        }
+        let (results, mut confirmed) = (parse_response(&reply)?, Vec::with_capacity(ids.len()));
+        for (id, item) in ids.iter().zip(results["items"].as_array().into_iter().flatten()) {
+            let Some(result) = item.get("index").or_else(|| item.get("delete")) else { break };
+            if result.get("error").is_some() || !result["result"].is_string() {
+                let status =
+                    result["status"].as_u64().and_then(|status| StatusCode::from_u16(status.try_into().ok()?).ok());
+                let failure = classify(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), result);
+                return Ok(BatchOutcome { confirmed, ..BatchOutcome::failed(failure) });
+            }
+            confirmed.push(written(id, result));
+        }
+        Ok(BatchOutcome::confirmed(confirmed))
     }
 
     async fn execute_request(&self, request: Request) -> Result<Response, Failure> {
@@ -168,11 +199,12 @@ impl Elasticsearch {
             _ => Method::DELETE,
         };
         let body = if operation == "index.create" { request.data } else { Bytes::new() };
-        let (status, body) = self.call(method, &[index], body).await?;
+        let reply = self.call(method, &[index], body).await?;
+        let status = reply.status;
         if operation == "index.exists" && matches!(status, StatusCode::OK | StatusCode::NOT_FOUND) {
             return Ok(Response::done().with_metadata("exists", status == StatusCode::OK));
         }
-        let reply = parse_response(status, &body)?;
+        let reply = parse_response(&reply)?;
         let reply = ["acknowledged", "shards_acknowledged", "index"].into_iter().filter_map(|name| {
             let value = reply.get(name)?;
             Some((name, value.as_str().map_or_else(|| value.to_string(), str::to_owned)))
@@ -181,20 +213,63 @@ impl Elasticsearch {
     }
 }
 
-/// Returns a node's JSON response, or its classified error.
-fn parse_response(status: StatusCode, body: &[u8]) -> Result<Value, Failure> {
-    let reply: Value = serde_json::from_slice(body).unwrap_or_default();
-    if status.is_success() {
-        return Ok(reply);
+/// Rejects a name that would make a path refer to something else.
+fn check_segment(segment: &str) -> Result<(), Failure> {
+    if matches!(segment, "" | "." | "..") {
+        return Err(Failure::permanent("`index` and `id` must not be empty, `.` or `..`"));
     }
-    let reason = reply["error"]["reason"].as_str().map(|reason| format!(": {reason}")).unwrap_or_default();
+    Ok(())
+}
+
+/// Returns the index, the id and the operation for a message.
+fn resolve((index, mapping): &(Template, KeyMapping), message: &Message) -> Result<(String, String, Action), Failure> {
+    let invalid = |name: &str| Failure::permanent(format_args!("{name:?} is not allowed in the name of an index"));
+    let is_invalid = |character: char| INDEX_SYNTAX.contains(&character) || character.is_control();
+    let name = index.try_render(message, |value| {
+        if value.contains(is_invalid) { Err(invalid(value)) } else { Ok(value.to_owned()) }
+    })?;
+    // Such names belong to the API and to the system's indexes.
+    if index.prefix().is_empty() && name.starts_with(['_', '.']) {
+        return Err(invalid(&name));
+    }
+    let (id, action) = mapping.resolve(message)?;
+    check_segment(&name).and(check_segment(&id))?;
+    Ok((name, id, action))
+}
+
+fn written(id: &str, result: &Value) -> Response {
+    Response::done().with_metadata("id", id).with_metadata("result", result["result"].as_str().unwrap_or_default())
+}
+
+fn json_of(reply: &Reply) -> Value {
+    serde_json::from_slice(reply.body.as_deref().unwrap_or_default()).unwrap_or_default()
+}
+
+/// Returns a node's JSON response, or its classified error.
+fn parse_response(reply: &Reply) -> Result<Value, Failure> {
+    if reply.body.is_none() {
+        return Err(Failure::permanent("the response is larger than 100 MB"));
+    }
+    let json = json_of(reply);
+    if reply.status.is_success() {
+        Ok(json)
+    } else {
+        Err(http::with_retry_after(classify(reply.status, &json), &reply.headers))
+    }
+}
+
+/// Classifies the error of a request, or of one item of a bulk request.
+fn classify(status: StatusCode, result: &Value) -> Failure {
+    let reason = result["error"]["reason"].as_str().map(|reason| format!(": {reason}")).unwrap_or_default();
     let text = format!("Error {} ({}){reason}", status.as_u16(), status.canonical_reason().unwrap_or("unknown"));
-    Err(match status.as_u16() {
+    match status.as_u16() {
+        _ if result["error"]["type"] == "index_closed_exception" => Failure::unavailable(text),
+        500 => Failure::ambiguous(text),
         // Authentication, throttling, or nodes that are starting or full: the request is not at fault.
-        401 | 403 | 408 | 429 | 500.. => Failure::unavailable(text),
+        401 | 403 | 408 | 429 | 501.. => Failure::unavailable(text),
         400 | 405 | 406 | 413 | 415 => Failure::permanent(text),
         _ => Failure::retryable(text),
-    })
+    }
 }
 
 #[async_trait]
@@ -205,24 +280,58 @@ impl Target for Elasticsearch {
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         match &self.plan {
-            Some((index, plan)) => {
-                let (id, action) = plan.resolve(&request.message)?;
-                self.document(action, &index.render(&request.message, str::to_owned)?, &id).await
+            Some(plan) => {
+                let (index, id, action) = resolve(plan, &request.message)?;
+                self.document(action, &index, &id).await
             }
             None => self.execute_request(request).await,
         }
     }
 
+    fn batching(&self) -> Batching {
+        KeyMapping::batching(self.plan.as_ref().map(|(_, mapping)| mapping))
+    }
+
+    async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
+        let Some(plan) = self.plan.as_ref().filter(|_| self.batching() != Batching::NONE) else {
+            return BatchOutcome::one_by_one(self, requests).await;
+        };
+        let mut lines = Vec::new();
+        let ids = valid_prefix(requests, |request| {
+            let (index, id, action) = resolve(plan, &request.message)?;
+            let target = json!({"_index": index, "_id": id});
+            if let Action::Set { value, .. } = action {
+                // Anything but one JSON value could add an action of its own.
+                serde_json::from_slice::<&RawValue>(&value)
+                    .map_err(|error| Failure::permanent(format_args!("the body is not JSON: {error}")))?;
+                push_json_line(&mut lines, json!({"index": target}).to_string().as_bytes());
+                push_json_line(&mut lines, &value);
+            } else {
+                push_json_line(&mut lines, json!({"delete": target}).to_string().as_bytes());
+            }
+            Ok(id)
+        });
+        match ids {
+            Ok(ids) => self.bulk(&ids, lines).await.unwrap_or_else(BatchOutcome::failed),
+            Err(failure) => BatchOutcome::first_failed(failure),
+        }
+    }
+
     async fn probe(&self) -> Result<(), Failure> {
-        let (status, body) = self.call(Method::GET, &["_cluster", "health"], Bytes::new()).await?;
-        parse_response(status, &body).map(drop)
+        let reply = self.call(Method::GET, &["_cluster", "health"], Bytes::new()).await?;
+        match parse_response(&reply) {
+            // A user that may write documents need not be allowed to see the cluster.
+            Err(failure) if failure.class() == FailureClass::Unavailable && reply.status != StatusCode::FORBIDDEN => {
+                Err(failure)
+            }
+            _ => Ok(()),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::FailureClass;
 
     #[test]
     fn errors_are_classified() {
@@ -234,10 +343,10 @@ mod tests {
             (429, FailureClass::Unavailable),
             (503, FailureClass::Unavailable),
         ] {
-            let failure = parse_response(StatusCode::from_u16(status).unwrap(), b"").unwrap_err();
+            let failure = classify(StatusCode::from_u16(status).unwrap(), &Value::Null);
             assert_eq!(failure.class(), expected, "{status}");
         }
-        let reply = parse_response(StatusCode::NOT_FOUND, br#"{"error":{"reason":"no such index"}}"#).unwrap_err();
+        let reply = classify(StatusCode::NOT_FOUND, &json!({"error": {"reason": "no such index"}}));
         assert_eq!(reply.to_string(), "Error 404 (Not Found): no such index");
     }
 }

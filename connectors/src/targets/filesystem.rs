@@ -8,8 +8,11 @@ use serde_json::json;
 
 use crate::describe::KindInfo;
 use crate::folder::{Folder, MAX_LISTED_FILES};
+use crate::targets::lines::{self, Collector};
 use crate::template::{Template, escape_path_segment};
-use crate::{Failure, Field, InputFormat, Operation, Request, Response, Settings, Target, TargetKind};
+use crate::{
+    BatchOutcome, Batching, Failure, Field, InputFormat, Operation, Request, Response, Settings, Target, TargetKind,
+};
 
 /// The `storage.filesystem` target.
 pub const KIND: TargetKind = TargetKind {
@@ -25,6 +28,9 @@ pub const KIND: TargetKind = TargetKind {
                  unset, each request names its file",
             )
             .example("{channel}/{message_id}.json"),
+            lines::FORMAT,
+            lines::MAX_BYTES,
+            lines::MAX_AGE,
             Field::number("max_file_bytes", 1, 104_857_600, "maximum size of a file that `load` reads")
                 .default("104857600"),
         ],
@@ -32,7 +38,7 @@ pub const KIND: TargetKind = TargetKind {
         tested_with: "local folders",
         notes: "A file is completely written and fsynced before its message is acknowledged. It replaces any file \
              with the same name, so a repeated request rewrites the same file. Only the broker's user can access the \
-             files.",
+             files. With `format: jsonl`, a redelivered message appears again in another file.",
         example: "base_path: /tmp\nfilename: orders/{message_id}.json",
     },
     operations: OPERATIONS,
@@ -58,6 +64,7 @@ struct Filesystem {
     folder: Folder,
     base: PathBuf,
     file: Option<Template>,
+    collector: Option<Collector>,
     max_file_bytes: u64,
 }
 
@@ -66,8 +73,10 @@ impl Filesystem {
         let values = &settings.values;
         let base = values.text("base_path").replace('\\', "/");
         let file = values.optional("filename").map(Template::parse).transpose();
+        let file = file.map_err(|failure| failure.with_context("`filename`"))?;
         Ok(Self {
-            file: file.map_err(|failure| failure.with_context("`filename`"))?,
+            collector: Collector::read(values, "filename", file.as_ref())?,
+            file,
             folder: Folder::open(&base).await?,
             base: base.into(),
             max_file_bytes: values.count("max_file_bytes") as u64,
@@ -103,6 +112,9 @@ impl Target for Filesystem {
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
+        if self.collector.is_some() {
+            return self.execute_batch(&[request]).await.into_single();
+        }
         if let Some(file) = &self.file {
             let path = relative_path(&file.render(&request.message, escape_path_segment)?);
             self.folder.save(path, request.data).await?;
@@ -118,6 +130,15 @@ impl Target for Filesystem {
             _ => self.list(folder).await,
         };
         Ok(response?.with_metadata("result", "ok"))
+    }
+
+    fn batching(&self) -> Batching {
+        self.collector.as_ref().map_or(Batching::NONE, |collector| collector.batching)
+    }
+
+    async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
+        let Some(collector) = &self.collector else { return BatchOutcome::one_by_one(self, requests).await };
+        collector.write(requests, |name, lines| self.folder.save(relative_path(&name), lines)).await
     }
 
     async fn probe(&self) -> Result<(), Failure> {

@@ -64,6 +64,13 @@ impl KeyMapping {
         Ok(Some(Self { key: Template::parse(key)?, method, value, ttl }))
     }
 
+    /// Returns the batches for a target that can write several keys in one call.
+    #[cfg(any(feature = "http", feature = "mongodb", feature = "redis"))]
+    pub(super) fn batching(mapping: Option<&Self>) -> crate::Batching {
+        let writes = mapping.is_some_and(|mapping| mapping.method != Method::Get);
+        if writes { crate::Batching::WAITING } else { crate::Batching::NONE }
+    }
+
     /// Returns the key and the operation for a message.
     pub(super) fn resolve(&self, message: &Message) -> Result<(String, Action), Failure> {
         let action = match (self.method, &self.value) {

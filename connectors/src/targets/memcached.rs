@@ -57,7 +57,8 @@ pub const KIND: TargetKind = TargetKind {
         ],
         ignored: &[],
         tested_with: "Memcached 1.6",
-        notes: "A repeated `set` writes the same value again, and a repeated `delete` finds nothing.",
+        notes: "A repeated `set` writes the same value again, and a repeated `delete` finds nothing. Memcached cannot \
+             express a time after January 2038, so a longer `ttl` ends then.",
         example: "hosts: localhost:11211\nkey: \"{body.id}\"",
     },
     operations: &[
@@ -136,7 +137,7 @@ impl Memcached {
             Action::Set { value, ttl } => format!("set {key} 0 {} {}\r\n", expiry(*ttl), value.len()),
         };
         let value = if let Action::Set { value, .. } = action { Some(value) } else { None };
-        let reply = with_timeout(self.timeout, &host.address, host.send(&line, value)).await?;
+        let reply = host.call(self.timeout, &line, value).await?;
         match reply {
             MemcachedReply::Value(value) => Ok(Response { data: Some(value), ..done }),
             MemcachedReply::Done => Ok(done.with_metadata("result", "ok")),
@@ -152,6 +153,12 @@ pub(crate) enum MemcachedReply {
 }
 
 impl Host {
+    /// Sends a command within a timeout. If it elapses, the idle connections are probably half-open too.
+    async fn call(&self, timeout: Duration, line: &str, value: Option<Bytes>) -> Result<MemcachedReply, Failure> {
+        let sent = with_timeout(timeout, &self.address, self.send(line, value).map(Ok)).await;
+        sent.inspect_err(|_| self.idle.lock().clear())?
+    }
+
     /// Sends a command on an idle connection, and retries on a new one if that one is dead. All commands are
     /// idempotent.
     async fn send(&self, line: &str, value: Option<Bytes>) -> Result<MemcachedReply, Failure> {
@@ -240,9 +247,10 @@ async fn read_line(connection: &mut (impl AsyncBufRead + Unpin)) -> std::io::Res
     }
 }
 
+/// Converts a TTL. Memcached reads a timestamp as a signed 32-bit number, and deletes the key if that is negative.
 fn expiry(ttl: i64) -> i64 {
     let now = Clock::real().wall().0 / 1_000_000_000;
-    if ttl > MAX_RELATIVE_TTL_SECONDS { ttl.saturating_add_unsigned(now) } else { ttl }
+    if ttl > MAX_RELATIVE_TTL_SECONDS { ttl.saturating_add_unsigned(now).min(i32::MAX.into()) } else { ttl }
 }
 
 /// Returns the index of the host for a key. It uses CRC-32, as other clients do.
@@ -276,10 +284,15 @@ impl Target for Memcached {
     }
 
     async fn probe(&self) -> Result<(), Failure> {
+        // One host that is down must not hold up the keys of the others.
+        let mut result = Ok(());
         for host in &self.hosts {
-            with_timeout(self.timeout, &host.address, host.send("version\r\n", None)).await?;
+            result = host.call(self.timeout, "version\r\n", None).await.map(drop);
+            if result.is_ok() {
+                break;
+            }
         }
-        Ok(())
+        result
     }
 
     async fn close(&self) {
@@ -301,6 +314,7 @@ mod tests {
     fn long_ttl_becomes_a_timestamp() {
         assert_eq!((expiry(0), expiry(MAX_RELATIVE_TTL_SECONDS)), (0, MAX_RELATIVE_TTL_SECONDS));
         assert!(expiry(MAX_RELATIVE_TTL_SECONDS + 1) > 1_700_000_000);
+        assert_eq!(expiry(20 * 365 * 86_400), i64::from(i32::MAX));
     }
 
     #[tokio::test]

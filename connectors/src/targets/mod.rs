@@ -13,6 +13,8 @@ pub mod http;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 mod keys;
+#[cfg(any(feature = "filesystem", feature = "s3"))]
+mod lines;
 pub mod memcached;
 #[cfg(feature = "mongodb")]
 pub mod mongodb;
@@ -50,4 +52,32 @@ fn with_timeout<T>(
     let timed_out =
         move |_| Failure::unavailable(format_args!("no response from {system} within {} s", timeout.as_secs()));
     tokio::time::timeout(timeout, work).map(move |result| result.map_err(timed_out)?)
+}
+
+/// Converts the first requests of a batch, up to one that is invalid. That one comes first in the next batch.
+///
+/// # Errors
+///
+/// The failure of the very first request.
+#[cfg(any(feature = "filesystem", feature = "http", feature = "mongodb", feature = "redis", feature = "sql"))]
+fn valid_prefix<T>(
+    requests: &[crate::Request],
+    mut convert: impl FnMut(&crate::Request) -> Result<T, Failure>,
+) -> Result<Vec<T>, Failure> {
+    let mut converted = Vec::with_capacity(requests.len());
+    for request in requests {
+        match convert(request) {
+            Ok(item) => converted.push(item),
+            Err(failure) if converted.is_empty() => return Err(failure),
+            Err(_) => break,
+        }
+    }
+    Ok(converted)
+}
+
+/// Appends valid JSON as one line. A line break in it can only be whitespace, and becomes a space.
+#[cfg(any(feature = "filesystem", feature = "http"))]
+fn push_json_line(lines: &mut Vec<u8>, json: &[u8]) {
+    lines.extend(json.trim_ascii().iter().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte }));
+    lines.push(b'\n');
 }

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use reqwest::header::HeaderMap;
-use reqwest::{Client, Url};
+use reqwest::{Client, Method, Url};
 
 use crate::describe::KindInfo;
 use crate::{Failure, Field, InputFormat, Request, Response, Settings, Target, TargetKind, http};
@@ -85,13 +85,13 @@ impl Target for OpenFaas {
         let sender_reads_response = http::sender_is_waiting(&request);
         let mut headers = HeaderMap::new();
         http::set_content_type(&mut headers, &request.data);
-        let call =
-            self.client.post(url).basic_auth(&self.login.0, Some(&self.login.1)).headers(headers).body(request.data);
-        let response = call.send().await.map_err(http::transport_failure)?;
-        let status = response.status();
-        let body = http::read(response, self.max_response_bytes).await?;
-        http::check(status, body.as_deref().unwrap_or_default(), sender_reads_response)?;
-        match body {
+        let call = http::request(&self.client, Method::POST, url, headers, request.data);
+        let response =
+            call.basic_auth(&self.login.0, Some(&self.login.1)).send().await.map_err(http::transport_failure)?;
+        let reply = http::Reply::read(response, self.max_response_bytes).await?;
+        reply.check(sender_reads_response)?;
+        let status = reply.status;
+        match reply.body {
             Some(body) => Ok(Response::with_data(body).with_metadata("status", status.as_u16())),
             None if sender_reads_response => Err(Failure::permanent(format_args!(
                 "the response is larger than `max_answer_bytes: {}`",

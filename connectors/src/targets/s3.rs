@@ -10,8 +10,11 @@ use serde_json::{Value, json};
 
 use crate::describe::KindInfo;
 use crate::s3::S3;
+use crate::targets::lines::{self, Collector};
 use crate::template::{Template, escape_path_segment};
-use crate::{Failure, Field, InputFormat, Operation, Request, Response, Target, TargetKind, Values};
+use crate::{
+    BatchOutcome, Batching, Failure, Field, InputFormat, Operation, Request, Response, Target, TargetKind, Values,
+};
 
 /// Maximum number of objects in one listing.
 const MAX_LISTED_OBJECTS: usize = 100_000;
@@ -20,7 +23,7 @@ const DELETE_CONCURRENCY: usize = 16;
 
 const NOTES: &str = "With `bucket` and `key`, each message is stored as an object. Otherwise each request specifies \
      its operation. An object replaces any existing one with the same key, so a repeated request rewrites the same \
-     object.";
+     object. With `format: jsonl`, a redelivered message appears again in another object.";
 
 const BUCKET: Field = Field::text("bucket", "the bucket that messages are stored in");
 const KEY: Field =
@@ -43,6 +46,9 @@ pub const MINIO: TargetKind = TargetKind {
             Field::text("region", "the region that requests are signed for").default("us-east-1"),
             BUCKET,
             KEY,
+            lines::FORMAT,
+            lines::MAX_BYTES,
+            lines::MAX_AGE,
             TIMEOUT,
             MAX_OBJECT_BYTES,
         ],
@@ -88,6 +94,9 @@ pub const AWS: TargetKind = TargetKind {
                 .example("http://localhost:8333"),
             BUCKET,
             KEY,
+            lines::FORMAT,
+            lines::MAX_BYTES,
+            lines::MAX_AGE,
             TIMEOUT,
             MAX_OBJECT_BYTES,
         ],
@@ -192,10 +201,11 @@ struct S3Target {
     max_object_bytes: usize,
     /// The bucket and key for each message; `None` if each request specifies its operation.
     object: Option<(Bucket, Template)>,
+    collector: Option<Collector>,
 }
 
 impl S3Target {
-    fn new(s3: S3, values: &Values, flavor: ApiFlavor) -> Result<Self, Failure> {
+    fn new(mut s3: S3, values: &Values, flavor: ApiFlavor) -> Result<Self, Failure> {
         let object = match (values.optional("bucket"), values.optional("key")) {
             (Some(bucket), Some(key)) => {
                 Some((s3.bucket(bucket)?, Template::parse(key).map_err(|failure| failure.with_context("`key`"))?))
@@ -203,7 +213,9 @@ impl S3Target {
             (None, None) => None,
             _ => return Err(Failure::permanent("`bucket` and `key` must be set together")),
         };
-        Ok(Self { s3, flavor, max_object_bytes: values.count("max_object_bytes"), object })
+        s3.has_fixed_bucket = object.is_some();
+        let collector = Collector::read(values, KEY.name, object.as_ref().map(|(_, key)| key))?;
+        Ok(Self { s3, flavor, max_object_bytes: values.count("max_object_bytes"), object, collector })
     }
 
     async fn execute_minio(&self, operation: &str, values: &Values, data: Bytes) -> Result<Response, Failure> {
@@ -343,6 +355,9 @@ impl Target for S3Target {
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
+        if self.collector.is_some() {
+            return self.execute_batch(&[request]).await.into_single();
+        }
         if let Some((bucket, key)) = &self.object {
             let key = key.render(&request.message, escape_path_segment)?;
             let put = self.s3.put(bucket, &key, request.data).await?;
@@ -364,15 +379,18 @@ impl Target for S3Target {
         Ok(response?.with_metadata("result", "ok"))
     }
 
+    fn batching(&self) -> Batching {
+        self.collector.as_ref().map_or(Batching::NONE, |collector| collector.batching)
+    }
+
+    async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
+        let (Some(collector), Some((bucket, _))) = (&self.collector, &self.object) else {
+            return BatchOutcome::one_by_one(self, requests).await;
+        };
+        collector.write(requests, |key, lines| async move { self.s3.put(bucket, &key, lines).await.map(drop) }).await
+    }
+
     async fn probe(&self) -> Result<(), Failure> {
-        match &self.object {
-            Some((bucket, _)) if self.s3.exists(bucket).await? => Ok(()),
-            Some((bucket, _)) => Err(Failure::retryable(format_args!("the bucket {} does not exist", bucket.name()))),
-            None => match self.s3.buckets().await {
-                // Credentials for one bucket may lack the permission to list all buckets.
-                Err(failure) if failure.to_string().contains("AccessDenied") => Ok(()),
-                listed => listed.map(drop),
-            },
-        }
+        self.s3.probe(self.object.as_ref().map(|(bucket, _)| bucket)).await
     }
 }

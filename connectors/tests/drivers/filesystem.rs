@@ -3,11 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kubemq_connectors::targets::filesystem::KIND;
+use kubemq_connectors::template::escape_path_segment;
 use kubemq_connectors::{Failure, FailureClass, Message, Request};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
+use crate::compliance::binding::{self, RunningBinding};
 use crate::kinds::{Channel, message, request, source, target};
 
 fn folder() -> (TempDir, String) {
@@ -157,4 +160,59 @@ async fn backup_folder_inside_a_watched_folder_is_rejected() {
         source("storage.filesystem", &[("folders", "/no/such/folder")]).await.err().unwrap().class(),
         FailureClass::Unavailable
     );
+}
+
+#[tokio::test]
+async fn passes_the_binding_suite() {
+    let (folder, path) = folder();
+    let properties = vec![("base_path", path), ("filename", "{body.id}".to_owned())];
+    let read = async |id: &str| binding::text_of(&std::fs::read(folder.path().join(escape_path_segment(id))).ok()?);
+    binding::only_bad_messages_fail_and_order_is_kept(&KIND, &properties, None, &read).await;
+    binding::message_text_never_becomes_syntax(&KIND, &properties, &read).await;
+}
+
+#[tokio::test]
+async fn messages_with_the_same_name_are_collected_as_lines() {
+    let (folder, path) = folder();
+    let settings = [("filename", "{body.0}/all.jsonl"), ("format", "jsonl"), ("batch_max_age_seconds", "0")];
+    let properties = crate::compliance::extended(vec![("base_path", path)], &settings);
+    let messages = ["[\"a\",\n1]\n", r#"["b",2]"#, r#"["a",3]"#, "not JSON", r#"["a",4]"#, r#"["a",5]"#];
+    let binding = RunningBinding::start(&KIND, &properties, &messages.map(str::to_owned)).await;
+    binding.drained().await;
+    assert_eq!(binding.dead_letters(), ["not JSON"]);
+    let contents = |name: &str| {
+        let files = std::fs::read_dir(folder.path().join(name)).unwrap().map(|file| file.unwrap().path());
+        let files = files.inspect(|file| assert_eq!(file.extension().unwrap(), "jsonl"));
+        let mut contents: Vec<String> = files.map(|file| std::fs::read_to_string(file).unwrap()).collect();
+        contents.sort();
+        contents
+    };
+    assert_eq!(contents("a"), ["[\"a\", 1]\n[\"a\",3]\n", "[\"a\",4]\n[\"a\",5]\n"]);
+    assert_eq!(contents("b"), ["[\"b\",2]\n"]);
+}
+
+#[tokio::test]
+async fn replaced_folder_is_followed() {
+    let (parent, _) = folder();
+    let (current, old) = (parent.path().join("out"), parent.path().join("old"));
+    std::fs::create_dir(&current).unwrap();
+    let target =
+        target("storage.filesystem", &[("base_path", current.to_str().unwrap()), ("filename", "a")]).await.unwrap();
+    std::fs::rename(&current, &old).unwrap();
+    let failure = target.execute(Request::raw(message("m1", "x"))).await.unwrap_err();
+    assert_eq!(failure.class(), FailureClass::Unavailable, "{failure}");
+    std::fs::create_dir(&current).unwrap();
+    target.execute(Request::raw(message("m1", "x"))).await.unwrap();
+    assert_eq!((files(&current), files(&old)), (1, 0));
+}
+
+#[tokio::test]
+async fn backup_keeps_files_of_the_same_name() {
+    let ((folder, path), (backup, backup_path)) = (folder(), folder());
+    std::fs::write(backup.path().join("a.txt"), "earlier").unwrap();
+    std::fs::write(folder.path().join("a.txt"), "later").unwrap();
+    let settings = [("folders", path.as_str()), ("backup_folder", &backup_path)];
+    run(&settings, &Channel::default(), wait_until(|| files(folder.path()) == 0)).await.unwrap();
+    let read = |name| std::fs::read_to_string(backup.path().join(name)).unwrap();
+    assert_eq!([read("a.txt"), read("a-1.txt")], ["earlier", "later"]);
 }

@@ -1,5 +1,10 @@
 //! The `http` target against a test server.
 
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::Path;
@@ -9,6 +14,7 @@ use axum::routing::any;
 use kubemq_connectors::{FailureClass, InputFormat, Message, Request};
 use serde_json::{Value, json};
 
+use crate::compliance::binding::{self, Store};
 use crate::kinds::{message, request, target};
 
 /// Starts a server that echoes requests to `/echo`, responds to `/status/N` with status N, and redirects `/moved` and
@@ -140,6 +146,7 @@ async fn message_is_confirmed_only_by_a_success_status() {
     for (path, class) in [
         ("status/200", None),
         ("status/204", None),
+        ("status/303", None),
         ("status/302", Some(FailureClass::Retryable)),
         ("status/400", Some(FailureClass::Permanent)),
         ("status/401", Some(FailureClass::Unavailable)),
@@ -241,5 +248,85 @@ async fn openfaas_functions_are_invoked() {
     assert_eq!(
         configured.execute(Request::raw(message("m1", "x"))).await.unwrap_err().class(),
         FailureClass::Unavailable
+    );
+}
+
+#[tokio::test]
+#[ignore = "waits for outages: tests/services"]
+async fn passes_the_binding_suite() {
+    let (stored, is_busy) = (Arc::new(Mutex::new(BTreeMap::new())), Arc::new(AtomicBool::new(false)));
+    let put = {
+        let (stored, is_busy) = (Arc::clone(&stored), Arc::clone(&is_busy));
+        move |Path(id): Path<String>, body: Bytes| async move {
+            match binding::text_of(&body) {
+                _ if is_busy.load(Ordering::Relaxed) => StatusCode::SERVICE_UNAVAILABLE,
+                None => StatusCode::UNPROCESSABLE_ENTITY,
+                Some(text) => {
+                    stored.lock().unwrap().insert(id, text);
+                    StatusCode::OK
+                }
+            }
+        }
+    };
+    let url = serve(Router::new().route("/items/{id}", any(put))).await;
+    let store = Store {
+        kind: &kubemq_connectors::targets::http::KIND,
+        server: url.rsplit(':').next().unwrap().parse().unwrap(),
+        properties: |port| vec![("url", format!("http://127.0.0.1:{port}/items/{{body.id}}"))],
+        rejected: Some(r#"{"id":"x"}"#),
+    };
+    let read = async |id: &str| stored.lock().unwrap().get(id).cloned();
+    binding::all(&store, read, Some(&|busy| is_busy.store(busy, Ordering::Relaxed))).await;
+}
+
+#[tokio::test]
+async fn empty_body_has_a_length_and_gzip_is_unpacked() {
+    let packed = |headers: HeaderMap| async move {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+        encoder.write_all(&headers["content-length"].as_bytes().repeat(2000)).unwrap();
+        ([("content-encoding", "gzip")], encoder.finish().unwrap())
+    };
+    let url = serve(Router::new().fallback(packed)).await;
+    let call = || request(&[("method", "post"), ("url", &url)], b"");
+    let response = target("http", &[]).await.unwrap().execute(call()).await.unwrap();
+    assert_eq!(response.data.unwrap(), "0".repeat(2000));
+    assert!(!response.metadata["headers"].contains("gzip"), "{}", response.metadata["headers"]);
+    let failure = target("http", &[("max_answer_bytes", "1000")]).await.unwrap().execute(call()).await.unwrap_err();
+    assert!(failure.to_string().contains("max_answer_bytes"), "{failure}");
+}
+
+#[tokio::test]
+async fn oauth2_token_is_reused_until_it_is_rejected() {
+    // The number of tokens issued, and the oldest that is still valid.
+    let tokens = Arc::new((AtomicUsize::new(0), AtomicUsize::new(0)));
+    let (issuing, checking) = (Arc::clone(&tokens), Arc::clone(&tokens));
+    let issue = move |headers: HeaderMap, form: String| async move {
+        // `id:s%26`
+        if headers["authorization"] != "Basic aWQ6cyUyNg==" || form != "grant_type=client_credentials&scope=a+b" {
+            return (StatusCode::BAD_REQUEST, json!({"error": "invalid_client"}).to_string());
+        }
+        let token = issuing.0.fetch_add(1, Ordering::Relaxed).to_string();
+        (StatusCode::OK, json!({"access_token": token, "expires_in": 3600}).to_string())
+    };
+    let check = move |headers: HeaderMap| async move {
+        let token: usize = headers["authorization"].to_str().unwrap()["Bearer ".len()..].parse().unwrap();
+        if token >= checking.1.load(Ordering::Relaxed) { StatusCode::OK } else { StatusCode::UNAUTHORIZED }
+    };
+    let url = serve(Router::new().route("/token", any(issue)).fallback(check)).await;
+    let token_url = format!("{url}/token");
+    let client = async |secret: &str| {
+        let grant = [("token_url", &*token_url), ("client_id", "id"), ("client_secret", secret), ("scopes", "a, b")];
+        target("http", &[&[("url", &*url), ("auth_type", "oauth2")], &grant[..]].concat()).await.unwrap()
+    };
+    let target = client("s&").await;
+    for (oldest_valid, issued) in [(0, 1), (0, 1), (1, 2)] {
+        tokens.1.store(oldest_valid, Ordering::Relaxed);
+        target.execute(Request::raw(message("m1", "x"))).await.unwrap();
+        assert_eq!(tokens.0.load(Ordering::Relaxed), issued);
+    }
+    let failure = client("wrong").await.execute(Request::raw(message("m1", "x"))).await.unwrap_err();
+    assert!(
+        failure.class() == FailureClass::Unavailable && failure.to_string().contains("invalid_client"),
+        "{failure}"
     );
 }

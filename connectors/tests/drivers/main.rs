@@ -9,6 +9,12 @@ mod brokers;
 mod compliance;
 mod kinds;
 mod servers;
+#[allow(dead_code, reason = "the unit tests use the rest")]
+#[path = "../../src/testing.rs"]
+mod testing;
+
+// The names under which `testing` knows the library.
+use kubemq_connectors::{Failure, Message, broker};
 
 #[cfg(feature = "stomp")]
 mod activemq;

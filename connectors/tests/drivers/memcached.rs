@@ -3,7 +3,8 @@
 use kubemq_connectors::targets::memcached::KIND;
 
 use crate::compliance;
-use crate::compliance::{Properties, Subject, TlsProperties, connected, message, request};
+use crate::compliance::binding::{self, Store};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, message, request};
 use crate::servers::memcached::Memcached;
 
 fn properties(port: u16) -> Properties {
@@ -71,4 +72,22 @@ async fn keys_are_spread_over_hosts() {
     assert!((5..45).contains(&on_first), "{on_first} of 50 are on the first host");
     let blank = first.execute(request(&[("method", "get"), ("key", "a b")], b"")).await.unwrap_err();
     assert!(blank.to_string().starts_with("`key`"), "{blank}");
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn passes_the_binding_suite() {
+    let server = Memcached::start().await;
+    let requests = connected(&KIND, &properties(server.process.port)).await;
+    let store = Store {
+        kind: &KIND,
+        server: server.process.port,
+        // This TTL ends after 2038.
+        properties: |port| extended(properties(port), &[("key", "{body.id}"), ("ttl", "630720000")]),
+        rejected: None,
+    };
+    let read = async |id: &str| {
+        binding::text_of(&requests.execute(request(&[("method", "get"), ("key", id)], b"")).await.ok()?.data?)
+    };
+    binding::all(&store, read, None).await;
 }

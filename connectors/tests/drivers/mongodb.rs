@@ -5,7 +5,8 @@ use kubemq_connectors::targets::mongodb::KIND;
 use serde_json::{Value, json};
 
 use crate::compliance;
-use crate::compliance::{Properties, Subject, TlsProperties, connected, message, request};
+use crate::compliance::binding::{self, Store};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, message, request};
 use crate::servers::mongodb::Mongodb;
 
 fn properties(port: u16) -> Properties {
@@ -82,4 +83,21 @@ async fn each_message_becomes_a_document() {
     let get = connected(&KIND, &with("get")).await;
     assert_eq!(get.execute(message("m1", b"")).await.unwrap().data.unwrap(), r#"{"_id":"m1","total":5}"#);
     assert_eq!(get.execute(message("m2", b"")).await.unwrap().data.unwrap(), "plain");
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn passes_the_binding_suite() {
+    let server = Mongodb::start().await;
+    let requests = connected(&KIND, &properties(server.process.port)).await;
+    let store = Store {
+        kind: &KIND,
+        server: server.process.port,
+        properties: |port| extended(properties(port), &[("key", "{body.id}")]),
+        rejected: Some(r#"{"$set":{"text":"an update"},"id":"id-1"}"#),
+    };
+    let read = async |id: &str| {
+        binding::text_of(&requests.execute(request(&[("method", "get_by_key"), ("key", id)], b"")).await.ok()?.data?)
+    };
+    binding::all(&store, read, None).await;
 }

@@ -1,11 +1,12 @@
 //! `stores.mysql` and the other kinds that use its protocol, against MariaDB.
 
 use kubemq_connectors::targets::sql::{MYSQL, PERCONA, SINGLESTORE};
-use kubemq_connectors::{FailureClass, Response};
+use kubemq_connectors::{FailureClass, Response, Target};
 use serde_json::{Value, json};
 
 use crate::compliance;
-use crate::compliance::{Properties, Subject, TlsProperties, connected, message, request};
+use crate::compliance::binding::{self, Store};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, message, request};
 use crate::servers::mysql::Mysql;
 
 fn properties(port: u16) -> Properties {
@@ -100,4 +101,54 @@ async fn values_are_never_interpreted_as_sql() {
         assert_eq!(half.class(), FailureClass::Retryable, "{half}");
     }
     assert_eq!(rows(&run(&[("method", "query")], "select count(*) as n from orders").await.unwrap()), json!([{"n":1}]));
+}
+
+async fn run(target: &dyn Target, method: &str, sql: &str) -> Value {
+    rows(&target.execute(request(&[("method", method)], sql.as_bytes())).await.expect(sql))
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn table_passes_the_binding_suite() {
+    let server = Mysql::start().await;
+    let requests = connected(&MYSQL, &properties(server.process.port)).await;
+    let table = "create table items (id varbinary(99) primary key, text varchar(20)) character set utf8mb4";
+    run(&*requests, "exec", table).await;
+    let store = Store {
+        kind: &MYSQL,
+        server: server.process.port,
+        properties: |port| extended(properties(port), &[("table", "items"), ("key", "id")]),
+        rejected: Some(r#"{"id":"x","text":"too long for its column"}"#),
+    };
+    let read = async |id: &str| {
+        let metadata = [("method", "query"), ("parameters", &json!({"id": id}).to_string())];
+        let found = requests.execute(request(&metadata, b"select text from items where id = :id")).await.unwrap();
+        rows(&found)[0]["text"].as_str().map(str::to_owned)
+    };
+    binding::all(&store, read, None).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn values_keep_their_types_and_a_timeout_cancels() {
+    let server = Mysql::start().await;
+    let with = |more| extended(properties(server.process.port), more);
+    let requests = connected(&MYSQL, &with(&[])).await;
+    let tables =
+        "create table t (paid boolean, big bigint unsigned, sum decimal(30,18), tiny tinyint(1) unsigned, at time);
+        create procedure slow() update t set big = 0 where sleep(20) = 0";
+    run(&*requests, "exec", tables).await;
+    let insert = [("statement", "INSERT INTO t VALUES (:body.paid, :body.big, 1 + :body.sum, 200, '-03:04:05')")];
+    let body = br#"{"paid":true,"big":18446744073709551615,"sum":0.234567890123456789}"#;
+    connected(&MYSQL, &with(&insert)).await.execute(message("m1", body)).await.unwrap();
+    let expected =
+        json!([{"paid": true, "big": u64::MAX, "sum": "1.234567890123456789", "tiny": 200, "at": "-03:04:05"}]);
+    assert_eq!(run(&*requests, "query", "select * from t").await, expected);
+
+    let slow = connected(&MYSQL, &with(&[("statement", "CALL slow()"), ("timeout_seconds", "1")])).await;
+    let failure = slow.execute(message("m2", b"")).await.unwrap_err();
+    assert!(failure.is_ambiguous(), "{failure}");
+    let running = "select id from information_schema.processlist where state = 'User sleep'";
+    assert_eq!(run(&*requests, "query", running).await, Value::Null);
+    assert_eq!(run(&*requests, "query", "select * from t").await, expected);
 }

@@ -1,11 +1,17 @@
 //! `stores.postgres` and the other kinds that use its protocol, against PostgreSQL.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use kubemq_connectors::targets::sql::{COCKROACHDB, CRATE, POSTGRES};
-use kubemq_connectors::{FailureClass, Response, Target};
+use kubemq_connectors::{FailureClass, Progress, Response, Target};
 use serde_json::{Value, json};
 
 use crate::compliance;
-use crate::compliance::{Properties, Subject, TlsProperties, connected, message, request};
+use crate::compliance::binding::{self, RunningBinding, Store};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, message, request};
+use crate::servers::free_port;
+use crate::servers::pgbouncer::PgBouncer;
 use crate::servers::postgres::Postgres;
 
 fn properties(port: u16) -> Properties {
@@ -200,4 +206,199 @@ async fn configured_statement_runs_for_each_message() {
     let half = both.execute(message("m4", b"m1")).await.unwrap_err();
     assert_eq!(half.class(), FailureClass::Retryable, "{half}");
     assert_eq!(query(&*requests, "select count(*) as n from orders").await, json!([{"n":1}]));
+}
+
+/// Starts a server with some tables, and returns it with a target for requests.
+async fn prepared(tables: &str) -> (Postgres, Box<dyn Target>) {
+    let server = Postgres::start(false).await;
+    let requests = connected(&POSTGRES, &properties(server.process.port)).await;
+    exec(&*requests, tables).await;
+    (server, requests)
+}
+
+async fn exec(target: &dyn Target, sql: &str) {
+    target.execute(request(&[("method", "exec")], sql.as_bytes())).await.expect(sql);
+}
+
+async fn wait_for_rows(target: &dyn Target, sql: &str, expected: Value) {
+    for _ in 0..600 {
+        if query(target, sql).await == expected {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(query(target, sql).await, expected, "{sql}");
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn table_passes_the_binding_suite() {
+    let (server, requests) =
+        prepared("create table items (id text primary key, text text check (text <> 'bad'))").await;
+    let store = Store {
+        kind: &POSTGRES,
+        server: server.process.port,
+        properties: |port| extended(properties(port), &[("table", "items"), ("key", "id")]),
+        rejected: Some(r#"{"id":"x","text":"bad"}"#),
+    };
+    let read = async |id: &str| {
+        let metadata = [("method", "query"), ("parameters", &json!({"id": id}).to_string())];
+        let found = requests.execute(request(&metadata, b"select text from items where id = :id")).await.unwrap();
+        rows(&found)[0]["text"].as_str().map(str::to_owned)
+    };
+    let rename = |is_gone| {
+        let sql = if is_gone { "alter table items rename to gone" } else { "alter table gone rename to items" };
+        server.query(sql).unwrap();
+    };
+    binding::all(&store, read, Some(&rename)).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn table_maps_fields_to_columns() {
+    let tables = r#"create table t (id int primary key, "Total" numeric, doc jsonb, raw bytea,
+            sizes int[], note text default 'none');
+        create table mapped (id text primary key, body jsonb, region text)"#;
+    let (server, requests) = prepared(tables).await;
+    let base = || properties(server.process.port);
+    let target = connected(&POSTGRES, &extended(base(), &[("table", "public.t"), ("key", "id")])).await;
+    let bodies = [
+        r#"{"id":1,"total":25000000000000000001.10,"doc":"5","raw":"a","sizes":[1,null],"unknown":0}"#,
+        r#"{"id":2,"total":null,"doc":{"n":1.10},"raw":null,"sizes":[]}"#,
+        r#"{"id":1,"note":"kept"}"#,
+    ];
+    let outcome = target.execute_batch(&bodies.map(|body| message("m", body.as_bytes()))).await;
+    assert_eq!((outcome.confirmed.len(), outcome.failure), (3, None));
+    assert_eq!(
+        query(&*requests, r#"select "Total", doc::text, raw, sizes, note from t order by id"#).await,
+        json!([
+            {"Total": "25000000000000000001.10", "doc": "\"5\"", "raw": "YQ==", "sizes": [1, null], "note": "kept"},
+            {"Total": null, "doc": "{\"n\": 1.10}", "raw": null, "sizes": [], "note": "none"},
+        ])
+    );
+    let many: Vec<String> = (10..410).map(|id| json!({"id": id}).to_string()).collect();
+    let binding = RunningBinding::start(&POSTGRES, &extended(base(), &[("table", "t")]), &many).await;
+    binding.drained().await;
+    let transactions = "select count(*) as rows, count(distinct xmin::text) as transactions from t where id >= 10";
+    assert_eq!(query(&*requests, transactions).await, json!([{"rows": 400, "transactions": 1}]));
+
+    let columns = r#"{"id": "message_id", "body": "body", "region": "tags.region"}"#;
+    let settings = [("table", "mapped"), ("columns", columns), ("key", "id"), ("on_conflict", "ignore")];
+    let target = connected(&POSTGRES, &extended(base(), &settings)).await;
+    assert_eq!(target.execute_batch(&[message("m1", b"[1]"), message("m1", b"[2]")]).await.confirmed.len(), 2);
+    assert_eq!(query(&*requests, "select * from mapped").await, json!([{"id": "m1", "body": [1], "region": "eu"}]));
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn statement_keeps_values_and_follows_its_table() {
+    let (server, requests) = prepared("create table t (n int, amount numeric, doc jsonb, at timestamp)").await;
+    let insert = "INSERT INTO t VALUES (:body.n, :body.amount, :body.doc, :body.at)";
+    let target = connected(&POSTGRES, &with(server.process.port, insert)).await;
+    target.execute(message("m1", br#"{"amount":1.234567890123456789,"doc":"true"}"#)).await.unwrap();
+    let expected = json!([{"amount": "1.234567890123456789", "doc": "true"}]);
+    assert_eq!(query(&*requests, "select amount, doc from t").await, expected);
+    exec(&*requests, "alter table t alter n type bigint").await;
+    target.execute(message("m2", br#"{"n":3000000000}"#)).await.unwrap();
+    // No error reveals this change.
+    exec(&*requests, "alter table t alter at type timestamptz; truncate t").await;
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    target.execute(message("m3", br#"{"at":"2024-06-01T12:00:00+09:00"}"#)).await.unwrap();
+    assert_eq!(query(&*requests, "select at from t").await, json!([{"at": "2024-06-01T03:00:00Z"}]));
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn statement_that_timed_out_never_takes_effect() {
+    let (server, requests) = prepared("create table account (balance int); insert into account values (0)").await;
+    let pooler = PgBouncer::start(&server, "").await;
+    for port in [server.process.port, pooler.process.port] {
+        let slow = "UPDATE account SET balance = balance + 100 FROM pg_sleep(20)";
+        let target = connected(&POSTGRES, &extended(with(port, slow), &[("timeout_seconds", "1")])).await;
+        let failure = target.execute(message("m1", b"")).await.unwrap_err();
+        assert!(failure.is_ambiguous() && failure.to_string().contains("57014"), "{failure}");
+        let running = "select count(*) as n from pg_stat_activity where wait_event = 'PgSleep'";
+        assert_eq!(query(&*requests, running).await, json!([{"n": 0}]));
+    }
+    assert_eq!(query(&*requests, "select * from account").await, json!([{"balance": 0}]));
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn retry_does_not_repeat_statements() {
+    let (_server, requests) = prepared("create table a (n int)").await;
+    let script = request(&[("method", "exec")], b"insert into a values (1); insert into b values (2)");
+    let mut progress = Progress::default();
+    for _ in 0..2 {
+        assert_eq!(requests.resume(script.clone(), &mut progress).await.unwrap_err().class(), FailureClass::Retryable);
+    }
+    exec(&*requests, "create table b (n int)").await;
+    requests.resume(script, &mut progress).await.unwrap();
+    assert_eq!(query(&*requests, "select * from a union all select * from b").await, json!([{"n": 1}, {"n": 2}]));
+    // These depend on their session, so they can be repeated only until one has taken effect.
+    for (sql, class) in [
+        ("set work_mem = '8MB'; begin; insert into a values (3); insert into c values (4)", FailureClass::Retryable),
+        ("set work_mem = '8MB'; insert into a values (3); insert into c values (4)", FailureClass::Permanent),
+    ] {
+        let failure = requests.execute(request(&[("method", "exec")], sql.as_bytes())).await.unwrap_err();
+        assert_eq!(failure.class(), class, "{failure}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn bindings_behind_pgbouncer_do_not_mix() {
+    let (server, requests) =
+        prepared("create table a (v text); create table b (v text); create table c (v text)").await;
+    for settings in ["", "ignore_startup_parameters = extra_float_digits"] {
+        exec(&*requests, "truncate a, b, c").await;
+        let pooler = PgBouncer::start(&server, settings).await;
+        let port = pooler.process.port;
+        let targets = [
+            ("a", connected(&POSTGRES, &with(port, "INSERT INTO a VALUES (:body.v)")).await),
+            ("b", connected(&POSTGRES, &with(port, "INSERT INTO b VALUES (:body.v); SELECT 1")).await),
+            ("c", connected(&POSTGRES, &extended(properties(port), &[("table", "c")])).await),
+        ];
+        let writes = (0..30).map(|number| {
+            let (name, target) = &targets[number % 3];
+            target.execute(message("m", json!({"v": name}).to_string().as_bytes()))
+        });
+        join_all(writes).await.into_iter().for_each(|result| drop(result.unwrap()));
+        for (name, _) in &targets {
+            let sql = format!("select v, count(*) as n from {name} group by v");
+            assert_eq!(query(&*requests, &sql).await, json!([{"v": name, "n": 10}]), "{settings}");
+        }
+        let pooled = connected(&POSTGRES, &properties(port)).await;
+        exec(&*pooled, "vacuum a; begin; delete from a; rollback").await;
+        let left = "select current_setting('statement_timeout') as timeout, count(*) as n from a";
+        assert_eq!(query(&*pooled, left).await, json!([{"timeout": "30s", "n": 10}]));
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn connections_are_shared_reused_and_replaced() {
+    let tables = "create table t (pid int);
+        create procedure note() language sql as $$ insert into t select pg_backend_pid() from pg_sleep(0.02) $$";
+    let (server, requests) = prepared(tables).await;
+    let port = server.process.port;
+    let target = connected(&POSTGRES, &extended(with(port, "CALL note()"), &[("max_open_connections", "2")])).await;
+    join_all((0..12).map(|_| target.execute(message("m", b""))))
+        .await
+        .into_iter()
+        .for_each(|result| drop(result.unwrap()));
+    assert_eq!(query(&*requests, "select count(distinct pid) <= 2 as few from t").await, json!([{"few": true}]));
+
+    let url = format!("{}?application_name=brief", Postgres::url(port));
+    let _brief =
+        connected(&POSTGRES, &vec![("connection", url), ("connection_max_lifetime_seconds", "1".into())]).await;
+    wait_for_rows(&*requests, "select pid from pg_stat_activity where application_name = 'brief'", Value::Null).await;
+}
+
+#[tokio::test]
+async fn connection_error_names_the_address_and_the_cause() {
+    let port = free_port();
+    let failure =
+        compliance::connect(&POSTGRES, &properties(port)).await.unwrap().probe().await.unwrap_err().to_string();
+    assert!(failure.contains(&format!("127.0.0.1:{port}")) && failure.contains("refused"), "{failure}");
 }

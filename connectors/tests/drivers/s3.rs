@@ -1,12 +1,14 @@
 //! `storage.minio` and `aws.s3` against SeaweedFS.
 
 use kubemq_connectors::targets::s3::{AWS, MINIO};
+use kubemq_connectors::template::escape_path_segment;
 use kubemq_connectors::{FailureClass, Target};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use crate::compliance;
-use crate::compliance::{Properties, Subject, connected, message, request};
+use crate::compliance::binding::{self, RunningBinding, Store};
+use crate::compliance::{Properties, Subject, connected, extended, message, request};
 use crate::kinds;
 use crate::kinds::Channel;
 use crate::servers::seaweedfs::SeaweedFs;
@@ -153,4 +155,30 @@ async fn messages_round_trip_through_objects() {
         .data
         .unwrap();
     assert_eq!(remaining.as_ref(), b"[]");
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn passes_the_binding_suite_and_collects_lines() {
+    let server = SeaweedFs::start().await;
+    let port = server.process.port;
+    let requests = connected(&MINIO, &minio(port)).await;
+    bucket(&*requests, "orders").await;
+    let get = async |key: &str| {
+        requests.execute(request(&[("method", "get"), ("param1", "orders"), ("param2", key)], b"")).await.ok()?.data
+    };
+    let lines = [("bucket", "orders"), ("key", "all.jsonl"), ("format", "jsonl"), ("batch_max_age_seconds", "0")];
+    let collecting = RunningBinding::start(&MINIO, &extended(minio(port), &lines), &["1".into(), "[2]".into()]).await;
+    collecting.drained().await;
+    let listed = requests.execute(request(&[("method", "list_objects"), ("param1", "orders")], b"")).await.unwrap();
+    let listed: Value = serde_json::from_slice(&listed.data.unwrap()).unwrap();
+    assert_eq!(get(listed[0]["name"].as_str().unwrap()).await.unwrap(), "1\n[2]\n");
+
+    let store = Store {
+        kind: &MINIO,
+        server: port,
+        properties: |port| extended(minio(port), &[("bucket", "orders"), ("key", "{body.id}")]),
+        rejected: None,
+    };
+    binding::all(&store, async |id: &str| binding::text_of(&get(&escape_path_segment(id)).await?), None).await;
 }

@@ -96,6 +96,19 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
             .await?,
         );
     }
+    if let Some(url) = postgres {
+        let connection = ("connection", url.as_str());
+        let insert = [connection, ("statement", "INSERT INTO kubemq_bench (id, body) VALUES (:message_id, :body)")];
+        let table = [connection, ("table", "kubemq_bench"), ("columns", r#"{"id": "message_id", "body": "body"}"#)];
+        for properties in [&insert[..], &table[..]] {
+            text.push_str(&median_round(plan, async || measure_in_order(plan, properties, runtime).await).await?);
+        }
+        if let Some(brokers) = kafka {
+            text.push_str(
+                &median_round(plan, async || sources::kafka_to_table(plan, brokers, &table, runtime).await).await?,
+            );
+        }
+    }
     if let Some(brokers) = kafka {
         let properties = [("brokers", brokers.as_str()), ("topic", "kubemq_bench")];
         text.push_str(
@@ -155,7 +168,8 @@ impl BindingsBroker {
         serde_json::from_str(&text).context("could not parse the broker's binding statistics")
     }
 
-    /// Waits until the only binding has forwarded the given number of messages, and returns its rate per second.
+    /// Waits until the first binding by name has forwarded the given number of messages, and returns its rate per
+    /// second.
     async fn forwarding_rate(&self, messages: usize, clock: &Clock) -> anyhow::Result<f64> {
         let (messages, begin) = (messages as u64, clock.now());
         let (mut first, mut last) = (None, (begin, 0));
@@ -188,7 +202,47 @@ fn binding(name: &str, source: &str, kind: &str, properties: &[(&str, &str)], op
     )
 }
 
-/// Fills a queue and measures how fast a binding drains it.
+/// Fills a queue and returns how many messages per second a binding with these options takes from it.
+async fn drain_rate(
+    plan: &Plan<'_>,
+    kind: &str,
+    properties: &[(&str, &str)],
+    options: &str,
+    runtime: &Runtime,
+) -> anyhow::Result<f64> {
+    let broker = BindingsBroker::start(plan, &runtime.clock)?;
+    let client = broker.server.client().await;
+    for _ in 0..plan.systems.messages.div_ceil(1000) {
+        client.fill("work", std::iter::repeat_n("x".repeat(BODY_BYTES), 1000)).await;
+    }
+    broker.bind(&format!("bindings:\n{}", binding("work", "queue", kind, properties, options)))?;
+    broker.forwarding_rate(plan.systems.messages, &runtime.clock).await
+}
+
+/// Compares a binding that writes to PostgreSQL in order with its driver, which gets the same batches.
+async fn measure_in_order(plan: &Plan<'_>, properties: &[(&str, &str)], runtime: &Runtime) -> anyhow::Result<Row> {
+    let with = drain_rate(plan, "stores.postgres", properties, "", runtime).await?;
+    let without = direct_batch_rate(plan, properties, &runtime.clock).await?;
+    let mode = properties.iter().map(|(name, _)| *name).find(|name| matches!(*name, "table" | "statement"));
+    let work = format!("queue → `stores.postgres`, in order, `{}`", mode.unwrap_or_default());
+    Ok(row(&work, format_args!("{with:.0}/s"), format_args!("{without:.0}/s"), with / without))
+}
+
+/// Returns the messages per second that PostgreSQL accepts when this program sends it one full batch at a time.
+async fn direct_batch_rate(plan: &Plan<'_>, properties: &[(&str, &str)], clock: &Clock) -> anyhow::Result<f64> {
+    let target = connect("stores.postgres", properties).await?;
+    let message = Message { id: "id".to_owned(), body: "x".repeat(BODY_BYTES).into(), ..Message::default() };
+    let batch = vec![Request::raw(message); target.batching().max_messages];
+    let (begin, mut written) = (clock.now(), 0);
+    while written < plan.systems.messages {
+        let outcome = target.execute_batch(&batch).await;
+        outcome.failure.map_or(Ok(()), Err)?;
+        written += outcome.confirmed.len();
+    }
+    Ok(written as f64 / clock.now().since(begin).as_secs_f64())
+}
+
+/// Compares how fast a binding drains a queue with its driver at the same concurrency.
 async fn measure_drain(
     plan: &Plan<'_>,
     kind: &str,
@@ -196,16 +250,8 @@ async fn measure_drain(
     concurrency: usize,
     runtime: &Runtime,
 ) -> anyhow::Result<Row> {
-    let messages = plan.systems.messages;
-    let broker = BindingsBroker::start(plan, &runtime.clock)?;
-    let client = broker.server.client().await;
-    let body = "x".repeat(BODY_BYTES);
-    for _ in 0..messages.div_ceil(1000) {
-        client.fill("work", std::iter::repeat_n(body.clone(), 1000)).await;
-    }
-    let options = format!("    concurrency: {concurrency}\n");
-    broker.bind(&format!("bindings:\n{}", binding("work", "queue", kind, properties, &options)))?;
-    let with = broker.forwarding_rate(messages, &runtime.clock).await?;
+    let (messages, body) = (plan.systems.messages, "x".repeat(BODY_BYTES));
+    let with = drain_rate(plan, kind, properties, &format!("    concurrency: {concurrency}\n"), runtime).await?;
     let target = connect(kind, properties).await?;
     let without = direct_rate(&target, &body, messages, concurrency, &runtime.clock).await?;
     let work = format!("queue → `{kind}`, concurrency {concurrency}");

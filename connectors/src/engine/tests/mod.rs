@@ -67,7 +67,7 @@ impl Target for ScriptedTarget {
         match bodies.iter().map(|body| (self.script)(body, 0)).collect() {
             Ok(confirmed) if self.is_available.load(Ordering::Relaxed) => {
                 self.done.lock().unwrap().extend(bodies);
-                BatchOutcome { confirmed, failure: None }
+                BatchOutcome::confirmed(confirmed)
             }
             Ok(_) => BatchOutcome::failed(Failure::unavailable("gone")),
             Err(failure) => BatchOutcome::failed(failure),

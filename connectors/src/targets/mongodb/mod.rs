@@ -7,16 +7,22 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, Stream, TryStreamExt as _};
 use mongodb::bson::{Bson, Document, doc};
 use mongodb::error::{Error, ErrorKind, WriteFailure};
 use mongodb::{Client, Collection};
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use self::json::{document, documents, parse, text};
 use crate::describe::KindInfo;
 use crate::targets::keys::{self, Action, KeyMapping};
-use crate::targets::{MAX_RESPONSE_BYTES, with_timeout};
-use crate::{Failure, FailureClass, Field, InputFormat, Operation, Request, Response, Settings, Target, TargetKind};
+use crate::targets::{MAX_RESPONSE_BYTES, valid_prefix, with_timeout};
+use crate::{
+    BatchOutcome, Batching, Failure, FailureClass, Field, InputFormat, Operation, Request, Response, Settings, Target,
+    TargetKind,
+};
 
 const KEY: Field = Field::text("key", "the document's `_id`, as a string").required().example("customer-5");
 const FILTER: Field = Field::text(
@@ -33,6 +39,9 @@ const UPDATE: &[Field] = &[
 ];
 
 const SYSTEM: &str = "MongoDB";
+
+/// How long a connection is assumed to be alive without a ping.
+const PING_AFTER_IDLE: Duration = Duration::from_secs(1);
 
 /// A timeout that is effectively infinite.
 const NO_TIMEOUT: Duration = Duration::from_secs(i32::MAX as u64);
@@ -73,7 +82,8 @@ pub const KIND: TargetKind = TargetKind {
         tested_with: "FerretDB 1.24, which uses the same protocol",
         notes: "With `key`, each message is stored as one document. A body that is a JSON object supplies the \
              document's fields, and any other body is stored in its `value` field. A redelivered message overwrites \
-             the same document. A repeated `insert` creates a duplicate unless the document has an `_id`.",
+             the same document. A repeated `insert` creates a duplicate unless the document has an `_id`. With `key`, \
+             messages that are waiting are written with one ordered bulk write.",
         example: "host: localhost:27017\ndatabase: store\ncollection: orders\nkey: \"{message_id}\"",
     },
     operations: &[
@@ -103,6 +113,7 @@ struct Mongodb {
     collection: Collection<Document>,
     timeout: Duration,
     mapping: Option<KeyMapping>,
+    used_at: Mutex<Instant>,
 }
 
 impl Mongodb {
@@ -118,7 +129,29 @@ impl Mongodb {
             client,
             timeout: Some(values.seconds("timeout_seconds")).filter(|timeout| !timeout.is_zero()).unwrap_or(NO_TIMEOUT),
             mapping: KeyMapping::read(values)?,
+            used_at: Mutex::new(Instant::now()),
         })
+    }
+
+    async fn ping(&self) -> Result<(), Error> {
+        let database = self.client.database(&self.collection.namespace().db);
+        database.run_command(doc! { "ping": 1 }).await.map(drop)
+    }
+
+    /// Does work within the request timeout. After an idle time a ping goes first, because the driver drops its closed
+    /// connections only when one fails, and it repeats a write only on a replica set.
+    async fn run<T>(&self, work: BoxFuture<'_, Result<T, Failure>>) -> Result<T, Failure> {
+        let used_at = std::mem::replace(&mut *self.used_at.lock(), Instant::now());
+        let attempt = async {
+            if used_at.elapsed() > PING_AFTER_IDLE
+                && let Err(error) = Box::pin(self.ping()).await
+                && matches!(*error.kind, ErrorKind::ServerSelection { .. })
+            {
+                return Err(classify(&error));
+            }
+            work.await
+        };
+        with_timeout(self.timeout, SYSTEM, attempt).await
     }
 
     /// Returns a document's value, or the whole document if it was written by another application.
@@ -138,12 +171,12 @@ impl Mongodb {
 
     async fn set(&self, key: &str, value: Document) -> Result<Response, Error> {
         self.collection.replace_one(doc! { "_id": key }, value).upsert(true).await?;
-        Ok(Response::done().with_metadata("key", key).with_metadata("result", "ok"))
+        Ok(written(key))
     }
 
     async fn delete(&self, key: &str) -> Result<Response, Error> {
         self.collection.delete_one(doc! { "_id": key }).await?;
-        Ok(Response::done().with_metadata("key", key).with_metadata("result", "ok"))
+        Ok(written(key))
     }
 
     async fn execute_request(&self, request: &Request) -> Result<Response, Failure> {
@@ -207,23 +240,72 @@ impl Mongodb {
     }
 
     async fn execute_message(&self, mapping: &KeyMapping, request: &Request) -> Result<Response, Failure> {
-        let (key, action) = mapping.resolve(&request.message)?;
+        let (key, action) = resolve_write(mapping, request)?;
         let done = match action {
             Action::Get => self.get(&key).await,
             Action::Delete => self.delete(&key).await,
-            Action::Set { value, .. } => {
-                let replacement = match parse(&value) {
-                    Some(Bson::Document(mut fields)) => {
-                        fields.remove("_id");
-                        fields
-                    }
-                    _ => doc! { "value": json::value(&value) },
-                };
-                self.set(&key, replacement).await
-            }
+            Action::Set { value, .. } => self.set(&key, replacement(&value)).await,
         };
         done.map_err(|error| classify(&error))
     }
+
+    /// Writes documents in order with one command, up to the first that fails. The driver's own bulk write needs
+    /// MongoDB 8.
+    async fn write_all(&self, writes: Vec<(String, Action)>) -> Result<BatchOutcome, Failure> {
+        let is_delete = matches!(writes.first(), Some((_, Action::Delete)));
+        let (name, list) = if is_delete { ("delete", "deletes") } else { ("update", "updates") };
+        let statements = writes.iter().map(|(key, action)| match action {
+            Action::Set { value, .. } => doc! { "q": { "_id": key }, "u": replacement(value), "upsert": true },
+            _ => doc! { "q": { "_id": key }, "limit": 1 },
+        });
+        let statements: Vec<Document> = statements.collect();
+        let max_time = i32::try_from(self.timeout.as_millis()).unwrap_or(0);
+        let mut command =
+            doc! { name: self.collection.name(), list: statements, "ordered": true, "maxTimeMS": max_time };
+        if let Some(concern) = self.collection.write_concern() {
+            command.insert("writeConcern", mongodb::bson::to_bson(concern).map_err(Failure::permanent)?);
+        }
+        let database = self.client.database(&self.collection.namespace().db);
+        let reply = database.run_command(command).await.map_err(|error| classify(&error))?;
+        if let Ok(error) = reply.get_document("writeConcernError") {
+            return Err(Failure::unavailable(error.get_str("errmsg").unwrap_or("the write concern was not met")));
+        }
+        let error = reply.get_array("writeErrors").ok().and_then(|errors| errors.first()?.as_document());
+        let index = |error: &Document| usize::try_from(error.get_i32("index").unwrap_or(0)).unwrap_or(0);
+        let confirmed = writes.iter().take(error.map_or(writes.len(), index)).map(|(key, _)| written(key)).collect();
+        let failure = error.map(|error| {
+            Failure::new(classify_code(error.get_i32("code").unwrap_or(0)), error.get_str("errmsg").unwrap_or_default())
+        });
+        Ok(BatchOutcome { confirmed, failure, blames_first: false })
+    }
+}
+
+fn written(key: &str) -> Response {
+    Response::done().with_metadata("key", key).with_metadata("result", "ok")
+}
+
+/// Returns the document for a body.
+fn replacement(body: &[u8]) -> Document {
+    match parse(body) {
+        Some(Bson::Document(mut fields)) => {
+            fields.remove("_id");
+            fields
+        }
+        _ => doc! { "value": json::value(body) },
+    }
+}
+
+/// Returns a message's write. In a bulk write, a field such as `$inc` would turn the replacement into an update.
+fn resolve_write(mapping: &KeyMapping, request: &Request) -> Result<(String, Action), Failure> {
+    let (key, action) = mapping.resolve(&request.message)?;
+    // A dollar sign may be written as an escape.
+    if let Action::Set { value, .. } = &action
+        && (value.contains(&b'$') || value.contains(&b'\\'))
+        && replacement(value).keys().next().is_some_and(|name| name.starts_with('$'))
+    {
+        return Err(Failure::permanent("the first field of a document must not start with `$`"));
+    }
+    Ok((key, action))
 }
 
 /// Encodes documents as a JSON array while they stream in.
@@ -250,17 +332,27 @@ impl Target for Mongodb {
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         match &self.mapping {
-            Some(mapping) => with_timeout(self.timeout, SYSTEM, self.execute_message(mapping, &request)).await,
-            None => with_timeout(self.timeout, SYSTEM, self.execute_request(&request)).await,
+            Some(mapping) => self.run(self.execute_message(mapping, &request).boxed()).await,
+            None => self.run(self.execute_request(&request).boxed()).await,
+        }
+    }
+
+    fn batching(&self) -> Batching {
+        KeyMapping::batching(self.mapping.as_ref())
+    }
+
+    async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
+        let Some(mapping) = self.mapping.as_ref().filter(|_| self.batching() != Batching::NONE) else {
+            return BatchOutcome::one_by_one(self, requests).await;
+        };
+        match valid_prefix(requests, |request| resolve_write(mapping, request)) {
+            Ok(writes) => self.run(self.write_all(writes).boxed()).await.unwrap_or_else(BatchOutcome::failed),
+            Err(failure) => BatchOutcome::first_failed(failure),
         }
     }
 
     async fn probe(&self) -> Result<(), Failure> {
-        with_timeout(self.timeout, SYSTEM, async {
-            let database = self.client.database(&self.collection.namespace().db);
-            database.run_command(doc! { "ping": 1 }).await.map(|_| ()).map_err(|error| classify(&error))
-        })
-        .await
+        with_timeout(self.timeout, SYSTEM, self.ping().map(|pinged| pinged.map_err(|error| classify(&error)))).await
     }
 
     async fn close(&self) {
@@ -292,11 +384,7 @@ fn classify(error: &Error) -> Failure {
         ErrorKind::Write(WriteFailure::WriteError(error)) => error.message.clone(),
         kind => kind.to_string(),
     };
-    match class {
-        FailureClass::Permanent => Failure::permanent(text),
-        FailureClass::Retryable => Failure::retryable(text),
-        FailureClass::Unavailable => Failure::unavailable(text),
-    }
+    Failure::new(class, text)
 }
 
 /// Classifies a server error code.

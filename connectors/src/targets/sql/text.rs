@@ -98,21 +98,72 @@ pub(super) fn statements(text: &str, quotes: Quotes) -> Vec<&str> {
     found.into_iter().map(str::trim).filter(|statement| !statement.is_empty()).collect()
 }
 
+/// Returns a statement's keywords and unquoted names, and in MySQL the `@` before a variable.
+pub(super) fn words(statement: &str, quotes: Quotes) -> impl Iterator<Item = &str> {
+    let (bytes, mut at) = (statement.as_bytes(), 0);
+    std::iter::from_fn(move || {
+        while at < bytes.len() {
+            let (start, end) = (at, quotes.end(statement, at));
+            if end > at {
+                at = end;
+            } else if is_word(bytes[at]) {
+                at += bytes[at..].iter().take_while(|byte| is_word(**byte)).count();
+                return Some(&statement[start..at]);
+            } else {
+                at += 1;
+                if bytes[start] == b'@' && quotes == Quotes::Mysql {
+                    return Some("@");
+                }
+            }
+        }
+        None
+    })
+}
+
 /// Statements that leave no state on the connection. Others may leave a transaction, a setting or a lock behind.
-const STATELESS_KEYWORDS: [&str; 16] = [
-    "alter", "create", "delete", "do", "drop", "explain", "insert", "merge", "refresh", "replace", "select", "show",
-    "truncate", "update", "upsert", "with",
+const STATELESS_KEYWORDS: [&str; 18] = [
+    "alter", "call", "create", "delete", "do", "drop", "explain", "insert", "merge", "refresh", "replace", "select",
+    "show", "truncate", "update", "upsert", "values", "with",
 ];
 
 /// Returns whether a statement leaves no state on its connection.
-pub(super) fn is_stateless(statement: &str) -> bool {
-    let word =
-        statement.trim_start().split(|character: char| !character.is_ascii_alphabetic()).next().unwrap_or_default();
-    STATELESS_KEYWORDS.iter().any(|keyword| keyword.eq_ignore_ascii_case(word))
+pub(super) fn is_stateless(statement: &str, quotes: Quotes) -> bool {
+    let mut words = words(statement, quotes);
+    let first = words.next();
+    let is_temporary =
+        is_one_of(first, &["create"]) && is_one_of(words.next(), &["temp", "temporary", "local", "global"]);
+    is_one_of(first, &STATELESS_KEYWORDS) && !is_temporary
+}
+
+/// A statement that begins or ends a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TransactionControl {
+    Begin,
+    Commit,
+    Rollback,
+}
+
+pub(super) fn transaction_control(statement: &str, quotes: Quotes) -> Option<TransactionControl> {
+    let mut words = words(statement, quotes);
+    let first = words.next();
+    if is_one_of(first, &["begin", "start"]) {
+        Some(TransactionControl::Begin)
+    } else if is_one_of(first, &["commit", "end"]) {
+        Some(TransactionControl::Commit)
+    } else {
+        // `ROLLBACK TO` a savepoint does not end the transaction.
+        let is_rollback =
+            is_one_of(first, &["rollback", "abort"]) && !words.any(|word| word.eq_ignore_ascii_case("to"));
+        is_rollback.then_some(TransactionControl::Rollback)
+    }
+}
+
+fn is_one_of(word: Option<&str>, keywords: &[&str]) -> bool {
+    word.is_some_and(|word| keywords.iter().any(|keyword| keyword.eq_ignore_ascii_case(word)))
 }
 
 /// A statement with placeholders, such as `INSERT INTO t VALUES (:id)`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Placeholders {
     /// The SQL before each placeholder, and after the last one.
     between: Vec<String>,
@@ -187,6 +238,20 @@ mod tests {
         }
         assert_eq!(statements("select 'a\\';b', \"c;\", `d;` # e;", Mysql), ["select 'a\\';b', \"c;\", `d;` # e;"]);
         assert_eq!(statements("select '\\'; select $1; select $2", Postgres).len(), 3);
+    }
+
+    #[test]
+    fn statements_are_recognized_behind_comments() {
+        for stateless in
+            ["CALL note(1)", "/* set */ -- é\n insert into t values ('é')", "(select 1)", "create table temp_a ()"]
+        {
+            assert!(is_stateless(stateless, Postgres), "{stateless}");
+        }
+        for stateful in ["set a = 1", "begin", "create temp table t ()", "/* select */"] {
+            assert!(!is_stateless(stateful, Postgres), "{stateful}");
+        }
+        assert_eq!(transaction_control("rollback to savepoint a", Postgres), None);
+        assert_eq!(words("select @a, 'b@c', `d`", Mysql).collect::<Vec<_>>(), ["select", "@", "a"]);
     }
 
     #[test]

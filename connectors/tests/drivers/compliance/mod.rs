@@ -1,5 +1,7 @@
 //! The compliance suite for targets, whatever the external system. Each kind's test runs [`all`].
 
+pub mod binding;
+
 use std::time::Duration;
 
 use kubemq_connectors::describe::Kind;
@@ -15,6 +17,9 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How far a request may exceed its timeout.
 const TIMEOUT_SLACK: Duration = Duration::from_secs(10);
+
+/// After this long without a request, a target must not assume that its connection is alive.
+const IDLE_TIME: Duration = Duration::from_millis(1100);
 
 /// The properties of a source or target.
 pub type Properties = Vec<(&'static str, String)>;
@@ -94,11 +99,18 @@ pub async fn connected(kind: &TargetKind, properties: &Properties) -> Box<dyn Ta
     target
 }
 
-/// Runs the whole suite.
+/// Adds to a list of properties.
+pub fn extended(mut properties: Properties, more: &[(&'static str, &str)]) -> Properties {
+    properties.extend(more.iter().map(|(name, value)| (*name, (*value).to_owned())));
+    properties
+}
+
+/// Runs the whole suite for requests. See [`binding`] for messages.
 pub async fn all(subject: &Subject) {
     all_without_connection_faults(subject).await;
     starts_before_its_system(subject).await;
     reconnects(subject).await;
+    replaces_dead_idle_connections(subject).await;
     requests_time_out(subject).await;
     closes_in_time(subject).await;
 }
@@ -256,6 +268,20 @@ async fn reconnects(subject: &Subject) {
         let response = target.execute(read()).await.expect("the read succeeds");
         assert_eq!((subject.bytes)(&response), b"after");
     }
+}
+
+/// A connection that the server closed while it was idle costs no request, and a half-open one at most a few.
+async fn replaces_dead_idle_connections(subject: &Subject) {
+    let proxy = FaultProxy::to(subject.server).await;
+    let mut properties = (subject.properties)(proxy.port);
+    properties.push(("timeout_seconds", "2".into()));
+    let target = connected(subject.kind, &properties).await;
+    retry_while_unavailable(async || target.execute((subject.write)(b"before")).await).await;
+    proxy.close_existing();
+    sleep(IDLE_TIME).await;
+    target.execute((subject.write)(b"closed")).await.expect("the first request after an idle close succeeds");
+    proxy.strand_existing();
+    retry_while_unavailable(async || target.execute((subject.write)(b"half-open")).await).await;
 }
 
 async fn requests_time_out(subject: &Subject) {

@@ -14,6 +14,7 @@ pub mod mosquitto;
 pub mod mysql;
 pub mod nats;
 pub mod opensearch;
+pub mod pgbouncer;
 mod ports;
 pub mod postgres;
 pub mod rabbitmq;

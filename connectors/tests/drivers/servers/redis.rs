@@ -3,7 +3,7 @@
 use tempfile::TempDir;
 
 use super::certificates::Certificates;
-use super::{Process, debian, folder, free_port};
+use super::{Process, debian, folder, free_port, grant_access};
 
 /// A Redis server that requires a password.
 pub struct Redis {
@@ -22,12 +22,21 @@ impl Redis {
 
     /// Starts a server.
     pub async fn start() -> Self {
+        Self::with("", &[]).await
+    }
+
+    /// Starts a server with a configuration file and further arguments.
+    pub async fn with(configuration: &str, arguments: &'static [&str]) -> Self {
         let (folder, port, tls_port) = (folder(), free_port(), free_port());
         let certificates = Certificates::new(folder.path());
         let (data, ca) = (folder.path().to_owned(), certificates.ca_file.clone());
         let (certificate, key) = (certificates.certificate.clone(), certificates.key.clone());
+        let file = folder.path().join("redis.conf");
+        std::fs::write(&file, configuration).expect("the folder is writable");
+        grant_access(&file);
         let process = Process::start(folder.path(), port, move || {
             let mut command = debian("redis", "usr/bin/redis-server");
+            command.arg(&file).args(arguments).args(["--masterauth", Self::PASSWORD]);
             command.args(["--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--requirepass", Self::PASSWORD]);
             command.arg("--dir").arg(&data).arg("--port").arg(port.to_string());
             command.arg("--tls-port").arg(tls_port.to_string()).args(["--tls-auth-clients", "no"]);
@@ -37,6 +46,25 @@ impl Redis {
         })
         .await;
         Self { process, tls_port, certificates, _folder: folder }
+    }
+
+    /// Runs a command, whose words are separated by spaces, and returns the reply.
+    pub fn command(&self, command: &str) -> String {
+        let mut client = debian("redis", "usr/bin/redis-cli");
+        client.args(["-p", &self.process.port.to_string(), "--no-auth-warning", "-a", Self::PASSWORD]);
+        let output = client.args(command.split(' ')).output().expect("redis-cli starts");
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    }
+
+    /// Waits until the reply to a command contains some text.
+    pub async fn wait_for(&self, command: &str, text: &str) {
+        for _ in 0..1200 {
+            if self.command(command).contains(text) {
+                return;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+        panic!("`{command}` does not show `{text}`: {}", self.command(command));
     }
 
     /// Returns the connection string for the given port.

@@ -1,21 +1,24 @@
 //! MySQL, MariaDB and other databases that use their protocol.
 
+mod connection;
 mod options;
+mod values;
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
-use base64::Engine as _;
-use futures_util::{FutureExt as _, TryStreamExt as _};
+use futures_util::FutureExt as _;
 use sqlx::error::DatabaseError;
-use sqlx::mysql::types::MySqlTime;
-use sqlx::mysql::{MySqlArguments, MySqlColumn, MySqlConnection, MySqlDatabaseError, MySqlRow};
-use sqlx::types::time::PrimitiveDateTime;
-use sqlx::{Arguments as _, AssertSqlSafe, Column as _, Either, Executor as _, Row as _, TypeInfo as _, ValueRef as _};
+use sqlx::mysql::{MySqlConnectOptions, MySqlDatabaseError};
 
-use super::rows::{Rows, float, text};
-use super::text::{Placeholders, Quotes};
-use super::{Argument, Dialect, IGNORED, NOTES, OPERATIONS, ParameterForm, Prepared, Sql, Statement, fields};
+use super::argument::Argument;
+use super::driver::{Cause, Column, Connection, Database, Insert, Prepared, list};
+use super::target::Sql;
+use super::text::Quotes;
+use super::{IGNORED, NOTES, OPERATIONS, fields};
 use crate::describe::KindInfo;
-use crate::{FailureClass, Field, Target, TargetKind};
+use crate::{Field, TargetKind};
 
 const CONNECTION: Field = Field::text(
     "connection",
@@ -31,19 +34,19 @@ pub const MYSQL: TargetKind = TargetKind {
     about: KindInfo {
         name: "stores.mysql",
         aliases: &[],
-        about: "Runs SQL in MySQL or MariaDB.",
+        about: "Runs SQL in MySQL or MariaDB. Avoid `INSERT IGNORE`, which also truncates values that do not fit.",
         fields: &fields(CONNECTION),
         ignored: IGNORED,
         tested_with: "MariaDB 10.11",
         notes: NOTES,
         example: "connection: root:secret@(localhost:3306)/store\n\
-                  statement: INSERT IGNORE INTO orders (id, body) VALUES (:message_id, :body)",
+                  statement: INSERT INTO orders (id, body) VALUES (:message_id, :body) ON DUPLICATE KEY UPDATE id = id",
     },
     operations: OPERATIONS,
     connect: |settings| {
         async move {
-            let options = options::read(&settings.values)?;
-            Ok(Box::new(Sql::<Mysql>::new(&settings, OPERATIONS, options)?) as Box<dyn Target>)
+            let options = Arc::new(options::read(&settings.values)?);
+            Sql::create(&settings, OPERATIONS, Box::new(Mysql(options)))
         }
         .boxed()
     },
@@ -71,116 +74,72 @@ pub const SINGLESTORE: TargetKind = TargetKind {
     ..MYSQL
 };
 
-struct Mysql;
+struct Mysql(Arc<MySqlConnectOptions>);
 
 #[async_trait]
-impl Dialect for Mysql {
-    type Database = sqlx::MySql;
-
-    const QUOTES: Quotes = Quotes::Mysql;
-
-    /// The server converts text to whatever type a column has.
-    async fn prepare(_: &mut MySqlConnection, statement: &Placeholders) -> Result<Prepared, sqlx::Error> {
-        Ok(Prepared {
-            sql: statement.render(|_| "?".into()).into(),
-            parameter_forms: statement.names.iter().map(|_| ParameterForm::Text).collect(),
-        })
+impl Database for Mysql {
+    fn quotes(&self) -> Quotes {
+        Quotes::Mysql
     }
 
-    async fn run(connection: &mut MySqlConnection, statement: &Statement, rows: &mut Rows) -> Result<u64, sqlx::Error> {
-        let sql = AssertSqlSafe(statement.prepared.sql.clone());
-        if !statement.returns_rows && statement.arguments.is_empty() {
-            return Ok(sqlx::raw_sql(sql).execute(connection).await?.rows_affected());
+    fn address(&self) -> String {
+        match self.0.get_socket() {
+            Some(socket) => socket.display().to_string(),
+            None => format!("{}:{}", self.0.get_host(), self.0.get_port()),
         }
-        let mut arguments = MySqlArguments::default();
-        for argument in &statement.arguments {
-            match argument {
-                Argument::Bytes(bytes) => match std::str::from_utf8(bytes) {
-                    Ok(text) => arguments.add(text),
-                    Err(_) => arguments.add(bytes.as_ref()),
-                },
-                other => arguments.add(other.text()?),
-            }
-            .map_err(sqlx::Error::Encode)?;
-        }
-        let mut results = connection.fetch_many(sqlx::query_with(sql, arguments).persistent(statement.is_persistent));
-        let mut affected = 0;
-        while let Some(item) = results.try_next().await? {
-            match item {
-                Either::Left(result) => affected += result.rows_affected(),
-                Either::Right(row) => {
-                    rows.add(row.columns().iter().map(|column| Ok((column.name(), json(&row, column)?))))?;
-                }
-            }
-        }
-        Ok(affected)
     }
 
-    fn begin(isolation_level: Option<&str>) -> Vec<String> {
+    async fn connect(&self, timeout: Duration) -> Result<Box<dyn Connection>, sqlx::Error> {
+        connection::connect(&self.0, timeout).await
+    }
+
+    fn begin(&self, isolation_level: Option<&str>) -> Vec<String> {
         let level = isolation_level
             .map(|level| format!("SET TRANSACTION ISOLATION LEVEL {}", level.replace('_', " ").to_uppercase()));
         level.into_iter().chain(["START TRANSACTION".to_owned()]).collect()
     }
 
-    fn classify(error: &dyn DatabaseError) -> FailureClass {
-        let number = error.try_downcast_ref::<MySqlDatabaseError>().map_or(0, MySqlDatabaseError::number);
-        class(number, error.code().as_deref().unwrap_or_default())
+    fn insert(&self, Insert { table, columns, key, updated, rows }: Insert<'_>) -> (Prepared, Vec<Argument>) {
+        let name = |_: usize, column: &Column| format!("`{}`", column.name.replace('`', "``"));
+        let row = format!("({})", list(&columns, |_, _| "?".to_owned()));
+        let values = vec![row.as_str(); rows.len()].join(",");
+        let mut sql = format!("INSERT INTO {table} ({}) VALUES {values}", list(&columns, name));
+        if let Some(first) = key.first() {
+            let assignments = match updated.is_empty() {
+                // Unlike `INSERT IGNORE`, this does not hide other errors.
+                true => format!("{0} = {0}", name(0, first)),
+                false => list(&updated, |index, column| format!("{0} = VALUES({0})", name(index, column))),
+            };
+            sql.push_str(&format!(" ON DUPLICATE KEY UPDATE {assignments}"));
+        }
+        let parameter_forms = rows.iter().flat_map(|_| columns.iter().map(|column| column.form)).collect();
+        // The server limits the prepared statements of all clients, and each number of rows would be another one.
+        let prepared = Prepared { sql: sql.into(), parameter_forms, is_persistent: rows.len() == 1 };
+        (prepared, rows.into_iter().flatten().collect())
     }
-}
 
-/// Encodes a value as JSON.
-fn json(row: &MySqlRow, column: &MySqlColumn) -> Result<String, sqlx::Error> {
-    let index = column.ordinal();
-    if row.try_get_raw(index)?.is_null() {
-        return Ok("null".into());
+    fn classify(&self, error: &dyn DatabaseError) -> Cause {
+        let number = error.try_downcast_ref::<MySqlDatabaseError>().map_or(0, MySqlDatabaseError::number);
+        cause(number, error.code().as_deref().unwrap_or_default())
     }
-    Ok(match column.type_info().name() {
-        "BOOLEAN" => match row.try_get_unchecked::<i64, _>(index)? {
-            0 => "false".into(),
-            1 => "true".into(),
-            other => other.to_string(),
-        },
-        "TINYINT" | "SMALLINT" | "MEDIUMINT" | "INT" | "BIGINT" => row.try_get_unchecked::<i64, _>(index)?.to_string(),
-        "TINYINT UNSIGNED" | "SMALLINT UNSIGNED" | "MEDIUMINT UNSIGNED" | "INT UNSIGNED" | "BIGINT UNSIGNED"
-        | "YEAR" | "BIT" => row.try_get_unchecked::<u64, _>(index)?.to_string(),
-        "FLOAT" => float(row.try_get_unchecked::<f32, _>(index)?),
-        "DOUBLE" => float(row.try_get_unchecked::<f64, _>(index)?),
-        "DATE" => {
-            let date = row.try_get_unchecked::<sqlx::types::time::Date, _>(index)?;
-            text(&format!("{date}T00:00:00Z"))
-        }
-        "DATETIME" | "TIMESTAMP" => {
-            let time = row.try_get_unchecked::<PrimitiveDateTime, _>(index)?;
-            let (date, (hour, minute, second, micros)) = (time.date(), time.as_hms_micro());
-            let fraction = format!(".{micros:06}");
-            let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
-            text(&format!("{date}T{hour:02}:{minute:02}:{second:02}{fraction}Z"))
-        }
-        "TIME" => text(&row.try_get_unchecked::<MySqlTime, _>(index)?.to_string()),
-        "JSON" => row.try_get_unchecked::<&str, _>(index)?.to_owned(),
-        // Strings, full-precision decimals and bytes: as a string if they are valid UTF-8.
-        _ => {
-            let bytes = row.try_get_unchecked::<&[u8], _>(index)?;
-            match std::str::from_utf8(bytes) {
-                Ok(written) => text(written),
-                Err(_) => text(&base64::engine::general_purpose::STANDARD.encode(bytes)),
-            }
-        }
-    })
 }
 
 /// Classifies a server error by its MySQL error number, which is more specific than its SQLSTATE.
-fn class(number: u16, code: &str) -> FailureClass {
+fn cause(number: u16, code: &str) -> Cause {
     match number {
         // Authentication or an unknown database; out of connections, memory or disk; a shutdown; a read-only server.
         1040 | 1044 | 1045 | 1049 | 1129 | 1130 | 1203 | 1226 | 1021 | 1037 | 1038 | 1041 | 1114 | 1053 | 1077
-        | 1290 | 1836 | 1927 | 3169 => FailureClass::Unavailable,
-        // A syntax error, or a value that is invalid for its column.
-        1064 | 1065 | 1366 | 1136 | 1264 | 1265 | 1292 | 1406 | 4025 | 3140 => FailureClass::Permanent,
+        | 1290 | 1461 | 1792 | 1836 | 1927 | 3169 => Cause::Outage,
+        // A lock wait or a statement that timed out or was canceled.
+        1205 | 1317 | 1969 | 3024 => Cause::TimedOut,
+        // A missing privilege or procedure.
+        1142 | 1143 | 1305 | 1370 => Cause::Setup,
+        // A syntax error, or a value that is too large or invalid for its column.
+        1064 | 1065 | 1153 | 1366 | 1136 | 1264 | 1265 | 1292 | 1406 | 4025 | 3140 => Cause::Invalid,
         _ => match code.get(..2).unwrap_or_default() {
-            "08" | "28" => FailureClass::Unavailable,
-            "22" => FailureClass::Permanent,
-            _ => FailureClass::Retryable,
+            "08" | "28" => Cause::Outage,
+            "22" => Cause::Invalid,
+            _ => Cause::Rejected,
         },
     }
 }
@@ -192,12 +151,14 @@ mod tests {
     #[test]
     fn errors_are_classified() {
         for (expected, errors) in [
-            (FailureClass::Unavailable, [(1040, "08004"), (1045, "28000"), (1053, "08S01"), (1290, "HY000")]),
-            (FailureClass::Permanent, [(1064, "42000"), (1406, "22001"), (1366, "HY000"), (1690, "22003")]),
-            (FailureClass::Retryable, [(1062, "23000"), (1213, "40001"), (1146, "42S02"), (1205, "HY000")]),
+            (Cause::Outage, [(1040, "08004"), (1045, "28000"), (1053, "08S01"), (1290, "HY000")]),
+            (Cause::Invalid, [(1064, "42000"), (1406, "22001"), (1366, "HY000"), (1690, "22003")]),
+            (Cause::Rejected, [(1062, "23000"), (1213, "40001"), (1146, "42S02"), (1364, "HY000")]),
+            (Cause::TimedOut, [(1205, "HY000"), (1317, "70100"), (1969, "70100"), (3024, "HY000")]),
+            (Cause::Setup, [(1142, "42000"), (1143, "42000"), (1305, "42000"), (1370, "42000")]),
         ] {
             for (number, code) in errors {
-                assert_eq!(class(number, code), expected, "{number}");
+                assert_eq!(cause(number, code), expected, "{number}");
             }
         }
     }

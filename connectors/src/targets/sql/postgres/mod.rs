@@ -1,23 +1,24 @@
 //! PostgreSQL and other databases that use its protocol.
 
+mod connection;
 mod options;
 mod values;
 
-use async_trait::async_trait;
-use futures_util::{FutureExt as _, TryStreamExt as _};
-use serde_json::Value;
-use sqlx::error::DatabaseError;
-use sqlx::postgres::{PgArguments, PgConnection, PgTypeInfo, PgTypeKind};
-use sqlx::{Arguments as _, AssertSqlSafe, Column as _, Either, Executor as _, Row as _, SqlSafeStr as _};
-use sqlx::{Statement as _, TypeInfo as _};
+use std::time::Duration;
 
-use super::rows::Rows;
-use super::text::{Placeholders, Quotes};
-use super::{
-    Argument, Dialect, EXEC, IGNORED, NOTES, OPERATIONS, ParameterForm, Prepared, QUERY, Sql, Statement, fields,
-};
-use crate::describe::{Connect, KindInfo};
-use crate::{FailureClass, Field, Operation, Target, TargetKind};
+use async_trait::async_trait;
+use futures_util::FutureExt as _;
+use sqlx::error::DatabaseError;
+use sqlx::postgres::PgDatabaseError;
+
+use self::connection::Connector;
+use super::argument::{Argument, ParameterForm};
+use super::driver::{Cause, Column, Connection, Database, Insert, Prepared, list};
+use super::target::Sql;
+use super::text::Quotes;
+use super::{EXEC, IGNORED, NOTES, OPERATIONS, QUERY, fields};
+use crate::describe::KindInfo;
+use crate::{Failure, Field, Operation, Settings, Target, TargetKind};
 
 const CONNECTION: Field = Field::text(
     "connection",
@@ -36,13 +37,13 @@ pub const POSTGRES: TargetKind = TargetKind {
         about: "Runs SQL in PostgreSQL.",
         fields: &fields(CONNECTION),
         ignored: IGNORED,
-        tested_with: "PostgreSQL 15",
+        tested_with: "PostgreSQL 15, directly and through PgBouncer 1.18",
         notes: NOTES,
         example: "connection: postgres://postgres:secret@localhost:5432/postgres\n\
                   statement: INSERT INTO orders (id, body) VALUES (:message_id, :body) ON CONFLICT (id) DO NOTHING",
     },
     operations: OPERATIONS,
-    connect: CONNECT,
+    connect: |settings| async move { create(&settings, OPERATIONS, true) }.boxed(),
 };
 
 /// CockroachDB.
@@ -56,7 +57,8 @@ pub const COCKROACHDB: TargetKind = TargetKind {
                   statement: UPSERT INTO orders (id, body) VALUES (:message_id, :body)",
         ..POSTGRES.about
     },
-    ..POSTGRES
+    operations: OPERATIONS,
+    connect: |settings| async move { create(&settings, OPERATIONS, false) }.boxed(),
 };
 
 const CRATEDB_OPERATIONS: &[Operation] = &[QUERY, EXEC];
@@ -72,122 +74,92 @@ pub const CRATE: TargetKind = TargetKind {
         ..POSTGRES.about
     },
     operations: CRATEDB_OPERATIONS,
-    connect: |settings| {
-        async move {
-            let options = options::read(&settings.values)?;
-            Ok(Box::new(Sql::<Postgres>::new(&settings, CRATEDB_OPERATIONS, options)?) as Box<dyn Target>)
-        }
-        .boxed()
-    },
+    connect: |settings| async move { create(&settings, CRATEDB_OPERATIONS, false) }.boxed(),
 };
 
-const CONNECT: Connect = |settings| {
-    async move {
-        let options = options::read(&settings.values)?;
-        Ok(Box::new(Sql::<Postgres>::new(&settings, OPERATIONS, options)?) as Box<dyn Target>)
-    }
-    .boxed()
-};
+fn create(
+    settings: &Settings,
+    operations: &'static [Operation],
+    is_postgres: bool,
+) -> Result<Box<dyn Target>, Failure> {
+    let connector = Connector::new(options::read(&settings.values)?, is_postgres);
+    Sql::create(settings, operations, Box::new(Postgres(connector)))
+}
 
-struct Postgres;
+struct Postgres(Connector);
 
 #[async_trait]
-impl Dialect for Postgres {
-    type Database = sqlx::Postgres;
-
-    const QUOTES: Quotes = Quotes::Postgres;
-
-    /// Values are sent as text and parsed by the server, which knows the formats of times and ranges best. This needs a
-    /// cast for each placeholder, so the server is asked once for their types.
-    async fn prepare(connection: &mut PgConnection, statement: &Placeholders) -> Result<Prepared, sqlx::Error> {
-        if statement.names.is_empty() {
-            return Ok(Prepared::plain(&statement.render(|_| String::new())));
-        }
-        let untyped_sql = AssertSqlSafe(statement.render(|index| format!("${}", index + 1))).into_sql_str();
-        let described = connection.prepare(untyped_sql).await?;
-        let types = match described.parameters() {
-            Some(Either::Left(types)) if types.len() == statement.names.len() => types,
-            _ => return Err(sqlx::Error::Protocol("the server did not report the types of the parameters".into())),
-        };
-        let forms = types.iter().map(|kind| match (kind.name(), kind.kind()) {
-            ("BYTEA", _) => ParameterForm::Bytes,
-            (_, PgTypeKind::Array(_)) => ParameterForm::Array,
-            _ => ParameterForm::Text,
-        });
-        Ok(Prepared {
-            parameter_forms: forms.collect(),
-            sql: statement.render(|index| format!("${}::{}", index + 1, cast(&types[index]))).into(),
-        })
+impl Database for Postgres {
+    fn quotes(&self) -> Quotes {
+        Quotes::Postgres
     }
 
-    async fn run(connection: &mut PgConnection, statement: &Statement, rows: &mut Rows) -> Result<u64, sqlx::Error> {
-        let sql = AssertSqlSafe(statement.prepared.sql.clone());
-        if !statement.returns_rows && statement.arguments.is_empty() {
-            return Ok(sqlx::raw_sql(sql).execute(connection).await?.rows_affected());
-        }
-        let mut arguments = PgArguments::default();
-        for (argument, form) in statement.arguments.iter().zip(&*statement.prepared.parameter_forms) {
-            match (form, argument) {
-                (ParameterForm::Bytes, argument) => arguments.add(argument.bytes()),
-                (ParameterForm::Array, Argument::Json(value @ Value::Array(_))) => arguments.add(values::array(value)),
-                (_, argument) => arguments.add(argument.text()?),
-            }
-            .map_err(sqlx::Error::Encode)?;
-        }
-        let query = sqlx::query_with(sql, arguments).persistent(statement.is_persistent);
-        let mut results = connection.fetch_many(query);
-        let mut affected = 0;
-        while let Some(item) = results.try_next().await? {
-            match item {
-                Either::Left(result) => affected += result.rows_affected(),
-                Either::Right(row) => rows.add(row.columns().iter().map(|column| {
-                    let value = values::json(&row.try_get_raw(column.ordinal())?)
-                        .map_err(|error| sqlx::Error::Decode(format!("column `{}` {error}", column.name()).into()))?;
-                    Ok((column.name(), value))
-                }))?,
-            }
-        }
-        Ok(affected)
+    fn address(&self) -> String {
+        let options = &self.0.options.driver;
+        let host = options.get_socket().map_or_else(|| options.get_host().into(), |socket| socket.to_string_lossy());
+        format!("{host}:{}", options.get_port())
     }
 
-    fn begin(isolation_level: Option<&str>) -> Vec<String> {
+    async fn connect(&self, timeout: Duration) -> Result<Box<dyn Connection>, sqlx::Error> {
+        self.0.connect(timeout).await
+    }
+
+    fn begin(&self, isolation_level: Option<&str>) -> Vec<String> {
         vec![match isolation_level {
             None => "BEGIN".into(),
             Some(level) => format!("BEGIN ISOLATION LEVEL {}", level.replace('_', " ")),
         }]
     }
 
-    fn classify(error: &dyn DatabaseError) -> FailureClass {
-        class(error.code().as_deref().unwrap_or_default())
+    /// Each column is one array, so that the statement is the same for any number of rows.
+    fn insert(&self, Insert { table, columns, key, updated, rows }: Insert<'_>) -> (Prepared, Vec<Argument>) {
+        let name = |_: usize, column: &Column| format!("\"{}\"", column.name.replace('"', "\"\""));
+        let array = |column: &Column| if column.form == ParameterForm::Bytes { "bytea[]" } else { "text[]" };
+        let mut sql = format!(
+            "INSERT INTO {table} ({}) SELECT {} FROM unnest({}) AS batch ({})",
+            list(&columns, name),
+            list(&columns, |index, column| format!("c{index}::{}", column.cast)),
+            list(&columns, |index, column| format!("${}::{}", index + 1, array(column))),
+            list(&columns, |index, _| format!("c{index}")),
+        );
+        if !key.is_empty() {
+            let assignments = list(&updated, |index, column| format!("{0} = excluded.{0}", name(index, column)));
+            let action = if updated.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {assignments}") };
+            sql.push_str(&format!(" ON CONFLICT ({}) DO {action}", list(&key, name)));
+        }
+        let mut arrays: Vec<Vec<Argument>> = columns.iter().map(|_| Vec::with_capacity(rows.len())).collect();
+        for row in rows {
+            arrays.iter_mut().zip(row).for_each(|(array, value)| array.push(value));
+        }
+        let parameter_forms = columns.iter().map(|column| column.form).collect();
+        let prepared = Prepared { sql: sql.into(), parameter_forms, is_persistent: true };
+        (prepared, arrays.into_iter().map(Argument::Column).collect())
     }
-}
 
-/// Returns the cast from text or bytes to a type. Some type names without a length would mean a single character or
-/// bit.
-fn cast(kind: &PgTypeInfo) -> String {
-    match kind.name() {
-        "BYTEA" => "bytea".into(),
-        "CHAR" => "text::bpchar".into(),
-        "CHAR[]" => "text::bpchar[]".into(),
-        "BIT" => "text::varbit".into(),
-        "BIT[]" => "text::varbit[]".into(),
-        name => format!("text::{name}"),
+    fn classify(&self, error: &dyn DatabaseError) -> Cause {
+        let routine = error.try_downcast_ref::<PgDatabaseError>().and_then(PgDatabaseError::routine);
+        cause(error.code().as_deref().unwrap_or_default(), routine.unwrap_or_default())
     }
 }
 
 /// Classifies a server error by its SQLSTATE (PostgreSQL manual, appendix A).
-fn class(code: &str) -> FailureClass {
+fn cause(code: &str, routine: &str) -> Cause {
     match code {
-        // The server is a read-only standby, as after a failover: the request is not at fault.
-        "25006" => FailureClass::Unavailable,
-        "42601" | "42804" | "42P18" | "42883" => FailureClass::Permanent,
+        // The server is a read-only standby, as after a failover.
+        "25006" => Cause::Outage,
+        "57014" | "55P03" => Cause::TimedOut,
+        // A row that violates a security policy has the same code as a missing privilege.
+        "42501" if routine == "aclcheck_error" => Cause::Setup,
+        // `ON CONFLICT` without a matching unique index.
+        "42P10" => Cause::Setup,
+        "42601" | "42804" | "42P18" | "42883" => Cause::Invalid,
         _ => match code.get(..2).unwrap_or_default() {
             // Connection, authentication or an unknown database; out of connections or disk; a shutdown; server I/O
             // errors.
-            "08" | "28" | "3D" | "53" | "57" | "58" => FailureClass::Unavailable,
+            "08" | "28" | "3D" | "53" | "57" | "58" => Cause::Outage,
             // A value that is invalid for its type, or an unsupported feature.
-            "22" | "0A" => FailureClass::Permanent,
-            _ => FailureClass::Retryable,
+            "22" | "0A" => Cause::Invalid,
+            _ => Cause::Rejected,
         },
     }
 }
@@ -199,13 +171,16 @@ mod tests {
     #[test]
     fn errors_are_classified() {
         for (codes, expected) in [
-            ("08006 28P01 28000 3D000 53300 53100 57P01 57P02 57P03 58030 25006", FailureClass::Unavailable),
-            ("22P02 22021 22003 42601 42804 42883 0A000", FailureClass::Permanent),
-            ("23505 23503 23502 40001 40P01 42P01 42501 55P03 P0001 XX000", FailureClass::Retryable),
+            ("08006 28P01 28000 3D000 53300 53100 57P01 57P02 57P03 58030 25006", Cause::Outage),
+            ("22P02 22021 22003 42601 42804 42883 0A000", Cause::Invalid),
+            ("23505 23503 23502 40001 40P01 42P01 42501 P0001 XX000", Cause::Rejected),
+            ("57014 55P03", Cause::TimedOut),
+            ("42P10", Cause::Setup),
         ] {
             for code in codes.split(' ') {
-                assert_eq!(class(code), expected, "{code}");
+                assert_eq!(cause(code, ""), expected, "{code}");
             }
         }
+        assert_eq!(cause("42501", "aclcheck_error"), Cause::Setup);
     }
 }

@@ -1,11 +1,11 @@
 //! Converts PostgreSQL's binary values to JSON without loss.
 
-use serde_json::Value;
 use sqlx::postgres::{PgTypeInfo, PgTypeKind, PgValueRef};
 use sqlx::types::Uuid;
 use sqlx::types::time::Date;
 use sqlx::{TypeInfo as _, ValueRef as _};
 
+use crate::targets::sql::argument::MAX_ARRAY_DIMENSIONS;
 use crate::targets::sql::rows::{float, text};
 
 /// Microseconds in a day.
@@ -119,13 +119,16 @@ fn base64(bytes: &[u8]) -> String {
 
 fn read_array(element: &PgTypeInfo, value: &mut ValueReader<'_>) -> Result<String, String> {
     let dimensions = value.length()?;
+    if dimensions > MAX_ARRAY_DIMENSIONS {
+        return Err("has too many dimensions".into());
+    }
     value.take(8)?;
     let mut lengths = Vec::new();
     for _ in 0..dimensions {
         lengths.push(value.length()?);
         value.take(4)?;
     }
-    if lengths.is_empty() {
+    if lengths.is_empty() || lengths.contains(&0) {
         return Ok("[]".into());
     }
     elements(element, &lengths, value)
@@ -219,18 +222,4 @@ fn network(value: &mut ValueReader<'_>) -> Result<String, String> {
         _ => (std::net::IpAddr::from(value.array::<16>()?), 128),
     };
     Ok(if bits == full_length && is_network == 0 { address.to_string() } else { format!("{address}/{bits}") })
-}
-
-/// Converts a JSON array to a PostgreSQL array literal.
-pub(super) fn array(value: &Value) -> String {
-    match value {
-        Value::Array(items) => format!("{{{}}}", items.iter().map(array).collect::<Vec<_>>().join(",")),
-        Value::Null => "NULL".into(),
-        Value::String(item) => quoted(item),
-        other => quoted(&other.to_string()),
-    }
-}
-
-fn quoted(item: &str) -> String {
-    format!("\"{}\"", item.replace('\\', "\\\\").replace('"', "\\\""))
 }

@@ -1,17 +1,18 @@
 //! Calls HTTP services: the one configured in the binding, or one that the sender names.
 
+mod auth;
+
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION};
+use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, LOCATION};
 use reqwest::{Certificate, Client, Identity, Method, Proxy, StatusCode, Url};
 
+use self::auth::Auth;
 use crate::describe::KindInfo;
+use crate::http::Reply;
 use crate::template::Template;
 use crate::{
     Failure, Field, InputFormat, Message, Operation, Request, Response, Settings, Target, TargetKind, Values, http,
@@ -29,9 +30,9 @@ pub const KIND: TargetKind = TargetKind {
         fields: FIELDS,
         ignored: &[],
         tested_with: "the test suite's HTTP server",
-        notes: "With `url`, each message is sent to that URL unchanged, and is acknowledged after a 2xx response. \
-             Without `url`, the sender names the service in a request and finds the status in the response's `code`. \
-             A status of 5xx, 408 or 429 is a failure in that mode too, and so is any status other than 2xx if no \
+        notes: "With `url`, each message is sent to that URL unchanged, and is acknowledged after a 2xx or 303 \
+             response. Without `url`, the sender names the service in a request and finds the status in the response's \
+             `code`. A status of 5xx, 408 or 429 is a failure in that mode too, and so is any other status if no \
              sender waits for the response, as with a queue. An interrupted call is retried although it may have been \
              executed, so add `Idempotency-Key: {message_id}` to the headers if the service supports it.",
         example: "url: http://localhost:8000/customers/{tags.customer}/orders\nheaders: '{\"Idempotency-Key\": \
@@ -55,11 +56,23 @@ const FIELDS: &[Field] = &[
     Field::map("default_headers", "headers for every call; with `url` they may contain placeholders")
         .aliases(&["headers"])
         .secret(),
-    Field::choice("auth_type", &["no_auth", "no-auth", "basic", "auth_token"], "how to authenticate to the service")
-        .default("no_auth"),
+    Field::choice(
+        "auth_type",
+        &["no_auth", "no-auth", "basic", "auth_token", "oauth2"],
+        "how to authenticate to the service",
+    )
+    .default("no_auth"),
     Field::text("username", "the user name for `auth_type: basic`"),
     Field::text("password", "the password for `auth_type: basic`").secret(),
     Field::text("token", "the token for `auth_type: auth_token`, sent as `Authorization: Bearer`").secret(),
+    Field::text("token_url", "the token endpoint for `auth_type: oauth2`, which uses the client credentials grant")
+        .secret(),
+    Field::text("client_id", "the client id for `auth_type: oauth2`"),
+    Field::text("client_secret", "the client secret for `auth_type: oauth2`").secret(),
+    Field::list("scopes", "the scopes to request for `auth_type: oauth2`"),
+    Field::map("token_parameters", "further parameters for the token endpoint, such as `audience`").secret(),
+    Field::choice("client_auth", &["header", "body"], "how the client id and secret are sent to the token endpoint")
+        .default("header"),
     Field::text("proxy", "the URL of a proxy for all calls").secret(),
     Field::text("root_certificate", "a CA certificate to trust in addition to the system's, in PEM"),
     Field::text("client_public_key", "the client certificate to present to services, in PEM"),
@@ -87,7 +100,7 @@ const OPERATIONS: &[Operation] = &[
 struct Http {
     client: Client,
     headers: BTreeMap<String, String>,
-    authorization: Option<HeaderValue>,
+    auth: Auth,
     max_response_bytes: usize,
     /// The call to make for each message; `None` if each request specifies its call.
     call: Option<CallTemplate>,
@@ -108,7 +121,7 @@ impl Http {
         Ok(Self {
             client: client(values)?,
             headers,
-            authorization: authorization(values)?,
+            auth: Auth::read(values)?,
             max_response_bytes: values.count("max_answer_bytes"),
             call,
         })
@@ -120,19 +133,30 @@ impl Http {
         url: &str,
         headers: &BTreeMap<String, String>,
         data: Bytes,
-    ) -> Result<HttpResponse, Failure> {
+    ) -> Result<Reply, Failure> {
         let url = parse_url(url)?;
         let mut sent = HeaderMap::new();
-        if let Some(authorization) = &self.authorization {
-            sent.insert(AUTHORIZATION, authorization.clone());
-        }
         let pairs = self.headers.iter().chain(headers).map(|(name, value)| (name.as_str(), value.as_str()));
         http::add(&mut sent, pairs)?;
         let data = if has_body(&method) { data } else { Bytes::new() };
         http::set_content_type(&mut sent, &data);
-        let response = self.send_following_redirects(method, url, sent, &data).await?;
-        let (status, headers) = (response.status(), response.headers().clone());
-        Ok(HttpResponse { status, headers, body: http::read(response, self.max_response_bytes).await? })
+        let mut may_renew = !sent.contains_key(AUTHORIZATION);
+        loop {
+            let (authorization, mut headers) = (self.auth.header(&self.client).await?, sent.clone());
+            if let Some(authorization) = &authorization {
+                headers.entry(AUTHORIZATION).or_insert_with(|| authorization.clone());
+            }
+            let response = self.send_following_redirects(method.clone(), url.clone(), headers, &data).await?;
+            // A token may be revoked before it expires.
+            if may_renew
+                && response.status() == StatusCode::UNAUTHORIZED
+                && self.auth.discard(authorization.as_ref()).await
+            {
+                may_renew = false;
+                continue;
+            }
+            return Reply::read(response, self.max_response_bytes).await;
+        }
     }
 
     /// Makes a call and follows redirects. A call with a body follows only 307 and 308, which preserve it. The other
@@ -145,7 +169,7 @@ impl Http {
         body: &Bytes,
     ) -> Result<reqwest::Response, Failure> {
         for _ in 0..=MAX_REDIRECTS {
-            let call = self.client.request(method.clone(), url.clone()).headers(headers.clone()).body(body.clone());
+            let call = http::request(&self.client, method.clone(), url.clone(), headers.clone(), body.clone());
             let response = call.send().await.map_err(http::transport_failure)?;
             let is_redirect = match response.status() {
                 StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => true,
@@ -188,14 +212,14 @@ impl Target for Http {
                 self.call(parse_method(method), values.text("url"), &values.map("headers"), request.data).await?
             }
         };
-        http::check(response.status, response.body.as_deref().unwrap_or_default(), sender_reads_response)?;
+        response.check(sender_reads_response)?;
         if sender_reads_response && response.body.is_none() {
             return Err(Failure::permanent(format_args!(
                 "the response is larger than `max_answer_bytes: {}`",
                 self.max_response_bytes
             )));
         }
-        Ok(response.into_response())
+        Ok(to_response(response))
     }
 
     async fn probe(&self) -> Result<(), Failure> {
@@ -242,50 +266,40 @@ impl CallTemplate {
 
     /// Returns the service's root URL, if it is the same for all messages.
     fn service(&self) -> Option<Url> {
-        let mut url = Url::parse(&self.url.render(&Message::default(), escape).ok()?).ok()?;
+        let prefix = self.url.prefix();
+        let has_whole_host = self.url.parts().next().is_none() || prefix.split_once("://")?.1.contains(['/', '?']);
+        let mut url = Url::parse(prefix).ok().filter(|_| has_whole_host)?;
         url.set_path("/");
         url.set_query(None);
         Some(url)
     }
 }
 
-/// A service's response. The body is `None` if it was too large to read.
-struct HttpResponse {
-    status: StatusCode,
-    headers: HeaderMap,
-    body: Option<Bytes>,
-}
-
-impl HttpResponse {
-    fn into_response(self) -> Response {
-        let mut headers: BTreeMap<String, String> = BTreeMap::new();
-        for (name, value) in &self.headers {
-            let value = String::from_utf8_lossy(value.as_bytes());
-            let all = headers.entry(http::canonical_name(name)).or_default();
-            if !all.is_empty() {
-                all.push(',');
-            }
-            all.push_str(&value);
+fn to_response(reply: Reply) -> Response {
+    let mut headers: BTreeMap<String, String> = BTreeMap::new();
+    for (name, value) in &reply.headers {
+        let value = String::from_utf8_lossy(value.as_bytes());
+        let all = headers.entry(http::canonical_name(name)).or_default();
+        if !all.is_empty() {
+            all.push(',');
         }
-        let response = match self.body {
-            Some(body) => Response::with_data(body),
-            None => Response::done().with_metadata("truncated", true),
-        };
-        response
-            .with_metadata("code", self.status.as_u16())
-            .with_metadata("status", self.status)
-            .with_metadata("headers", serde_json::json!(headers))
+        all.push_str(&value);
     }
+    let response = match reply.body {
+        Some(body) => Response::with_data(body),
+        None => Response::done().with_metadata("truncated", true),
+    };
+    response
+        .with_metadata("code", reply.status.as_u16())
+        .with_metadata("status", reply.status)
+        .with_metadata("headers", serde_json::json!(headers))
 }
-
-/// The characters to percent-encode: all except those that are safe anywhere in a URL.
-const URL_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Marks an empty placeholder value until its position in the URL is known. No URL contains this character.
 const EMPTY_MARKER: char = '\0';
 
 fn escape(part: &str) -> String {
-    if part.is_empty() { EMPTY_MARKER.into() } else { utf8_percent_encode(part, URL_ENCODE_SET).to_string() }
+    if part.is_empty() { EMPTY_MARKER.into() } else { http::percent_encode(part) }
 }
 
 fn parse_method(name: &str) -> Method {
@@ -307,20 +321,6 @@ fn parse_url(text: &str) -> Result<Url, Failure> {
         )));
     }
     Ok(url)
-}
-
-fn authorization(values: &Values) -> Result<Option<HeaderValue>, Failure> {
-    let text = match values.text("auth_type") {
-        "basic" => {
-            format!("Basic {}", STANDARD.encode(format!("{}:{}", values.text("username"), values.text("password"))))
-        }
-        "auth_token" => format!("Bearer {}", values.text("token")),
-        _ => return Ok(None),
-    };
-    let mut value = HeaderValue::from_str(&text)
-        .map_err(|_| Failure::permanent("`token` contains characters that cannot be sent in a header"))?;
-    value.set_sensitive(true);
-    Ok(Some(value))
 }
 
 fn client(values: &Values) -> Result<Client, Failure> {

@@ -1,0 +1,152 @@
+//! The interface behind which the kinds of database differ.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use sqlx::error::DatabaseError;
+
+use super::argument::{Argument, ParameterForm};
+use super::rows::Rows;
+use super::text::{Placeholders, Quotes};
+use crate::Failure;
+
+/// A database server and the options for connecting to it.
+#[async_trait]
+pub(super) trait Database: Send + Sync + 'static {
+    fn quotes(&self) -> Quotes;
+
+    /// Returns where the server is, for error messages.
+    fn address(&self) -> String;
+
+    /// Opens a connection on which the server cancels any statement that runs longer than `timeout`.
+    async fn connect(&self, timeout: Duration) -> Result<Box<dyn Connection>, sqlx::Error>;
+
+    /// Returns the statements that begin a transaction.
+    fn begin(&self, isolation_level: Option<&str>) -> Vec<String>;
+
+    /// Builds the statement that writes several rows.
+    fn insert(&self, insert: Insert<'_>) -> (Prepared, Vec<Argument>);
+
+    /// Classifies a server error.
+    fn classify(&self, error: &dyn DatabaseError) -> Cause;
+}
+
+/// What caused a server error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The statement or a value can never be accepted.
+    Invalid,
+    /// The server rejected the statement for now, or for an unknown reason.
+    Rejected,
+    /// The statement ran too long, or waited too long for a lock.
+    TimedOut,
+    /// The statement lacks a privilege or an index, whatever its values are.
+    Setup,
+    /// The server is down, full or read-only.
+    Outage,
+}
+
+#[async_trait]
+pub(super) trait Connection: Send + 'static {
+    async fn ping(&mut self) -> Result<(), sqlx::Error>;
+
+    async fn close(self: Box<Self>) -> Result<(), sqlx::Error>;
+
+    /// Drops the prepared statements, whose types may be out of date.
+    async fn clear_statements(&mut self) -> Result<(), sqlx::Error>;
+
+    /// Has the server check a statement, and rewrites it with the server's own placeholders.
+    async fn describe(&mut self, statement: &Placeholders) -> Result<Prepared, sqlx::Error>;
+
+    /// Returns the columns of a table.
+    async fn columns(&mut self, table: &str) -> Result<Vec<Column>, sqlx::Error>;
+
+    /// Runs one statement and returns the number of affected rows. Its rows are added to `rows`, if that is given.
+    async fn run(
+        &mut self,
+        statement: &Prepared,
+        arguments: &[Argument],
+        rows: Option<&mut Rows>,
+    ) -> Result<u64, sqlx::Error>;
+}
+
+/// A statement with the server's own placeholders.
+#[derive(Clone, Debug)]
+pub(super) struct Prepared {
+    pub(super) sql: Arc<str>,
+    pub(super) parameter_forms: Arc<[ParameterForm]>,
+    /// Whether it is reused, so that keeping it prepared pays off.
+    pub(super) is_persistent: bool,
+}
+
+impl Prepared {
+    pub(super) fn plain(sql: &str) -> Self {
+        Self { sql: sql.into(), parameter_forms: Arc::default(), is_persistent: false }
+    }
+}
+
+/// A column of a table.
+#[derive(Debug)]
+pub(super) struct Column {
+    pub(super) name: String,
+    pub(super) form: ParameterForm,
+    /// The cast from a parameter to its type, if the database needs one.
+    pub(super) cast: String,
+}
+
+/// Rows that have values for the same columns.
+pub(super) struct Insert<'a> {
+    pub(super) table: &'a str,
+    pub(super) columns: Vec<&'a Column>,
+    /// The columns of the unique key on which rows may conflict; empty if a conflict is an error.
+    pub(super) key: Vec<&'a Column>,
+    /// The columns that a conflict overwrites; empty to keep the existing row.
+    pub(super) updated: Vec<&'a Column>,
+    pub(super) rows: Vec<Vec<Argument>>,
+}
+
+/// Joins a piece of SQL for each column with commas.
+pub(super) fn list(columns: &[&Column], piece: impl Fn(usize, &Column) -> String) -> String {
+    columns.iter().enumerate().map(|(index, column)| piece(index, column)).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns an error's message, with the server's code.
+pub(super) fn describe_error(error: &sqlx::Error) -> String {
+    match error {
+        sqlx::Error::Database(error) => match error.code() {
+            Some(code) => format!("{} ({code})", error.message()),
+            None => error.message().to_owned(),
+        },
+        sqlx::Error::Io(error) => error.to_string(),
+        sqlx::Error::Encode(error) | sqlx::Error::Decode(error) => error.to_string(),
+        other => other.to_string(),
+    }
+}
+
+/// Returns what caused any error of the driver.
+pub(super) fn cause(database: &dyn Database, error: &sqlx::Error) -> Cause {
+    match error {
+        sqlx::Error::Database(error) => database.classify(error.as_ref()),
+        sqlx::Error::Encode(_)
+        | sqlx::Error::Decode(_)
+        | sqlx::Error::InvalidArgument(_)
+        | sqlx::Error::TypeNotFound { .. }
+        | sqlx::Error::ColumnDecode { .. } => Cause::Invalid,
+        // Other errors concern the connection, or driver state that is discarded with it.
+        _ => Cause::Outage,
+    }
+}
+
+/// Converts a driver error to a failure. `is_configured` says whether the SQL comes from the binding, in which case no
+/// message is at fault for it.
+pub(super) fn failure(database: &dyn Database, error: &sqlx::Error, is_configured: bool) -> Failure {
+    let text = describe_error(error);
+    match cause(database, error) {
+        Cause::Invalid => Failure::permanent(text),
+        Cause::Setup if is_configured => Failure::unavailable(text),
+        Cause::Rejected | Cause::Setup => Failure::retryable(text),
+        Cause::TimedOut => Failure::ambiguous(text),
+        Cause::Outage => Failure::unavailable(format_args!("the database at {}: {text}", database.address())),
+    }
+}

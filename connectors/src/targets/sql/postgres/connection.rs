@@ -1,0 +1,269 @@
+//! A connection to PostgreSQL, either direct or through a pooler such as PgBouncer.
+//!
+//! A pooler may lead each transaction to another server session, which other clients use too. Named statements and
+//! session settings would mix between them, so behind a pooler each statement is unnamed and runs in a transaction that
+//! sets its own timeout.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::TryStreamExt as _;
+use sqlx::postgres::{PgArguments, PgConnectOptions, PgConnection, PgStatement, PgTypeInfo, PgTypeKind};
+use sqlx::{Arguments as _, AssertSqlSafe, Column as _, Connection as _, Either, Executor as _, Row as _};
+use sqlx::{SqlSafeStr as _, Statement as _, TypeInfo as _};
+
+use super::options::Options;
+use super::values;
+use crate::targets::sql::argument::{Argument, ParameterForm};
+use crate::targets::sql::driver::{Column, Connection, Prepared};
+use crate::targets::sql::rows::Rows;
+use crate::targets::sql::session::is_in_sync;
+use crate::targets::sql::text::{Placeholders, Quotes, TransactionControl, transaction_control, words};
+
+/// The SQLSTATE with which PgBouncer rejects a startup parameter.
+const PROTOCOL_VIOLATION: &str = "08P01";
+/// Statements that may run in a transaction. Some others, such as `VACUUM`, may not.
+const TRANSACTIONAL_KEYWORDS: [&str; 6] = ["delete", "insert", "merge", "select", "update", "with"];
+
+pub(super) struct Connector {
+    pub(super) options: Options,
+    /// Whether the server reports where a setting came from, as PostgreSQL itself does.
+    reports_setting_sources: bool,
+    is_behind_pooler: AtomicBool,
+}
+
+impl Connector {
+    pub(super) fn new(options: Options, reports_setting_sources: bool) -> Self {
+        Self { options, reports_setting_sources, is_behind_pooler: AtomicBool::new(false) }
+    }
+
+    pub(super) async fn connect(&self, timeout: Duration) -> Result<Box<dyn Connection>, sqlx::Error> {
+        let milliseconds = timeout.as_millis();
+        let direct = if self.is_behind_pooler.load(Ordering::Relaxed) { None } else { self.connect_directly().await? };
+        let (mut connection, local_timeout) = match direct {
+            Some(mut connection) => {
+                // A shorter timeout of the role or the database stays.
+                let limit = format!(
+                    "SELECT set_config(name, '{milliseconds}', false) FROM pg_settings \
+                     WHERE name = 'statement_timeout' AND setting::bigint NOT BETWEEN 1 AND {milliseconds}"
+                );
+                if !self.reports_setting_sources || ask(&mut connection, limit).await?.is_none() {
+                    ask(&mut connection, format!("SET statement_timeout = {milliseconds}")).await?;
+                }
+                (connection, None)
+            }
+            None => {
+                let options: PgConnectOptions =
+                    self.options.driver.clone().extra_float_digits(None).statement_cache_capacity(0);
+                let connection = PgConnection::connect_with(&options).await?;
+                self.is_behind_pooler.store(true, Ordering::Relaxed);
+                (connection, Some(format!("SET LOCAL statement_timeout = {milliseconds}")))
+            }
+        };
+        if self.options.must_be_writable
+            && ask(&mut connection, "SHOW transaction_read_only".to_owned()).await?.as_deref() == Some("on")
+        {
+            return Err(std::io::Error::other("the server is read-only, which `target_session_attrs` rules out").into());
+        }
+        Ok(Box::new(PostgresConnection { connection, local_timeout, is_in_transaction: false }))
+    }
+
+    /// Connects, and returns `None` if there is a pooler. The driver sends `extra_float_digits` at startup, and a
+    /// pooler either rejects it or does not pass it on in its own startup.
+    async fn connect_directly(&self) -> Result<Option<PgConnection>, sqlx::Error> {
+        let mut connection = match PgConnection::connect_with(&self.options.driver).await {
+            Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some(PROTOCOL_VIOLATION) => {
+                return Ok(None);
+            }
+            result => result?,
+        };
+        let source = "SELECT source FROM pg_settings WHERE name = 'extra_float_digits'";
+        if self.reports_setting_sources
+            && ask(&mut connection, source.to_owned()).await?.is_some_and(|source| source != "client")
+        {
+            connection.close().await?;
+            return Ok(None);
+        }
+        Ok(Some(connection))
+    }
+}
+
+/// Returns the first value of a statement, or an empty string if it has none. Returns `None` if the server rejects the
+/// statement, as other databases with this protocol may.
+async fn ask(connection: &mut PgConnection, sql: String) -> Result<Option<String>, sqlx::Error> {
+    match connection.fetch_all(sqlx::raw_sql(AssertSqlSafe(sql))).await {
+        Ok(rows) => {
+            Ok(Some(rows.first().and_then(|row| row.try_get_unchecked::<String, _>(0).ok()).unwrap_or_default()))
+        }
+        Err(sqlx::Error::Database(_)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+struct PostgresConnection {
+    connection: PgConnection,
+    /// Behind a pooler: the statement that sets the timeout for one transaction.
+    local_timeout: Option<String>,
+    /// Behind a pooler: whether the caller has begun a transaction.
+    is_in_transaction: bool,
+}
+
+impl PostgresConnection {
+    async fn simple(&mut self, sql: String) -> Result<u64, sqlx::Error> {
+        Ok(self.connection.execute(sqlx::raw_sql(AssertSqlSafe(sql))).await?.rows_affected())
+    }
+
+    /// Keeps the pooler on one server session until [`unpin`](Self::unpin). Returns whether that took a transaction.
+    async fn pin(&mut self) -> Result<bool, sqlx::Error> {
+        let Some(local_timeout) = self.local_timeout.as_ref().filter(|_| !self.is_in_transaction) else {
+            return Ok(false);
+        };
+        self.simple(format!("BEGIN; {local_timeout}")).await.map(|_| true)
+    }
+
+    async fn unpin<T>(&mut self, is_pinned: bool, result: Result<T, sqlx::Error>) -> Result<T, sqlx::Error> {
+        if is_pinned && result.as_ref().map_or_else(is_in_sync, |_| true) {
+            self.simple(if result.is_ok() { "COMMIT" } else { "ROLLBACK" }.to_owned()).await?;
+        }
+        result
+    }
+
+    async fn prepare(&mut self, sql: String) -> Result<PgStatement, sqlx::Error> {
+        let is_pinned = self.pin().await?;
+        let result = self.connection.prepare(AssertSqlSafe(sql).into_sql_str()).await;
+        self.unpin(is_pinned, result).await
+    }
+
+    async fn query(
+        &mut self,
+        statement: &Prepared,
+        arguments: &[Argument],
+        mut rows: Option<&mut Rows>,
+    ) -> Result<u64, sqlx::Error> {
+        let query =
+            sqlx::query_with(AssertSqlSafe(statement.sql.clone()), encode(arguments, &statement.parameter_forms)?);
+        let is_persistent = statement.is_persistent && self.local_timeout.is_none();
+        let mut results = self.connection.fetch_many(query.persistent(is_persistent));
+        let mut affected = 0_u64;
+        while let Some(item) = results.try_next().await? {
+            match (item, &mut rows) {
+                (Either::Left(result), _) => affected = affected.saturating_add(result.rows_affected()),
+                (Either::Right(row), Some(rows)) => rows.add(row.columns().iter().map(|column| {
+                    let value = values::json(&row.try_get_raw(column.ordinal())?)
+                        .map_err(|error| sqlx::Error::Decode(format!("column `{}` {error}", column.name()).into()))?;
+                    Ok((column.name(), value))
+                }))?,
+                (Either::Right(_), None) => {}
+            }
+        }
+        Ok(affected)
+    }
+}
+
+#[async_trait]
+impl Connection for PostgresConnection {
+    async fn ping(&mut self) -> Result<(), sqlx::Error> {
+        self.connection.ping().await
+    }
+
+    async fn close(self: Box<Self>) -> Result<(), sqlx::Error> {
+        self.connection.close().await
+    }
+
+    async fn clear_statements(&mut self) -> Result<(), sqlx::Error> {
+        self.connection.clear_cached_statements().await
+    }
+
+    /// Values are sent as text and parsed by the server, which knows the formats of times and ranges best. This needs a
+    /// cast for each placeholder, so the server is asked for their types.
+    async fn describe(&mut self, statement: &Placeholders) -> Result<Prepared, sqlx::Error> {
+        let described = self.prepare(statement.render(|index| format!("${}", index + 1))).await?;
+        let types = match described.parameters() {
+            Some(Either::Left(types)) if types.len() == statement.names.len() => types,
+            _ => return Err(sqlx::Error::InvalidArgument("write placeholders as `:NAME`, not as `$1`".into())),
+        };
+        Ok(Prepared {
+            sql: statement.render(|index| format!("${}::{}", index + 1, cast(&types[index]))).into(),
+            parameter_forms: types.iter().map(form).collect(),
+            is_persistent: true,
+        })
+    }
+
+    async fn columns(&mut self, table: &str) -> Result<Vec<Column>, sqlx::Error> {
+        let described = self.prepare(format!("SELECT * FROM {table}")).await?;
+        let columns = described.columns().iter().map(|column| Column {
+            name: column.name().to_owned(),
+            form: form(column.type_info()),
+            cast: cast(column.type_info()),
+        });
+        Ok(columns.collect())
+    }
+
+    async fn run(
+        &mut self,
+        statement: &Prepared,
+        arguments: &[Argument],
+        rows: Option<&mut Rows>,
+    ) -> Result<u64, sqlx::Error> {
+        let (sql, is_simple) = (&*statement.sql, rows.is_none() && arguments.is_empty());
+        let mut is_pinned = false;
+        if let Some(local_timeout) = &self.local_timeout {
+            if let Some(control) = transaction_control(sql, Quotes::Postgres) {
+                self.is_in_transaction = control == TransactionControl::Begin;
+                let timeout = if self.is_in_transaction { local_timeout.as_str() } else { "" };
+                // The line break ends a trailing comment.
+                return self.simple(format!("{sql}\n;{timeout}")).await;
+            }
+            let keyword = words(sql, Quotes::Postgres).next().unwrap_or_default();
+            if !is_simple || TRANSACTIONAL_KEYWORDS.iter().any(|known| known.eq_ignore_ascii_case(keyword)) {
+                is_pinned = self.pin().await?;
+            }
+        }
+        let result =
+            if is_simple { self.simple(sql.to_owned()).await } else { self.query(statement, arguments, rows).await };
+        self.unpin(is_pinned, result).await
+    }
+}
+
+fn encode(arguments: &[Argument], forms: &[ParameterForm]) -> Result<PgArguments, sqlx::Error> {
+    let mut encoded = PgArguments::default();
+    for (argument, form) in arguments.iter().zip(forms) {
+        match (argument, form) {
+            (Argument::Column(values), ParameterForm::Bytes) => {
+                encoded.add(values.iter().map(Argument::bytes).collect::<Result<Vec<_>, _>>()?)
+            }
+            (Argument::Column(values), _) => {
+                let texts = values.iter().map(|value| value.text(*form)).collect::<Result<Vec<_>, _>>()?;
+                encoded.add(texts.iter().map(Option::as_deref).collect::<Vec<Option<&str>>>())
+            }
+            (_, ParameterForm::Bytes) => encoded.add(argument.bytes()?),
+            _ => encoded.add(argument.text(*form)?.as_deref()),
+        }
+        .map_err(sqlx::Error::Encode)?;
+    }
+    Ok(encoded)
+}
+
+fn form(kind: &PgTypeInfo) -> ParameterForm {
+    match (kind.name(), kind.kind()) {
+        (_, PgTypeKind::Domain(base)) => form(base),
+        ("BYTEA", _) => ParameterForm::Bytes,
+        ("JSON" | "JSONB", _) => ParameterForm::Json,
+        (_, PgTypeKind::Array(_)) => ParameterForm::Array,
+        _ => ParameterForm::Scalar,
+    }
+}
+
+/// Returns the cast from text or bytes to a type. Some type names without a length would mean a single character or
+/// bit.
+fn cast(kind: &PgTypeInfo) -> String {
+    match kind.name() {
+        _ if form(kind) == ParameterForm::Bytes => "bytea".into(),
+        "CHAR" => "text::bpchar".into(),
+        "CHAR[]" => "text::bpchar[]".into(),
+        "BIT" => "text::varbit".into(),
+        "BIT[]" => "text::varbit[]".into(),
+        name => format!("text::{name}"),
+    }
+}
