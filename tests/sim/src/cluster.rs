@@ -4,13 +4,13 @@
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use kubemq_raft::network::Peers;
 use kubemq_raft::{Node as Raft, Role, Status};
 use kubemq_runtime::sync::oneshot;
 use kubemq_runtime::{Random, Runtime};
@@ -33,8 +33,8 @@ pub struct Boot {
     pub runtime: Runtime,
     /// Its disk.
     pub disk: SimDisk,
-    /// Its transport to the other nodes.
-    pub peers: Arc<dyn Peers>,
+    /// The network that connects it to the other nodes.
+    pub network: Network,
     /// Whether the node was added later. Such a node waits to be admitted and never bootstraps a cluster.
     pub joins: bool,
 }
@@ -85,6 +85,10 @@ struct Member<P: Program> {
     corrupt: bool,
     /// The node has left the cluster permanently.
     removed: bool,
+    /// An operator has stopped the node, so the end of a fault does not restart it.
+    stopped: bool,
+    /// An operator has given the node a directory whose log may disagree with the leader's.
+    may_mismatch: bool,
     /// The node was added after the cluster was bootstrapped.
     joins: bool,
     faults: DiskFaults,
@@ -101,6 +105,8 @@ impl<P: Program> Member<P> {
             disk_limited: false,
             corrupt: false,
             removed: false,
+            stopped: false,
+            may_mismatch: false,
             joins,
             faults: DiskFaults::default(),
             synced: 0,
@@ -181,11 +187,28 @@ impl<P: Program> Cluster<P> {
     #[must_use]
     pub fn new(simulation: &Simulation, size: usize, program: P) -> Self {
         let (world, harness) = (simulation.world(), simulation.harness());
+        let network = Network::new(&world, &harness);
+        Self::on_network(world, harness, network, 1..=size, program)
+    }
+
+    /// Returns another cluster on the same network, whose nodes have empty disks and are not started. The caller must
+    /// stop them before the run ends.
+    pub(crate) fn beside(&self, nodes: RangeInclusive<usize>, program: P) -> Self {
+        Self::on_network(self.0.world.clone(), Arc::clone(&self.0.harness), self.0.network.clone(), nodes, program)
+    }
+
+    fn on_network(
+        world: World,
+        harness: Arc<Incarnation>,
+        network: Network,
+        nodes: RangeInclusive<usize>,
+        program: P,
+    ) -> Self {
         Self(Arc::new(Inner {
-            network: Network::new(&world, &harness),
+            network,
             random: world.random("cluster"),
-            members: Mutex::new((1..=size).map(|node| (node, Member::new(false))).collect()),
-            voter_sets: Mutex::new(vec![(1..=size).collect()]),
+            members: Mutex::new(nodes.clone().map(|node| (node, Member::new(false))).collect()),
+            voter_sets: Mutex::new(vec![nodes.collect()]),
             invariants: Mutex::new(Invariants::default()),
             counts: Mutex::default(),
             leak_probes: Mutex::default(),
@@ -271,6 +294,47 @@ impl<P: Program> Cluster<P> {
         self.0.counts.lock().bits_flipped += u64::from(corrupt);
     }
 
+    /// Kills a node and keeps it down until [`Self::resume`].
+    pub(crate) fn stop(&self, node: usize) {
+        if let Some(member) = self.0.members.lock().get_mut(&node) {
+            member.stopped = true;
+        }
+        self.kill(node, None, KillMode::Crash, false);
+    }
+
+    /// Starts a node that was [stopped](Self::stop).
+    pub(crate) fn resume(&self, node: usize) {
+        if let Some(member) = self.0.members.lock().get_mut(&node) {
+            member.stopped = false;
+        }
+        self.start(node);
+    }
+
+    /// Returns a copy of a node's disk at this instant, like a snapshot of its volume.
+    pub(crate) fn copy_disk(&self, node: usize) -> MemoryDisk {
+        let members = self.0.members.lock();
+        let Some(member) = members.get(&node) else { return MemoryDisk::new() };
+        member.process.as_ref().map_or(&member.memory, |process| process.disk.memory()).copy()
+    }
+
+    /// Replaces the disk of a [stopped](Self::stop) node, which thereby forgets its term and the cluster time.
+    pub(crate) fn replace_disk(&self, node: usize, disk: MemoryDisk) {
+        if let Some(member) = self.0.members.lock().get_mut(&node) {
+            (member.memory, member.synced) = (disk, 0);
+        }
+        let mut invariants = self.0.invariants.lock();
+        invariants.terms.remove(&node);
+        invariants.time_saved_in_boot.remove(&node);
+        invariants.leaderships.retain(|(_, leader), _| *leader != node);
+    }
+
+    /// Sets whether a node may find that its log disagrees with a leader's. Otherwise that fails the run.
+    pub(crate) fn allow_mismatch(&self, node: usize, is_allowed: bool) {
+        if let Some(member) = self.0.members.lock().get_mut(&node) {
+            member.may_mismatch = is_allowed;
+        }
+    }
+
     /// Starts a new incarnation of `node`, unless it is already running.
     pub fn start(&self, node: usize) {
         let inner = &self.0;
@@ -278,7 +342,7 @@ impl<P: Program> Cluster<P> {
         let (disk, joins) = {
             let mut members = inner.members.lock();
             let Some(member) = members.get_mut(&node) else { return };
-            if member.process.is_some() || member.removed {
+            if member.process.is_some() || member.removed || member.stopped {
                 return;
             }
             let random = inner.world.random(&format!("disk {node} {}", incarnation.number));
@@ -290,14 +354,8 @@ impl<P: Program> Cluster<P> {
         inner.leak_probes.lock().push((Arc::clone(&incarnation), disk.leak_probe()));
         inner.world.trace(node, format_args!("incarnation {} starts", incarnation.number));
         let runtime = inner.world.runtime(&incarnation);
-        let boot = Boot {
-            node,
-            runtime,
-            disk,
-            peers: inner.network.peers(&incarnation),
-            incarnation: Arc::clone(&incarnation),
-            joins,
-        };
+        let boot =
+            Boot { node, runtime, disk, network: inner.network.clone(), incarnation: Arc::clone(&incarnation), joins };
         let (cluster, booting) = (self.clone(), inner.program.boot(boot));
         let started = Arc::clone(&incarnation);
         let task = async move {
@@ -405,6 +463,18 @@ impl<P: Program> Cluster<P> {
     #[must_use]
     pub fn running(&self, node: usize) -> Option<P::Running> {
         self.0.members.lock().get(&node)?.process.as_ref()?.running.clone()
+    }
+
+    /// Reads the state of a running node, on the node's own clock.
+    pub fn inspect<T>(&self, node: usize, read: impl FnOnce(&P::Running) -> T) -> Option<T> {
+        let (incarnation, running) = (self.incarnation(node)?, self.running(node)?);
+        Some(self.0.world.within(&incarnation, || read(&running)))
+    }
+
+    /// Returns the Raft id of a node. If it is down, returns its number, which is its id unless its disk was replaced.
+    #[must_use]
+    pub fn raft_id(&self, node: usize) -> u64 {
+        self.inspect(node, |running| P::raft(running).status().node).unwrap_or(node as u64)
     }
 
     /// Runs `call` as a request handler in the process of `node` and waits for its result, up to the timeout. `None`
@@ -613,6 +683,14 @@ impl<P: Program> Cluster<P> {
             let Some(running) = &process.running else { continue };
             let status = self.0.world.within(&process.incarnation, || P::raft(running).status());
             invariants.check(*node, &process.incarnation, &status)?;
+            // A healthy node would discard its files over this.
+            if let Some((leader, mismatch)) = P::raft(running).mismatches().pop_first()
+                && !member.may_mismatch
+            {
+                return Err(format!(
+                    "node {node} rejects leader {leader} although its directory is its own: {mismatch}"
+                ));
+            }
             invariants.track_saved_time(*node, &process.incarnation, self.0.world.now());
         }
         Ok(())

@@ -256,7 +256,8 @@ fn outage(rng: &Random) -> Duration {
     Duration::from_millis(millis)
 }
 
-fn start<P: Program>(cluster: &Cluster<P>, kind: FaultKind, rng: &Random) {
+/// Starts one fault, which ends by itself.
+pub(crate) fn start<P: Program>(cluster: &Cluster<P>, kind: FaultKind, rng: &Random) {
     let nodes = cluster.nodes();
     let any = usize::try_from(rng.below(nodes.len() as u64)).ok().and_then(|at| nodes.get(at)).copied().unwrap_or(1);
     let leader = cluster.leader().unwrap_or(any);
@@ -313,11 +314,11 @@ fn start<P: Program>(cluster: &Cluster<P>, kind: FaultKind, rng: &Random) {
         }
         FaultKind::TransferLeader => {
             let to = nodes.into_iter().find(|other| *other != leader && (silent || *other != any)).unwrap_or(any);
-            let transferring = cluster.clone();
+            let (transferring, to) = (cluster.clone(), cluster.raft_id(to));
             let task = async move {
                 let transfer = |running: P::Running| async move {
                     // The transfer may be rejected, which is a valid outcome.
-                    P::raft(&running).transfer_leader(to as u64).await.ok();
+                    P::raft(&running).transfer_leader(to).await.ok();
                 };
                 transferring.call(leader, Duration::from_secs(5), transfer).await;
             };

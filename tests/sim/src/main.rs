@@ -15,9 +15,10 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 const USAGE: &str = "usage:
-  kubemq-sim run --seed N [--seconds 60] [--scene nodes|raft] [--plant BUG] [--trace FILE]
-  kubemq-sim fixed [--seconds 30] [--scene nodes|raft] [--jobs CORES] [--failures 1]
-  kubemq-sim sweep [--minutes 3] [--from N] [--count N] [--seconds 30] [--scene nodes|raft] [--jobs 1] [--failures 1]";
+  kubemq-sim run --seed N [--seconds 60] [--scene SCENE] [--plant BUG] [--trace FILE]
+  kubemq-sim fixed [--seconds 30] [--scene SCENE] [--jobs CORES] [--failures 1]
+  kubemq-sim sweep [--minutes 3] [--from N] [--count N] [--seconds 30] [--scene SCENE] [--jobs 1] [--failures 1]
+SCENE is nodes, raft or operators";
 
 /// Seeds that are a multiple of this run twice and must produce the same trace.
 const REPLAY_CHECK_EVERY: u64 = 16;
@@ -60,7 +61,8 @@ fn arguments() -> anyhow::Result<Arguments> {
             "--seed" => arguments.seed = Some(value.parse()?),
             "--seconds" => arguments.seconds = Some(value.parse()?),
             "--scene" => {
-                arguments.scenario = Some(Scenario::from_name(&value).context("--scene must be nodes or raft")?)
+                arguments.scenario =
+                    Some(Scenario::from_name(&value).context("--scene must be nodes, raft or operators")?)
             }
             "--plant" => arguments.planted_bug = PlantedBug::from_name(&value).context("unknown planted bug")?,
             "--trace" => arguments.trace = Some(value),
@@ -177,8 +179,12 @@ fn sweep(arguments: &Arguments) -> anyhow::Result<bool> {
     let (start, limit) = (now(), Duration::from_secs_f64(arguments.minutes * 60.0));
     let end = arguments.count.map_or(u64::MAX, |count| from.saturating_add(count));
     let seeds = (from..end).take_while(|_| arguments.count.is_some() || start.elapsed() < limit).map(|seed| {
-        // Every fourth run tests Raft alone: that is faster, and its state machine reveals more.
-        let scenario = arguments.scenario.unwrap_or(if seed % 4 == 3 { Scenario::Raft } else { Scenario::Nodes });
+        let scenario = arguments.scenario.unwrap_or(match seed % 4 {
+            // Raft alone is faster, and its state machine reveals more.
+            3 => Scenario::Raft,
+            1 => Scenario::Operators,
+            _ => Scenario::Nodes,
+        });
         Seed { scenario, seed }
     });
     Batch { arguments, jobs: arguments.jobs.unwrap_or(1), report_each: false }.run(seeds)

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
+use kubemq_node::membership::Membership;
 use kubemq_raft::PeerError;
 use kubemq_raft::network::{Call, Frame, Peer, Peers, Replies, Requests, StreamKind};
 use kubemq_runtime::Random;
@@ -20,7 +21,7 @@ use crate::world::{Cause, Fingerprint, Incarnation, World};
 /// How many frames a stream buffers in each direction.
 const WINDOW: usize = 64;
 /// How long a connection attempt waits for a peer that does not respond.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection is closed after its peer has been silent for this long.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -31,6 +32,10 @@ pub trait Endpoint: Send + Sync + 'static {
     async fn call(&self, call: Call, request: Frame) -> Result<Frame, PeerError>;
     /// Handles a stream of request frames and returns the stream of responses.
     fn open(&self, channel: StreamKind, requests: Replies) -> Replies;
+    /// Returns what responds to handshakes, if the node finds its cluster through its peers.
+    fn membership(&self) -> Option<&Membership> {
+        None
+    }
 }
 
 /// Network conditions.
@@ -91,6 +96,13 @@ fn node_at(address: &str) -> usize {
     address.rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(usize::MAX)
 }
 
+/// Where traffic goes: to a node, or only to the one incarnation of it that completed a handshake.
+#[derive(Clone, Copy)]
+struct Destination {
+    node: usize,
+    incarnation: Option<u64>,
+}
+
 impl Network {
     /// Returns a network without nodes.
     #[must_use]
@@ -110,6 +122,12 @@ impl Network {
             random: world.random("network"),
             state: Arc::new(Mutex::new(state)),
         }
+    }
+
+    /// Returns the world.
+    #[must_use]
+    pub fn world(&self) -> &World {
+        &self.world
     }
 
     /// Connects an incarnation of a node.
@@ -138,7 +156,32 @@ impl Network {
     /// Returns the transport that a node uses to reach its peers.
     #[must_use]
     pub fn peers(&self, incarnation: &Arc<Incarnation>) -> Arc<dyn Peers> {
-        Arc::new(SimPeers { network: self.clone(), incarnation: Arc::clone(incarnation) })
+        Arc::new(SimPeers { network: self.clone(), incarnation: Arc::clone(incarnation), only: None })
+    }
+
+    /// Returns a transport that reaches only the incarnation `to`, whatever address it is given.
+    #[must_use]
+    pub fn connection(&self, from: &Arc<Incarnation>, to: &Incarnation) -> Arc<dyn Peers> {
+        let only = Some(Destination { node: to.node, incarnation: Some(to.number) });
+        Arc::new(SimPeers { network: self.clone(), incarnation: Arc::clone(from), only })
+    }
+
+    /// Finds the process that listens at node `to`. Takes no time unless the attempt times out.
+    ///
+    /// # Errors
+    ///
+    /// If the node cannot be reached, or nothing listens there.
+    pub async fn dial(&self, from: usize, to: usize) -> Result<(Arc<Incarnation>, Arc<dyn Endpoint>), PeerError> {
+        self.check_reachable(from, to).await?;
+        self.target(Destination { node: to, incarnation: None }).ok_or_else(|| refused(to))
+    }
+
+    async fn check_reachable(&self, from: usize, to: usize) -> Result<(), PeerError> {
+        if self.is_partitioned(from, to) || self.is_partitioned(to, from) || self.is_silent(to) {
+            self.world.sleep(CONNECT_TIMEOUT).await;
+            return Err(PeerError::Unreachable(format!("node {to} does not respond")));
+        }
+        Ok(())
     }
 
     /// Blocks all traffic from `from` to `to`.
@@ -197,9 +240,12 @@ impl Network {
         self.state.lock().silent.contains(&node)
     }
 
-    fn target(&self, node: usize) -> Option<(Arc<Incarnation>, Arc<dyn Endpoint>)> {
+    fn target(&self, to: Destination) -> Option<(Arc<Incarnation>, Arc<dyn Endpoint>)> {
         let state = self.state.lock();
-        let node_entry = state.attached.get(&node)?;
+        let node_entry = state.attached.get(&to.node)?;
+        if to.incarnation.is_some_and(|number| number != node_entry.incarnation.number) {
+            return None;
+        }
         Some((Arc::clone(&node_entry.incarnation), Arc::clone(&node_entry.endpoint)))
     }
 
@@ -208,7 +254,8 @@ impl Network {
     }
 
     /// Draws the delay of one message.
-    fn delay(&self) -> Duration {
+    #[must_use]
+    pub fn delay(&self) -> Duration {
         let faults = self.state.lock().faults;
         let spread = 1000 * (faults.max_delay_micros - faults.min_delay_micros) + 1;
         let mut nanos = 1000 * faults.min_delay_micros + self.random.below(spread);
@@ -231,7 +278,14 @@ impl Network {
     }
 
     /// Transmits a call and its response. Returns `None` if the caller gets no response.
-    async fn relay(&self, from: usize, to: usize, call: Call, request: Frame) -> Option<Result<Frame, PeerError>> {
+    async fn relay(
+        &self,
+        from: usize,
+        destination: Destination,
+        call: Call,
+        request: Frame,
+    ) -> Option<Result<Frame, PeerError>> {
+        let to = destination.node;
         self.world.trace(from, format_args!("send {call:?} to {to} {:x}", fingerprint(&request)));
         if !self.transmit(from, to).await {
             return None;
@@ -241,11 +295,11 @@ impl Network {
             let (network, request) = (self.clone(), request.clone());
             let duplicate = async move {
                 network.world.sleep(network.delay()).await;
-                drop(network.deliver(from, to, call, request).await);
+                drop(network.deliver(from, destination, call, request).await);
             };
             self.world.spawn(&self.harness, "network double", Box::pin(duplicate));
         }
-        let response = self.deliver(from, to, call, request).await?;
+        let response = self.deliver(from, destination, call, request).await?;
         if !self.transmit(to, from).await {
             return None;
         }
@@ -253,9 +307,16 @@ impl Network {
         Some(response)
     }
 
-    async fn deliver(&self, from: usize, to: usize, call: Call, request: Frame) -> Option<Result<Frame, PeerError>> {
+    async fn deliver(
+        &self,
+        from: usize,
+        destination: Destination,
+        call: Call,
+        request: Frame,
+    ) -> Option<Result<Frame, PeerError>> {
+        let to = destination.node;
         let reset = || (!self.is_silent(to)).then(|| Err(PeerError::Unreachable(format!("node {to} is down"))));
-        let Some((incarnation, endpoint)) = self.target(to) else { return reset() };
+        let Some((incarnation, endpoint)) = self.target(destination) else { return reset() };
         self.world.trace(to, format_args!("receive {call:?} from {from} {:x}", fingerprint(&request)));
         let (sender, receiver) = oneshot::channel();
         let task = async move {
@@ -268,6 +329,10 @@ impl Network {
             Err(_) => reset(),
         }
     }
+}
+
+fn refused(node: usize) -> PeerError {
+    PeerError::Gone(format!("node {node} refused the connection"))
 }
 
 fn fingerprint(frame: &Frame) -> u64 {
@@ -289,13 +354,20 @@ fn outcome(response: &Result<Frame, PeerError>) -> String {
 struct SimPeers {
     network: Network,
     incarnation: Arc<Incarnation>,
+    only: Option<Destination>,
+}
+
+impl SimPeers {
+    fn destination(&self, peer: &Peer) -> Destination {
+        self.only.unwrap_or_else(|| Destination { node: node_at(&peer.address), incarnation: None })
+    }
 }
 
 #[async_trait]
 impl Peers for SimPeers {
     async fn call(&self, peer: &Peer, call: Call, request: Frame, timeout: Duration) -> Result<Frame, PeerError> {
         let (sender, receiver) = oneshot::channel();
-        let (network, from, to) = (self.network.clone(), self.incarnation.node, node_at(&peer.address));
+        let (network, from, to) = (self.network.clone(), self.incarnation.node, self.destination(peer));
         let task = async move {
             if let Some(response) = network.relay(from, to, call, request).await {
                 // The caller may have timed out.
@@ -314,7 +386,7 @@ impl Peers for SimPeers {
     }
 
     async fn open(&self, peer: &Peer, channel: StreamKind, requests: Requests) -> Result<Replies, PeerError> {
-        let to = node_at(&peer.address);
+        let to = self.destination(peer);
         Connection::open(self.network.clone(), Arc::clone(&self.incarnation), to, channel, requests).await
     }
 }
@@ -344,18 +416,14 @@ impl Connection {
     async fn open(
         network: Network,
         from: Arc<Incarnation>,
-        to: usize,
+        destination: Destination,
         channel: StreamKind,
         requests: Requests,
     ) -> Result<Replies, PeerError> {
-        let unreachable = || PeerError::Unreachable(format!("node {to} does not respond"));
-        if network.is_partitioned(from.node, to) || network.is_partitioned(to, from.node) || network.is_silent(to) {
-            network.world.sleep(CONNECT_TIMEOUT).await;
-            return Err(unreachable());
-        }
+        let to = destination.node;
+        network.check_reachable(from.node, to).await?;
         network.world.sleep(network.delay() + network.delay()).await;
-        let gone = || PeerError::Gone(format!("node {to} refused the connection"));
-        let Some((incarnation, endpoint)) = network.target(to) else { return Err(gone()) };
+        let Some((incarnation, endpoint)) = network.target(destination) else { return Err(refused(to)) };
         network.world.trace(from.node, format_args!("connect {channel:?} to {to}"));
         let (broken, _) = watch::channel(false);
         let connection = Self { network: network.clone(), from, to: Arc::clone(&incarnation), channel, broken };

@@ -223,7 +223,8 @@ impl Program for Recording {
         let (world, ledger, planted_bug, sizes) =
             (self.world.clone(), Arc::clone(&self.ledger), self.planted_bug, self.sizes);
         Box::pin(async move {
-            let Boot { node, incarnation, runtime, disk, peers, joins } = boot;
+            let Boot { node, incarnation, runtime, disk, network, joins } = boot;
+            let peers = network.peers(&incarnation);
             let chained = |error: &dyn std::error::Error| kubemq_runtime::chain(error).to_string();
             let disk: Arc<dyn Disk> = Arc::new(disk);
             let options = kubemq_storage::log::Options { segment_bytes: sizes.segment, ..Default::default() };

@@ -4,6 +4,7 @@ use std::fmt;
 
 use crate::excuses::Excuses;
 use crate::faults::FaultPlan;
+use crate::nodes_scenario::operators;
 use crate::world::Failure;
 
 /// A bug that is planted on purpose, to check that the simulation detects it.
@@ -24,6 +25,8 @@ pub enum PlantedBug {
     EarlyResponse,
     /// A producer receives its confirmation before the message is synced.
     EarlyReceipt,
+    /// A node that ran standalone discards its files when it is given peers, even if it holds messages.
+    JoinDiscards,
 }
 
 impl PlantedBug {
@@ -38,6 +41,7 @@ impl PlantedBug {
             Self::EarlyOffset,
             Self::EarlyResponse,
             Self::EarlyReceipt,
+            Self::JoinDiscards,
         ];
         all.into_iter().find(|planted_bug| planted_bug.to_string() == name)
     }
@@ -53,6 +57,7 @@ impl fmt::Display for PlantedBug {
             Self::EarlyOffset => "early-place",
             Self::EarlyResponse => "early-answer",
             Self::EarlyReceipt => "early-receipt",
+            Self::JoinDiscards => "join-discards",
         })
     }
 }
@@ -65,13 +70,15 @@ pub enum Scenario {
     /// Whole nodes: everything below the gRPC handlers.
     #[default]
     Nodes,
+    /// Whole nodes that find their cluster through their peers, and an operator who makes mistakes.
+    Operators,
 }
 
 impl Scenario {
     /// Parses the value of `--scene`.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        [Self::Raft, Self::Nodes].into_iter().find(|scenario| scenario.to_string() == name)
+        [Self::Raft, Self::Nodes, Self::Operators].into_iter().find(|scenario| scenario.to_string() == name)
     }
 }
 
@@ -80,6 +87,7 @@ impl fmt::Display for Scenario {
         f.write_str(match self {
             Self::Raft => "raft",
             Self::Nodes => "nodes",
+            Self::Operators => "operators",
         })
     }
 }
@@ -111,7 +119,10 @@ impl RunConfig {
     /// Returns the faults of this run.
     #[must_use]
     pub fn plan(&self) -> FaultPlan {
-        self.plan.clone().unwrap_or_else(|| FaultPlan::draw(self.seed, self.seconds))
+        self.plan.clone().unwrap_or_else(|| match self.scenario {
+            Scenario::Raft | Scenario::Nodes => FaultPlan::draw(self.seed, self.seconds),
+            Scenario::Operators => operators::fault_plan(self.seed, self.seconds),
+        })
     }
 
     /// Returns the command that repeats this run.
@@ -155,6 +166,7 @@ pub fn run(config: &RunConfig) -> RunReport {
     let mut report = match config.scenario {
         Scenario::Raft => crate::raft_scenario::run(config),
         Scenario::Nodes => crate::nodes_scenario::run(config),
+        Scenario::Operators => operators::run(config),
     };
     // With tracing on, the nodes also log, and each log line reads the system clock.
     if let Err(reason) = crate::tripwire::check()

@@ -79,7 +79,7 @@ impl Client {
     }
 
     /// Consumes from queues over streams, as most clients do. If a channel is given, consumes only from that one.
-    async fn consume_queues(self, only: Option<ChannelNumber>) {
+    pub(super) async fn consume_queues(self, only: Option<ChannelNumber>) {
         while self.is_running() {
             let channel = only.unwrap_or_else(|| self.below(3));
             match self.rng.below(12) {

@@ -96,9 +96,9 @@ impl Scenario {
             if tries > 20 {
                 return Err(format!("node {node} never became leader, although leadership was transferred to it"));
             }
-            let leader = self.leader().await?;
+            let (leader, id) = (self.leader().await?, self.cluster.raft_id(node));
             let transfer = self.cluster.call(leader, Duration::from_secs(5), move |running| async move {
-                running.node.raft().transfer_leader(node as u64).await.ok();
+                running.node.raft().transfer_leader(id).await.ok();
             });
             transfer.await;
             self.cluster.world().sleep(Duration::from_millis(700)).await;

@@ -12,6 +12,7 @@ mod consumers;
 mod events;
 mod final_checks;
 mod holders;
+pub mod operators;
 mod producers;
 mod receivers;
 #[cfg(test)]
@@ -20,11 +21,12 @@ mod scripted;
 mod transfers;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
+use kubemq_node::membership::{Membership, Verdict};
 use kubemq_node::node::{Formation, Node, NodeResources, Options};
 use kubemq_proto::validate::QueueLimits;
 use kubemq_raft::network::{Call, Frame, Replies, StreamKind};
@@ -33,6 +35,7 @@ use kubemq_runtime::{OnFailure, Random, Runtime};
 use kubemq_storage::index::{IndexWriter, MemoryIndex, OpenOutcome};
 use parking_lot::Mutex;
 
+use self::operators::Launch;
 use crate::cluster::{Boot, CONVERGENCE_TIMEOUT, Cluster, Program};
 use crate::faults::{MAX_DRIFT_PPM, end_faults, inject_faults};
 use crate::network::{Endpoint, address};
@@ -43,6 +46,8 @@ use crate::stored_events::EventOracle;
 use crate::world::{Simulation, World};
 
 const NODES: usize = 3;
+/// A Raft id modulo this is the number of the node that created it.
+const MAX_NODES: u64 = 256;
 /// How far the time that clients are shown may be from the leader's wall clock.
 const WALL_CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 
@@ -82,22 +87,32 @@ impl Sizes {
 pub(crate) struct Running {
     node: Arc<Node>,
     runtime: Runtime,
+    /// Set once the node has concluded that it cannot continue on its data directory.
+    verdict: Arc<OnceLock<Verdict>>,
 }
 
 impl Running {
     /// Returns the leader known to this node, whose number is `node`, or the node itself if it knows no leader.
     fn leadership(&self, node: usize) -> Leadership {
         let status = self.node.raft().status();
-        let node = status.leader.and_then(|leader| usize::try_from(leader).ok()).unwrap_or(node);
+        let node = status.leader.and_then(|leader| usize::try_from(leader % MAX_NODES).ok()).unwrap_or(node);
         Leadership { node, term: status.term }
     }
 }
 
 struct Nodes {
     sizes: Sizes,
+    /// How the operator starts each node. A node without an entry is bootstrapped with fixed ids.
+    launches: Mutex<BTreeMap<usize, Launch>>,
 }
 
-struct Peer(kubemq_node::node::Endpoint);
+impl Nodes {
+    fn new(sizes: Sizes) -> Self {
+        Self { sizes, launches: Mutex::default() }
+    }
+}
+
+struct Peer(kubemq_node::node::Endpoint, Option<Membership>);
 
 #[async_trait]
 impl Endpoint for Peer {
@@ -108,15 +123,19 @@ impl Endpoint for Peer {
     fn open(&self, channel: StreamKind, requests: Replies) -> Replies {
         self.0.stream(channel, requests)
     }
+
+    fn membership(&self) -> Option<&Membership> {
+        self.1.as_ref()
+    }
 }
 
 impl Program for Nodes {
     type Running = Running;
 
     fn boot(&self, boot: Boot) -> BoxFuture<'static, Result<Running, String>> {
-        let sizes = self.sizes;
+        let (sizes, launch) = (self.sizes, self.launches.lock().get(&boot.node).cloned());
         Box::pin(async move {
-            let Boot { node, runtime, disk, peers, joins, .. } = boot;
+            let (node, joins) = (boot.node, boot.joins);
             let member = |node| (node as u64, Member { address: address(node) });
             let mut raft = kubemq_raft::Options::new(node as u64);
             raft.snapshot_bytes = sizes.snapshot;
@@ -127,7 +146,7 @@ impl Program for Nodes {
                 tail_cache_bytes: sizes.tail,
                 ..Default::default()
             };
-            let options = Options {
+            let mut options = Options {
                 id: Some(node as u64),
                 formation: if joins {
                     Formation::Join
@@ -142,16 +161,27 @@ impl Program for Nodes {
                 index_goal_bytes: sizes.index,
                 ..Options::new("data")
             };
+            let peers = match launch {
+                Some(launch) => launch.configure(&boot, &mut options).await?,
+                None => boot.network.peers(&boot.incarnation),
+            };
+            let Boot { runtime, disk, .. } = boot;
             let index = IndexWriter::start(|| Ok((MemoryIndex::new(), OpenOutcome::Fresh)), &runtime);
             let interfaces = NodeResources { runtime: runtime.clone(), disk: Arc::new(disk), peers, index };
             let node = Node::start_on_runtime::<SimRuntime>(options, interfaces).await;
             let node = node.map_err(|error| kubemq_runtime::chain(&error).to_string())?;
-            Ok(Running { node: Arc::new(node), runtime })
+            let verdict = Arc::new(OnceLock::new());
+            if let Some(membership) = node.membership().cloned() {
+                let verdict = Arc::clone(&verdict);
+                let supervising = async move { verdict.set(membership.supervise().await).is_ok() };
+                drop(runtime.tasks.spawn("membership", OnFailure::StopNode, supervising));
+            }
+            Ok(Running { node: Arc::new(node), runtime, verdict })
         })
     }
 
     fn endpoint(running: &Running) -> Arc<dyn Endpoint> {
-        Arc::new(Peer(running.node.endpoint().clone()))
+        Arc::new(Peer(running.node.endpoint().clone(), running.node.membership().cloned()))
     }
 
     fn raft(running: &Running) -> &kubemq_raft::Node {
@@ -193,6 +223,14 @@ impl Scenario {
         Self { cluster, oracle: Arc::default(), event_oracle, planted_bug }
     }
 
+    fn check_instant(&self) -> Result<(), String> {
+        self.cluster.check_instant()?;
+        if self.cluster.take_cold_start() {
+            self.oracle.lock().cold_start(wall_clock_error(self.cluster.world()));
+        }
+        Ok(())
+    }
+
     fn check(&self, result: Result<(), String>) {
         if let Err(reason) = result {
             self.cluster.world().fail(reason);
@@ -214,16 +252,10 @@ pub fn run(config: &RunConfig) -> RunReport {
     let mut simulation = Simulation::new(config.seed, plan.order, time_limit, config.trace);
     let world = simulation.world();
     let sizes = Sizes::draw(&world.random("sizes"));
-    let cluster = Cluster::new(&simulation, NODES, Nodes { sizes });
+    let cluster = Cluster::new(&simulation, NODES, Nodes::new(sizes));
     let scenario = Scenario::new(cluster, config.planted_bug);
     let inspected = scenario.clone();
-    simulation.at_each_instant(move || {
-        inspected.cluster.check_instant()?;
-        if inspected.cluster.take_cold_start() {
-            inspected.oracle.lock().cold_start(wall_clock_error(inspected.cluster.world()));
-        }
-        Ok(())
-    });
+    simulation.at_each_instant(move || inspected.check_instant());
     let (root, seconds) = (scenario.clone(), config.seconds);
     let result = simulation.run(async move {
         let cluster = &root.cluster;

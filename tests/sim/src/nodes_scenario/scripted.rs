@@ -42,7 +42,7 @@ pub(super) fn scripted_with(
     script: impl FnOnce(Scenario, usize) -> BoxFuture<'static, Result<(), String>> + Send + 'static,
 ) -> Option<String> {
     let mut simulation = Simulation::new(1, Order::Any, Duration::from_secs(300), false);
-    let cluster = Cluster::new(&simulation, NODES, Nodes { sizes });
+    let cluster = Cluster::new(&simulation, NODES, Nodes::new(sizes));
     let scenario = Scenario::new(cluster.clone(), PlantedBug::Nothing);
     let result = simulation.run(async move {
         for node in scenario.cluster.nodes() {

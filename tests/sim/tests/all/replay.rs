@@ -45,6 +45,11 @@ fn whole_nodes_replay() {
     }
 }
 
+#[test]
+fn operators_replay() {
+    assert_eq!(hash_in_subprocess(Scenario::Operators, 21), hash(Scenario::Operators, 21));
+}
+
 /// Returns the first failing seed from 1 to `seeds`, and the reason.
 fn first_failure(planted_bug: PlantedBug, scenario: Scenario, seeds: u64, seconds: u64) -> Option<(u64, String)> {
     (1..=seeds).find_map(|seed| {
@@ -93,5 +98,11 @@ fn get_overtaking_earlier_settlements_is_detected() {
 #[test]
 fn publish_acknowledged_before_sync_is_detected() {
     let (seed, reason) = first_failure(PlantedBug::EarlyReceipt, Scenario::Nodes, 5, 20).unwrap();
+    assert!(reason.contains("is lost"), "{seed}: {reason}");
+}
+
+#[test]
+fn discarding_the_messages_of_a_standalone_node_is_detected() {
+    let (seed, reason) = first_failure(PlantedBug::JoinDiscards, Scenario::Operators, 1, 1).unwrap();
     assert!(reason.contains("is lost"), "{seed}: {reason}");
 }
