@@ -49,9 +49,12 @@ impl LeaderCheck {
         self.0.lock().history.clone()
     }
 
-    /// Fails if `leader` has been rejected.
+    /// Fails if `leader` has been rejected. A node that has lost entries rejects every leader: it no longer votes, so it
+    /// must resync instead of catching up with the next leader and appearing healthy.
     pub(crate) fn check(&self, leader: u64) -> Result<(), PeerError> {
-        self.0.lock().rejected.get(&leader).map_or(Ok(()), |mismatch| Err(to_error(*mismatch)))
+        let rejected = &self.0.lock().rejected;
+        let lost = || rejected.values().find(|mismatch| **mismatch == Mismatch::LostEntries);
+        rejected.get(&leader).or_else(lost).map_or(Ok(()), |mismatch| Err(to_error(*mismatch)))
     }
 
     /// Rejects `leader` from now on, and returns the error for its current request.
@@ -97,4 +100,18 @@ impl LeaderCheck {
 
 fn to_error(mismatch: Mismatch) -> PeerError {
     PeerError::Rejected(mismatch.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_entries_rule_out_every_leader_and_divergence_only_one() {
+        let check = LeaderCheck::default();
+        check.reject(1, Mismatch::Diverged);
+        assert!(check.check(1).is_err() && check.check(2).is_ok());
+        check.reject(3, Mismatch::LostEntries);
+        assert!(check.check(2).is_err());
+    }
 }

@@ -37,6 +37,9 @@ use crate::status::Member;
 use crate::term_skip::TermSkip;
 use crate::types::{self, LeaderId, Types, Vote};
 
+/// The backoff after a replication stream could not be opened.
+const OPEN_BACKOFF: Duration = Duration::from_millis(50);
+
 /// Creates a [`Client`] for each peer.
 pub(crate) struct ClientFactory<R> {
     pub(crate) node: u64,
@@ -199,6 +202,10 @@ impl<R: AsyncRuntime> NetStreamAppend<Types<R>> for Client<R> {
             let peer = self.addresses.current(&self.peer);
             let opened = self.clock.timeout(stall_timeout, self.peers.open(&peer, StreamKind::Append, requests)).await;
             let replies = opened.unwrap_or(Err(PeerError::Timeout));
+            if replies.is_err() {
+                // openraft waits for its own backoff inside `input`, which is never polled if the stream does not open.
+                self.clock.sleep(OPEN_BACKOFF).await;
+            }
             let replies = replies.map_err(|error| self.rpc_error(error, RPCTypes::AppendEntries, stall_timeout))?;
             let this = &*self;
             let state = Some((replies, window));
@@ -348,6 +355,8 @@ mod tests {
         NeverCloses,
         /// Acknowledges each request only after the next one was sent.
         AcksLate,
+        /// Cannot be dialed.
+        Unreachable,
     }
 
     #[async_trait]
@@ -363,6 +372,7 @@ mod tests {
                 Self::ResetsAfter(after) => acknowledged.take(after).chain(reset).boxed(),
                 Self::NeverCloses => acknowledged.chain(stream::pending()).boxed(),
                 Self::AcksLate => acknowledged.skip(1).chain(stream::pending()).boxed(),
+                Self::Unreachable => return Err(PeerError::Unreachable("not dialed".to_owned())),
             })
         }
     }
@@ -422,6 +432,15 @@ mod tests {
             let (acknowledged, error) = run_stream(MockPeer::ResetsAfter(1), probe).await;
             assert!(acknowledged == 1 && error.is_none(), "{acknowledged} {error:?}");
         }
+    }
+
+    /// Found by the simulation: the leader retried in a busy loop.
+    #[tokio::test]
+    async fn a_stream_that_cannot_be_opened_fails_only_after_a_backoff() {
+        let runtime = Runtime::real();
+        let (mut client, start) = (client(MockPeer::Unreachable, &runtime).await, runtime.clock.now());
+        let opened = client.stream_append(stream::iter([request()]), RPCOption::new(Duration::from_secs(1))).await;
+        assert!(opened.is_err() && runtime.clock.now().since(start) >= OPEN_BACKOFF);
     }
 
     #[tokio::test]

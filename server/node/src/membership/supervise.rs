@@ -135,9 +135,7 @@ impl<'a> Supervisor<'a> {
     async fn check_directory(&mut self) -> Option<Verdict> {
         let (membership, situation) = (self.membership, self.situation());
         let (topology, routes) = (&membership.0.topology, &membership.0.routes);
-        if !situation.own.is_member {
-            routes.set_old(BTreeSet::new());
-        }
+        // An empty node keeps the list of old addresses: after a resync it replays memberships that name them.
         let stored = situation.stored_address()?;
         if situation.is_alone() {
             // A killed node does not know which of its entries are committed until it has elected itself.
