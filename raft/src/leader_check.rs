@@ -49,7 +49,7 @@ impl LeaderCheck {
         self.0.lock().history.clone()
     }
 
-    /// Fails if `leader` has been rejected. A node that has lost entries rejects every leader: it no longer votes, so it
+    /// Fails if `leader` has been rejected. A node that has lost entries rejects all leaders: it no longer votes, so it
     /// must resync instead of catching up with the next leader and appearing healthy.
     pub(crate) fn check(&self, leader: u64) -> Result<(), PeerError> {
         let rejected = &self.0.lock().rejected;

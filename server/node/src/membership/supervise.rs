@@ -190,7 +190,8 @@ impl<'a> Supervisor<'a> {
             let has_leader = status.quorum_contact || raft.heard_from_leader_within(LEADER_SILENCE);
             self.was_admitted |= has_leader && situation.has_joined;
             self.warn_about_silent_voters(&status);
-            let (decision, interval) = if status.is_leader() && !situation.has_joined {
+            // A leader that has moved may have been replaced without knowing: its successor dials the old address.
+            let (decision, interval) = if status.quorum_contact && !situation.has_joined {
                 (self.correct_own_entry(&status).await, RETRY_INTERVAL)
             } else if has_leader && situation.has_joined && !situation.is_alone() {
                 (Decision::Proceed, LEADER_SILENCE)
