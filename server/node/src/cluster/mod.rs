@@ -152,6 +152,8 @@ impl Links {
     pub(crate) async fn maintain(self) {
         let mut status = self.0.raft.watch();
         let mut tasks: BTreeMap<u64, (Arc<str>, AbortOnDrop<()>)> = BTreeMap::new();
+        // A joining node first replays earlier memberships, whose addresses may now belong to another cluster.
+        status.wait_for(|now| now.member(now.node).is_some()).await.ok();
         loop {
             let members = others(&status.borrow_and_update());
             tasks.retain(|id, (address, _)| members.get(id) == Some(address));

@@ -54,6 +54,10 @@ impl Transport {
     async fn handshake(&self, address: &str, expected_id: Option<u64>) -> Result<Listener, PeerError> {
         let (world, from) = (self.network.world(), self.incarnation.node);
         let unreachable = |reason: String| PeerError::Unreachable(format!("{address}: {reason}"));
+        // A formerly standalone node is listed without an address until it has recorded its own.
+        if address.is_empty() {
+            return Err(unreachable("invalid address".to_owned()));
+        }
         let Some(to) = self.addresses.node_at(address) else {
             world.fail(format!("node {from} dialed {address}, which belongs to another cluster"));
             return Err(unreachable("unknown address".to_owned()));
