@@ -239,8 +239,8 @@ authentication:
   # Environment: AUTHENTICATION_JWT_CONFIG_FILE_PATH. Since 0.3.
   # jwtConfig.filePath:
 
-  # The URL of an identity provider's public keys (JWKS). They are refetched every five minutes, and immediately
-  # when a token names an unknown key. Values: an http:// or https:// URL. Environment:
+  # The URL of an identity provider's public keys (JWKS). They are refetched every five minutes, and when a token
+  # names an unknown key, but at most once in ten seconds. Values: an http:// or https:// URL. Environment:
   # AUTHENTICATION_JWT_CONFIG_JWKS_URL. Since 0.3.
   # jwtConfig.jwksUrl:
 
@@ -396,8 +396,8 @@ metrics:
 log:
 
   # The minimum level that is logged: trace, debug, info, warn, error or fatal, or a number from 0 to 5 in that
-  # order. Message bodies and tokens are never logged. Values: trace, debug, info, warn, error, fatal.
-  # Environment: LOG_LEVEL, KUBEMQ_LOG_LEVEL. Since 0.1.
+  # order. Tokens are never logged. Message bodies are logged only by a binding whose own log_level is debug.
+  # Values: trace, debug, info, warn, error, fatal. Environment: LOG_LEVEL, KUBEMQ_LOG_LEVEL. Since 0.1.
   level: info
 
   # The log format. auto means text on a terminal and JSON otherwise. Values: auto, text, json. Environment:

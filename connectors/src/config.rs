@@ -19,6 +19,9 @@ mod file;
 /// The keys of a binding that are not fields.
 const STRUCTURAL_KEYS: [&str; 6] = ["name", "properties", "source", "sources", "target", "targets"];
 
+/// The properties of an `http` source that restrict its callers, and that accept any caller when they are empty.
+const ACCESS_FIELDS: [&str; 3] = ["auth", "jwt_issuer", "jwt_audience"];
+
 /// Parses a list of bindings.
 ///
 /// # Errors
@@ -304,6 +307,12 @@ impl ConfigReader<'_> {
     /// Returns a valid value as text, with its references resolved.
     fn text(&self, field: &Field, name: &str, tree: &Tree) -> Result<String, String> {
         let text = self.resolver.resolve(field, tree).map_err(|error| format!("`{name}` {error}"))?;
+        if ACCESS_FIELDS.contains(&field.name) && text.trim().is_empty() && !tree.text().trim().is_empty() {
+            return Err(format!(
+                "`{name}` refers to a variable or file that is empty, which would turn this check off: give it a value, \
+                 or remove `{name}`"
+            ));
+        }
         if !text.is_empty() {
             crate::values::normalize(field, &text).map_err(|failure| failure.to_string())?;
         }

@@ -170,6 +170,21 @@ impl Template {
         Ok(Self(pieces))
     }
 
+    /// Parses a template that may contain a secret.
+    ///
+    /// # Errors
+    ///
+    /// As [`Template::parse`], but the failure quotes no part of the text.
+    pub fn parse_secret(text: &str) -> Result<Self, Failure> {
+        Self::parse(text).map_err(|_| {
+            Failure::permanent(
+                "it has an unmatched brace, or a name in braces that is not a known placeholder (message_id, channel, \
+                 sequence, client_id, metadata, body, body.FIELD, tags.NAME); write `{{` and `}}` for literal braces, \
+                 also in variables and files",
+            )
+        })
+    }
+
     /// Renders the template for a message. `escape` is applied to each placeholder's value, but not to the surrounding
     /// text.
     ///
@@ -311,5 +326,12 @@ mod tests {
         assert!(write("{id}").unwrap_err().starts_with("`id` is not a known placeholder"));
         assert!(write("{body").unwrap_err().contains("brace"));
         assert_eq!(write("{tags.none}").unwrap_err(), "the message has no tags.none");
+    }
+
+    #[test]
+    fn errors_do_not_quote_a_secret() {
+        for text in ["a{hidden}b", "hidden{", "hidden}"] {
+            assert!(!Template::parse_secret(text).unwrap_err().to_string().contains("hidden"), "{text}");
+        }
     }
 }

@@ -136,7 +136,8 @@ pub enum Rejection {
     AccessDenied,
     /// The request's client id differs from the one that the caller authenticated as.
     #[error(
-        "Error 412: access denied to resource, the caller is authenticated as {0} and cannot use a different ClientID"
+        "Error 412: access denied to resource, the caller is authenticated as {0} and cannot use a different ClientID; \
+         use that one (--client-id on the command line)"
     )]
     ClientIdMismatch(String),
     /// The call requires a token but has none.

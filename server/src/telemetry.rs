@@ -1,7 +1,7 @@
 //! Logging: structured, quiet by default, as text or JSON.
 //!
 //! Logs go to standard error, because standard output is for command results. Our crates log at the configured level,
-//! whereas libraries normally log only errors. Message bodies and tokens are never logged. Logging never blocks on the
+//! whereas libraries normally log only errors. The server logs no message bodies or tokens. Logging never blocks on the
 //! reader: see [`lines`].
 
 pub mod lines;

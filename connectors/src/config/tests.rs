@@ -158,3 +158,15 @@ fn each_source_kind_declares_its_on_error_values() {
     let query_error = read("kubemq.query", "skip").unwrap_err();
     assert!(query_error.contains("which reports failures to the sender"), "{query_error}");
 }
+
+#[cfg(feature = "http")]
+#[test]
+fn empty_variable_does_not_turn_authentication_off() {
+    let resolver = ValueResolver::new([("EMPTY".to_owned(), String::new())].into(), PathBuf::new());
+    for (property, is_valid) in [("auth: '${EMPTY}'", false), ("jwt_issuer: 'env:EMPTY'", false), ("auth: ''", true)] {
+        let source = format!("{{kind: http, properties: {{methods: post, path: /, {property}}}}}");
+        let text = format!("[{{name: a, source: {source}, target: {{kind: queue, properties: {{channel: q}}}}}}]");
+        let problems = read(&tree(&text), &resolver).err().unwrap_or_default().concat();
+        assert!(if is_valid { problems.is_empty() } else { problems.contains("that is empty") }, "{text}: {problems}");
+    }
+}

@@ -74,7 +74,7 @@ pub struct Connection {
     )]
     pub address: Option<String>,
 
-    /// The client id to use [default: the one in the token, or kubemq-cli]
+    /// The client id to use [default: the token's ClientID claim, or kubemq-cli]
     #[arg(long, global = true, value_name = "NAME", help_heading = "Connection")]
     client_id: Option<String>,
 

@@ -41,7 +41,11 @@ pub fn check_host(request: &Parts, names: &[String]) -> Result<(), ForeignHost> 
 #[must_use]
 pub fn accepts_origin(request: &Parts, patterns: &[String], is_host_accepted: bool) -> bool {
     let own = authority(request).filter(|_| is_host_accepted);
-    let is_own = |origin| own.zip(authority_of(origin)).is_some_and(|(own, other)| own.eq_ignore_ascii_case(other));
+    let is_own = |origin: &str| {
+        own.zip(authority_of(origin)).is_some_and(|(own, other)| {
+            without_default_port(own, origin).eq_ignore_ascii_case(without_default_port(other, origin))
+        })
+    };
     let mut origins = request.headers.get_all(header::ORIGIN).iter();
     origins.all(|origin| origin.to_str().is_ok_and(|origin| is_own(origin) || matches_origin(origin, patterns)))
 }
@@ -54,8 +58,44 @@ pub fn matches_origin(origin: &str, patterns: &[String]) -> bool {
         LOCAL => authority_of(origin).map(host_of).is_some_and(|host| {
             host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
         }),
-        pattern => pattern.trim_end_matches('/').eq_ignore_ascii_case(origin),
+        pattern => without_default_port(pattern.trim_end_matches('/'), origin)
+            .eq_ignore_ascii_case(without_default_port(origin, origin)),
     })
+}
+
+/// Returns a warning if an entry of a list of origins can never match.
+#[must_use]
+pub fn origin_warning(setting: &str, pattern: &str) -> Option<String> {
+    let is_origin = pattern.trim_end_matches('/').split_once("://").is_some_and(|(_, rest)| is_authority(rest));
+    // Sandboxed pages and local files send `null`.
+    (!is_origin && ![ALL, LOCAL, "null"].contains(&pattern)).then(|| {
+        format!(
+            "the entry `{pattern}` in `{setting}` never matches: write a scheme and a host, without a path or a \
+             wildcard, such as `https://shop.example`"
+        )
+    })
+}
+
+/// Returns a warning if an entry of a list of host names can never match.
+#[must_use]
+pub fn host_warning(setting: &str, name: &str) -> Option<String> {
+    (name != ALL && !is_authority(name)).then(|| {
+        format!(
+            "the entry `{name}` in `{setting}` never matches: write a host name, without a scheme, a path or a \
+             wildcard, such as `broker.example`"
+        )
+    })
+}
+
+/// Returns whether the text has only the characters of a host and a port.
+fn is_authority(text: &str) -> bool {
+    !text.is_empty() && text.chars().all(|letter| letter.is_ascii_alphanumeric() || ".-_:[]".contains(letter))
+}
+
+/// Removes the port from the end of the text if it is the default for the origin's scheme.
+fn without_default_port<'a>(text: &'a str, origin: &str) -> &'a str {
+    let port = if origin.starts_with("https://") { ":443" } else { ":80" };
+    text.strip_suffix(port).unwrap_or(text)
 }
 
 /// Returns the host and port that a request is for. HTTP/2 has them in the URI.
@@ -118,5 +158,25 @@ mod tests {
         let own = request("broker.shop:8080", "https://broker.shop:8080");
         assert!(accepts_origin(&own, &[], true) && !accepts_origin(&own, &[], false));
         assert!(!accepts_origin(&request("broker.shop:8080", "https://broker.shop:81"), &[], true));
+    }
+
+    #[test]
+    fn default_port_is_optional() {
+        let is_own = |host, origin| accepts_origin(&request(host, origin), &[], true);
+        assert!(is_own("a.example:443", "https://a.example") && is_own("a.example:80", "http://a.example"));
+        assert!(!is_own("a.example:443", "http://a.example") && !is_own("a.example:8443", "https://a.example"));
+        assert!(matches_origin("https://two.example", &["https://Two.example:443".to_owned()]));
+    }
+
+    #[test]
+    fn entries_that_never_match_cause_a_warning() {
+        for origin in ["https://*.wild.example", "shop.example", "https://c.example/app"] {
+            assert!(origin_warning("origins", origin).is_some(), "{origin}");
+        }
+        for origin in [ALL, LOCAL, "https://a.example:443/", "http://[::1]:80", "capacitor://localhost"] {
+            assert_eq!(origin_warning("origins", origin), None);
+        }
+        assert!(["*.wild.example", "https://a.example"].iter().all(|host| host_warning("hosts", host).is_some()));
+        assert!([ALL, "a.example:443"].iter().all(|host| host_warning("hosts", host).is_none()));
     }
 }

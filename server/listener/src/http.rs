@@ -36,6 +36,8 @@ use crate::accept::{Options, Peer, accept};
 pub const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for a request's headers, including the idle time before them.
 pub const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// The max size of an HTTP/2 request's headers.
+pub const MAX_HEADER_LIST_BYTES: u32 = 16 * 1024;
 /// How long an HTTP/2 connection may be idle before a keepalive ping is sent.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the client may take to acknowledge that ping.
@@ -128,6 +130,7 @@ fn builder(is_grpc: bool) -> Builder<TokioExecutor> {
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
     let mut http2 = builder.http2();
     http2.timer(TokioTimer::new()).keep_alive_interval(KEEP_ALIVE_INTERVAL).keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
+    http2.max_header_list_size(MAX_HEADER_LIST_BYTES);
     if is_grpc {
         http2
             .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)

@@ -31,7 +31,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use crate::admission::{Admission, IncomingCall, Phase};
-use crate::auth::Port;
+use crate::auth::{BrowserError, Port};
 use crate::bindings::LocalBindings;
 use crate::metrics::Metrics;
 use crate::peers::members::Members;
@@ -91,10 +91,20 @@ const METRICS_PATH: &str = "/metrics";
 async fn admit(State(admission): State<Arc<Admission>>, request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     // Localhost is trusted, but a foreign web page must not gain that trust through the user's browser.
-    if let Err(error) = admission.security.check_browser(&parts, &[LOCAL.to_owned()]) {
-        return (StatusCode::FORBIDDEN, format!("{error}\n")).into_response();
-    }
     let path = parts.uri.path();
+    match admission.security.check_browser(&parts, &[LOCAL.to_owned()]) {
+        Ok(()) => {}
+        // Load balancers send their probes with any host name.
+        Err(BrowserError::Host(_)) if PUBLIC_PATHS.contains(&path) && !parts.headers.contains_key(header::ORIGIN) => {}
+        Err(error @ BrowserError::Host(_)) => return (StatusCode::FORBIDDEN, format!("{error}\n")).into_response(),
+        Err(error @ BrowserError::Origin) => {
+            let text = format!(
+                "{error}: serve the page from localhost, or through a proxy under the same host name as this port, \
+                 and add that name to `api.hosts`\n"
+            );
+            return (StatusCode::FORBIDDEN, text).into_response();
+        }
+    }
     let is_public = PUBLIC_PATHS.contains(&path) || path == METRICS_PATH && admission.security.metrics_are_public();
     let call = IncomingCall { method: None, headers: &parts.headers, extensions: &parts.extensions, is_public };
     if let Err(rejection) = admission.authenticate(&call).await {

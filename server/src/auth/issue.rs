@@ -13,6 +13,8 @@ use super::{CLIENT_ID_CLAIM, NANOS_PER_SECOND, SignatureAlgorithm, signatures};
 pub struct Grant {
     /// The client that the token is for.
     pub client: String,
+    /// The claim that the server reads the client from, if one is configured.
+    pub identity_claim: Option<String>,
     /// How long the token is valid.
     pub ttl: Duration,
     /// The `aud` claim, if the server requires one.
@@ -54,6 +56,9 @@ pub fn issue(grant: &Grant, algorithm: SignatureAlgorithm, key: &str, now: UnixN
     if let Some(issuer) = &grant.issuer {
         claim("iss", issuer.clone().into());
     }
+    if let Some(name) = &grant.identity_claim {
+        claim(name, grant.client.clone().into());
+    }
     sign(&Value::Object(claims), algorithm, key)
 }
 
@@ -69,4 +74,30 @@ pub(crate) fn sign(claims: &Value, algorithm: SignatureAlgorithm, key: &str) -> 
     };
     let key = key.map_err(|_| IssueError::Key)?;
     encode(&Header::new(algorithm.0), claims, &key).map_err(|_| IssueError::Signing)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::TokenRules;
+    use super::super::tokens::Keys;
+    use super::*;
+
+    #[test]
+    fn token_names_the_client_in_the_configured_claim() {
+        let algorithm = SignatureAlgorithm::from_name("HS256").unwrap();
+        for name in ["sub", "kubernetes.io.serviceaccount.name"] {
+            let rules = TokenRules { identity_claim: Some(name.to_owned()), ..TokenRules::default() };
+            let grant = Grant {
+                client: "bob".to_owned(),
+                identity_claim: rules.identity_claim.clone(),
+                ttl: Duration::from_secs(60),
+                audience: None,
+                issuer: None,
+                id: "1".to_owned(),
+            };
+            let token = issue(&grant, algorithm, "key", UnixNanos(0)).unwrap();
+            let claims = Keys::from_text("key", algorithm.0).unwrap().verify(&token, &rules, 0).unwrap();
+            assert_eq!(claims.client.as_deref(), Some("bob"), "{name}");
+        }
+    }
 }

@@ -145,7 +145,7 @@ pub enum SecurityError {
     Key(&'static str),
     /// The policy is invalid.
     #[error("Error 413: invalid or no authorization provider found: {0}")]
-    Policy(#[from] PolicyError),
+    Policy(PolicyError),
 }
 
 /// A request may come from a foreign web page.
@@ -407,7 +407,7 @@ async fn start_policy(policy_options: &PolicyOptions, runtime: &Runtime) -> Resu
     let parse = move |text: &str| Policy::parse(&source::decode_if_base64(text, &["["]), matching);
     let (access, loaded) = match (source.read(runtime).await, &source) {
         (Ok(text), _) => {
-            let policy = parse(&text)?;
+            let policy = parse(&text).map_err(SecurityError::Policy)?;
             log_warnings(&policy);
             (Access::with_policy(policy), Some(vec![text]))
         }

@@ -71,6 +71,7 @@ async fn poll_sources(
 ) {
     let WatchedSources { what, sources, mut loaded, reload_interval } = watched;
     let mut logged_error = None;
+    let mut has_version = loaded.is_some();
     loop {
         // Retry more often until the first successful read.
         let interval = if loaded.is_some() { reload_interval } else { reload_interval.min(FILE_POLL_INTERVAL) };
@@ -90,6 +91,7 @@ async fn poll_sources(
                     Ok(()) => {
                         tracing::info!("reloaded {what}");
                         logged_error = None;
+                        has_version = true;
                         None
                     }
                     Err(problem) => Some(problem),
@@ -99,7 +101,11 @@ async fn poll_sources(
         if let Some(problem) = problem
             && logged_error.as_ref() != Some(&problem)
         {
-            tracing::error!("cannot reload {what}; keeping the previous version: {problem}");
+            if has_version {
+                tracing::error!("cannot reload {what}; keeping the previous version: {problem}");
+            } else {
+                tracing::error!("cannot load {what}; calls are rejected until a retry succeeds: {problem}");
+            }
             logged_error = Some(problem);
         }
         last_poll.send(runtime.clock.now());

@@ -54,6 +54,10 @@ impl fmt::Display for Source {
 fn host(url: &str) -> &str {
     let start = url.find("://").map_or(0, |at| at + 3);
     let end = url[start..].find(['/', '?', '#']).map_or(url.len(), |at| start + at);
+    // If an `@` follows, what looks like the host may be the start of a login.
+    if url[end..].contains('@') || reqwest::Url::parse(url).is_err() {
+        return kubemq_connectors::secret::MASK;
+    }
     match url[start..end].rfind('@') {
         Some(at) => &url[start + at + 1..end],
         None => &url[..end],
@@ -147,7 +151,9 @@ mod tests {
         let url = Source::Url("https://me:pass@keys.example:8443/jwks?key=secret".to_owned());
         assert_eq!(format!("{url} {url:?}"), "keys.example:8443 Url(\"keys.example:8443\")");
         assert_eq!(host("http://keys.example/jwks"), "http://keys.example");
-        assert_eq!(host("http://keys.example?a=b@c"), "http://keys.example");
+        for url in ["http://me:pa/ss@keys", "http://me:1?ss@keys", "http://me:p@a#ss@keys", "http://me:pass"] {
+            assert_eq!(host(url), "***", "{url}");
+        }
     }
 
     #[test]

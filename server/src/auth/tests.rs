@@ -38,6 +38,7 @@ fn tokens(key: Source, algorithm: Option<&str>) -> Options {
 fn token(client: &str, algorithm: &str, key: &str, runtime: &Runtime) -> String {
     let grant = Grant {
         client: client.to_owned(),
+        identity_claim: None,
         ttl: Duration::from_secs(3600),
         audience: None,
         issuer: None,

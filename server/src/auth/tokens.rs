@@ -79,7 +79,7 @@ pub(super) enum TokenError {
     Audience { found: String, accepted: String },
     #[error("the token is from another issuer: it has {found}, and the server accepts {accepted}")]
     Issuer { found: String, accepted: String },
-    #[error("the token names no client: it needs the claim {0}")]
+    #[error("the token names no client: it needs the claim {0}, which must be a non-empty string")]
     MissingClientId(String),
     #[error("the token never expires: it needs the claim exp")]
     MissingExpiration,

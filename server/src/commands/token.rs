@@ -31,8 +31,9 @@ enum TokenCommand {
   kubemq token create orders --key-file private.pem --signature-type ES256
   kubemq queues send orders hello --client-id orders --token @orders.token
 
-The key, signature type, audience and issuer come from the server's
-configuration. If that has a public key, pass the private key with --key-file.
+The key, signature type, audience, issuer and identity claim come from the
+server's configuration. If that has a public key, pass the private key with
+--key-file.
 
 Exit codes: 0 success, 1 the token could not be created, 2 usage error.")]
 struct CreateToken {
@@ -98,6 +99,7 @@ impl CreateToken {
         Random::from_system().fill(&mut id);
         let grant = Grant {
             client: name.to_owned(),
+            identity_claim: rules.identity_claim,
             ttl: Duration::from_secs(ttl_seconds),
             audience: rules.audience.into_iter().next(),
             issuer: rules.issuer.into_iter().next(),

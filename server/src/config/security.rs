@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kubemq_listener::browser;
 use kubemq_listener::tls::NameField;
 use kubemq_node::types::access::Matching;
 use kubemq_schema::{file, secret};
@@ -11,6 +12,8 @@ use super::key::Key;
 use super::keys;
 use super::load::Problem;
 use crate::auth::{Certificates, Options, PolicyOptions, SignatureAlgorithm, Source, TokenOptions, TokenRules};
+
+const ENCODING_ADVICE: &str = "in a user name or password, write `/` as %2F, `?` as %3F and `#` as %23";
 
 /// Returns the security settings. Errors are appended to the list of problems.
 pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options {
@@ -27,6 +30,16 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
         reject(key, text);
         None
     });
+    let key_url = if checked.text(&keys::TOKEN_KEY_URL).is_empty() { &keys::PROVIDER } else { &keys::TOKEN_KEY_URL };
+    let sources =
+        [(key_url, tokens.as_ref().map(|it| &it.key)), (&keys::POLICY_URL, policy.as_ref().map(|it| &it.source))];
+    for (key, source) in sources {
+        if let Some(Source::Url(url) | Source::Provider(url)) = source
+            && let Err(error) = reqwest::Url::parse(url)
+        {
+            reject(key, format!("is not a valid URL ({error}); {ENCODING_ADVICE}"));
+        }
+    }
     Options {
         certificates,
         client_id_from_certificate: checked.is_on(&keys::CERTIFICATES_NAME_CLIENTS),
@@ -44,7 +57,8 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
     }
 }
 
-/// Returns warnings about protections that are configured but not enabled, and about a weak token secret.
+/// Returns warnings about protections that are configured but not enabled, a weak token secret, and values that are
+/// probably not read as they were meant.
 pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
     let tokens = [&keys::TOKEN_KEY, &keys::TOKEN_KEY_FILE, &keys::TOKEN_KEY_URL, &keys::PROVIDER];
     let policy = [&keys::POLICY_DATA, &keys::POLICY_FILE, &keys::POLICY_URL];
@@ -66,7 +80,25 @@ pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
         _ => None,
     };
     warnings.extend(secret.and_then(|(key, secret)| secret::warn_if_short(key.name, &secret)));
+    for key in [&keys::TOKEN_KEY_URL, &keys::POLICY_URL] {
+        let url = reqwest::Url::parse(&checked.text(key));
+        let has_cut_login = |url: reqwest::Url| {
+            url.fragment().is_some_and(|fragment| fragment.contains('@'))
+                || url.port().is_some() && [url.path(), url.query().unwrap_or_default()].concat().contains('@')
+        };
+        if url.is_ok_and(has_cut_login) {
+            warnings.push(format!("`{}` has an `@` after its host; {ENCODING_ADVICE}", key.name));
+        }
+    }
+    let origins = checked.list(&keys::CORS_ORIGINS);
+    warnings.extend(origins.iter().filter_map(|origin| browser::origin_warning(keys::CORS_ORIGINS.name, origin)));
+    warnings.extend(options.hosts.iter().filter_map(|host| browser::host_warning(keys::API_HOSTS.name, host)));
     warnings
+}
+
+/// Returns whether one of the keys has an invalid value. That is already an error, so it is not also called missing.
+fn is_any_invalid(checked: &Checked, keys: &[&Key]) -> bool {
+    keys.iter().any(|key| checked.origin(key).is_none())
 }
 
 type CheckResult<T> = Result<Option<T>, (&'static Key, String)>;
@@ -81,6 +113,9 @@ fn source(checked: &Checked, text: &Key, file: &Key, url: Option<&Key>) -> Optio
 }
 
 fn certificates(checked: &Checked) -> CheckResult<Certificates> {
+    if is_any_invalid(checked, &[&keys::CERTIFICATE, &keys::KEY]) {
+        return Ok(None);
+    }
     let certificate = source(checked, &keys::CERTIFICATE, &keys::CERTIFICATE_FILE, None);
     let key = source(checked, &keys::KEY, &keys::KEY_FILE, None);
     let client_ca = source(checked, &keys::CLIENT_CA, &keys::CLIENT_CA_FILE, None);
@@ -99,7 +134,9 @@ fn certificates(checked: &Checked) -> CheckResult<Certificates> {
 }
 
 fn tokens(checked: &Checked) -> CheckResult<TokenOptions> {
-    if !checked.is_on(&keys::TOKENS) {
+    if !checked.is_on(&keys::TOKENS)
+        || is_any_invalid(checked, &[&keys::TOKEN_KEY, &keys::TOKEN_KEY_URL, &keys::PROVIDER])
+    {
         return Ok(None);
     }
     let name = checked.text(&keys::SIGNATURE);
@@ -142,7 +179,7 @@ fn tokens(checked: &Checked) -> CheckResult<TokenOptions> {
 }
 
 fn policy(checked: &Checked) -> CheckResult<PolicyOptions> {
-    if !checked.is_on(&keys::POLICY) {
+    if !checked.is_on(&keys::POLICY) || is_any_invalid(checked, &[&keys::POLICY_DATA, &keys::POLICY_URL]) {
         return Ok(None);
     }
     let Some(source) = source(checked, &keys::POLICY_DATA, &keys::POLICY_FILE, Some(&keys::POLICY_URL)) else {
@@ -197,6 +234,7 @@ mod tests {
             ),
             ("AUTHENTICATION_ENABLE=perhaps", "is neither true nor false"),
             ("AUTHORIZATION_ENABLE=true", "Error 413: invalid or no authorization provider found"),
+            ("AUTHORIZATION_ENABLE=1 AUTHORIZATION_URL=http://me:hush#x@a/p", "is not a valid URL"),
             ("AUTHORIZATION_URL=policies.example", "is not a URL that starts with http"),
         ];
         for (given, expected) in rows {
@@ -217,6 +255,7 @@ mod tests {
         }
         for (text, expected) in [("${UNSET}", "UNSET, which is not set"), ("${EMPTY}", "that is empty")] {
             assert!(key(text).is_err_and(|message| message.contains(expected)), "{text}");
+            assert!(!key(text).unwrap_err().contains("no verification key"), "{text}");
         }
     }
 
@@ -226,6 +265,8 @@ mod tests {
         let rows = [
             ("AUTHENTICATION_JWT_CONFIG_KEY=hush", "`authentication.jwtConfig.key` is set, but no token is required"),
             ("AUTHORIZATION_FILE_PATH=p.json", "`authorization.filePath` is set, but the policy is not applied"),
+            ("API_HOSTS=*.example", "the entry `*.example` in `api.hosts` never matches"),
+            ("AUTHORIZATION_ENABLE=1 AUTHORIZATION_URL=http://me:1#x@a", "`authorization.url` has an `@` after"),
             (&short, "`authentication.jwtConfig.key` is shorter than 32 bytes"),
             ("KUBEMQ_DATA=${HOME}/data", "`store.storePath` (environment KUBEMQ_DATA) is used as written"),
         ];

@@ -50,6 +50,13 @@ pub static LIMITS: &[Limit] = &[
         "oversized_request_gets_a_readable_error_on_every_port",
     ),
     Limit::fixed(
+        Bytes(listener::http::MAX_HEADER_LIST_BYTES as u64),
+        "size of the headers of a gRPC call or an HTTP/2 request, including the token",
+        "the request fails with HTTP status 431",
+        "none: the sender gets an error",
+        "oversized_token_is_rejected_over_http2",
+    ),
+    Limit::fixed(
         Count(elements::MAX_MESSAGES as u64),
         "messages in one batch",
         "the call fails with RESOURCE_EXHAUSTED or status 413",

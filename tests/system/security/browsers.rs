@@ -26,6 +26,7 @@ async fn foreign_hosts_and_origins_are_rejected_on_every_port() {
         ("Host: localhost:1", 200),
         ("Host: 192.0.2.1", 200),
         ("Host: broker.shop\r\nOrigin: https://broker.shop", 200),
+        ("Host: broker.shop:443\r\nOrigin: https://broker.shop", 200),
         ("Host: localhost:1\r\nOrigin: http://localhost:3000", 200),
         ("Host: localhost:1\r\nOrigin: https://page.example", 403),
         ("Host: page.example\r\nOrigin: http://page.example", 403),
@@ -37,8 +38,11 @@ async fn foreign_hosts_and_origins_are_rejected_on_every_port() {
         for (headers, expected) in rows {
             let (status, response) = call(address, line, headers).await;
             assert_eq!(status, expected, "{line} with {headers}: {response}");
-            assert_eq!(response.contains("api.hosts"), headers.starts_with("Host: page"), "{response}");
+            assert_eq!(response.contains("setting `api.hosts`"), headers.starts_with("Host: page"), "{response}");
         }
+    }
+    for line in ["GET /health", "GET /ready"] {
+        assert_eq!(call(&server.http(), line, "Host: balancer.example").await.0, 200, "{line}");
     }
     assert_eq!(call(source, "POST /hook", "Host: gateway.example").await.0, 200, "a gateway may pass on its host");
     assert_eq!(call(source, "POST /hook", "Host: page.example\r\nOrigin: http://page.example").await.0, 403);
@@ -85,4 +89,15 @@ async fn open_http_source_on_an_authenticating_broker_causes_a_warning() {
     let server = Server::start_with(options).await;
     let expected = "accepts messages from the network without authentication";
     wait_until("the warning", WAIT_TIMEOUT, async || server.log().contains(expected).then_some(())).await;
+}
+
+#[tokio::test]
+async fn oversized_token_is_rejected_over_http2() {
+    let files = SecurityFiles::create(&[]);
+    let server = Server::start_with(files.options(&[])).await;
+    let url = format!("https://{}/health", server.http());
+    for (bytes, expected) in [(15_000, 200), (17_000, 431)] {
+        let header = format!("Authorization: {}", "a".repeat(bytes));
+        assert_eq!(files.curl(&["--http2", "--header", &header, &url]).await.0, expected);
+    }
 }

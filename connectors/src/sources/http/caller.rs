@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use ipnet::IpNet;
 use ring::hmac;
 
-use super::keys::{Digest, accepted, digest_of};
+use super::keys::{Digest, accepted, configured, digest_of};
 use crate::broker::{TokenRequirements, Verifier};
 use crate::{Failure, Settings};
 
@@ -38,7 +38,7 @@ impl Auth {
     pub(super) fn read(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
         let kind = values.text("auth");
-        let keys = values.list("auth_keys");
+        let keys = configured(values);
         if matches!(kind, "api-key" | "basic" | "hmac") && keys.is_empty() {
             return Err(Failure::permanent(format_args!("`auth: {kind}` needs `auth_keys`")));
         }

@@ -1,5 +1,6 @@
 //! The keys and passwords in `auth_keys`, and warnings about authentication that protects less than it seems to.
 
+use kubemq_listener::browser::origin_warning;
 use kubemq_schema::{reference, secret};
 use ring::digest;
 
@@ -10,6 +11,16 @@ const DIGEST_PREFIX: &str = "sha256:";
 
 /// The SHA-256 of a secret. Comparing digests keeps the timing from revealing anything about the secret.
 pub(super) type Digest = [u8; 32];
+
+/// Returns the entries of `auth_keys`, which are separated by commas or line breaks. An HMAC secret may itself span
+/// lines, as the output of `openssl rand -base64 64` does, and one of its lines must not be enough to sign.
+pub(super) fn configured(values: &Values) -> Vec<&str> {
+    let keys = values.list("auth_keys");
+    if values.text("auth") == "hmac" {
+        return keys;
+    }
+    keys.into_iter().flat_map(str::lines).map(str::trim).filter(|key| !key.is_empty()).collect()
+}
 
 /// Returns the digests that a configured key or password accepts. 64 hex digits may be a key or the digest of one.
 pub(super) fn accepted(text: &str) -> Vec<Digest> {
@@ -36,7 +47,12 @@ pub(crate) fn warnings(values: &Values) -> Vec<String> {
     let mut warnings: Vec<String> = unused
         .map(|(name, methods)| format!("`{name}` is set, but is not enforced: set `auth` to {}", methods.join(" or ")))
         .collect();
-    let keys = values.list("auth_keys");
+    let origins = values.list("allowed_origins");
+    warnings.extend(origins.into_iter().filter_map(|origin| origin_warning("allowed_origins", origin)));
+    let keys = configured(values);
+    if keys.iter().any(|key| key.contains('\n')) {
+        warnings.push("`auth_keys` has a line break, which is part of the HMAC key: separate keys with commas".into());
+    }
     match auth {
         "api-key" => warnings.extend(keys.into_iter().filter_map(ambiguity)),
         "basic" => warnings.extend(keys.into_iter().filter_map(|login| ambiguity(login.split_once(':')?.1))),
@@ -95,6 +111,14 @@ mod tests {
             let given = [("methods", "post"), ("path", "/"), ("auth", auth), (name, value)];
             let warnings = warnings(&Values::check(&[super::super::FIELDS], given).unwrap()).concat();
             assert!(expected.map_or(warnings.is_empty(), |start| warnings.starts_with(start)), "{given:?}: {warnings}");
+        }
+    }
+
+    #[test]
+    fn each_line_is_a_key_unless_it_is_part_of_an_hmac_secret() {
+        for (auth, expected) in [("api-key", &["a", "b", "c"][..]), ("hmac", &["a\r\n\nb", "c"])] {
+            let given = [("methods", "post"), ("path", "/"), ("auth", auth), ("auth_keys", "a\r\n\nb, c")];
+            assert_eq!(configured(&Values::check(&[super::super::FIELDS], given).unwrap()), expected);
         }
     }
 }

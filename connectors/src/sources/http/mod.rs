@@ -83,8 +83,9 @@ const FIELDS: &[Field] = &[
     ),
     Field::list(
         "auth_keys",
-        "for `api-key`: the keys, each as it is or as `sha256:DIGEST` in hex; for `basic`: `NAME:PASSWORD`, where the \
-         password may be such a digest; for `hmac`: the keys that bodies are signed with (HMAC-SHA256)",
+        "for `api-key`: the keys; for `basic`: `NAME:PASSWORD` pairs. Separate them with commas or line breaks. In place \
+         of a key or password, you may write `sha256:` and its SHA-256 in hex. For `hmac`: the comma-separated keys \
+         that bodies are signed with (HMAC-SHA256)",
     )
     .secret(),
     Field::text(

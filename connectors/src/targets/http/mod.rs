@@ -237,13 +237,13 @@ impl CallTemplate {
             return Err(Failure::permanent("`url` must start with http:// or https://"));
         }
         let headers = values.map("default_headers").into_iter().map(|(name, value)| {
-            let value =
-                Template::parse(&value).map_err(|failure| failure.with_context(format_args!("the header `{name}`")))?;
+            let value = Template::parse_secret(&value)
+                .map_err(|failure| failure.with_context(format_args!("the header `{name}`")))?;
             Ok((name, value))
         });
         Ok(Self {
             method: parse_method(values.text("method")),
-            url: Template::parse(url).map_err(|failure| failure.with_context("`url`"))?,
+            url: Template::parse_secret(url).map_err(|failure| failure.with_context("`url`"))?,
             headers: headers.collect::<Result<_, Failure>>()?,
         })
     }

@@ -149,7 +149,7 @@ keys! {
         kind: Kind::Url,
         default: "",
         doc: "The URL of an identity provider's public keys (JWKS). They are refetched every five minutes, and \
-             immediately when a token names an unknown key.",
+             when a token names an unknown key, but at most once in ten seconds.",
         since: "0.3",
     }
 

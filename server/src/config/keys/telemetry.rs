@@ -32,7 +32,8 @@ keys! {
         kind: crate::config::log_level::KIND,
         default: "info",
         doc: "The minimum level that is logged: trace, debug, info, warn, error or fatal, or a number from 0 to 5 in \
-             that order. Message bodies and tokens are never logged.",
+             that order. Tokens are never logged. Message bodies are logged only by a binding whose own log_level is \
+             debug.",
         since: "0.1",
     }
 
