@@ -15,10 +15,12 @@ pub const FORMAT_VERSION: u32 = 3;
 /// understand newly written data.
 const OLDEST_FORMAT_VERSION: u32 = 1;
 
-const FORMAT_FILE: &str = "FORMAT";
+pub(crate) const FORMAT_FILE: &str = "FORMAT";
 const FORMAT_TEMP_FILE: &str = "FORMAT.temporary";
 /// The file that names the node's cluster. A standalone node has none.
 const CLUSTER_FILE: &str = "CLUSTER";
+/// The file that exists while a backup is being restored.
+pub(crate) const RESTORING_FILE: &str = "RESTORING";
 /// The prefix of the `FORMAT` file, followed by the version.
 const FORMAT_PREFIX: &str = "kubemq data directory, format ";
 /// Subdirectories that hold durable state.
@@ -56,6 +58,12 @@ pub enum DataDirError {
         dir: PathBuf,
         /// What was found instead.
         reason: String,
+    },
+    /// It holds part of a backup.
+    #[error("a restore into {} did not finish: run `kubemq backup restore` again", dir.display())]
+    PartlyRestored {
+        /// The directory.
+        dir: PathBuf,
     },
     /// It belongs to a different cluster, or it belongs to a cluster and the node is configured as standalone.
     #[error(
@@ -222,6 +230,9 @@ async fn read_format(disk: &dyn Disk, dir: &Path) -> Result<Option<u32>, DataDir
 async fn reject_foreign_files(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
     let foreign = |reason| Err(DataDirError::Foreign { dir: dir.to_owned(), reason });
     let names = disk.list(dir).await.map_err(|cause| DataDirError::Disk { dir: dir.to_owned(), cause })?;
+    if names.iter().any(|name| name == RESTORING_FILE) {
+        return Err(DataDirError::PartlyRestored { dir: dir.to_owned() });
+    }
     // An interrupted first start leaves the lock file, and perhaps a temporary format file.
     let ours = |name: &str| name == FORMAT_TEMP_FILE || name.eq_ignore_ascii_case("lock");
     if let Some(name) = names.iter().find(|name| !ours(name)) {
@@ -289,6 +300,7 @@ mod tests {
             ),
             ("FORMAT", "something\n", "its FORMAT file has unexpected contents"),
             ("FORMAT", "", "its FORMAT file has unexpected contents"),
+            ("RESTORING", "", "run `kubemq backup restore` again"),
             ("letter.txt", "dear", "it contains the file letter.txt"),
             ("log/1.seg", "frames", "it has files in log"),
         ];

@@ -74,6 +74,23 @@ async fn a_node_that_joined_by_itself_is_known_by_its_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_empty_node_takes_a_members_name_only_once_that_member_has_stopped() {
+    let (mut cluster, (_reserved, port)) = (Cluster::start().await, free_port());
+    cluster.nodes[0].manage(&["cluster", "transfer", "a"]).await;
+    cluster.peers[1] = format!("b=127.0.0.1:{port}");
+    let mut options = Options::default();
+    options.set_peers("b", &cluster.peers);
+    let mut successor = Server::start_without_waiting(options);
+    let is_rejected =
+        async || cluster.nodes.iter().any(|node| node.log().contains("called b is still running")).then_some(());
+    wait_until("the leader to reject the node", WAIT_TIMEOUT, is_rejected).await;
+    assert_eq!(cluster.members(0).unwrap().len(), 3);
+    cluster.nodes[1].stop().await;
+    successor.wait_ready().await;
+    cluster.wait_until_healthy().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_most_generous_retention_applies_and_the_difference_is_reported() {
     let options = |node: usize| {
         let environment = [("STORE_MAX_MESSAGES".to_owned(), if node == 0 { "5" } else { "20" }.to_owned())].into();

@@ -3,10 +3,12 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::{Command, Stdio};
 
 use kubemq_tests::client::bodies;
 use kubemq_tests::cluster::send_until;
 use kubemq_tests::operator::{kubemq, printed};
+use kubemq_tests::process::binary;
 use kubemq_tests::rest::Rest;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, wait_until};
@@ -32,6 +34,12 @@ async fn a_backup_under_load_restores_and_a_damaged_one_does_not() {
         assert!(printed(&kubemq(&["backup", "verify", file]).await, 1).contains(file));
         assert!(printed(&kubemq(&restore).await, 1).contains(file));
     }
+    // A restore that is killed while it waits for its input can be repeated.
+    let mut command = Command::new(binary());
+    let mut killed =
+        command.args(["backup", "restore", "-", "--data", restore[4]]).stdin(Stdio::piped()).spawn().unwrap();
+    wait_until("the restore to start", WAIT_TIMEOUT, async || data.join("log").exists().then_some(())).await;
+    killed.kill().and_then(|()| killed.wait()).unwrap();
     std::fs::write(&path, &intact).unwrap();
     assert!(printed(&kubemq(&restore).await, 0).contains("kubemq cluster resume"));
     assert!(printed(&kubemq(&restore).await, 1).contains("is not empty"));

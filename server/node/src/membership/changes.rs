@@ -34,6 +34,14 @@ pub enum ChangeError {
         /// The address of the node that claims to be it.
         new: String,
     },
+    /// The node to add has the name of a member that still responds.
+    #[error("a member called {name} is still running at {address}: stop it first, or give the new node another name")]
+    NameInUse {
+        /// The name.
+        name: String,
+        /// The member's address.
+        address: String,
+    },
     /// The node to remove is the only voter.
     #[error("cannot remove the last voter")]
     LastVoter,
@@ -157,6 +165,9 @@ impl Membership {
         }
         let mut replaced = self.predecessors(&status, &member, report).await;
         replaced.extend(replaces);
+        if status.member(node).is_none() {
+            self.check_name(&status, &report.name, &replaced)?;
+        }
         tracing::info!(node, address = member.address, is_replica, ?replaced, "adding a node to the cluster");
         raft.add_learner(node, member, true).await?;
         let before: BTreeSet<u64> = raft.status().voters.into_keys().collect();
@@ -172,6 +183,16 @@ impl Membership {
         }
         let stale: BTreeSet<u64> = raft.status().learners.into_keys().filter(|id| replaced.contains(id)).collect();
         if stale.is_empty() { Ok(()) } else { Ok(raft.remove_learners(stale).await?) }
+    }
+
+    /// Fails if a member that stays has this name.
+    fn check_name(&self, status: &Status, name: &str, replaced: &BTreeSet<u64>) -> Result<(), ChangeError> {
+        let names = self.names();
+        let is_namesake = |id: &u64| !replaced.contains(id) && names.get(id).is_some_and(|own| own == name);
+        match status.members().find(|(id, _)| is_namesake(id)) {
+            Some((_, member)) => Err(ChangeError::NameInUse { name: name.to_owned(), address: member.address.clone() }),
+            None => Ok(()),
+        }
     }
 
     /// Fails if another process than the one that sent `report` responds as the same member at the `old` address.

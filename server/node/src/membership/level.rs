@@ -23,8 +23,11 @@ pub(crate) fn is_raised(documents: &Documents) -> bool {
 /// While this node leads, waits until all members support the newest level and raises it. `protocol` is the highest
 /// version that this node may use.
 pub(crate) async fn raise_level(replica: Replica, peers: Arc<dyn Peers>, protocol: u32) {
+    if protocol < NEWEST_LEVEL {
+        return;
+    }
     let catalog = Catalog::new(&replica);
-    while protocol >= NEWEST_LEVEL {
+    loop {
         replica.leadership().wait_until_leader().await;
         if is_raised(&catalog.documents()) {
             return;

@@ -270,7 +270,9 @@ impl<'a> Supervisor<'a> {
             Decision::Join(leader) => {
                 let (node, address) = (membership.0.replica.node(), topology.address().to_owned());
                 let request = JoinRequest { node, address, is_replica: topology.is_replica };
-                membership.0.discovery.request_join(&leader, request).await.err().map(|error| error.to_string())
+                let ignored = || format!("the leader at {leader} has not added this node yet; its log says why");
+                let failure = membership.0.discovery.request_join(&leader, request).await.err();
+                failure.map(|error| error.to_string()).or_else(|| (!membership.report().is_member).then(ignored))
             }
             Decision::Form(members) => match raft.initialize(members).await {
                 Ok(()) | Err(Error::AlreadyFormed) => None,

@@ -1,4 +1,5 @@
-//! `kubemq backup restore`. The `FORMAT` file is written last, so no server starts on an interrupted restore.
+//! `kubemq backup restore`. The `FORMAT` file is written last, so no server starts on an interrupted restore. Another
+//! restore replaces its files.
 
 use std::fs;
 use std::io;
@@ -8,11 +9,12 @@ use std::sync::Arc;
 use kubemq_cli::output::{self, Failure, Format};
 use kubemq_node::backup::{self, Directory, Summary};
 use kubemq_node::membership::ClusterId;
+use kubemq_storage::fs::small;
 use serde_json::json;
 
 use super::{failed, open, show};
 use crate::commands::offline::{self, failure};
-use crate::data_dir::{self, DataDir};
+use crate::data_dir::{self, DataDir, FORMAT_FILE, RESTORING_FILE};
 
 /// What an empty directory may contain: our lock file, and what a new file system comes with.
 const IGNORED_NAMES: [&str; 2] = ["lock", "lost+found"];
@@ -44,8 +46,11 @@ async fn restore(file: PathBuf, directory: Directory) -> Result<(Summary, Cluste
     // Another process may have written files just before the lock was taken.
     require_empty(data)?;
     let restoring = async {
+        remove_contents(data).map_err(|error| failed(data, &error))?;
+        small::write(&**disk, data, RESTORING_FILE, String::new()).await.map_err(failure)?;
         let restored = backup::restore(input, &directory).await.map_err(|error| failed(&file, &error))?;
         data_dir::write_format(&**disk, data).await.map_err(failure)?;
+        small::remove(&**disk, &data.join(RESTORING_FILE)).await.map_err(failure)?;
         Ok(restored)
     };
     restoring.await.inspect_err(|_| {
@@ -62,8 +67,10 @@ fn contents(data: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(entries.filter(|entry| !is_ignored(entry)).map(|entry| entry.path()).collect())
 }
 
+/// Fails unless the directory is empty or holds only the files of an interrupted restore.
 fn require_empty(data: &Path) -> Result<(), Failure> {
-    if contents(data).map_err(|error| failed(data, &error))?.is_empty() {
+    let was_interrupted = data.join(RESTORING_FILE).exists() && !data.join(FORMAT_FILE).exists();
+    if was_interrupted || contents(data).map_err(|error| failed(data, &error))?.is_empty() {
         return Ok(());
     }
     Err(Failure::Failed(format!(

@@ -15,7 +15,7 @@ use crate::peers::control::{
 };
 
 /// How often a leader attempts a membership change.
-const MAX_CHANGE_ATTEMPTS: usize = 3;
+const MAX_CHANGE_ATTEMPTS: usize = 2;
 
 /// Executes requests of type `R` on this node.
 pub(super) trait Handler<R: Request> {
@@ -56,14 +56,15 @@ impl Members {
     where
         F: Future<Output = Result<(), ChangeError>>,
     {
-        for _ in 1..MAX_CHANGE_ATTEMPTS {
+        for _ in 0..MAX_CHANGE_ATTEMPTS {
             match change().await {
                 Err(ChangeError::Raft(Error::NotLeader { .. })) => self.wait_for_leader().await,
                 result => return completed(result),
             }
             self.status_as_leader()?;
         }
-        completed(change().await)
+        Err("the leader cannot reach a majority of the voters: start those that `kubemq cluster status` shows as down"
+            .to_owned())
     }
 
     /// Returns the Raft status if this node leads.
