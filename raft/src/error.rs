@@ -121,7 +121,7 @@ pub enum PeerError {
     #[error("unreachable: {0}")]
     Unreachable(String),
     /// The peer's host responds but nothing listens on the port, so the peer's process has exited.
-    #[error("gone: {0}")]
+    #[error("not running: {0}")]
     Gone(String),
     /// The connection failed during the call.
     #[error("network: {0}")]

@@ -40,8 +40,10 @@ async fn start(shared: Shared, parts: &Parts) -> Result<Response, Box<Response>>
         error_response(StatusCode::TOO_MANY_REQUESTS, &reason)
     };
     let slot = Arc::clone(&shared.backups.0).try_acquire_owned().map_err(busy)?;
-    let unavailable =
-        |error| error_response(StatusCode::SERVICE_UNAVAILABLE, &format!("cannot save a backup: {error}"));
+    let unavailable = |_| {
+        let reason = "a backup needs a leader: a majority of the nodes must be up and able to reach each other";
+        error_response(StatusCode::SERVICE_UNAVAILABLE, reason)
+    };
     let (pieces, saving) = backup::save(&replica).await.map_err(unavailable)?;
     // This is a task of its own, so that it also ends when the response is dropped or never read.
     let finishing = async move {

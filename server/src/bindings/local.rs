@@ -92,11 +92,13 @@ impl LocalBindings {
     #[must_use]
     pub fn report(&self) -> NodeBindings {
         let NodeBindings { mut list, stats } = self.running();
+        let documents = self.0.catalog.documents();
+        let is_paused = |binding: &Binding| documents.get(&format!("{PAUSED}{}", binding.name)).is_some();
         list.extend(self.0.idle.lock().iter().map(|Idle { binding, reason, .. }| {
             json!({
                 "binding": &*binding.name,
                 "ready": false,
-                "state": "idle",
+                "state": if is_paused(binding) { "paused" } else { "idle" },
                 "error": reason,
                 "source_type": binding.sources.first().map(|end| end.kind.about().name),
                 "target_type": binding.targets.first().map(|end| end.kind.about().name),

@@ -131,7 +131,8 @@ fn open(file: &Path) -> Result<Box<dyn Read + Send>, Failure> {
 }
 
 fn failed(path: &Path, error: &(dyn std::error::Error + 'static)) -> Failure {
-    Failure::Failed(format!("{}: {}", path.display(), chain(error)))
+    let name = if path == Path::new("-") { "the pipe".into() } else { path.to_string_lossy() };
+    Failure::Failed(format!("{name}: {}", chain(error)))
 }
 
 fn to_timestamp(seconds: u64) -> jiff::Timestamp {

@@ -171,7 +171,9 @@ fn show(status: &Value, format: Format) -> Result<CommandOutcome, Failure> {
     output::table(&["NODE", "ADDRESS", "ROLE", "BEHIND", "STATE"], &rows.collect::<Vec<_>>())?;
     summary(status).iter().for_each(|line| output::note(format_args!("{line}")));
     if let Some(problem) = status["problem"].as_str() {
-        output::note(format_args!("leader unreachable; showing this node's local view: {problem}"));
+        output::note(format_args!(
+            "no leader responded, so this is the node's own view, which may be outdated: {problem}"
+        ));
     }
     Ok(CommandOutcome::Done)
 }

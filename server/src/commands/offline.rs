@@ -1,8 +1,9 @@
 //! What the commands that change a stopped node's data directory have in common.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
-use kubemq_cli::output::Failure;
+use kubemq_cli::output::{self, Failure};
 use kubemq_node::backup::Directory;
 use kubemq_runtime::{OnFailure, Runtime, chain};
 use kubemq_storage::fs::RealDisk;
@@ -16,6 +17,15 @@ use crate::permissions;
 pub(super) fn load(settings: Settings, runtime: &Runtime) -> Result<(Config, Directory), Failure> {
     let config = settings.load().map_err(|invalid| Failure::Failed(invalid.to_string()))?;
     permissions::restrict_umask(&config.data);
+    let user = rustix::process::geteuid().as_raw();
+    if let Some(owner) =
+        std::fs::metadata(&config.data).ok().map(|found| found.uid()).filter(|owner| user == 0 && *owner != 0)
+    {
+        output::note(format_args!(
+            "warning: the new files belong to root, but the directory to user {owner}: run `chown -R {owner} {}` afterwards",
+            config.data.display()
+        ));
+    }
     let log = log::Options {
         segment_bytes: config.segment_bytes,
         reserve_bytes: config.memory.free_disk_bytes,

@@ -18,7 +18,7 @@ pub struct Settings {
     /// Name of this node [default: the host name]
     #[arg(id = "node_name", long = "name", value_name = "NAME")]
     name: Option<String>,
-    /// Comma-separated list of all cluster nodes, including this one; must be the same on every node
+    /// Comma-separated list of all cluster nodes, including this one
     #[arg(long, value_name = "NAME=HOST:PORT")]
     peers: Option<String>,
     /// gRPC port, or 0 for any free port [default: 50000]

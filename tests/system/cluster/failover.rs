@@ -646,3 +646,14 @@ async fn sends_wait_during_failover_and_are_stored_once() {
     }
     print_latencies("deaths", latencies);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_member_on_a_follower_takes_no_more_events_than_it_asked_for() {
+    let cluster = Cluster::start().await;
+    let follower = &cluster.nodes[(cluster.leader().await + 1) % 3];
+    Client::connect(&follower.grpc()).await.store("history", 0..6).await;
+    let receive = ["es", "receive", "history", "--start-first", "--group", "g", "--wait-timeout", "20", "--messages"];
+    let first = kubemq_tests::shell::run(follower, &[&receive[..], &["2"]].concat(), "").await;
+    let rest = kubemq_tests::shell::run(follower, &[&receive[..], &["4"]].concat(), "").await;
+    assert_eq!([first, rest].map(|output| kubemq_tests::shell::lines(&output).len()), [2, 4]);
+}

@@ -21,7 +21,11 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, wait_until};
 
 /// Metrics that a short single-node test cannot change, so only their presence is checked.
-const UNCHANGED_METRICS: [&str; 25] = [
+const UNCHANGED_METRICS: [&str; 28] = [
+    // Tested in `cluster/runbooks.rs` and `cluster/membership.rs`.
+    "kubemq_backup_last_success_timestamp_seconds",
+    "kubemq_cluster_tolerated_failures",
+    "kubemq_on_hold",
     // Constant.
     "kubemq_build_info",
     "kubemq_durability_info",

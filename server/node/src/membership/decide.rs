@@ -51,8 +51,8 @@ pub enum Refusal {
     /// Its peers form another cluster.
     #[error(
         "the data directory belongs to cluster {}, but the node at {address} belongs to cluster {}; nothing was \
-         changed. To join that cluster, start this node with an empty data directory (`kubemq doctor export` saves the \
-         messages in this one). Otherwise correct --data or --peers",
+         changed. Correct --data or --peers. Or empty the data directory of the side that you do not want to keep, \
+         after saving its messages with `kubemq doctor export`: after a restore or recovery, that is the other node",
         describe(*own),
         describe(*other)
     )]
@@ -66,9 +66,9 @@ pub enum Refusal {
     },
     /// It and another node ran standalone, and both hold messages.
     #[error(
-        "this node and the node {0} both ran standalone and both hold messages, and a cluster can start from only one \
-         data directory; nothing was changed. Keep one of them. Consume the messages of the other, or save them with \
-         `kubemq doctor export` and start it with an empty data directory"
+        "this node and the node {0} both hold messages of their own, because they ran standalone or were restored, and \
+         a cluster can start from only one data directory; nothing was changed. Keep one of them. Consume the messages \
+         of the other, or save them with `kubemq doctor export` and start it with an empty data directory"
     )]
     SeveralHoldMessages(String),
     /// The member that its directory belongs to still runs.
@@ -178,7 +178,9 @@ impl Situation<'_> {
             return Decision::Wait(silent);
         }
         if self.topology.nodes.len() == 1 && !self.topology.founds_alone {
-            return Decision::Wait(format!("run `kubemq cluster add {address}` on one of its nodes to add this node"));
+            return Decision::Wait(format!(
+                "run `kubemq cluster add {address}` on a node of the cluster to add this one"
+            ));
         }
         let others = self.topology.others().filter_map(|(name, address)| Some((name, address, survey.at(address)?)));
         let voters: Vec<_> = others.filter(|(.., report)| !report.is_replica).collect();

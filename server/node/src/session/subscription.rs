@@ -297,9 +297,11 @@ impl StoredSubscription {
         if let Some(remote) = &self.remote {
             if !self.gateway.replica().leadership().is_leader() {
                 self.member.forget();
-                let event = remote.poll_next(cx);
+                let event = if self.remaining == Some(0) { Poll::Pending } else { remote.poll_next(cx) };
                 if event.is_pending() {
                     self.record_traffic();
+                } else {
+                    self.remaining = self.remaining.map(|remaining| remaining - 1);
                 }
                 return event.map(Ok);
             }
@@ -325,7 +327,7 @@ impl StoredSubscription {
                 if event.event.is_none() {
                     continue;
                 }
-                self.remaining = self.remaining.map(|remaining| remaining - 1);
+                self.remaining = self.remaining.map(|remaining| remaining.saturating_sub(1));
                 return Poll::Ready(Ok(event));
             }
             if std::mem::take(&mut self.buffered) >= READ_AHEAD_THRESHOLD {
