@@ -128,9 +128,10 @@ impl Tasks {
         }
     }
 
-    /// Reports a failure without a panic: the node must stop because of the task `name`.
+    /// Reports a failure without a panic: the node must stop because of the task `name`. Only the first failure is kept,
+    /// because later ones follow from it.
     pub fn fail(&self, name: &'static str) {
-        self.failed.send_if_modified(|failed| failed.replace(name).is_none());
+        self.failed.send_if_modified(|failed| failed.is_none() && failed.replace(name).is_none());
     }
 
     fn failed(&self, name: &'static str, on_failure: OnFailure) {
