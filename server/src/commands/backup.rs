@@ -1,4 +1,5 @@
 //! `kubemq backup`: saves, verifies and restores backups.
+#![expect(clippy::disallowed_types, reason = "reads and writes the user's files; never runs in a node")]
 
 mod destination;
 mod restore;

@@ -263,6 +263,7 @@ impl Scenario {
         let response = self.cluster.call(node, Duration::from_secs(12), move |running| async move {
             let (session, world) = (running.node.session(), scenario.cluster.world());
             let (connection, submitted) = (scenario.leader_connection(&running, node), world.now());
+            let started = world.monotonic(node);
             let results: Result<Vec<EventResult>, Rejection> = match events.pop() {
                 Some(event) if events.is_empty() => session.kubemq().send_event(event).await.map(|result| vec![result]),
                 last => {
@@ -276,7 +277,8 @@ impl Scenario {
             };
             let is_stored = results.iter().flatten().any(|result| result.sent);
             if is_stored && connection == scenario.leader_connection(&running, node) {
-                let write = Write { connection, submitted, confirmed: world.now() };
+                let node_times = (started, world.monotonic(node));
+                let write = Write { connection, submitted, confirmed: world.now(), node_times };
                 scenario.event_oracle.lock().subscriptions.writes.record(node, write);
             }
             results

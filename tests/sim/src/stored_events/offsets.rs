@@ -30,6 +30,8 @@ pub struct Write {
     pub submitted: u64,
     /// When the node responded.
     pub confirmed: u64,
+    /// The same two moments on the node's monotonic clock, which stands still while its machine is suspended.
+    pub node_times: (u64, u64),
 }
 
 /// The confirmed writes of each node, in the order of confirmation.
@@ -49,6 +51,16 @@ impl Writes {
         writes[start..].iter().find(|write| write.submitted > time)
     }
 
+    /// Returns the earliest confirmation of a write that `node` submitted a whole save interval after `previous`.
+    fn after_interval(&self, node: usize, previous: &Write) -> Option<&Write> {
+        let writes = self.0.get(&node)?;
+        let start = writes.partition_point(|write| write.confirmed <= previous.confirmed);
+        let is_restarted = |write: &Write| write.connection.incarnation != previous.connection.incarnation;
+        writes[start..]
+            .iter()
+            .find(|write| is_restarted(write) || write.node_times.0 > previous.node_times.1 + SAVE_INTERVAL)
+    }
+
     /// Returns the time by which `subscription` has saved an offset that covers an event which it sent at `sent`,
     /// provided that it is still open then.
     pub(super) fn saved_by(&self, subscription: &Subscription, sent: u64) -> Option<u64> {
@@ -56,8 +68,8 @@ impl Writes {
         loop {
             // The first write shows that a save which was already in progress has ended.
             let first = self.first_after(subscription.node, from)?;
-            let second = self.first_after(subscription.node, first.confirmed + SAVE_INTERVAL)?;
-            let third = self.first_after(subscription.node, second.confirmed + SAVE_INTERVAL)?;
+            let second = self.after_interval(subscription.node, first)?;
+            let third = self.after_interval(subscription.node, second)?;
             // The simulated clients are in the node's process, where only the next read confirms an event.
             let pause = subscription.pauses.iter().find(|pause| pause.start < third.confirmed && pause.end > from);
             from = match pause {

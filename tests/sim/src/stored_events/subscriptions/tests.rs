@@ -14,7 +14,8 @@ const NODE: usize = 3;
 fn writing(millis: Range<u64>) -> Subscriptions {
     let mut subscriptions = Subscriptions::default();
     for at in millis.step_by(10) {
-        let write = Write { connection: CONNECTION, submitted: at * MILLI, confirmed: (at + 1) * MILLI };
+        let (submitted, confirmed) = (at * MILLI, (at + 1) * MILLI);
+        let write = Write { connection: CONNECTION, submitted, confirmed, node_times: (submitted, confirmed) };
         subscriptions.writes.record(NODE, write);
     }
     subscriptions
