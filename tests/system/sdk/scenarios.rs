@@ -275,7 +275,8 @@ async fn sdk_matrix() {
         install(runner);
     }
 
-    let run = async |sdk: Sdk| (run_on_one_node(sdk.clone()).await, run_on_three_nodes(sdk).await);
+    // An async closure here crashes incremental builds of rustc 1.95.
+    let run = |sdk: Sdk| async move { (run_on_one_node(sdk.clone()).await, run_on_three_nodes(sdk).await) };
     let (mut sdks, on_three_nodes): (Vec<Sdk>, Vec<Sdk>) =
         join_all(sdks.into_iter().map(run)).await.into_iter().unzip();
     sdks.extend(on_three_nodes.into_iter().filter(|sdk| sdk.skip_reason.is_none()));
