@@ -1,7 +1,8 @@
 //! Quarantines the files of a node that must resync because they are corrupt, outdated or not its own.
 //!
 //! The files are moved aside, not deleted, before the node restarts empty. They are deleted once it has received all
-//! stored data from its peers, unless they may hold messages that the peers do not have. `kubemq doctor` can read them like any data directory.
+//! stored data from its peers, unless they may hold messages that the peers do not have. `kubemq doctor` can read them
+//! like any data directory.
 
 use std::path::{Path, PathBuf};
 

@@ -214,7 +214,8 @@ async fn response_size_and_time_are_limited() {
 async fn errors_name_the_invalid_setting() {
     for (settings, named) in [
         (&[("url", "localhost/x")][..], "`url`"),
-        (&[("url", "http://x/{id}")], "`id`"),
+        // The placeholder is not quoted, because it may be part of a secret.
+        (&[("url", "http://x/{id}")], "`url`: it has an unmatched brace, or a name in braces that is not a known"),
         (&[("root_certificate", "x")], "root_certificate"),
         (&[("client_public_key", "x")], "client_private_key"),
         (&[("timeout_seconds", "ten")], "timeout_seconds"),

@@ -1,4 +1,4 @@
-//! `GET /api/v1/backup`: streams a backup of the whole cluster. Only admins may call it, because it holds every message.
+//! `GET /api/v1/backup`: streams a backup of the cluster. Only admins may call it, because it holds every message.
 
 use std::sync::Arc;
 
