@@ -21,7 +21,7 @@ use crate::disk::{DiskFaults, SimDisk};
 use crate::excuses::Excuses;
 use crate::network::{Endpoint, Network};
 use crate::run::RunReport;
-use crate::world::{Failure, Incarnation, Simulation, World};
+use crate::world::{Cause, Failure, Incarnation, Simulation, World};
 
 /// The resources that a node starts with.
 pub struct Boot {
@@ -382,6 +382,18 @@ impl<P: Program> Cluster<P> {
         }
         self.0.world.trace(incarnation.node, format_args!("ready"));
         self.0.network.attach(incarnation, P::endpoint(running));
+    }
+
+    /// Records an outage for each node that has had a fatal error and is about to be killed. Its links close at once, so
+    /// other nodes can react before the harness has been polled.
+    pub(crate) fn record_fatal_errors(&self) {
+        let running = |(node, member): (&usize, &Member<P>)| Some((*node, member.process.as_ref()?.running.clone()?));
+        let all: Vec<(usize, P::Running)> = self.0.members.lock().iter().filter_map(running).collect();
+        for (node, running) in all {
+            if P::stopped(&running).now_or_never().is_some() {
+                self.0.world.begin_outage(node, Cause::Down);
+            }
+        }
     }
 
     /// Handles a node that reports a fatal error: kills its process and restarts it after a delay.

@@ -108,6 +108,7 @@ impl Tracker {
     fn sent(&self, running: &Running, sequence: u64) {
         let (world, leadership) = (self.scenario.cluster.world(), running.leadership(self.node));
         let now = world.now();
+        self.scenario.cluster.record_fatal_errors();
         let sent =
             self.scenario.event_oracle.lock().subscriptions.sent(self.id, sequence, leadership, now, &world.outages());
         match sent {

@@ -17,6 +17,9 @@ use crate::cluster::Boot;
 use crate::network::{CONNECT_TIMEOUT, Network};
 use crate::world::Incarnation;
 
+/// The connections for calls, by Raft id and address. Each lasts as long as the process at its other end.
+type Pool = BTreeMap<(u64, Arc<str>), Arc<Incarnation>>;
+
 /// The transport of one incarnation.
 pub(super) struct Transport {
     network: Network,
@@ -24,8 +27,7 @@ pub(super) struct Transport {
     runtime: Runtime,
     addresses: Addresses,
     identity: Identity,
-    /// The connections for calls, by Raft id and address. Each lasts as long as the process at its other end.
-    pool: Mutex<BTreeMap<(u64, Arc<str>), Arc<Incarnation>>>,
+    pool: Mutex<Pool>,
     /// The addresses at which a handshake has shown the protocol version.
     negotiated: Mutex<BTreeSet<String>>,
 }
