@@ -143,7 +143,7 @@ impl Situation<'_> {
     }
 
     /// Returns the nodes of other clusters.
-    fn strangers<'s>(&self, survey: &'s Survey) -> Vec<(&'s str, &'s Report)> {
+    fn foreign_nodes<'s>(&self, survey: &'s Survey) -> Vec<(&'s str, &'s Report)> {
         // A node that cannot read its log, and has no cluster id either, may be anything.
         let is_known = |report: &Report| report.node != 0 || report.cluster_id.is_some();
         let established = survey.reports().filter(|(_, report)| report.is_established() && is_known(report));
@@ -211,12 +211,12 @@ impl Situation<'_> {
         if survey.reports().any(|(_, other)| other.lists(self.own.node) && self.is_related(other) && is_newer(other)) {
             return Decision::Wait(format!("this data directory is an old copy, and {NO_LEADER}"));
         }
-        let strangers = self.strangers(survey);
-        let leading = strangers.iter().find(|(_, report)| report.is_confirmed_leader());
+        let foreign_nodes = self.foreign_nodes(survey);
+        let leading = foreign_nodes.iter().find(|(_, report)| report.is_confirmed_leader());
         let Stage::Founding(contents) = self.own.stage else {
             return leading.map_or(Decision::Proceed, |(address, other)| refuse(self.other_cluster(address, other)));
         };
-        match strangers.first() {
+        match foreign_nodes.first() {
             Some((address, other)) if contents == Contents::Messages => {
                 return refuse(self.other_cluster(address, other));
             }
@@ -275,8 +275,8 @@ impl Situation<'_> {
         if let Some((address, leader)) = self.leader(survey) {
             return self.with_leader(address, leader);
         }
-        let strangers = self.strangers(survey);
-        let Some((address, stranger)) = strangers.first() else {
+        let foreign_nodes = self.foreign_nodes(survey);
+        let Some((address, foreign)) = foreign_nodes.first() else {
             return match self.mismatches.values().next() {
                 _ if self.is_alone() => Decision::Proceed,
                 Some(mismatch) => Decision::Wait(format!("{mismatch}; it resyncs once the others have a leader")),
@@ -284,12 +284,12 @@ impl Situation<'_> {
             };
         };
         let is_listed_with_it = |(address, other): &&(&str, &Report)| {
-            other.cluster_id == stranger.cluster_id && self.topology.name_at(address).is_some()
+            other.cluster_id == foreign.cluster_id && self.topology.name_at(address).is_some()
         };
-        if strangers.iter().filter(is_listed_with_it).count() * 2 > self.topology.nodes.len() {
-            return refuse(self.other_cluster(address, stranger));
+        if foreign_nodes.iter().filter(is_listed_with_it).count() * 2 > self.topology.nodes.len() {
+            return refuse(self.other_cluster(address, foreign));
         }
-        let (own, other) = (describe(self.own.cluster_id), describe(stranger.cluster_id));
+        let (own, other) = (describe(self.own.cluster_id), describe(foreign.cluster_id));
         Decision::Wait(format!("this node belongs to cluster {own}, but the node at {address} to cluster {other}"))
     }
 

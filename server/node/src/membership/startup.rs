@@ -38,10 +38,14 @@ impl Startup<'_> {
         self.topology.others().map(|(_, address)| address.to_owned()).collect()
     }
 
+    /// Returns whether a node may belong to this node's own cluster.
+    fn is_own(&self, report: &Report) -> bool {
+        self.identity.check(u32::MAX, report.cluster_id).is_ok()
+    }
+
     /// Returns whether a node of this node's own cluster is a leader with a quorum.
     fn has_leader(&self, survey: &Survey) -> bool {
-        let is_own = |report: &Report| self.identity.check(u32::MAX, report.cluster_id).is_ok();
-        survey.reports().any(|(_, report)| report.is_confirmed_leader() && is_own(report))
+        survey.reports().any(|(_, report)| report.is_confirmed_leader() && self.is_own(report))
     }
 }
 
@@ -49,7 +53,7 @@ impl Startup<'_> {
 pub async fn wait_for_other_leader(startup: Startup<'_>) {
     let mut since = None;
     loop {
-        let survey = Survey::take(startup.discovery, startup.listed(), |_| true).await;
+        let survey = Survey::take(startup.discovery, startup.listed(), |_| true, |report| startup.is_own(report)).await;
         let now = startup.clock.now();
         if !startup.has_leader(&survey) {
             since = None;
@@ -75,7 +79,8 @@ pub async fn compare_logs(own: &LogEnd, startup: Startup<'_>) -> Result<Option<L
     let mut last_logged = None;
     loop {
         let may_dial = |address: &str| !has_moved || listed.contains(address);
-        let survey = Survey::take(startup.discovery, addresses.clone(), may_dial).await;
+        let survey =
+            Survey::take(startup.discovery, addresses.clone(), may_dial, |report| startup.is_own(report)).await;
         if startup.has_leader(&survey) {
             return Err(LeftBehind);
         }

@@ -71,12 +71,14 @@ impl Membership {
     }
 
     /// Probes the configured nodes and the stored members.
-    async fn survey(&self) -> Survey {
+    async fn survey(&self, situation: &Situation<'_>) -> Survey {
         let (status, topology) = (self.status(), &self.0.topology);
         let stored = status.members().map(|(_, member)| member.address.as_str());
         let addresses = stored.chain(topology.others().map(|(_, address)| address)).map(str::to_owned).collect();
         let may_dial = |address: &str| address != topology.address() && self.0.routes.may_dial(address);
-        let mut survey = Survey::take(&*self.0.discovery, addresses, may_dial).await;
+        // A member leaves other clusters alone, even if a peer runs on the directory of one.
+        let is_relevant = |report: &Report| situation.is_alone() || situation.is_related(report);
+        let mut survey = Survey::take(&*self.0.discovery, addresses, may_dial, is_relevant).await;
         // Another spelling of this node's address reaches this very process.
         survey.0.retain(|_, outcome| !outcome.as_ref().is_ok_and(|report| report.process == self.0.identity.process()));
         survey
@@ -163,7 +165,7 @@ impl<'a> Supervisor<'a> {
         }
         let started = self.clock.now();
         loop {
-            let (survey, situation) = (membership.survey().await, self.situation());
+            let (survey, situation) = (membership.survey(&self.situation()).await, self.situation());
             let decision = if situation.is_alone() {
                 situation.when_alone(&survey, self.clock.now().since(started) >= FOUNDING_GRACE_PERIOD)
             } else {
@@ -229,7 +231,7 @@ impl<'a> Supervisor<'a> {
 
     /// Probes the peers, notes where members were found, and decides.
     async fn consult_peers(&self) -> Decision {
-        let (survey, situation) = (self.membership.survey().await, self.situation());
+        let (survey, situation) = (self.membership.survey(&self.situation()).await, self.situation());
         if !situation.own.is_member && situation.mismatches.is_empty() {
             return situation.when_empty(&survey);
         }

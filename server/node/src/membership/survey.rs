@@ -12,16 +12,18 @@ use super::{Discovery, Report};
 pub struct Survey(pub(super) BTreeMap<String, Result<Report, PeerError>>);
 
 impl Survey {
-    /// Probes the addresses, and then the leaders that the nodes there name. Only addresses that `may_dial` accepts are
-    /// probed.
+    /// Probes the addresses, and then the leaders that are named by those nodes that `is_relevant` accepts. Only
+    /// addresses that `may_dial` accepts are probed.
     pub async fn take(
         discovery: &dyn Discovery,
         addresses: BTreeSet<String>,
         may_dial: impl Fn(&str) -> bool + Send + Sync,
+        is_relevant: impl Fn(&Report) -> bool + Send,
     ) -> Self {
         let mut survey = Self::default();
         survey.probe(discovery, addresses, &may_dial).await;
-        let leaders = survey.reports().map(|(_, report)| report.leader.clone()).collect();
+        let relevant = survey.reports().filter(|(_, report)| is_relevant(report));
+        let leaders = relevant.map(|(_, report)| report.leader.clone()).collect();
         survey.probe(discovery, leaders, &may_dial).await;
         survey
     }
