@@ -155,10 +155,6 @@ impl NatsSource {
                 return;
             }
         }
-        if self.has_nacked {
-            // Wait out the delay, so that the next consumer receives them before newer messages.
-            tokio::time::sleep(NACK_DELAY).await;
-        }
     }
 }
 
@@ -287,6 +283,12 @@ impl Source for NatsSource {
             tracing::debug!("could not nack all NATS messages; they will be redelivered after the ack timeout");
         }
         // The acknowledgements are in flight until the server has responded.
-        result.and(self.connection.round_trip().await)
+        let flushed = self.connection.round_trip().await;
+        if self.has_nacked {
+            // Wait out the delay, so that the next consumer receives them before newer messages. It starts only when
+            // the server has the nacks, which may be after a reconnect.
+            tokio::time::sleep(NACK_DELAY).await;
+        }
+        result.and(flushed)
     }
 }
