@@ -162,9 +162,14 @@ pub fn tagged(body: &[u8], tags: &[(&str, &str)]) -> Request {
 
 /// Runs the whole suite on an empty queue.
 pub async fn all(broker: &Broker, kill: impl AsyncFnOnce()) {
+    without_a_crash(broker).await;
+    survives_a_server_crash(broker, kill).await;
+}
+
+/// Runs the checks in which the server keeps running.
+pub async fn without_a_crash(broker: &Broker) {
     bodies_and_order_are_preserved(broker).await;
     unacknowledged_messages_are_redelivered(broker).await;
-    survives_a_server_crash(broker, kill).await;
 }
 
 async fn bodies_and_order_are_preserved(broker: &Broker) {
@@ -234,7 +239,7 @@ pub async fn requeued_message_is_overtaken(broker: &Broker) {
 }
 
 /// Confirmed messages survive a server crash, and the target and the source reconnect automatically.
-async fn survives_a_server_crash(broker: &Broker, kill: impl AsyncFnOnce()) {
+pub async fn survives_a_server_crash(broker: &Broker, kill: impl AsyncFnOnce()) {
     let target = connected(broker.target, &broker.target_properties).await;
     let mut source = RunningSource::open(broker.source, &broker.source_properties).await;
     source.set_accepting(false);
