@@ -155,8 +155,13 @@ impl Links {
         // A joining node first replays earlier memberships, whose addresses may now belong to another cluster.
         status.wait_for(|now| now.member(now.node).is_some()).await.ok();
         loop {
-            let members = others(&status.borrow_and_update());
-            tasks.retain(|id, (address, _)| members.get(id) == Some(address));
+            let (members, leader) = {
+                let now = status.borrow_and_update();
+                (others(&now), now.leader)
+            };
+            // A leader that removes itself still leads for a moment. If its links closed, it would redeliver what this
+            // node's clients hold.
+            tasks.retain(|id, (address, _)| members.get(id).map_or(leader == Some(*id), |current| current == address));
             for (id, address) in members {
                 tasks.entry(id).or_insert_with(|| {
                     let peer = Peer { id, address: Arc::clone(&address) };
