@@ -228,7 +228,9 @@ impl Situation<'_> {
             Stage::Founding(contents) => Some((report, contents)),
             _ => None,
         });
-        let silent = self.silent_peer(survey);
+        let reading = survey.reports().find(|(_, report)| report.is_reading_standalone_log());
+        let reading = reading.map(|(_, report)| format!("{} is still reading its log", report.name));
+        let silent = self.silent_peer(survey).or(reading);
         if contents == Contents::Messages {
             return match (rivals.find(|(_, contents)| *contents == Contents::Messages), silent) {
                 (Some((rival, _)), _) => refuse(Refusal::SeveralHoldMessages(rival.name.clone())),

@@ -90,7 +90,12 @@ impl Report {
 
     /// Returns whether it belongs to a cluster that has been founded.
     pub(super) fn is_established(&self) -> bool {
-        self.is_member && !matches!(self.stage, Stage::Founding(_))
+        self.is_member && !matches!(self.stage, Stage::Founding(_)) && !self.is_reading_standalone_log()
+    }
+
+    /// Returns whether it ran standalone, and is still reading its log to find out whether it holds messages.
+    pub(super) fn is_reading_standalone_log(&self) -> bool {
+        self.stage == Stage::Checking && matches!(&self.members[..], [(_, address)] if address.is_empty())
     }
 
     /// Returns whether it is a leader that has a quorum.

@@ -88,6 +88,17 @@ fn the_standalone_node_with_messages_founds_the_cluster() {
 }
 
 #[test]
+fn a_standalone_peer_that_is_still_reading_its_log_is_not_a_cluster() {
+    let topology = topology("c");
+    let reading = Report { stage: Stage::Checking, ..standalone(1, "a", Contents::Nothing) };
+    let survey = survey(Some(reading), Some(standalone(2, "b", Contents::Nothing)));
+    let decide = |own, is_grace_over| situation(&topology, standalone(3, "c", own)).when_alone(&survey, is_grace_over);
+    assert!(waits(&decide(Contents::Messages, false)));
+    assert_eq!(decide(Contents::Messages, true), Decision::Proceed);
+    assert!(waits(&decide(Contents::Channels, true)), "the peer may hold messages");
+}
+
+#[test]
 fn a_copy_from_before_the_cluster_grew_does_not_serve() {
     let topology = topology("c");
     let old_copy = situation(&topology, Report { cluster_id: OURS, ..standalone(3, "c", Contents::Messages) });
