@@ -51,8 +51,9 @@ pub const GRPC_STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 /// unread frames smaller than 256 bytes waste more than half of this. A stream that the node does not read for a while
 /// can hold a full window of such frames, because many clients send each message in its own frame.
 pub const GRPC_CONNECTION_WINDOW_BYTES: u32 = 64 * GRPC_STREAM_WINDOW_BYTES;
-/// The max frame size. Larger frames mean fewer, larger reads.
-const GRPC_MAX_FRAME_BYTES: u32 = 1024 * 1024;
+/// The max frame size. Larger frames mean fewer reads, but each upload that waits for memory holds one frame outside
+/// the ingest budget.
+const GRPC_MAX_FRAME_BYTES: u32 = 64 * 1024;
 /// This is high because clients put all their subscriptions on one connection.
 const GRPC_MAX_STREAMS: u32 = 1_000_000;
 /// The max number of streams that a client may reset before they are accepted. Above it, the connection is closed.

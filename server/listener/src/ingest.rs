@@ -104,6 +104,12 @@ impl Reservation {
         self.bytes == 0
     }
 
+    /// Returns whether this is the one request that may exceed the budget.
+    #[must_use]
+    pub fn has_overdraft(&self) -> bool {
+        self.ticket.is_some() && self.budget.state.lock().overdraft == self.ticket
+    }
+
     /// Adds bytes to the request once there is memory for them.
     pub fn poll_add(&mut self, cx: &mut Context<'_>, more: usize) -> Poll<()> {
         let bytes = self.bytes + more;

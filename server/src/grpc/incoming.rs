@@ -161,6 +161,10 @@ impl MessageReader {
             }
             let piece = self.chunk.split_to(self.chunk.len().min(length - buffer.len()));
             self.reservation.append(&mut buffer, &piece, length).await;
+            // Growing in steps fragments the heap. Only one request at a time is trusted with its declared length.
+            if buffer.capacity() < length && self.reservation.has_overdraft() {
+                buffer.reserve_exact(length - buffer.len());
+            }
         }
         Ok(buffer.into())
     }
