@@ -18,7 +18,7 @@ const MAX_NUMBERED_NAMES: u64 = 100;
 /// Maximum number of entries in one listing.
 pub(crate) const MAX_LISTED_FILES: usize = 100_000;
 
-/// A folder. It is opened anew for each operation, so that it may be replaced or mounted again.
+/// A folder. It is opened again for each operation, so that it may be replaced or mounted again.
 #[derive(Clone)]
 pub(crate) struct Folder {
     root: Arc<Path>,
@@ -120,7 +120,7 @@ impl Folder {
                     .and_then(|()| dir.remove_file(path)),
                 moved => moved,
             }
-            // The original is still there, and a failure to remove the copy must not hide the error.
+            // The source file is still there, and a failure to remove the copy must not hide the error.
             .inspect_err(|_| drop(to.remove_file(&reserved)))
         })
         .await

@@ -158,17 +158,17 @@ async fn session_has_only_the_current_topic_and_does_not_repeat_retained_message
             queues.wait_for(&format!("complete:{topic}")).await;
             source
         };
-        publish("doors/retained").await;
-        let mut source = open("doors/#").await;
-        assert_eq!(source.next().await.data, "doors/retained");
+        publish("alarms/retained").await;
+        let mut source = open("alarms/#").await;
+        assert_eq!(source.next().await.data, "alarms/retained");
         source.stop().await;
-        publish("doors/while-away").await;
-        let mut source = open("doors/#").await;
-        assert_eq!(source.next().await.data, "doors/while-away");
+        publish("alarms/while-away").await;
+        let mut source = open("alarms/#").await;
+        assert_eq!(source.next().await.data, "alarms/while-away");
         source.assert_no_item().await;
         source.stop().await;
         let mut source = open("windows/#").await;
-        publish("doors/later").await;
+        publish("alarms/later").await;
         publish("windows/open").await;
         assert_eq!(source.next().await.data, "windows/open", "MQTT {version}");
         source.stop().await;

@@ -30,7 +30,7 @@ pub struct Write {
     pub submitted: u64,
     /// When the node responded.
     pub confirmed: u64,
-    /// The same two moments on the node's monotonic clock, which stands still while its machine is suspended.
+    /// The same two moments on the node's monotonic clock, which does not advance while its machine is suspended.
     pub node_times: (u64, u64),
 }
 
