@@ -25,13 +25,21 @@ pub struct Failure {
     text: String,
     is_timeout: bool,
     is_ambiguous: bool,
+    is_denied: bool,
     retry_after: Option<Duration>,
 }
 
 impl Failure {
     /// A failure of the given class.
     pub fn new(class: FailureClass, text: impl fmt::Display) -> Self {
-        Self { class, text: text.to_string(), is_timeout: false, is_ambiguous: false, retry_after: None }
+        Self {
+            class,
+            text: text.to_string(),
+            is_timeout: false,
+            is_ambiguous: false,
+            is_denied: false,
+            retry_after: None,
+        }
     }
 
     /// A permanent failure: the request or the configuration can never succeed.
@@ -47,6 +55,11 @@ impl Failure {
     /// A command or query that got no response in time. It can be retried.
     pub fn timed_out(text: impl fmt::Display) -> Self {
         Self { is_timeout: true, ..Self::retryable(text) }
+    }
+
+    /// A broker did not let the binding use a channel. It can be retried, because the policy may change.
+    pub fn denied(text: impl fmt::Display) -> Self {
+        Self { is_denied: true, ..Self::retryable(text) }
     }
 
     /// A retryable failure that another process reported as text.
@@ -103,6 +116,12 @@ impl Failure {
     #[must_use]
     pub fn is_ambiguous(&self) -> bool {
         self.is_ambiguous
+    }
+
+    /// Returns whether a broker did not let the binding use a channel.
+    #[must_use]
+    pub fn is_denied(&self) -> bool {
+        self.is_denied
     }
 
     /// Returns how long the system asked not to be called.

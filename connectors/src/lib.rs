@@ -33,12 +33,15 @@ mod known;
 #[cfg(feature = "messaging")]
 mod messaging;
 pub mod middleware;
+#[cfg(feature = "http")]
+mod oauth;
 mod path;
 pub mod registry;
 pub mod remote;
 pub mod request;
 #[cfg(feature = "s3")]
 mod s3;
+mod saved_value;
 pub mod secret;
 pub mod source;
 pub mod sources;

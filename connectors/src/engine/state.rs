@@ -91,6 +91,9 @@ impl State {
             Err(failure) if failure.class() == FailureClass::Unavailable => {
                 self.set_target_failure(failure.to_string())
             }
+            Err(failure) if failure.is_denied() => {
+                self.set_target_healthy(format!("the last request failed: {failure}"))
+            }
             _ => self.set_target_healthy(String::new()),
         }
     }

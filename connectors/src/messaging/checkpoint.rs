@@ -1,22 +1,16 @@
 //! State that a source needs after a restart and that the other broker does not keep for it.
 //!
-//! The value is the newest message of a local queue. That makes it as durable as any message, and available on
-//! whichever node runs the binding.
+//! Its queue is open only during a load or a save, because most sources never save anything.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::broker::{Broker, Delivery, Pattern, Policy, StoredConsumer, Subscription};
-use crate::{Failure, Message, Settings};
-
-/// How long to wait for the queue to deliver a message that was just sent to it.
-const READ_BACK_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::broker::Broker;
+use crate::saved_value::{SavedValue, queue_name};
+use crate::{Failure, Settings};
 
 /// How long to wait for a value that the previous run of the source is still releasing.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// How many messages are read at once. There is more than one only after an interrupted update.
-const READ_BATCH_SIZE: usize = 16;
 
 /// One saved value.
 pub(crate) struct Checkpoint {
@@ -31,7 +25,7 @@ impl Checkpoint {
         let client = format!("bindings/{}", settings.binding);
         Self {
             broker: settings.local_broker.as_ref().map(|broker| broker.client(&client)),
-            queue: crate::remote::offset::name(&settings.binding, address, name),
+            queue: queue_name(&settings.binding, address, name),
         }
     }
 
@@ -39,47 +33,21 @@ impl Checkpoint {
     /// not use the queue; `save` reports that.
     pub(crate) async fn load(&self) -> Result<Option<String>, Failure> {
         let Some(broker) = &self.broker else { return Ok(None) };
-        let Ok(queue) = self.open(broker).await else { return Ok(None) };
-        let messages = receive_all(&*queue, RELEASE_TIMEOUT).await.map_err(|failure| self.describe(failure))?;
-        let newest = messages.into_iter().max_by_key(|delivery| delivery.message.sequence);
-        Ok(newest.map(|delivery| String::from_utf8_lossy(&delivery.message.body).into_owned()))
+        let Ok(mut saved) = SavedValue::open(broker, self.queue.clone()).await else { return Ok(None) };
+        let message = saved.load(RELEASE_TIMEOUT).await.map_err(|failure| self.describe(failure))?;
+        Ok(message.map(|message| String::from_utf8_lossy(&message.body).into_owned()))
     }
 
     /// Replaces the saved value.
     pub(crate) async fn save(&self, value: &str) -> Result<(), Failure> {
         let Some(broker) = &self.broker else { return Ok(()) };
-        let saving = async {
-            // Send the new value before the old one is removed, so that one always exists.
-            let message = Message { channel: self.queue.clone(), body: value.to_owned().into(), ..Message::default() };
-            broker.send(Pattern::Queue, message, &Policy::default()).await?;
-            let queue = self.open(broker).await?;
-            let messages = receive_all(&*queue, READ_BACK_TIMEOUT).await?;
-            let mut outdated: Vec<u64> = messages.iter().map(|delivery| delivery.message.sequence).collect();
-            outdated.sort_unstable();
-            outdated.pop();
-            queue.settle(&outdated).await
-        };
+        let saving =
+            async { SavedValue::open(broker, self.queue.clone()).await?.save(value.to_owned(), String::new()).await };
         saving.await.map_err(|failure| self.describe(failure))
-    }
-
-    async fn open(&self, broker: &Arc<dyn Broker>) -> Result<Box<dyn StoredConsumer>, Failure> {
-        broker.open(Pattern::Queue, &Subscription { channel: self.queue.clone(), ..Subscription::default() }).await
     }
 
     fn describe(&self, failure: Failure) -> Failure {
         failure.with_context(format_args!("cannot use the queue `{}`, which holds the source's state", self.queue))
-    }
-}
-
-/// Receives all messages of the queue. Those that are not settled return to it when the consumer is dropped.
-async fn receive_all(queue: &dyn StoredConsumer, wait: Duration) -> Result<Vec<Delivery>, Failure> {
-    let mut all = queue.receive(READ_BATCH_SIZE, wait).await?;
-    loop {
-        let more = queue.receive(READ_BATCH_SIZE, Duration::ZERO).await?;
-        if more.is_empty() {
-            return Ok(all);
-        }
-        all.extend(more);
     }
 }
 

@@ -3,7 +3,7 @@
 //! It uses KubeMQ's public API, so the remote broker may be any implementation. A broken connection is reopened by the
 //! next call. Open streams end, and the binding restarts.
 
-pub(crate) mod offset;
+mod offset;
 mod queue;
 mod stored;
 
@@ -295,7 +295,7 @@ fn classify_status(status: &Status) -> Failure {
         Code::InvalidArgument | Code::ResourceExhausted | Code::OutOfRange | Code::Unimplemented => {
             Failure::permanent(text)
         }
-        Code::Unauthenticated | Code::PermissionDenied => Failure::retryable(text),
+        Code::Unauthenticated | Code::PermissionDenied => Failure::denied(text),
         // Something else responds at that address, such as a proxy whose broker is down.
         Code::Internal if text.starts_with("protocol error") => {
             Failure::unavailable("the server at the remote broker's address does not speak gRPC")
@@ -313,8 +313,9 @@ fn classify_error(error: &str) -> Failure {
         // The queue cannot be subscribed to or written to at the moment.
         Some(121 | 130) => Failure::unavailable(error),
         Some(100..=199 | 206 | 207) => Failure::permanent(error),
-        // A command or query timed out, or permission was denied.
-        Some(301 | 412..=424) => Failure::reported(error),
+        // A command or query timed out.
+        Some(301) => Failure::reported(error),
+        Some(412..=424) => Failure::denied(error),
         None if error.contains("invalid") && !error.contains("connection") => Failure::permanent(error),
         _ => Failure::unavailable(error),
     }

@@ -1,18 +1,14 @@
 //! The saved offset of a subscription to a remote broker's stored events.
 //!
-//! The remote broker counts an event as consumed as soon as it sends it, so the offset is stored locally, as the only
-//! message of a queue. That makes it as durable as any message, and available on whichever node runs the binding.
+//! The remote broker counts an event as consumed as soon as it sends it, so the offset is stored locally.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::broker::{Broker, Pattern, Policy, StoredConsumer, Subscription};
+use crate::broker::Broker;
+use crate::saved_value::SavedValue;
 use crate::{Failure, Message};
 
-/// How long to wait for the queue to deliver a message that was just sent to it.
-const READ_BACK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many offset messages are read at once. There is more than one only after an interrupted update.
-const READ_BATCH_SIZE: usize = 16;
 /// How much of an event's body goes into its fingerprint.
 const FINGERPRINT_BODY_BYTES: usize = 256;
 
@@ -38,37 +34,19 @@ impl Offset {
 
 /// The saved offset of one subscriber.
 pub(super) struct SavedOffset {
-    local_broker: Arc<dyn Broker>,
-    channel: String,
-    queue: Box<dyn StoredConsumer>,
-    /// The sequences of the offset messages, which stay in flight as long as this value lives.
-    held: Vec<u64>,
+    saved: SavedValue,
     offset: Option<Offset>,
-}
-
-/// Returns the name of the queue that stores a binding's offset in a channel of the broker at `address`.
-pub(crate) fn name(binding: &str, address: &str, channel: &str) -> String {
-    [binding, "place", address, channel].map(escape).join(".")
-}
-
-/// Escapes a string to the characters allowed in a queue name. Different strings never collide.
-fn escape(text: &str) -> String {
-    let character = |character: char| {
-        let is_plain = character.is_ascii_alphanumeric() || character == '-';
-        if is_plain { character.to_string() } else { format!("_{:x}_", u32::from(character)) }
-    };
-    text.chars().map(character).collect()
 }
 
 impl SavedOffset {
     /// Loads the offset from the local queue `channel`.
     pub(super) async fn load(local_broker: &Arc<dyn Broker>, channel: String) -> Result<Self, Failure> {
-        let subscription = Subscription { channel: channel.clone(), ..Subscription::default() };
-        let queue = local_broker.open(Pattern::Queue, &subscription).await?;
-        let mut offset =
-            Self { local_broker: Arc::clone(local_broker), channel, queue, held: Vec::new(), offset: None };
-        while offset.receive(Duration::ZERO).await? {}
-        Ok(offset)
+        let mut saved = SavedValue::open(local_broker, channel).await?;
+        let offset = saved.load(Duration::ZERO).await?.and_then(|message| {
+            let sequence = std::str::from_utf8(&message.body).ok()?.parse().ok()?;
+            Some(Offset { sequence, fingerprint: message.metadata.parse().ok() })
+        });
+        Ok(Self { saved, offset })
     }
 
     /// Returns the last processed event, or `None` for a new subscriber.
@@ -90,32 +68,10 @@ impl SavedOffset {
     }
 
     async fn save(&mut self, offset: Offset) -> Result<(), Failure> {
-        let message = Message {
-            channel: self.channel.clone(),
-            metadata: offset.fingerprint.map(|fingerprint| fingerprint.to_string()).unwrap_or_default(),
-            body: offset.sequence.to_string().into(),
-            ..Message::default()
-        };
-        self.local_broker.send(Pattern::Queue, message, &Policy::default()).await?;
+        let fingerprint = offset.fingerprint.map(|fingerprint| fingerprint.to_string()).unwrap_or_default();
+        self.saved.save(offset.sequence.to_string(), fingerprint).await?;
         self.offset = Some(offset);
-        let previous = std::mem::take(&mut self.held);
-        // Keep the old messages until the new one is received, so that one always exists.
-        self.receive(READ_BACK_TIMEOUT).await?;
-        self.queue.settle(&previous).await
-    }
-
-    /// Receives the queue's messages, of which the newest holds the offset. Returns whether there were any.
-    async fn receive(&mut self, wait: Duration) -> Result<bool, Failure> {
-        let deliveries = self.queue.receive(READ_BATCH_SIZE, wait).await?;
-        for delivery in &deliveries {
-            let sequence = std::str::from_utf8(&delivery.message.body).ok().and_then(|text| text.parse().ok());
-            let fingerprint = delivery.message.metadata.parse().ok();
-            if self.held.iter().all(|held| *held < delivery.message.sequence) {
-                self.offset = sequence.map(|sequence| Offset { sequence, fingerprint }).or(self.offset);
-            }
-            self.held.push(delivery.message.sequence);
-        }
-        Ok(!deliveries.is_empty())
+        Ok(())
     }
 }
 
@@ -127,7 +83,7 @@ mod tests {
     #[tokio::test]
     async fn returning_subscriber_finds_its_last_offset() {
         let local_broker: Arc<dyn Broker> = Arc::new(MemoryBroker::default());
-        let channel = name("prices", "shop:50000", "prices");
+        let channel = "prices.place".to_owned();
         let mut offset = SavedOffset::load(&local_broker, channel.clone()).await.unwrap();
         assert_eq!(offset.get(), None);
         for sequence in [0, 5, 7, 6] {
@@ -139,19 +95,5 @@ mod tests {
         offset.rewind().await.unwrap();
         drop(offset);
         assert_eq!(SavedOffset::load(&local_broker, channel).await.unwrap().get(), Some(Offset::default()));
-    }
-
-    #[test]
-    fn each_channel_of_each_broker_has_its_own_queue() {
-        let names = [
-            name("a", "shop:50000", "prices"),
-            name("a", "harbour:50000", "prices"),
-            name("a", "shop:50000", "pri.ces"),
-            name("a", "shop:50000", "pri-ces"),
-            name("a.b", "shop:50000", "prices"),
-        ];
-        let different: std::collections::BTreeSet<_> = names.iter().collect();
-        assert_eq!(different.len(), names.len());
-        assert_eq!(names[0], "a.place.shop_3a_50000.prices");
     }
 }

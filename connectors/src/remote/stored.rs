@@ -11,7 +11,7 @@ use kubemq_runtime::Clock;
 use parking_lot::Mutex;
 use tonic::Streaming;
 
-use super::offset::{self, Offset, SavedOffset};
+use super::offset::{Offset, SavedOffset};
 use super::{Remote, next, to_message, to_start};
 use crate::broker::{Delivery, Start, StoredConsumer, Subscription};
 use crate::{Failure, Message};
@@ -107,7 +107,7 @@ impl EventStream {
 impl StoredEvents {
     pub(super) async fn open(remote: &Remote, subscription: &Subscription) -> Result<Self, Failure> {
         let mut offset = if subscription.group.is_empty() {
-            let channel = offset::name(&remote.binding, &remote.address, &subscription.channel);
+            let channel = crate::saved_value::queue_name(&remote.binding, &remote.address, &subscription.channel);
             Some(SavedOffset::load(&remote.local_broker, channel).await?)
         } else {
             None

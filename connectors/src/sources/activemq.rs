@@ -29,8 +29,8 @@ pub const KIND: SourceKind = SourceKind {
              connection broke are redelivered. Messages published to a topic while the binding is not subscribed are \
              lost; to avoid that, have ActiveMQ copy them to a queue. The tag `activemq.body_type` marks a `TextMessage` \
              (`text`). A `MapMessage` (`map`) or `ObjectMessage` (`object`) arrives as JSON, for which ActiveMQ needs \
-             the XStream and Jettison libraries; without them it stays in its queue and blocks it. STOMP cannot carry \
-             the content of a `StreamMessage`.",
+             the XStream and Jettison libraries; without them it stays in its queue and blocks it. Over STOMP, a \
+             `StreamMessage` loses its content and looks like an empty `TextMessage`; see `empty_messages`.",
         example: "host: localhost:61613\nusername: user\npassword: password\ndestination: /queue/orders\n",
     },
     on_error: &[OnError::Block, OnError::Skip, OnError::DeadLetter],
@@ -50,6 +50,14 @@ const FIELDS: &[Field] = &[
          first empty message of a queue, and a topic needs `always`",
     )
     .default("auto"),
+    Field::choice(
+        "empty_messages",
+        &["accept", "reject"],
+        "what to do with a message that is a `StreamMessage` or an empty `TextMessage`: store it with an empty body, or \
+         have ActiveMQ move it with its content to its own dead-letter queue, which by default keeps persistent \
+         messages only",
+    )
+    .default("accept"),
     MAX_INFLIGHT,
     stomp::FIELDS[1],
     stomp::FIELDS[2],
@@ -82,6 +90,9 @@ struct ActiveMqSource {
     client: StompClient,
     messages: mpsc::Receiver<Frame>,
     conversion: Conversion,
+    /// The receipt of an empty message that is yet to be nacked.
+    rejected: Option<String>,
+    has_warned_of_empty: bool,
 }
 
 /// Whether ActiveMQ converts map and object messages to JSON. It is not requested without need, because a broker that
@@ -121,15 +132,15 @@ impl ActiveMqSource {
             })?,
             Err(_) => return Err(Failure::unavailable("ActiveMQ did not confirm the subscription in time")),
         }
-        Ok(Self { settings, client, messages, conversion })
+        Ok(Self { settings, client, messages, conversion, rejected: None, has_warned_of_empty: false })
     }
 
     /// Returns whether a message must be fetched again with conversion. Without it, a map or object message looks like
     /// an empty text message.
     fn needs_conversion(&self, message: &Frame) -> bool {
         let values = &self.settings.values;
-        let may_lack_content = message.body.is_empty() && message.header("content-length").is_none();
-        if !may_lack_content || self.conversion != Conversion::Off || values.text("convert_to_json") == "never" {
+        if !may_lack_content(message) || self.conversion != Conversion::Off || values.text("convert_to_json") == "never"
+        {
             return false;
         }
         let is_redelivered = message.header("destination").is_some_and(|name| name.starts_with("/queue/"));
@@ -142,6 +153,26 @@ impl ActiveMqSource {
             );
         }
         is_redelivered
+    }
+
+    /// Returns whether to reject a message that no conversion can help.
+    fn rejects_as_empty(&mut self, message: &Frame) -> bool {
+        if !may_lack_content(message) {
+            return false;
+        }
+        let (binding, id) = (&*self.settings.binding, message.header("message-id"));
+        let rejects = self.settings.values.text("empty_messages") == "reject";
+        if rejects {
+            tracing::warn!(binding, id, "empty message or StreamMessage; sending it to ActiveMQ's dead-letter queue");
+        } else if !std::mem::replace(&mut self.has_warned_of_empty, true) {
+            tracing::warn!(
+                binding,
+                id,
+                "empty message from ActiveMQ; if it was a StreamMessage, its content is lost: set `empty_messages` to \
+                 `reject` to keep such messages in ActiveMQ's dead-letter queue"
+            );
+        }
+        rejects
     }
 
     fn item(&self, message: Frame) -> Item {
@@ -180,21 +211,35 @@ impl ActiveMqSource {
     }
 }
 
+/// Returns whether a message is empty and not a `BytesMessage`.
+fn may_lack_content(message: &Frame) -> bool {
+    message.body.is_empty() && message.header("content-length").is_none()
+}
+
 impl Feed for ActiveMqSource {
     type Receipt = String;
 
     async fn next(&mut self) -> Result<(Item, String), Failure> {
-        let message = self.messages.recv().await;
-        let message = message.ok_or_else(|| self.client.close_reason())?;
-        if self.needs_conversion(&message) {
-            self.conversion = Conversion::Needed;
-            return Err(Failure::unavailable("a message must be converted to JSON"));
+        loop {
+            if let Some(receipt) = &self.rejected {
+                self.client.send(&Frame::new("NACK").with("id", receipt)).await?;
+                self.rejected = None;
+            }
+            let message = self.messages.recv().await;
+            let message = message.ok_or_else(|| self.client.close_reason())?;
+            if self.needs_conversion(&message) {
+                self.conversion = Conversion::Needed;
+                return Err(Failure::unavailable("a message must be converted to JSON"));
+            }
+            if self.conversion == Conversion::Requested {
+                self.conversion = Conversion::On;
+            }
+            let receipt = message.header("ack").or(message.header("message-id")).unwrap_or_default().to_owned();
+            if !self.rejects_as_empty(&message) {
+                return Ok((self.item(message), receipt));
+            }
+            self.rejected = Some(receipt);
         }
-        if self.conversion == Conversion::Requested {
-            self.conversion = Conversion::On;
-        }
-        let receipt = message.header("ack").or(message.header("message-id")).unwrap_or_default().to_owned();
-        Ok((self.item(message), receipt))
     }
 
     async fn settle(&mut self, receipt: String, outcome: Result<(), Failure>) -> Result<(), Failure> {

@@ -1,22 +1,22 @@
 //! Consumes Kafka topics as a member of a consumer group.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use regex::Regex;
-use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use crate::binding::OnError;
 use crate::describe::KindInfo;
-use crate::messaging::kafka::fetcher::{self, FetchOptions};
-use crate::messaging::kafka::group::{Member, MembershipStatus, REBALANCE_TIMEOUT, TopicPartition};
-use crate::messaging::kafka::partition_buffer::{self, DeliveryOptions, PartitionBuffer};
-use crate::messaging::kafka::{self, Cluster};
-use crate::messaging::{DYNAMIC_MAPPING, MAX_INFLIGHT, tls};
+use crate::messaging::kafka::assignment::Assignment;
+use crate::messaging::kafka::consumer::{Consumer, Event, Events, Interruption, TopicPartition};
+use crate::messaging::kafka::offsets::Start;
+use crate::messaging::kafka::partition::DeliveryOptions;
+use crate::messaging::{DYNAMIC_MAPPING, MAX_INFLIGHT, kafka, tls};
 use crate::{Failure, Field, Settings, Sink, Source, SourceKind};
 
 /// The `messaging.kafka` source.
@@ -31,7 +31,9 @@ pub const KIND: SourceKind = SourceKind {
         notes: "A record's key, headers, timestamp, topic, partition and offset become tags, from which a Kafka \
              target can rebuild the record. An offset is committed once all records before it are durable in this \
              broker, so some records may be delivered twice after a crash or a rebalance. A record that cannot be \
-             delivered blocks only its own partition.",
+             delivered blocks only its own partition. The source creates no topic. A partition that is added later, \
+             and a topic that appears while the binding runs, are read from their start; a recreated topic is read \
+             from `initial_offset`.",
         example: "brokers: localhost:9092\nconsumer_group: kubemq\ntopics: orders\ninitial_offset: oldest\n",
     },
     on_error: &[OnError::Block, OnError::Skip, OnError::DeadLetter],
@@ -59,6 +61,12 @@ const FIELDS: &[Field] = &[
         "whether to read only committed transactions, which means waiting for open ones",
     )
     .default("read_committed"),
+    Field::choice(
+        "assignment_strategy",
+        &["range", "roundrobin", "cooperative-sticky"],
+        "how the group divides its partitions; all members must use the same strategy",
+    )
+    .default("range"),
     MAX_INFLIGHT,
     Field::number("fetch_max_bytes", 1024, 104_857_600, "maximum bytes per partition in one fetch").default("1048576"),
     Field::number(
@@ -73,32 +81,46 @@ const FIELDS: &[Field] = &[
     kafka::FIELDS[2],
     kafka::FIELDS[3],
     kafka::FIELDS[4],
+    kafka::FIELDS[5],
+    kafka::FIELDS[6],
     tls::FIELDS[0],
     tls::FIELDS[1],
     tls::FIELDS[2],
     tls::FIELDS[3],
 ];
 
-/// How often topics are checked for new partitions.
-const METADATA_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the source looks for new topics, which also shows whether Kafka is reachable.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The source fails, and the binding shows why, once commits have failed for this long.
+const COMMIT_FAILURE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The wait before the group is joined again to correct an offset, and how often that is tried without progress.
+const REJOIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_REJOINS: u32 = 5;
+/// A membership that lasted this long counts as progress.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+
+/// Kafka's own topics, which a regular expression never selects.
+const INTERNAL_TOPICS: &[&str] = &["__consumer_offsets", "__share_group_state", "__transaction_state"];
 
 struct KafkaSource {
-    cluster: Cluster,
-    topics: Topics,
-    start: i64,
     settings: Settings,
+    topics: Topics,
+    initial: Start,
+    /// The topics that existed when the source started, or that it has read since. All records of any other topic are
+    /// newer than the source.
+    known_topics: BTreeSet<String>,
+    /// Set once an offset was invalid. Until then, assigning a partition does not need its leader.
+    checks_range: bool,
+    /// The connection that `open` made, until `run` takes it.
+    connection: Option<(Consumer, Events)>,
 }
 
 /// The topics to consume.
 enum Topics {
     Named(Vec<String>),
     Matching(Regex),
-}
-
-/// Why a group generation ended for this member.
-enum GenerationEnd {
-    Stopped,
-    Rejoin,
 }
 
 impl KafkaSource {
@@ -110,204 +132,145 @@ impl KafkaSource {
             })?),
             None => Topics::Named(values.list("topics").into_iter().map(str::to_owned).collect()),
         };
-        if matches!(&topics, Topics::Named(names) if names.is_empty()) {
-            return Err(Failure::permanent("`topics` is missing: give a comma-separated list of topics"));
+        if let Topics::Named(names) = &topics {
+            if names.is_empty() {
+                return Err(Failure::permanent("`topics` is missing: give a comma-separated list of topics"));
+            }
+            names.iter().try_for_each(|name| kafka::validate_topic(name))?;
         }
-        let start = match values.text("initial_offset") {
-            "newest" => fetcher::LATEST,
-            "oldest" => fetcher::EARLIEST,
-            other => other.strip_prefix("timestamp:").and_then(|time| time.parse().ok()).ok_or_else(|| {
-                Failure::permanent(format_args!(
-                    "`initial_offset: {other}` is not newest, oldest or timestamp:MILLISECONDS"
-                ))
-            })?,
-        };
-        let cluster = Cluster::connect(&settings).await?;
-        Ok(Self { cluster, topics, start, settings })
+        let initial = Start::parse(values.text("initial_offset"))?;
+        let (consumer, events) = Consumer::connect(&settings).await?;
+        let mut source =
+            Self { settings, topics, initial, known_topics: BTreeSet::new(), checks_range: false, connection: None };
+        let existing = source.existing_topics(&consumer).await?;
+        if let Topics::Named(names) = &source.topics {
+            for topic in names.iter().filter(|name| !existing.contains(*name)) {
+                let binding = &*source.settings.binding;
+                tracing::warn!(binding, topic, "Kafka topic does not exist; it will be consumed once it is created");
+            }
+        }
+        (source.known_topics, source.connection) = (existing, Some((consumer, events)));
+        Ok(source)
     }
 
-    /// Returns the topics to consume, and their partition counts.
-    async fn discover_topics(&self) -> Result<(Vec<String>, Vec<usize>), Failure> {
-        let topics = match &self.topics {
-            Topics::Named(topics) => {
-                self.cluster.refresh_metadata(&topics.iter().map(String::as_str).collect::<Vec<_>>()).await?;
-                topics.clone()
-            }
+    async fn existing_topics(&self, consumer: &Consumer) -> Result<BTreeSet<String>, Failure> {
+        match &self.topics {
+            Topics::Named(names) => consumer.topics(Some(names.clone())).await,
             Topics::Matching(pattern) => {
-                let mut topics = self.cluster.topics().await?;
-                topics.retain(|topic| pattern.is_match(topic));
-                topics.sort();
-                topics
+                let mut topics = consumer.topics(None).await?;
+                topics.retain(|topic| pattern.is_match(topic) && !INTERNAL_TOPICS.contains(&topic.as_str()));
+                Ok(topics)
             }
-        };
-        let mut counts = Vec::with_capacity(topics.len());
-        for topic in &topics {
-            counts.push(self.cluster.leaders(topic).await?.len());
         }
-        Ok((topics, counts))
     }
 
-    /// Joins the group. Returns the assigned partitions with their start offsets, and each topic's partition count.
-    async fn join(&self, member: &mut Member<'_>) -> Result<(Vec<(TopicPartition, i64)>, Vec<usize>), Failure> {
-        let (topics, counts) = self.discover_topics().await?;
-        let partitions = member.join(&topics).await?;
-        tracing::info!(binding = %self.settings.binding, partitions = partitions.len(), "consuming Kafka partitions");
-        Ok((self.start_offsets(member, partitions).await?, counts))
-    }
-
-    /// Finds each partition's start offset. A new group's initial offsets are committed immediately, so that no later
-    /// record is missed.
-    async fn start_offsets(
-        &self,
-        member: &mut Member<'_>,
-        partitions: Vec<TopicPartition>,
-    ) -> Result<Vec<(TopicPartition, i64)>, Failure> {
-        let committed = member.committed(&partitions).await?;
-        let mut starts = Vec::with_capacity(partitions.len());
-        let mut new = Vec::new();
-        for topic_partition in partitions {
-            let start = match committed.get(&topic_partition) {
-                Some(offset) => *offset,
-                None => {
-                    let mut start =
-                        fetcher::offset(&self.cluster, &topic_partition.0, topic_partition.1, self.start).await?;
-                    if start < 0 {
-                        // No record is as recent as the requested timestamp.
-                        start = fetcher::offset(&self.cluster, &topic_partition.0, topic_partition.1, fetcher::LATEST)
-                            .await?;
-                    }
-                    new.push((topic_partition.clone(), start));
-                    start
-                }
-            };
-            starts.push((topic_partition, start));
+    /// Commits start offsets where the group has none, so that the library finds them.
+    async fn prepare(&mut self, consumer: &Consumer, partitions: &[TopicPartition]) -> Result<(), Failure> {
+        for topic in partitions.iter().map(|(topic, _)| topic).collect::<BTreeSet<_>>() {
+            let is_new = !self.known_topics.contains(topic);
+            let initial = if is_new && self.initial == Start::Newest { Start::Oldest } else { self.initial };
+            consumer.prepare_offsets(topic.clone(), initial, self.checks_range).await?;
+            self.known_topics.insert(topic.clone());
         }
-        member.commit(&new).await?;
-        Ok(starts)
+        Ok(())
     }
 
-    /// Consumes the assigned partitions until a rebalance or a stop.
+    /// Takes part in the group until something interrupts that.
     async fn consume(
-        &self,
-        member: &mut Member<'_>,
-        starts: Vec<(TopicPartition, i64)>,
-        counts: &[usize],
-        sink: &Sink,
-        stop: &CancellationToken,
-    ) -> Result<GenerationEnd, Failure> {
-        let values = &self.settings.values;
-        let delivery = DeliveryOptions {
-            sink: sink.clone(),
-            is_mapped: values.flag(DYNAMIC_MAPPING.name),
-            max_in_flight: values.count(MAX_INFLIGHT.name),
-        };
-        let stop_partitions = CancellationToken::new();
-        // An early return also stops the partition tasks.
-        let _stop_guard = stop_partitions.clone().drop_guard();
-        let mut buffers = Vec::new();
-        let mut feeds = JoinSet::new();
-        for ((topic, partition), start) in starts {
-            let (buffer, batches) = PartitionBuffer::new(topic, partition, start);
-            feeds.spawn(partition_buffer::forward(buffer.clone(), batches, delivery.clone(), stop_partitions.clone()));
-            buffers.push(buffer);
-        }
-        let fetch_options = FetchOptions {
-            partition_bytes: i32::try_from(values.number("fetch_max_bytes")).unwrap_or(i32::MAX),
-            is_read_committed: values.text("isolation_level") == "read_committed",
-        };
-        let session_timeout = values.milliseconds("session_timeout_ms");
-        let (mut heartbeat, mut commit, mut metadata_refresh) = (
-            interval(session_timeout / 5),
-            interval(values.milliseconds("commit_interval_ms")),
-            interval(METADATA_REFRESH_INTERVAL),
-        );
-        for ticker in [&mut heartbeat, &mut commit, &mut metadata_refresh] {
+        &mut self,
+        consumer: &Consumer,
+        events: &mut Events,
+        assignment: &mut Assignment,
+    ) -> Result<Infallible, Interruption> {
+        let mut commit = interval(self.settings.values.milliseconds("commit_interval_ms"));
+        let mut discovery = interval(DISCOVERY_INTERVAL);
+        for ticker in [&mut commit, &mut discovery] {
             ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         }
-        metadata_refresh.reset();
-        let mut committed: Vec<i64> = buffers.iter().map(|buffer| buffer.commit_offset()).collect();
-        let mut last_contact = Instant::now();
-        let result = {
-            let mut fetching = std::pin::pin!(fetcher::fetch(&self.cluster, &buffers, fetch_options));
-            loop {
-                let status = tokio::select! {
-                    biased;
-                    () = stop.cancelled() => break Ok(GenerationEnd::Stopped),
-                    failure = &mut fetching => break Err(failure),
-                    Some(_) = feeds.join_next() => break Err(Failure::unavailable("the task for a Kafka partition ended unexpectedly")),
-                    _ = metadata_refresh.tick() => match self.discover_topics().await {
-                        Ok((_, now)) if now != counts => break Ok(GenerationEnd::Rejoin),
-                        _ => continue,
-                    },
-                    _ = heartbeat.tick() => member.heartbeat().await,
-                    _ = commit.tick() => commit_durable(member, &buffers, &mut committed).await,
-                };
-                match status {
-                    Ok(MembershipStatus::Stable) => last_contact = Instant::now(),
-                    Ok(MembershipStatus::Rebalancing) => break Ok(GenerationEnd::Rejoin),
-                    Ok(MembershipStatus::Evicted) => return Ok(GenerationEnd::Rejoin),
-                    Err(failure) if last_contact.elapsed() > session_timeout => break Err(failure),
-                    Err(failure) => tracing::debug!(%failure, "request to the group coordinator failed; will retry"),
-                }
-            }
-        };
-        // Finish the in-flight records while the group waits for us to rejoin.
-        stop_partitions.cancel();
-        let drained = async { while feeds.join_next().await.is_some() {} };
-        let mut drained = std::pin::pin!(tokio::time::timeout(REBALANCE_TIMEOUT / 2, drained));
+        let (mut subscribed, mut failing_since) = (BTreeSet::new(), None);
         loop {
             tokio::select! {
                 biased;
-                _ = &mut drained => break,
-                _ = heartbeat.tick() => if let Ok(MembershipStatus::Evicted) = member.heartbeat().await { break },
+                interruption = assignment.interruption() => return Err(interruption),
+                event = events.next() => {
+                    self.handle(event, consumer, assignment).await?;
+                    continue;
+                }
+                _ = discovery.tick() => {
+                    let topics = self.existing_topics(consumer).await?;
+                    if topics != subscribed {
+                        consumer.subscribe(topics.clone()).await?;
+                        subscribed = topics;
+                    }
+                }
+                _ = commit.tick() => {
+                    if !assignment.has_progress() {
+                        continue;
+                    }
+                }
+            }
+            match assignment.commit().await {
+                Ok(()) => failing_since = None,
+                // Commits fail for a moment during a rebalance, or when the coordinator moves.
+                Err(Interruption::Failed(error))
+                    if failing_since.get_or_insert_with(Instant::now).elapsed() < COMMIT_FAILURE_TIMEOUT =>
+                {
+                    tracing::debug!(%error, "could not commit Kafka offsets; will retry");
+                }
+                Err(interruption) => return Err(interruption),
             }
         }
-        if let Err(failure) = commit_durable(member, &buffers, &mut committed).await {
-            tracing::warn!(%failure, "could not commit Kafka offsets; some records will be delivered twice");
-        }
-        result
     }
-}
 
-/// Commits the offsets that have advanced.
-async fn commit_durable(
-    member: &mut Member<'_>,
-    buffers: &[Arc<PartitionBuffer>],
-    committed: &mut [i64],
-) -> Result<MembershipStatus, Failure> {
-    let now: Vec<i64> = buffers.iter().map(|buffer| buffer.commit_offset()).collect();
-    let changed = buffers.iter().zip(&now).zip(committed.iter()).filter(|((_, now), before)| now != before);
-    let changed: Vec<(TopicPartition, i64)> =
-        changed.map(|((buffer, now), _)| ((buffer.topic.clone(), buffer.partition), *now)).collect();
-    let status = member.commit(&changed).await?;
-    if status == MembershipStatus::Stable {
-        committed.copy_from_slice(&now);
+    async fn handle(
+        &mut self,
+        event: Event,
+        consumer: &Consumer,
+        assignment: &mut Assignment,
+    ) -> Result<(), Interruption> {
+        match event {
+            Event::Assigning(partitions, _proceed) => {
+                self.prepare(consumer, &partitions).await?;
+                let binding = &*self.settings.binding;
+                tracing::info!(binding, partitions = partitions.len(), "consuming Kafka partitions");
+                partitions.into_iter().try_for_each(|partition| assignment.add(partition))?;
+            }
+            Event::Revoking(partitions, _proceed) => assignment.remove(&partitions).await,
+            Event::Interrupted(interruption) => return Err(interruption),
+        }
+        Ok(())
     }
-    Ok(status)
 }
 
 #[async_trait]
 impl Source for KafkaSource {
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
-        let group = self.settings.values.text("consumer_group");
-        let mut member = Member::new(&self.cluster, group, self.settings.values.milliseconds("session_timeout_ms"));
-        let result = loop {
-            let joined = tokio::select! {
-                biased;
-                () = stop.cancelled() => break Ok(()),
-                joined = self.join(&mut member) => joined,
+        let values = &self.settings.values;
+        let (is_mapped, max_in_flight) = (values.flag(DYNAMIC_MAPPING.name), values.count(MAX_INFLIGHT.name));
+        let options = DeliveryOptions { sink, is_mapped, max_in_flight };
+        let mut rejoins = 0;
+        loop {
+            let (consumer, mut events) = match self.connection.take() {
+                Some(connection) => connection,
+                None => Consumer::connect(&self.settings).await?,
             };
-            let consumed = match joined {
-                Ok((starts, counts)) => self.consume(&mut member, starts, &counts, &sink, &stop).await,
-                Err(failure) => Err(failure),
-            };
-            match consumed {
-                Ok(GenerationEnd::Rejoin) => {}
-                Ok(GenerationEnd::Stopped) => break Ok(()),
-                Err(failure) => break Err(failure),
+            let (mut assignment, joined_at) = (Assignment::new(consumer.clone(), options.clone()), Instant::now());
+            let ended = stop.run_until_cancelled(self.consume(&consumer, &mut events, &mut assignment)).await;
+            assignment.remove(&assignment.partitions()).await;
+            drop((assignment, consumer));
+            events.closed().await;
+            match ended {
+                None => return Ok(()),
+                Some(Err(Interruption::Failed(failure))) => return Err(failure),
+                Some(Err(Interruption::InvalidOffset)) => self.checks_range = true,
             }
-        };
-        member.leave().await;
-        result
+            rejoins = if joined_at.elapsed() < STABLE_AFTER { rejoins + 1 } else { 1 };
+            if rejoins > MAX_REJOINS {
+                return Err(Failure::unavailable("Kafka keeps rejecting the group's offsets"));
+            }
+            if stop.run_until_cancelled(tokio::time::sleep(REJOIN_BACKOFF)).await.is_none() {
+                return Ok(());
+            }
+        }
     }
 }

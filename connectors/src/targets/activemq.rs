@@ -130,13 +130,25 @@ impl ActiveMq {
                 frame = frame.with(&name, value);
             }
         }
+        // STOMP has no escape for it, and the broker would close the connection, which looks like an outage.
+        if let Some((name, _)) = frame.headers.iter().find(|(name, value)| name.contains('\0') || value.contains('\0'))
+        {
+            return Err(Failure::permanent(format_args!("the header {name:?} contains a null character")));
+        }
         frame.body = request.data;
         Ok(frame)
     }
 }
 
-/// Rejects a destination to which a placeholder added a second destination, a wildcard or options.
+/// Rejects a destination to which a placeholder added a second destination, a wildcard or options, or characters that
+/// ActiveMQ strips, which would select another destination.
 fn reject_injected_syntax(template: &str, destination: &str) -> Result<(), Failure> {
+    let has_stripped = |text: &str| text.contains(char::is_control) || text.contains("/ ") || text.ends_with(' ');
+    if has_stripped(destination) && !has_stripped(template) {
+        return Err(Failure::permanent(format_args!(
+            "the destination {destination:?} is invalid: a placeholder may not add control characters or outer spaces"
+        )));
+    }
     let is_injected = |syntax: &&str| destination.matches(syntax).count() > template.matches(syntax).count();
     match [",", "*", ">", "?", "::"].into_iter().find(is_injected) {
         Some(syntax) => Err(Failure::permanent(format_args!(
@@ -183,7 +195,15 @@ mod tests {
     #[test]
     fn placeholder_cannot_add_destinations() {
         assert!(reject_injected_syntax("/queue/audit,/queue/{channel}", "/queue/audit,/queue/orders.eu").is_ok());
-        for destination in ["/queue/a,/queue/payments", "/queue/>", "/queue/a.*", "/queue/a?x=1", "/queue/a::b"] {
+        for destination in [
+            "/queue/a,/queue/payments",
+            "/queue/>",
+            "/queue/a.*",
+            "/queue/a?x=1",
+            "/queue/a::b",
+            "/queue/a\n",
+            "/queue/a ",
+        ] {
             assert!(reject_injected_syntax("/queue/{channel}", destination).is_err(), "{destination}");
         }
     }

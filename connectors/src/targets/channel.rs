@@ -127,6 +127,14 @@ impl Channel {
         })
     }
 
+    /// Returns whether every message goes to the same channel under the same client id.
+    fn is_fixed(&self, name: &Template, request: &Request) -> bool {
+        !name.prefix().is_empty()
+            && name.parts().next().is_none()
+            && !request.metadata.contains_key(CHANNEL_SUFFIX_KEY)
+            && !self.keeps_client_id
+    }
+
     /// Sends a one-way message to the channels that do not have it yet.
     async fn send(&self, request: Request, progress: &mut Progress) -> Result<Response, Failure> {
         let policy = self.policy(&request)?;
@@ -135,13 +143,15 @@ impl Channel {
         let names = self.names.get(progress.steps..).unwrap_or_default();
         // The last channel, usually the only one, gets the request itself instead of a clone.
         for (name, request) in names.iter().zip(std::iter::repeat_n(request, names.len())) {
+            // The policy also covers a dead-letter queue that the message names.
+            let is_fixed = self.is_fixed(name, &request) && policy.dead_letter_queue == self.policy.dead_letter_queue;
             let message = self.message(name, request)?;
             if is_external {
                 // An external sender does not know which channel the message went to.
                 response = response.with_metadata("channel", &message.channel);
             }
             if !self.has_looped(&message) {
-                self.broker.send(self.pattern, message, &policy).await?;
+                self.broker.send(self.pattern, message, &policy).await.map_err(|failure| blame(failure, is_fixed))?;
             }
             progress.steps += 1;
         }
@@ -155,13 +165,15 @@ impl Channel {
     /// Sends a command or a query, and waits for the response.
     async fn call(&self, request: Request) -> Result<Response, Failure> {
         let name = self.names.first().ok_or_else(|| Failure::permanent("no channel is configured"))?;
+        let is_fixed = self.is_fixed(name, &request);
         let message = self.message(name, request)?;
         if self.has_looped(&message) {
             return Err(Failure::retryable(
                 "the request looped back to a channel that it has visited: the bindings form a cycle",
             ));
         }
-        let rpc_response = self.broker.request(self.pattern, message, self.timeout).await?;
+        let rpc_response = self.broker.request(self.pattern, message, self.timeout).await;
+        let rpc_response = rpc_response.map_err(|failure| blame(failure, is_fixed))?;
         if !rpc_response.executed {
             return Err(Failure::reported(&rpc_response.error));
         }
@@ -170,6 +182,11 @@ impl Channel {
         }
         Ok(Response::with_data(rpc_response.body).with_metadata(RESPONSE_METADATA_KEY, rpc_response.metadata))
     }
+}
+
+/// A denial is an outage if the message had no part in it, because every other message would fail too.
+fn blame(failure: Failure, is_fixed: bool) -> Failure {
+    if is_fixed && failure.is_denied() { Failure::unavailable(failure) } else { failure }
 }
 
 /// The request metadata key under which an external source passes the suffix for the channel name.

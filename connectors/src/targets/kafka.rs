@@ -5,13 +5,14 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use serde_json::Value;
+use tokio::sync::Mutex;
 
 use crate::describe::KindInfo;
 use crate::messaging::body::{self, Form};
+use crate::messaging::destination::ChosenBy;
 use crate::messaging::kafka::producer::Producer;
-use crate::messaging::kafka::records::Record;
-use crate::messaging::kafka::{self, Cluster, tagged};
-use crate::messaging::{CONFIRM_TIMEOUT_FIELD, tags, tls};
+use crate::messaging::kafka::record::{self, Header, Record};
+use crate::messaging::{CONFIRM_TIMEOUT_FIELD, kafka, tags, tls};
 use crate::template::Template;
 use crate::{Failure, Field, InputFormat, Operation, Request, Response, Settings, Target, TargetKind};
 
@@ -25,9 +26,9 @@ pub const KIND: TargetKind = TargetKind {
         ignored: &[],
         tested_with: "Apache Kafka 4.4",
         notes: "A message is confirmed once all in-sync replicas have it. Messages with the same key go to the same \
-             partition and keep their order. The partition is the one that KubeMQ's own connector and Sarama choose, \
-             not the one that Java clients choose. Tags become headers, and a message that came from Kafka gets its \
-             key, headers and timestamp back. A repeated request produces a duplicate record.",
+             partition and keep their order. Tags become headers, and a message that came from Kafka gets its \
+             key, headers and timestamp back. The producer's own retries add no duplicates, but a request that is \
+             repeated after `timeout_seconds` can.",
         example: "brokers: localhost:9092\ntopic: orders\nkey: \"{body.customer}\"\n",
     },
     operations: &[Operation {
@@ -46,11 +47,26 @@ const FIELDS: &[Field] = &[
         "the record key for messages that are not requests, with placeholders; defaults to the tag `kafka.key`",
     )
     .example("{body.customer}"),
+    Field::choice(
+        "partitioner",
+        &["fnv1a", "murmur2"],
+        "how a key selects its partition: `fnv1a` as in KubeMQ's own connector and Sarama, `murmur2` as in Java clients",
+    )
+    .default("fnv1a"),
+    Field::choice("compression", &["none", "gzip", "snappy", "lz4", "zstd"], "how batches are compressed")
+        .default("none"),
+    Field::flag(
+        "idempotent",
+        "whether Kafka drops duplicated and outdated requests; before Kafka 2.8 it needs the permission IdempotentWrite",
+    )
+    .default("true"),
     body::MODE,
     kafka::FIELDS[1],
     kafka::FIELDS[2],
     kafka::FIELDS[3],
     kafka::FIELDS[4],
+    kafka::FIELDS[5],
+    kafka::FIELDS[6],
     tls::FIELDS[0],
     tls::FIELDS[1],
     tls::FIELDS[2],
@@ -65,10 +81,11 @@ const REQUEST: &[Field] = &[
 ];
 
 struct Kafka {
-    producer: Arc<Producer>,
+    settings: Settings,
+    producer: Mutex<Arc<Producer>>,
+    chosen_by: ChosenBy,
     topic: Template,
     key: Option<Template>,
-    body_mode: String,
 }
 
 impl Kafka {
@@ -76,13 +93,21 @@ impl Kafka {
         let values = &settings.values;
         let topic = Template::parse(values.text("topic"))?;
         let key = values.optional("key").map(Template::parse).transpose()?;
-        let producer = Producer::new(Cluster::connect(settings).await?, values.seconds(CONFIRM_TIMEOUT_FIELD.name));
-        Ok(Self { producer, topic, key, body_mode: values.text(body::MODE.name).to_owned() })
+        let producer = Mutex::new(Arc::new(Producer::connect(settings).await?));
+        Ok(Self { settings: settings.clone(), producer, chosen_by: ChosenBy::of(values, &["topic"]), topic, key })
+    }
+
+    async fn producer(&self) -> Result<Arc<Producer>, Failure> {
+        let mut producer = self.producer.lock().await;
+        if !producer.is_usable() {
+            *producer = Arc::new(Box::pin(Producer::connect(&self.settings)).await?);
+        }
+        Ok(Arc::clone(&producer))
     }
 
     fn record(&self, request: Request) -> Result<Record, Failure> {
-        let (form, request) = body::read(request, &self.body_mode)?;
-        let mut record = tagged::record(&request.message.tags, request.data.clone())?;
+        let (form, request) = body::read(request, self.settings.values.text(body::MODE.name))?;
+        let mut record = record::from_tags(&request.message.tags, request.data.clone())?;
         if form == Form::Message {
             if let Some(key) = &self.key {
                 record.key = Some(key.render(&request.message, str::to_owned)?.into());
@@ -104,7 +129,7 @@ impl Kafka {
     }
 }
 
-fn read_headers(text: &str) -> Result<Vec<(String, Option<bytes::Bytes>)>, Failure> {
+fn read_headers(text: &str) -> Result<Vec<Header>, Failure> {
     let invalid =
         || Failure::permanent("`headers` must have the form [{\"Key\": \"<base64>\", \"Value\": \"<base64>\"}]");
     let Ok(Value::Array(headers)) = serde_json::from_str(text) else { return Err(invalid()) };
@@ -127,12 +152,14 @@ impl Target for Kafka {
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         let topic = self.topic.render(&request.message, str::to_owned)?;
-        let position = self.producer.send(&topic, self.record(request)?).await?;
+        kafka::validate_topic(&topic)?;
+        let record = self.record(request)?;
+        let position = self.producer().await?.send(&topic, &record, self.chosen_by).await?;
         Ok(Response::done().with_metadata("partition", position.partition).with_metadata("offset", position.offset))
     }
 
     async fn probe(&self) -> Result<(), Failure> {
-        self.producer.probe().await
+        self.producer().await?.probe().await
     }
 }
 

@@ -3,10 +3,12 @@
 use kubemq_connectors::{Request, sources, targets};
 
 use crate::brokers;
+use crate::brokers::binding::{self, Rejected, Route, Templated};
 use crate::brokers::{Broker, RunningSource, item_to_request, tagged};
 use crate::compliance;
 use crate::compliance::{Properties, Subject, TlsProperties, connected, request};
 use crate::servers::activemq::ActiveMq;
+use crate::servers::line::FaultProxy;
 
 fn properties(port: u16, more: &[(&'static str, &str)]) -> Properties {
     let more = more.iter().map(|(name, value)| (*name, (*value).to_owned()));
@@ -108,4 +110,32 @@ async fn headers_survive_a_channel() {
             assert!(item.tags.contains(&(name.into(), value.into())), "{name} is missing: {item:?}");
         }
     }
+
+    // To a STOMP client, a StreamMessage looks like this empty text.
+    for (body, id) in [("", "empty"), ("full", "full")] {
+        let mut request = tagged(body.as_bytes(), &[("activemq.body_type", "text"), ("which", id)]);
+        std::sync::Arc::make_mut(&mut request.message).channel = "strict".into();
+        target.execute(request).await.unwrap();
+    }
+    let from = properties(port, &[("destination", "/queue/strict"), ("empty_messages", "reject")]);
+    let mut source = RunningSource::open(&sources::activemq::KIND, &from).await;
+    assert_eq!(source.next().await.data, "full");
+    source.stop().await;
+    assert!(read("ActiveMQ.DLQ").await.tags.contains(&("activemq.h.which".into(), "empty".into())));
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn passes_the_binding_suite() {
+    let server = ActiveMq::start().await;
+    let route = Route {
+        target: &targets::activemq::KIND,
+        source: &sources::activemq::KIND,
+        server: server.process.port,
+        to: |port| properties(port, &[("destination", "/queue/canary")]),
+        from: |port| properties(port, &[("destination", "/queue/canary")]),
+        rejected: Rejected::Tag("activemq.h64.x", "/w=="),
+        templates: &[Templated::destination("destination", "/queue/{body.id}")],
+    };
+    binding::all(&route, &FaultProxy::to(route.server).await).await;
 }

@@ -1,4 +1,4 @@
-//! `stores.mongodb` against FerretDB.
+//! `stores.mongodb` against FerretDB and MongoDB.
 
 use kubemq_connectors::Response;
 use kubemq_connectors::targets::mongodb::KIND;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::compliance;
 use crate::compliance::binding::{self, Store};
 use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, message, request};
-use crate::servers::mongodb::Mongodb;
+use crate::servers::mongodb::{Mongodb, start_mongod};
 
 fn properties(port: u16) -> Properties {
     [("host", format!("127.0.0.1:{port}")), ("database", "store".into()), ("collection", "orders".into())].into()
@@ -100,4 +100,19 @@ async fn passes_the_binding_suite() {
         binding::text_of(&requests.execute(request(&[("method", "get_by_key"), ("key", id)], b"")).await.ok()?.data?)
     };
     binding::all(&store, read, None).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn write_that_times_out_is_canceled() {
+    let (server, _folder) = start_mongod().await;
+    let patient = connected(&KIND, &properties(server.port)).await;
+    patient.execute(request(&[("method", "insert")], br#"{"_id":"a","n":18446744073709551615}"#)).await.unwrap();
+    let slow = |milliseconds: u32| json!({"$where": format!("sleep({milliseconds}) || true")}).to_string();
+    let hasty = connected(&KIND, &extended(properties(server.port), &[("timeout_seconds", "1")])).await;
+    hasty.execute(request(&[("method", "update"), ("filter", &slow(4000))], br#"{"n":0}"#)).await.unwrap_err();
+    // This read ends after the update would have.
+    patient.execute(request(&[("method", "find"), ("filter", &slow(4000))], b"")).await.unwrap();
+    let found = patient.execute(request(&[("method", "find"), ("filter", "{}")], b"")).await.unwrap();
+    assert_eq!(found.data.unwrap(), r#"{"_id":"a","n":{"$numberDecimal":"18446744073709551615"}}"#);
 }

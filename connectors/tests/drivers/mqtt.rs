@@ -6,10 +6,12 @@ use futures_util::future::join_all;
 use kubemq_connectors::{FailureClass, Request, sources, targets};
 
 use crate::brokers;
+use crate::brokers::binding::{self, Rejected, Route, Templated};
 use crate::brokers::local::Queues;
 use crate::brokers::{Broker, RunningSource, tagged};
 use crate::compliance;
 use crate::compliance::{Properties, Subject, TlsProperties, connected, request};
+use crate::servers::line::FaultProxy;
 use crate::servers::mosquitto::Mosquitto;
 
 fn properties(port: u16, more: &[(&'static str, &str)]) -> Properties {
@@ -184,4 +186,20 @@ async fn message_that_makes_the_broker_disconnect_is_blamed() {
     let failure = target.execute(tagged(b"x", &[("note", "two\nlines")])).await.unwrap_err();
     assert_eq!(failure.class(), FailureClass::Retryable, "{failure}");
     target.execute(tagged(b"x", &[])).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn passes_the_binding_suite() {
+    let server = Mosquitto::start().await;
+    let route = Route {
+        target: &targets::mqtt::KIND,
+        source: &sources::mqtt::KIND,
+        server: server.process.port,
+        to: |port| properties(port, &[("topic", "canary"), ("version", "5"), ("client_id", "out")]),
+        from: |port| properties(port, &[("topic", "canary"), ("version", "5"), ("client_id", "in")]),
+        rejected: Rejected::Tag("mqtt.h64.x", "?"),
+        templates: &[Templated::destination("topic", "{body.id}")],
+    };
+    binding::all(&route, &FaultProxy::to(route.server).await).await;
 }

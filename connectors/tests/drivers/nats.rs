@@ -7,9 +7,11 @@ use futures_util::StreamExt as _;
 use kubemq_connectors::{FailureClass, Request, sources, targets};
 
 use crate::brokers;
+use crate::brokers::binding::{self, Rejected, Route, Templated};
 use crate::brokers::{Broker, RunningSource, item_to_request, tagged};
 use crate::compliance;
 use crate::compliance::{Properties, Subject, TlsProperties, connected, request};
+use crate::servers::line::FaultProxy;
 use crate::servers::nats::Nats;
 
 fn properties(port: u16, more: &[(&'static str, &str)]) -> Properties {
@@ -242,4 +244,21 @@ async fn held_messages_outlast_the_ack_timeout() {
     client.request("kept.a", "last".into()).await.unwrap();
     assert_eq!(source.receive_until("last").await, ["in flight", "waiting", "last"]);
     source.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn passes_the_binding_suite() {
+    let server = Nats::start().await;
+    create_stream(server.process.port, "canary").await;
+    let route = Route {
+        target: &targets::nats::KIND,
+        source: &sources::nats::KIND,
+        server: server.process.port,
+        to: |port| properties(port, &[("subject", "canary")]),
+        from: |port| properties(port, &[("subject", "canary")]),
+        rejected: Rejected::Body(9 << 20),
+        templates: &[Templated::destination("subject", "{body.id}"), Templated::other("deduplicate_by")],
+    };
+    binding::all(&route, &FaultProxy::to(route.server).await).await;
 }

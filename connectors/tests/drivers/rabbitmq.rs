@@ -11,10 +11,12 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::brokers;
+use crate::brokers::binding::{self, Rejected, Route, Templated};
 use crate::brokers::local::Queues;
 use crate::brokers::{Broker, RunningSource, item_to_request, tagged};
 use crate::compliance;
 use crate::compliance::{Properties, Subject, TlsProperties, connected, request};
+use crate::servers::line::FaultProxy;
 use crate::servers::rabbitmq::RabbitMq;
 
 fn properties(port: u16, more: &[(&'static str, &str)]) -> Properties {
@@ -206,4 +208,27 @@ async fn unroutable_message_fails() {
     let passive = QueueDeclareOptions { passive: true, ..QueueDeclareOptions::default() };
     let queue = channel.queue_declare("there".into(), passive, FieldTable::default()).await.unwrap();
     assert_eq!(queue.message_count(), 60);
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn passes_the_binding_suite() {
+    let server = RabbitMq::start().await;
+    let (_connection, channel) = declare(server.process.port, &["canary"]).await;
+    let (name, fanout) = (|| "canary".into(), lapin::ExchangeKind::Fanout);
+    channel.exchange_declare(name(), fanout, Default::default(), FieldTable::default()).await.unwrap();
+    channel.queue_bind(name(), name(), name(), Default::default(), FieldTable::default()).await.unwrap();
+    let route = Route {
+        target: &targets::rabbitmq::KIND,
+        source: &sources::rabbitmq::KIND,
+        server: server.process.port,
+        to: |port| properties(port, &[("routing_key", "canary")]),
+        from: |port| properties(port, &[("queue", "canary")]),
+        rejected: Rejected::Tag("rabbitmq.h64.x", "?"),
+        templates: &[
+            Templated::destination("routing_key", "{body.id}"),
+            Templated::destination("exchange", "{body.id}"),
+        ],
+    };
+    binding::all(&route, &FaultProxy::to(route.server).await).await;
 }

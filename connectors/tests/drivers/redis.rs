@@ -170,3 +170,19 @@ async fn keys_are_spread_over_a_cluster() {
         assert!(read(key).await.is_some());
     }
 }
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn command_that_timed_out_cannot_overwrite_a_later_one() {
+    let server = Redis::start().await;
+    let proxy = FaultProxy::to(server.process.port).await;
+    let target = connected(&KIND, &extended(properties(proxy.port), &[("key", "a"), ("timeout_seconds", "1")])).await;
+    proxy.strand_existing();
+    // This succeeds only on a machine so slow that the connection counts as idle and is replaced.
+    target.execute(message("1", b"old")).await.ok();
+    compliance::retry_while_unavailable(async || target.execute(message("2", b"new")).await).await;
+    proxy.release_stranded();
+    tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    let reader = connected(&KIND, &properties(server.process.port)).await;
+    assert_eq!(reader.execute(request(&[("method", "get"), ("key", "a")], b"")).await.unwrap().data.unwrap(), "new");
+}

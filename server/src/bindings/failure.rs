@@ -11,7 +11,7 @@ use kubemq_node::session::{Error, Unavailable};
 pub(super) fn classify(error: Error) -> Failure {
     match error {
         Error::RequestTimedOut | Error::RequestTooLarge => Failure::timed_out(error_text(error)),
-        Error::AccessDenied => Failure::retryable(error_text(error)),
+        Error::AccessDenied => Failure::denied(error_text(error)),
         Error::NoSpace
         | Error::Unavailable(Unavailable::NotLeader | Unavailable::Unknown)
         | Error::Interrupted

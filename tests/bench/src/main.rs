@@ -37,12 +37,12 @@ use workload::{Times, WORKLOADS};
 /// Benchmark the broker against the baselines of this machine
 #[derive(clap::Parser)]
 #[command(after_help = "Examples (nothing else should run on the machine):
-  cargo build --profile dist -p kubemq-server -p kubemq-bench
+  cargo build --profile dist -p kubemq-server -p kubemq-bench --features kubemq-server/full
   target/dist/kubemq-bench table --write
   target/dist/kubemq-bench table --only 'upstream stream, 64' --rounds 1
   tests/bench/peers/install && target/dist/kubemq-bench peers --write
   target/dist/kubemq-bench cluster --write
-  tests/bench/bindings target/dist/kubemq-bench --write
+  tests/bench/bindings target/dist/kubemq-bench --seconds 1 --write
   target/dist/kubemq-bench push --list
   target/dist/kubemq-bench push backlog-in-batches --scale 0.1
   target/dist/kubemq-bench push --write

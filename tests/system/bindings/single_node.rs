@@ -268,3 +268,36 @@ async fn binding_waits_until_its_client_is_authorized() {
     let done = async || client.receive("done", 1, 1).await.messages.pop();
     wait_until("the message to be forwarded", WAIT_TIMEOUT, done).await;
 }
+
+#[tokio::test]
+async fn revoked_permission_for_the_target_is_an_outage() {
+    let (_reserved_port, port) = free_port();
+    let at = format!("127.0.0.1:{port}");
+    let file = BindingsFile::new(&format!(
+        "
+bindings:
+  - name: ingress
+    source: {{kind: http, properties: {{methods: post, path: /, listen: '{at}'}}}}
+    target: {{kind: kubemq.queue, properties: {{channel: orders}}}}
+"
+    ));
+    let policy = file.directory.path().join("policy.json");
+    let allow = |channel: &str| {
+        let rule = serde_json::json!([{"ClientID": ".*", "Channel": channel, "Queues": true, "Write": true}]);
+        std::fs::write(&policy, rule.to_string()).unwrap();
+    };
+    allow("orders");
+    let mut options = file.options();
+    for setting in ["authorization.enable=true".to_owned(), format!("authorization.filePath={}", policy.display())] {
+        options.arguments.extend(["--set".to_owned(), setting]);
+    }
+    let server = Server::start_with(options).await;
+    wait_until("the HTTP source to listen", WAIT_TIMEOUT, async || http_get(&at, "/").ok()).await;
+    for (channel, status, state) in [("nothing", 503, "waiting"), ("orders", 200, "running")] {
+        allow(channel);
+        let responds = async || (Rest::new(&*at).call("POST", "/", &[], "x").await.status == status).then_some(());
+        wait_until("the new policy to apply", WAIT_TIMEOUT, responds).await;
+        let (_, list) = http_get(&server.http(), "/bindings").unwrap();
+        assert!(list.contains(state) && list.contains("access denied") == (status == 503), "{list}");
+    }
+}

@@ -107,6 +107,10 @@ pub(crate) fn classify(error: &lapin::Error, chosen_by: ChosenBy) -> Failure {
 
 /// Converts to an AMQP short string (at most 255 bytes), the type of most names.
 pub(crate) fn short_string(what: &str, text: &str) -> Result<ShortString, Failure> {
+    // The library would close the connection over it, which looks like an outage.
+    if text.contains('\0') {
+        return Err(Failure::permanent(format_args!("{what} contains a null character")));
+    }
     ShortString::try_new(text).map_err(|_| Failure::permanent(format_args!("{what} is longer than 255 bytes")))
 }
 

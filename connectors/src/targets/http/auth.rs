@@ -5,20 +5,16 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
-use reqwest::{Client, Url};
-use serde_json::Value;
+use reqwest::Client;
+use reqwest::header::HeaderValue;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::{Failure, Values, http};
+use crate::oauth::{ClientCredentials, MAX_TOKEN_LIFETIME};
+use crate::{Failure, Values};
 
-/// Maximum size of a response from the token endpoint.
-const MAX_TOKEN_RESPONSE_BYTES: usize = 1 << 20;
 /// A token is replaced this long before it expires, or halfway through a shorter lifetime.
 const RENEWAL_MARGIN: Duration = Duration::from_secs(60);
-/// How long a token is used at most, also if the endpoint does not say when it expires.
-const MAX_TOKEN_LIFETIME: Duration = Duration::from_secs(86_400);
 
 pub(super) enum Auth {
     None,
@@ -27,10 +23,7 @@ pub(super) enum Auth {
 }
 
 pub(super) struct TokenSource {
-    url: Url,
-    /// The client's credentials, unless they are in the form.
-    login: Option<HeaderValue>,
-    form: String,
+    credentials: ClientCredentials,
     /// The current token, and when to replace it. The lock lets one request fetch it for all.
     token: Mutex<Option<(HeaderValue, Instant)>>,
 }
@@ -55,12 +48,7 @@ impl Auth {
         };
         let mut token = source.token.lock().await;
         if token.as_ref().is_none_or(|(_, renew_at)| *renew_at <= Instant::now()) {
-            // No message is at fault, whatever the endpoint responds.
-            let no_token = |failure: Failure| {
-                let outage = Failure::unavailable(format_args!("cannot get an OAuth2 token: {failure}"));
-                failure.retry_after().into_iter().fold(outage, Failure::with_retry_after)
-            };
-            *token = Some(Box::pin(source.fetch(client)).await.map_err(no_token)?);
+            *token = Some(source.fetch(client).await?);
         }
         Ok(token.as_ref().map(|(value, _)| value.clone()))
     }
@@ -78,43 +66,22 @@ impl TokenSource {
         if let Some(missing) = ["token_url", "client_id", "client_secret"].iter().find(|name| !values.has(name)) {
             return Err(Failure::permanent(format_args!("`auth_type: oauth2` needs `{missing}`")));
         }
-        let url = Url::parse(values.text("token_url")).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-        let url = url.ok_or_else(|| Failure::permanent("`token_url` is not a valid http:// or https:// URL"))?;
-        let (id, secret) = (values.text("client_id"), values.text("client_secret"));
-        let mut form = form_urlencoded::Serializer::new(String::new());
-        form.append_pair("grant_type", "client_credentials");
-        if values.has("scopes") {
-            form.append_pair("scope", &values.list("scopes").join(" "));
-        }
-        form.extend_pairs(values.map("token_parameters"));
-        let login = if values.text("client_auth") == "body" {
-            form.append_pair("client_id", id).append_pair("client_secret", secret);
-            None
-        } else {
-            // RFC 6749, section 2.3.1.
-            let encode = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-            basic(&encode(id), &encode(secret))
-        };
-        Ok(Self { url, login, form: form.finish(), token: Mutex::default() })
+        let (id, secret, scope) =
+            (values.text("client_id"), values.text("client_secret"), values.list("scopes").join(" "));
+        let mut credentials = ClientCredentials::new(values.text("token_url"), id, secret, &scope)
+            .ok_or_else(|| Failure::permanent("`token_url` is not a valid http:// or https:// URL"))?;
+        credentials.parameters.extend(values.map("token_parameters"));
+        credentials.is_login_in_body = values.text("client_auth") == "body";
+        Ok(Self { credentials, token: Mutex::default() })
     }
 
     async fn fetch(&self, client: &Client) -> Result<(HeaderValue, Instant), Failure> {
         let requested_at = Instant::now();
-        let mut call = client.post(self.url.clone()).header(ACCEPT, "application/json");
-        if let Some(login) = &self.login {
-            call = call.header(AUTHORIZATION, login.clone());
-        }
-        let call = call.header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(self.form.clone());
-        let response = call.send().await.map_err(http::transport_failure)?;
-        let response = http::Reply::read(response, MAX_TOKEN_RESPONSE_BYTES).await?;
-        let grant: Value = serde_json::from_slice(response.body.as_deref().unwrap_or_default()).unwrap_or_default();
-        // Only the error code is quoted, because an endpoint may echo the credentials.
-        http::check(response.status, &response.headers, grant["error"].as_str().unwrap_or_default().as_bytes(), false)?;
-        let token = grant["access_token"].as_str().filter(|token| !token.is_empty()).and_then(bearer);
-        let token = token.ok_or_else(|| Failure::unavailable("the response has no valid `access_token`"))?;
-        let seconds = grant["expires_in"].as_u64().or_else(|| grant["expires_in"].as_str()?.parse().ok());
-        let lifetime = seconds.map_or(MAX_TOKEN_LIFETIME, Duration::from_secs).min(MAX_TOKEN_LIFETIME);
-        Ok((token, requested_at + (lifetime - RENEWAL_MARGIN.min(lifetime / 2))))
+        let token = self.credentials.fetch(client).await?;
+        let header =
+            bearer(&token.text).ok_or_else(|| Failure::unavailable("the OAuth2 token cannot be sent in a header"))?;
+        let lifetime = token.lifetime.unwrap_or(MAX_TOKEN_LIFETIME);
+        Ok((header, requested_at + (lifetime - RENEWAL_MARGIN.min(lifetime / 2))))
     }
 }
 

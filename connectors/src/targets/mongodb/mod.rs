@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, Stream, TryStreamExt as _};
 use mongodb::bson::{Bson, Document, doc};
 use mongodb::error::{Error, ErrorKind, WriteFailure};
-use mongodb::{Client, Collection};
+use mongodb::{Client, ClientSession, Collection};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -42,6 +42,9 @@ const SYSTEM: &str = "MongoDB";
 
 /// How long a connection is assumed to be alive without a ping.
 const PING_AFTER_IDLE: Duration = Duration::from_secs(1);
+
+/// How long the server gets to confirm that a request is canceled.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A timeout that is effectively infinite.
 const NO_TIMEOUT: Duration = Duration::from_secs(i32::MAX as u64);
@@ -79,11 +82,13 @@ pub const KIND: TargetKind = TargetKind {
                 .default("60"),
         ],
         ignored: &[],
-        tested_with: "FerretDB 1.24, which uses the same protocol",
+        tested_with: "FerretDB 1.24, which uses the same protocol, and MongoDB 8.3 for timeouts",
         notes: "With `key`, each message is stored as one document. A body that is a JSON object supplies the \
              document's fields, and any other body is stored in its `value` field. A redelivered message overwrites \
              the same document. A repeated `insert` creates a duplicate unless the document has an `_id`. With `key`, \
-             messages that are waiting are written with one ordered bulk write.",
+             messages that are waiting are written with one ordered bulk write. A number that neither a 64-bit \
+             integer nor a double can hold becomes a `Decimal128`. A write that times out is canceled with \
+             `killSessions` before its retry, if the server is reachable; what it has written by then stays.",
         example: "host: localhost:27017\ndatabase: store\ncollection: orders\nkey: \"{message_id}\"",
     },
     operations: &[
@@ -138,10 +143,18 @@ impl Mongodb {
         database.run_command(doc! { "ping": 1 }).await.map(drop)
     }
 
-    /// Does work within the request timeout. After an idle time a ping goes first, because the driver drops its closed
-    /// connections only when one fails, and it repeats a write only on a replica set.
-    async fn run<T>(&self, work: BoxFuture<'_, Result<T, Failure>>) -> Result<T, Failure> {
+    /// Starts a session for one request. The driver would do the same implicitly, but not reveal its id.
+    async fn session(&self) -> Result<(Document, ClientSession), Failure> {
+        let session = self.client.start_session().causal_consistency(false).await.map_err(|error| classify(&error))?;
+        Ok((session.id().clone(), session))
+    }
+
+    /// Does work within the request timeout, and then cancels what is still running in its session. After an idle time
+    /// a ping goes first, because the driver drops its closed connections only when one fails, and it repeats a write
+    /// only on a replica set.
+    async fn run<T>(&self, session_id: Document, work: BoxFuture<'_, Result<T, Failure>>) -> Result<T, Failure> {
         let used_at = std::mem::replace(&mut *self.used_at.lock(), Instant::now());
+        let mut is_in_progress = false;
         let attempt = async {
             if used_at.elapsed() > PING_AFTER_IDLE
                 && let Err(error) = Box::pin(self.ping()).await
@@ -149,9 +162,26 @@ impl Mongodb {
             {
                 return Err(classify(&error));
             }
-            work.await
+            is_in_progress = true;
+            let result = work.await;
+            is_in_progress = false;
+            result
         };
-        with_timeout(self.timeout, SYSTEM, attempt).await
+        let result = with_timeout(self.timeout, SYSTEM, attempt).await;
+        if is_in_progress {
+            Box::pin(self.cancel(session_id)).await;
+        }
+        result
+    }
+
+    /// The server stops a read when its connection closes, but not a write.
+    async fn cancel(&self, session_id: Document) {
+        let admin = self.client.database("admin");
+        let killing =
+            async { admin.run_command(doc! { "killSessions": [session_id] }).await.map_err(|error| classify(&error)) };
+        if let Err(error) = with_timeout(CANCEL_TIMEOUT, SYSTEM, killing).await {
+            tracing::warn!(%error, "could not cancel a MongoDB request that timed out; it may still take effect");
+        }
     }
 
     /// Returns a document's value, or the whole document if it was written by another application.
@@ -169,17 +199,17 @@ impl Mongodb {
         Ok(Response { data: value, ..Response::done().with_metadata("key", key) })
     }
 
-    async fn set(&self, key: &str, value: Document) -> Result<Response, Error> {
-        self.collection.replace_one(doc! { "_id": key }, value).upsert(true).await?;
+    async fn set(&self, key: &str, value: Document, session: &mut ClientSession) -> Result<Response, Error> {
+        self.collection.replace_one(doc! { "_id": key }, value).upsert(true).session(session).await?;
         Ok(written(key))
     }
 
-    async fn delete(&self, key: &str) -> Result<Response, Error> {
-        self.collection.delete_one(doc! { "_id": key }).await?;
+    async fn delete(&self, key: &str, session: &mut ClientSession) -> Result<Response, Error> {
+        self.collection.delete_one(doc! { "_id": key }).session(session).await?;
         Ok(written(key))
     }
 
-    async fn execute_request(&self, request: &Request) -> Result<Response, Failure> {
+    async fn execute_request(&self, request: &Request, session: &mut ClientSession) -> Result<Response, Failure> {
         let (operation, values) = request.operation(KIND.operations, &[])?;
         let (collection, data) = (&self.collection, &request.data);
         let filter = || match values.optional("filter") {
@@ -190,8 +220,8 @@ impl Mongodb {
         let with_value = |value: Bson| Response { data: Some(text(value)), ..ok.clone() };
         let result = match operation {
             "get_by_key" => self.get(values.text("key")).await,
-            "set_by_key" => self.set(values.text("key"), doc! { "value": json::value(data) }).await,
-            "delete_by_key" => self.delete(values.text("key")).await,
+            "set_by_key" => self.set(values.text("key"), doc! { "value": json::value(data) }, session).await,
+            "delete_by_key" => self.delete(values.text("key"), session).await,
             "find" => collection
                 .find_one(filter()?)
                 .await
@@ -200,15 +230,19 @@ impl Mongodb {
                 Ok(found) => return Ok(Response { data: Some(to_json_array(found).await?), ..ok }),
                 Err(error) => Err(error),
             },
-            "aggregate" => match collection.aggregate(documents(data)?).await {
-                Ok(found) => return Ok(Response { data: Some(to_json_array(found).await?), ..ok }),
+            "aggregate" => match collection.aggregate(documents(data)?).session(&mut *session).await {
+                Ok(mut found) => return Ok(Response { data: Some(to_json_array(found.stream(session)).await?), ..ok }),
                 Err(error) => Err(error),
             },
             "distinct" => {
                 collection.distinct(values.text("field_name"), filter()?).await.map(|found| with_value(found.into()))
             }
-            "insert" => collection.insert_one(document(data, "`data`")?).await.map(|done| with_value(done.inserted_id)),
-            "insert_many" => collection.insert_many(documents(data)?).await.map(|done| {
+            "insert" => collection
+                .insert_one(document(data, "`data`")?)
+                .session(session)
+                .await
+                .map(|done| with_value(done.inserted_id)),
+            "insert_many" => collection.insert_many(documents(data)?).session(session).await.map(|done| {
                 let mut ids: Vec<_> = done.inserted_ids.into_iter().collect();
                 ids.sort_by_key(|(at, _)| *at);
                 with_value(ids.into_iter().map(|(_, id)| id).collect::<Vec<_>>().into())
@@ -219,7 +253,7 @@ impl Mongodb {
                     "update" => collection.update_one(filter, change),
                     _ => collection.update_many(filter, change),
                 };
-                update.upsert(values.flag("set_upsert")).await.map(|done| {
+                update.upsert(values.flag("set_upsert")).session(session).await.map(|done| {
                     with_value(done.upserted_id.unwrap_or(Bson::Null))
                         .with_metadata("modified_count", done.modified_count)
                 })
@@ -229,7 +263,7 @@ impl Mongodb {
                     "delete" => collection.delete_one(filter()?),
                     _ => collection.delete_many(filter()?),
                 };
-                delete.await.map(|done| ok.clone().with_metadata("deleted_count", done.deleted_count))
+                delete.session(session).await.map(|done| ok.clone().with_metadata("deleted_count", done.deleted_count))
             }
         };
         let response = result.map_err(|error| classify(&error))?;
@@ -239,26 +273,34 @@ impl Mongodb {
         Ok(response)
     }
 
-    async fn execute_message(&self, mapping: &KeyMapping, request: &Request) -> Result<Response, Failure> {
-        let (key, action) = resolve_write(mapping, request)?;
-        let done = match action {
-            Action::Get => self.get(&key).await,
-            Action::Delete => self.delete(&key).await,
-            Action::Set { value, .. } => self.set(&key, replacement(&value)).await,
+    async fn execute_keyed(
+        &self,
+        key: String,
+        operation: Keyed,
+        session: &mut ClientSession,
+    ) -> Result<Response, Failure> {
+        let done = match operation {
+            Keyed::Get => self.get(&key).await,
+            Keyed::Delete => self.delete(&key, session).await,
+            Keyed::Replace(document) => self.set(&key, document, session).await,
         };
         done.map_err(|error| classify(&error))
     }
 
     /// Writes documents in order with one command, up to the first that fails. The driver's own bulk write needs
     /// MongoDB 8.
-    async fn write_all(&self, writes: Vec<(String, Action)>) -> Result<BatchOutcome, Failure> {
-        let is_delete = matches!(writes.first(), Some((_, Action::Delete)));
+    async fn write_all(
+        &self,
+        writes: Vec<(String, Keyed)>,
+        session: &mut ClientSession,
+    ) -> Result<BatchOutcome, Failure> {
+        let is_delete = matches!(writes.first(), Some((_, Keyed::Delete)));
         let (name, list) = if is_delete { ("delete", "deletes") } else { ("update", "updates") };
-        let statements = writes.iter().map(|(key, action)| match action {
-            Action::Set { value, .. } => doc! { "q": { "_id": key }, "u": replacement(value), "upsert": true },
-            _ => doc! { "q": { "_id": key }, "limit": 1 },
+        let statements = writes.into_iter().map(|(key, operation)| match operation {
+            Keyed::Replace(document) => (written(&key), doc! { "q": { "_id": key }, "u": document, "upsert": true }),
+            _ => (written(&key), doc! { "q": { "_id": key }, "limit": 1 }),
         });
-        let statements: Vec<Document> = statements.collect();
+        let (mut confirmed, statements): (Vec<Response>, Vec<Document>) = statements.unzip();
         let max_time = i32::try_from(self.timeout.as_millis()).unwrap_or(0);
         let mut command =
             doc! { name: self.collection.name(), list: statements, "ordered": true, "maxTimeMS": max_time };
@@ -266,13 +308,13 @@ impl Mongodb {
             command.insert("writeConcern", mongodb::bson::to_bson(concern).map_err(Failure::permanent)?);
         }
         let database = self.client.database(&self.collection.namespace().db);
-        let reply = database.run_command(command).await.map_err(|error| classify(&error))?;
+        let reply = database.run_command(command).session(session).await.map_err(|error| classify(&error))?;
         if let Ok(error) = reply.get_document("writeConcernError") {
             return Err(Failure::unavailable(error.get_str("errmsg").unwrap_or("the write concern was not met")));
         }
         let error = reply.get_array("writeErrors").ok().and_then(|errors| errors.first()?.as_document());
         let index = |error: &Document| usize::try_from(error.get_i32("index").unwrap_or(0)).unwrap_or(0);
-        let confirmed = writes.iter().take(error.map_or(writes.len(), index)).map(|(key, _)| written(key)).collect();
+        confirmed.truncate(error.map_or(usize::MAX, index));
         let failure = error.map(|error| {
             Failure::new(classify_code(error.get_i32("code").unwrap_or(0)), error.get_str("errmsg").unwrap_or_default())
         });
@@ -284,28 +326,33 @@ fn written(key: &str) -> Response {
     Response::done().with_metadata("key", key).with_metadata("result", "ok")
 }
 
-/// Returns the document for a body.
-fn replacement(body: &[u8]) -> Document {
-    match parse(body) {
-        Some(Bson::Document(mut fields)) => {
-            fields.remove("_id");
-            fields
-        }
-        _ => doc! { "value": json::value(body) },
-    }
+/// What a message does to the document with its key.
+enum Keyed {
+    Get,
+    Delete,
+    Replace(Document),
 }
 
-/// Returns a message's write. In a bulk write, a field such as `$inc` would turn the replacement into an update.
-fn resolve_write(mapping: &KeyMapping, request: &Request) -> Result<(String, Action), Failure> {
+fn resolve(mapping: &KeyMapping, request: &Request) -> Result<(String, Keyed), Failure> {
     let (key, action) = mapping.resolve(&request.message)?;
-    // A dollar sign may be written as an escape.
-    if let Action::Set { value, .. } = &action
-        && (value.contains(&b'$') || value.contains(&b'\\'))
-        && replacement(value).keys().next().is_some_and(|name| name.starts_with('$'))
-    {
+    let operation = match action {
+        Action::Get => Keyed::Get,
+        Action::Delete => Keyed::Delete,
+        Action::Set { value, .. } => Keyed::Replace(replacement(&value)?),
+    };
+    Ok((key, operation))
+}
+
+/// Returns the document for a body.
+fn replacement(body: &[u8]) -> Result<Document, Failure> {
+    let parsed = if body.trim_ascii_start().starts_with(b"{") { parse(body)? } else { None };
+    let Some(Bson::Document(mut fields)) = parsed else { return Ok(doc! { "value": json::value(body) }) };
+    fields.remove("_id");
+    // In a bulk write, a field such as `$inc` would turn the replacement into an update.
+    if fields.keys().next().is_some_and(|name| name.starts_with('$')) {
         return Err(Failure::permanent("the first field of a document must not start with `$`"));
     }
-    Ok((key, action))
+    Ok(fields)
 }
 
 /// Encodes documents as a JSON array while they stream in.
@@ -331,10 +378,12 @@ impl Target for Mongodb {
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
-        match &self.mapping {
-            Some(mapping) => self.run(self.execute_message(mapping, &request).boxed()).await,
-            None => self.run(self.execute_request(&request).boxed()).await,
-        }
+        let (id, mut session) = self.session().await?;
+        let work = match self.mapping.as_ref().map(|mapping| resolve(mapping, &request)).transpose()? {
+            Some((key, operation)) => self.execute_keyed(key, operation, &mut session).boxed(),
+            None => self.execute_request(&request, &mut session).boxed(),
+        };
+        self.run(id, work).await
     }
 
     fn batching(&self) -> Batching {
@@ -345,10 +394,15 @@ impl Target for Mongodb {
         let Some(mapping) = self.mapping.as_ref().filter(|_| self.batching() != Batching::NONE) else {
             return BatchOutcome::one_by_one(self, requests).await;
         };
-        match valid_prefix(requests, |request| resolve_write(mapping, request)) {
-            Ok(writes) => self.run(self.write_all(writes).boxed()).await.unwrap_or_else(BatchOutcome::failed),
-            Err(failure) => BatchOutcome::first_failed(failure),
-        }
+        let writes = match valid_prefix(requests, |request| resolve(mapping, request)) {
+            Ok(writes) => writes,
+            Err(failure) => return BatchOutcome::first_failed(failure),
+        };
+        let writing = async {
+            let (id, mut session) = self.session().await?;
+            self.run(id, self.write_all(writes, &mut session).boxed()).await
+        };
+        writing.await.unwrap_or_else(BatchOutcome::failed)
     }
 
     async fn probe(&self) -> Result<(), Failure> {
@@ -392,8 +446,8 @@ fn classify_code(code: i32) -> FailureClass {
     match code {
         // Invalid values, queries, types and documents.
         2 | 9 | 14 | 17 | 40 | 52 | 54 | 56 | 57 | 121 | 10334 | 40324 => FailureClass::Permanent,
-        // Authentication, or a server that is stopping, starting, full or no longer the primary.
-        6 | 7 | 18 | 64 | 89 | 91 | 100 | 189 | 262 | 9001 | 10107 | 11600 | 11602 | 13435 | 13436 | 14031 => {
+        // Authentication, a timeout, or a server that is stopping, starting, full or no longer the primary.
+        6 | 7 | 18 | 50 | 64 | 89 | 91 | 100 | 189 | 262 | 9001 | 10107 | 11600 | 11602 | 13435 | 13436 | 14031 => {
             FailureClass::Unavailable
         }
         _ => FailureClass::Retryable,

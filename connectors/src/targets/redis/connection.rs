@@ -1,8 +1,10 @@
 //! The connection to a Redis server, to the primary that Sentinel names, or to a cluster.
 //!
 //! Any outage drops the connection. The next one resolves the name, asks Sentinel or reads the slots again, and so
-//! follows a failover.
+//! follows a failover. After a timeout it also has the server close the old one, so that a delayed command cannot
+//! overtake its retry.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -86,6 +88,8 @@ pub(super) struct Connector {
     topology: Topology,
     timeout: Duration,
     current: Mutex<Option<Current>>,
+    /// The last connection on which a request timed out, until the server has been asked to close it.
+    abandoned: Mutex<Option<Arc<ClientIdentity>>>,
     /// Lets one request at a time check or replace the connection, and counts the connections.
     connecting: tokio::sync::Mutex<u64>,
 }
@@ -94,8 +98,33 @@ pub(super) struct Connector {
 struct Current {
     connection: Connection,
     number: u64,
+    identity: Option<Arc<ClientIdentity>>,
     /// When the server last responded.
     confirmed_at: Instant,
+}
+
+/// How a server knows a connection. The id alone could be another client's after a restart or a failover.
+struct ClientIdentity {
+    id: String,
+    address: String,
+}
+
+impl ClientIdentity {
+    /// Returns `None` before Redis 6.2, or if the user lacks the permission.
+    async fn of(connection: &mut MultiplexedConnection) -> Option<Self> {
+        let info: String = redis::cmd("CLIENT").arg("INFO").query_async(connection).await.ok()?;
+        let field = |name: &str| info.split(' ').find_map(|pair| pair.strip_prefix(name)).map(str::to_owned);
+        Some(Self { id: field("id=")?, address: field("addr=")? })
+    }
+
+    /// Closes this connection on the server, which discards the commands that it has not executed.
+    async fn kill(&self, through: &mut MultiplexedConnection) {
+        let mut command = redis::cmd("CLIENT");
+        command.arg(&["KILL", "ID", &self.id, "ADDR", &self.address]);
+        if let Err(error) = command.exec_async(through).await {
+            tracing::debug!(%error, "could not close an abandoned Redis connection on the server");
+        }
+    }
 }
 
 impl Connector {
@@ -153,7 +182,13 @@ impl Connector {
             _ => Topology::Standalone(client),
         };
         let timeout = values.seconds("timeout_seconds");
-        Ok(Self { topology, timeout, current: Mutex::default(), connecting: tokio::sync::Mutex::default() })
+        Ok(Self {
+            topology,
+            timeout,
+            current: Mutex::default(),
+            abandoned: Mutex::default(),
+            connecting: tokio::sync::Mutex::default(),
+        })
     }
 
     pub(super) fn is_cluster(&self) -> bool {
@@ -165,13 +200,18 @@ impl Connector {
     where
         F: Future<Output = Result<T, Failure>>,
     {
-        let mut used = None;
+        let (mut used, mut unanswered) = (None, None);
         let attempt = async {
             let current = self.get().await?;
-            used = Some(current.number);
-            work(current.connection).await
+            (used, unanswered) = (Some(current.number), current.identity);
+            let result = work(current.connection).await;
+            unanswered = None;
+            result
         };
         let result = with_timeout(self.timeout, "Redis", attempt).await;
+        if unanswered.is_some() {
+            *self.abandoned.lock() = unanswered;
+        }
         let mut current = self.current.lock();
         if let Some(same) = current.as_mut().filter(|current| Some(current.number) == used) {
             match &result {
@@ -224,14 +264,22 @@ impl Connector {
                 idle = None;
             }
         }
-        let (connection, number) = match idle {
-            Some(idle) => (idle.connection, idle.number),
+        let current = match idle {
+            Some(idle) => Current { confirmed_at: Instant::now(), ..idle },
             None => {
                 *count += 1;
-                (self.connect().await?, *count)
+                let (mut connection, mut identity) = (self.connect().await?, None);
+                if let Connection::Server(server) = &mut connection {
+                    let abandoned = self.abandoned.lock().clone();
+                    if let Some(abandoned) = abandoned {
+                        abandoned.kill(server).await;
+                        self.abandoned.lock().take_if(|last| Arc::ptr_eq(last, &abandoned));
+                    }
+                    identity = ClientIdentity::of(server).await.map(Arc::new);
+                }
+                Current { connection, number: *count, identity, confirmed_at: Instant::now() }
             }
         };
-        let current = Current { connection, number, confirmed_at: Instant::now() };
         *self.current.lock() = Some(current.clone());
         Ok(current)
     }

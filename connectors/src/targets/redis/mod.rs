@@ -46,7 +46,10 @@ pub const KIND: TargetKind = TargetKind {
         tested_with: "Redis 7.0, standalone, with Sentinel and as a cluster",
         notes: "A repeated `set` writes the same value again, and a repeated `delete` finds nothing. Requests write a \
              hash with the fields `data` and `version`, as KubeMQ does, whereas the `key` property writes a plain \
-             value. `get` reads both formats. With `key`, messages that are waiting are written in one pipeline.",
+             value. `get` reads both formats. With `key`, messages that are waiting are written in one pipeline. \
+             After a timeout, the old connection is closed with `CLIENT KILL` before the retry, so that a delayed \
+             command cannot overwrite a later one. That needs Redis 6.2 and the permission for `CLIENT`, and is not \
+             done with `mode: cluster`. A command that Redis has already executed is executed again.",
         example: "url: redis://localhost:6379\nkey: orders/{body.id}",
     },
     operations: &[

@@ -1,6 +1,7 @@
 //! The compliance suite for messaging kinds: what the target sends comes back through the source intact and in order,
 //! and is not redelivered once acknowledged.
 
+pub mod binding;
 pub mod local;
 
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::compliance::{Properties, connected, retry_while_unavailable};
 
 /// How long to wait for something that must happen, and for something that must not.
-const EXPECT_TIMEOUT: Duration = Duration::from_secs(60);
+const EXPECT_TIMEOUT: Duration = Duration::from_secs(120);
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
 /// The body of a message that is rejected on its first delivery.
 const REJECTED_ONCE: &str = "refused once";

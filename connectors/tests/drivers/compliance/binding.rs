@@ -21,7 +21,7 @@ use crate::testing::{MemoryBroker, bodies};
 const EXPECT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Ids that would be syntax in a path, a URL, SQL, a bulk request or a text protocol.
-const HOSTILE_IDS: &[&str] = &[
+pub const HOSTILE_IDS: &[&str] = &[
     "..",
     "..\n",
     "../canary",
@@ -102,8 +102,7 @@ impl RunningBinding {
         fault(true);
         (0..3).for_each(|number| self.memory.put("in", &body(name, number), &[]));
         self.wait_for("the binding to wait", |binding| binding.phase() == Phase::Waiting).await;
-        let seconds = std::env::var("KUBEMQ_OUTAGE_SECONDS").map_or(2, |text| text.parse().expect("a number"));
-        sleep(Duration::from_secs(seconds)).await;
+        outage().await;
         assert_eq!(
             (self.phase(), self.memory.stored("in").len()),
             (Phase::Waiting, 3),
@@ -118,6 +117,12 @@ impl RunningBinding {
     pub async fn stop(self) {
         self.engine.stop(EXPECT_TIMEOUT).await;
     }
+}
+
+/// Waits for as long as an outage lasts.
+pub async fn outage() {
+    let seconds = std::env::var("KUBEMQ_OUTAGE_SECONDS").map_or(2, |text| text.parse().expect("a number"));
+    sleep(Duration::from_secs(seconds)).await;
 }
 
 /// Returns a message. Its `text` has a version, and characters that need escaping in most places.

@@ -12,10 +12,13 @@ use super::{Process, folder, free_port, installed, run, unprivileged};
 pub struct Kafka {
     /// The process. Its `port` needs no authentication.
     pub process: Process,
-    /// The SASL port: user `plain` authenticates with PLAIN, and user `scram` with SCRAM.
+    /// The SASL port: user `plain` authenticates with PLAIN, and user `scram` with SCRAM. OAUTHBEARER accepts any
+    /// unsigned token that has not expired.
     pub sasl_port: u16,
     /// The TLS port, which requires a client certificate from the server's CA.
     pub tls_port: u16,
+    /// The port that a proxy leads to.
+    pub proxied_port: u16,
     /// The server's TLS certificates.
     pub certificates: Certificates,
     _folder: TempDir,
@@ -27,6 +30,12 @@ impl Kafka {
 
     /// Starts a broker. It auto-creates topics with three partitions.
     pub async fn start() -> Self {
+        Self::behind_proxy(free_port()).await
+    }
+
+    /// Starts a broker that advertises a proxy's port to the clients of its `proxied_port`.
+    pub async fn behind_proxy(proxy_port: u16) -> Self {
+        let proxied_port = free_port();
         let (folder, home, port) = (folder(), installed("kafka"), free_port());
         let (control_port, sasl_port, tls_port) = (free_port(), free_port(), free_port());
         let certificates = Certificates::new(folder.path());
@@ -39,12 +48,14 @@ impl Kafka {
             "process.roles=broker,controller\n\
              node.id=1\n\
              controller.quorum.voters=1@127.0.0.1:{control_port}\n\
-             listeners=OPEN://127.0.0.1:{port},LOGIN://127.0.0.1:{sasl_port},TLS://127.0.0.1:{tls_port},CONTROL://127.0.0.1:{control_port}\n\
-             advertised.listeners=OPEN://127.0.0.1:{port},LOGIN://127.0.0.1:{sasl_port},TLS://127.0.0.1:{tls_port}\n\
-             listener.security.protocol.map=OPEN:PLAINTEXT,LOGIN:SASL_PLAINTEXT,TLS:SSL,CONTROL:PLAINTEXT\n\
+             listeners=OPEN://127.0.0.1:{port},LOGIN://127.0.0.1:{sasl_port},TLS://127.0.0.1:{tls_port},PROXIED://127.0.0.1:{proxied_port},CONTROL://127.0.0.1:{control_port}\n\
+             advertised.listeners=OPEN://127.0.0.1:{port},LOGIN://127.0.0.1:{sasl_port},TLS://127.0.0.1:{tls_port},PROXIED://127.0.0.1:{proxy_port}\n\
+             listener.security.protocol.map=OPEN:PLAINTEXT,LOGIN:SASL_PLAINTEXT,TLS:SSL,PROXIED:PLAINTEXT,CONTROL:PLAINTEXT\n\
              controller.listener.names=CONTROL\n\
              inter.broker.listener.name=OPEN\n\
-             sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512\n\
+             sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512,OAUTHBEARER\n\
+             listener.name.login.oauthbearer.sasl.jaas.config={module}.oauthbearer.OAuthBearerLoginModule required \
+             unsecuredLoginStringClaim_sub=\"broker\";\n\
              listener.name.login.plain.sasl.jaas.config={module}.plain.PlainLoginModule required \
              user_plain=\"{password}\";\n\
              listener.name.login.scram-sha-256.sasl.jaas.config={module}.scram.ScramLoginModule required;\n\
@@ -84,7 +95,7 @@ impl Kafka {
             command
         })
         .await;
-        Self { process, sasl_port, tls_port, certificates, _folder: folder }
+        Self { process, sasl_port, tls_port, proxied_port, certificates, _folder: folder }
     }
 
     /// Produces a line with Kafka's console producer, in the format `name:value,… TAB key TAB value`.

@@ -81,6 +81,11 @@ impl FaultProxy {
         self.state.send_modify(|state| state.stranded = state.accepted);
     }
 
+    /// Lets the half-open connections carry data again, including what they held back.
+    pub fn release_stranded(&self) {
+        self.state.send_modify(|state| state.stranded = 0);
+    }
+
     /// Leads new connections to another server, as a DNS name does after a failover. Existing connections stay.
     pub fn switch_to(&self, server: u16) {
         self.state.send_modify(|state| state.server = server);

@@ -34,3 +34,16 @@ impl Mongodb {
         Self { process, tls_port, certificates, _folder: folder }
     }
 }
+
+/// Starts MongoDB itself, without authentication, for what FerretDB lacks.
+pub async fn start_mongod() -> (Process, TempDir) {
+    let (folder, port) = (folder(), free_port());
+    let data = folder.path().to_owned();
+    let process = Process::start(folder.path(), port, move || {
+        let mut command = unprivileged(&installed("mongod").join("bin/mongod"));
+        command.args(["--bind_ip", "127.0.0.1", "--nounixsocket", "--port", &port.to_string(), "--dbpath"]).arg(&data);
+        command
+    })
+    .await;
+    (process, folder)
+}
