@@ -10,17 +10,22 @@ use kubemq_runtime::sync::watch;
 use kubemq_runtime::{Clock, Runtime};
 use kubemq_tests::process::free_port;
 
-use super::{BODY_BYTES, BindingsBroker, Plan, Row, binding, connect, direct_batch_rate, direct_rate, row, settings};
+use super::{BODY_BYTES, BindingsBroker, Plan, Row, connect, direct_rate, rate_row, settings};
 use crate::rest;
 
 /// The number of HTTP connections, each with one request in flight.
 const CONNECTIONS: usize = 64;
 
 /// Fills a new topic. Returns its name, and a bindings file that copies it into the queue `in`.
-async fn filled_topic(plan: &Plan<'_>, brokers: &str, clock: &Clock) -> anyhow::Result<(String, String)> {
+pub(super) async fn filled_topic(
+    brokers: &str,
+    body: &str,
+    messages: usize,
+    clock: &Clock,
+) -> anyhow::Result<(String, String)> {
     let topic = format!("kubemq_bench_{}", clock.wall().0);
     let target = connect("messaging.kafka", &[("brokers", brokers), ("topic", &topic)]).await?;
-    direct_rate(&target, &"x".repeat(BODY_BYTES), plan.systems.messages, 64, clock).await?;
+    direct_rate(&target, body, messages, 1024, clock).await?;
     let bindings = format!(
         "bindings:
   - name: topic
@@ -33,28 +38,10 @@ async fn filled_topic(plan: &Plan<'_>, brokers: &str, clock: &Clock) -> anyhow::
     Ok((topic, bindings))
 }
 
-/// Measures how fast two bindings move a topic through a queue into a table of PostgreSQL.
-pub(super) async fn kafka_to_table(
-    plan: &Plan<'_>,
-    brokers: &str,
-    table: &[(&str, &str)],
-    runtime: &Runtime,
-) -> anyhow::Result<Row> {
-    let clock = &runtime.clock;
-    let (_, bindings) = filled_topic(plan, brokers, clock).await?;
-    let broker = BindingsBroker::start(plan, clock)?;
-    // The rate is that of the first binding by name, which is this one.
-    broker.bind(&(bindings + &binding("in", "queue", "stores.postgres", table, "")))?;
-    let with = broker.forwarding_rate(plan.systems.messages, clock).await?;
-    let without = direct_batch_rate(plan, table, clock).await?;
-    let work = "`messaging.kafka` → queue → `stores.postgres`, `table`; without: only the last step";
-    Ok(row(work, format_args!("{with:.0}/s"), format_args!("{without:.0}/s"), with / without))
-}
-
 /// Fills a topic and measures how fast a binding copies it into a queue.
 pub(super) async fn from_kafka(plan: &Plan<'_>, brokers: &str, runtime: &Runtime) -> anyhow::Result<Row> {
     let (messages, clock) = (plan.systems.messages, &runtime.clock);
-    let (topic, bindings) = filled_topic(plan, brokers, clock).await?;
+    let (topic, bindings) = filled_topic(brokers, &"x".repeat(BODY_BYTES), messages, clock).await?;
     let broker = BindingsBroker::start(plan, clock)?;
     broker.bind(&bindings)?;
     let with = broker.forwarding_rate(messages, clock).await?;
@@ -62,7 +49,7 @@ pub(super) async fn from_kafka(plan: &Plan<'_>, brokers: &str, runtime: &Runtime
     let properties =
         [("brokers", brokers), ("topics", &topic), ("consumer_group", &group), ("initial_offset", "oldest")];
     let without = direct_read_rate(&properties, messages, clock).await?;
-    Ok(row("`messaging.kafka` → queue", format_args!("{with:.0}/s"), format_args!("{without:.0}/s"), with / without))
+    Ok(rate_row("`messaging.kafka` → queue", with, without))
 }
 
 /// Returns the records per second that this program reads directly with the same driver, measured from the first record
@@ -112,5 +99,5 @@ pub(super) async fn from_http(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Res
     let without =
         rest::rate(&broker.server.rest, "/queue/send", &message, CONNECTIONS, plan.duration, &runtime.clock).await?;
     let work = format!("`http` → queue, {CONNECTIONS} connections; without: `POST /queue/send`");
-    Ok(row(&work, format_args!("{with:.0}/s"), format_args!("{without:.0}/s"), with / without))
+    Ok(rate_row(&work, with, without))
 }
