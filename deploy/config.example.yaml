@@ -393,6 +393,30 @@ metrics:
   # require them, and not filtered by the policy. Values: true or false. Environment: METRICS_OPEN. Since 0.3.
   open: false
 
+telemetry:
+
+  # The OpenTelemetry collector that receives traces over OTLP, such as http://localhost:4318. If empty, tracing
+  # is off. Values: an http:// or https:// URL, or HOST:PORT. Environment: TELEMETRY_EXPORTER_ENDPOINT,
+  # OTEL_EXPORTER_OTLP_ENDPOINT. Since 0.3.
+  # exporter.endpoint:
+
+  # The transport to the collector. auto means grpc for port 4317 and http otherwise. http/protobuf is the same as
+  # http. Values: auto, grpc, http, http/protobuf. Environment: TELEMETRY_EXPORTER_PROTOCOL,
+  # OTEL_EXPORTER_OTLP_PROTOCOL. Since 0.3.
+  exporter.protocol: auto
+
+  # Whether a collector that is given as HOST:PORT is reached without TLS. A URL's scheme takes precedence.
+  # Values: true or false. Environment: TELEMETRY_EXPORTER_INSECURE, OTEL_EXPORTER_OTLP_INSECURE. Since 0.3.
+  exporter.insecure: false
+
+  # The service name of the broker's spans. Values: text. Environment: TELEMETRY_SERVICE_NAME, OTEL_SERVICE_NAME.
+  # Since 0.3.
+  serviceName: kubemq
+
+  # With false, tracing stays off even if a collector is set, for example by a variable that every pod gets.
+  # Values: true or false. Environment: TELEMETRY_ENABLE. Since 0.3.
+  enable: true
+
 log:
 
   # The minimum level that is logged: trace, debug, info, warn, error or fatal, or a number from 0 to 5 in that

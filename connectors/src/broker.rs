@@ -13,6 +13,7 @@ use bytes::Bytes;
 pub use kubemq_broker::Kind as Pattern;
 use kubemq_listener::ingest::IngestBudget;
 
+use crate::middleware::trace::RequestTracer;
 use crate::{Failure, Message};
 
 /// The delivery policy of a queue message. It does not apply to other patterns.
@@ -119,6 +120,11 @@ pub trait LocalBroker: Send + Sync + 'static {
     /// Returns what the ports that bindings open share with the broker's own.
     fn port_settings(&self) -> PortSettings {
         PortSettings::default()
+    }
+
+    /// Returns the tracer for the requests of a binding, if the broker records spans.
+    fn tracer(&self, _binding: &str) -> Option<Box<dyn RequestTracer>> {
+        None
     }
 
     /// Returns a verifier for the tokens of external callers. It applies the same checks as the broker does for its own

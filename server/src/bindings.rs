@@ -13,6 +13,7 @@ mod failure;
 mod local;
 mod reconcile;
 pub(crate) mod stored;
+mod traces;
 
 use std::sync::Arc;
 use std::time::Duration;

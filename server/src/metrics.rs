@@ -10,6 +10,7 @@ mod buffers;
 mod families;
 mod process;
 mod pubsub;
+mod spans;
 mod sums;
 mod traffic;
 mod viewer;
@@ -45,6 +46,7 @@ use crate::admission::{Durations, IngestBudget};
 use crate::auth::AuthFailures;
 use crate::grpc::{Connections, server as grpc};
 use crate::telemetry::lines::LogBuffer;
+use crate::telemetry::traces::SpanCounters;
 
 /// The max number of channels with their own label. The rest are summed under one label, to bound the size of a scrape.
 pub(crate) const MAX_LABELED_CHANNELS: usize = 1_000;
@@ -137,6 +139,8 @@ struct NodeStats {
     index: IndexStats,
     term: u64,
     is_leader: bool,
+    is_ready: bool,
+    voters: u64,
     tolerated_failures: u64,
     is_on_hold: bool,
     last_backup: u64,
@@ -172,6 +176,7 @@ struct MetricSources {
     connections: Connections,
     lines: LogBuffer,
     auth_failures: AuthFailures,
+    spans: Arc<SpanCounters>,
     ages: Ages,
     counters: Mutex<Counters>,
     /// When the last complete backup from this process was started, in seconds since the Unix epoch.
@@ -179,9 +184,15 @@ struct MetricSources {
 }
 
 impl Metrics {
-    /// Creates the metrics for a node, its gRPC server, its log output and its failed authentications.
+    /// Creates the metrics for a node, its gRPC server, its log output, its failed authentications and its spans.
     #[must_use]
-    pub fn new(node: &Node, grpc: &grpc::GrpcOptions, lines: &LogBuffer, auth_failures: &AuthFailures) -> Self {
+    pub fn new(
+        node: &Node,
+        grpc: &grpc::GrpcOptions,
+        lines: &LogBuffer,
+        auth_failures: &AuthFailures,
+        spans: Arc<SpanCounters>,
+    ) -> Self {
         let sources = MetricSources {
             gateway: node.gateway().clone(),
             raft: node.raft().clone(),
@@ -193,6 +204,7 @@ impl Metrics {
             connections: grpc.connections.clone(),
             lines: lines.clone(),
             auth_failures: auth_failures.clone(),
+            spans,
             ages: Ages::default(),
             counters: Mutex::default(),
             last_backup: AtomicU64::default(),
@@ -221,6 +233,7 @@ impl Metrics {
                 let mut families = stats.families(&self.host);
                 families.extend(buffers::families(&sources.buffers()));
                 families.extend(sources.histograms());
+                families.extend(spans::families(&sources.spans));
                 families
             }
             None => NodeStats::default().families(&self.host),
@@ -286,6 +299,8 @@ impl MetricSources {
         let status = raft.status();
         stats.term = status.term;
         stats.is_leader = status.is_leader();
+        stats.is_ready = gateway.replica().is_ready();
+        stats.voters = as_u64(status.voters.len());
         stats.tolerated_failures = gateway.replica().tolerated_failures();
         stats.is_on_hold = Catalog::new(gateway.replica()).is_on_hold();
         stats.last_backup = self.last_backup.load(Ordering::Relaxed);
@@ -475,6 +490,8 @@ impl NodeStats {
             gauge("kubemq_log_tail_bytes", "memory used to cache the newest part of the log", &[], self.log.tail_bytes),
             gauge("kubemq_raft_term", "current Raft term", &[], self.term),
             gauge("kubemq_raft_leader", "1 if this node is the leader", &[], u64::from(self.is_leader)),
+            gauge("kubemq_ready", "1 while the node has a leader and serves clients", &[], u64::from(self.is_ready)),
+            gauge("kubemq_cluster_voters", "voting members of the cluster; 1 if standalone", &[], self.voters),
             gauge(
                 "kubemq_cluster_tolerated_failures",
                 "how many more voters may fail before writes stop, as this node sees it",

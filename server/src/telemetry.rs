@@ -1,10 +1,11 @@
-//! Logging: structured, quiet by default, as text or JSON.
+//! Logging, which is structured, quiet by default, and text or JSON; and the export of [`traces`].
 //!
 //! Logs go to standard error, because standard output is for command results. Our crates log at the configured level,
 //! whereas libraries normally log only errors. The server logs no message bodies or tokens. Logging never blocks on the
 //! reader: see [`lines`].
 
 pub mod lines;
+pub mod traces;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal as _};

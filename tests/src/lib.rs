@@ -14,6 +14,7 @@
 pub mod checker;
 pub mod client;
 pub mod cluster;
+pub mod collector;
 pub mod corruption;
 pub mod errors;
 pub mod history;

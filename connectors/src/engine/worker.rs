@@ -138,8 +138,8 @@ impl Worker {
         let targets = targets.into_iter().collect::<Result<Vec<_>, _>>()?;
         let target = super::multi_target::combine(targets, &self.binding.properties);
         let binding = &self.binding;
-        let chain =
-            Arc::new(Chain::new(&binding.name, &binding.properties, Arc::clone(&self.metrics), Arc::clone(&target)));
+        let chain = Chain::new(&binding.name, &binding.properties, Arc::clone(&self.metrics), Arc::clone(&target));
+        let chain = Arc::new(chain.with_tracer(self.local_broker.tracer(&binding.name)));
         *self.chain.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&chain));
         // When one source ends, the others finish their in-flight work, and then all restart.
         let sources = session.child_token();

@@ -9,6 +9,7 @@ pub mod metadata;
 pub mod metrics;
 pub mod rate_limit;
 pub mod retry;
+pub mod trace;
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use self::metadata::Metadata;
 use self::metrics::Metrics;
 use self::rate_limit::RateLimit;
 use self::retry::Retry;
+use self::trace::{RequestSpan, RequestTracer};
 use crate::engine::multi_target;
 use crate::targets::channel;
 use crate::{BatchOutcome, Batching, Failure, Field, Progress, Request, Response, Target, Values};
@@ -36,6 +38,7 @@ pub struct Chain {
     metrics: Arc<Metrics>,
     retry: Retry,
     rate: RateLimit,
+    tracer: Option<Box<dyn RequestTracer>>,
     target: Arc<dyn Target>,
 }
 
@@ -49,8 +52,15 @@ impl Chain {
             metrics,
             retry: Retry::new(properties),
             rate: RateLimit::new(properties),
+            tracer: None,
             target,
         }
+    }
+
+    /// Traces the requests with `tracer`, if there is one.
+    #[must_use]
+    pub fn with_tracer(self, tracer: Option<Box<dyn RequestTracer>>) -> Self {
+        Self { tracer, ..self }
     }
 
     /// Returns the wrapped target.
@@ -72,9 +82,13 @@ impl Chain {
     pub(crate) async fn resume(&self, mut request: Request, progress: &mut Progress) -> Result<Response, Failure> {
         self.metadata.apply(&mut request.metadata);
         let summary = self.log.summarize(&request);
+        let span = self.tracer.as_ref().and_then(|tracer| tracer.begin(&request.message));
         let in_flight = self.metrics.begin(request.data.len());
         let result = self.retry.run(request, progress, &self.metrics, &self.rate, &*self.target).await;
         in_flight.end(&result);
+        if let Some(span) = span {
+            span.end(result.as_ref().err());
+        }
         if let Some(summary) = summary {
             self.log.write(&summary, result.as_ref());
         }
@@ -90,6 +104,10 @@ impl Chain {
     /// Executes several requests in one call of the target.
     pub(crate) async fn execute_batch(&self, mut requests: Vec<Request>) -> BatchOutcome {
         requests.iter_mut().for_each(|request| self.metadata.apply(&mut request.metadata));
+        let spans: Vec<Option<Box<dyn RequestSpan>>> = match &self.tracer {
+            Some(tracer) => requests.iter().map(|request| tracer.begin(&request.message)).collect(),
+            None => Vec::new(),
+        };
         let in_flight = self.metrics.begin_batch(requests.len());
         self.rate.acquire().await;
         let called = guarded(&*self.target, self.target.execute_batch(&requests)).await;
@@ -98,6 +116,15 @@ impl Chain {
             outcome.failure = Some(Failure::retryable("the target confirmed no message of the batch"));
         }
         in_flight.end_batch(&requests, &outcome);
+        for (position, span) in spans.into_iter().enumerate() {
+            let failure = outcome.failure.as_ref();
+            match span {
+                Some(span) if position < outcome.confirmed.len() => span.end(None),
+                Some(span) if failure.is_some() => span.end(failure),
+                // It is not traced, or the target did not try it.
+                _ => {}
+            }
+        }
         for (request, response) in requests.iter().zip(&outcome.confirmed) {
             let Some(summary) = self.log.summarize(request) else { break };
             self.log.write(&summary, Ok(response));

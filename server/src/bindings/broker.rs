@@ -11,6 +11,7 @@ use kubemq_connectors::broker::{
     Broker, IncomingMessage, LocalBroker, Pattern, Policy, PortSettings, PubSubSubscriber, ReplyTo, RpcResponse, Start,
     StoredConsumer, Subscription, TokenRequirements, Verifier,
 };
+use kubemq_connectors::middleware::trace::RequestTracer;
 use kubemq_connectors::{Failure, Message};
 use kubemq_node::session::{
     self, Caller, Enqueue, Gateway, Identity, Position, Relay, Request, RequestKind, Response, Session, Subscriber,
@@ -23,6 +24,7 @@ use kubemq_runtime::sync::watch;
 
 use super::failure::{classify, classify_stored};
 use super::stored::{QueueConsumer, StoredEvents};
+use super::traces::BindingTracer;
 use crate::admission::IngestBudget;
 use crate::auth::{BearerVerifier, Security, SignatureAlgorithm, TokenRules};
 
@@ -73,6 +75,10 @@ impl LocalBroker for NodeBroker {
 
     fn port_settings(&self) -> PortSettings {
         self.ports.clone()
+    }
+
+    fn tracer(&self, binding: &str) -> Option<Box<dyn RequestTracer>> {
+        Some(Box::new(BindingTracer { tracer: self.gateway.tracer()?.clone(), binding: binding.to_owned() }))
     }
 
     fn verifier(&self, tokens: &TokenRequirements) -> Result<Verifier, Failure> {

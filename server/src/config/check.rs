@@ -116,6 +116,7 @@ impl Checked {
             rest: self.rest(),
             api: Api { address: self.address(&keys::API_BIND, &keys::API_PORT) },
             log: Logging { level: self.text(&keys::LOG_LEVEL), format },
+            traces: super::traces::options(&self),
             queue: self.queue(),
             pubsub: self.pubsub_limits(),
             retention: self.retention(),

@@ -22,6 +22,7 @@ use kubemq_storage::log::SyncPolicy;
 use self::bindings::Bindings;
 use self::key::{Key, Value};
 use crate::peers::Cluster;
+use crate::telemetry::traces::TraceOptions;
 use crate::{auth, rest};
 
 pub mod bindings;
@@ -37,6 +38,7 @@ mod near_miss;
 pub(crate) mod retention;
 mod security;
 mod show;
+mod traces;
 
 pub use load::{Origin, Problem, Sources};
 pub use show::{Line, example, listing};
@@ -64,6 +66,8 @@ pub struct Config {
     pub api: Api,
     /// Logging.
     pub log: Logging,
+    /// Where traces are exported; `None` if tracing is off.
+    pub traces: Option<TraceOptions>,
     /// Limits and defaults for queue calls.
     pub queue: QueueLimits,
     /// Limits for pub/sub: events, commands and queries.

@@ -1018,6 +1018,20 @@ pub static LIMITS: &[Limit] = &[
         "stalled_log_reader_blocks_nothing_and_dropped_lines_are_reported",
     ),
     Limit::fixed(
+        Count(crate::telemetry::traces::MAX_QUEUED_SPANS as u64),
+        "spans waiting for export to the collector",
+        "further spans are dropped, counted and logged; messages are not affected",
+        "kubemq_spans_dropped_total",
+        "spans_beyond_the_queue_and_failed_exports_are_dropped_and_counted",
+    ),
+    Limit::fixed(
+        Bytes(kubemq_node::session::traces::MAX_SPAN_TEXT_BYTES as u64),
+        "length of a name or id in a span",
+        "the span has the beginning of it",
+        "none: only the span is affected",
+        "failed_sends_and_requests_have_an_error_type",
+    ),
+    Limit::fixed(
         Bytes(crate::bindings::stored::MAX_FETCH_BYTES),
         "bytes of queue messages that a binding fetches at once, beyond the first message",
         "further messages stay in the queue",

@@ -13,6 +13,7 @@ use super::envelope::{RestError, RestResult, ok};
 use super::middleware::Admitted;
 use super::request::{JsonToStore, Query};
 use super::socket::{CloseCode, Disconnected, Socket};
+use super::trace_headers::Traced;
 use super::upgrade::Upgrade;
 use crate::grpc::subscribe_to_events;
 
@@ -21,7 +22,11 @@ const MAX_IN_FLIGHT: usize = 256;
 /// The error for a frame that is not a valid event.
 const INVALID_EVENT_ERROR: &str = "Error 202: marshal object error";
 
-pub(super) async fn send(Admitted(session): Admitted, JsonToStore(event, _memory): JsonToStore<Event>) -> RestResult {
+pub(super) async fn send(
+    Traced(session, trace): Traced,
+    JsonToStore(mut event, _memory): JsonToStore<Event>,
+) -> RestResult {
+    trace.copy_to(&mut event.tags);
     Ok(ok(publish(&session, event).await?))
 }
 

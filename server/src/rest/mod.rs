@@ -16,6 +16,7 @@ mod request;
 mod requests;
 mod settling;
 mod socket;
+mod trace_headers;
 mod upgrade;
 
 use std::collections::BTreeMap;

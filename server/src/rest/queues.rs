@@ -21,22 +21,25 @@ use super::middleware::Admitted;
 use super::request::{Json, JsonToStore, Query};
 use super::settling::SettlingBody;
 use super::socket::{CloseCode, Disconnected, Socket};
+use super::trace_headers::Traced;
 use super::upgrade::Upgrade;
 
 /// The max number of responses buffered for the connection: one with a message, and some small ones.
 pub(crate) const MAX_BUFFERED_RESPONSES: usize = 4;
 
 pub(super) async fn send(
-    Admitted(session): Admitted,
-    JsonToStore(message, _memory): JsonToStore<QueueMessage>,
+    Traced(session, trace): Traced,
+    JsonToStore(mut message, _memory): JsonToStore<QueueMessage>,
 ) -> RestResult {
+    trace.copy_to(&mut message.tags);
     Ok(ok(session.kubemq().send(message).await?))
 }
 
 pub(super) async fn send_batch(
-    Admitted(session): Admitted,
-    JsonToStore(batch, _memory): JsonToStore<QueueMessagesBatchRequest>,
+    Traced(session, trace): Traced,
+    JsonToStore(mut batch, _memory): JsonToStore<QueueMessagesBatchRequest>,
 ) -> RestResult {
+    batch.messages.iter_mut().for_each(|message| trace.copy_to(&mut message.tags));
     let response = session.kubemq().send_batch(batch).await?.map_err(|rejection| match rejection {
         // KubeMQ's REST interface has its own text for this.
         Rejection::EmptyBatch => Rejection::NoMessages,

@@ -8,10 +8,12 @@ use kubemq_proto::kubemq::{Request, Response};
 use super::envelope::{RestResult, ok, ok_empty};
 use super::middleware::Admitted;
 use super::request::{Json, Query};
+use super::trace_headers::Traced;
 use super::upgrade::Upgrade;
 use crate::grpc::subscribe_to_requests;
 
-pub(super) async fn send(Admitted(session): Admitted, Json(request): Json<Request>) -> RestResult {
+pub(super) async fn send(Traced(session, trace): Traced, Json(mut request): Json<Request>) -> RestResult {
+    trace.copy_to(&mut request.tags);
     Ok(ok(session.kubemq().request(request).await?))
 }
 

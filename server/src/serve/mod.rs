@@ -53,6 +53,7 @@ use crate::peers::secret::SecretError;
 use crate::power::{self, RunningMarker};
 use crate::rest;
 use crate::telemetry::lines::LogBuffer;
+use crate::telemetry::traces::{SpanCounters, Traces};
 
 /// The part of the shutdown grace period that is reserved for the process to exit.
 const EXIT_MARGIN: Duration = Duration::from_millis(300);
@@ -161,7 +162,9 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
         }
         started = started => started?,
     };
-    process.handles.metrics.get_or_init(|| Metrics::new(&node, &grpc_options, lines, security.failures()));
+    let spans = Arc::<SpanCounters>::default();
+    let traces = start_traces(&config, &node, &spans);
+    process.handles.metrics.get_or_init(|| Metrics::new(&node, &grpc_options, lines, security.failures(), spans));
     if let Some(member) = &member {
         process.handles.members.get_or_init(|| member.members.clone());
     }
@@ -187,6 +190,7 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
         StopReason::Verdict(Verdict::Resync(why)) => tracing::warn!("{why}; it restarts empty and resyncs"),
         StopReason::Verdict(Verdict::Refuse(_)) => {}
     }
+    let stop_began = process.runtime.clock.now();
     tokio::select! {
         biased;
         _ = signals.next() => return Err(ServerError::Interrupted),
@@ -195,6 +199,9 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
                 running.end().await.map_err(ServerError::Log)?;
             }
         }
+    }
+    if let Some(traces) = traces {
+        traces.flush(config.grace.saturating_sub(process.runtime.clock.now().since(stop_began) + EXIT_MARGIN)).await;
     }
     match reason {
         StopReason::Signal(_) => {
@@ -207,6 +214,14 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
             member::prepare_resync(&environment, &why).await.map(|()| Ended::NeedsRestart)
         }
     }
+}
+
+/// Turns tracing on, if a collector is configured.
+fn start_traces(config: &Config, node: &Node, counters: &Arc<SpanCounters>) -> Option<Traces> {
+    let gateway = node.gateway();
+    let traces = Traces::start(config.traces.as_ref()?, &config.host, Arc::clone(counters), gateway.runtime())?;
+    gateway.trace_to(traces.sink());
+    Some(traces)
 }
 
 /// Announces readiness once a leader is known.

@@ -21,11 +21,14 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, wait_until};
 
 /// Metrics that a short single-node test cannot change, so only their presence is checked.
-const UNCHANGED_METRICS: [&str; 28] = [
+const UNCHANGED_METRICS: [&str; 30] = [
     // Tested in `cluster/runbooks.rs` and `cluster/membership.rs`.
     "kubemq_backup_last_success_timestamp_seconds",
     "kubemq_cluster_tolerated_failures",
     "kubemq_on_hold",
+    // Tracing is off here; see traces.rs.
+    "kubemq_spans_exported_total",
+    "kubemq_spans_dropped_total",
     // Constant.
     "kubemq_build_info",
     "kubemq_durability_info",
@@ -391,6 +394,8 @@ async fn every_documented_metric_exists_and_changes() {
         "kubemq_buffer_limit",
         "kubemq_raft_term",
         "kubemq_raft_leader",
+        "kubemq_ready",
+        "kubemq_cluster_voters",
         "kubemq_raft_leader_changes_total",
         "process_resident_memory_bytes",
         "process_threads",

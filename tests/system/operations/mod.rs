@@ -1,8 +1,9 @@
-//! The server as an operator sees it: start-up, shutdown, logs, metrics and volumes.
+//! The server as an operator sees it: start-up, shutdown, logs, metrics, traces and volumes.
 
 mod backup;
 mod blocked_log;
 mod doctor;
 mod metrics;
 mod process;
+mod traces;
 mod volumes;

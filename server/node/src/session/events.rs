@@ -12,6 +12,7 @@ use prost::Message as _;
 
 use super::notices::Rejected;
 use super::permit::Permit;
+use super::traces::SubscriptionTracer;
 use super::{Encoded, Error, Message, Producer, Published, Receipt, Session, Subscriber, validate};
 use crate::pubsub::{self, Pattern};
 use crate::types::access::Action;
@@ -27,7 +28,9 @@ impl Session {
     pub fn send_event(&self, event: Message) -> Result<Published, Error> {
         self.check_event(&event, Kind::Events)?;
         let record = self.event_record(event);
-        if !self.is_deliverable(record.encoded_len()) {
+        let is_deliverable = self.is_deliverable(record.encoded_len());
+        self.gateway.trace_event(&record, is_deliverable);
+        if !is_deliverable {
             self.log_rejected_event(Kind::Events, &record, &Error::MessageTooLarge);
             return Ok(Published { id: record.event_id, result: Err(Error::MessageTooLarge) });
         }
@@ -71,7 +74,7 @@ impl Session {
             .inspect_err(|_| self.count_rejected(pattern.kind(), Side::Receive))?;
         let subscription = self.gateway.pubsub().subscribe(pattern, &subscriber.into(), &self.caller.access);
         self.gateway.pubsub().wait_for_propagation().await;
-        Ok(Subscription { subscription, permit })
+        Ok(Subscription { subscription, permit, tracer: self.gateway.trace_subscription(pattern.kind(), subscriber) })
     }
 
     /// Validates and authorizes an event, and counts a rejection.
@@ -82,6 +85,7 @@ impl Session {
                 let Message { channel, client, id, .. } = event;
                 self.gateway.0.notices.rejected_send(kind, &Rejected { channel, client, id }, error);
                 self.count_rejected(kind, Side::Send);
+                self.gateway.trace_rejected(kind, event, error);
             })
     }
 
@@ -105,6 +109,7 @@ impl Session {
 pub struct Subscription {
     subscription: pubsub::Subscription,
     permit: Permit,
+    tracer: Option<Box<SubscriptionTracer>>,
 }
 
 impl Subscription {
@@ -112,7 +117,12 @@ impl Subscription {
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Encoded, Error>> {
         self.permit.check()?;
         match self.subscription.poll_next(cx) {
-            Poll::Ready(Some(frame)) => Poll::Ready(Ok(Encoded(frame))),
+            Poll::Ready(Some(frame)) => {
+                if let Some(tracer) = &self.tracer {
+                    tracer.delivered(&frame);
+                }
+                Poll::Ready(Ok(Encoded(frame)))
+            }
             Poll::Ready(None) | Poll::Pending => self.permit.poll_ended(cx).map(Err),
         }
     }

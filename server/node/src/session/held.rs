@@ -10,6 +10,7 @@ use kubemq_broker::{ChannelId, DropReason, Kind, MoveItem, MoveMode, Name, Opera
 use kubemq_runtime::UnixNanos;
 
 use super::caller::Identity;
+use super::traces::HeldSpans;
 use super::unsettled::{Policies, Unsettled, UnsettledMessages};
 use super::{Dequeued, Error, Gateway, MemoryReservation, Session, Submitted, Unavailable, receive};
 use crate::dispatch::Reserved;
@@ -128,6 +129,7 @@ pub struct Held {
     /// Messages with a pending move, which the state machine may still reject.
     moving: UnsettledMessages,
     policies: Policies,
+    spans: HeldSpans,
 }
 
 impl fmt::Debug for Held {
@@ -150,6 +152,7 @@ impl Held {
             leader_losses: session.gateway.replica().leadership().losses(),
             moving: UnsettledMessages::default(),
             policies: Policies::default(),
+            spans: HeldSpans::default(),
         }
     }
 
@@ -157,6 +160,13 @@ impl Held {
         self.channel_id = Some(channel);
         self.unsettled.insert(self.policies.remember(&delivery));
         self.deliveries.push(delivery);
+    }
+
+    /// Starts the spans of the traced messages, once `client` has taken them.
+    pub(super) fn trace(&mut self, client: &str) {
+        if let Some(tracer) = self.gateway.tracer() {
+            self.spans = HeldSpans::begin(tracer, self, client);
+        }
     }
 
     /// Returns whether it is certain that no other consumer has received these messages.
@@ -235,6 +245,7 @@ impl Held {
 
     /// Acknowledges the messages, which removes them. Sequences that are not held are ignored.
     pub fn ack(&mut self, sequences: &[u64]) -> Submitted {
+        self.spans.settle(sequences, "ack");
         let (Some(channel), settled) = (self.channel_id, self.settle(sequences)) else {
             return self.gateway.replica().submit(Vec::new());
         };
@@ -246,6 +257,7 @@ impl Held {
     pub(super) fn auto_ack(&mut self) -> Submitted {
         let sequences: Vec<u64> = self.unsettled().collect();
         let Some(channel) = self.channel_id else { return self.gateway.replica().propose(Vec::new()) };
+        self.spans.settle(&sequences, "ack");
         let settled = self.settle(&sequences);
         let sequences = settled.iter().map(|message| message.sequence);
         self.gateway.replica().propose(split_operations(sequences, |sequences| Operation::Ack { channel, sequences }))
@@ -264,6 +276,7 @@ impl Held {
             return self.gateway.replica().submit(Vec::new());
         };
         let (retry, final_operations) = self.apply_policies(channel, settled);
+        self.spans.settle(sequences, "nack");
         let items: Vec<MoveItem> =
             retry.iter().map(|message| moving(message, message.receive_count, message.expires_at)).collect();
         let mut operations = move_operations(channel, &self.channel, MoveMode::Return, &items);
@@ -278,6 +291,7 @@ impl Held {
             return self.gateway.replica().submit(Vec::new());
         };
         let (retry, final_operations) = self.apply_policies(channel, settled);
+        self.spans.settle(sequences, "abandon");
         let retry = retry.iter().map(|message| message.sequence);
         let mut operations = split_operations(retry, |sequences| Operation::FailDelivery { channel, sequences });
         operations.extend(final_operations);
@@ -297,11 +311,14 @@ impl Held {
                 retry.push(message);
             } else if message.expires_at != 0 && message.expires_at < now {
                 expired.push(message.sequence);
+                self.spans.settle(&[message.sequence], "drop");
             } else if let Some(queue) = &policy.max_receive_queue {
                 let expires_at = if self.gateway.is_strict() { message.expires_at } else { 0 };
                 dead.entry(Arc::clone(queue)).or_default().push(moving(&message, 0, expires_at));
+                self.spans.settle(&[message.sequence], "dead_letter");
             } else {
                 discarded.push(message.sequence);
+                self.spans.settle(&[message.sequence], "drop");
             }
             self.moving.insert(message);
         }
@@ -317,6 +334,7 @@ impl Held {
 
     /// Moves the messages to the queue `to` as new messages. It may be the queue that they came from.
     pub fn requeue(&mut self, sequences: &[u64], to: Destination<'_>) -> Submitted {
+        self.spans.settle(sequences, "requeue");
         let (Some(channel), settled) = (self.channel_id, self.settle(sequences)) else {
             return self.gateway.replica().submit(Vec::new());
         };

@@ -32,11 +32,12 @@ pub mod subscription;
 pub(crate) mod take;
 #[cfg(test)]
 mod tests;
+pub mod traces;
 pub mod transactions;
 mod unsettled;
 pub mod validate;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use kubemq_proto::subscribe::CompatibilityMode;
 pub use kubemq_proto::subscribe::Position;
@@ -88,6 +89,7 @@ struct GatewayInner {
     response_budget: ResponseBudget,
     size_rejections: response_limit::SizeRejections,
     transactions: Transactions,
+    tracer: OnceLock<traces::Tracer>,
     subscriptions: CompatibilityMode,
     compatibility: CompatibilityMode,
 }
@@ -115,6 +117,7 @@ impl Gateway {
             response_budget,
             size_rejections: response_limit::SizeRejections::default(),
             transactions: Transactions::default(),
+            tracer: OnceLock::new(),
             subscriptions,
             compatibility,
         }))

@@ -9,6 +9,7 @@ use kubemq_raft::ClockOffset;
 use prost::Message as _;
 
 use super::notices::Rejected;
+use super::traces::ActiveSpan;
 use super::{Enqueue, Error, Gateway, Message, Session, Unavailable, validate};
 use crate::pubsub::Publisher;
 use crate::types::codec::{EventRecord, QueueRecord};
@@ -70,6 +71,8 @@ pub(super) struct Batch {
     sent: PendingSends,
     /// Queue messages that were rejected before submission.
     rejected: usize,
+    /// The spans of traced messages, each with the index of its result.
+    spans: Vec<(usize, ActiveSpan)>,
 }
 
 /// A message whose operation was submitted, with the index of its result and its TTL.
@@ -89,6 +92,7 @@ impl<'a> Producer<'a> {
     pub fn enqueue(&mut self, messages: impl IntoIterator<Item = Enqueue>) {
         let no_space = self.session.gateway.no_space_error();
         for message in messages {
+            self.trace(Kind::Queue, &message.message);
             if let Err((id, error)) = self.try_enqueue(message, no_space.as_ref()) {
                 self.batch.rejected += 1;
                 self.reject(id, error);
@@ -141,6 +145,7 @@ impl<'a> Producer<'a> {
     }
 
     pub(super) fn store_checked_event(&mut self, event: Message) {
+        self.trace(Kind::EventsStore, &event);
         let gateway = &self.session.gateway;
         let record = EventRecord { store: true, ..self.session.event_record(event) };
         let bytes = record.encoded_len();
@@ -173,12 +178,22 @@ impl<'a> Producer<'a> {
             return true;
         }
         let record = session.event_record(event);
-        if session.is_deliverable(record.encoded_len()) {
+        let is_deliverable = session.is_deliverable(record.encoded_len());
+        session.gateway.trace_event(&record, is_deliverable);
+        if is_deliverable {
             self.publisher.get_or_insert_with(|| session.gateway.pubsub().publisher()).send(record);
         } else {
             session.log_rejected_event(Kind::Events, &record, &Error::MessageTooLarge);
         }
         false
+    }
+
+    /// Starts the span of the message that gets the next result.
+    #[inline]
+    fn trace(&mut self, kind: Kind, message: &Message) {
+        if let Some(span) = self.session.gateway.trace_send(kind, message) {
+            self.batch.spans.push((self.batch.results.len(), span));
+        }
     }
 
     fn accept(&mut self, id: String, operation: Bytes, kind: Kind, expiration: Duration) {
@@ -236,6 +251,11 @@ impl Batch {
                 let rejected = Rejected { id: &published.id, ..Rejected::default() };
                 gateway.0.notices.rejected_send(waiting.kind, &rejected, error);
                 gateway.counters().count_rejected(waiting.kind, Side::Send, 1);
+            }
+        }
+        for (result, span) in self.spans {
+            if let Some(published) = self.results.get(result) {
+                span.published(published);
             }
         }
         self.results

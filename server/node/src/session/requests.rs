@@ -27,7 +27,16 @@ impl Session {
     }
 
     /// Sends a request with the permissions of `client`, which defaults to the one that the request names.
-    pub(super) async fn request_as(&self, client: Option<&str>, mut request: Request) -> Result<Response, Error> {
+    pub(super) async fn request_as(&self, client: Option<&str>, request: Request) -> Result<Response, Error> {
+        let span = self.gateway.trace_request(&request);
+        let result = self.check_and_send(client, request).await;
+        if let Some(span) = span {
+            span.responded(&result);
+        }
+        result
+    }
+
+    async fn check_and_send(&self, client: Option<&str>, mut request: Request) -> Result<Response, Error> {
         let pattern = pattern(request.kind);
         let rejected = |error| {
             self.count_rejected(pattern.kind(), Side::Send);

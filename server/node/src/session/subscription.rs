@@ -18,6 +18,7 @@ use kubemq_storage::Error as StorageError;
 
 use super::permit::Permit;
 use super::remote_events::RemoteEvents;
+use super::traces::SubscriptionTracer;
 use super::{Encoded, Error, Gateway, Session, Subscriber, Unavailable, validate};
 use crate::dispatch::{FetchLimit, Leave, Member, Span, StoredEvent, SubscriptionKey};
 use crate::replication::corruption::{MessageLocation, Unreadable};
@@ -118,6 +119,7 @@ impl Session {
                     row,
                     uncounted: (0, 0),
                     remote: None,
+                    tracer: gateway.trace_subscription(Kind::EventsStore, subscribe),
                     permit,
                     _exclusive: exclusive,
                 })
@@ -252,6 +254,7 @@ pub struct StoredSubscription {
     uncounted: (u64, u64),
     /// The events from the leader, for a group member while another node leads.
     remote: Option<RemoteEvents>,
+    tracer: Option<Box<SubscriptionTracer>>,
     permit: Permit,
     _exclusive: Option<PendingSubscription>,
 }
@@ -289,6 +292,9 @@ impl StoredSubscription {
         let time = self.gateway.replica().offset().to_wall_time(time);
         let frame = Frame::stored_event(&self.key.channel, time, sequence, event.unwrap_or_default());
         self.uncounted = (self.uncounted.0 + 1, self.uncounted.1 + frame.len() as u64);
+        if let Some(tracer) = &self.tracer {
+            tracer.delivered(&frame);
+        }
         Poll::Ready(Ok(Encoded(frame)))
     }
 

@@ -82,7 +82,9 @@ impl Session {
     /// Takes messages for `client`, for as long as it may read the queue.
     pub(super) async fn take_as(&self, client: &str, take: Take) -> Result<Held, Error> {
         let mut permit = self.permit(client, Kind::Queue, &take.channel, Action::Read)?;
-        Ok(permit.guard(pin!(self.take_authorized(take))).await??)
+        let mut held = permit.guard(pin!(self.take_authorized(take))).await??;
+        held.trace(client);
+        Ok(held)
     }
 
     async fn take_authorized(&self, take: Take) -> Result<Held, Unavailable> {

@@ -1,4 +1,4 @@
-//! Keys for metrics and logging.
+//! Keys for metrics, traces and logging.
 
 use crate::config::key::Kind;
 
@@ -22,6 +22,58 @@ keys! {
         default: "false",
         doc: "Whether /metrics is served in full to everyone: without a token or certificate even when other endpoints \
              require them, and not filtered by the policy.",
+        since: "0.3",
+    }
+
+    TRACES_ENDPOINT {
+        name: "telemetry.exporter.endpoint",
+        aliases: &[],
+        env: &["TELEMETRY_EXPORTER_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"],
+        kind: crate::config::traces::ENDPOINT_KIND,
+        default: "",
+        doc: "The OpenTelemetry collector that receives traces over OTLP, such as http://localhost:4318. If empty, \
+             tracing is off.",
+        since: "0.3",
+    }
+
+    TRACES_PROTOCOL {
+        name: "telemetry.exporter.protocol",
+        aliases: &[],
+        env: &["TELEMETRY_EXPORTER_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"],
+        kind: Kind::Word(&["auto", "grpc", "http", "http/protobuf"]),
+        default: "auto",
+        doc: "The transport to the collector. auto means grpc for port 4317 and http otherwise. http/protobuf is the \
+             same as http.",
+        since: "0.3",
+    }
+
+    TRACES_INSECURE {
+        name: "telemetry.exporter.insecure",
+        aliases: &[],
+        env: &["TELEMETRY_EXPORTER_INSECURE", "OTEL_EXPORTER_OTLP_INSECURE"],
+        kind: Kind::Switch,
+        default: "false",
+        doc: "Whether a collector that is given as HOST:PORT is reached without TLS. A URL's scheme takes precedence.",
+        since: "0.3",
+    }
+
+    TRACES_SERVICE_NAME {
+        name: "telemetry.serviceName",
+        aliases: &[],
+        env: &["TELEMETRY_SERVICE_NAME", "OTEL_SERVICE_NAME"],
+        kind: Kind::Text,
+        default: "kubemq",
+        doc: "The service name of the broker's spans.",
+        since: "0.3",
+    }
+
+    TRACES_ENABLE {
+        name: "telemetry.enable",
+        aliases: &[],
+        env: &["TELEMETRY_ENABLE"],
+        kind: Kind::Switch,
+        default: "true",
+        doc: "With false, tracing stays off even if a collector is set, for example by a variable that every pod gets.",
         since: "0.3",
     }
 
