@@ -4,7 +4,8 @@ apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: kubemq
-  labels: {app: kubemq}
+  labels:
+    app: kubemq
 spec:
   selector:
     matchLabels: {app: kubemq, interface: api}

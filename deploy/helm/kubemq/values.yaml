@@ -100,3 +100,18 @@ networkPolicy:
 # set `metrics: {open: true}` in `config` so that scrapers do not.
 serviceMonitor:
   enabled: false
+  # The labels by which your Prometheus selects it, such as {release: kube-prometheus-stack}.
+  labels: {}
+
+# The alert rules of deploy/monitoring, for this release. They need the ServiceMonitor.
+prometheusRule:
+  enabled: false
+  labels: {}
+  # Alerts to leave out, for example to replace them with your own thresholds: [KubeMQOldBacklog].
+  disabled: []
+
+# The Grafana dashboards of deploy/monitoring, in a ConfigMap for Grafana's sidecar. They show every cluster, so enable
+# them in one release only.
+dashboards:
+  enabled: false
+  labels: {grafana_dashboard: "1"}

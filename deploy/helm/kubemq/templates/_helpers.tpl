@@ -27,6 +27,11 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
+{{- /* The labels of an object, given the root context and the user's own labels. */}}
+{{- define "kubemq.labels" -}}
+{{ merge (dict "app" (first .).Release.Name) (last . | default dict) | toYaml }}
+{{- end }}
+
 {{- /* The spec of a node's volume claim. */}}
 {{- define "kubemq.claim" -}}
 accessModes: [ReadWriteOnce]

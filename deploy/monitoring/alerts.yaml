@@ -1,0 +1,189 @@
+# Prometheus alert rules for kubemq. deploy/manual/alerts.md says what to do about each alert.
+#
+# A cluster is the targets with the same `job` and, if they have one, `namespace`. Every selector has the same matcher
+# for `job`, which selects all clusters; the Helm chart replaces it with the matchers for its own release.
+groups:
+  - name: kubemq-cluster
+    rules:
+      # This also fires if no node can be scraped, for an hour after the last one was.
+      - alert: KubeMQNoLeader
+        expr: |
+          max by (namespace, job) (max_over_time(kubemq_build_info{job=~".+"}[1h]))
+          unless on (namespace, job) (kubemq_raft_leader{job=~".+"} == 1 unless kubemq_ready{job=~".+"} == 0)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The cluster has no working leader
+          description: "No node of {{ $labels.job }} leads a majority, so messages are neither stored nor delivered."
+      - alert: KubeMQMemberMissing
+        expr: |
+          max by (namespace, job) (kubemq_cluster_tolerated_failures{job=~".+"})
+          < floor((max by (namespace, job) (kubemq_cluster_voters{job=~".+"}) - 1) / 2)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A voting member is unreachable
+          description: "{{ $labels.job }} tolerates {{ $value }} more failures. Run `kubemq cluster status`."
+      - alert: KubeMQNodeNotReady
+        expr: kubemq_ready{job=~".+"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A node runs but does not serve clients
+          description: "{{ $labels.instance }} has no connection to a leader, or is repairing corrupt files."
+      - alert: KubeMQFollowerLagging
+        expr: max by (namespace, job, peer) (kubemq_raft_follower_lag_entries{job=~".+"}) > 1000
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A follower does not keep up with the leader
+          description: "The node with id {{ $labels.peer }} is {{ $value }} log entries behind."
+      - alert: KubeMQOnHold
+        expr: max by (namespace, job) (kubemq_on_hold{job=~".+"}) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: A restored cluster is still on hold
+          description: "{{ $labels.job }} runs no bindings, retention or expiry until `kubemq cluster resume`."
+      # A node forgets its last backup when it restarts, hence the long range.
+      - alert: KubeMQBackupTooOld
+        expr: |
+          time() - max by (namespace, job) (
+            max_over_time(kubemq_backup_last_success_timestamp_seconds{job=~".+"}[14d]) > 0
+          ) > 26 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: The last backup is more than a day old
+          description: "The last complete backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
+
+  - name: kubemq-storage
+    rules:
+      - alert: KubeMQDiskFull
+        expr: kubemq_store_nearly_full{job=~".+"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: A node rejects sends because its disk is nearly full
+          description: "Consume or purge messages, or grow the disk of {{ $labels.instance }}."
+      - alert: KubeMQDiskLow
+        expr: |
+          kubemq_store_free_bytes{job=~".+"}
+          / (kubemq_store_free_bytes{job=~".+"} + kubemq_store_bytes{job=~".+"}) < 0.2
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The log has used most of the disk space that it can get
+          description: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of that space left."
+      - alert: KubeMQIndexNearlyFull
+        expr: |
+          kubemq_buffer_used{job=~".+", buffer="index_bytes"} / kubemq_buffer_limit{job=~".+", buffer="index_bytes"}
+          > 0.9
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The message index is near its memory limit, at which sends are rejected
+          description: "The index of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of `limits.index`."
+      - alert: KubeMQCorruption
+        expr: |
+          kubemq_damaged{job=~".+"} > 0
+          or kubemq_missing_bodies{job=~".+"} > 0
+          or delta(kubemq_scrub_damaged{job=~".+"}[1h]) > 0
+          or increase(kubemq_damaged_messages_total{job=~".+"}[1h]) > 0
+          or increase(kubemq_repaired_messages_total{job=~".+"}[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: A node found corrupt data
+          description: "The log of {{ $labels.instance }} names the files and messages. Check its disk."
+      - alert: KubeMQSnapshotsFailing
+        expr: increase(kubemq_snapshot_failures_total{job=~".+"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A node cannot write snapshots, so it reclaims no disk space
+          description: "The log of {{ $labels.instance }} has the error."
+      - alert: KubeMQSlowFlushes
+        expr: histogram_quantile(0.99, rate(kubemq_log_fdatasync_seconds_bucket{job=~".+"}[5m])) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A node's disk is slow
+          description: "One flush in a hundred on {{ $labels.instance }} takes {{ $value | humanizeDuration }} or more."
+
+  # `increase` misses the first value of a new series, and these counters appear with their channel or their first
+  # count. The second half of such a rule catches that, unless Prometheus has only just started to scrape the cluster.
+  - name: kubemq-messages
+    rules:
+      # Dead letters are meant to wait, so queues with the usual names for them are left out.
+      - alert: KubeMQOldBacklog
+        expr: |
+          max by (namespace, job, channel) (
+            kubemq_queue_oldest_age_seconds{job=~".+", channel!~"(?i)(.*[._-])?(dead[._-]?letters?|dead|dlq)"}
+          ) > 15 * 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Messages wait too long in a queue
+          description: "The oldest message in {{ $labels.channel }} is {{ $value | humanizeDuration }} old."
+      - alert: KubeMQDeadLetters
+        expr: |
+          max by (namespace, job, channel) (increase(kubemq_dead_letter_total{job=~".+"}[15m])) > 0
+          or (
+            max by (namespace, job, channel) (kubemq_dead_letter_total{job=~".+"}) > 0
+            unless on (namespace, job, channel) kubemq_dead_letter_total{job=~".+"} offset 15m
+          ) and on (namespace, job) kubemq_build_info{job=~".+"} offset 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Messages were moved to a dead-letter queue
+          description: "Messages in {{ $labels.channel }} reached their receive limit in the last 15 minutes."
+      - alert: KubeMQMessagesDropped
+        expr: |
+          sum by (namespace, job, channel, reason) (
+            increase(kubemq_messages_dropped_total{job=~".+", reason=~"expired|receive_limit"}[15m]) > 0
+            or (
+              kubemq_messages_dropped_total{job=~".+", reason=~"expired|receive_limit"} > 0
+              unless kubemq_messages_dropped_total{job=~".+"} offset 15m
+            ) and on (namespace, job) kubemq_build_info{job=~".+"} offset 15m
+          )
+        labels: {severity: warning}
+        annotations:
+          summary: Queue messages were dropped without being processed
+          description: "{{ $labels.channel }} dropped messages in the last 15 minutes: {{ $labels.reason }}."
+      - alert: KubeMQSlowSubscriber
+        expr: sum by (namespace, job, type, channel) (increase(kubemq_subscribers_dropped_total{job=~".+"}[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A subscriber lost messages because it reads too slowly
+          description: "A subscriber of {{ $labels.channel }} lost {{ $labels.type }} in the last 15 minutes."
+      - alert: KubeMQSubscriberLagging
+        expr: max by (namespace, job, channel, type, reader) (kubemq_reader_lag_events{job=~".+"}) > 10000
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A subscriber to stored events is far behind
+          description: "{{ $labels.reader }} has not received {{ $value }} events of {{ $labels.channel }}."
+
+  - name: kubemq-bindings
+    rules:
+      - alert: KubeMQBindingNotRunning
+        expr: |
+          min by (namespace, job, binding) (
+            {job=~".+", __name__=~"kubemq_(targets|sources|bridges)_ready"}
+            unless {job=~".+", __name__=~"kubemq_(targets|sources|bridges)_paused"} == 1
+          ) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A binding does not move messages
+          description: "{{ $labels.binding }} is waiting or invalid. `kubemq bindings list` shows why."
+      - alert: KubeMQBindingDeadLetters
+        expr: |
+          sum by (namespace, job, binding) (
+            increase({job=~".+", __name__=~"kubemq_(targets|sources|bridges)_dead_letters_total"}[15m]) > 0
+            or (
+              {job=~".+", __name__=~"kubemq_(targets|sources|bridges)_dead_letters_total"}
+              unless {job=~".+", __name__=~"kubemq_(targets|sources|bridges)_dead_letters_total"} offset 15m
+            ) and on (namespace, job) kubemq_build_info{job=~".+"} offset 15m
+          )
+        labels: {severity: warning}
+        annotations:
+          summary: A binding gave up on messages
+          description: "The target of {{ $labels.binding }} rejected messages for good in the last 15 minutes."
