@@ -11,6 +11,7 @@
     reason = "the harness fails the calling test by panicking with a description of the failure"
 )]
 
+pub mod api;
 pub mod checker;
 pub mod client;
 pub mod cluster;

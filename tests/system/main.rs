@@ -4,6 +4,7 @@
 //! compiler, or that depends on timing, is `#[ignore]`d with the reason; `tests/run all` runs those.
 #![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod api;
 mod bindings;
 mod cli;
 mod cluster;

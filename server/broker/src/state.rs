@@ -234,6 +234,11 @@ impl State {
         names.into_iter().flat_map(Names::ids).filter_map(|id| self.channel_by_id(id))
     }
 
+    /// The channels of all kinds whose id is at least `first`, by id.
+    pub fn channels_from(&self, first: ChannelId) -> impl Iterator<Item = &Channel> {
+        self.channels.range(first..).map(|(_, channel)| &**channel)
+    }
+
     /// Returns the number of channels of all kinds.
     #[must_use]
     pub fn channel_count(&self) -> u64 {

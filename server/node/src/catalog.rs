@@ -124,6 +124,12 @@ impl Catalog {
         self.put::<()>(name, None, None).await
     }
 
+    /// Returns the cluster's id. It has none until all members are upgraded.
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<String> {
+        decode(&self.documents(), CLUSTER_ID)
+    }
+
     /// Returns whether the cluster was restored from a backup and has not been resumed. Bindings, retention and the
     /// removal of expired messages and idle channels are suspended until then.
     #[must_use]

@@ -5,6 +5,10 @@ pub mod access {
     pub use crate::types::access::MAX_COMPILED_BYTES;
 }
 
+pub mod clients {
+    pub use crate::types::clients::MAX_IDLE_CHANNELS;
+}
+
 pub mod corruption {
     pub use crate::replication::corruption::MAX_REPORTED;
 }

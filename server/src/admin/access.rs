@@ -1,12 +1,14 @@
-//! What a caller of the management port may do.
+//! Who a caller of the management port is, and what it may do.
 //!
-//! A handler calls one of the `require_` functions before it acts, and returns the error as its response.
+//! A [session](caller) checks what concerns channels. For the cluster and the bindings, a handler calls one of the
+//! `require_` functions before it acts.
 
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use kubemq_broker::Kind;
-use kubemq_node::types::access::Action;
+use kubemq_node::session::{Caller, Identity, Role};
+use kubemq_node::types::access::{Access, Action};
 use kubemq_proto::strings::Rejection;
 
 use super::{Shared, error_response};
@@ -20,13 +22,99 @@ const FORWARDING_HEADERS: [&str; 6] =
 /// The commands channel that stands for the right to change the cluster.
 const CLUSTER_CHANNEL: &str = "cluster";
 
+/// How a caller that may only view gets more rights.
+pub(super) const VIEW_ONLY_ADVICE: &str = "to read and change messages, set `api.open: true` (API_OPEN=true) if everyone \
+    who can reach this port is trusted, or sign in as one of `api.admins`";
+/// How a caller becomes an admin.
+pub(super) const ADMIN_ADVICE: &str = "sign in as one of `api.admins` or, if the broker does not authenticate, call \
+    it from its own machine and not through a proxy";
+
+/// Why a request is not served. As a response it has the form of the routes outside `/api/v1`.
+#[derive(Debug)]
+pub(super) struct Denied {
+    pub(super) status: StatusCode,
+    pub(super) message: String,
+}
+
+impl IntoResponse for Denied {
+    fn into_response(self) -> Response {
+        error_response(self.status, &self.message)
+    }
+}
+
+impl From<Denied> for Box<Response> {
+    fn from(denied: Denied) -> Self {
+        Self::new(denied.into_response())
+    }
+}
+
+impl From<Rejection> for Denied {
+    fn from(rejection: Rejection) -> Self {
+        Self { status: StatusCode::UNAUTHORIZED, message: rejection.to_string() }
+    }
+}
+
+/// Checks a request's credentials. It refetches the keys if the token's key is unknown, and delays a rejection.
+pub(super) async fn admit(shared: &Shared, parts: &Parts) -> Result<(), Rejection> {
+    let Err(rejection) = authenticate(shared, parts) else { return Ok(()) };
+    let security = &shared.admission.security;
+    if security.refresh_login_keys_for(&parts.headers).await || security.refresh_keys_for(&parts.headers).await {
+        return authenticate(shared, parts).map(drop);
+    }
+    security.failures().add(&rejection.to_string(), peer(parts).address).await;
+    Err(rejection)
+}
+
+/// Returns the caller of a request, for a session.
+pub(super) fn caller(shared: &Shared, parts: &Parts) -> Result<Caller, Denied> {
+    let authenticated = authenticate(shared, parts)?;
+    let role = role(shared, parts, &authenticated);
+    Ok(Caller {
+        identity: authenticated.client.map(Identity::of).unwrap_or_default(),
+        access: if role == Role::Admin { Access::default() } else { shared.admission.security.access().clone() },
+        role,
+        address: peer(parts).address,
+        credentials_expire_at: authenticated.expires_at,
+        stop: shared.admission.stop.clone(),
+        ..Caller::default()
+    })
+}
+
+fn role(shared: &Shared, parts: &Parts, caller: &Authenticated) -> Role {
+    let security = &shared.admission.security;
+    let may_use_messages = if caller.is_signed_in {
+        // Anyone may have an account at the provider, so signing in grants only what a policy says.
+        security.access().is_limited()
+    } else {
+        security.authenticates()
+    };
+    if is_admin(shared, parts, caller) {
+        Role::Admin
+    } else if may_use_messages || security.is_api_open() && security.check_host(parts).is_ok() {
+        Role::Client
+    } else {
+        Role::ViewOnly
+    }
+}
+
+/// Requires the content type JSON of a request that may change something. A web page can send a simple request without
+/// a CORS preflight, but not one with this content type.
+pub(super) fn require_json(parts: &Parts) -> Result<(), Denied> {
+    let kind = parts.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
+    if parts.method.is_safe() || kind.trim_start().to_ascii_lowercase().starts_with("application/json") {
+        return Ok(());
+    }
+    let message = "invalid request, the content type must be application/json".to_owned();
+    Err(Denied { status: StatusCode::BAD_REQUEST, message })
+}
+
 /// Requires an admin: a caller in `api.admins` or, if the broker does not authenticate, a local caller.
-pub(super) fn require_admin(shared: &Shared, parts: &Parts) -> Result<(), Box<Response>> {
+pub(super) fn require_admin(shared: &Shared, parts: &Parts) -> Result<(), Denied> {
     require(shared, parts, "", |_| false)
 }
 
 /// Requires an admin, or a client that the policy allows to send commands to `cluster` by that very name.
-pub(super) fn require_cluster_right(shared: &Shared, parts: &Parts) -> Result<(), Box<Response>> {
+pub(super) fn require_cluster_right(shared: &Shared, parts: &Parts) -> Result<(), Denied> {
     let access = shared.admission.security.access();
     let alternative = ", or a policy rule that allows commands on the channel `cluster` by name";
     require(shared, parts, alternative, |caller| {
@@ -37,10 +125,11 @@ pub(super) fn require_cluster_right(shared: &Shared, parts: &Parts) -> Result<()
 
 /// Requires an admin, or a client that may send commands to `bindings.NAME`. A local caller whose credentials name no
 /// client could claim any name, so it is allowed too.
-pub(super) fn require_binding_right(shared: &Shared, parts: &Parts, binding: &str) -> Result<(), Box<Response>> {
+pub(super) fn require_binding_right(shared: &Shared, parts: &Parts, binding: &str) -> Result<(), Denied> {
     let (access, channel) = (shared.admission.security.access(), format!("bindings.{binding}"));
     let alternative = format!(", or permission to send commands to the channel `{channel}`");
     require(shared, parts, &alternative, |caller| match &caller.client {
+        Some(_) if caller.is_signed_in && !access.is_limited() => false,
         Some(client) => access.allows(client, Kind::Commands, &channel, Action::Write),
         None => is_local(shared, parts),
     })
@@ -52,34 +141,25 @@ fn require(
     parts: &Parts,
     alternative: &str,
     is_allowed: impl FnOnce(&Authenticated) -> bool,
-) -> Result<(), Box<Response>> {
-    let reject = |status, message: &str| Box::new(error_response(status, message));
-    // A web page in a local browser can send a simple request without a CORS preflight, but not one with this content
-    // type.
-    let kind = parts.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
-    if !parts.method.is_safe() && !kind.trim_start().to_ascii_lowercase().starts_with("application/json") {
-        return Err(reject(StatusCode::BAD_REQUEST, "invalid request, the content type must be application/json"));
-    }
-    let caller =
-        authenticate(shared, parts).map_err(|rejection| reject(StatusCode::UNAUTHORIZED, &rejection.to_string()))?;
+) -> Result<(), Denied> {
+    require_json(parts)?;
+    let caller = authenticate(shared, parts)?;
     if is_admin(shared, parts, &caller) || is_allowed(&caller) {
         return Ok(());
     }
     let security = &shared.admission.security;
     let message = match security.check_host(parts) {
-        Err(foreign) => format!("forbidden: {foreign}"),
-        Ok(()) if security.identifies_callers() => {
+        Err(foreign) if !caller.is_signed_in => format!("forbidden: {foreign}"),
+        _ if caller.is_signed_in || security.identifies_callers() => {
             format!("forbidden: this request needs a client or group in `api.admins`{alternative}")
         }
-        Ok(()) => {
-            "forbidden: without authentication, this request must come from localhost and not through a proxy".into()
-        }
+        _ => "forbidden: without authentication, this request must come from localhost and not through a proxy".into(),
     };
     let (client, path) = (caller.client.as_deref().unwrap_or_default(), parts.uri.path());
     if let Some(denials) = shared.denials.admit(shared.admission.runtime.clock.now(), &(client, path)) {
         tracing::warn!(client, path, right = "admin", denials, "access denied");
     }
-    Err(reject(StatusCode::FORBIDDEN, &message))
+    Err(Denied { status: StatusCode::FORBIDDEN, message })
 }
 
 /// Returns which channels and bindings the caller may see.
@@ -91,20 +171,26 @@ pub(super) fn viewer(shared: &Shared, parts: &Parts) -> Viewer {
     Viewer { access: shared.admission.security.access().clone(), client: caller.client.unwrap_or_default() }
 }
 
+fn peer(parts: &Parts) -> ConnectionInfo {
+    parts.extensions.get::<ConnectionInfo>().cloned().unwrap_or_default()
+}
+
 fn authenticate(shared: &Shared, parts: &Parts) -> Result<Authenticated, Rejection> {
-    let peer = parts.extensions.get::<ConnectionInfo>().cloned().unwrap_or_default();
-    shared.admission.security.authenticate(&parts.headers, &peer)
+    shared.admission.security.authenticate_operator(&parts.headers, &peer(parts))
 }
 
 fn is_admin(shared: &Shared, parts: &Parts, caller: &Authenticated) -> bool {
     let security = &shared.admission.security;
-    if security.identifies_callers() { security.is_listed_admin(caller) } else { is_local(shared, parts) }
+    if caller.is_signed_in || security.identifies_callers() {
+        security.is_listed_admin(caller)
+    } else {
+        is_local(shared, parts)
+    }
 }
 
 /// Returns whether a request comes from this machine, and neither through a proxy nor from a foreign web page.
 fn is_local(shared: &Shared, parts: &Parts) -> bool {
-    let address = parts.extensions.get::<ConnectionInfo>().and_then(|peer| peer.address);
-    address.is_some_and(|address| address.to_canonical().is_loopback())
+    peer(parts).address.is_some_and(|address| address.to_canonical().is_loopback())
         && !FORWARDING_HEADERS.iter().any(|name| parts.headers.contains_key(*name))
         && shared.admission.security.check_host(parts).is_ok()
 }

@@ -61,6 +61,18 @@ async fn visible_rows(
     Ok(json_response(StatusCode::OK, &rows.into()))
 }
 
+/// Returns the rows of `GET /bindings?scope=cluster` that the caller may see.
+pub(super) async fn visible_bindings(shared: &Shared, parts: &Parts) -> Vec<Value> {
+    let Some(local) = shared.handles.bindings.get() else { return Vec::new() };
+    let mut rows = match shared.handles.members.get() {
+        Some(members) => members.all_bindings().await.list,
+        None => local.report().list,
+    };
+    let viewer = super::access::viewer(shared, parts);
+    rows.retain(|row| viewer.may_see_binding(local.engine(), row["binding"].as_str().unwrap_or_default()));
+    rows
+}
+
 /// A test request for a binding's target.
 #[derive(Deserialize)]
 struct TargetRequest<'a> {

@@ -4,8 +4,9 @@ use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::response::Response;
-use kubemq_node::catalog::Catalog;
+use axum::response::{IntoResponse as _, Response};
+use kubemq_node::catalog::{Catalog, CatalogError};
+use kubemq_node::replication::replica::Replica;
 use serde_json::{Map, Value, json};
 
 use super::access::require_cluster_right;
@@ -13,14 +14,11 @@ use super::{Shared, error_response, json_response};
 use crate::peers::control::ControlRequest;
 use crate::peers::members::Members;
 
+/// Why a standalone node has no members to show or change.
+pub(super) const STANDALONE: &str = "this node is standalone; start it with --peers to run a cluster";
+
 fn members(shared: &Shared) -> Result<&Members, Box<Response>> {
-    let standalone = || {
-        Box::new(error_response(
-            StatusCode::NOT_FOUND,
-            "this node is standalone; start it with --peers to run a cluster",
-        ))
-    };
-    shared.handles.members.get().ok_or_else(standalone)
+    shared.handles.members.get().ok_or_else(|| Box::new(error_response(StatusCode::NOT_FOUND, STANDALONE)))
 }
 
 pub(super) async fn status(State(shared): State<Shared>) -> Response {
@@ -38,7 +36,7 @@ pub(super) async fn change(
     body: Bytes,
 ) -> Response {
     if let Err(rejection) = require_cluster_right(&shared, &parts) {
-        return *rejection;
+        return rejection.into_response();
     }
     if operation == "resume" {
         return resume(&shared).await.unwrap_or_else(|rejection| *rejection);
@@ -61,13 +59,19 @@ pub(super) async fn change(
     }
 }
 
-/// Ends the hold after a restore. A standalone node can be on hold too.
 async fn resume(shared: &Shared) -> Result<Response, Box<Response>> {
-    let resumed = Catalog::new(&shared.replica()?).resume().await;
-    if resumed == Ok(true) {
+    let not_serving = || error_response(StatusCode::SERVICE_UNAVAILABLE, "the node is not serving");
+    let resumed = end_hold(shared.gateway().ok_or_else(not_serving)?.replica()).await;
+    Ok(to_response(resumed.map(|was_on_hold| json!({"was_on_hold": was_on_hold})).map_err(|error| error.to_string())))
+}
+
+/// Ends the hold after a restore, and returns whether there was one. A standalone node can be on hold too.
+pub(super) async fn end_hold(replica: &Replica) -> Result<bool, CatalogError> {
+    let was_on_hold = Catalog::new(replica).resume().await?;
+    if was_on_hold {
         tracing::info!("the hold has ended: bindings, retention and expiry are active");
     }
-    Ok(to_response(resumed.map(|was_on_hold| json!({"was_on_hold": was_on_hold})).map_err(|error| error.to_string())))
+    Ok(was_on_hold)
 }
 
 fn to_response(result: Result<Value, String>) -> Response {

@@ -1,14 +1,16 @@
-//! The HTTP management API: liveness, readiness, metrics, bindings, cluster membership and backups.
+//! The management port: health probes, metrics, the [API](api) and the [dashboard](dashboard), and the older routes
+//! for bindings and the cluster.
 //!
-//! It starts first and stops last, so that monitoring can see why a node is not serving. It can change only bindings
-//! and cluster membership, and only for authorized callers.
+//! It starts first and stops last, so that monitoring can see why a node is not serving.
 
 mod access;
-pub(crate) mod backup;
+pub(crate) mod api;
 mod bindings;
 mod cluster;
+mod dashboard;
 mod health;
 mod metrics;
+mod stats;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -24,15 +26,19 @@ use kubemq_connectors::Engine;
 use kubemq_listener::body::{self, BodyLimits};
 use kubemq_listener::browser::LOCAL;
 use kubemq_listener::http::{self, Handler, Open, Server};
-use kubemq_node::replication::replica::Replica;
+use kubemq_node::maintenance::retention::Retention;
+use kubemq_node::session::Gateway;
 use kubemq_node::types::log_limiter::LogLimiter;
 use serde::Serialize as _;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use crate::admission::{Admission, IncomingCall, Phase};
+use self::api::Problem;
+use self::api::history::History;
+use crate::admission::{Admission, Phase};
 use crate::auth::{BrowserError, Port};
 use crate::bindings::LocalBindings;
+use crate::config::Line;
 use crate::metrics::Metrics;
 use crate::peers::members::Members;
 
@@ -49,13 +55,23 @@ pub(crate) struct NodeHandles {
     pub(crate) members: Arc<OnceLock<Members>>,
 }
 
+/// What the API shows of the node's configuration.
+#[derive(Default)]
+pub(crate) struct Setup {
+    pub(crate) grpc_port: u16,
+    pub(crate) rest_port: Option<u16>,
+    pub(crate) settings: Vec<Line>,
+    pub(crate) retention: Retention,
+}
+
 /// The limits of a request body.
 pub(crate) const BODY_LIMITS: BodyLimits = BodyLimits { max_bytes: 2 * 1024 * 1024, timeout: Duration::from_secs(30) };
 
-/// Serves the API until the process exits. Requests for unknown paths are pointed to the gRPC port.
-pub(crate) async fn serve(listener: TcpListener, admission: Arc<Admission>, handles: NodeHandles, grpc_port: u16) {
+/// Serves the port until the process exits.
+pub(crate) async fn serve(listener: TcpListener, admission: Arc<Admission>, handles: NodeHandles, setup: Setup) {
     let (runtime, security) = (admission.runtime.clone(), admission.security.clone());
-    let (router, options) = (routes(admission, handles, grpc_port), security.accept_options(Port::Management));
+    let shared = Shared::new(admission, handles, setup);
+    let (router, options) = (routes(shared.clone()), security.accept_options(Port::Management));
     let open: Open = Arc::new(move |io, peer| {
         let (router, info) = (router.clone(), security.connection_info(&peer));
         let handler: Handler = Box::new(move |mut request: http::Request| {
@@ -64,11 +80,21 @@ pub(crate) async fn serve(listener: TcpListener, admission: Arc<Admission>, hand
         });
         (Box::new(io), handler)
     });
-    Server { listener, options, is_grpc: false, open }.serve(runtime, std::future::pending()).await;
+    let record_history = async {
+        if let Some(gateway) = shared.admission.serving().await {
+            tokio::select! {
+                biased;
+                () = shared.admission.stopping() => {}
+                () = shared.history.clone().record(gateway) => {}
+            }
+        }
+    };
+    let serving = Server { listener, options, is_grpc: false, open }.serve(runtime, std::future::pending());
+    tokio::join!(serving, record_history);
 }
 
-/// Returns the path and handler of every endpoint.
-pub(crate) fn endpoints() -> [(&'static str, MethodRouter<Shared>); 10] {
+/// Returns the path and handler of every endpoint outside the API and the dashboard.
+pub(crate) fn endpoints() -> [(&'static str, MethodRouter<Shared>); 14] {
     [
         ("/health", get(health::health)),
         ("/ready", get(health::ready)),
@@ -79,7 +105,11 @@ pub(crate) fn endpoints() -> [(&'static str, MethodRouter<Shared>); 10] {
         ("/bindings/{name}/{what}", post(bindings::pause)),
         ("/cluster", get(cluster::status)),
         ("/cluster/{what}", post(cluster::change)),
-        ("/api/v1/backup", get(backup::save)),
+        ("/config", get(stats::config)),
+        ("/api/config", get(stats::config)),
+        ("/v1/stats/queues", get(stats::queues)),
+        ("/v1/stats/events_stores", get(stats::events_stores)),
+        ("/v1/stats/attach", get(stats::attach)),
     ]
 }
 
@@ -88,28 +118,36 @@ pub(crate) const PUBLIC_PATHS: [&str; 2] = ["/health", "/ready"];
 const METRICS_PATH: &str = "/metrics";
 
 /// Middleware that authenticates a request, if authentication is configured, and reads its body.
-async fn admit(State(admission): State<Arc<Admission>>, request: Request, next: Next) -> Response {
-    let (parts, body) = request.into_parts();
-    // Localhost is trusted, but a foreign web page must not gain that trust through the user's browser.
+async fn admit(State(shared): State<Shared>, request: Request, next: Next) -> Response {
+    let ((parts, body), admission) = (request.into_parts(), &shared.admission);
     let path = parts.uri.path();
-    match admission.security.check_browser(&parts, &[LOCAL.to_owned()]) {
+    let is_api = path.starts_with(api::PREFIX);
+    let reject = |status, text: String| match status {
+        _ if is_api => Problem::new(status, text).into_response(),
+        StatusCode::UNAUTHORIZED => (status, [(header::WWW_AUTHENTICATE, "Bearer")], text + "\n").into_response(),
+        _ => (status, text + "\n").into_response(),
+    };
+    // Localhost is trusted, but a foreign web page must not gain that trust through the user's browser. The API serves
+    // only the page of its own origin.
+    match admission.security.check_browser(&parts, &Vec::from_iter((!is_api).then(|| LOCAL.to_owned()))) {
         Ok(()) => {}
         // Load balancers send their probes with any host name.
         Err(BrowserError::Host(_)) if PUBLIC_PATHS.contains(&path) && !parts.headers.contains_key(header::ORIGIN) => {}
-        Err(error @ BrowserError::Host(_)) => return (StatusCode::FORBIDDEN, format!("{error}\n")).into_response(),
+        Err(error @ BrowserError::Host(_)) => return reject(StatusCode::FORBIDDEN, error.to_string()),
         Err(error @ BrowserError::Origin) => {
             let text = format!(
-                "{error}: serve the page from localhost, or through a proxy under the same host name as this port, \
-                 and add that name to `api.hosts`\n"
+                "{error}: serve the page under the same host name as this port, through a proxy that keeps the Host \
+                 header, and add that name to `api.hosts`"
             );
-            return (StatusCode::FORBIDDEN, text).into_response();
+            return reject(StatusCode::FORBIDDEN, text);
         }
     }
-    let is_public = PUBLIC_PATHS.contains(&path) || path == METRICS_PATH && admission.security.metrics_are_public();
-    let call = IncomingCall { method: None, headers: &parts.headers, extensions: &parts.extensions, is_public };
-    if let Err(rejection) = admission.authenticate(&call).await {
-        let scheme = [(header::WWW_AUTHENTICATE, "Bearer")];
-        return (StatusCode::UNAUTHORIZED, scheme, format!("{rejection}\n")).into_response();
+    let is_public = PUBLIC_PATHS.contains(&path)
+        || dashboard::has_file(path)
+        || path == api::SESSION_PATH && !parts.headers.contains_key(header::AUTHORIZATION)
+        || path == METRICS_PATH && admission.security.metrics_are_public();
+    if !is_public && let Err(rejection) = access::admit(&shared, &parts).await {
+        return reject(StatusCode::UNAUTHORIZED, rejection.to_string());
     }
     // An unauthenticated caller must not take memory from the budget.
     let (body, mut memory) = (if is_public { Body::empty() } else { body }, admission.ingest.reservation());
@@ -118,26 +156,28 @@ async fn admit(State(admission): State<Arc<Admission>>, request: Request, next: 
             let _memory = memory.take();
             next.run(Request::from_parts(parts, body.into())).await
         }
+        Err(error) if is_api => reject(error.status(), error.to_string()),
         Err(error) => error_response(error.status(), &error.to_string()),
     }
 }
 
 /// Builds the router.
-pub(crate) fn routes(admission: Arc<Admission>, handles: NodeHandles, grpc_port: u16) -> Router {
-    let endpoints = endpoints().into_iter();
+pub(crate) fn routes(shared: Shared) -> Router {
+    let (endpoints, grpc_port) = (endpoints().into_iter(), shared.setup.grpc_port);
     endpoints
-        .fold(Router::new(), |router, (path, handler)| router.route(path, handler))
+        .fold(dashboard::routes(), |router, (path, handler)| router.route(path, handler))
+        .nest(api::PREFIX, api::routes(&shared))
         .fallback(async move || not_found(grpc_port))
-        .layer(from_fn_with_state(Arc::clone(&admission), admit))
-        .with_state(Shared { admission, handles, denials: Arc::default(), backups: backup::Slots::default() })
+        .layer(from_fn_with_state(shared.clone(), admit))
+        .with_state(shared)
 }
 
 /// Responds to an unknown path, usually requested by a messaging client that uses the wrong port. The header is for
 /// programs, the text for people.
 fn not_found(grpc_port: u16) -> impl IntoResponse {
     let text = format!(
-        "not found: this port serves only /health, /ready, /metrics, /bindings and /cluster; send messages to gRPC \
-         port {grpc_port}\n"
+        "not found: this port serves the dashboard at /, the management API at /api/v1, /health, /ready and /metrics; \
+         send messages to gRPC port {grpc_port}\n"
     );
     (StatusCode::NOT_FOUND, [(header::ALT_SVC, format!("h2c=\":{grpc_port}\""))], text)
 }
@@ -160,16 +200,20 @@ pub(crate) struct Shared {
     admission: Arc<Admission>,
     handles: NodeHandles,
     denials: Arc<LogLimiter>,
-    backups: backup::Slots,
+    setup: Arc<Setup>,
+    backups: api::BackupSlots,
+    history: History,
 }
 
 impl Shared {
-    /// Returns the node's replica, or an error response if it is not serving.
-    fn replica(&self) -> Result<Replica, Box<Response>> {
-        match self.admission.phase() {
-            Phase::Serving(gateway) => Ok(gateway.replica().clone()),
-            _ => Err(Box::new(error_response(StatusCode::SERVICE_UNAVAILABLE, "the node is not serving"))),
-        }
+    pub(crate) fn new(admission: Arc<Admission>, handles: NodeHandles, setup: Setup) -> Self {
+        let (backups, history) = (api::BackupSlots::default(), History::default());
+        Self { admission, handles, denials: Arc::default(), setup: Arc::new(setup), backups, history }
+    }
+
+    /// Returns the node's gateway if it is serving.
+    fn gateway(&self) -> Option<Gateway> {
+        if let Phase::Serving(gateway) = self.admission.phase() { Some(gateway) } else { None }
     }
 }
 

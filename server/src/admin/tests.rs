@@ -14,6 +14,10 @@ use crate::admission::{ConnectionInfo, Phase};
 use crate::auth::{self, PolicyOptions, Security, SignatureAlgorithm, Source, TokenOptions, TokenRules};
 use crate::grpc::server as grpc;
 
+pub(super) fn shared(admission: Arc<Admission>, handles: NodeHandles) -> Shared {
+    Shared::new(admission, handles, Setup { grpc_port: 50_001, ..Setup::default() })
+}
+
 async fn fetch(phase: &Phase, path: &str) -> (StatusCode, String) {
     let (_sender, phases) = watch::channel(phase.clone());
     let runtime = Runtime::real();
@@ -21,13 +25,13 @@ async fn fetch(phase: &Phase, path: &str) -> (StatusCode, String) {
         grpc::new_admission(&grpc::GrpcOptions::default(), runtime.clone(), Security::disabled(&runtime), phases);
     let handles = NodeHandles { metrics: Arc::new(OnceLock::from(Metrics::for_tests())), ..NodeHandles::default() };
     let request = Request::get(path).body(Body::empty()).unwrap();
-    let response = routes(admission, handles, 50_001).oneshot(request).await.unwrap();
+    let response = routes(shared(admission, handles)).oneshot(request).await.unwrap();
     let status = response.status();
     let body = to_bytes(response.into_body(), 1 << 20).await.unwrap();
     (status, String::from_utf8(body.to_vec()).unwrap())
 }
 
-async fn start(formation: Formation) -> Node {
+pub(super) async fn start(formation: Formation) -> Node {
     let runtime = Runtime::real();
     let index = IndexWriter::start(|| Ok((MemoryIndex::default(), OpenOutcome::Fresh)), &runtime);
     let resources = NodeResources { runtime, disk: Arc::new(MemoryDisk::default()), peers: Arc::new(NoPeers), index };
@@ -65,7 +69,7 @@ async fn browser_requests_from_other_origins_are_rejected() {
     let (_sender, phases) = watch::channel(Phase::Starting);
     let admission =
         grpc::new_admission(&grpc::GrpcOptions::default(), runtime.clone(), Security::disabled(&runtime), phases);
-    let routes = routes(admission, NodeHandles::default(), 50_001);
+    let routes = routes(shared(admission, NodeHandles::default()));
     for (origin, is_rejected) in [("http://evil.example", true), ("null", true), ("http://localhost:3000", false)] {
         let request = Request::post("/bindings/request").header(header::ORIGIN, origin).body(Body::empty()).unwrap();
         let status = routes.clone().oneshot(request).await.unwrap().status();
@@ -75,7 +79,7 @@ async fn browser_requests_from_other_origins_are_rejected() {
 
 #[tokio::test]
 async fn unknown_paths_point_to_the_grpc_port() {
-    let (status, text) = fetch(&Phase::Starting, "/").await;
+    let (status, text) = fetch(&Phase::Starting, "/queue/send").await;
     assert_eq!(status, StatusCode::NOT_FOUND);
     assert!(text.contains("to gRPC port 50001"), "{text}");
 }
@@ -92,14 +96,9 @@ async fn rights(options: &auth::Options, address: &str, headers: &[(&str, &str)]
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         request.extension(peer).body(Body::from("{}")).unwrap()
     };
-    let shared = Shared {
-        admission: Arc::clone(&admission),
-        handles: NodeHandles::default(),
-        denials: Arc::default(),
-        backups: super::backup::Slots::default(),
-    };
-    let is_admin = access::require_admin(&shared, &request().into_parts().0).is_ok();
-    let status = routes(admission, NodeHandles::default(), 50_001).oneshot(request()).await.unwrap().status();
+    let state = shared(Arc::clone(&admission), NodeHandles::default());
+    let is_admin = access::require_admin(&state, &request().into_parts().0).is_ok();
+    let status = routes(shared(admission, NodeHandles::default())).oneshot(request()).await.unwrap().status();
     // An authorized caller learns that this node is standalone.
     assert!([StatusCode::NOT_FOUND, StatusCode::FORBIDDEN].contains(&status), "{status}");
     (is_admin, status == StatusCode::NOT_FOUND)

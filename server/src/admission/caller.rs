@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{Extensions, HeaderMap};
-use kubemq_node::session::{Caller, Deadline, Identity, ObservedSizes, ResponseLimit};
+use kubemq_node::session::{Caller, Deadline, Identity, ObservedSizes, ResponseLimit, Role};
 use kubemq_node::types::connection::Connection;
 use kubemq_proto::strings::Rejection;
 
@@ -67,6 +67,8 @@ impl Admission {
         Ok(Caller {
             identity: client.map(Identity::of).unwrap_or_default(),
             access: self.security.access().clone(),
+            role: Role::Client,
+            address: peer.address,
             credentials_expire_at: until,
             connection: peer.connection.clone(),
             deadline: deadline.unwrap_or_default(),

@@ -14,8 +14,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 pub use kubemq_listener::ingest::IngestBudget;
-use kubemq_node::session::Session;
 use kubemq_node::session::stream::Stop;
+use kubemq_node::session::{Gateway, Session};
 use kubemq_proto::strings::Rejection;
 use kubemq_runtime::sync::{Semaphore, watch};
 use kubemq_runtime::{Instant, Runtime, UnixNanos};
@@ -130,6 +130,12 @@ impl Admission {
     pub(crate) fn is_ready(&self) -> bool {
         matches!(self.phase(), Phase::Serving(gateway) if gateway.replica().is_ready())
             && self.members.get().is_none_or(Members::is_admitted)
+    }
+
+    /// Waits until the node has started, and returns its gateway if it is serving.
+    pub(crate) async fn serving(&self) -> Option<Gateway> {
+        self.phase.clone().wait_for(|phase| !matches!(phase, Phase::Starting)).await.ok();
+        if let Phase::Serving(gateway) = self.phase() { Some(gateway) } else { None }
     }
 
     /// Waits until the node starts shutting down or the phase's sender is dropped.

@@ -65,10 +65,11 @@ async fn unauthenticated_callers_reach_only_health_and_readiness() {
         origins: Origins::default(),
     };
     let rest = rest::routes(Arc::clone(&admission), options);
-    let management = admin::routes(admission, NodeHandles::default(), 50_000);
+    let management = admin::routes(admin::Shared::new(admission, NodeHandles::default(), admin::Setup::default()));
     let rest_paths =
         rest::endpoints().map(|(path, ..)| path).into_iter().chain(["/none"]).map(|path| (&rest, path, false));
-    let management_paths = admin::endpoints().map(|(path, _)| path).into_iter().chain(["/", "/health/", "/none"]);
+    let management_paths =
+        admin::endpoints().map(|(path, _)| path).into_iter().chain(["/health/", "/none", "/api/v1/none"]);
     let management_paths = management_paths.map(|path| (&management, path, ["/health", "/ready"].contains(&path)));
     let probes = rest_paths.chain(management_paths).flat_map(|(router, path, is_public)| {
         ["GET", "POST", "DELETE"].map(|method| (router.clone(), method, path, is_public))

@@ -10,6 +10,7 @@ mod ca;
 mod certificates;
 pub(crate) mod failures;
 mod issue;
+mod login;
 mod origins;
 mod provider;
 mod reload;
@@ -44,6 +45,7 @@ pub use self::failures::AuthFailures;
 #[cfg(test)]
 pub(crate) use self::issue::sign;
 pub use self::issue::{Grant, IssueError, issue};
+pub use self::login::LoginOptions;
 pub use self::origins::Origins;
 pub(crate) use self::reload::{FILE_POLL_INTERVAL, Reload, WatchedSources, read};
 pub use self::source::Source;
@@ -69,6 +71,10 @@ pub struct Options {
     pub policy: Option<PolicyOptions>,
     /// Whether unauthenticated callers may read metrics.
     pub metrics_are_public: bool,
+    /// The identity provider of the dashboard.
+    pub login: Option<LoginOptions>,
+    /// Whether every caller of the management port may read and change messages.
+    pub is_api_open: bool,
     /// The admins: client names, and group names prefixed with `group:`.
     pub admins: Vec<String>,
     /// The accepted host names, in addition to addresses and `localhost`.
@@ -166,6 +172,8 @@ pub(crate) struct Authenticated {
     pub(crate) expires_at: Option<Instant>,
     /// The groups that the caller's token lists.
     pub(crate) groups: Arc<[String]>,
+    /// Whether the token is from the identity provider of the dashboard.
+    pub(crate) is_signed_in: bool,
 }
 
 /// A node's TLS configuration, token verifier and policy. Clones share state.
@@ -178,6 +186,8 @@ struct SecurityInner {
     requires_client_certificate: bool,
     client_id_from_certificate: bool,
     verifier: Option<Verifier>,
+    login: Option<(LoginOptions, Verifier)>,
+    is_api_open: bool,
     access: Access,
     failures: AuthFailures,
     metrics_are_public: bool,
@@ -202,6 +212,8 @@ impl Security {
             requires_client_certificate: false,
             client_id_from_certificate: false,
             verifier: None,
+            login: None,
+            is_api_open: false,
             access: Access::default(),
             failures: AuthFailures::new(runtime.clock.clone()),
             metrics_are_public: true,
@@ -226,6 +238,10 @@ impl Security {
             Some(tokens) => Some(Verifier::start(tokens, runtime).await?),
             None => None,
         };
+        let login = match &options.login {
+            Some(login) => Some((login.clone(), Verifier::start(&login.token_options(), runtime).await?)),
+            None => None,
+        };
         let access = match &options.policy {
             Some(policy_options) => start_policy(policy_options, runtime).await?,
             None => Access::default(),
@@ -239,6 +255,8 @@ impl Security {
                 .is_some_and(|certificates| certificates.client_ca.is_some()),
             client_id_from_certificate: options.client_id_from_certificate,
             verifier,
+            login,
+            is_api_open: options.is_api_open,
             access,
             failures: AuthFailures::new(runtime.clock.clone()),
             metrics_are_public: options.metrics_are_public,
@@ -309,6 +327,16 @@ impl Security {
         self.0.metrics_are_public
     }
 
+    /// Returns whether clients authenticate with tokens.
+    pub(crate) fn accepts_tokens(&self) -> bool {
+        self.0.verifier.is_some()
+    }
+
+    /// Returns whether every caller of the management port may read and change messages.
+    pub(crate) fn is_api_open(&self) -> bool {
+        self.0.is_api_open
+    }
+
     /// Returns whether callers can prove a name, with a token or a certificate.
     pub(crate) fn identifies_callers(&self) -> bool {
         self.0.verifier.is_some() || (self.0.requires_client_certificate && self.0.client_id_from_certificate)
@@ -337,9 +365,9 @@ impl Security {
             return Ok(Authenticated { client: certificate_client, ..Authenticated::default() });
         };
         let token = token(headers)?;
-        let wall = self.unix_seconds();
-        let claims =
-            verifier.verify(token, wall).map_err(|reason| Rejection::AuthenticationFailed(reason.to_string()))?;
+        let claims = verifier
+            .verify(token, self.unix_seconds())
+            .map_err(|reason| Rejection::AuthenticationFailed(reason.to_string()))?;
         if let (Some(certificate_client), Some(token_client)) = (&certificate_client, &claims.client)
             && certificate_client != token_client
         {
@@ -347,15 +375,25 @@ impl Security {
                 format!("the token is for the client {token_client}, but the certificate is for {certificate_client}");
             return Err(Rejection::AuthenticationFailed(reason));
         }
+        let by_token = self.authenticated(claims);
+        Ok(Authenticated { client: by_token.client.or(certificate_client), ..by_token })
+    }
+
+    fn authenticated(&self, claims: tokens::Claims) -> Authenticated {
+        let wall = self.unix_seconds();
         let remaining = |end: u64| Duration::from_secs(end.saturating_add(CLOCK_SKEW_SECONDS).saturating_sub(wall));
         let expires_at = claims.expires.map(|end| self.0.runtime.clock.now() + remaining(end));
-        Ok(Authenticated { client: claims.client.or(certificate_client), expires_at, groups: claims.groups })
+        Authenticated { client: claims.client, expires_at, groups: claims.groups, is_signed_in: false }
     }
 
     /// Refetches the keys if the token names an unknown key, because the issuer may have rotated its keys. Returns
     /// whether the token is now valid.
     pub(crate) async fn refresh_keys_for(&self, headers: &HeaderMap) -> bool {
-        let (Some(verifier), Ok(token)) = (&self.0.verifier, token(headers)) else { return false };
+        self.refresh(self.0.verifier.as_ref(), headers).await
+    }
+
+    async fn refresh(&self, verifier: Option<&Verifier>, headers: &HeaderMap) -> bool {
+        let (Some(verifier), Ok(token)) = (verifier, token(headers)) else { return false };
         let Some(reload) = &verifier.reload else { return false };
         if !matches!(verifier.verify(token, self.unix_seconds()), Err(TokenError::UnknownKey | TokenError::NoKeys)) {
             return false;
@@ -448,7 +486,7 @@ impl Verifier {
         let (keys, loaded) = match (source.read(runtime).await, &source) {
             (Ok(text), _) => (read_keys(&text, algorithm).map_err(SecurityError::Key)?, Some(vec![text])),
             (Err(reason), Source::Url(_) | Source::Provider(_)) => {
-                tracing::error!("cannot read the token keys; rejecting all callers until they are loaded: {reason}");
+                tracing::error!("cannot read the token keys; rejecting their tokens until they are loaded: {reason}");
                 (Keys::default(), None)
             }
             (Err(reason), _) => return Err(SecurityError::Unreadable { what, reason }),
@@ -524,4 +562,4 @@ fn read_keys(text: &str, algorithm: Option<SignatureAlgorithm>) -> Result<Keys, 
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

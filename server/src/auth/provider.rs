@@ -40,11 +40,17 @@ impl TokenOptions {
                 "signature and expiry are always checked: remove skipExpiryCheck and insecureSkipSignatureCheck",
             );
         }
-        let key =
-            Source::Provider(format!("{}/.well-known/openid-configuration", provider.issuer.trim_end_matches('/')));
+        let key = Source::provider(&provider.issuer);
         let audience = Vec::from_iter((!provider.skip_client_check).then_some(provider.client));
         let issuer = Vec::from_iter((!provider.skip_issuer_check).then_some(provider.issuer));
         Ok(Self { key, algorithm: None, rules: TokenRules { audience, issuer, require_expiration: true, ..rules } })
+    }
+}
+
+impl Source {
+    /// Returns the source of the keys of the provider with this issuer URL.
+    pub(super) fn provider(issuer: &str) -> Self {
+        Self::Provider(format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')))
     }
 }
 

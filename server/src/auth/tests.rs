@@ -142,13 +142,18 @@ async fn provider_keys_are_reloaded_at_runtime() {
     assert!(security.authenticate(&token, &ConnectionInfo::default()).is_err(), "the first key is withdrawn");
 }
 
+/// Starts an OpenID Connect provider, and returns its issuer URL and its private key for ES256.
+pub(crate) async fn start_provider(runtime: &Runtime) -> (String, String) {
+    crypto_provider().install_default().ok();
+    let (key, keys) = key_set("first");
+    let document = serde_json::json!({"jwks_uri": serve(runtime, &page(&keys)).await}).to_string();
+    (serve(runtime, &page(&document)).await, key)
+}
+
 #[tokio::test]
 async fn oidc_keys_are_found_through_discovery() {
-    crypto_provider().install_default().ok();
     let runtime = Runtime::real();
-    let (key, keys) = key_set("first");
-    let document = serde_json::json!({"jwks_uri": serve(&runtime, &page(&keys)).await}).to_string();
-    let issuer = serve(&runtime, &page(&document)).await;
+    let (issuer, key) = start_provider(&runtime).await;
     let tokens = TokenOptions::from_provider(
         &format!(r#"{{"issuer": "{issuer}", "clientID": "broker"}}"#),
         TokenRules::default(),

@@ -81,6 +81,12 @@ impl LocalBindings {
         &self.0.engine
     }
 
+    /// Returns the dead-letter queues of this node's bindings, whether or not they run here.
+    #[must_use]
+    pub fn dead_letter_queues(&self) -> BTreeSet<String> {
+        self.0.configured.borrow().iter().map(|binding| binding.dead_letter_queue.clone()).collect()
+    }
+
     /// Reports on the running bindings.
     #[must_use]
     pub fn running(&self) -> NodeBindings {

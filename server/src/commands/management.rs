@@ -130,6 +130,9 @@ async fn call(connection: &Connection, address: &str, path: &str, body: Option<S
     }
     let text = read_body(response.into_body(), address).await?;
     let json: Value = serde_json::from_slice(&text).unwrap_or_default();
-    let message = json["Error"].as_str().map_or_else(|| String::from_utf8_lossy(&text).into_owned(), str::to_owned);
+    let message = json["Error"]
+        .as_str()
+        .or(json["detail"].as_str())
+        .map_or_else(|| String::from_utf8_lossy(&text).into_owned(), str::to_owned);
     Err(Failure::Failed(message.trim().to_owned()))
 }

@@ -11,7 +11,9 @@ use super::check::Checked;
 use super::key::Key;
 use super::keys;
 use super::load::Problem;
-use crate::auth::{Certificates, Options, PolicyOptions, SignatureAlgorithm, Source, TokenOptions, TokenRules};
+use crate::auth::{
+    Certificates, LoginOptions, Options, PolicyOptions, SignatureAlgorithm, Source, TokenOptions, TokenRules,
+};
 
 const ENCODING_ADVICE: &str = "in a user name or password, write `/` as %2F, `?` as %3F and `#` as %23";
 
@@ -27,6 +29,10 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
         None
     });
     let policy = policy(checked).unwrap_or_else(|(key, text)| {
+        reject(key, text);
+        None
+    });
+    let login = login(checked).unwrap_or_else(|(key, text)| {
         reject(key, text);
         None
     });
@@ -46,6 +52,8 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
         tokens,
         policy,
         metrics_are_public: checked.is_on(&keys::METRICS_OPEN),
+        login,
+        is_api_open: checked.is_on(&keys::API_OPEN),
         admins: checked.list(&keys::API_ADMINS),
         hosts: checked.list(&keys::API_HOSTS),
         certificate_name: match checked.text(&keys::CERTIFICATE_NAME).as_str() {
@@ -131,6 +139,31 @@ fn certificates(checked: &Checked) -> CheckResult<Certificates> {
         }
         (None, None) => Ok(None),
     }
+}
+
+fn login(checked: &Checked) -> CheckResult<LoginOptions> {
+    let (issuer, client_id) = (checked.text(&keys::OIDC_ISSUER), checked.text(&keys::OIDC_CLIENT_ID));
+    match (issuer.is_empty(), client_id.is_empty()) {
+        (true, true) => return Ok(None),
+        (true, false) => return Err((&keys::OIDC_ISSUER, "is required with `api.oidc.clientId`".to_owned())),
+        (false, true) => return Err((&keys::OIDC_CLIENT_ID, "is required with `api.oidc.issuer`".to_owned())),
+        (false, false) => {}
+    }
+    let mut origins = Vec::new();
+    for key in [&keys::OIDC_ISSUER, &keys::OIDC_TOKEN_ORIGIN].into_iter().filter(|key| !checked.text(key).is_empty()) {
+        let url = reqwest::Url::parse(&checked.text(key)).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
+        let url = url.ok_or_else(|| (key, "must be a URL that starts with https://".to_owned()))?;
+        origins.push(url.origin().ascii_serialization());
+    }
+    let (name_claim, groups_claim) = (checked.text(&keys::OIDC_NAME_CLAIM), checked.text(&keys::OIDC_GROUPS_CLAIM));
+    Ok(Some(LoginOptions {
+        issuer,
+        client_id,
+        name_claim,
+        groups_claim,
+        scopes: checked.list(&keys::OIDC_SCOPES),
+        origins,
+    }))
 }
 
 fn tokens(checked: &Checked) -> CheckResult<TokenOptions> {

@@ -22,6 +22,15 @@ pub struct Line {
     pub origin: String,
 }
 
+impl Line {
+    /// Returns the value as a JSON number or boolean if it is one, and otherwise as text.
+    #[must_use]
+    pub fn typed_value(&self) -> serde_json::Value {
+        let parsed = serde_json::from_str::<serde_json::Value>(&self.value).ok();
+        parsed.filter(|value| value.is_u64() || value.is_boolean()).unwrap_or_else(|| self.value.as_str().into())
+    }
+}
+
 /// Returns every key with its effective value and origin.
 #[must_use]
 pub fn listing(config: &Config) -> Vec<Line> {

@@ -1117,7 +1117,21 @@ pub static LIMITS: &[Limit] = &[
         "the_catalog_is_bounded_and_survives_a_snapshot_when_full",
     ),
     Limit::fixed(
-        Count(crate::admin::backup::MAX_BACKUPS as u64),
+        Count(kubemq_api::MAX_PAGE_ITEMS as u64),
+        "items in one page of a list of the management API",
+        "the request fails with status 422",
+        "none: the caller gets an error",
+        "bad_requests_name_their_field",
+    ),
+    Limit::fixed(
+        Count(node::clients::MAX_IDLE_CHANNELS as u64),
+        "channels that the list of clients remembers for one connection, apart from those that it receives from",
+        "the list starts over",
+        "none: only the list is affected",
+        "a_connection_forgets_idle_channels_but_not_its_deliveries",
+    ),
+    Limit::fixed(
+        Count(crate::admin::api::MAX_BACKUPS as u64),
         "backups that one node saves at the same time",
         "further ones are rejected with status 429",
         "kubemq_backup_last_success_timestamp_seconds",

@@ -140,7 +140,7 @@ impl Members {
     }
 
     /// Returns the leader's view of the cluster, or this follower's own if the leader does not respond.
-    async fn status(&self) -> Result<ClusterStatus, String> {
+    pub(crate) async fn status(&self) -> Result<ClusterStatus, String> {
         let status = self.node.status();
         match self.call_leader(GetStatus).await {
             Err(why) if !status.is_leader() => Ok(ClusterStatus {

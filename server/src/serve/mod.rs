@@ -142,6 +142,9 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
     let (http, http_address) = listen("HTTP", config.api.address, "--http-port")?;
     let (grpc, grpc_address) = listen("gRPC", config.grpc.address, "--grpc-port")?;
     warn_if_insecure(&config.security, grpc_address);
+    if config.security.is_api_open && !security.authenticates() && bind::is_reachable_remotely(http_address) {
+        tracing::warn!("api.open is set: anyone who can reach {http_address} can read and delete messages");
+    }
     let (rest, rest_address) = rest_listener(&config)?.unzip();
     let cluster = config.cluster.take();
     let peers =
@@ -149,7 +152,13 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
     let cluster = cluster.zip(peers.map(|(listener, _)| listener));
     let grpc_options = grpc::GrpcOptions { management_port: http_address.port(), ..grpc_options(&config) };
     let addresses = Addresses { grpc: grpc_address, rest: rest_address, http: http_address };
-    let listeners = Listeners { http, grpc, rest, addresses };
+    let setup = admin::Setup {
+        grpc_port: grpc_address.port(),
+        rest_port: rest_address.map(|address| address.port()),
+        settings: crate::config::listing(&config),
+        retention: config.retention.clone(),
+    };
+    let listeners = Listeners { http, grpc, rest, setup };
     let mut process = Process::start(runtime, &security, listeners, grpc_options.clone(), config.rest.options.clone());
 
     let environment = NodeEnvironment::new(&config, process.runtime.clone());
@@ -481,12 +490,12 @@ fn grpc_options(config: &Config) -> grpc::GrpcOptions {
     }
 }
 
-/// The bound sockets of the three client-facing ports.
+/// The bound sockets of the three client-facing ports, and what the management port shows about them.
 struct Listeners {
     http: TcpListener,
     grpc: TcpListener,
     rest: Option<TcpListener>,
-    addresses: Addresses,
+    setup: admin::Setup,
 }
 
 /// The listeners and shared state around a node.
@@ -508,11 +517,11 @@ impl Process {
         grpc_options: grpc::GrpcOptions,
         options: rest::RestOptions,
     ) -> Self {
-        let Listeners { http, grpc, rest, addresses } = listeners;
+        let Listeners { http, grpc, rest, setup } = listeners;
         let (phase, phases) = watch::channel(Phase::Starting);
         let admission = grpc::new_admission(&grpc_options, runtime.clone(), security.clone(), phases);
         let handles = NodeHandles { members: Arc::clone(&admission.members), ..NodeHandles::default() };
-        let serving = admin::serve(http, Arc::clone(&admission), handles.clone(), addresses.grpc.port());
+        let serving = admin::serve(http, Arc::clone(&admission), handles.clone(), setup);
         let http = runtime.tasks.spawn("http", OnFailure::Log, serving);
         let rest = rest.map(|listener| {
             runtime.tasks.spawn("rest", OnFailure::StopNode, rest::serve(listener, Arc::clone(&admission), options))

@@ -22,6 +22,7 @@ pub(super) struct Ready {
     #[serde(skip_serializing_if = "Option::is_none")]
     rest: Option<SocketAddr>,
     http: SocketAddr,
+    dashboard: String,
     data: String,
     durability: String,
     host: String,
@@ -36,6 +37,16 @@ pub(super) struct Addresses {
     pub(super) http: SocketAddr,
 }
 
+/// Returns the address at which a browser on this machine finds the dashboard.
+fn dashboard_url(config: &Config, http: SocketAddr) -> String {
+    let scheme = if config.security.certificates.is_some() { "https" } else { "http" };
+    if http.ip().is_unspecified() {
+        format!("{scheme}://localhost:{}/", http.port())
+    } else {
+        format!("{scheme}://{http}/")
+    }
+}
+
 impl Ready {
     pub(super) fn new(config: &Config, addresses: Addresses, runtime: &Runtime) -> Self {
         let Addresses { grpc, rest, http } = addresses;
@@ -47,6 +58,7 @@ impl Ready {
             grpc,
             rest,
             http,
+            dashboard: dashboard_url(config, http),
             data: data.display().to_string(),
             durability: config.durability(),
             host: config.host.clone(),
@@ -62,8 +74,8 @@ impl Ready {
         let printed = if telemetry::is_text(format, io::stdout().is_terminal()) {
             let rest = self.rest.map(|rest| format!("REST {rest}, ")).unwrap_or_default();
             output::line(format_args!(
-                "kubemq {} is ready: gRPC {}, {rest}HTTP {}, data in {}, durability {}",
-                self.version, self.grpc, self.http, self.data, self.durability
+                "kubemq {} is ready: gRPC {}, {rest}HTTP {}, data in {}, durability {}, dashboard at {}",
+                self.version, self.grpc, self.http, self.data, self.durability, self.dashboard
             ))
         } else {
             output::json(self)

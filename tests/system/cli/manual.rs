@@ -52,6 +52,14 @@ async fn the_first_binding_in_the_readme_stores_an_http_post() {
     assert!(output.contains(r#"{"id": 2}"#), "{output}");
 }
 
+#[tokio::test]
+async fn the_first_calls_of_the_management_api_work() {
+    let (server, directory) = (Server::start().await, tempfile::tempdir().unwrap());
+    let page = include_str!("../../../deploy/manual/api.md").replace("localhost:8080", &server.http());
+    let output = run(&server, directory.path(), examples(&page, "sh")[0]).await;
+    assert_eq!(output.matches(r#""ready":1"#).count(), 2, "{output}");
+}
+
 /// Returns the pages that have examples.
 fn pages() -> Vec<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");

@@ -34,7 +34,7 @@ pub(crate) enum LinkMessage {
 struct WireMessage {
     #[prost(oneof = "Notification", tags = "1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 18, 20, 21, 22, 23, 26")]
     notification: Option<Notification>,
-    #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27")]
+    #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 32")]
     request: Option<WireRequest>,
 }
 
@@ -79,6 +79,8 @@ pub(crate) enum WireRequest {
     /// Only the entry is set.
     #[prost(message, tag = "27")]
     AwaitEntry(Part),
+    #[prost(message, tag = "32")]
+    ReadReport(ReportRequest),
 }
 
 impl WireRequest {
@@ -90,6 +92,7 @@ impl WireRequest {
         | Self::ReadPart(Part { call, .. })
         | Self::AwaitEntry(Part { call, .. })
         | Self::Flush(call)
+        | Self::ReadReport(ReportRequest { call, .. })
         | Self::SettleTransaction(Settle { call, .. })
         | Self::ReadCounters(PatternRequest { call, .. })) = self;
         *call = number;
@@ -548,6 +551,14 @@ pub(crate) struct PatternRequest {
     /// The index of the messaging pattern.
     #[prost(uint32, tag = "2")]
     pub(super) pattern: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct ReportRequest {
+    #[prost(uint64, tag = "1")]
+    pub(super) call: u64,
+    #[prost(bool, tag = "2")]
+    pub(super) with_clients: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -13,11 +13,13 @@ use prost::Message as _;
 use super::Link;
 use super::counters::Channels;
 use super::message::{
-    Part, PatternRequest, Peek, QueueRequest, Reply, ServerMessage, Settle, WireRegister, WireRequest, WireReserved,
+    Part, PatternRequest, Peek, QueueRequest, Reply, ReportRequest, ServerMessage, Settle, WireRegister, WireRequest,
+    WireReserved,
 };
 use super::request::{Request, RequestError};
 use crate::dispatch::Reserved;
 use crate::types::channel_counters::ChannelCounters;
+use crate::types::report::NodeReport;
 
 /// A request in its wire form, with its payloads. The link sets the call number.
 pub(crate) struct EncodedRequest {
@@ -272,6 +274,29 @@ impl Request for AwaitEntry {
     }
 }
 
+/// Reads a node's report, with either its clients or its channels.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ReadReport {
+    pub(crate) with_clients: bool,
+}
+
+impl Request for ReadReport {
+    type Response = NodeReport;
+    type Transport = Link;
+
+    fn encode(self) -> EncodedRequest {
+        WireRequest::ReadReport(ReportRequest { call: 0, with_clients: self.with_clients }).into()
+    }
+
+    fn encode_response(response: Self::Response) -> Reply {
+        Reply { bytes: serde_json::to_vec(&response).ok().map(Bytes::from), ..Reply::default() }
+    }
+
+    fn decode_response(reply: Reply) -> Result<Self::Response, RequestError> {
+        reply.bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).ok_or(MALFORMED)
+    }
+}
+
 /// A request that arrived on a link, with the means to respond to it.
 #[derive(Debug)]
 pub(crate) enum Incoming {
@@ -284,6 +309,7 @@ pub(crate) enum Incoming {
     SettleTransaction(SettleTransaction, Responder<SettleTransaction>),
     ReadCounters(ReadCounters, Responder<ReadCounters>),
     AwaitEntry(AwaitEntry, Responder<AwaitEntry>),
+    ReadReport(ReadReport, Responder<ReadReport>),
 }
 
 impl Incoming {
@@ -309,6 +335,9 @@ impl Incoming {
             }
             WireRequest::AwaitEntry(Part { call, entry, .. }) => {
                 Self::AwaitEntry(AwaitEntry { entry }, Responder::new(call))
+            }
+            WireRequest::ReadReport(ReportRequest { call, with_clients }) => {
+                Self::ReadReport(ReadReport { with_clients }, Responder::new(call))
             }
             WireRequest::Flush(call) => Self::Flush(Flush, Responder::new(call)),
             WireRequest::SettleTransaction(Settle { call, client }) => {

@@ -31,7 +31,7 @@ impl From<Error> for Rejection {
             Error::StartSequence => Self::StartSequence,
             Error::StartTime => Self::StartTime,
             Error::StartAge => Self::StartTimeDelta,
-            Error::AccessDenied => Self::AccessDenied,
+            Error::AccessDenied | Error::ViewOnly | Error::NotAdmin => Self::AccessDenied,
             Error::CredentialsExpired => Self::AuthenticationFailed("token is expired".to_owned()),
             Error::AlreadySubscribed => Self::StoreClientRegistered,
             Error::TooManyChannels => Self::TooManyChannels,

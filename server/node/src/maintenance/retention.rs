@@ -58,11 +58,16 @@ impl Default for Retention {
 }
 
 impl Retention {
+    /// Returns the rule that applies to the channel with this name.
+    #[must_use]
+    pub fn rule_for(&self, channel: &str) -> Option<&(String, RetentionLimits)> {
+        self.rules.iter().find(|(pattern, _)| wildcard::matches(pattern, channel))
+    }
+
     /// Returns the limits of the channel with this name.
     #[must_use]
     pub fn limits_for(&self, channel: &str) -> RetentionLimits {
-        let rule = self.rules.iter().find(|(pattern, _)| wildcard::matches(pattern, channel));
-        let own = rule.map(|(_, limits)| *limits).unwrap_or_default();
+        let own = self.rule_for(channel).map(|(_, limits)| *limits).unwrap_or_default();
         RetentionLimits {
             age: own.age.or(self.defaults.age),
             events: own.events.or(self.defaults.events),

@@ -31,7 +31,9 @@
 //! | subscribe to events | [`Session::subscribe_events`], [`Session::subscribe_stored`] |
 //! | request and respond | [`Session::request`], [`Session::subscribe_requests`], [`Session::respond`] |
 //! | manage channels | [`Session::create_channel`], [`Session::delete_channel`], [`Session::channels`] |
+//! | see the whole cluster | [`Session::inventory`], [`Session::clients`], [`Session::backlog`] |
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +45,7 @@ use kubemq_runtime::{Instant, Runtime};
 use super::stream::Stop;
 use super::{Deadline, Error, Gateway, ResponseLimit};
 use crate::types::access::{Access, Action};
+use crate::types::clients::{Activity, ChannelUse, Subject};
 use crate::types::connection::Connection;
 use crate::types::traffic::Side;
 
@@ -67,6 +70,18 @@ impl Identity {
     }
 }
 
+/// What a caller may do apart from what the policy says. Only the management port gives other roles than `Client`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Role {
+    /// It may see figures, but neither read nor change messages.
+    ViewOnly,
+    /// It may do what the policy allows.
+    #[default]
+    Client,
+    /// It may also do what is reserved for admins.
+    Admin,
+}
+
 /// The party that makes a call or holds a stream. The default is an in-process caller without a deadline.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
@@ -74,6 +89,10 @@ pub struct Caller {
     pub identity: Identity,
     /// The access policy.
     pub access: Access,
+    /// The role.
+    pub role: Role,
+    /// The IP address, unless the caller is in this process.
+    pub address: Option<IpAddr>,
     /// The caller's connection.
     pub connection: Connection,
     /// When the caller's credentials expire. Its open calls and streams end then.
@@ -128,10 +147,53 @@ impl Session {
     /// action.
     pub(super) fn check(&self, client_id: &str, kind: Kind, channel: &str, action: Action) -> Result<(), Error> {
         self.check_credentials()?;
-        let checked = self.effective_client_id(client_id).and_then(|client| {
-            if self.caller.access.allows(client, kind, channel, action) { Ok(()) } else { Err(Error::AccessDenied) }
-        });
-        checked.inspect_err(|error| self.log_denial(client_id, kind, channel, action, error))
+        self.authorize(client_id, kind, channel, action)
+            .inspect_err(|error| self.log_denial(client_id, kind, channel, action, error))
+    }
+
+    pub(super) fn authorize(&self, client_id: &str, kind: Kind, channel: &str, action: Action) -> Result<(), Error> {
+        if self.caller.role == Role::ViewOnly {
+            return Err(Error::ViewOnly);
+        }
+        let client = self.effective_client_id(client_id)?;
+        if self.caller.access.allows(client, kind, channel, action) { Ok(()) } else { Err(Error::AccessDenied) }
+    }
+
+    /// Checks that the caller is an admin.
+    ///
+    /// # Errors
+    ///
+    /// If it is not, or its credentials have expired.
+    pub fn require_admin(&self) -> Result<(), Error> {
+        self.check_credentials()?;
+        if self.caller.role == Role::Admin {
+            return Ok(());
+        }
+        let client = self.caller.identity.client().unwrap_or_default();
+        if let Some(denials) = self.gateway.0.denials.admit(self.runtime().clock.now(), client) {
+            tracing::warn!(client, right = "admin", denials, "access denied");
+        }
+        Err(Error::NotAdmin)
+    }
+
+    /// Records for operators that the caller sends to a channel.
+    pub(super) fn record_send(&self, client_id: &str, kind: Kind, channel: &str) {
+        if let Some(activity) = self.activity() {
+            activity.record_send(Subject { client: self.caller.identity.client().unwrap_or(client_id), kind, channel });
+        }
+    }
+
+    /// Records for operators that the caller consumes from a channel, for as long as the result exists.
+    pub(super) fn record_receive(&self, client_id: &str, kind: Kind, channel: &str) -> Option<Arc<ChannelUse>> {
+        let subject = Subject { client: self.caller.identity.client().unwrap_or(client_id), kind, channel };
+        Some(self.activity()?.record_receive(subject, self.runtime().clock.now()))
+    }
+
+    /// Returns the record of the caller's connection. The node's own sessions have none.
+    fn activity(&self) -> Option<&Activity> {
+        let Caller { address, identity, connection, .. } = &self.caller;
+        (address.is_some() || identity.client().is_some())
+            .then(|| self.gateway.0.clients.activity(connection.registration(), *address))
     }
 
     pub(super) fn check_credentials(&self) -> Result<(), Error> {

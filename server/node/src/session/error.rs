@@ -82,6 +82,12 @@ pub enum Error {
     /// The access policy does not allow this.
     #[error("the access policy does not allow this")]
     AccessDenied,
+    /// The caller has the role `ViewOnly`.
+    #[error("the caller may only view")]
+    ViewOnly,
+    /// The caller is not an admin.
+    #[error("only an admin may do this")]
+    NotAdmin,
     /// The caller's credentials have expired.
     #[error("the caller's credentials have expired")]
     CredentialsExpired,

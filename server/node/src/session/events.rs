@@ -81,6 +81,7 @@ impl Session {
     pub(super) fn check_event(&self, event: &Message, kind: Kind) -> Result<(), Error> {
         validate::event(event)
             .and_then(|()| self.check(&event.client, kind, &event.channel, Action::Write))
+            .inspect(|()| self.record_send(&event.client, kind, &event.channel))
             .inspect_err(|error| {
                 let Message { channel, client, id, .. } = event;
                 self.gateway.0.notices.rejected_send(kind, &Rejected { channel, client, id }, error);

@@ -16,6 +16,7 @@ use super::{Dequeued, Error, Gateway, MemoryReservation, Session, Submitted, Una
 use crate::dispatch::Reserved;
 use crate::replication::corruption::Unreadable;
 use crate::types::access::Action;
+use crate::types::clients::{ChannelUse, InFlightGauge};
 
 /// The size of a message's attributes in a response. It excludes the stored bytes and the channel names.
 pub(super) const ENVELOPE_BYTES: u64 = 96;
@@ -129,6 +130,7 @@ pub struct Held {
     /// Messages with a pending move, which the state machine may still reject.
     moving: UnsettledMessages,
     policies: Policies,
+    in_flight: InFlightGauge,
     spans: HeldSpans,
 }
 
@@ -152,8 +154,15 @@ impl Held {
             leader_losses: session.gateway.replica().leadership().losses(),
             moving: UnsettledMessages::default(),
             policies: Policies::default(),
+            in_flight: InFlightGauge::default(),
             spans: HeldSpans::default(),
         }
+    }
+
+    /// Shows the unsettled messages to operators as those of this consumer.
+    pub(super) fn count_toward(&mut self, consumer: Option<Arc<ChannelUse>>) {
+        self.in_flight = InFlightGauge::new(consumer);
+        self.in_flight.set(self.unsettled.len());
     }
 
     pub(crate) fn push(&mut self, channel: ChannelId, delivery: Delivery) {
@@ -363,11 +372,13 @@ impl Held {
             &mut restored.iter().map(|message| message.sequence),
         );
         restored.into_iter().for_each(|message| self.unsettled.insert(message));
+        self.in_flight.set(self.unsettled.len());
     }
 
     /// Removes the messages from this transaction, and tells the dispatcher that they are being settled.
     fn settle(&mut self, sequences: &[u64]) -> Vec<Unsettled> {
         let settled = self.unsettled.take(sequences);
+        self.in_flight.set(self.unsettled.len());
         if let Some(channel) = self.channel_id {
             let replica = self.gateway.replica();
             replica.leadership().leader().mark_settling(

@@ -13,6 +13,7 @@ mod deadline;
 mod error;
 mod events;
 mod held;
+pub mod inventory;
 pub mod lag;
 mod management;
 mod notices;
@@ -50,6 +51,7 @@ pub(crate) use crate::replication::leadership::LEADER_RETRY_BACKOFF;
 pub use crate::replication::outbox::Submitted;
 use crate::replication::replica::Replica;
 pub use crate::replication::replica::Unavailable;
+use crate::types::clients::Clients;
 pub use crate::types::codec::Encoded;
 use crate::types::log_limiter::LogLimiter;
 pub use crate::types::message::{
@@ -57,13 +59,14 @@ pub use crate::types::message::{
 };
 use crate::types::traffic::Traffic;
 
-pub use caller::{Caller, Identity, Session};
+pub use caller::{Caller, Identity, Role, Session};
 pub use consumer::{Consumer, Fetch};
 pub use counters::GatewayCounters;
 pub use deadline::Deadline;
 pub use error::Error;
 pub use events::Subscription;
 pub use held::{Delivery, Destination, Held};
+use inventory::reports::ReportCache;
 pub use management::{ChannelView, Channels, PubSubChannel};
 use notices::Notices;
 pub use producer::{Producer, Published, Receipt};
@@ -84,6 +87,8 @@ struct GatewayInner {
     counters: GatewayCounters,
     notices: Notices,
     denials: LogLimiter,
+    clients: Clients,
+    reports: ReportCache,
     pubsub: PubSub,
     limits: QueueLimits,
     response_budget: ResponseBudget,
@@ -112,6 +117,8 @@ impl Gateway {
             replica,
             counters: GatewayCounters::default(),
             denials: LogLimiter::default(),
+            clients: Clients::default(),
+            reports: ReportCache::default(),
             pubsub,
             limits,
             response_budget,

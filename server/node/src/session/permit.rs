@@ -3,6 +3,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
@@ -10,9 +11,15 @@ use kubemq_broker::Kind;
 
 use super::{Error, Session};
 use crate::types::access::Action;
+use crate::types::clients::ChannelUse;
 
-/// A permission that was granted. It is empty if it can never end.
-pub(super) struct Permit(Option<Box<Revocable>>);
+/// A permission that was granted.
+pub(super) struct Permit {
+    /// `None` if the permission can never end.
+    revocable: Option<Box<Revocable>>,
+    /// Shows the holder of a permission to read as a consumer.
+    pub(super) consumer: Option<Arc<ChannelUse>>,
+}
 
 struct Revocable {
     session: Session,
@@ -32,22 +39,30 @@ impl Session {
         let version = self.caller.access.version();
         self.check(client, kind, channel, action)?;
         let can_end = self.caller.access.is_limited() || self.caller.credentials_expire_at.is_some();
-        Ok(Permit(can_end.then(|| {
+        let consumer = match action {
+            Action::Read => self.record_receive(client, kind, channel),
+            Action::Write => {
+                self.record_send(client, kind, channel);
+                None
+            }
+        };
+        let revocable = can_end.then(|| {
             let (session, client, channel) = (self.clone(), client.to_owned(), channel.to_owned());
             Box::new(Revocable { session, client, kind, channel, action, version, change: None })
-        })))
+        });
+        Ok(Permit { revocable, consumer })
     }
 }
 
 impl Permit {
     /// Checks that the permission has not ended. This is cheap enough to do for every message.
     pub(super) fn check(&mut self) -> Result<(), Error> {
-        self.0.as_mut().map_or(Ok(()), |permit| permit.check())
+        self.revocable.as_mut().map_or(Ok(()), |permit| permit.check())
     }
 
     /// Completes with the reason when the permission ends.
     pub(super) fn poll_ended(&mut self, cx: &mut Context<'_>) -> Poll<Error> {
-        let Some(permit) = &mut self.0 else { return Poll::Pending };
+        let Some(permit) = &mut self.revocable else { return Poll::Pending };
         loop {
             if let Err(error) = permit.check() {
                 return Poll::Ready(error);

@@ -46,6 +46,7 @@ impl Session {
     /// Checks that the caller may write to the message's queue and to its dead-letter queue.
     pub(super) fn may_send(&self, Enqueue { message, policy, .. }: &Enqueue) -> Result<(), Error> {
         self.check(&message.client, Kind::Queue, &message.channel, Action::Write)?;
+        self.record_send(&message.client, Kind::Queue, &message.channel);
         match policy.as_ref().map(|policy| policy.dead_letter_queue.as_str()) {
             None | Some("") => Ok(()),
             Some(dead_letters) => self.check(&message.client, Kind::Queue, dead_letters, Action::Write),

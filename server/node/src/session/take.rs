@@ -83,6 +83,7 @@ impl Session {
     pub(super) async fn take_as(&self, client: &str, take: Take) -> Result<Held, Error> {
         let mut permit = self.permit(client, Kind::Queue, &take.channel, Action::Read)?;
         let mut held = permit.guard(pin!(self.take_authorized(take))).await??;
+        held.count_toward(permit.consumer);
         held.trace(client);
         Ok(held)
     }

@@ -16,6 +16,8 @@ use kubemq_runtime::sync::Notify;
 use kubemq_runtime::{Clock, Instant};
 use parking_lot::Mutex;
 
+use super::clients::Registration;
+
 /// The timeout for a client to acknowledge a ping, in the cases where the node waits for the acknowledgment.
 pub(crate) const PING_ACK_TIMEOUT: Duration = Duration::from_millis(50);
 /// The sustained interval between pings on a connection. An acknowledgment costs about as much as writing one event.
@@ -35,6 +37,7 @@ struct ConnectionState {
     pings: Option<Pings>,
     /// Whether an in-process caller explicitly confirms the events that it has processed.
     confirms: bool,
+    registration: Registration,
 }
 
 /// The ping state of a connection. Only one ping is in flight at a time.
@@ -112,6 +115,10 @@ impl Connection {
     #[must_use]
     pub fn with_explicit_confirmation() -> Self {
         Self(Arc::new(ConnectionState { confirms: true, ..ConnectionState::default() }))
+    }
+
+    pub(crate) fn registration(&self) -> &Registration {
+        &self.0.registration
     }
 
     /// Marks the connection as lost.

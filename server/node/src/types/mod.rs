@@ -2,9 +2,11 @@
 
 pub mod access;
 pub(crate) mod channel_counters;
+pub(crate) mod clients;
 pub mod codec;
 pub mod connection;
 pub mod log_limiter;
 pub mod message;
+pub mod report;
 pub mod traffic;
 pub(crate) mod wildcard;

@@ -154,8 +154,8 @@ keys! {
         env: &["API_PORT", "KUBEMQ_API_PORT"],
         kind: Kind::Port,
         default: "8080",
-        doc: "The port of the HTTP management interface, which serves /health, /ready and /metrics. 0 picks any free \
-             port.",
+        doc: "The management port, which serves the dashboard, /api/v1, /health, /ready and /metrics. 0 picks any \
+             free port.",
         since: "0.1",
     }
 
@@ -179,6 +179,79 @@ keys! {
         doc: "The host names under which a broker without authentication is reached, for example through a proxy; * \
              allows all. On localhost, REST and the management port reject any other Host header, except an IP \
              address or localhost.",
+        since: "0.3",
+    }
+
+    API_OPEN {
+        name: "api.open",
+        aliases: &[],
+        env: &["API_OPEN"],
+        kind: Kind::Switch,
+        default: "false",
+        doc: "Whether every caller of the management port may read, send and delete messages. By default, a caller \
+             without credentials may only view figures, unless it is on localhost.",
+        since: "0.3",
+    }
+
+    OIDC_ISSUER {
+        name: "api.oidc.issuer",
+        aliases: &[],
+        env: &["API_OIDC_ISSUER"],
+        kind: Kind::Text,
+        default: "",
+        doc: "The URL of the OpenID Connect provider with which users sign in to the dashboard. Its ID tokens count \
+             only on the management port.",
+        since: "0.3",
+    }
+
+    OIDC_CLIENT_ID {
+        name: "api.oidc.clientId",
+        aliases: &[],
+        env: &["API_OIDC_CLIENT_ID"],
+        kind: Kind::Text,
+        default: "",
+        doc: "The id of the dashboard's public client at that provider.",
+        since: "0.3",
+    }
+
+    OIDC_NAME_CLAIM {
+        name: "api.oidc.nameClaim",
+        aliases: &[],
+        env: &["API_OIDC_NAME_CLAIM"],
+        kind: Kind::Text,
+        default: "sub",
+        doc: "The claim that names the user in `api.admins`, the policy and the audit trail. Choose one that users \
+             cannot change themselves.",
+        since: "0.3",
+    }
+
+    OIDC_GROUPS_CLAIM {
+        name: "api.oidc.groupsClaim",
+        aliases: &[],
+        env: &["API_OIDC_GROUPS_CLAIM"],
+        kind: Kind::Text,
+        default: "groups",
+        doc: "The claim that lists the user's groups for `api.admins`.",
+        since: "0.3",
+    }
+
+    OIDC_SCOPES {
+        name: "api.oidc.scopes",
+        aliases: &[],
+        env: &["API_OIDC_SCOPES"],
+        kind: Kind::List,
+        default: "openid,profile,email",
+        doc: "The scopes that the dashboard requests. Some providers need `groups` too.",
+        since: "0.3",
+    }
+
+    OIDC_TOKEN_ORIGIN {
+        name: "api.oidc.tokenOrigin",
+        aliases: &[],
+        env: &["API_OIDC_TOKEN_ORIGIN"],
+        kind: Kind::Text,
+        default: "",
+        doc: "The origin of the provider's token endpoint, if it is not that of the issuer, as with Amazon Cognito.",
         since: "0.3",
     }
 

@@ -49,6 +49,9 @@ impl ServedLink {
                 let outcome = server.gateway.settle_forwarded(settle);
                 self.respond(responder, outcome);
             }
+            Incoming::ReadReport(read, responder) => {
+                self.sender.send(responder.respond(server.gateway.report(read.with_clients)));
+            }
             Incoming::ReadCounters(read, responder) => {
                 let counters =
                     Pattern::from_index(read.pattern).map(|pattern| server.gateway.pubsub().channel_counters(pattern));

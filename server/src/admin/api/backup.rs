@@ -3,24 +3,24 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::State;
-use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt as _, stream};
 use kubemq_node::backup::{self, BackupError};
 use kubemq_runtime::{OnFailure, chain};
 use tokio::sync::Semaphore;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
 
-use super::access::require_admin;
-use super::{Shared, error_response};
+use super::{Call, Problem};
+use crate::admin::Shared;
 
 /// The max number of backups that a node streams at the same time.
 pub(crate) const MAX_BACKUPS: usize = 2;
 
 /// One permit for each backup that may run.
 #[derive(Clone)]
-pub(super) struct Slots(Arc<Semaphore>);
+pub(crate) struct Slots(Arc<Semaphore>);
 
 impl Default for Slots {
     fn default() -> Self {
@@ -28,23 +28,31 @@ impl Default for Slots {
     }
 }
 
-pub(super) async fn save(State(shared): State<Shared>, parts: Parts) -> Response {
-    start(shared, &parts).await.unwrap_or_else(|rejection| *rejection)
+pub(super) fn routes() -> OpenApiRouter<Shared> {
+    OpenApiRouter::new().routes(routes!(save_backup))
 }
 
-async fn start(shared: Shared, parts: &Parts) -> Result<Response, Box<Response>> {
-    require_admin(&shared, parts)?;
-    let replica = shared.replica()?;
+/// Streams a backup of the cluster, as `kubemq backup save` writes it.
+#[utoipa::path(
+    get,
+    path = "/backup",
+    tag = "cluster",
+    security(("token" = ["admin"])),
+    responses((status = OK, description = "The backup.", content_type = "application/octet-stream")),
+)]
+async fn save_backup(call: Call) -> Result<Response, Problem> {
+    call.session.require_admin()?;
+    let (shared, replica) = (call.shared.clone(), call.gateway.replica());
     let busy = |_| {
         let reason = format!("this node is already saving {MAX_BACKUPS} backups; try again when one has finished");
-        error_response(StatusCode::TOO_MANY_REQUESTS, &reason)
+        Problem::new(StatusCode::TOO_MANY_REQUESTS, reason)
     };
     let slot = Arc::clone(&shared.backups.0).try_acquire_owned().map_err(busy)?;
     let unavailable = |_| {
         let reason = "a backup needs a leader: a majority of the nodes must be up and able to reach each other";
-        error_response(StatusCode::SERVICE_UNAVAILABLE, reason)
+        Problem::unavailable(reason)
     };
-    let (pieces, saving) = backup::save(&replica).await.map_err(unavailable)?;
+    let (pieces, saving) = backup::save(replica).await.map_err(unavailable)?;
     // This is a task of its own, so that it also ends when the response is dropped or never read.
     let finishing = async move {
         let saved = saving.await.unwrap_or(Err(BackupError::Canceled));
@@ -63,6 +71,6 @@ async fn start(shared: Shared, parts: &Parts) -> Result<Response, Box<Response>>
     // An error aborts the response, so that no HTTP client takes a partial backup for a whole one.
     let failure =
         stream::once(finishing).filter_map(async |saved| saved.unwrap_or(Err(BackupError::Canceled)).err().map(Err));
-    let headers = [(header::CONTENT_TYPE, "application/octet-stream"), (header::CACHE_CONTROL, "no-store")];
+    let headers = [(header::CONTENT_TYPE, "application/octet-stream")];
     Ok((headers, Body::from_stream(pieces.chain(failure))).into_response())
 }

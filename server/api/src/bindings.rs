@@ -1,0 +1,76 @@
+//! Bindings, from files and from the API.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+/// Where a binding is defined.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum BindingOrigin {
+    /// In a file. The API does not change it.
+    #[default]
+    File,
+    /// By the API.
+    Api,
+}
+
+/// A binding and its state in the whole cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Binding {
+    /// The name.
+    pub name: String,
+    /// The definition, as in a bindings file. The secrets of one from a file are masked.
+    pub spec: BTreeMap<String, Value>,
+    /// Where it is defined.
+    pub source: BindingOrigin,
+    /// The value for `If-Match`. Null for a binding from a file.
+    pub revision: Option<u64>,
+    /// Whether a definition by the API exists and is ignored, because a file has a binding of this name.
+    pub shadowed: bool,
+    /// What it is doing.
+    pub status: BindingStatus,
+}
+
+/// What a binding is doing.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BindingStatus {
+    /// The same state as in `GET /bindings`, such as `running`, `waiting`, `paused` or `idle`.
+    pub state: String,
+    /// Why it is not running, or its last error.
+    pub error: Option<String>,
+    /// The names of the nodes that run it.
+    pub nodes: Vec<String>,
+    /// The kind of its source.
+    pub source_kind: String,
+    /// The kind of its target.
+    pub target_kind: String,
+    /// Messages received from the source since the binding started on those nodes.
+    pub requests: u64,
+    /// Failed calls of the target.
+    pub errors: u64,
+    /// Messages that became dead letters.
+    pub dead_letters: u64,
+    /// Messages in progress.
+    pub in_flight: u64,
+}
+
+/// Creates or replaces a binding.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct NewBinding {
+    /// The definition, as in a bindings file; `name` may be left out. Write secrets as `secret:NAME`.
+    pub spec: BTreeMap<String, Value>,
+}
+
+/// A test request. The target really executes it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct BindingTest {
+    /// The request, as for `POST /bindings/request`.
+    pub payload: Value,
+}

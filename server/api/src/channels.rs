@@ -1,0 +1,156 @@
+//! Channels and their figures.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::{ChannelKind, Sample};
+
+/// Selects, sorts and pages channels.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, IntoParams)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct ChannelQuery {
+    /// Only channels of this kind.
+    #[param(inline)]
+    pub kind: Option<ChannelKind>,
+    /// Only channels whose name contains this text, ignoring case.
+    pub search: Option<String>,
+    /// Only queues that hold dead letters.
+    pub dead_letters: bool,
+    /// The order of the list.
+    #[param(inline)]
+    pub sort: ChannelOrder,
+    /// The max number of items: 100 by default, at most 1000.
+    pub limit: Option<usize>,
+    /// The `next` of the previous page.
+    pub cursor: Option<String>,
+}
+
+/// The order of a channel list. Ties are sorted by name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ChannelOrder {
+    /// By name.
+    #[default]
+    Name,
+    /// Queues by the age of their oldest message, the oldest first, and then all other channels.
+    Oldest,
+    /// The most messages first.
+    Messages,
+    /// The largest first.
+    Bytes,
+}
+
+/// A channel and its current figures.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Channel {
+    /// The kind.
+    pub kind: ChannelKind,
+    /// The name.
+    pub name: String,
+    /// Queue messages that wait for a consumer, or the number of stored events.
+    pub ready: u64,
+    /// Queue messages that were delivered and are not settled yet.
+    pub in_flight: u64,
+    /// Messages that are not due yet.
+    pub delayed: u64,
+    /// The size of the stored messages.
+    pub bytes: u64,
+    /// When the oldest message was stored, in RFC 3339.
+    pub oldest_at: Option<String>,
+    /// Connected consumers or subscribers.
+    pub consumers: u64,
+    /// Whether this is a queue that holds dead letters.
+    pub dead_letters: bool,
+    /// Counters since the channel was created.
+    pub totals: ChannelTotals,
+}
+
+/// The counters of a channel. Those of events, commands and queries start over when a node restarts.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ChannelTotals {
+    /// Messages sent.
+    pub sent: u64,
+    /// Messages settled, or delivered to subscribers.
+    pub delivered: u64,
+    /// Messages that were returned for another delivery.
+    pub redelivered: u64,
+    /// Messages that were moved to a dead-letter queue.
+    pub dead_lettered: u64,
+    /// Messages that expired, or stored events that retention removed.
+    pub expired: u64,
+    /// Events that a slow subscriber missed.
+    pub dropped: u64,
+}
+
+/// Everything about one channel.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ChannelDetails {
+    /// The same figures as in the list.
+    #[serde(flatten)]
+    pub channel: Channel,
+    /// The sequence of the oldest message.
+    pub first_sequence: Option<u64>,
+    /// The sequence of the newest message.
+    pub last_sequence: Option<u64>,
+    /// The limits that apply to the channel.
+    pub settings: Vec<ChannelSetting>,
+    /// The connected clients that consume from the channel. Empty unless the caller is an admin.
+    pub clients: Vec<ChannelClient>,
+    /// Up to an hour of samples, the oldest first. Only the 100 busiest channels have them.
+    pub history: Vec<Sample>,
+    /// Whether the caller may read the channel's messages.
+    pub can_read: bool,
+    /// Whether the caller may send to, purge or delete the channel.
+    pub can_write: bool,
+    /// The broker's clock, in RFC 3339. Compute ages from this.
+    pub now: String,
+    /// Whether the node had no leader and responded from its own state, which may be outdated.
+    pub stale: bool,
+    /// The names of the nodes that did not respond.
+    pub missing: Vec<String>,
+}
+
+/// A limit that applies to a channel.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ChannelSetting {
+    /// What is limited, such as `maxAge`.
+    pub name: String,
+    /// The limit, as it is written in a configuration file.
+    pub value: String,
+    /// The key or rule that sets it.
+    pub rule: String,
+}
+
+/// A client that consumes from a channel.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ChannelClient {
+    /// The client id.
+    pub client_id: String,
+    /// The name of the node that it is connected to.
+    pub node: String,
+    /// The messages of this channel that it has received and not settled.
+    pub in_flight: u64,
+}
+
+/// Selects whose backlog is counted.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, IntoParams)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct BacklogQuery {
+    /// The consumer group of stored events whose lag is wanted.
+    pub group: Option<String>,
+}
+
+/// The work that is left in a channel.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Backlog {
+    /// A queue's unsettled messages, including those in flight, or the lag of a group. 0 for an unknown channel.
+    pub backlog: u64,
+}

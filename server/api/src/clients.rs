@@ -1,0 +1,49 @@
+//! Connected clients.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::ChannelKind;
+
+/// Selects and pages clients.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, IntoParams)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct ClientQuery {
+    /// Only clients whose id, address or channels contain this text, ignoring case.
+    pub search: Option<String>,
+    /// The max number of items: 100 by default, at most 1000.
+    pub limit: Option<usize>,
+    /// The `next` of the previous page.
+    pub cursor: Option<String>,
+}
+
+/// A client id on one connection.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Client {
+    /// The client id.
+    pub client_id: String,
+    /// The name of the node that it is connected to.
+    pub node: String,
+    /// Its IP address. Empty for a binding.
+    pub address: String,
+    /// The channels that it has used on this connection.
+    pub channels: Vec<ClientChannel>,
+    /// The queue messages that it has received and not settled.
+    pub in_flight: u64,
+}
+
+/// A client's use of a channel.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ClientChannel {
+    /// The kind of the channel.
+    pub kind: ChannelKind,
+    /// The name of the channel.
+    pub name: String,
+    /// Whether the client sends to it.
+    pub sends: bool,
+    /// Whether the client receives from it.
+    pub receives: bool,
+}

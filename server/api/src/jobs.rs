@@ -1,0 +1,99 @@
+//! Jobs that redrive, move or delete the messages of a queue.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::Filter;
+
+/// What a job does with each matching message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum JobAction {
+    /// Returns a dead letter to its origin, or to `to`, with its receive count reset and its policy restored.
+    #[default]
+    Redrive,
+    /// Moves it to the queue `to`.
+    Move,
+    /// Deletes it.
+    Delete,
+}
+
+/// A job to start. It covers the messages that the queue holds at that moment.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct NewJob {
+    /// What to do.
+    pub action: JobAction,
+    /// The queue.
+    pub channel: String,
+    /// The target queue. A move needs it.
+    pub to: Option<String>,
+    /// Conditions on tags and fields.
+    #[serde(default)]
+    pub filter: Filter,
+    /// Text that the id, the metadata or the body must contain.
+    pub text: Option<String>,
+    /// Only the messages with these sequences, at most 1000.
+    pub sequences: Option<Vec<u64>>,
+    /// The max number of messages.
+    pub limit: Option<u64>,
+    /// The max number of messages per second.
+    pub rate: Option<u32>,
+}
+
+/// What a job would do.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct JobPreview {
+    /// The number of matching messages.
+    pub count: u64,
+    /// Whether the whole queue was counted. If not, `count` is a lower bound.
+    pub exact: bool,
+    /// The number of messages in the queue.
+    pub total: u64,
+}
+
+/// The state of a job.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum JobState {
+    /// It is making progress.
+    #[default]
+    Running,
+    /// It cannot go on now and will retry; `error` says why.
+    Waiting,
+    /// It has finished.
+    Done,
+    /// It was canceled. What it had done stays done.
+    Canceled,
+    /// It cannot finish; `error` says why.
+    Failed,
+}
+
+/// A job and its progress.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Job {
+    /// The id.
+    pub id: String,
+    /// What was requested.
+    pub spec: NewJob,
+    /// The state.
+    pub state: JobState,
+    /// Why the job waits or has failed.
+    pub error: Option<String>,
+    /// The name of the caller that started it.
+    pub creator: String,
+    /// When it was started, in RFC 3339.
+    pub created_at: String,
+    /// When it ended, in RFC 3339.
+    pub finished_at: Option<String>,
+    /// The number of messages to scan, as of the start.
+    pub total: u64,
+    /// The number of messages that were looked at.
+    pub scanned: u64,
+    /// The number of messages that were redriven, moved or deleted.
+    pub done: u64,
+    /// Matches that were left alone, because they were in flight or have no target.
+    pub skipped: u64,
+}

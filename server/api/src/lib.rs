@@ -1,0 +1,29 @@
+//! The requests and responses of `/api/v1`, shared by the server and the command line.
+//!
+//! The comments in this crate become the descriptions in `openapi.json`, from which the dashboard's types are generated.
+//! Requests reject unknown fields, so that a misspelled filter cannot widen a deletion. Responses accept them, so that
+//! an older command line works with a newer broker.
+
+mod audit;
+mod bindings;
+mod channels;
+mod clients;
+mod cluster;
+mod common;
+mod jobs;
+mod messages;
+mod overview;
+mod session;
+mod subscribers;
+
+pub use audit::*;
+pub use bindings::*;
+pub use channels::*;
+pub use clients::*;
+pub use cluster::*;
+pub use common::*;
+pub use jobs::*;
+pub use messages::*;
+pub use overview::*;
+pub use session::*;
+pub use subscribers::*;

@@ -1,0 +1,143 @@
+//! Sending and browsing messages.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+/// Conditions that a message must all meet, at most 16. A key is `tags.NAME`, `id`, `metadata`, `origin` or `reason`.
+/// Its condition is a text, a list of texts, `{"prefix": TEXT}`, `{"exists": BOOLEAN}` or `{"not": CONDITION}`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Filter(pub BTreeMap<String, Value>);
+
+/// A message to send to a queue, or as an event.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct NewMessage {
+    /// The id. The broker generates one by default.
+    pub id: Option<String>,
+    /// Free text that accompanies the body.
+    pub metadata: String,
+    /// Headers.
+    pub tags: BTreeMap<String, String>,
+    /// The body as text.
+    pub body: Option<String>,
+    /// The body in Base64, instead of `body`.
+    pub body_base64: Option<String>,
+    /// When and how often a queue message is delivered.
+    pub policy: Option<MessagePolicy>,
+}
+
+/// When a queue message is delivered, and how many times.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct MessagePolicy {
+    /// The time to live; 0 means no expiration.
+    pub expiration_seconds: u32,
+    /// The delay before the first delivery.
+    pub delay_seconds: u32,
+    /// The max number of deliveries; 0 means the broker's limit.
+    pub max_receive_count: u32,
+    /// Where the message goes after its last delivery.
+    pub dead_letter_queue: String,
+}
+
+/// The result of a send.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SentMessage {
+    /// The id of the message.
+    pub id: String,
+}
+
+/// A search in a queue or in stored events. It changes nothing.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct Browse {
+    /// Where to start: by default at the oldest message, or with `reverse` at the newest.
+    pub from: Option<BrowseStart>,
+    /// Goes from newer messages to older ones.
+    pub reverse: bool,
+    /// Which messages are searched.
+    pub state: BrowseState,
+    /// Conditions on tags and fields.
+    pub filter: Filter,
+    /// Text that the id, the metadata or the body must contain.
+    pub text: Option<String>,
+    /// The max number of matches: 100 by default and at most.
+    pub limit: Option<usize>,
+    /// The `next` of the previous response. It replaces `from`.
+    pub cursor: Option<String>,
+}
+
+/// A position in a channel.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(untagged, expecting = "expected a sequence, or a time in RFC 3339")]
+pub enum BrowseStart {
+    /// A sequence.
+    Sequence(u64),
+    /// A time in RFC 3339.
+    Time(String),
+}
+
+/// Which messages of a channel are searched.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum BrowseState {
+    /// Those that wait or are in flight.
+    #[default]
+    Stored,
+    /// Those that are not due yet.
+    Delayed,
+}
+
+/// The matches of one call. A call scans a limited number of messages, so it may find none although `next` is set.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BrowsePage {
+    /// The matching messages. Their bodies are cut at 4 KiB.
+    pub items: Vec<Message>,
+    /// The number of messages that were looked at.
+    pub scanned: u64,
+    /// The `cursor` that continues the search, or null at the end of the channel.
+    pub next: Option<String>,
+    /// Whether the node had no leader and responded from its own state, which may be outdated.
+    pub stale: bool,
+}
+
+/// A stored message.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Message {
+    /// The position in the channel. A delayed message has none yet.
+    pub sequence: Option<u64>,
+    /// The id.
+    pub id: String,
+    /// When the message was stored in this channel, in RFC 3339.
+    pub time: String,
+    /// When a delayed message is due, in RFC 3339.
+    pub due_at: Option<String>,
+    /// When the message expires, in RFC 3339.
+    pub expires_at: Option<String>,
+    /// The client id of the sender.
+    pub client_id: String,
+    /// The number of deliveries so far.
+    pub receive_count: u32,
+    /// The queue that a dead letter came from, and to which a redrive returns it.
+    pub origin: Option<String>,
+    /// Why the message became a dead letter.
+    pub reason: Option<String>,
+    /// Free text that accompanies the body.
+    pub metadata: String,
+    /// Headers.
+    pub tags: BTreeMap<String, String>,
+    /// The body, if it is UTF-8.
+    pub body: Option<String>,
+    /// The body in Base64, if it is not UTF-8.
+    pub body_base64: Option<String>,
+    /// The size of the whole body.
+    pub size: u64,
+    /// Whether the body is cut.
+    pub truncated: bool,
+}

@@ -1,0 +1,120 @@
+//! The state of the whole broker at a glance.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::ChannelKind;
+
+/// The state of the whole broker. Totals and history count only the channels that the caller may see.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Overview {
+    /// The name of the node that responded.
+    pub node: String,
+    /// The name of the leader, or null if there is none.
+    pub leader: Option<String>,
+    /// The number of nodes; 1 for a standalone node.
+    pub nodes: u64,
+    /// The broker's clock, in RFC 3339. Compute ages from this.
+    pub now: String,
+    /// What needs attention, the most severe first.
+    pub problems: Vec<Finding>,
+    /// Current figures.
+    pub totals: OverviewTotals,
+    /// Up to an hour of samples, the oldest first. Empty if a policy limits what the caller sees.
+    pub history: Vec<Sample>,
+    /// Whether the node had no leader and responded from its own state, which may be outdated.
+    pub stale: bool,
+    /// The names of the nodes that did not respond.
+    pub missing: Vec<String>,
+}
+
+/// Sums over all channels.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct OverviewTotals {
+    /// The number of channels.
+    pub channels: u64,
+    /// Queue messages that wait for a consumer.
+    pub ready: u64,
+    /// Queue messages that were delivered and are not settled yet.
+    pub in_flight: u64,
+    /// Messages that are not due yet.
+    pub delayed: u64,
+    /// Messages in dead-letter queues. They also count as `ready`.
+    pub dead_letters: u64,
+    /// The size of the stored messages.
+    pub bytes: u64,
+    /// Connected consumers and subscribers.
+    pub consumers: u64,
+    /// Messages sent so far. The difference between two responses gives a live rate.
+    pub sent: u64,
+    /// Messages settled or delivered to subscribers so far.
+    pub delivered: u64,
+}
+
+/// Rates and backlog during ten seconds.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Sample {
+    /// The end of the interval, in RFC 3339.
+    pub time: String,
+    /// Messages sent per second.
+    pub sent: f64,
+    /// Messages settled or delivered to subscribers per second.
+    pub delivered: f64,
+    /// Unsettled queue messages.
+    pub backlog: u64,
+}
+
+/// Something that needs attention.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Finding {
+    /// What kind of problem it is.
+    pub code: FindingCode,
+    /// How urgent it is.
+    pub severity: Severity,
+    /// One sentence that says what is wrong.
+    pub summary: String,
+    /// One sentence that says what to do.
+    pub advice: String,
+    /// The name of the channel, binding or node that it concerns.
+    pub subject: Option<String>,
+    /// The kind of the channel, if the subject is one.
+    pub kind: Option<ChannelKind>,
+}
+
+/// The kinds of problem.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum FindingCode {
+    /// No node leads, so nothing can be stored.
+    #[default]
+    NoLeader,
+    /// A node does not respond or reports a problem. The subject is the node.
+    UnhealthyNode,
+    /// A disk is full or nearly so. The subject is the node.
+    DiskFull,
+    /// The cluster was restored and has not been resumed.
+    OnHold,
+    /// Nodes differ in a setting that matters.
+    SettingsDiffer,
+    /// A binding is not moving messages. The subject is the binding.
+    BindingWaiting,
+    /// A queue holds dead letters. The subject is the queue.
+    DeadLetters,
+    /// Messages wait in a queue that has no consumer. The subject is the queue.
+    NoConsumers,
+}
+
+/// How urgent a problem is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// Clients are affected now.
+    #[default]
+    Error,
+    /// Clients may be affected later.
+    Warning,
+}

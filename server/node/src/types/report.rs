@@ -1,0 +1,107 @@
+//! What only one node knows, and reports to the node that an operator asks: its clients, counters and disk.
+
+use std::net::IpAddr;
+
+use kubemq_broker::Kind;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::channel_counters::ChannelCounters;
+
+/// One node's report. It travels as JSON, so that later versions can add to it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeReport {
+    /// The version of the program.
+    pub version: String,
+    /// The free space on the disk in bytes, if it is known.
+    pub disk_free: Option<u64>,
+    /// Whether the disk is so full that sends are rejected.
+    pub is_disk_full: bool,
+    /// Whether the index is so large that sends are rejected.
+    pub is_index_full: bool,
+    /// The channels that have consumers or pub/sub traffic on the node.
+    pub channels: Vec<ChannelReport>,
+    /// The node's clients, if they were asked for.
+    pub clients: Vec<ClientReport>,
+}
+
+/// A node's part of a channel's figures.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChannelReport {
+    /// The kind.
+    #[serde(serialize_with = "write_kind", deserialize_with = "read_kind")]
+    pub kind: Kind,
+    /// The name.
+    pub name: String,
+    /// The figures.
+    pub activity: ChannelActivity,
+}
+
+/// The figures of a channel that are not in the replicated state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ChannelActivity {
+    /// Consumers or subscribers.
+    pub consumers: u64,
+    /// Queue messages that consumers have not settled.
+    pub in_flight: u64,
+    /// Pub/sub messages that were sent.
+    pub sent: u64,
+    /// Copies of them that were delivered.
+    pub delivered: u64,
+    /// Copies that slow subscribers missed.
+    pub dropped: u64,
+}
+
+impl ChannelActivity {
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.consumers += other.consumers;
+        self.in_flight += other.in_flight;
+        self.sent += other.sent;
+        self.delivered += other.delivered;
+        self.dropped += other.dropped;
+    }
+}
+
+impl From<&ChannelCounters> for ChannelActivity {
+    fn from(counters: &ChannelCounters) -> Self {
+        let ChannelCounters { sent, delivered, dropped, subscribers, .. } = *counters;
+        Self { consumers: subscribers, in_flight: 0, sent, delivered, dropped }
+    }
+}
+
+/// One client id on one connection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientReport {
+    /// The client id.
+    pub client: String,
+    /// The IP address. A binding has none.
+    pub address: Option<IpAddr>,
+    /// The channels that it uses.
+    pub channels: Vec<ClientChannel>,
+}
+
+/// A client's use of a channel.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientChannel {
+    /// The kind.
+    #[serde(serialize_with = "write_kind", deserialize_with = "read_kind")]
+    pub kind: Kind,
+    /// The name.
+    pub name: String,
+    /// Whether the client has sent to it.
+    pub sends: bool,
+    /// Whether the client is receiving from it.
+    pub receives: bool,
+    /// The messages that it has not settled.
+    pub in_flight: u64,
+}
+
+fn write_kind<S: Serializer>(kind: &Kind, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(kind.name())
+}
+
+fn read_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Kind, D::Error> {
+    let name = <&str>::deserialize(deserializer)?;
+    Kind::ALL.into_iter().find(|kind| kind.name() == name).ok_or_else(|| serde::de::Error::custom("unknown kind"))
+}

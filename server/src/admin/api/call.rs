@@ -1,0 +1,71 @@
+//! One request to the API: the caller's session, and the node that serves it.
+
+use std::collections::BTreeMap;
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use kubemq_node::session::{Gateway, Role, Session};
+
+use super::Problem;
+use crate::admin::{Shared, access};
+
+/// An admitted request to a node that is serving.
+pub(in crate::admin) struct Call {
+    pub(super) shared: Shared,
+    /// The caller's session. It makes the permission checks.
+    pub(in crate::admin) session: Session,
+    pub(super) gateway: Gateway,
+    /// The head of the request.
+    pub(super) parts: Parts,
+}
+
+impl FromRequestParts<Shared> for Call {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Problem> {
+        access::require_json(parts)?;
+        let caller = access::caller(shared, parts)?;
+        let gateway = shared.gateway().ok_or_else(|| Problem::unavailable("the node is starting or stopping"))?;
+        Ok(Self { shared: shared.clone(), session: gateway.session(caller), gateway, parts: parts.clone() })
+    }
+}
+
+impl Call {
+    pub(super) fn is_admin(&self) -> bool {
+        self.session.caller.role == Role::Admin
+    }
+
+    /// Waits briefly for a leader. A change calls this first, so that it fails with "nothing was done" instead of
+    /// waiting for an outcome.
+    pub(super) async fn require_leader(&self) -> Result<(), Problem> {
+        Ok(self.gateway.replica().leadership().available().await?)
+    }
+
+    /// Returns the broker's wall clock in nanoseconds since the Unix epoch.
+    pub(in crate::admin) fn now(&self) -> u64 {
+        let replica = self.gateway.replica();
+        replica.offset().to_wall_time(replica.time().0)
+    }
+
+    /// Returns the names of the members.
+    pub(super) fn node_names(&self) -> NodeNames {
+        NodeNames(match self.shared.handles.members.get() {
+            Some(members) => members.membership().names(),
+            None => [(self.gateway.replica().node(), self.shared.admission.server_info.host.clone())].into(),
+        })
+    }
+}
+
+/// The names of the members, by node id.
+pub(super) struct NodeNames(BTreeMap<u64, String>);
+
+impl NodeNames {
+    /// Returns a node's name, or its id if it has none.
+    pub(super) fn of(&self, node: u64) -> String {
+        self.0.get(&node).cloned().unwrap_or_else(|| node.to_string())
+    }
+
+    pub(super) fn of_all(&self, nodes: &[u64]) -> Vec<String> {
+        nodes.iter().map(|node| self.of(*node)).collect()
+    }
+}

@@ -1,0 +1,198 @@
+//! One channel: its details and backlog, and creating, purging and deleting it.
+
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use kubemq_api::{Backlog, BacklogQuery, ChannelClient, ChannelDetails, ChannelKind, ChannelSetting, Count};
+use kubemq_broker::Kind;
+use kubemq_node::maintenance::retention::RetentionLimits;
+use kubemq_node::session::Error;
+use kubemq_node::types::access::Action;
+use kubemq_schema::quantities::format_size;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::channel_list::ChannelsView;
+use super::extract::{ChannelPath, Json, Path, Query, broker_kind};
+use super::{Call, Problem, time};
+use crate::admin::Shared;
+use crate::config::keys;
+
+/// The max number of clients in the details of a channel. Those with the most messages in flight come first.
+const MAX_CHANNEL_CLIENTS: usize = 100;
+
+pub(super) fn routes() -> OpenApiRouter<Shared> {
+    OpenApiRouter::new()
+        .routes(routes!(get_channel, create_channel, delete_channel))
+        .routes(routes!(get_backlog))
+        .routes(routes!(purge_queue))
+}
+
+/// Returns a channel's figures, limits, consumers and history.
+#[utoipa::path(
+    get,
+    path = "/channels/{kind}/{name}",
+    tag = "channels",
+    params(ChannelPath),
+    security(("token" = ["view"])),
+    responses((status = OK, body = ChannelDetails)),
+)]
+async fn get_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<ChannelDetails>, Problem> {
+    let (kind, name) = (broker_kind(path.kind), path.name.as_str());
+    if !call.session.may_see(kind, name) {
+        return Err(Error::AccessDenied.into());
+    }
+    let (view, clients) = tokio::join!(ChannelsView::new(&call), consumers(&call, kind, name));
+    let unknown = || Problem::not_found(format!("there is no channel {name:?} of the kind `{}`", path.kind.name()));
+    let figures = view.inventory.channel(kind, name).ok_or_else(unknown)?;
+    let oldest_at = view.oldest_at(&figures).await;
+    Ok(Json(ChannelDetails {
+        channel: view.describe(&figures, oldest_at),
+        first_sequence: figures.oldest.map(|oldest| oldest.sequence),
+        last_sequence: figures.last_sequence,
+        settings: settings(&call, kind, name),
+        clients,
+        history: call.shared.history.of_channel(kind, name),
+        can_read: call.session.may(kind, name, Action::Read),
+        can_write: call.session.may(kind, name, Action::Write),
+        now: time::format(call.now()),
+        stale: view.inventory.is_stale,
+        missing: call.node_names().of_all(&view.inventory.reports.missing),
+    }))
+}
+
+async fn consumers(call: &Call, kind: Kind, name: &str) -> Vec<ChannelClient> {
+    if !call.is_admin() {
+        return Vec::new();
+    }
+    let (reports, names) = (call.session.clients().await.unwrap_or_default(), call.node_names());
+    let mut consumers = Vec::new();
+    for (node, report) in &reports.nodes {
+        for client in &report.clients {
+            let uses = client.channels.iter().filter(|used| used.receives && used.kind == kind && used.name == name);
+            consumers.extend(uses.map(|used| ChannelClient {
+                client_id: client.client.clone(),
+                node: names.of(*node),
+                in_flight: used.in_flight,
+            }));
+        }
+    }
+    consumers.sort_by(|one, other| (other.in_flight, &one.client_id).cmp(&(one.in_flight, &other.client_id)));
+    consumers.truncate(MAX_CHANNEL_CLIENTS);
+    consumers
+}
+
+/// Returns the limits of a channel, each with the key that sets it on this node.
+fn settings(call: &Call, kind: Kind, name: &str) -> Vec<ChannelSetting> {
+    let setting =
+        |name: &str, value: String, rule: &str| ChannelSetting { name: name.to_owned(), value, rule: rule.to_owned() };
+    let duration = |time: Duration| format!("{:#}", jiff::SignedDuration::try_from(time).unwrap_or_default());
+    let seconds = |seconds: i32| duration(Duration::from_secs(seconds.unsigned_abs().into()));
+    match kind {
+        Kind::Queue => {
+            let limits = call.session.limits();
+            vec![
+                setting("maxReceiveCount", limits.max_receive_count.to_string(), keys::QUEUE_RECEIVES.name),
+                setting("maxExpiration", seconds(limits.max_expiration_seconds), keys::QUEUE_EXPIRATION.name),
+                setting("maxDelay", seconds(limits.max_delay_seconds), keys::QUEUE_DELAY.name),
+            ]
+        }
+        Kind::EventsStore => {
+            let retention = &call.shared.setup.retention;
+            let (RetentionLimits { age, events, bytes }, rule) = (retention.limits_for(name), retention.rule_for(name));
+            let origin = |is_set: fn(&RetentionLimits) -> bool, key: &str| match rule {
+                Some((pattern, limits)) if is_set(limits) => format!("store.retention: {pattern}"),
+                _ => key.to_owned(),
+            };
+            let shown = |value: Option<String>| value.unwrap_or_else(|| "unlimited".to_owned());
+            vec![
+                setting("maxAge", shown(age.map(duration)), &origin(|it| it.age.is_some(), "store.maxRetention")),
+                setting(
+                    "maxMessages",
+                    shown(events.map(|events| events.to_string())),
+                    &origin(|it| it.events.is_some(), "store.maxMessages"),
+                ),
+                setting(
+                    "maxBytes",
+                    shown(bytes.map(format_size)),
+                    &origin(|it| it.bytes.is_some(), "store.maxQueueSize"),
+                ),
+            ]
+        }
+        Kind::Events | Kind::Commands | Kind::Queries => Vec::new(),
+    }
+}
+
+/// Returns the work that is left in a channel, for autoscalers. An unknown channel has none.
+#[utoipa::path(
+    get,
+    path = "/channels/{kind}/{name}/backlog",
+    tag = "channels",
+    params(ChannelPath, BacklogQuery),
+    security(("token" = ["view"])),
+    responses((status = OK, body = Backlog)),
+)]
+async fn get_backlog(
+    call: Call,
+    Path(path): Path<ChannelPath>,
+    Query(query): Query<BacklogQuery>,
+) -> Result<Json<Backlog>, Problem> {
+    let group = query.group.as_deref().filter(|group| !group.is_empty());
+    match (path.kind, group) {
+        (ChannelKind::Queues, None) | (ChannelKind::EventsStore, Some(_)) => {}
+        (ChannelKind::Queues, Some(_)) => return Err(Problem::invalid("group", "a queue has no groups")),
+        (ChannelKind::EventsStore, None) => {
+            return Err(Problem::invalid("group", "is required, because each group has its own backlog"));
+        }
+        _ => return Err(Problem::invalid("kind", "only `queues` and `events_store` have a backlog")),
+    }
+    Ok(Json(Backlog { backlog: call.session.backlog(broker_kind(path.kind), &path.name, group).await? }))
+}
+
+/// Creates a channel unless it exists. Unlike one that a send creates, it is never removed for being idle.
+#[utoipa::path(
+    put,
+    path = "/channels/{kind}/{name}",
+    tag = "channels",
+    params(ChannelPath),
+    security(("token" = ["write"])),
+    responses((status = NO_CONTENT, description = "The channel exists.")),
+)]
+async fn create_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<StatusCode, Problem> {
+    call.require_leader().await?;
+    call.session.create_channel("", broker_kind(path.kind), &path.name).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Deletes a channel with its messages and offsets. The count is that of its messages just before.
+#[utoipa::path(
+    delete,
+    path = "/channels/{kind}/{name}",
+    tag = "channels",
+    params(ChannelPath),
+    security(("token" = ["write"])),
+    responses((status = OK, body = Count)),
+)]
+async fn delete_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<Count>, Problem> {
+    let kind = broker_kind(path.kind);
+    call.require_leader().await?;
+    let before = call.session.inventory().await.channel(kind, &path.name);
+    call.session.delete_channel("", kind, &path.name).await?;
+    Ok(Json(Count { count: before.map_or(0, |channel| channel.waiting + channel.totals.delayed) }))
+}
+
+/// Removes the messages that wait in a queue. Those that are in flight or delayed stay.
+#[utoipa::path(
+    post,
+    path = "/channels/{kind}/{name}/purge",
+    tag = "channels",
+    params(ChannelPath),
+    security(("token" = ["write"])),
+    responses((status = OK, body = Count)),
+)]
+async fn purge_queue(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<Count>, Problem> {
+    if path.kind != ChannelKind::Queues {
+        return Err(Problem::invalid("kind", "only a queue can be purged; delete another channel instead"));
+    }
+    Ok(Json(Count { count: call.session.purge("", &path.name).await? }))
+}

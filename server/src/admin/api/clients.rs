@@ -1,0 +1,63 @@
+//! The clients that are connected to any node.
+
+use kubemq_api::{Client, ClientChannel, ClientQuery, Page};
+use kubemq_node::types::report::ClientReport;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::{Json, Query, api_kind};
+use super::page::Pager;
+use super::{Call, Problem};
+use crate::admin::Shared;
+
+pub(super) fn routes() -> OpenApiRouter<Shared> {
+    OpenApiRouter::new().routes(routes!(list_clients))
+}
+
+/// Lists the connected clients that have sent or are receiving, by client id.
+#[utoipa::path(
+    get,
+    path = "/clients",
+    tag = "cluster",
+    params(ClientQuery),
+    security(("token" = ["admin"])),
+    responses((status = OK, body = Page<Client>)),
+)]
+async fn list_clients(call: Call, Query(query): Query<ClientQuery>) -> Result<Json<Page<Client>>, Problem> {
+    let (reports, names) = (call.session.clients().await?, call.node_names());
+    let mut pager = Pager::<(String, u64, usize), Client>::new(query.limit, query.cursor.as_deref())?;
+    let search = query.search.unwrap_or_default().to_lowercase();
+    for (node, report) in &reports.nodes {
+        for (number, client) in report.clients.iter().enumerate() {
+            let client = describe(client, names.of(*node));
+            let channels = client.channels.iter().map(|channel| &channel.name);
+            if [&client.client_id, &client.address]
+                .into_iter()
+                .chain(channels)
+                .any(|text| text.to_lowercase().contains(&search))
+            {
+                pager.offer((client.client_id.clone(), *node, number), client);
+            }
+        }
+    }
+    Ok(Json(Page { missing: names.of_all(&reports.missing), ..pager.finish() }))
+}
+
+fn describe(client: &ClientReport, node: String) -> Client {
+    let mut channels: Vec<ClientChannel> = (client.channels.iter())
+        .map(|used| ClientChannel {
+            kind: api_kind(used.kind),
+            name: used.name.clone(),
+            sends: used.sends,
+            receives: used.receives,
+        })
+        .collect();
+    channels.sort_by(|one, other| (&one.name, one.kind).cmp(&(&other.name, other.kind)));
+    Client {
+        client_id: client.client.clone(),
+        node,
+        address: client.address.map(|address| address.to_canonical().to_string()).unwrap_or_default(),
+        channels,
+        in_flight: client.channels.iter().map(|used| used.in_flight).sum(),
+    }
+}

@@ -1,0 +1,146 @@
+//! Finds what needs an operator's attention, and says it in plain words.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kubemq_api::{ChannelKind, Cluster, Finding, FindingCode, Severity};
+use kubemq_broker::Kind;
+use kubemq_node::session::inventory::{ChannelFigures, Reports};
+use kubemq_schema::quantities::format_size;
+
+use super::Call;
+use super::call::NodeNames;
+use super::channel_list::ChannelsView;
+use super::cluster::HEALTHY;
+use crate::admin::bindings::visible_bindings;
+
+/// The max number of channels or bindings that are named for one kind of problem.
+const MAX_SUBJECTS: usize = 5;
+/// How long messages may wait without a consumer before that is reported.
+const MAX_UNATTENDED_AGE: Duration = Duration::from_secs(60);
+/// Less free disk space than this is reported.
+const LOW_DISK_BYTES: u64 = 1 << 30;
+/// How long the nodes may take to list their bindings.
+const BINDINGS_TIMEOUT: Duration = Duration::from_millis(1500);
+
+fn finding(code: FindingCode, severity: Severity, summary: String, advice: &str) -> Finding {
+    Finding { code, severity, summary, advice: advice.to_owned(), subject: None, kind: None }
+}
+
+pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if cluster.leader.is_none() {
+        let summary = "The cluster has no leader, so it cannot store or deliver queue messages.".to_owned();
+        let advice = "Start a majority of the nodes, and check that they can reach each other.";
+        findings.push(finding(FindingCode::NoLeader, Severity::Error, summary, advice));
+    }
+    for member in cluster.members.iter().filter(|member| member.health != HEALTHY) {
+        let advice = match cluster.tolerated_failures {
+            0 if cluster.leader.is_some() => "Bring it back soon: if another node fails, writes stop.",
+            _ => "Check its log, and start it if it is down.",
+        };
+        let summary = format!("Node {} is not healthy: {}.", member.name, member.health);
+        let found = finding(FindingCode::UnhealthyNode, Severity::Warning, summary, advice);
+        findings.push(Finding { subject: Some(member.name.clone()), ..found });
+    }
+    for (node, report) in &reports.nodes {
+        let (name, free_space) = (names.of(*node), "Grow its disk, or consume or purge the largest channels.");
+        let (severity, summary, advice) = match report.disk_free {
+            _ if report.is_disk_full => {
+                (Severity::Error, format!("Node {name} rejects sends: its disk is full."), free_space)
+            }
+            _ if report.is_index_full => (
+                Severity::Error,
+                format!("Node {name} rejects sends: its index has reached the memory limit."),
+                "Raise `limits.index`, or consume or purge the longest queues.",
+            ),
+            Some(free) if free < LOW_DISK_BYTES => {
+                let free = format_size(free >> 20 << 20);
+                (Severity::Warning, format!("Node {name} has only {free} of disk space left."), free_space)
+            }
+            _ => continue,
+        };
+        findings.push(Finding { subject: Some(name), ..finding(FindingCode::DiskFull, severity, summary, advice) });
+    }
+    if cluster.on_hold {
+        let summary = "The data was restored from a backup, so bindings, jobs, retention and expiry are suspended.";
+        let advice = "Run `kubemq cluster resume` unless this is a drill.";
+        findings.push(finding(FindingCode::OnHold, Severity::Warning, summary.to_owned(), advice));
+    }
+    findings.extend(cluster.differences.iter().take(MAX_SUBJECTS).map(|difference| {
+        let advice = "Give it the same value on all nodes.";
+        finding(FindingCode::SettingsDiffer, Severity::Warning, format!("The setting {difference}."), advice)
+    }));
+    findings
+}
+
+/// Reports the bindings that should move messages and do not.
+pub(super) async fn of_bindings(call: &Call) -> Vec<Finding> {
+    let listing = Box::pin(visible_bindings(&call.shared, &call.parts));
+    let rows = call.gateway.runtime().clock.timeout(BINDINGS_TIMEOUT, listing).await.unwrap_or_default();
+    let (mut findings, mut named) = (Vec::new(), BTreeSet::new());
+    for row in &rows {
+        let [name, state, error] = ["binding", "state", "error"].map(|field| row[field].as_str().unwrap_or_default());
+        if !["running", "paused", "idle"].contains(&state) && !error.is_empty() && named.insert(name) {
+            let summary = format!("Binding {name} is not moving messages: {}.", error.trim_end_matches('.'));
+            let advice = "Fix the cause; the binding retries by itself, and its messages wait.";
+            let found = finding(FindingCode::BindingWaiting, Severity::Warning, summary, advice);
+            findings.push(Finding { subject: Some(name.to_owned()), ..found });
+        }
+    }
+    findings.truncate(MAX_SUBJECTS);
+    findings
+}
+
+/// The longest of the queues that hold dead letters, and of those that have no consumer.
+#[derive(Default)]
+pub(super) struct Suspects {
+    dead_letters: Vec<ChannelFigures>,
+    unattended: Vec<ChannelFigures>,
+}
+
+impl Suspects {
+    pub(super) fn consider(&mut self, channel: ChannelFigures, holds_dead_letters: bool) {
+        let longest = match channel.kind {
+            Kind::Queue if holds_dead_letters => &mut self.dead_letters,
+            Kind::Queue if channel.waiting > 0 && channel.activity.consumers == 0 => &mut self.unattended,
+            _ => return,
+        };
+        longest.insert(longest.partition_point(|other| other.waiting >= channel.waiting), channel);
+        longest.truncate(MAX_SUBJECTS);
+    }
+
+    /// `now` is in nanoseconds since the Unix epoch.
+    pub(super) async fn findings(self, view: &ChannelsView, now: u64) -> Vec<Finding> {
+        let about = |queue: &ChannelFigures, code, summary, advice| Finding {
+            subject: Some(queue.name.as_ref().to_owned()),
+            kind: Some(ChannelKind::Queues),
+            ..finding(code, Severity::Warning, summary, advice)
+        };
+        let mut findings = Vec::new();
+        for queue in &self.dead_letters {
+            let summary = format!("Queue {} holds {}.", queue.name, counted(queue.waiting, "dead letter"));
+            findings.push(about(
+                queue,
+                FindingCode::DeadLetters,
+                summary,
+                "See why they failed, then redrive or delete them.",
+            ));
+        }
+        // The consumers of a node that did not report are unknown.
+        for queue in self.unattended.iter().filter(|_| view.inventory.reports.missing.is_empty()) {
+            let age = view.oldest_at(queue).await.map(|time| Duration::from_nanos(now.saturating_sub(time)));
+            if age.is_some_and(|age| age >= MAX_UNATTENDED_AGE) {
+                let summary =
+                    format!("Queue {} has {} and no consumer.", queue.name, counted(queue.waiting, "message"));
+                findings.push(about(queue, FindingCode::NoConsumers, summary, "Check that its consumers are running."));
+            }
+        }
+        findings
+    }
+}
+
+/// Formats a count with its noun, such as "12,000 messages".
+fn counted(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", crate::limits::Quantity::Count(count), if count == 1 { "" } else { "s" })
+}

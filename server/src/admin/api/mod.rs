@@ -1,0 +1,86 @@
+//! `/api/v1`: the management API, which the dashboard and the command line use.
+//!
+//! Each file has the handlers of one subject and a `routes()` that registers them with their descriptions, from which
+//! `openapi.json` is generated. A handler takes a [`Call`], whose session makes the permission checks, and fails with a
+//! [`Problem`].
+//!
+//! A handler's `security` names what it needs: `view`, `read`, `write`, `control` (of a binding or the cluster) or
+//! `admin`. A test calls every route with that much too little, and with the `example` of its request body.
+
+mod backup;
+mod call;
+mod channel_list;
+mod channels;
+mod clients;
+mod cluster;
+mod extract;
+mod findings;
+pub(super) mod history;
+mod openapi;
+mod overview;
+mod page;
+mod problem;
+mod send;
+mod session;
+#[cfg(test)]
+mod tests;
+pub(super) mod time;
+
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use utoipa_axum::router::OpenApiRouter;
+
+pub(crate) use self::backup::{MAX_BACKUPS, Slots as BackupSlots};
+pub(super) use self::call::Call;
+pub(super) use self::problem::Problem;
+use super::Shared;
+
+/// The prefix of all paths.
+pub(super) const PREFIX: &str = "/api/v1";
+/// The path that tells a caller how to sign in, and so needs no credentials.
+pub(super) const SESSION_PATH: &str = "/api/v1/session";
+/// How long a handler may take to begin its response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+
+fn described_routes() -> OpenApiRouter<Shared> {
+    OpenApiRouter::new()
+        .merge(backup::routes())
+        .merge(channel_list::routes())
+        .merge(channels::routes())
+        .merge(clients::routes())
+        .merge(cluster::routes())
+        .merge(overview::routes())
+        .merge(send::routes())
+        .merge(session::routes())
+}
+
+/// Returns the routes, without their prefix.
+pub(super) fn routes(shared: &Shared) -> Router<Shared> {
+    let unknown = "there is no such route; /api/v1/openapi.json lists them, and a `/` in a name is written as %2F";
+    Router::from(described_routes())
+        .route("/openapi.json", get(openapi::serve))
+        .method_not_allowed_fallback(async || {
+            Problem::new(StatusCode::METHOD_NOT_ALLOWED, "this route does not have that method")
+        })
+        .fallback(async move || Problem::not_found(unknown))
+        .layer(from_fn_with_state(shared.clone(), respond_in_time))
+}
+
+/// Middleware that bounds the time of a handler, and keeps its response out of caches.
+async fn respond_in_time(State(shared): State<Shared>, request: Request, next: Next) -> Response {
+    let timed_out = |_| {
+        let detail = "the request timed out, and may still take effect; check its result before you repeat it";
+        Problem::new(StatusCode::GATEWAY_TIMEOUT, detail).into_response()
+    };
+    let clock = &shared.admission.runtime.clock;
+    let mut response = clock.timeout(RESPONSE_TIMEOUT, next.run(request)).await.unwrap_or_else(timed_out);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}

@@ -1,0 +1,75 @@
+//! `openapi.json`, generated from the handlers.
+
+use axum::http::header;
+use axum::response::IntoResponse;
+
+/// The checked-in description. A test keeps it current, so the program need not build it.
+const DESCRIPTION: &str = include_str!("../../../api/openapi.json");
+
+pub(super) async fn serve() -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, "application/json")], DESCRIPTION)
+}
+
+/// Builds the description from the handlers, and adds what all of them share.
+#[cfg(test)]
+pub(super) fn generate() -> serde_json::Value {
+    use serde_json::{Value, json};
+    use utoipa::{PartialSchema as _, ToSchema as _};
+
+    let mut api = json!(super::described_routes().into_openapi());
+    api["info"] = json!({
+        "title": "kubemq management API",
+        "version": "1",
+        "description": "A request other than GET needs `Content-Type: application/json`, also without a body. The \
+                        security scope of each operation names the permission that it needs.",
+    });
+    api["servers"] = json!([{"url": super::PREFIX}]);
+    api["components"]["securitySchemes"] =
+        json!({"token": {"type": "http", "scheme": "bearer", "bearerFormat": "JWT"}});
+    let mut schemas = vec![("Problem".to_owned(), kubemq_api::Problem::schema())];
+    kubemq_api::Problem::schemas(&mut schemas);
+    for (name, schema) in schemas {
+        api["components"]["schemas"][name] = json!(schema);
+    }
+    let error = json!({
+        "description": "The request failed.",
+        "content": {"application/problem+json": {"schema": {"$ref": "#/components/schemas/Problem"}}},
+    });
+    let paths = api["paths"].as_object_mut().unwrap().values_mut();
+    for operation in paths.filter_map(Value::as_object_mut).flat_map(|path| path.values_mut()) {
+        operation["responses"]["default"] = error.clone();
+    }
+    // Whether `serde_json` keeps the order of keys depends on the drivers in the build.
+    api.sort_all_objects();
+    api
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_openapi_description_is_current() {
+        let text = format!("{:#}\n", generate());
+        if std::env::var_os("KUBEMQ_REGENERATE").is_some() {
+            return std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/api/openapi.json"), text).unwrap();
+        }
+        assert!(text == DESCRIPTION, "server/api/openapi.json is stale: KUBEMQ_REGENERATE=1 tests/run unit openapi");
+    }
+
+    #[test]
+    fn openapi_references_resolve_and_operation_ids_are_unique() {
+        let api = generate();
+        for reference in api.to_string().split("\"$ref\":\"#").skip(1) {
+            let pointer = reference.split('"').next().unwrap();
+            assert!(api.pointer(pointer).is_some(), "{pointer} is not defined");
+        }
+        let mut ids = BTreeSet::new();
+        for operation in api["paths"].as_object().unwrap().values().flat_map(|path| path.as_object().unwrap().values())
+        {
+            assert!(ids.insert(operation["operationId"].as_str().unwrap()), "{}", operation["operationId"]);
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! The state of the whole broker in one response.
+
+use kubemq_api::{Overview, OverviewTotals};
+use kubemq_broker::Kind;
+use kubemq_node::session::inventory::ChannelFigures;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::channel_list::ChannelsView;
+use super::extract::Json;
+use super::findings::{self, Suspects};
+use super::{Call, cluster, time};
+use crate::admin::Shared;
+
+pub(super) fn routes() -> OpenApiRouter<Shared> {
+    OpenApiRouter::new().routes(routes!(get_overview))
+}
+
+/// Returns what needs attention, the totals of all channels, and their history.
+#[utoipa::path(
+    get,
+    path = "/overview",
+    tag = "broker",
+    security(("token" = ["view"])),
+    responses((status = OK, body = Overview)),
+)]
+async fn get_overview(call: Call) -> Json<Overview> {
+    let (view, status, bindings) =
+        tokio::join!(ChannelsView::new(&call), cluster::probe(&call), findings::of_bindings(&call));
+    let (mut totals, mut suspects) = (OverviewTotals::default(), Suspects::default());
+    let count = |channel: ChannelFigures| {
+        let holds_dead_letters = view.holds_dead_letters(&channel);
+        add(&mut totals, &channel, holds_dead_letters);
+        suspects.consider(channel, holds_dead_letters);
+    };
+    view.inventory.for_each(count).await;
+
+    let (reports, stale, names) = (&view.inventory.reports, view.inventory.is_stale, call.node_names());
+    let cluster = cluster::describe(&call, status, reports, stale);
+    let mut problems = findings::of_cluster(&cluster, reports, &names);
+    problems.extend(bindings);
+    problems.extend(suspects.findings(&view, call.now()).await);
+    problems.sort_by_key(|problem| problem.severity);
+    Json(Overview {
+        node: names.of(call.gateway.replica().node()),
+        leader: cluster.leader,
+        nodes: cluster.members.len() as u64,
+        now: time::format(call.now()),
+        problems,
+        totals,
+        history: if call.session.caller.access.is_limited() { Vec::new() } else { call.shared.history.of_broker() },
+        stale,
+        missing: names.of_all(&reports.missing),
+    })
+}
+
+fn add(totals: &mut OverviewTotals, channel: &ChannelFigures, holds_dead_letters: bool) {
+    totals.channels += 1;
+    totals.delayed += channel.totals.delayed;
+    totals.bytes += channel.bytes;
+    totals.consumers += channel.activity.consumers;
+    totals.sent += channel.sent();
+    totals.delivered += channel.delivered();
+    if channel.kind == Kind::Queue {
+        let ready = channel.waiting - channel.in_flight();
+        totals.ready += ready;
+        totals.in_flight += channel.in_flight();
+        totals.dead_letters += if holds_dead_letters { ready } else { 0 };
+    }
+}

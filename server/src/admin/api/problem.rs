@@ -1,0 +1,128 @@
+//! Error responses as `application/problem+json`, and the status of each error of the node.
+
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use kubemq_api::FieldError;
+use kubemq_broker::OperationError;
+use kubemq_node::catalog::CatalogError;
+use kubemq_node::session::{Error, Unavailable};
+
+use super::extract::Json;
+use crate::admin::access::{ADMIN_ADVICE, Denied, VIEW_ONLY_ADVICE};
+
+/// Why a request failed.
+#[derive(Debug)]
+pub(in crate::admin) struct Problem {
+    status: StatusCode,
+    detail: String,
+    errors: Vec<FieldError>,
+}
+
+impl Problem {
+    pub(in crate::admin) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
+        Self { status, detail: detail.into(), errors: Vec::new() }
+    }
+
+    /// A field has an invalid value. `pointer` is a JSON pointer into the body, or the name of a parameter.
+    pub(super) fn invalid(pointer: impl Into<String>, detail: impl Into<String>) -> Self {
+        let error = FieldError { pointer: pointer.into(), detail: detail.into() };
+        let detail = match error.pointer.trim_start_matches('/') {
+            "" => error.detail.clone(),
+            field => format!("`{field}`: {}", error.detail),
+        };
+        Self { status: StatusCode::UNPROCESSABLE_ENTITY, detail, errors: vec![error] }
+    }
+
+    pub(super) fn not_found(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, detail)
+    }
+
+    pub(super) fn conflict(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::CONFLICT, detail)
+    }
+
+    /// Nothing was done, and a later attempt may succeed.
+    pub(super) fn unavailable(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, detail)
+    }
+
+    pub(in crate::admin) fn detail(&self) -> &str {
+        &self.detail
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let Self { status, detail, errors } = self;
+        let title = status.canonical_reason().unwrap_or_default().to_owned();
+        let kind = format!("urn:kubemq:problem:{}", title.to_ascii_lowercase().replace(' ', "-"));
+        let body = kubemq_api::Problem { kind, title, status: status.as_u16(), detail, errors };
+        let mut response = (status, Json(body)).into_response();
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        if status == StatusCode::UNAUTHORIZED {
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        response
+    }
+}
+
+impl From<Denied> for Problem {
+    fn from(denied: Denied) -> Self {
+        Self::new(denied.status, denied.message)
+    }
+}
+
+impl From<Unavailable> for Problem {
+    fn from(error: Unavailable) -> Self {
+        match error {
+            Unavailable::NotLeader => Self::unavailable(
+                "there is no leader, so nothing was done: a majority of the nodes must be up and able to reach each other",
+            ),
+            Unavailable::Unknown => Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()),
+            Unavailable::Unreadable(_) => Self::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+        }
+    }
+}
+
+impl From<CatalogError> for Problem {
+    fn from(error: CatalogError) -> Self {
+        match error {
+            CatalogError::Unavailable(error) => error.into(),
+            CatalogError::NotUpgraded => Self::unavailable(error.to_string()),
+            CatalogError::Rejected(OperationError::Conflict) => {
+                Self::new(StatusCode::PRECONDITION_FAILED, "it was changed in the meantime; read it again")
+            }
+            CatalogError::Rejected(_) => Self::conflict(error.to_string()),
+        }
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        let text = error.to_string();
+        match error {
+            Error::Unavailable(error) => error.into(),
+            Error::ViewOnly => Self::new(StatusCode::FORBIDDEN, format!("{text}: {VIEW_ONLY_ADVICE}")),
+            Error::NotAdmin => Self::new(StatusCode::FORBIDDEN, format!("{text}: {ADMIN_ADVICE}")),
+            Error::AccessDenied | Error::AnotherClient(_) => Self::new(StatusCode::FORBIDDEN, text),
+            Error::CredentialsExpired => Self::new(StatusCode::UNAUTHORIZED, text),
+            Error::Unconfirmed | Error::Interrupted => Self::new(StatusCode::GATEWAY_TIMEOUT, text),
+            Error::ShuttingDown => Self::unavailable(text),
+            Error::NoSpace | Error::TooManyChannels => Self::new(StatusCode::INSUFFICIENT_STORAGE, text),
+            Error::ChannelName
+            | Error::ChannelWildcard
+            | Error::ChannelWhiteSpace
+            | Error::ChannelEndsWithDot
+            | Error::QueueName
+            | Error::SourceQueue
+            | Error::StoredChannel
+            | Error::Destination => Self::invalid("name", text),
+            Error::GroupName => Self::invalid("group", text),
+            Error::EmptyMessage | Error::MessageTooLarge => Self::invalid("/body", text),
+            Error::Expiration => Self::invalid("/policy/expirationSeconds", text),
+            Error::Delay => Self::invalid("/policy/delaySeconds", text),
+            Error::ReceiveCount => Self::invalid("/policy/maxReceiveCount", text),
+            _ => Self::new(StatusCode::UNPROCESSABLE_ENTITY, text),
+        }
+    }
+}

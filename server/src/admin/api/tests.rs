@@ -1,0 +1,207 @@
+//! The deny matrix: every route in the OpenAPI description is called by callers that lack what it needs.
+
+use std::sync::Arc;
+
+use axum::body::{Body, to_bytes};
+use axum::http::{Request, StatusCode, header};
+use futures_util::future::join_all;
+use kubemq_node::node::{Formation, Node};
+use kubemq_node::types::access::Matching;
+use kubemq_runtime::sync::watch;
+use serde_json::{Value, json};
+use tower::ServiceExt as _;
+
+use super::*;
+use crate::admin::NodeHandles;
+use crate::admin::tests::{shared, start};
+use crate::admission::{ConnectionInfo, Phase};
+use crate::auth::{self, PolicyOptions, Security, SignatureAlgorithm, Source, TokenOptions, TokenRules};
+use crate::grpc::server as grpc;
+
+/// One operation of the API, with arguments that are valid.
+#[derive(Debug)]
+struct Operation {
+    method: String,
+    path: String,
+    body: String,
+    needs: Vec<String>,
+}
+
+fn operations() -> Vec<Operation> {
+    let api = openapi::generate();
+    let mut operations = Vec::new();
+    for (template, methods) in api["paths"].as_object().unwrap() {
+        let kind = if template.contains("/subscribers") { "events_store" } else { "queues" };
+        let argument = |segment: &str| match segment {
+            "{kind}" => kind.to_owned(),
+            "{type}" => "group".to_owned(),
+            "{change}" => "snapshot".to_owned(),
+            "{action}" => "pause".to_owned(),
+            "{sequence}" | "{id}" => "1".to_owned(),
+            _ if segment.starts_with('{') => "orders".to_owned(),
+            _ => segment.to_owned(),
+        };
+        for (method, operation) in methods.as_object().unwrap() {
+            let needs: Vec<String> =
+                serde_json::from_value(operation["security"][0]["token"].clone()).unwrap_or_default();
+            assert!(!needs.is_empty() || template == "/session", "{method} {template} does not say what it needs");
+            let example = &operation["requestBody"]["content"]["application/json"]["example"];
+            operations.push(Operation {
+                method: method.to_uppercase(),
+                path: PREFIX.to_owned() + &template.split('/').map(argument).collect::<Vec<_>>().join("/"),
+                body: if example.is_null() { String::new() } else { example.to_string() },
+                needs,
+            });
+        }
+    }
+    assert!(operations.len() > 10);
+    operations
+}
+
+struct Port {
+    router: Router,
+    _node: Node,
+}
+
+impl Port {
+    async fn start(options: &auth::Options) -> Self {
+        let node = start(Formation::Standalone).await;
+        node.ready().await;
+        let runtime = node.gateway().runtime().clone();
+        let security = Security::start(options, &runtime).await.unwrap();
+        let (_, phases) = watch::channel(Phase::Serving(node.gateway().clone()));
+        let admission = grpc::new_admission(&grpc::GrpcOptions::default(), runtime, security, phases);
+        Self { router: crate::admin::routes(shared(Arc::clone(&admission), NodeHandles::default())), _node: node }
+    }
+
+    /// Calls an operation and returns the status. An error must be a problem.
+    async fn call(&self, operation: &Operation, address: &str, headers: &[(&str, &str)]) -> StatusCode {
+        let request = Request::builder().method(operation.method.as_str()).uri(&operation.path);
+        let mut request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        if !headers.iter().any(|(name, _)| *name == "content-type") {
+            request = request.header(header::CONTENT_TYPE, "application/json");
+        }
+        let request = request.extension(ConnectionInfo { address: address.parse().ok(), ..ConnectionInfo::default() });
+        let response =
+            self.router.clone().oneshot(request.body(Body::from(operation.body.clone())).unwrap()).await.unwrap();
+        let status = response.status();
+        if !status.is_success() {
+            assert_eq!(response.headers()[header::CONTENT_TYPE], "application/problem+json", "{operation:?}");
+            let problem: Value =
+                serde_json::from_slice(&to_bytes(response.into_body(), 1 << 20).await.unwrap()).unwrap();
+            assert_eq!(problem["status"], status.as_u16());
+        }
+        status
+    }
+
+    /// Checks that a caller is denied exactly the operations that need more than it has.
+    async fn assert_allows(&self, has: &[&str], address: &str, headers: &[(&str, &str)]) {
+        for operation in operations() {
+            let status = self.call(&operation, address, headers).await;
+            // A job that does not exist has no queue whose permissions could be checked.
+            let is_unknown_job = operation.path.contains("/jobs/") && status == StatusCode::NOT_FOUND;
+            let is_allowed = operation.needs.iter().all(|need| has.contains(&need.as_str()));
+            assert!(
+                is_unknown_job || (status != StatusCode::FORBIDDEN) == is_allowed,
+                "{has:?}: {status} for {operation:?}"
+            );
+            assert_ne!(status, StatusCode::UNAUTHORIZED, "{has:?}: {operation:?}");
+        }
+    }
+}
+
+const REMOTE: &str = "192.0.2.1";
+const EVERYTHING: [&str; 5] = ["view", "read", "write", "control", "admin"];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_tokens_every_route_needs_what_it_says() {
+    let algorithm = SignatureAlgorithm::from_name("HS256").unwrap();
+    let tokens = TokenOptions {
+        key: Source::Text("secret".to_owned()),
+        algorithm: Some(algorithm),
+        rules: TokenRules::default(),
+    };
+    let policy = r#"[{"ClientID": "reader|both", "Channel": ".*", "Queues": true, "EventsStore": true, "Read": true},
+                     {"ClientID": "writer|both", "Channel": ".*", "Queues": true, "EventsStore": true, "Write": true}]"#;
+    let policy =
+        PolicyOptions { source: Source::Text(policy.to_owned()), matching: Matching::Whole, reload_interval: None };
+    let admins = vec!["root".to_owned()];
+    let options = auth::Options { tokens: Some(tokens), policy: Some(policy), admins, ..auth::Options::default() };
+    let port = Port::start(&options).await;
+    let rows: [(&str, &[&str]); 4] = [
+        ("reader", &["view", "read"]),
+        ("writer", &["view", "write"]),
+        ("both", &["view", "read", "write"]),
+        ("root", &EVERYTHING),
+    ];
+    for (client, has) in rows {
+        let token = auth::sign(&json!({"ClientID": client}), algorithm, "secret").unwrap();
+        // With authentication, being local grants nothing.
+        port.assert_allows(has, "127.0.0.1", &[("authorization", &token)]).await;
+    }
+    join_all(operations().iter().map(async |operation| {
+        let expected = if operation.needs.is_empty() { StatusCode::OK } else { StatusCode::UNAUTHORIZED };
+        assert_eq!(port.call(operation, "127.0.0.1", &[]).await, expected, "{operation:?}");
+    }))
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_authentication_a_remote_caller_only_views_unless_the_api_is_open() {
+    let closed = Port::start(&auth::Options::default()).await;
+    closed.assert_allows(&["view"], REMOTE, &[]).await;
+    closed.assert_allows(&["view"], "127.0.0.1", &[("x-forwarded-for", REMOTE)]).await;
+    closed.assert_allows(&EVERYTHING, "127.0.0.1", &[]).await;
+    let open = Port::start(&auth::Options { is_api_open: true, ..auth::Options::default() }).await;
+    open.assert_allows(&["view", "read", "write"], REMOTE, &[]).await;
+    open.assert_allows(&["view"], REMOTE, &[("host", "rebound.example")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_id_token_counts_only_on_this_port_and_grants_nothing_by_itself() {
+    let runtime = kubemq_runtime::Runtime::real();
+    let (issuer, key) = auth::tests::start_provider(&runtime).await;
+    let login = auth::LoginOptions {
+        issuer: issuer.clone(),
+        client_id: "dashboard".to_owned(),
+        name_claim: "email".to_owned(),
+        groups_claim: "groups".to_owned(),
+        scopes: Vec::new(),
+        origins: Vec::new(),
+    };
+    let algorithm = SignatureAlgorithm::from_name("HS256").ok();
+    let tokens = TokenOptions { key: Source::Text("secret".to_owned()), algorithm, rules: TokenRules::default() };
+    let id_token = |audience: &str, group: &str| {
+        let claims =
+            json!({"iss": issuer, "aud": audience, "exp": u32::MAX, "email": "a@example.com", "groups": [group]});
+        auth::sign(&claims, SignatureAlgorithm::from_name("ES256").unwrap(), &key).unwrap()
+    };
+    for tokens in [None, Some(tokens)] {
+        let admins = vec!["group:ops".to_owned()];
+        let options = auth::Options { login: Some(login.clone()), tokens, admins, ..auth::Options::default() };
+        let port = Port::start(&options).await;
+        port.assert_allows(&["view"], REMOTE, &[("authorization", &id_token("dashboard", "dev"))]).await;
+        port.assert_allows(&EVERYTHING, REMOTE, &[("authorization", &id_token("dashboard", "ops"))]).await;
+        let for_another_client = id_token("wiki", "ops");
+        let status = port.call(&operations()[0], REMOTE, &[("authorization", &for_another_client)]).await;
+        assert_eq!(status, StatusCode::UNAUTHORIZED);
+
+        let headers = [(header::AUTHORIZATION, id_token("dashboard", "ops").parse().unwrap())].into_iter().collect();
+        let on_grpc =
+            Security::start(&options, &runtime).await.unwrap().authenticate(&headers, &ConnectionInfo::default());
+        assert_eq!(on_grpc.ok().and_then(|caller| caller.client), None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_foreign_page_reaches_no_route() {
+    let port = Port::start(&auth::Options::default()).await;
+    for operation in operations() {
+        let headers = [("host", "localhost:8080"), ("origin", "http://localhost:3000")];
+        assert_eq!(port.call(&operation, "127.0.0.1", &headers).await, StatusCode::FORBIDDEN, "{operation:?}");
+        if operation.method != "GET" {
+            let form = [("content-type", "text/plain")];
+            assert_eq!(port.call(&operation, "127.0.0.1", &form).await, StatusCode::BAD_REQUEST, "{operation:?}");
+        }
+    }
+}

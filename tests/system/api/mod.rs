@@ -1,0 +1,4 @@
+//! The management API.
+
+mod channels;
+mod one_view;
