@@ -176,7 +176,7 @@ async fn oidc_keys_are_found_through_discovery() {
     assert!(!is_accepted(&issuer, "shop", &key) && !is_accepted("another", "broker", &key));
     assert!(!is_accepted(&issuer, "broker", &key_set("first").0));
     assert!(
-        provider::keys_url("https://a", &document).is_err(),
+        provider::keys_url("https://a", r#"{"jwks_uri": "http://a/keys"}"#).is_err(),
         "an https provider's keys must not come over plain http"
     );
 }

@@ -1,6 +1,6 @@
 //! Any node answers for the whole cluster, and says what it does not know.
 
-use kubemq_proto::{QueueMessagePolicy, QueuesDownstreamRequestType};
+use kubemq_proto::kubemq::{QueueMessagePolicy, QueuesDownstreamRequestType};
 use kubemq_tests::Client;
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{message_with, settle};

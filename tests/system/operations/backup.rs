@@ -56,7 +56,7 @@ async fn backups_are_limited_to_admins_and_to_two_at_a_time() {
     let server = Server::start().await;
     let through_proxy =
         Rest::new(server.http()).call("GET", "/api/v1/backup", &[("x-forwarded-for", "10.0.0.1")], "").await;
-    assert!(through_proxy.json()["Error"].as_str().unwrap().contains("forbidden"), "{}", through_proxy.json());
+    assert_eq!(through_proxy.status, 403, "{through_proxy:?}");
 
     // More than the buffers between the node and a client that does not read can hold.
     let client = Client::connect(&server.grpc()).await;
