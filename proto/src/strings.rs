@@ -236,6 +236,9 @@ pub enum Rejection {
     /// A stored message could not be read back.
     #[error("a stored message could not be read")]
     Unreadable,
+    /// An operator reset or deleted the offset of a subscriber to stored events.
+    #[error("the subscriber's offset was reset; subscribe again to continue at the new offset")]
+    OffsetReset,
     /// A message stays in its queue because the response would exceed the client's receive limit.
     #[error(
         "message {sequence} has {bytes} bytes, which exceeds this client's receive limit; it stays in the queue; to \
@@ -302,7 +305,7 @@ impl Rejection {
     pub fn code(&self) -> Code {
         match self {
             Self::EmptyBatch | Self::Crashed => Code::Unknown,
-            Self::NotReady | Self::NoLeader | Self::Shutdown => Code::Unavailable,
+            Self::NotReady | Self::NoLeader | Self::Shutdown | Self::OffsetReset => Code::Unavailable,
             Self::DeadlineExceeded | Self::UploadStalled => Code::DeadlineExceeded,
             Self::StreamClosedForShutdown => Code::Aborted,
             Self::MessageTooLarge(_) | Self::ExceedsReceiveLimit { .. } | Self::TooManyRequests => {

@@ -191,7 +191,13 @@ impl Channel {
     /// The highest stored sequence that is unsettled.
     #[must_use]
     pub fn last_sequence(&self) -> Option<u64> {
-        self.settled.previous_unsettled(self.next - 1)
+        self.previous_unsettled(u64::MAX)
+    }
+
+    /// The last stored sequence at or before `from` that is unsettled.
+    #[must_use]
+    pub fn previous_unsettled(&self, from: u64) -> Option<u64> {
+        self.settled.previous_unsettled(from.min(self.next - 1))
     }
 
     /// The number of unsettled messages, including those in flight.

@@ -15,7 +15,7 @@ const GROUP: u8 = 2;
 const CURSOR_BYTES: u64 = 64;
 
 /// Memory used once there is a cursor: one tree node with capacity for eleven.
-const TREE_BYTES: u64 = 304;
+const TREE_BYTES: u64 = 336;
 
 /// Identifies the owner of a cursor: a single client, or a consumer group as a whole. A client and a group with the
 /// same name are different subscribers.
@@ -83,7 +83,7 @@ impl std::fmt::Debug for SubscriberKey {
     }
 }
 
-fn put_key(out: &mut BytesMut, key: &[u8]) {
+pub(crate) fn put_key(out: &mut BytesMut, key: &[u8]) {
     put_number(out, key.len() as u64);
     out.put_slice(key);
 }
@@ -163,6 +163,11 @@ struct CursorTable {
     by_subscriber: BTreeMap<Box<[u8]>, Cursor>,
     /// Total length of all names.
     name_bytes: u64,
+    /// The generations of the cursors, except those that are 0.
+    generations: BTreeMap<Box<[u8]>, u64>,
+    /// The generation of the last removal by an operator. Every subscriber without a cursor has it, so that a late
+    /// commit cannot bring a removed cursor back.
+    removed_generation: u64,
 }
 
 impl Cursors {
@@ -178,8 +183,55 @@ impl Cursors {
             None => {
                 table.name_bytes += subscriber.len() as u64;
                 table.by_subscriber.insert(subscriber.into(), cursor);
+                if table.removed_generation > 0 {
+                    table.generations.insert(subscriber.into(), table.removed_generation);
+                }
             }
         }
+    }
+
+    pub(crate) fn generation(&self, subscriber: &SubscriberKey) -> u64 {
+        let Some(table) = &self.0 else { return 0 };
+        match table.generations.get(subscriber.as_bytes()) {
+            Some(generation) => *generation,
+            None if table.removed_generation == 0 || table.by_subscriber.contains_key(subscriber.as_bytes()) => 0,
+            None => table.removed_generation,
+        }
+    }
+
+    /// Replaces or removes a subscriber's cursor, and starts a new generation of it.
+    pub(crate) fn reset(&mut self, subscriber: &[u8], cursor: Option<Cursor>, generation: u64) {
+        if let Some(cursor) = cursor {
+            self.set(subscriber, cursor);
+            self.0.get_or_insert_default().generations.insert(subscriber.into(), generation);
+        } else if let Some(table) = &mut self.0
+            && table.by_subscriber.remove(subscriber).is_some()
+        {
+            table.name_bytes -= subscriber.len() as u64;
+            table.generations.remove(subscriber);
+            table.removed_generation = generation;
+        }
+    }
+
+    /// Returns all generations that are not 0, in the order of their keys. That of the last removal has an empty key.
+    pub(crate) fn generations(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        let all = self.0.iter().flat_map(|table| {
+            let own = table.generations.iter().map(|(subscriber, generation)| (&**subscriber, *generation));
+            std::iter::once((&[][..], table.removed_generation)).chain(own)
+        });
+        all.filter(|(_, generation)| *generation > 0)
+    }
+
+    /// Restores an item of [`Cursors::generations`], after all cursors. Returns `None` if it has no cursor.
+    pub(crate) fn restore_generation(&mut self, subscriber: &[u8], generation: u64) -> Option<()> {
+        let table = self.0.get_or_insert_default();
+        if subscriber.is_empty() {
+            table.removed_generation = generation;
+        } else {
+            table.by_subscriber.get(subscriber)?;
+            table.generations.insert(subscriber.into(), generation);
+        }
+        Some(())
     }
 
     /// Returns how many cursors [`Cursors::remove_stale`] would remove.
@@ -190,15 +242,19 @@ impl Cursors {
     /// Removes the cursors that have not been used since `before` and whose next event has been trimmed, meaning that
     /// its sequence is below `first`.
     pub(crate) fn remove_stale(&mut self, first: u64, before: u64) {
-        let Some(CursorTable { by_subscriber, name_bytes }) = self.0.as_deref_mut() else { return };
+        let Some(CursorTable { by_subscriber, name_bytes, generations, removed_generation }) = self.0.as_deref_mut()
+        else {
+            return;
+        };
         by_subscriber.retain(|subscriber, cursor| {
             let keep = !cursor.is_stale(first, before);
             if !keep {
                 *name_bytes -= subscriber.len() as u64;
+                generations.remove(subscriber);
             }
             keep
         });
-        if by_subscriber.is_empty() {
+        if by_subscriber.is_empty() && *removed_generation == 0 {
             self.0 = None;
         }
     }
@@ -236,9 +292,9 @@ impl Cursors {
 
     /// Returns the memory used by the cursors.
     pub(crate) fn index_bytes(&self) -> u64 {
-        self.0
-            .as_ref()
-            .map_or(0, |table| TREE_BYTES + table.by_subscriber.len() as u64 * CURSOR_BYTES + table.name_bytes)
+        self.0.as_ref().map_or(0, |table| {
+            TREE_BYTES + (table.by_subscriber.len() + table.generations.len()) as u64 * CURSOR_BYTES + table.name_bytes
+        })
     }
 }
 

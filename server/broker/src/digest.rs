@@ -82,6 +82,10 @@ fn add_channel(sum: &mut Checksum, channel: &Channel) {
         sum.word(cursor.after);
         sum.word(cursor.last_used);
     }
+    for (subscriber, generation) in channel.cursors.generations() {
+        sum.slice(subscriber);
+        sum.word(generation);
+    }
     for (sequence, deliveries) in channel.failed_deliveries.iter() {
         sum.word(sequence);
         sum.word(u64::from(deliveries));

@@ -118,12 +118,12 @@ pub enum Outcome {
         /// The subscriber has received everything up to this sequence.
         after: u64,
     },
-    /// A cursor was advanced, or left alone if it was already further ahead.
+    /// A cursor was advanced or reset, or left alone because it was further ahead or of a later generation.
     Advanced {
         /// The subscriber has received everything up to this sequence; 0 if the channel no longer exists.
         after: u64,
     },
-    /// A `RemoveStaleCursors` was applied.
+    /// A `RemoveStaleCursors` was applied, or a `ResetCursor` that removes its cursor.
     CursorsRemoved {
         /// Number of cursors removed.
         count: u64,
@@ -234,6 +234,11 @@ pub enum Effect {
     /// A channel was deleted with all its messages.
     Deleted {
         /// Its id.
+        channel: ChannelId,
+    },
+    /// A cursor was reset or removed. Subscriptions that started before must end.
+    CursorReset {
+        /// The channel.
         channel: ChannelId,
     },
     /// Delayed messages were accepted. Emitted once per call of `apply`.

@@ -1,13 +1,24 @@
-//! The operations on events-store channels: opening and advancing cursors, and trimming the oldest events. Publishing
-//! works as it does for a queue. This module does not know which subscribers are connected or how fast they read.
+//! The operations on events-store channels: opening, advancing and resetting cursors, and trimming the oldest events.
+//! Publishing works as it does for a queue. This module does not know which subscribers are connected or how fast they
+//! read.
 
+use crate::catalog::CATALOG_LEVEL;
 use crate::channel::{Channel, Removed};
 use crate::cursors::{Cursor, CursorInfo, Start, SubscriberKey};
-use crate::effect::{OperationError, Outcome};
+use crate::effect::{Effect, OperationError, Outcome};
 use crate::limits::MAX_CURSORS_PER_CHANNEL;
 use crate::name::{ChannelId, Kind, Name};
 use crate::reference::Reference;
 use crate::state::{ApplyContext, State};
+
+/// The fields of an [`Operation::MoveCursor`](crate::Operation::MoveCursor) that say how far the subscriber is.
+#[derive(Clone, Copy)]
+pub(crate) struct Progress {
+    pub(crate) after: u64,
+    pub(crate) events: u64,
+    pub(crate) bytes: u64,
+    pub(crate) generation: u64,
+}
 
 impl State {
     pub(crate) fn trim(&mut self, id: ChannelId, upto: u64, context: &mut ApplyContext) -> Outcome {
@@ -54,13 +65,14 @@ impl State {
         &mut self,
         id: ChannelId,
         subscriber: &SubscriberKey,
-        after: u64,
-        events: u64,
-        bytes: u64,
+        Progress { after, events, bytes, generation }: Progress,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
         let Some(channel) = self.stored_events(id) else { return Ok(Outcome::Advanced { after: 0 }) };
         let before = channel.cursor(subscriber);
+        if generation < channel.cursor_generation(subscriber) {
+            return Ok(Outcome::Advanced { after: before.unwrap_or_default() });
+        }
         if before.is_none() && channel.is_at_cursor_limit() {
             return Err(OperationError::TooManyCursors);
         }
@@ -72,6 +84,26 @@ impl State {
             channel.cursors.set(subscriber.as_bytes(), Cursor { after, last_used: context.time });
         });
         Ok(Outcome::Advanced { after })
+    }
+
+    pub(crate) fn reset_cursor(
+        &mut self,
+        at: Reference,
+        id: ChannelId,
+        subscriber: &SubscriberKey,
+        to: Option<Start>,
+        context: &mut ApplyContext,
+    ) -> Result<Outcome, OperationError> {
+        self.documents.require(CATALOG_LEVEL)?;
+        let channel = self.stored_events(id).filter(|channel| channel.cursor(subscriber).is_some());
+        let channel = channel.ok_or(OperationError::Conflict)?;
+        let cursor = to.map(|start| Cursor { after: channel.initial_cursor(start), last_used: context.time });
+        self.update_channel(id, |channel| {
+            channel.last_activity = context.time;
+            channel.cursors.reset(subscriber.as_bytes(), cursor, at.word());
+        });
+        context.effects.push(Effect::CursorReset { channel: id });
+        Ok(cursor.map_or(Outcome::CursorsRemoved { count: 1 }, |cursor| Outcome::Advanced { after: cursor.after }))
     }
 
     pub(crate) fn remove_stale_cursors(&mut self, id: ChannelId, before: u64) -> Outcome {
@@ -104,6 +136,13 @@ impl Channel {
         self.cursors.infos()
     }
 
+    /// Returns the generation of a subscriber's cursor, which need not exist. It starts at 0 and rises with each reset
+    /// or removal, also from one channel to the next of the same name.
+    #[must_use]
+    pub fn cursor_generation(&self, subscriber: &SubscriberKey) -> u64 {
+        self.cursors.generation(subscriber)
+    }
+
     /// Returns the first event that a subscriber could miss if it lost its cursor, or `u64::MAX` if the channel is
     /// empty.
     fn first_retained(&self) -> u64 {
@@ -115,7 +154,8 @@ impl Channel {
     }
 
     /// Returns the initial cursor for a start position: the sequence just before the first event to deliver.
-    fn initial_cursor(&self, start: Start) -> u64 {
+    #[must_use]
+    pub fn initial_cursor(&self, start: Start) -> u64 {
         let (first, next) = (self.settled.floor(), self.next_sequence());
         let begin = match start {
             Start::New => next,

@@ -4,6 +4,7 @@
 //! blocks, fails or panics, so every node that applies the same entries reaches the same state. Bodies are not kept
 //! here: a message is a reference to the log entry and the part of that entry that contains it.
 
+mod audit;
 mod catalog;
 mod chain;
 mod channel;
@@ -34,6 +35,7 @@ mod state;
 mod timer;
 mod timers;
 
+pub use audit::{AUDIT_CHANNEL, AUDIT_ID};
 pub use catalog::{CATALOG_LEVEL, Document, Documents, FIRST_LEVEL, NEWEST_LEVEL};
 pub use chain::Step;
 pub use channel::{Channel, Location, Lookup, MessageRange, Totals};
@@ -56,4 +58,4 @@ pub use snapshot::{Snapshot, SnapshotChunks};
 pub use snapshot_reader::{SnapshotBlocks, WalkStep};
 pub use state::{Delayed, State};
 pub use timer::Scheduled;
-pub use timers::Due;
+pub use timers::{DelayedPage, DelayedPosition, Due};

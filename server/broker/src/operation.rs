@@ -24,6 +24,8 @@ const RELEASE_VERSION: u8 = 2;
 /// The format version in which drops are written. Version 1 had no reason field and always meant that the messages had
 /// expired.
 const DROP_VERSION: u8 = 2;
+/// The format version of a cursor move with a generation. Without one, version 1 is written, which needs no level.
+const MOVE_CURSOR_VERSION: u8 = 2;
 
 const PUBLISH: u8 = 1;
 const ACK: u8 = 2;
@@ -44,6 +46,7 @@ const RAISE: u8 = 16;
 const PUT: u8 = 17;
 pub(crate) const CHAIN: u8 = 18;
 const LIMIT_CHANNELS: u8 = 19;
+const RESET_CURSOR: u8 = 20;
 
 /// How an [`Operation::Move`] treats the copies that it stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +59,10 @@ pub enum MoveMode {
     DeadLetter = 2,
     /// A requeue or resend: the copy counts as newly sent, and any earlier dead-letter source is cleared.
     Requeue = 3,
+    /// An operator sends a dead letter again: like a requeue, but its policy applies again. Needs level 3.
+    Redrive = 4,
+    /// An operator moves the message to another queue. It keeps its policy and its dead-letter source. Needs level 3.
+    Transfer = 5,
 }
 
 /// Why messages are removed without having been processed.
@@ -229,6 +236,19 @@ pub enum Operation {
         events: u64,
         /// Total size of those events.
         bytes: u64,
+        /// The cursor's [generation](crate::Channel::cursor_generation) when the subscription started. The move is
+        /// ignored if the cursor has a later one.
+        generation: u64,
+    },
+    /// Moves a cursor in either direction, or removes it, and starts a new generation of it. It is rejected as a
+    /// conflict if there is no such cursor. Needs level 3.
+    ResetCursor {
+        /// The channel.
+        channel: ChannelId,
+        /// The subscriber.
+        subscriber: SubscriberKey,
+        /// The next event to deliver, or `None` to remove the cursor.
+        to: Option<Start>,
     },
     /// Removes cursors that have long been unused and cannot be resumed from, because the events after them have been
     /// trimmed.
@@ -366,12 +386,22 @@ impl Operation {
                 subscriber.encode(out);
                 start.encode(out);
             }
-            Self::MoveCursor { channel, subscriber, after, events, bytes } => {
-                put_header(out, MOVE_CURSOR);
+            Self::MoveCursor { channel, subscriber, after, events, bytes, generation } => {
+                let generation = Some(*generation).filter(|generation| *generation > 0);
+                out.put_slice(&[MOVE_CURSOR, generation.map_or(VERSION, |_| MOVE_CURSOR_VERSION)]);
                 put_number(out, channel.0);
                 subscriber.encode(out);
-                for number in [*after, *events, *bytes] {
+                for number in [*after, *events, *bytes].into_iter().chain(generation) {
                     put_number(out, number);
+                }
+            }
+            Self::ResetCursor { channel, subscriber, to } => {
+                put_header(out, RESET_CURSOR);
+                put_number(out, channel.0);
+                subscriber.encode(out);
+                match to {
+                    Some(start) => start.encode(out),
+                    None => out.put_u8(0),
                 }
             }
             Self::RemoveStaleCursors { channel, before } => {
@@ -489,7 +519,16 @@ impl Operation {
                 let subscriber = SubscriberKey::decode(&mut rest)?;
                 let (after, events, bytes) =
                     (take_number(&mut rest)?, take_number(&mut rest)?, take_number(&mut rest)?);
-                Self::MoveCursor { channel, subscriber, after, events, bytes }
+                let generation = if version < MOVE_CURSOR_VERSION { 0 } else { take_number(&mut rest)? };
+                Self::MoveCursor { channel, subscriber, after, events, bytes, generation }
+            }
+            RESET_CURSOR => {
+                let (channel, subscriber) = (take_id(&mut rest)?, SubscriberKey::decode(&mut rest)?);
+                let to = match take_byte(&mut rest)? {
+                    0 => None,
+                    tag => Some(Start::decode(tag, take_number(&mut rest)?)?),
+                };
+                Self::ResetCursor { channel, subscriber, to }
             }
             REMOVE_STALE_CURSORS => {
                 Self::RemoveStaleCursors { channel: take_id(&mut rest)?, before: take_number(&mut rest)? }
@@ -515,7 +554,7 @@ impl Operation {
 }
 
 fn check_header(code: u8, version: u8) -> Result<(), DecodeError> {
-    if !(PUBLISH..=LIMIT_CHANNELS).contains(&code) {
+    if !(PUBLISH..=RESET_CURSOR).contains(&code) {
         return Err(DecodeError::UnknownCode(code));
     }
     if version == 0 || version > latest_version(code) {
@@ -535,6 +574,7 @@ fn latest_version(code: u8) -> u8 {
         MOVE => MOVE_VERSION,
         RELEASE => RELEASE_VERSION,
         DROP => DROP_VERSION,
+        MOVE_CURSOR => MOVE_CURSOR_VERSION,
         _ => VERSION,
     }
 }
@@ -573,6 +613,8 @@ fn decode_move(from: &mut Bytes, version: u8) -> Result<Operation, DecodeError> 
         1 => MoveMode::Return,
         2 => MoveMode::DeadLetter,
         3 => MoveMode::Requeue,
+        4 => MoveMode::Redrive,
+        5 => MoveMode::Transfer,
         other => return Err(DecodeError::UnknownMode(other)),
     };
     let count = take_number(from)?;
@@ -704,6 +746,13 @@ mod tests {
                 after: 1 << 40,
                 events: 3,
                 bytes: 4000,
+                generation: 1 << 30,
+            },
+            Operation::ResetCursor { channel: ChannelId(9), subscriber: SubscriberKey::group(&name("gr")), to: None },
+            Operation::ResetCursor {
+                channel: ChannelId(9),
+                subscriber: SubscriberKey::client(&name("c")),
+                to: Some(Start::At(300)),
             },
             Operation::RemoveStaleCursors { channel: ChannelId(9), before: 1 << 60 },
             Operation::FailDelivery { channel: ChannelId(9), sequences: Sequences::range(7, 1 << 40) },
@@ -734,6 +783,14 @@ mod tests {
         let dropped =
             Operation::Drop { channel: ChannelId(7), sequences: Sequences::range(3, 4), reason: DropReason::Expired };
         assert_eq!(Operation::decode(&Bytes::from_static(&[4, 1, 7, 1, 3, 1])), Ok(dropped));
+    }
+
+    #[test]
+    fn a_cursor_move_without_a_generation_is_written_as_version_1() {
+        let subscriber = SubscriberKey::client(&name("c"));
+        let moved =
+            Operation::MoveCursor { channel: ChannelId(7), subscriber, after: 3, events: 2, bytes: 9, generation: 0 };
+        assert_eq!(moved.to_bytes()[..], [13, 1, 7, 2, 1, b'c', 3, 2, 9]);
     }
 
     #[test]
@@ -774,7 +831,7 @@ mod tests {
             (&[6, 1, 9, 1, b'a'], DecodeError::UnknownKind(9)),
             (&[6, 1, 1, 0], DecodeError::Name(NameError::Empty)),
             (&[6, 1, 1, 1, 0xff], DecodeError::Name(NameError::NotUtf8)),
-            (&[3, 1, 5, 1, 1, b'a', 4, 0], DecodeError::UnknownMode(4)),
+            (&[3, 1, 5, 1, 1, b'a', 6, 0], DecodeError::UnknownMode(6)),
             (&[3, 1, 5, 1, 1, b'a', 1, 0x81, 0x20], DecodeError::TooMany),
             (&[5, 1, 0x81, 0x08], DecodeError::TooMany),
             (&[4, 2, 5, 1, 0], DecodeError::UnknownReason(5)),

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use crate::audit::AUDIT_ID;
+use crate::catalog::CATALOG_LEVEL;
 use crate::channel::{Channel, Removed};
 use crate::copies::MessageCopy;
 use crate::effect::{BlockKey, Effect, OperationError, Outcome};
@@ -45,17 +47,10 @@ impl State {
         if let Some(id) = self.find(kind, name.as_str()) {
             return Ok(id);
         }
-        if self.channels.len() as u64 >= self.limits.channels {
-            return Err(OperationError::TooManyChannels);
-        }
-        // The id is unique, because no two operations share both entry and part. The steps of a chain do, so only one
-        // of them may create a channel.
-        let id = ChannelId(at.word());
-        if context.created.replace(id) == Some(id) {
-            return Err(OperationError::Malformed);
-        }
+        let id = if self.is_audit_trail(kind, name) { AUDIT_ID } else { self.new_channel_id(at, context)? };
         let name: Arc<str> = Arc::from(name.as_str());
-        let channel = Channel::new(id, kind, Arc::clone(&name), context.time);
+        let mut channel = Channel::new(id, kind, Arc::clone(&name), context.time);
+        channel.explicit = id == AUDIT_ID;
         self.channel_memory.replace(ChannelMemory::default(), ChannelMemory::of(&channel));
         self.channels.insert(id, Arc::new(channel));
         if let Some(names) = self.names.get_mut(kind.index()) {
@@ -63,6 +58,16 @@ impl State {
         }
         context.effects.push(Effect::Created { channel: id, kind, name });
         Ok(id)
+    }
+
+    fn new_channel_id(&self, at: Reference, context: &mut ApplyContext) -> Result<ChannelId, OperationError> {
+        if self.channel_count() >= self.limits.channels {
+            return Err(OperationError::TooManyChannels);
+        }
+        // The id is unique, because no two operations share both entry and part. The steps of a chain do, so only one
+        // of them may create a channel.
+        let id = ChannelId(at.word());
+        if context.created.replace(id) == Some(id) { Err(OperationError::Malformed) } else { Ok(id) }
     }
 
     pub(crate) fn publish(
@@ -231,6 +236,9 @@ impl State {
         if !kind.is_stored() {
             return Err(OperationError::NotStored);
         }
+        if matches!(mode, MoveMode::Redrive | MoveMode::Transfer) {
+            self.documents.require(CATALOG_LEVEL)?;
+        }
         let Some(source) = self.channels.get(&from) else { return Ok(Outcome::Moved { count: 0 }) };
         // A move with nothing to move does not create the destination channel.
         if !items.iter().any(|item| source.is_unsettled(item.sequence)) {
@@ -263,7 +271,7 @@ impl State {
                 MoveMode::DeadLetter => {
                     channel.totals.dead_lettered = channel.totals.dead_lettered.saturating_add(count);
                 }
-                MoveMode::Requeue => {}
+                MoveMode::Requeue | MoveMode::Redrive | MoveMode::Transfer => {}
             }
         });
         context.report_removed(from, removed);
@@ -283,10 +291,12 @@ impl State {
         let source = self.channels.get(&from)?;
         let before = source.copy(item.sequence);
         let (body, bytes) = source.body_to_move(item)?;
+        let was_cleared = before.is_some_and(|copy| copy.cleared_policy);
         let (rerouted_from, cleared_policy) = match mode {
-            MoveMode::Return => (before.and_then(|copy| copy.rerouted_from.clone()), false),
+            MoveMode::Return | MoveMode::Transfer => (before.and_then(|copy| copy.rerouted_from.clone()), was_cleared),
             MoveMode::DeadLetter => (Some(Arc::clone(source.name())), true),
-            MoveMode::Requeue => (None, false),
+            MoveMode::Requeue => (None, was_cleared),
+            MoveMode::Redrive => (None, false),
         };
         let copy = MessageCopy {
             sequence: 0,
@@ -296,8 +306,8 @@ impl State {
             body,
             receive_count: item.receive_count,
             bytes,
-            cleared_policy: cleared_policy || before.is_some_and(|copy| copy.cleared_policy),
-            fresh: mode == MoveMode::Requeue,
+            cleared_policy,
+            fresh: matches!(mode, MoveMode::Requeue | MoveMode::Redrive),
         };
         self.update_channel(from, |channel| channel.settle(item.sequence, item.sequence, removed));
         Some(copy)

@@ -25,9 +25,9 @@ use crate::reference::Reference;
 use crate::runs::{Run, Runs, SEALED_LIST_BYTES, Seal};
 use crate::settled::{Bits, Settled};
 use crate::snapshot::{
-    CHANNEL, COPIES, CURSORS, DOCUMENT, END, EXPIRIES, FAILED_DELIVERIES, FULL, HEADER, MAGIC, OLDEST_VERSION, ORIGIN,
-    PARTIAL, RESULTS, RUNS, TIMER_BLOCK, TIMERS, VERSION, WITHOUT_CATALOG, WITHOUT_EXPIRIES, WITHOUT_LAST_USED,
-    WITHOUT_SIZES, WITHOUT_TIMER_BLOCKS,
+    CHANNEL, COPIES, CURSORS, DOCUMENT, END, EXPIRIES, FAILED_DELIVERIES, FULL, GENERATIONS, HEADER, MAGIC,
+    OLDEST_VERSION, ORIGIN, PARTIAL, RESULTS, RUNS, TIMER_BLOCK, TIMERS, VERSION, WITHOUT_CATALOG, WITHOUT_EXPIRIES,
+    WITHOUT_LAST_USED, WITHOUT_SIZES, WITHOUT_TIMER_BLOCKS,
 };
 use crate::snapshot_reader::Records;
 use crate::state::State;
@@ -242,7 +242,7 @@ impl PartialState {
         if tag != RESULTS {
             self.finish_origin()?;
         }
-        if !matches!(tag, FULL | PARTIAL | CURSORS | FAILED_DELIVERIES | RUNS | COPIES) {
+        if !matches!(tag, FULL | PARTIAL | CURSORS | GENERATIONS | FAILED_DELIVERIES | RUNS | COPIES) {
             self.finish_channel()?;
         }
         let unreadable = |_: Malformed| RestoreError::Record(tag);
@@ -267,6 +267,7 @@ impl PartialState {
                 let copies = read_copies(record, &mut self.names).ok_or(RestoreError::Record(tag))?;
                 self.copies(copies).ok_or(RestoreError::Inconsistent("message copies are out of order"))
             }
+            GENERATIONS => read_generations(record, self.channel()?).ok_or(RestoreError::Record(tag)),
             FAILED_DELIVERIES => read_failed_deliveries(record, self.channel()?).ok_or(RestoreError::Record(tag)),
             EXPIRIES => read_expiries(record, &mut self.state.expiries).ok_or(RestoreError::Record(tag)),
             TIMERS if self.version <= WITHOUT_TIMER_BLOCKS => {
@@ -487,6 +488,15 @@ fn read_cursors(record: &mut Bytes, version: u8, channel: &mut Channel) -> Optio
         channel.cursors.restore(subscriber.as_bytes(), crate::cursors::Cursor { after, last_used })?;
     }
     (channel.kind() == Kind::EventsStore && channel.cursors.len() <= MAX_CURSORS_PER_CHANNEL).then_some(())
+}
+
+fn read_generations(record: &mut Bytes, channel: &mut Channel) -> Option<()> {
+    for _ in 0..take_number(record).ok()? {
+        let subscriber = take_bytes(record).ok()?;
+        let generation = take_number(record).ok().filter(|generation| *generation > 0)?;
+        channel.cursors.restore_generation(&subscriber, generation)?;
+    }
+    (channel.kind() == Kind::EventsStore).then_some(())
 }
 
 fn read_failed_deliveries(record: &mut Bytes, channel: &mut Channel) -> Option<()> {

@@ -16,7 +16,7 @@ use crate::catalog::CATALOG_LEVEL;
 use crate::channel::{Channel, Totals};
 use crate::codec::{Checksum, put_number, put_text};
 use crate::copies::MessageCopy;
-use crate::cursors::{Cursor, put_cursor};
+use crate::cursors::{Cursor, put_cursor, put_key};
 use crate::effect::{BlockKey, OperationError, Outcome};
 use crate::expiries::ExpiryKey;
 use crate::limits::{MAX_SNAPSHOT_CHUNK_BYTES, MAX_SNAPSHOT_RECORD_BYTES};
@@ -61,6 +61,7 @@ pub(crate) const TIMER_BLOCK: u8 = 12;
 pub(crate) const FAILED_DELIVERIES: u8 = 13;
 pub(crate) const EXPIRIES: u8 = 14;
 pub(crate) const DOCUMENT: u8 = 15;
+pub(crate) const GENERATIONS: u8 = 16;
 
 /// Max number of items in one record.
 const ITEMS_PER_RECORD: usize = 1024;
@@ -338,6 +339,16 @@ impl SnapshotChunks {
                 put_number(out, cursors.len() as u64);
                 for (subscriber, cursor) in cursors {
                     put_cursor(out, subscriber, *cursor);
+                }
+            });
+        }
+        let generations: Vec<(&[u8], u64)> = channel.cursors.generations().collect();
+        for generations in generations.chunks(CURSORS_PER_RECORD) {
+            self.record(GENERATIONS, |out| {
+                put_number(out, generations.len() as u64);
+                for (subscriber, generation) in generations {
+                    put_key(out, subscriber);
+                    put_number(out, *generation);
                 }
             });
         }

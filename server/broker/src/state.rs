@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::audit::AUDIT_ID;
 use crate::catalog::Documents;
 use crate::channel::Channel;
 use crate::effect::{Applied, BatchOutcome, BatchResponse, Effect, OperationError, Outcome};
+use crate::events_store::Progress;
 use crate::expiries::Expiries;
 use crate::limits::{ENTRY_BOUND, Limits};
 use crate::memory::ChannelMemory;
@@ -19,6 +21,7 @@ use crate::queue::Destination;
 use crate::reference::Reference;
 use crate::restore::{RestoreError, SnapshotLoader};
 use crate::snapshot::Snapshot;
+use crate::timer::Timer;
 use crate::timers::{Due, Timers};
 
 /// The result of applying all entries so far.
@@ -49,6 +52,12 @@ pub struct Delayed {
     pub entry: u64,
     /// The part of that entry.
     pub part: u16,
+}
+
+impl Delayed {
+    pub(crate) fn of(timer: &Timer) -> Self {
+        Self { due: timer.due, channel: timer.scheduled.channel, entry: timer.body.entry(), part: timer.body.part() }
+    }
 }
 
 /// Collects the effects of one call of `apply`.
@@ -168,8 +177,11 @@ impl State {
             Operation::OpenCursor { channel, subscriber, start } => {
                 self.open_cursor(at, &channel, &subscriber, start, context)
             }
-            Operation::MoveCursor { channel, subscriber, after, events, bytes } => {
-                self.move_cursor(channel, &subscriber, after, events, bytes, context)
+            Operation::MoveCursor { channel, subscriber, after, events, bytes, generation } => {
+                self.move_cursor(channel, &subscriber, Progress { after, events, bytes, generation }, context)
+            }
+            Operation::ResetCursor { channel, subscriber, to } => {
+                self.reset_cursor(at, channel, &subscriber, to, context)
             }
             Operation::RemoveStaleCursors { channel, before } => Ok(self.remove_stale_cursors(channel, before)),
             Operation::FailDelivery { channel, sequences } => Ok(self.fail_delivery(channel, &sequences, context)),
@@ -228,21 +240,21 @@ impl State {
         self.names.get(kind.index())?.get(name)
     }
 
-    /// All channels of a kind, in the order in which they were created.
+    /// All channels of a kind, in the order in which they were created, except the audit trail.
     pub fn channels(&self, kind: Kind) -> impl Iterator<Item = &Channel> {
         let names = self.names.get(kind.index());
-        names.into_iter().flat_map(Names::ids).filter_map(|id| self.channel_by_id(id))
+        names.into_iter().flat_map(Names::ids).filter(|id| *id != AUDIT_ID).filter_map(|id| self.channel_by_id(id))
     }
 
-    /// The channels of all kinds whose id is at least `first`, by id.
+    /// The channels of all kinds whose id is at least `first`, by id, except the audit trail.
     pub fn channels_from(&self, first: ChannelId) -> impl Iterator<Item = &Channel> {
-        self.channels.range(first..).map(|(_, channel)| &**channel)
+        self.channels.range(first..).filter(|(id, _)| **id != AUDIT_ID).map(|(_, channel)| &**channel)
     }
 
-    /// Returns the number of channels of all kinds.
+    /// Returns the number of channels of all kinds, except the audit trail.
     #[must_use]
     pub fn channel_count(&self) -> u64 {
-        self.channels.len() as u64
+        self.channels.len() as u64 - u64::from(self.channels.contains_key(&AUDIT_ID))
     }
 
     /// Returns the number of delayed messages, including those of deleted channels.
@@ -266,12 +278,7 @@ impl State {
     /// Returns all delayed messages whose channel still exists and whose block is in memory, in no particular order.
     pub fn delayed(&self) -> impl Iterator<Item = Delayed> + '_ {
         let timers = self.timers.iter().filter(|timer| self.channels.contains_key(&timer.scheduled.channel));
-        timers.map(|timer| Delayed {
-            due: timer.due,
-            channel: timer.scheduled.channel,
-            entry: timer.body.entry(),
-            part: timer.body.part(),
-        })
+        timers.map(Delayed::of)
     }
 
     /// Scans up to `max_channels` channels in id order, starting at `from`. Returns those that were created implicitly,

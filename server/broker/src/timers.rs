@@ -8,11 +8,14 @@
 //! everything needed to store the message, and only [`DueWindow`] knows the order in which timers are due. It requests
 //! the blocks that it needs.
 
+mod walk;
+
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::walk::{DelayedPage, DelayedPosition};
 use crate::due_window::DueWindow;
 use crate::effect::BlockKey;
 use crate::limits::{ENTRY_BOUND, TIMERS_PER_BLOCK};

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `cluster/id` | The cluster's id |
 //! | `cluster/hold` | Exists while a restored cluster is on hold |
+//! | `jobs/…` | Running and ended jobs, see [`jobs`](crate::session::jobs) |
 //! | `members/ID/KIND` | What a member publishes about itself. The leader removes those of former members |
 //! | `paused/BINDING` | Exists while the binding is paused |
 
@@ -102,26 +103,22 @@ impl Catalog {
         revision: Option<u64>,
         value: Option<&T>,
     ) -> Result<(), CatalogError> {
+        self.commit(&put_operation(name, revision, value)?).await.map(drop)
+    }
+
+    /// Commits an operation that needs the catalog's protocol level. Returns once all reachable nodes have applied it.
+    pub(crate) async fn commit(&self, operation: &Operation) -> Result<Outcome, CatalogError> {
         self.0.leadership().available().await?;
         if !self.is_enabled() {
             return Err(CatalogError::NotUpgraded);
         }
-        let operation = put_operation(name, revision, value)?;
-        if let [Outcome::Rejected(error)] = self.0.submit(vec![operation.to_bytes()]).await?[..] {
+        let outcome = self.0.submit(vec![operation.to_bytes()]).await?.pop().ok_or(Unavailable::Unknown)?;
+        if let Outcome::Rejected(error) = outcome {
             return Err(error.into());
         }
         let request = AwaitEntry { entry: self.0.dispatcher().read(State::entry) };
         self.0.links().broadcast(&request).gather(&self.0.runtime().clock, APPLY_TIMEOUT).await;
-        Ok(())
-    }
-
-    /// Removes a document, like [`Self::put`].
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::put`].
-    pub async fn remove(&self, name: &str) -> Result<(), CatalogError> {
-        self.put::<()>(name, None, None).await
+        Ok(outcome)
     }
 
     /// Returns the cluster's id. It has none until all members are upgraded.
@@ -130,24 +127,11 @@ impl Catalog {
         decode(&self.documents(), CLUSTER_ID)
     }
 
-    /// Returns whether the cluster was restored from a backup and has not been resumed. Bindings, retention and the
-    /// removal of expired messages and idle channels are suspended until then.
+    /// Returns whether the cluster was restored from a backup and has not been resumed. Bindings, jobs, retention and
+    /// the removal of expired messages and idle channels are suspended until then.
     #[must_use]
     pub fn is_on_hold(&self) -> bool {
         self.documents().get(HOLD).is_some()
-    }
-
-    /// Ends the hold. Returns whether the cluster was on hold.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::put`].
-    pub async fn resume(&self) -> Result<bool, CatalogError> {
-        let is_on_hold = self.0.read(|state| state.documents().get(HOLD).is_some()).await?;
-        if is_on_hold {
-            self.remove(HOLD).await?;
-        }
-        Ok(is_on_hold)
     }
 
     /// Waits until this node is the leader and the cluster is not on hold, so that it may remove data.

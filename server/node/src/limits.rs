@@ -5,6 +5,17 @@ pub mod access {
     pub use crate::types::access::MAX_COMPILED_BYTES;
 }
 
+pub mod audit {
+    pub use crate::maintenance::retention::MAX_AUDIT_BYTES;
+}
+
+pub mod browse {
+    pub use crate::session::browse::{MAX_LISTED_BODY_BYTES, MAX_MATCHES};
+    pub use crate::session::scan::{MAX_SCANNED_BYTES, MAX_SCANNED_MESSAGES, MAX_SCANS};
+    pub use crate::session::stored_message::MAX_TEXT_BYTES;
+    pub use crate::types::filter::{MAX_CONDITIONS, MAX_FILTER_BYTES};
+}
+
 pub mod clients {
     pub use crate::types::clients::MAX_IDLE_CHANNELS;
 }
@@ -23,6 +34,10 @@ pub mod followers {
 
 pub mod in_flight {
     pub use crate::dispatch::in_flight::MAX_IN_FLIGHT;
+}
+
+pub mod jobs {
+    pub use crate::session::jobs::{MAX_ENDED_JOBS, MAX_JOB_SEQUENCES, MAX_RUNNING_JOBS};
 }
 
 pub mod lag {

@@ -52,7 +52,9 @@ use crate::replication::leadership::{LeaderRouting, Leadership};
 use crate::replication::machine::Machine;
 use crate::replication::outbox::Outbox;
 use crate::replication::replica::{Replica, ReplicaParts};
+use crate::session::jobs::run_jobs;
 use crate::session::{Caller, Gateway, Session, Settings};
+use crate::types::access::Access;
 
 /// How long a stopping node waits for submitted operations to be committed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,6 +103,8 @@ pub struct Options {
     pub index_goal_bytes: u64,
     /// The rate and frequency of scrubbing.
     pub scrub: ScrubOptions,
+    /// The access policy that the creators of jobs are subject to while their jobs run.
+    pub access: Access,
 }
 
 impl Options {
@@ -125,6 +129,7 @@ impl Options {
             index_bytes: 256 << 20,
             index_goal_bytes: 128 << 20,
             scrub: ScrubOptions::default(),
+            access: Access::default(),
         }
     }
 }
@@ -390,6 +395,7 @@ impl Node {
             own("offsets", Box::pin(commit_offsets(replica.clone(), offset_ttl))),
             own("retention", Box::pin(enforce_retention(replica.clone(), retention.clone()))),
             own("idle", Box::pin(delete_idle_channels(replica.clone(), retention.clone()))),
+            own("jobs", Box::pin(run_jobs(gateway.clone(), options.access))),
             own("level", Box::pin(level::raise_level(replica.clone(), peers, options.protocol))),
             own("identity", Box::pin(level::track_identity(replica.clone(), identity))),
             spawn_optional(

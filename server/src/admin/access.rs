@@ -7,7 +7,7 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use kubemq_broker::Kind;
-use kubemq_node::session::{Caller, Identity, Role};
+use kubemq_node::session::{Caller, Identity, Role, Session};
 use kubemq_node::types::access::{Access, Action};
 use kubemq_proto::strings::Rejection;
 
@@ -78,6 +78,12 @@ pub(super) fn caller(shared: &Shared, parts: &Parts) -> Result<Caller, Denied> {
         stop: shared.admission.stop.clone(),
         ..Caller::default()
     })
+}
+
+/// Returns the session of a request outside `/api/v1`.
+pub(super) fn session(shared: &Shared, parts: &Parts) -> Result<Session, Denied> {
+    let not_serving = || Denied { status: StatusCode::SERVICE_UNAVAILABLE, message: "the node is not serving".into() };
+    Ok(shared.gateway().ok_or_else(not_serving)?.session(caller(shared, parts)?))
 }
 
 fn role(shared: &Shared, parts: &Parts, caller: &Authenticated) -> Role {

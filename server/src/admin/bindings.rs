@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use kubemq_connectors::Engine;
+use kubemq_node::session::{AuditEvent, Session};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -84,10 +85,11 @@ struct TargetRequest<'a> {
 pub(super) async fn request(State(shared): State<Shared>, parts: Parts, body: Bytes) -> Response {
     match serde_json::from_slice::<TargetRequest<'_>>(kubemq_schema::file::bytes_without_bom(&body)) {
         Ok(target_request) => match authorized_engine(&shared, &parts, &target_request.binding) {
-            Ok(engine) => json_response(
-                StatusCode::OK,
-                &engine.request(&target_request.binding, target_request.payload.get().as_bytes()).await,
-            ),
+            Ok((engine, session)) => {
+                let TargetRequest { binding, payload } = target_request;
+                session.audit(AuditEvent::new("binding.try", format!("bindings/{binding}"))).await;
+                json_response(StatusCode::OK, &engine.request(&binding, payload.get().as_bytes()).await)
+            }
             Err(rejection) => *rejection,
         },
         Err(error) => error_response(StatusCode::BAD_REQUEST, &format!("invalid request, {error}")),
@@ -100,24 +102,25 @@ pub(super) async fn pause(
     parts: Parts,
     Path((name, action)): Path<(String, String)>,
 ) -> Response {
-    if let Err(rejection) = authorized_engine(&shared, &parts, &name) {
-        return *rejection;
-    }
+    let session = match authorized_engine(&shared, &parts, &name) {
+        Ok((_, session)) => session,
+        Err(rejection) => return *rejection,
+    };
     let Some(bindings) = shared.handles.bindings.get() else { return *not_serving() };
     let is_paused = match action.as_str() {
         "pause" => true,
         "resume" => false,
         _ => return error_response(StatusCode::NOT_FOUND, "unknown action: use `pause` or `resume`"),
     };
-    match bindings.pause(&name, is_paused, shared.handles.members.get()).await {
+    match bindings.pause(&session, &name, is_paused, shared.handles.members.get()).await {
         Ok(()) => json_response(StatusCode::OK, &json!({"binding": name, "paused": is_paused})),
         Err(error @ PauseError::Catalog(_)) => error_response(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
         Err(error) => error_response(StatusCode::NOT_FOUND, &error.to_string()),
     }
 }
 
-/// Returns the binding engine if the caller is authorized to control this binding.
-fn authorized_engine(shared: &Shared, parts: &Parts, name: &str) -> Result<Arc<Engine>, Box<Response>> {
+/// Returns the binding engine and the caller's session, if the caller is authorized to control this binding.
+fn authorized_engine(shared: &Shared, parts: &Parts, name: &str) -> Result<(Arc<Engine>, Session), Box<Response>> {
     super::access::require_binding_right(shared, parts, name)?;
-    engine(shared)
+    Ok((engine(shared)?, super::access::session(shared, parts)?))
 }

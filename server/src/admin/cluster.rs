@@ -5,11 +5,10 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
-use kubemq_node::catalog::{Catalog, CatalogError};
-use kubemq_node::replication::replica::Replica;
+use kubemq_node::session::{AuditEvent, Session};
 use serde_json::{Map, Value, json};
 
-use super::access::require_cluster_right;
+use super::access::{require_cluster_right, session};
 use super::{Shared, error_response, json_response};
 use crate::peers::control::ControlRequest;
 use crate::peers::members::Members;
@@ -38,8 +37,14 @@ pub(super) async fn change(
     if let Err(rejection) = require_cluster_right(&shared, &parts) {
         return rejection.into_response();
     }
+    let session = match session(&shared, &parts) {
+        Ok(session) => session,
+        Err(rejection) => return rejection.into_response(),
+    };
     if operation == "resume" {
-        return resume(&shared).await.unwrap_or_else(|rejection| *rejection);
+        // A standalone node can be on hold too.
+        let resumed = session.end_hold().await.map_err(|error| error.to_string());
+        return to_response(resumed.map(|was_on_hold| json!({"was_on_hold": was_on_hold})));
     }
     let members = match members(&shared) {
         Ok(members) => members,
@@ -54,24 +59,39 @@ pub(super) async fn change(
     match serde_json::from_value::<ControlRequest>(change) {
         // Pausing needs the permission for the binding, not the one for the cluster.
         Ok(ControlRequest::Pause(_)) => error_response(StatusCode::BAD_REQUEST, "use /bindings to pause a binding"),
-        Ok(change) => to_response(members.execute(change).await),
+        Ok(change) => to_response(execute_audited(&session, members, change).await),
         Err(error) => error_response(StatusCode::BAD_REQUEST, &format!("invalid request, {error}")),
     }
 }
 
-async fn resume(shared: &Shared) -> Result<Response, Box<Response>> {
-    let not_serving = || error_response(StatusCode::SERVICE_UNAVAILABLE, "the node is not serving");
-    let resumed = end_hold(shared.gateway().ok_or_else(not_serving)?.replica()).await;
-    Ok(to_response(resumed.map(|was_on_hold| json!({"was_on_hold": was_on_hold})).map_err(|error| error.to_string())))
-}
-
-/// Ends the hold after a restore, and returns whether there was one. A standalone node can be on hold too.
-pub(super) async fn end_hold(replica: &Replica) -> Result<bool, CatalogError> {
-    let was_on_hold = Catalog::new(replica).resume().await?;
-    if was_on_hold {
-        tracing::info!("the hold has ended: bindings, retention and expiry are active");
+/// Executes a request, and records it if it changed the cluster.
+pub(super) async fn execute_audited(
+    session: &Session,
+    members: &Members,
+    request: ControlRequest,
+) -> Result<Value, String> {
+    let event = |action| AuditEvent::new(action, "cluster");
+    let mut event = match &request {
+        ControlRequest::Snapshot => Some(event("cluster.snapshot")),
+        ControlRequest::Transfer(transfer) => Some(event("cluster.transfer").with("to", &transfer.to)),
+        ControlRequest::Add(add) => {
+            Some(event("cluster.add").with("address", &add.address).with("replaces", &add.replaces))
+        }
+        ControlRequest::Remove(remove) => Some(event("cluster.remove").with("member", &remove.member)),
+        ControlRequest::Status | ControlRequest::Heartbeat(_) | ControlRequest::Pause(_) | ControlRequest::Bindings => {
+            None
+        }
+    };
+    // A node cannot store a record after it has removed itself.
+    let is_own_removal = matches!(&request, ControlRequest::Remove(remove) if members.is_own_name(&remove.member));
+    if let Some(event) = event.take_if(|_| is_own_removal) {
+        session.audit(event).await;
     }
-    Ok(was_on_hold)
+    let response = Box::pin(members.execute(request)).await?;
+    if let Some(event) = event {
+        session.audit(event).await;
+    }
+    Ok(response)
 }
 
 fn to_response(result: Result<Value, String>) -> Response {

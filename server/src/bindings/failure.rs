@@ -13,7 +13,7 @@ pub(super) fn classify(error: Error) -> Failure {
         Error::RequestTimedOut | Error::RequestTooLarge => Failure::timed_out(error_text(error)),
         Error::AccessDenied => Failure::denied(error_text(error)),
         Error::NoSpace
-        | Error::Unavailable(Unavailable::NotLeader | Unavailable::Unknown)
+        | Error::Unavailable(Unavailable::NotLeader | Unavailable::Unknown | Unavailable::OffsetReset)
         | Error::Interrupted
         | Error::Unconfirmed
         | Error::ShuttingDown

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use kubemq_connectors::{Binding, Engine};
 use kubemq_node::catalog::{Catalog, CatalogError};
+use kubemq_node::session::{AuditEvent, Session};
 use kubemq_runtime::sync::watch;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -122,17 +123,28 @@ impl LocalBindings {
         *before = idle;
     }
 
-    /// Pauses or resumes a binding in the whole cluster.
+    /// Pauses or resumes a binding in the whole cluster, and records that in the audit trail.
     ///
     /// # Errors
     ///
     /// [`PauseError`] if there is no such binding, or no leader.
-    pub async fn pause(&self, name: &str, is_paused: bool, members: Option<&Members>) -> Result<(), PauseError> {
+    pub async fn pause(
+        &self,
+        session: &Session,
+        name: &str,
+        is_paused: bool,
+        members: Option<&Members>,
+    ) -> Result<(), PauseError> {
         let catalog = &self.0.catalog;
         let not_found = || PauseError::NotFound(name.to_owned());
+        let event =
+            AuditEvent::new(if is_paused { "binding.pause" } else { "binding.resume" }, format!("bindings/{name}"));
         if let Some(members) = members.filter(|_| !catalog.is_enabled()) {
             return match (self.pause_in_memory(name, is_paused), members.pause_on_peers(name, is_paused).await) {
-                (true, _) | (_, Ok(true)) => Ok(()),
+                (true, _) | (_, Ok(true)) => {
+                    session.audit(event).await;
+                    Ok(())
+                }
                 (false, Ok(false)) => Err(not_found()),
                 (false, Err(reason)) => Err(PauseError::NotForwarded(name.to_owned(), reason)),
             };
@@ -142,7 +154,7 @@ impl LocalBindings {
         if !exists && catalog.documents().get(&document).is_none() {
             return Err(not_found());
         }
-        catalog.put(&document, None, is_paused.then_some(&true)).await?;
+        session.put_document(&document, None, is_paused.then_some(&true), event).await?;
         self.apply_pauses();
         Ok(())
     }

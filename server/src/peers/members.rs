@@ -65,6 +65,12 @@ impl Members {
         &self.membership
     }
 
+    /// Returns whether `member` is the name or the id of this node.
+    pub(crate) fn is_own_name(&self, member: &str) -> bool {
+        let node = self.node.status().node;
+        member == node.to_string() || self.membership.names().get(&node).is_some_and(|name| name == member)
+    }
+
     /// See [`Membership::is_admitted`].
     #[must_use]
     pub fn is_admitted(&self) -> bool {

@@ -162,7 +162,7 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
     let mut process = Process::start(runtime, &security, listeners, grpc_options.clone(), config.rest.options.clone());
 
     let environment = NodeEnvironment::new(&config, process.runtime.clone());
-    let started = Box::pin(start(&config, cluster, &environment));
+    let started = Box::pin(start(&config, cluster, &environment, &security));
     let (node, member, data_dir, running) = tokio::select! {
         biased;
         signal = signals.next() => {
@@ -328,6 +328,7 @@ async fn start(
     config: &Config,
     cluster: Option<(Cluster, TcpListener)>,
     environment: &NodeEnvironment,
+    security: &Security,
 ) -> Result<(Node, Option<Member>, DataDir, RunningMarker), ServerError> {
     let runtime = &environment.runtime;
     let membership = cluster.as_ref().map(|(cluster, _)| (cluster.name.clone(), cluster.is_explicit));
@@ -336,7 +337,7 @@ async fn start(
     let OpenedDataDir { data_dir, is_in_cluster, lost_power } =
         opened.map_err(|_| ServerError::Task { task: "data-directory" })??;
 
-    let options = options(config, environment.data.clone());
+    let options = Options { access: security.access().clone(), ..options(config, environment.data.clone()) };
     let starting = Box::pin(async {
         if let Some((cluster, listener)) = cluster.filter(|_| is_in_cluster) {
             let options = Options { profile: profile::profile(config, &cluster.plan.name), ..options };

@@ -58,7 +58,14 @@ pub(crate) fn operation(random: &Random) -> Operation {
         10 => Operation::Trim { channel: id, upto: random.below(30) },
         11 => Operation::OpenCursor { channel, subscriber, start: Start::At(random.below(30)) },
         12 => Operation::FailDelivery { channel: id, sequences },
-        _ => Operation::MoveCursor { channel: id, subscriber, after: random.below(30), events: 3, bytes: 30 },
+        _ => Operation::MoveCursor {
+            channel: id,
+            subscriber,
+            after: random.below(30),
+            events: 3,
+            bytes: 30,
+            generation: 0,
+        },
     }
 }
 

@@ -1,4 +1,8 @@
 //! The management API.
 
+mod audit;
+mod browse;
 mod channels;
+mod jobs;
 mod one_view;
+mod subscribers;

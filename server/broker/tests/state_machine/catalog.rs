@@ -13,7 +13,7 @@ const CONFLICT: Outcome = Outcome::Rejected(OperationError::Conflict);
 const FULL: Outcome = Outcome::Rejected(OperationError::CatalogFull);
 const MALFORMED: Outcome = Outcome::Rejected(OperationError::Malformed);
 
-fn raised() -> Broker {
+pub(crate) fn raised() -> Broker {
     let mut broker = Broker::new();
     broker.apply(Operation::Raise { level: CATALOG_LEVEL });
     broker

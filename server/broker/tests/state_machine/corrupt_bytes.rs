@@ -46,6 +46,12 @@ fn operations() -> Vec<Operation> {
             after: 70_000,
             events: 2,
             bytes: 300,
+            generation: 131_073,
+        },
+        Operation::ResetCursor {
+            channel: ChannelId(65_537),
+            subscriber: SubscriberKey::group(&name("g")),
+            to: Some(Start::At(3)),
         },
         Operation::FailDelivery { channel: ChannelId(65_537), sequences: Sequences::range(10, 12) },
     ]

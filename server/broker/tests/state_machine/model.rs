@@ -231,14 +231,15 @@ impl Model {
                 match mode {
                     MoveMode::Return => self.channel(*from).redelivered += removed.len() as u64,
                     MoveMode::DeadLetter => self.channel(*from).dead_lettered += removed.len() as u64,
-                    MoveMode::Requeue => {}
+                    MoveMode::Requeue | MoveMode::Redrive | MoveMode::Transfer => {}
                 }
                 for (_, (message, item)) in &named {
                     let old = message.copy.as_ref();
                     let was_cleared = old.is_some_and(|copy| copy.cleared_policy);
                     let previous_queue = old.and_then(|copy| copy.rerouted_from.clone());
                     let (rerouted_from, cleared_policy, fresh) = match mode {
-                        MoveMode::Return => (previous_queue, was_cleared, false),
+                        MoveMode::Redrive => (None, false, true),
+                        MoveMode::Return | MoveMode::Transfer => (previous_queue, was_cleared, false),
                         MoveMode::DeadLetter => (Some(source.name.clone()), true, false),
                         MoveMode::Requeue => (None, was_cleared, true),
                     };
@@ -319,7 +320,7 @@ impl Model {
                 channel.set_cursor(subscriber, after, time);
                 Outcome::Opened { channel: id, after }
             }
-            Operation::MoveCursor { channel, subscriber, after, events, bytes } => {
+            Operation::MoveCursor { channel, subscriber, after, events, bytes, .. } => {
                 if self.events_store(*channel).is_none() {
                     return Outcome::Advanced { after: 0 };
                 }
@@ -357,6 +358,7 @@ impl Model {
             Operation::Raise { .. }
             | Operation::Put { .. }
             | Operation::Chain { .. }
+            | Operation::ResetCursor { .. }
             | Operation::LimitChannels { .. } => {
                 panic!("the model covers channels only; see the tests of the catalog")
             }

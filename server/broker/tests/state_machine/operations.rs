@@ -654,8 +654,14 @@ fn a_cursor_only_moves_forward_and_deliveries_are_counted() {
         panic!("opened")
     };
     broker.apply_all(&(0..10).map(|_| publish_stored("e", 5)).collect::<Vec<_>>());
-    let moved =
-        |channel, after| Operation::MoveCursor { channel, subscriber: subscriber.clone(), after, events: 2, bytes: 10 };
+    let moved = |channel, after| Operation::MoveCursor {
+        channel,
+        subscriber: subscriber.clone(),
+        after,
+        events: 2,
+        bytes: 10,
+        generation: 0,
+    };
     for (to, after) in [(4, 4), (2, 4), (99, 10)] {
         assert_eq!(broker.apply(moved(channel, to)), Outcome::Advanced { after });
     }
@@ -733,7 +739,8 @@ fn a_cursor_is_removed_when_it_is_old_and_its_next_event_is_trimmed() {
     assert_eq!(broker.apply(remove_stale(last_used)), Outcome::CursorsRemoved { count: 1 });
     assert_eq!([&lost, &exact, &ahead].map(|subscriber| cursor_of(&broker, subscriber)), [None, Some(3), Some(8)]);
     // Using a cursor keeps it from becoming stale.
-    let moved = Operation::MoveCursor { channel, subscriber: ahead.clone(), after: 0, events: 0, bytes: 0 };
+    let moved =
+        Operation::MoveCursor { channel, subscriber: ahead.clone(), after: 0, events: 0, bytes: 0, generation: 0 };
     assert_eq!(broker.apply(moved), Outcome::Advanced { after: 8 });
     let now = broker.time;
     broker.apply(Operation::Trim { channel, upto: u64::MAX });

@@ -270,7 +270,7 @@ impl Generator<'_> {
                 let highest = self.sequences_of(channel).last().copied().unwrap_or(3);
                 let after = if self.random.once_in(8) { u64::MAX } else { self.random.below(highest + 2) };
                 let (events, bytes) = (self.random.below(5), self.random.below(500));
-                Operation::MoveCursor { channel, subscriber, after, events, bytes }
+                Operation::MoveCursor { channel, subscriber, after, events, bytes, generation: 0 }
             }
             13 => {
                 let before = if self.random.once_in(3) { u64::MAX } else { self.random.below(time + 1) };
@@ -511,7 +511,7 @@ fn check_applied(applied: &Applied, outcomes: &[BatchOutcome], changes: &model::
                     assert!(seen.settled.entry(*channel).or_default().insert(sequence), "settled twice: {sequence}");
                 }
             }
-            Effect::TimerSet { .. } | Effect::Sealed { .. } | Effect::Dropped { .. } => {}
+            Effect::TimerSet { .. } | Effect::CursorReset { .. } | Effect::Sealed { .. } | Effect::Dropped { .. } => {}
         }
     }
     assert_eq!(&seen, changes, "effects");

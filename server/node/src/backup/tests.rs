@@ -7,7 +7,6 @@ use kubemq_storage::fs::MemoryDisk;
 
 use super::format::{Encoder, Record};
 use super::*;
-use crate::catalog::Catalog;
 use crate::node::Node;
 use crate::node::tests::{options, start};
 use crate::session::Take;
@@ -63,8 +62,7 @@ async fn a_restored_node_has_the_messages_a_new_id_and_is_on_hold() {
     let received: Vec<_> = held.deliveries.iter().map(|delivery| (delivery.sequence, delivery.receive_count)).collect();
     assert_eq!(received, [(3, 1), (4, 2)]);
     assert!(held.deliveries[1].message.windows(6).any(|text| text == b"nacked"));
-    let catalog = Catalog::new(node.replica());
-    assert_eq!((catalog.resume().await, catalog.resume().await), (Ok(true), Ok(false)));
+    assert_eq!((session.end_hold().await, session.end_hold().await), (Ok(true), Ok(false)));
     drop(held);
     node.stop().await;
 }

@@ -34,7 +34,7 @@ pub(crate) enum LinkMessage {
 struct WireMessage {
     #[prost(oneof = "Notification", tags = "1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 18, 20, 21, 22, 23, 26")]
     notification: Option<Notification>,
-    #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 32")]
+    #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 30, 32")]
     request: Option<WireRequest>,
 }
 
@@ -76,6 +76,8 @@ pub(crate) enum WireRequest {
     SettleTransaction(Settle),
     #[prost(message, tag = "25")]
     ReadCounters(PatternRequest),
+    #[prost(message, tag = "30")]
+    CountMembers(QueueRequest),
     /// Only the entry is set.
     #[prost(message, tag = "27")]
     AwaitEntry(Part),
@@ -89,6 +91,7 @@ impl WireRequest {
         | Self::PeekQueue(Peek { call, .. })
         | Self::AwaitArrival(QueueRequest { call, .. })
         | Self::PreparePurge(QueueRequest { call, .. })
+        | Self::CountMembers(QueueRequest { call, .. })
         | Self::ReadPart(Part { call, .. })
         | Self::AwaitEntry(Part { call, .. })
         | Self::Flush(call)
@@ -288,6 +291,17 @@ pub(crate) struct GroupClaim {
     /// Pairs of first sequence and event count.
     #[prost(uint64, repeated, tag = "3")]
     pub(crate) ranges: Vec<u64>,
+    /// The generation of the group's cursor.
+    #[prost(uint64, tag = "4")]
+    pub(crate) generation: u64,
+}
+
+/// Extra fields that follow the subscription in the payload of a [`Notification::Join`].
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct JoinFields {
+    /// The generation of the group's cursor when the member subscribed.
+    #[prost(uint64, tag = "100")]
+    pub(crate) generation: u64,
 }
 
 impl From<ReceivedEvents> for GroupClaim {
@@ -296,6 +310,7 @@ impl From<ReceivedEvents> for GroupClaim {
             channel: received.channel.0,
             group: received.group.name().to_owned(),
             ranges: encode_spans(&received.events),
+            generation: received.generation,
         }
     }
 }
@@ -314,7 +329,12 @@ impl GroupClaim {
     /// Decodes the message. Returns `None` if the group name is invalid.
     pub(crate) fn into_received(self) -> Option<ReceivedEvents> {
         let group = SubscriberKey::group(&Name::new(&self.group).ok()?);
-        Some(ReceivedEvents { channel: ChannelId(self.channel), group, events: decode_spans(&self.ranges) })
+        Some(ReceivedEvents {
+            channel: ChannelId(self.channel),
+            group,
+            events: decode_spans(&self.ranges),
+            generation: self.generation,
+        })
     }
 }
 

@@ -6,7 +6,7 @@
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use kubemq_broker::Operation;
+use kubemq_broker::{Name, Operation, SubscriberKey};
 use kubemq_storage::log::PartRead;
 use prost::Message as _;
 
@@ -139,6 +139,36 @@ impl Request for PreparePurge {
 
     fn decode_response(reply: Reply) -> Result<Self::Response, RequestError> {
         Ok(reply.bytes.and_then(|operation| Operation::decode(&operation).ok()))
+    }
+}
+
+/// Counts the subscriptions that a node's clients have to a channel of stored events, by subscriber.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct CountMembers {
+    pub(crate) channel: String,
+}
+
+impl Request for CountMembers {
+    type Response = Vec<(SubscriberKey, u64)>;
+    type Transport = Link;
+
+    fn encode(self) -> EncodedRequest {
+        WireRequest::CountMembers(QueueRequest { call: 0, queue: self.channel }).into()
+    }
+
+    fn encode_response(response: Self::Response) -> Reply {
+        let rows: Vec<_> = response.iter().map(|(key, members)| (key.is_group(), key.name(), members)).collect();
+        Reply { bytes: serde_json::to_vec(&rows).ok().map(Bytes::from), ..Reply::default() }
+    }
+
+    fn decode_response(reply: Reply) -> Result<Self::Response, RequestError> {
+        let rows: Vec<(bool, String, u64)> =
+            reply.bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).ok_or(MALFORMED)?;
+        let counts = rows.into_iter().map(|(is_group, name, members)| {
+            let name = Name::new(&name).map_err(|_| MALFORMED)?;
+            Ok((if is_group { SubscriberKey::group(&name) } else { SubscriberKey::client(&name) }, members))
+        });
+        counts.collect()
     }
 }
 
@@ -304,6 +334,7 @@ pub(crate) enum Incoming {
     PeekQueue(PeekQueue, Responder<PeekQueue>),
     AwaitArrival(AwaitArrival, Responder<AwaitArrival>),
     PreparePurge(PreparePurge, Responder<PreparePurge>),
+    CountMembers(CountMembers, Responder<CountMembers>),
     ReadPart(ReadPart, Responder<ReadPart>),
     Flush(Flush, Responder<Flush>),
     SettleTransaction(SettleTransaction, Responder<SettleTransaction>),
@@ -328,6 +359,9 @@ impl Incoming {
             }
             WireRequest::PreparePurge(QueueRequest { call, queue }) => {
                 Self::PreparePurge(PreparePurge { queue }, Responder::new(call))
+            }
+            WireRequest::CountMembers(QueueRequest { call, queue }) => {
+                Self::CountMembers(CountMembers { channel: queue }, Responder::new(call))
             }
             WireRequest::ReadPart(Part { call, entry, part }) => {
                 let part = u16::try_from(part).unwrap_or(u16::MAX);

@@ -164,6 +164,7 @@ impl Core {
         for channel in ids {
             self.serve(channel);
         }
+        self.dispatch.subscriptions.end_outdated(&self.state, None);
         self.dispatch.subscriptions.wake_all();
         self.dispatch.timer_set.notify_one();
         self.dispatch.applied.notify_waiters();
@@ -180,6 +181,7 @@ impl Core {
                 Effect::Settled { channel, sequences } => self.dispatch.settled(channel, sequences.iter()),
                 Effect::Deleted { channel } => self.dispatch.deleted(channel),
                 Effect::Lost { queue, reason, count } => self.dispatch.drops.add(&queue, reason, count),
+                Effect::CursorReset { channel } => self.dispatch.subscriptions.end_outdated(&self.state, Some(channel)),
                 Effect::TimerSet { .. } => self.dispatch.timer_set.notify_one(),
                 Effect::Created { .. } | Effect::Sealed { .. } | Effect::Dropped { .. } => {}
             }
@@ -422,6 +424,19 @@ impl Core {
         self.dispatch.remove_if_idle(id);
     }
 
+    /// Marks those of `sequences` that are ready as being settled at `gateway`. Returns them, and how many of the
+    /// others are in flight or unreadable.
+    fn reserve_for_settlement(&mut self, gateway: u64, id: ChannelId, sequences: &[u64]) -> (Vec<u64>, u64) {
+        let (channel, dispatch) = (self.state.channel_by_id(id), self.dispatch.channels.get(&id));
+        let (ready, busy): (Vec<u64>, Vec<u64>) = sequences
+            .iter()
+            .filter(|sequence| channel.is_some_and(|channel| channel.is_unsettled(**sequence)))
+            .partition(|sequence| dispatch.is_none_or(|dispatch| dispatch.is_deliverable(**sequence)));
+        self.claim(gateway, id, ready.iter().copied());
+        self.mark_settling(gateway, id, ready.iter().copied());
+        (ready, busy.len() as u64)
+    }
+
     /// Returns up to `max` ready messages of `channel` from sequence `from` on, without reserving them. Stops at an
     /// evicted index block, and also returns whether it did.
     fn visible(&mut self, channel: &str, from: u64, max: usize) -> (Vec<Reserved>, bool) {
@@ -517,7 +532,7 @@ impl Core {
 }
 
 impl Reserved {
-    fn new(channel: ChannelId, sequence: u64, location: &kubemq_broker::Location<'_>) -> Self {
+    pub(crate) fn new(channel: ChannelId, sequence: u64, location: &kubemq_broker::Location<'_>) -> Self {
         let kubemq_broker::Location { entry, part, bytes, receive_count, copy } = *location;
         let copy = copy.map(|copy| CopyMetadata {
             time: copy.time,

@@ -58,6 +58,7 @@ impl From<Unavailable> for Rejection {
         match unavailable {
             Unavailable::NotLeader => Self::NoLeader,
             Unavailable::Unknown => Self::OutcomeUnknown,
+            Unavailable::OffsetReset => Self::OffsetReset,
             Unavailable::Unreadable(_) => Self::Unreadable,
         }
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{Channel, ChannelId, Kind, Operation};
+use kubemq_broker::{Channel, ChannelId, Kind, Operation, State};
 use serde::{Deserialize, Serialize};
 
 use super::shared_retention::SharedRetention;
@@ -21,6 +21,13 @@ use crate::types::wildcard;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The backoff while a member has not published its settings.
 const UNKNOWN_SETTINGS_BACKOFF: Duration = Duration::from_millis(500);
+
+/// How long the records of the audit trail are kept.
+const AUDIT_RETENTION: Duration = Duration::from_secs(90 * 24 * 3600);
+/// The max size of the audit trail. Beyond it, the oldest records are removed early.
+pub const MAX_AUDIT_BYTES: u64 = 1 << 30;
+const AUDIT_LIMITS: RetentionLimits =
+    RetentionLimits { age: Some(AUDIT_RETENTION), events: None, bytes: Some(MAX_AUDIT_BYTES) };
 
 /// The retention limits of a channel. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,10 +112,7 @@ pub(crate) async fn enforce_retention(replica: Replica, mut shared: SharedRetent
             clock.sleep(UNKNOWN_SETTINGS_BACKOFF).await;
             continue;
         };
-        let retained: Vec<RetainedChannel> = replica.dispatcher().read(|state| {
-            let channels = state.channels(Kind::EventsStore);
-            channels.filter_map(|channel| RetainedChannel::new(channel, retention.limits_for(channel.name()))).collect()
-        });
+        let retained = replica.dispatcher().read(|state| retained_channels(state, |name| retention.limits_for(name)));
         oldest.retain_only(&retained);
         let mut trims = Vec::new();
         for channel in &retained {
@@ -131,12 +135,19 @@ pub(crate) async fn enforce_retention(replica: Replica, mut shared: SharedRetent
     }
 }
 
+fn retained_channels(state: &State, limits_for: impl Fn(&str) -> RetentionLimits) -> Vec<RetainedChannel> {
+    let channels = state.channels(Kind::EventsStore).map(|channel| (channel, limits_for(channel.name())));
+    let channels = channels.chain(state.audit_trail().map(|trail| (trail, AUDIT_LIMITS)));
+    channels.filter_map(|(channel, limits)| RetainedChannel::new(channel, limits)).collect()
+}
+
 /// Returns the operations that remove stale subscriber offsets.
 fn stale_offset_removals(replica: &Replica, offset_ttl: Option<Duration>) -> Vec<Bytes> {
     let Some(offset_ttl) = offset_ttl else { return Vec::new() };
     let before = replica.time().0.saturating_sub(u64::try_from(offset_ttl.as_nanos()).unwrap_or(u64::MAX));
     replica.dispatcher().read(|state| {
-        let channels = state.channels(Kind::EventsStore).filter(|channel| channel.stale_cursors(before) > 0);
+        let channels = state.channels(Kind::EventsStore).chain(state.audit_trail());
+        let channels = channels.filter(|channel| channel.stale_cursors(before) > 0);
         channels.map(|channel| Operation::RemoveStaleCursors { channel: channel.id(), before }.to_bytes()).collect()
     })
 }
@@ -199,6 +210,20 @@ mod tests {
         assert_eq!(retention.limits_for("a.b"), limits(60, 5, 0));
         assert_eq!(retention.limits_for("x"), limits(7, 100, 9));
         assert_eq!(retention.limits_for("y"), limits(60, 100, 0));
+    }
+
+    #[test]
+    fn the_audit_trail_has_its_own_retention() {
+        let (channel, message) = (Name::new(kubemq_broker::AUDIT_CHANNEL).unwrap(), vec![0; 1 << 20].into());
+        let record = Operation::Publish { kind: Kind::EventsStore, channel, delay_ms: 0, expiration_ms: 0, message };
+        let mut operations = vec![record.to_bytes(); (MAX_AUDIT_BYTES >> 20) as usize + 3];
+        operations[0] = Operation::Raise { level: kubemq_broker::NEWEST_LEVEL }.to_bytes();
+        let batch = kubemq_broker::BatchView { origin: 1, epoch: 1, number: 1, first_part: 1, operations: &operations };
+        let mut state = State::default();
+        let _applied = state.apply(1, 1, &[batch]);
+        let defaults = RetentionLimits { age: None, events: Some(1), bytes: None };
+        let retained = retained_channels(&state, |_| defaults);
+        assert_eq!((retained[0].upto, retained[0].age), (2, Some(AUDIT_RETENTION)));
     }
 
     fn subscribe(client: &str, from: EventsStoreType) -> Subscribe {

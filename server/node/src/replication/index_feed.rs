@@ -43,6 +43,7 @@ impl IndexFeed {
                 Effect::Deleted { channel } => self.index.remove(KeySpace::Runs, channel.0, 0..=u64::MAX),
                 Effect::Created { .. }
                 | Effect::Lost { .. }
+                | Effect::CursorReset { .. }
                 | Effect::Ready { .. }
                 | Effect::Settled { .. }
                 | Effect::TimerSet { .. } => {

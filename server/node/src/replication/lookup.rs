@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
-use kubemq_broker::{Channel, ChannelId, Lookup};
+use kubemq_broker::{Channel, ChannelId, DelayedPage, DelayedPosition, Lookup};
 use kubemq_runtime::Clock;
 use kubemq_storage::log::Log;
 
 use super::replica::Unavailable;
-use crate::dispatch::Dispatcher;
+use crate::dispatch::{Dispatcher, Reserved};
 
 /// How long a call waits for an evicted index block.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How many blocks of delayed messages are searched under one lock.
+const DELAYED_BLOCKS_PER_STEP: usize = 64;
 
 /// See the module documentation.
 #[derive(Clone, Copy)]
@@ -61,6 +64,38 @@ impl IndexLookup<'_> {
         }
     }
 
+    /// Returns up to `max` unsettled messages from sequence `from` on, including those in flight. An empty result means
+    /// that there are none.
+    pub(crate) async fn messages(
+        self,
+        channel: ChannelId,
+        from: u64,
+        reverse: bool,
+        max: usize,
+    ) -> Result<Vec<Reserved>, Unavailable> {
+        Ok(self.look_up(channel, |channel| messages_of(channel, from, reverse, max)).await?.unwrap_or_default())
+    }
+
+    /// Returns the unsettled message with this sequence.
+    pub(crate) async fn message(self, id: ChannelId, sequence: u64) -> Result<Option<Reserved>, Unavailable> {
+        self.look_up(id, |channel| channel.locate(sequence).map(|at| Reserved::new(id, sequence, &at))).await
+    }
+
+    /// Returns the next delayed messages of a channel. There may be none although the page has a successor.
+    pub(crate) async fn delayed(
+        self,
+        channel: ChannelId,
+        from: DelayedPosition,
+        reverse: bool,
+    ) -> Result<DelayedPage, Unavailable> {
+        loop {
+            match self.dispatcher.index_blocks().delayed(channel, from, reverse, DELAYED_BLOCKS_PER_STEP) {
+                Ok(page) => return Ok(page),
+                Err(loaded) => self.wait_for_load(loaded).await?,
+            }
+        }
+    }
+
     /// Returns whether the log's sparse index proves that an event was stored at or after `time`.
     pub(crate) fn is_known_stored_since(self, channel: ChannelId, sequence: u64, time: u64) -> bool {
         let from = self.log.locate_time(time).from;
@@ -87,6 +122,22 @@ impl IndexLookup<'_> {
             }
         }
     }
+}
+
+/// Returns up to `max` messages from `from` on, as far as their index blocks are in memory.
+fn messages_of(channel: &Channel, from: u64, reverse: bool, max: usize) -> Lookup<Vec<Reserved>> {
+    let seek = |from| if reverse { channel.previous_unsettled(from) } else { channel.next_unsettled(from) };
+    let sequences = std::iter::successors(seek(from), |last| seek(if reverse { last - 1 } else { last + 1 }));
+    let mut messages = Vec::new();
+    for sequence in sequences.take(max) {
+        match channel.locate(sequence) {
+            Lookup::Found(location) => messages.push(Reserved::new(channel.id(), sequence, &location)),
+            Lookup::Evicted(block) if messages.is_empty() => return Lookup::Evicted(block),
+            Lookup::Evicted(_) => break,
+            Lookup::Missing => {}
+        }
+    }
+    Lookup::Found(messages)
 }
 
 /// Returns the entry and part of an event in the log.

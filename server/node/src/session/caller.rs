@@ -32,6 +32,7 @@
 //! | request and respond | [`Session::request`], [`Session::subscribe_requests`], [`Session::respond`] |
 //! | manage channels | [`Session::create_channel`], [`Session::delete_channel`], [`Session::channels`] |
 //! | see the whole cluster | [`Session::inventory`], [`Session::clients`], [`Session::backlog`] |
+//! | operate the broker | [`Session::browse`], [`Session::start_job`], [`Session::reset_offset`], [`Session::audit`] |
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kubemq_broker::{Channel, ChannelId, Kind, Name, Operation, State, Totals};
 use kubemq_proto::validate::has_empty_token;
 
 use super::lag::{Lag, lags};
 use super::receive::RESPONSE_OVERHEAD_BYTES;
-use super::{Error, Session, Unavailable, validate};
+use super::{AuditEvent, Error, Session, Unavailable, validate};
+use crate::catalog::{CatalogError, HOLD};
 use crate::pubsub::{ChannelCounters, OTHERS, Pattern, PubSub};
 use crate::types::access::Action;
 
@@ -71,22 +73,51 @@ impl Session {
     /// If the name is invalid, `client` may not write to the channel, or the change may not have been committed.
     pub async fn create_channel(&self, client: &str, kind: Kind, name: &str) -> Result<(), Error> {
         let channel = self.writable(client, kind, name)?;
-        self.commit(&Operation::Create { kind, channel }).await
+        self.commit(Operation::Create { kind, channel }.to_bytes()).await
     }
 
-    /// Deletes a channel with its messages and counters.
+    /// Like [`Session::create_channel`], with an audit record. Applications create their channels at every start, so
+    /// only operators' calls are recorded.
+    ///
+    /// # Errors
+    ///
+    /// As [`Session::create_channel`].
+    pub async fn create_channel_audited(&self, kind: Kind, name: &str) -> Result<(), Error> {
+        let channel = self.writable("", kind, name)?;
+        self.gateway.replica().leadership().available().await?;
+        let event = AuditEvent::on_channel("channel.create", kind, name);
+        self.commit(self.with_record("", Operation::Create { kind, channel }, event)).await
+    }
+
+    /// Deletes a channel with its messages and counters, and records that in the audit trail.
     ///
     /// # Errors
     ///
     /// As [`Session::create_channel`].
     pub async fn delete_channel(&self, client: &str, kind: Kind, name: &str) -> Result<(), Error> {
         let channel = self.writable(client, kind, name)?;
-        self.commit(&Operation::Delete { kind, channel }).await?;
+        self.gateway.replica().leadership().available().await?;
+        let event = self.removal_event("channel.delete", kind, name);
+        self.commit(self.with_record(client, Operation::Delete { kind, channel }, event)).await?;
         if let Some(pattern) = pattern_of(kind) {
             self.gateway.pubsub().forget(pattern, name);
             PubSub::forget_remotely(self.gateway.replica().links(), pattern, name);
         }
         Ok(())
+    }
+
+    /// Ends the hold after a restore, and returns whether there was one. The caller checks the permission.
+    ///
+    /// # Errors
+    ///
+    /// [`CatalogError`] if nothing was written or the outcome is unknown.
+    pub async fn end_hold(&self) -> Result<bool, CatalogError> {
+        let is_on_hold = self.gateway.replica().read(|state| state.documents().get(HOLD).is_some()).await?;
+        if is_on_hold {
+            self.put_document::<()>(HOLD, None, None, AuditEvent::new("cluster.resume", "cluster")).await?;
+            tracing::info!("the hold has ended: bindings, jobs, retention and expiry are active");
+        }
+        Ok(is_on_hold)
     }
 
     fn writable(&self, client: &str, kind: Kind, name: &str) -> Result<Name, Error> {
@@ -95,8 +126,15 @@ impl Session {
         Ok(channel)
     }
 
-    async fn commit(&self, operation: &Operation) -> Result<(), Error> {
-        let outcomes = self.gateway.replica().submit(vec![operation.to_bytes()]).await?;
+    /// Returns the audit event of a purge or a deletion, with the number of messages that the channel holds before it.
+    pub(super) fn removal_event(&self, action: &str, kind: Kind, name: &str) -> AuditEvent {
+        let messages =
+            self.gateway.replica().dispatcher().read(|state| state.channel(kind, name).map(Channel::waiting));
+        AuditEvent::on_channel(action, kind, name).with("messagesBefore", messages)
+    }
+
+    async fn commit(&self, operation: Bytes) -> Result<(), Error> {
+        let outcomes = self.gateway.replica().submit(vec![operation]).await?;
         Error::first_of(&outcomes).map_or(Ok(()), Err)
     }
 

@@ -6,6 +6,8 @@
 //!
 //! Start reading in [`caller`], then [`take`] and [`held`].
 
+mod audit;
+pub(crate) mod browse;
 mod caller;
 mod consumer;
 mod counters;
@@ -14,9 +16,12 @@ mod error;
 mod events;
 mod held;
 pub mod inventory;
+pub mod jobs;
 pub mod lag;
 mod management;
+mod management_error;
 mod notices;
+pub mod offsets;
 mod permit;
 mod producer;
 pub mod publishing;
@@ -27,7 +32,9 @@ mod remote_settlement;
 mod requests;
 pub(crate) mod response_budget;
 pub(crate) mod response_limit;
+pub mod scan;
 mod send;
+pub(crate) mod stored_message;
 pub mod stream;
 pub mod subscription;
 pub(crate) mod take;
@@ -59,6 +66,8 @@ pub use crate::types::message::{
 };
 use crate::types::traffic::Traffic;
 
+pub use audit::{AuditEvent, AuditRecord};
+pub use browse::Browse;
 pub use caller::{Caller, Identity, Role, Session};
 pub use consumer::{Consumer, Fetch};
 pub use counters::GatewayCounters;
@@ -68,6 +77,7 @@ pub use events::Subscription;
 pub use held::{Delivery, Destination, Held};
 use inventory::reports::ReportCache;
 pub use management::{ChannelView, Channels, PubSubChannel};
+pub use management_error::ManagementError;
 use notices::Notices;
 pub use producer::{Producer, Published, Receipt};
 pub use receive::{DeliveryBatch, Received};
@@ -75,6 +85,7 @@ pub use relay::Relay;
 use response_budget::ResponseBudget;
 pub use response_budget::{MemoryReservation, Transfer};
 pub use response_limit::{DeferredAck, ObservedSizes, OversizeWatch, ResponseLimit};
+pub use stored_message::StoredMessage;
 pub use take::{Peeked, Take};
 use transactions::Transactions;
 
@@ -94,6 +105,8 @@ struct GatewayInner {
     response_budget: ResponseBudget,
     size_rejections: response_limit::SizeRejections,
     transactions: Transactions,
+    recent_reads: audit::RecentReads,
+    scan_slots: scan::ScanSlots,
     tracer: OnceLock<traces::Tracer>,
     subscriptions: CompatibilityMode,
     compatibility: CompatibilityMode,
@@ -124,6 +137,8 @@ impl Gateway {
             response_budget,
             size_rejections: response_limit::SizeRejections::default(),
             transactions: Transactions::default(),
+            recent_reads: audit::RecentReads::default(),
+            scan_slots: scan::ScanSlots::default(),
             tracer: OnceLock::new(),
             subscriptions,
             compatibility,

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 
 use crate::cluster::Link;
-use crate::cluster::message::{MemberCredit, Notification, encode_spans};
+use crate::cluster::message::{JoinFields, MemberCredit, Notification, encode_spans};
 use crate::dispatch::{Member, StoredEvent};
 use crate::replication::leadership::LEADER_RETRY_BACKOFF;
 use crate::replication::replica::Replica;
@@ -59,7 +59,9 @@ impl RemoteEvents {
     /// Starts feeding `member`, with the subscription `subscribe`, from whichever other node leads.
     pub(super) fn begin(replica: &Replica, subscribe: &SubscriberRecord, member: Arc<Member>) -> Self {
         let shared = Arc::new(Feed::default());
-        let feeding = feed(replica.clone(), subscribe.encode_to_vec().into(), Arc::clone(&member), Arc::clone(&shared));
+        let fields = JoinFields { generation: member.cursor_generation };
+        let join = [subscribe.encode_to_vec(), fields.encode_to_vec()].concat();
+        let feeding = feed(replica.clone(), join.into(), Arc::clone(&member), Arc::clone(&shared));
         let task = replica.runtime().tasks.spawn("remote-events", OnFailure::Log, feeding).abort_on_drop();
         Self { shared, member, _task: task }
     }
@@ -100,7 +102,7 @@ impl Feed {
 }
 
 async fn feed(replica: Replica, subscribe: bytes::Bytes, member: Arc<Member>, shared: Arc<Feed>) {
-    loop {
+    while !member.is_reset() {
         replica.leadership().wait_until_serving().await;
         let losses = replica.leadership().losses();
         let Some(link) = replica.leadership().link_to_leader() else {

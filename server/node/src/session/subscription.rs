@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use kubemq_broker::{Channel, ChannelId, Kind, MessageRange, Name, Operation, Outcome, Start, SubscriberKey};
+use kubemq_broker::{AUDIT_CHANNEL, Channel, Kind, MessageRange, Name, Operation, Outcome, Start, SubscriberKey};
 use kubemq_proto::frame::Frame;
 use kubemq_proto::subscribe::{self, CompatibilityMode, Position};
 use kubemq_storage::Error as StorageError;
@@ -20,6 +20,7 @@ use super::permit::Permit;
 use super::remote_events::RemoteEvents;
 use super::traces::SubscriptionTracer;
 use super::{Encoded, Error, Gateway, Session, Subscriber, Unavailable, validate};
+use crate::dispatch::subscriptions::OpenedCursor;
 use crate::dispatch::{FetchLimit, Leave, Member, Span, StoredEvent, SubscriptionKey};
 use crate::replication::corruption::{MessageLocation, Unreadable};
 use crate::replication::replica::Replica;
@@ -64,16 +65,29 @@ impl Session {
         Ok(subscription)
     }
 
-    /// Subscribes for a member of a consumer group that is connected to another node.
-    pub(crate) async fn subscribe_for_peer(&self, record: &SubscriberRecord) -> Option<StoredSubscription> {
+    /// Subscribes for a member of a consumer group that is connected to another node. Returns `None` if the group was
+    /// reset after `generation`; that node then ends the member's subscription as soon as it has applied the reset.
+    pub(crate) async fn subscribe_for_peer(
+        &self,
+        record: &SubscriberRecord,
+        generation: u64,
+    ) -> Option<StoredSubscription> {
+        let key = SubscriptionKey::new(&record.channel, SubscriberKey::group(&Name::new(&record.group).ok()?));
+        // Opening the cursor would bring back one that was removed.
+        if self.gateway.cursor_generation(&key) > generation {
+            return None;
+        }
         let position = subscribe::position(record, self.subscription_mode()).ok()?;
-        self.subscribe_locally(&record.into(), position).await.ok()
+        let subscription = self.subscribe_locally(&record.into(), position).await.ok()?;
+        subscription.member.mark_remote();
+        (subscription.member.cursor_generation <= generation).then_some(subscription)
     }
 
     /// Subscribes at this node's dispatcher only. Group members get events from it only while this node leads.
     async fn subscribe_locally(&self, subscribe: &Subscriber, position: Position) -> Result<StoredSubscription, Error> {
         let gateway = &self.gateway;
-        validate::stored_subscriber(subscribe, position)?;
+        let is_audit_reader = subscribe.channel == AUDIT_CHANNEL && self.may_follow_audit_trail();
+        validate::stored_subscriber(subscribe, position, is_audit_reader)?;
         let permit = self.permit(&subscribe.client, Kind::EventsStore, &subscribe.channel, Action::Read)?;
         let reader = if subscribe.group.is_empty() {
             Name::new(&subscribe.client).map(|client| SubscriberKey::client(&client))
@@ -84,6 +98,7 @@ impl Session {
             return Err(Error::ChannelName);
         };
         let key = SubscriptionKey::new(name.as_str(), reader);
+        let generation = gateway.cursor_generation(&key);
         let exclusive = gateway.lock_client(subscribe).await?;
         let announced = gateway.announce(&key).await.ok_or(Error::AlreadySubscribed)?;
         let start = gateway.start(&key, position).await?;
@@ -104,7 +119,8 @@ impl Session {
             Some(Outcome::Opened { channel, after }) => {
                 let key = announced.key.clone();
                 let connection = self.caller.connection.clone();
-                let member = announced.join(*channel, *after, connection.clone()).ok_or(Unavailable::Unknown)?;
+                let cursor = OpenedCursor { channel: *channel, after: *after, generation };
+                let member = announced.join(cursor, connection.clone()).ok_or(Unavailable::OffsetReset)?;
                 let row =
                     gateway.traffic().row(Kind::EventsStore, Side::Receive, &subscribe.channel, &subscribe.client);
                 Ok(StoredSubscription {
@@ -203,6 +219,14 @@ impl Gateway {
         }
     }
 
+    fn cursor_generation(&self, key: &SubscriptionKey) -> u64 {
+        self.replica().dispatcher().read(|state| {
+            state
+                .channel(Kind::EventsStore, &key.channel)
+                .map_or(0, |channel| channel.cursor_generation(&key.subscriber))
+        })
+    }
+
     /// Returns the saved offset of a known subscriber.
     fn saved_offset(&self, key: &SubscriptionKey) -> Option<u64> {
         self.replica()
@@ -221,10 +245,10 @@ struct PendingSubscription {
 }
 
 impl PendingSubscription {
-    fn join(mut self, channel: ChannelId, after: u64, connection: Connection) -> Option<Arc<Member>> {
+    fn join(mut self, cursor: OpenedCursor, connection: Connection) -> Option<Arc<Member>> {
         self.joined = true;
-        let after = self.from.map_or(after, |from| from.min(after));
-        self.gateway.replica().dispatcher().subscribers().join(&self.key, channel, after, connection)
+        let after = self.from.map_or(cursor.after, |from| from.min(cursor.after));
+        self.gateway.replica().dispatcher().subscribers().join(&self.key, OpenedCursor { after, ..cursor }, connection)
     }
 }
 
@@ -298,8 +322,18 @@ impl StoredSubscription {
         Poll::Ready(Ok(Encoded(frame)))
     }
 
-    /// Returns the next readable event.
+    /// Returns the next readable event. Fails once the subscriber's offset was reset.
     pub(crate) fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Result<StoredEvent, Unavailable>> {
+        if !self.member.is_reset() {
+            let event = self.poll_assigned(cx);
+            if event.is_ready() || !self.member.watch_reset(cx.waker()) {
+                return event;
+            }
+        }
+        Poll::Ready(Err(Unavailable::OffsetReset))
+    }
+
+    fn poll_assigned(&mut self, cx: &mut Context<'_>) -> Poll<Result<StoredEvent, Unavailable>> {
         if let Some(remote) = &self.remote {
             if !self.gateway.replica().leadership().is_leader() {
                 self.member.forget();

@@ -200,7 +200,7 @@ impl Session {
     }
 
     /// Removes all messages of the queue `channel` that are not in flight, and returns their number. Messages known to
-    /// be corrupt on this node stay, because another node may have an intact copy.
+    /// be corrupt on this node stay, because another node may have an intact copy. The purge is audited.
     ///
     /// # Errors
     ///
@@ -210,7 +210,7 @@ impl Session {
         let clock = &self.gateway.runtime().clock;
         let leader_deadline = clock.now() + LEADER_TIMEOUT;
         loop {
-            match self.purge_once(channel).await {
+            match self.purge_once(client, channel).await {
                 // The purge definitely did not happen, so retry with the next leader.
                 Err(Unavailable::NotLeader) if clock.now() < leader_deadline => clock.sleep(LEADER_RETRY_BACKOFF).await,
                 purged => return Ok(purged?),
@@ -218,11 +218,12 @@ impl Session {
         }
     }
 
-    async fn purge_once(&self, channel: &str) -> Result<u64, Unavailable> {
+    async fn purge_once(&self, client: &str, channel: &str) -> Result<u64, Unavailable> {
         let replica = self.gateway.replica();
         replica.leadership().barrier().await?;
         let Some(purge) = replica.leadership().leader().purge(channel).await? else { return Ok(0) };
-        match replica.propose(vec![purge.to_bytes()]).await?.first() {
+        let purge = self.with_record(client, purge, self.removal_event("channel.purge", Kind::Queue, channel));
+        match replica.propose(vec![purge]).await?.first() {
             Some(Outcome::Purged { count }) => Ok(*count),
             _ => Ok(0),
         }
@@ -397,7 +398,7 @@ impl Gateway {
         Ok(None)
     }
 
-    async fn try_to_read(&self, message: &Reserved) -> Result<Delivery, Unreadable> {
+    pub(super) async fn try_to_read(&self, message: &Reserved) -> Result<Delivery, Unreadable> {
         let log = self.replica().log();
         let part = match log.cached_part(message.entry, message.part) {
             Some(part) => part,
@@ -406,7 +407,7 @@ impl Gateway {
         self.deliver(message, part.time, &part.bytes)
     }
 
-    fn deliver(&self, message: &Reserved, time: u64, operation: &Bytes) -> Result<Delivery, Unreadable> {
+    pub(super) fn deliver(&self, message: &Reserved, time: u64, operation: &Bytes) -> Result<Delivery, Unreadable> {
         let mut delivery = Delivery::decode(message, time, operation)?;
         if delivery.cleared_policy && !self.is_strict() {
             // Dead letters wait for an operator and never expire. Earlier versions stored them with the message's

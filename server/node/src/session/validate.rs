@@ -191,12 +191,17 @@ pub fn stored_subscriber_names(Subscriber { client, channel, .. }: &Subscriber) 
     stored_channel(channel)
 }
 
-/// Checks a subscriber to stored events and its start position.
-pub(crate) fn stored_subscriber(subscriber: &Subscriber, position: Position) -> Result<(), Error> {
+/// Checks a subscriber to stored events and its start position. The name of the audit trail is valid only if
+/// `is_audit_reader`.
+pub(crate) fn stored_subscriber(
+    subscriber: &Subscriber,
+    position: Position,
+    is_audit_reader: bool,
+) -> Result<(), Error> {
     stored_subscriber_names(subscriber)?;
     require(position != Position::Sequence(0), Error::StartSequence)?;
     require(position != Position::Time(0), Error::StartTime)?;
     require(position != Position::Ago(0), Error::StartAge)?;
-    require(!has_empty_token(&subscriber.channel), Error::StoredChannel)?;
+    require(is_audit_reader || !has_empty_token(&subscriber.channel), Error::StoredChannel)?;
     require(subscriber.group.len() <= MAX_NAME_BYTES, Error::GroupName)
 }

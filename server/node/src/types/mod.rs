@@ -5,6 +5,7 @@ pub(crate) mod channel_counters;
 pub(crate) mod clients;
 pub mod codec;
 pub mod connection;
+pub mod filter;
 pub mod log_limiter;
 pub mod message;
 pub mod report;

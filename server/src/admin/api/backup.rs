@@ -7,6 +7,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt as _, stream};
 use kubemq_node::backup::{self, BackupError};
+use kubemq_node::session::AuditEvent;
 use kubemq_runtime::{OnFailure, chain};
 use tokio::sync::Semaphore;
 use utoipa_axum::router::OpenApiRouter;
@@ -53,6 +54,7 @@ async fn save_backup(call: Call) -> Result<Response, Problem> {
         Problem::unavailable(reason)
     };
     let (pieces, saving) = backup::save(replica).await.map_err(unavailable)?;
+    call.session.audit(AuditEvent::new("backup.save", "cluster")).await;
     // This is a task of its own, so that it also ends when the response is dropped or never read.
     let finishing = async move {
         let saved = saving.await.unwrap_or(Err(BackupError::Canceled));

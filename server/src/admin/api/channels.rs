@@ -159,8 +159,7 @@ async fn get_backlog(
     responses((status = NO_CONTENT, description = "The channel exists.")),
 )]
 async fn create_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<StatusCode, Problem> {
-    call.require_leader().await?;
-    call.session.create_channel("", broker_kind(path.kind), &path.name).await?;
+    call.session.create_channel_audited(broker_kind(path.kind), &path.name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -13,7 +13,7 @@ use utoipa_axum::routes;
 
 use super::extract::{Json, Path};
 use super::{Call, Problem};
-use crate::admin::cluster::{STANDALONE, end_hold};
+use crate::admin::cluster::{STANDALONE, execute_audited};
 use crate::admin::{Shared, access};
 use crate::peers::control::{AddMember, ClusterStatus, ControlRequest, MemberStatus, RemoveMember, TransferLeadership};
 
@@ -140,7 +140,7 @@ async fn change_cluster(
     let ClusterChange { to, address, replaces, member } = arguments;
     let required = |pointer: &str, value: Option<String>| value.ok_or_else(|| Problem::invalid(pointer, "is required"));
     let request = match path.change {
-        Change::Resume => return Ok(end_hold(call.gateway.replica()).await.map(|_| StatusCode::NO_CONTENT)?),
+        Change::Resume => return Ok(call.session.end_hold().await.map(|_| StatusCode::NO_CONTENT)?),
         Change::Snapshot => ControlRequest::Snapshot,
         Change::Transfer => {
             // Without a target, a follower would only confirm that it does not lead.
@@ -152,6 +152,6 @@ async fn change_cluster(
         Change::Remove => ControlRequest::Remove(RemoveMember { member: required("/member", member)? }),
     };
     let members = call.shared.handles.members.get().ok_or_else(|| Problem::conflict(STANDALONE))?;
-    Box::pin(members.execute(request)).await.map_err(Problem::conflict)?;
+    execute_audited(&call.session, members, request).await.map_err(Problem::conflict)?;
     Ok(StatusCode::NO_CONTENT)
 }

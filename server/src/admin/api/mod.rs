@@ -7,7 +7,9 @@
 //! A handler's `security` names what it needs: `view`, `read`, `write`, `control` (of a binding or the cluster) or
 //! `admin`. A test calls every route with that much too little, and with the `example` of its request body.
 
+mod audit;
 mod backup;
+mod browse;
 mod call;
 mod channel_list;
 mod channels;
@@ -16,12 +18,14 @@ mod cluster;
 mod extract;
 mod findings;
 pub(super) mod history;
+mod jobs;
 mod openapi;
 mod overview;
 mod page;
 mod problem;
 mod send;
 mod session;
+mod subscribers;
 #[cfg(test)]
 mod tests;
 pub(super) mod time;
@@ -50,14 +54,18 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn described_routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
+        .merge(audit::routes())
         .merge(backup::routes())
+        .merge(browse::routes())
         .merge(channel_list::routes())
         .merge(channels::routes())
         .merge(clients::routes())
         .merge(cluster::routes())
+        .merge(jobs::routes())
         .merge(overview::routes())
         .merge(send::routes())
         .merge(session::routes())
+        .merge(subscribers::routes())
 }
 
 /// Returns the routes, without their prefix.

@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Response};
 use kubemq_api::FieldError;
 use kubemq_broker::OperationError;
 use kubemq_node::catalog::CatalogError;
-use kubemq_node::session::{Error, Unavailable};
+use kubemq_node::session::{Error, ManagementError, Unavailable};
 
 use super::extract::Json;
 use crate::admin::access::{ADMIN_ADVICE, Denied, VIEW_ONLY_ADVICE};
@@ -79,6 +79,7 @@ impl From<Unavailable> for Problem {
                 "there is no leader, so nothing was done: a majority of the nodes must be up and able to reach each other",
             ),
             Unavailable::Unknown => Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()),
+            Unavailable::OffsetReset => Self::unavailable(error.to_string()),
             Unavailable::Unreadable(_) => Self::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
         }
     }
@@ -93,6 +94,19 @@ impl From<CatalogError> for Problem {
                 Self::new(StatusCode::PRECONDITION_FAILED, "it was changed in the meantime; read it again")
             }
             CatalogError::Rejected(_) => Self::conflict(error.to_string()),
+        }
+    }
+}
+
+impl From<ManagementError> for Problem {
+    fn from(error: ManagementError) -> Self {
+        match error {
+            ManagementError::Invalid { field, reason } => Self::invalid(field, reason),
+            ManagementError::NotFound(detail) => Self::not_found(detail),
+            ManagementError::Conflict(detail) => Self::conflict(detail),
+            ManagementError::Busy(detail) => Self::new(StatusCode::TOO_MANY_REQUESTS, detail),
+            ManagementError::Commit(error) => error.into(),
+            ManagementError::Session(error) => error.into(),
         }
     }
 }

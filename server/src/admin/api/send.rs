@@ -3,16 +3,18 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_api::{ChannelKind, MessagePolicy, NewMessage, SentMessage};
-use kubemq_node::session::{Enqueue, Message, Policy};
+use kubemq_node::session::{AuditEvent, Enqueue, Error, Message, Policy};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::extract::{ChannelPath, Json, Path};
+use super::extract::{ChannelPath, Json, Path, broker_kind};
 use super::{Call, Problem};
 use crate::admin::Shared;
 
 /// The client id of a sender that has no name.
 const ANONYMOUS_CLIENT_ID: &str = "management-api";
+/// The length at which the audit trail cuts the id of a message.
+const MAX_RECORDED_ID_BYTES: usize = 256;
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new().routes(routes!(send_message))
@@ -45,6 +47,7 @@ async fn send_message(
     if new.policy.is_some() && kind != ChannelKind::Queues {
         return Err(Problem::invalid("/policy", "only a queue message has a policy"));
     }
+    let event = AuditEvent::on_channel("message.send", broker_kind(kind), &name).with("bytes", body.len());
     let message = Message {
         id: new.id.unwrap_or_default(),
         client: call.session.caller.identity.client().unwrap_or(ANONYMOUS_CLIENT_ID).to_owned(),
@@ -67,6 +70,11 @@ async fn send_message(
             ));
         }
     };
+    // The message may also be stored if its outcome is unknown.
+    if matches!(published.result, Ok(_) | Err(Error::Unconfirmed)) {
+        let id = &published.id[..published.id.floor_char_boundary(MAX_RECORDED_ID_BYTES)];
+        call.session.audit(event.with("id", id)).await;
+    }
     published.result?;
     Ok(Json(SentMessage { id: published.id }))
 }

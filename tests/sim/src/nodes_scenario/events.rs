@@ -452,7 +452,7 @@ async fn save_offset_early(running: &Running, subscriber: Subscriber) {
         Some((channel.id(), channel.next_sequence() - 1))
     });
     let (Ok(Some((channel, after))), Some(subscriber)) = (end.await, broker_subscriber(subscriber)) else { return };
-    let early = Operation::MoveCursor { channel, subscriber, after, events: 0, bytes: 0 };
+    let early = Operation::MoveCursor { channel, subscriber, after, events: 0, bytes: 0, generation: 0 };
     // Other checks must detect whether the offset was saved.
     replica.submit(vec![early.to_bytes()]).await.ok();
 }

@@ -34,7 +34,7 @@ impl Failover<'_> {
     pub(crate) fn accept_claims(&self, follower: u64, held: ByQueue, received: Vec<ReceivedEvents>) {
         let mut core = self.0.lock();
         core.claim_all(follower, held);
-        core.dispatch.subscriptions.record_received(received);
+        core.record_current_claims(received);
     }
 
     /// Releases every message held by the clients of a follower that is gone.

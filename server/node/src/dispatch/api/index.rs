@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kubemq_broker::{BlockKey, Channel, ChannelId, EvictionCursor, Lookup};
+use kubemq_broker::{BlockKey, Channel, ChannelId, DelayedPage, DelayedPosition, EvictionCursor, Lookup};
 use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
 use tokio::sync::futures::OwnedNotified;
@@ -55,6 +55,24 @@ impl IndexBlocks<'_> {
                 Err(core.dispatch.evicted.loaded())
             }
         }
+    }
+
+    /// Returns the next delayed messages of a channel, out of at most `max_blocks` blocks.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::look_up`].
+    pub(crate) fn delayed(
+        &self,
+        channel: ChannelId,
+        from: DelayedPosition,
+        reverse: bool,
+        max_blocks: usize,
+    ) -> Result<DelayedPage, OwnedNotified> {
+        let mut core = self.0.lock();
+        let page = core.state.delayed_from(channel, from, reverse, max_blocks);
+        core.dispatch.evicted.request_all(page.evicted);
+        if page.evicted.is_some() && page.next == Some(from) { Err(core.dispatch.evicted.loaded()) } else { Ok(page) }
     }
 
     /// Evicts cold blocks, starting at `from`. Returns how many it evicted, and where to continue.

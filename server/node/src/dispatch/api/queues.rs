@@ -57,6 +57,18 @@ impl Queues<'_> {
         self.0.lock().claim(gateway, channel, sequences);
     }
 
+    /// Withholds messages from consumers until they are settled or released. Returns those that were ready, in their
+    /// order, and how many of the others are in flight. Returns `None` if this node does not deliver messages.
+    pub(crate) fn reserve_for_settlement(
+        &self,
+        gateway: u64,
+        channel: ChannelId,
+        sequences: &[u64],
+    ) -> Option<(Vec<u64>, u64)> {
+        let mut core = self.0.lock();
+        core.dispatch.is_delivering().then(|| core.reserve_for_settlement(gateway, channel, sequences))
+    }
+
     /// Claims messages that a remote leader reserved, if `may_claim` agrees. Returns whether it did. The check and the
     /// claim are atomic, so a leader change either reports all of the messages to the next leader or prevents the
     /// claim.

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use kubemq_broker::{ChannelId, MessageRange};
+use kubemq_broker::{MessageRange, SubscriberKey};
 use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
 
-use crate::dispatch::subscriptions::OffsetCommit;
+use crate::dispatch::subscriptions::{OffsetCommit, OpenedCursor};
 use crate::dispatch::{Core, FetchLimit, Leave, Member, Span, SubscriptionKey};
 use crate::types::connection::Connection;
 
@@ -39,15 +39,20 @@ impl Subscribers<'_> {
         self.0.lock().dispatch.subscriptions.withdraw(key);
     }
 
-    /// Turns an announcement into a member. The first member starts after sequence `after`.
+    /// Turns an announcement into a member. The first member starts at `cursor`, unless that was reset since. Returns
+    /// `None` and withdraws the announcement if it was removed since.
     pub(crate) fn join(
         &self,
         key: &SubscriptionKey,
-        channel: ChannelId,
-        after: u64,
+        cursor: OpenedCursor,
         connection: Connection,
     ) -> Option<Arc<Member>> {
-        self.0.lock().dispatch.subscriptions.join(key, channel, after, connection)
+        self.0.lock().join(key, cursor, connection)
+    }
+
+    /// Returns how many subscriptions the clients of this node have to a channel, by subscriber.
+    pub(crate) fn member_counts(&self, channel: &str) -> Vec<(SubscriberKey, u64)> {
+        self.0.lock().dispatch.subscriptions.member_counts(channel)
     }
 
     /// Records the events that a remote member received under the previous leader.

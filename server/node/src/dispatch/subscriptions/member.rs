@@ -2,12 +2,15 @@
 //! those that reached the client.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Waker;
 
 use bytes::Bytes;
+use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
 use super::{Position, Span, Spans};
-use crate::types::connection::DeliveryTracker;
+use crate::types::connection::{Connection, DeliveryTracker};
 
 /// The maximum number of recently consumed spans that are remembered. Older ones may be delivered again after a
 /// failover.
@@ -19,6 +22,13 @@ pub(crate) struct Member {
     pub(super) window: Mutex<Window>,
     /// Tracks which of the consumed events have reached the client.
     pub(crate) arrivals: DeliveryTracker,
+    /// The generation of the subscriber's cursor when the member joined.
+    pub(crate) cursor_generation: u64,
+    /// Whether the cursor was reset since, which ends the membership.
+    is_reset: AtomicBool,
+    on_reset: AtomicWaker,
+    /// Whether the member stands for a client of another node.
+    is_remote: AtomicBool,
 }
 
 /// The events assigned to a member that its connection has not consumed yet, or that have not reached the client yet.
@@ -85,6 +95,46 @@ pub(crate) enum Leave {
 }
 
 impl Member {
+    pub(super) fn new(id: u64, cursor_generation: u64, connection: Connection) -> Self {
+        let (window, is_reset, on_reset, is_remote) = Default::default();
+        Self {
+            id,
+            window,
+            arrivals: DeliveryTracker::new(connection),
+            cursor_generation,
+            is_reset,
+            on_reset,
+            is_remote,
+        }
+    }
+
+    /// Records that the member stands for a client of another node.
+    pub(crate) fn mark_remote(&self) {
+        self.is_remote.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_remote(&self) -> bool {
+        self.is_remote.load(Ordering::Relaxed)
+    }
+
+    /// Ends the membership because the subscriber's cursor was reset.
+    pub(super) fn end_for_reset(&self) {
+        self.is_reset.store(true, Ordering::Release);
+        self.forget();
+        self.on_reset.wake();
+    }
+
+    /// Returns whether a reset has ended the membership.
+    pub(crate) fn is_reset(&self) -> bool {
+        self.is_reset.load(Ordering::Acquire)
+    }
+
+    /// Like [`Self::is_reset`], but also wakes `waker` at a later reset.
+    pub(crate) fn watch_reset(&self, waker: &Waker) -> bool {
+        self.on_reset.register(waker);
+        self.is_reset()
+    }
+
     /// Consumes the next event for the connection. Also returns how many events remain buffered.
     pub(crate) fn take(&self) -> Option<(StoredEvent, usize)> {
         let mut window = self.window.lock();

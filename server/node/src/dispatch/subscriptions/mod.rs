@@ -12,6 +12,7 @@
 //! [`connection`](crate::types::connection)). This module tracks only the events after those cursors.
 
 pub(crate) mod member;
+mod resets;
 mod spans;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,14 +22,14 @@ use std::task::Waker;
 
 use kubemq_broker::{Channel, ChannelId, Kind, Lookup, MessageRange, Operation, SubscriberKey};
 use kubemq_runtime::sync::Notify;
-use parking_lot::Mutex;
 
 use self::member::Window;
 pub(crate) use self::member::{FetchLimit, Leave, Member, StoredEvent};
+pub(crate) use self::resets::OpenedCursor;
 pub(crate) use self::spans::Span;
 use self::spans::Spans;
 use super::{Core, evicted};
-use crate::types::connection::{Connection, DeliveryTracker};
+use crate::types::connection::Connection;
 
 /// The number of checks after which events claimed under a previous leader are reassigned, if their member has not
 /// rejoined.
@@ -40,6 +41,8 @@ pub(crate) struct ReceivedEvents {
     pub(crate) channel: ChannelId,
     pub(crate) group: SubscriberKey,
     pub(crate) events: Vec<Span>,
+    /// The generation of the cursor under which they were received.
+    pub(crate) generation: u64,
 }
 
 /// The maximum number of events assigned to a member at once in a group with several members, so that the others get
@@ -76,8 +79,8 @@ impl SubscriptionKey {
 pub(super) struct SubscriptionTable {
     channels: BTreeMap<Arc<str>, BTreeMap<(SubscriberKey, u32), ActiveSubscription>>,
     /// The events that members on any node had received when this node became the leader, for groups that it has not
-    /// served since.
-    received: BTreeMap<(ChannelId, SubscriberKey), Spans>,
+    /// served since. Each entry starts with the generation of the group's cursor.
+    received: BTreeMap<(ChannelId, SubscriberKey), (u64, Spans)>,
     /// Set when this node is about to lead and another leader may have moved the offsets of groups.
     is_new: bool,
     next_member: u64,
@@ -90,6 +93,8 @@ pub(super) struct SubscriptionTable {
 struct ActiveSubscription {
     /// Unknown until the first member has joined.
     position: Option<Position>,
+    /// The generation of the cursor that the position started from.
+    generation: u64,
     joining: usize,
     members: BTreeMap<u64, Arc<Member>>,
     /// Members that wait for events, longest wait first.
@@ -172,23 +177,18 @@ impl SubscriptionTable {
         self.remove_if_empty(key);
     }
 
-    /// Turns an announcement into a member. The first member starts after sequence `after`.
-    pub(super) fn join(
-        &mut self,
-        key: &SubscriptionKey,
-        channel: ChannelId,
-        after: u64,
-        connection: Connection,
-    ) -> Option<Arc<Member>> {
+    /// Turns an announcement into a member. The first member starts at `cursor`.
+    fn join(&mut self, key: &SubscriptionKey, cursor: OpenedCursor, connection: Connection) -> Option<Arc<Member>> {
+        let OpenedCursor { channel, after, generation } = cursor;
         self.next_member += 1;
-        let (window, arrivals) = (Mutex::default(), DeliveryTracker::new(connection));
-        let member = Arc::new(Member { id: self.next_member, window, arrivals });
+        let member = Arc::new(Member::new(self.next_member, generation, connection));
         let active = self.channels.get_mut(&key.channel)?.get_mut(&key.channel_key())?;
         active.joining -= 1;
+        active.generation = active.generation.max(generation);
         active.position.get_or_insert_with(|| {
             // A leader that does not deliver yet still collects claims. It applies them all when it starts.
             let received = if self.is_new { None } else { self.received.remove(&(channel, key.subscriber.clone())) };
-            Position::starting_after(channel, after, received.unwrap_or_default())
+            Position::starting_after(channel, after, received.unwrap_or_default().1)
         });
         active.members.insert(member.id, Arc::clone(&member));
         Some(member)
@@ -215,6 +215,15 @@ impl SubscriptionTable {
         self.channels
             .get(channel)
             .map_or(0, |subscriptions| subscriptions.values().map(|active| active.members.len()).sum())
+    }
+
+    /// Returns how many subscriptions the clients of this node have to `channel`, by subscriber.
+    pub(super) fn member_counts(&self, channel: &str) -> Vec<(SubscriberKey, u64)> {
+        let counts = self.channels.get(channel).into_iter().flatten().map(|((subscriber, _), active)| {
+            // Members at other nodes are counted by their own node.
+            (subscriber.clone(), active.members.values().filter(|member| !member.is_remote()).count() as u64)
+        });
+        counts.filter(|(_, members)| *members > 0).collect()
     }
 
     /// Returns how many events are prefetched and wait for their connections, across all members.
@@ -260,15 +269,17 @@ impl SubscriptionTable {
         let received = self.groups().filter_map(|(group, active)| {
             let members = active.members.values().filter(|member| include(member));
             let events: Vec<Span> = members.flat_map(|member| member.report_received()).collect();
-            Some(ReceivedEvents { channel: active.position.as_ref()?.channel, group: group.clone(), events })
+            let (channel, generation) = (active.position.as_ref()?.channel, active.generation);
+            Some(ReceivedEvents { channel, group: group.clone(), events, generation })
         });
         received.filter(|received| !received.events.is_empty()).collect()
     }
 
     /// Records the events that members received under the previous leader, so that no other member is assigned them.
     pub(super) fn record_received(&mut self, all: Vec<ReceivedEvents>) {
-        for ReceivedEvents { channel, group, events } in all {
-            let received = self.received.entry((channel, group)).or_default();
+        for ReceivedEvents { channel, group, events, generation } in all {
+            let (known, received) = self.received.entry((channel, group)).or_default();
+            *known = generation;
             events.into_iter().for_each(|span| received.add(span));
         }
     }
@@ -296,7 +307,7 @@ impl SubscriptionTable {
                 let Some(cursor) = channel.cursor(subscriber) else { continue };
                 // If the first member is still joining, the claims stay where it will find them.
                 let Some(position) = &mut active.position else { continue };
-                let received = self.received.remove(&(channel.id(), subscriber.clone())).unwrap_or_default();
+                let (_, received) = self.received.remove(&(channel.id(), subscriber.clone())).unwrap_or_default();
                 *position = Position::starting_after(channel.id(), cursor, received);
                 for member in active.members.values() {
                     member.forget();
@@ -309,6 +320,9 @@ impl SubscriptionTable {
 
     /// Records the events that a remote member received before it joined here.
     pub(super) fn record_received_before(&mut self, key: &SubscriptionKey, member: &Member, taken: &[Span]) {
+        if member.is_reset() {
+            return;
+        }
         member.record_received_before(taken);
         if let Some(position) = self.get_mut(key).and_then(|active| active.position.as_mut()) {
             taken.iter().for_each(|span| position.claimed.remove(*span));
@@ -326,7 +340,8 @@ impl Core {
         waker: &Waker,
     ) -> Option<(u64, Vec<MessageRange>)> {
         let state = &self.state;
-        let active = self.dispatch.subscriptions.get_mut(key)?;
+        // After a reset, the key may belong to the member's successors.
+        let active = self.dispatch.subscriptions.get_mut(key).filter(|_| !member.is_reset())?;
         let position = active.position.as_mut()?;
         let known = state.channel_by_id(position.channel);
         let Some(channel) = known.or_else(|| state.channel(Kind::EventsStore, &key.channel)) else {
@@ -488,6 +503,7 @@ fn offset_commit(
     bytes: u64,
 ) -> Option<OffsetCommit> {
     let after = instances.iter().filter_map(|active| active.committable_offset()).min()?;
+    let generation = instances.iter().map(|active| active.generation).max()?;
     let mut positions: Vec<&mut Position> =
         instances.iter_mut().filter_map(|active| active.position.as_mut()).collect();
     let is_new = positions.iter().any(|position| position.refresh || position.proposed < after);
@@ -499,7 +515,8 @@ fn offset_commit(
         (position.proposed, position.refresh) = (position.proposed.max(after), false);
     }
     let key = SubscriptionKey { channel: Arc::clone(channel), subscriber: subscriber.clone(), instance: 0 };
-    let operation = Operation::MoveCursor { channel: id, subscriber: subscriber.clone(), after, events, bytes };
+    let operation =
+        Operation::MoveCursor { channel: id, subscriber: subscriber.clone(), after, events, bytes, generation };
     Some(OffsetCommit { key, operation })
 }
 

@@ -45,7 +45,7 @@ impl SubscriptionFixture {
 
     fn join_announced(&mut self, key: &SubscriptionKey, connection: Connection) -> Arc<Member> {
         let channel = self.core.state.channel(Kind::EventsStore, "e").unwrap().id();
-        self.core.dispatch.subscriptions.join(key, channel, 0, connection).unwrap()
+        self.core.join(key, OpenedCursor { channel, after: 0, generation: 0 }, connection).unwrap()
     }
 
     /// Assigns events to a member and buffers them. Returns how many.
@@ -286,7 +286,12 @@ fn a_new_leader_assigns_only_events_that_no_member_has() {
     let channel = fixture.core.state.channel(Kind::EventsStore, "e").unwrap().id();
     fixture.core.reset_for_new_leader(1);
     // A member at another node has received these.
-    let received = ReceivedEvents { channel, group: fixture.key.subscriber.clone(), events: vec![(4, 5), (14, 16)] };
+    let received = ReceivedEvents {
+        channel,
+        group: fixture.key.subscriber.clone(),
+        events: vec![(4, 5), (14, 16)],
+        generation: 0,
+    };
     fixture.core.dispatch.subscriptions.record_received(vec![received]);
     fixture.core.start_delivering();
     assert!(!one.take_remote(16), "the event came from the previous leader");
@@ -321,7 +326,7 @@ fn claims_survive_a_member_that_joins_while_the_leader_takes_over() {
             start: Start::First,
         }]);
         fixture.core.reset_for_new_leader(1);
-        let received = ReceivedEvents { channel, group: key.subscriber.clone(), events: vec![(2, 5)] };
+        let received = ReceivedEvents { channel, group: key.subscriber.clone(), events: vec![(2, 5)], generation: 0 };
         fixture.core.dispatch.subscriptions.record_received(vec![received]);
         fixture.core.dispatch.subscriptions.announce(&key).unwrap();
         let early = has_joined.then(|| fixture.join_announced(&key, Connection::default()));
@@ -353,4 +358,29 @@ fn events_of_a_member_that_will_rejoin_stay_reserved_for_a_while() {
     };
     assert_eq!(read_after(&mut fixture, 1), [4, 5, 6]);
     assert_eq!(read_after(&mut fixture, MAX_CLAIM_CHECKS), [2, 3], "the member did not rejoin");
+}
+
+#[test]
+fn a_reset_ends_the_subscriptions_and_voids_the_claims_of_the_previous_generation() {
+    let mut fixture = SubscriptionFixture::new(true);
+    let (key, channel) = (fixture.key.clone(), fixture.core.state.channel(Kind::EventsStore, "e").unwrap().id());
+    let subscriber = key.subscriber.clone();
+    fixture.store(9);
+    let open =
+        Operation::OpenCursor { channel: Name::new("e").unwrap(), subscriber: subscriber.clone(), start: Start::First };
+    fixture.apply(&[Operation::Raise { level: kubemq_broker::NEWEST_LEVEL }, open]);
+    let old = fixture.join();
+    fixture.assign(&old, 100);
+    let claim = ReceivedEvents { channel, group: subscriber.clone(), events: vec![(4, 6)], generation: 0 };
+    fixture.core.record_current_claims(vec![claim.clone()]);
+    fixture.apply(&[Operation::ResetCursor { channel, subscriber, to: Some(Start::At(3)) }]);
+    assert!(old.is_reset() && take(&old, 1).is_empty());
+    fixture.core.record_current_claims(vec![claim]);
+
+    // This member opened its cursor before the reset.
+    let new = fixture.join();
+    assert_eq!(fixture.assign(&old, 100), 0);
+    assert!(fixture.core.remove_member(&key, &old, Leave::Clean).is_none());
+    fixture.assign(&new, 100);
+    assert_eq!(take(&new, 4), [3, 4, 5, 6]);
 }

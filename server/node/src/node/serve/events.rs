@@ -15,6 +15,7 @@ use crate::types::connection::Connection;
 pub(super) async fn serve(
     gateway: &Gateway,
     subscribe: &Subscribe,
+    generation: u64,
     member: u64,
     mut grants: mpsc::UnboundedReceiver<MemberCredit>,
     sender: &Outgoing<ServerMessage>,
@@ -22,7 +23,9 @@ pub(super) async fn serve(
     // The member's node has checked its permissions, and reports which events reached the client.
     let connection = Connection::with_explicit_confirmation();
     let caller = Caller { connection: connection.clone(), ..Caller::default() };
-    let Some(mut subscription) = gateway.session(caller).subscribe_for_peer(subscribe).await else { return };
+    let Some(mut subscription) = gateway.session(caller).subscribe_for_peer(subscribe, generation).await else {
+        return;
+    };
     let written = subscription.write_progress();
     let mut credit = 0;
     loop {

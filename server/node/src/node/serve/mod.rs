@@ -24,7 +24,8 @@ use prost::Message as _;
 
 use self::polls::{Credit, ServedPoll};
 use crate::cluster::message::{
-    GroupClaim, Hello, Interest, LinkMessage, MemberCredit, Messages, Notification, Oversized, ServerMessage,
+    GroupClaim, Hello, Interest, JoinFields, LinkMessage, MemberCredit, Messages, Notification, Oversized,
+    ServerMessage,
 };
 use crate::cluster::requests::Incoming;
 use crate::cluster::{FollowerRegistry, Outgoing, outgoing};
@@ -239,7 +240,9 @@ impl ServedLink {
 
     /// Sends stored events to a group member at the other node.
     fn join(&mut self, member: u64, subscribe: Bytes) {
-        let Ok(subscribe) = Subscribe::decode(subscribe) else {
+        let (Ok(JoinFields { generation }), Ok(subscribe)) =
+            (JoinFields::decode(subscribe.clone()), Subscribe::decode(subscribe))
+        else {
             return self.sender.send(ServerMessage::MemberEnded(member));
         };
         let gateway = self.server.gateway.clone();
@@ -248,7 +251,7 @@ impl ServedLink {
         let sender = self.sender.clone();
         self.waiting.push(
             async move {
-                events::serve(&gateway, &subscribe, member, grants, &sender).await;
+                events::serve(&gateway, &subscribe, generation, member, grants, &sender).await;
                 sender.send(ServerMessage::MemberEnded(member));
                 None
             }

@@ -36,6 +36,9 @@ impl ServedLink {
                 let operation = server.leader.purge(&request.queue);
                 self.respond(responder, operation.map(Result::ok));
             }
+            Incoming::CountMembers(request, responder) => {
+                self.sender.send(responder.respond(replica.dispatcher().subscribers().member_counts(&request.channel)));
+            }
             Incoming::ReadPart(read, responder) => {
                 let log = replica.log().clone();
                 self.respond(responder, async move { log.read_part(read.entry, read.part).await.ok() });

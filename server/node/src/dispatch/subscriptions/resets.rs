@@ -1,0 +1,82 @@
+//! What a reset or the removal of a cursor means for open subscriptions.
+//!
+//! Each reset starts a new generation of the cursor. Everything that belongs to an earlier generation is void: its
+//! subscriptions end, the state ignores their commits, and a new leader ignores their claims.
+
+use std::sync::Arc;
+
+use kubemq_broker::{ChannelId, Kind, State};
+
+use super::{Member, ReceivedEvents, SubscriptionKey, SubscriptionTable};
+use crate::dispatch::Core;
+use crate::types::connection::Connection;
+
+/// The cursor at which a subscription starts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OpenedCursor {
+    pub(crate) channel: ChannelId,
+    /// The sequence of the last event that counts as received.
+    pub(crate) after: u64,
+    /// The generation that the cursor had before `after` was read.
+    pub(crate) generation: u64,
+}
+
+impl Core {
+    /// Turns an announcement into a member, or withdraws it if the cursor was removed since it was opened.
+    pub(in crate::dispatch) fn join(
+        &mut self,
+        key: &SubscriptionKey,
+        mut cursor: OpenedCursor,
+        connection: Connection,
+    ) -> Option<Arc<Member>> {
+        if let Some(channel) = self.state.channel_by_id(cursor.channel)
+            && channel.cursor_generation(&key.subscriber) > cursor.generation
+        {
+            let Some(after) = channel.cursor(&key.subscriber) else {
+                self.dispatch.subscriptions.withdraw(key);
+                return None;
+            };
+            cursor = OpenedCursor { after, generation: channel.cursor_generation(&key.subscriber), ..cursor };
+        }
+        self.dispatch.subscriptions.join(key, cursor, connection)
+    }
+
+    /// Records the events that a follower's group members have received, unless their group was reset since.
+    pub(in crate::dispatch) fn record_current_claims(&mut self, mut claims: Vec<ReceivedEvents>) {
+        claims.retain(|claim| {
+            let channel = self.state.channel_by_id(claim.channel);
+            channel.is_none_or(|channel| channel.cursor_generation(&claim.group) <= claim.generation)
+        });
+        self.dispatch.subscriptions.record_received(claims);
+    }
+}
+
+impl SubscriptionTable {
+    /// Ends the subscriptions whose cursors were reset, in one channel or in all.
+    pub(in crate::dispatch) fn end_outdated(&mut self, state: &State, only: Option<ChannelId>) {
+        let names: Vec<Arc<str>> = match only {
+            Some(id) => state.channel_by_id(id).map(|channel| Arc::clone(channel.name())).into_iter().collect(),
+            None => self.channels.keys().cloned().collect(),
+        };
+        self.received.retain(|(channel, group), (generation, _)| {
+            state.channel_by_id(*channel).is_none_or(|channel| channel.cursor_generation(group) <= *generation)
+        });
+        for name in names {
+            let Some(channel) = state.channel(Kind::EventsStore, &name) else { continue };
+            let Some(subscriptions) = self.channels.get_mut(&name) else { continue };
+            subscriptions.retain(|(subscriber, _), active| {
+                if channel.cursor_generation(subscriber) <= active.generation {
+                    return true;
+                }
+                std::mem::take(&mut active.members).values().for_each(|member| member.end_for_reset());
+                active.position = None;
+                active.waiting.clear();
+                active.left.notify_waiters();
+                active.joining > 0
+            });
+            if subscriptions.is_empty() {
+                self.channels.remove(&name);
+            }
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Reading stored messages without consuming them.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kubemq_api::{Browse, BrowsePage, BrowseStart, BrowseState, ChannelKind, Message};
+use kubemq_node::session::scan::{Position, Start};
+use kubemq_node::session::{self, StoredMessage};
+use kubemq_node::types::filter::{Filter, FilterError};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::{ChannelPath, Json, Path, broker_kind};
+use super::{Call, Problem, time};
+use crate::admin::Shared;
+
+pub(super) fn routes() -> OpenApiRouter<Shared> {
+    OpenApiRouter::new().routes(routes!(browse_messages)).routes(routes!(get_message))
+}
+
+/// Searches a queue or stored events. It changes nothing, and includes the messages that are in flight.
+#[utoipa::path(
+    post,
+    path = "/channels/{kind}/{name}/browse",
+    tag = "messages",
+    params(ChannelPath),
+    request_body(content = Browse, example = json!({"filter": {"tags.region": ["de", "fr"]}, "text": "timeout"})),
+    security(("token" = ["read"])),
+    responses((status = OK, body = BrowsePage)),
+)]
+async fn browse_messages(
+    call: Call,
+    Path(path): Path<ChannelPath>,
+    Json(request): Json<Browse>,
+) -> Result<Json<BrowsePage>, Problem> {
+    let start =
+        match (position(request.cursor.as_deref(), "/cursor")?, request.from) {
+            (Some(position), _) => Start::Position(position),
+            (None, Some(BrowseStart::Sequence(sequence))) => Start::Position(Position::Sequence(sequence)),
+            (None, Some(BrowseStart::Time(text))) => Start::Time(time::parse(&text).ok_or_else(|| {
+                Problem::invalid("/from", "must be a sequence, or a time such as 2025-01-31T12:00:00Z")
+            })?),
+            (None, None) => Start::Edge,
+        };
+    let browse = session::Browse {
+        start,
+        reverse: request.reverse,
+        is_delayed: request.state == BrowseState::Delayed,
+        filter: filter(request.filter)?,
+        text: request.text,
+        limit: request.limit,
+    };
+    let page = call.session.browse(broker_kind(path.kind), &path.name, &browse).await?;
+    Ok(Json(BrowsePage {
+        items: page.items.into_iter().map(describe).collect(),
+        scanned: page.scanned,
+        next: page.next.map(|position| position.to_string()),
+        stale: page.is_stale,
+    }))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+struct MessagePath {
+    /// The kind of the channel.
+    #[param(inline)]
+    kind: ChannelKind,
+    /// The name of the channel, percent-encoded.
+    name: String,
+    /// The position of the message in the channel.
+    sequence: u64,
+}
+
+/// Returns one message with its whole body.
+#[utoipa::path(
+    get,
+    path = "/channels/{kind}/{name}/messages/{sequence}",
+    tag = "messages",
+    params(MessagePath),
+    security(("token" = ["read"])),
+    responses((status = OK, body = Message)),
+)]
+async fn get_message(call: Call, Path(path): Path<MessagePath>) -> Result<Json<Message>, Problem> {
+    Ok(Json(describe(call.session.stored_message(broker_kind(path.kind), &path.name, path.sequence).await?)))
+}
+
+/// Parses the `filter` of a request.
+pub(super) fn filter(filter: kubemq_api::Filter) -> Result<Filter, Problem> {
+    filter.0.try_into().map_err(|error: FilterError| {
+        let key = error.key().map(|key| format!("/{}", key.replace('~', "~0").replace('/', "~1")));
+        Problem::invalid(format!("/filter{}", key.unwrap_or_default()), error.to_string())
+    })
+}
+
+/// Parses the cursor of a search. An empty one selects the first page.
+pub(super) fn position(cursor: Option<&str>, pointer: &str) -> Result<Option<Position>, Problem> {
+    let position = cursor.filter(|cursor| !cursor.is_empty()).map(str::parse).transpose();
+    position.map_err(|_| Problem::invalid(pointer, "must be the `next` of an earlier page of the same search"))
+}
+
+fn describe(stored: StoredMessage) -> Message {
+    let session::Message { id, client, metadata, body, tags, .. } = stored.message;
+    let text = std::str::from_utf8(&body).ok();
+    Message {
+        sequence: stored.sequence,
+        id,
+        time: time::format(stored.stored_at),
+        due_at: stored.due_at.map(time::format),
+        expires_at: stored.expires_at.map(time::format),
+        client_id: client,
+        receive_count: stored.receive_count,
+        origin: stored.origin,
+        reason: stored.reason,
+        metadata,
+        tags,
+        body: text.map(str::to_owned),
+        body_base64: text.is_none().then(|| STANDARD.encode(&body)),
+        size: stored.size,
+        truncated: (body.len() as u64) < stored.size,
+    }
+}

@@ -1,0 +1,127 @@
+//! Jobs that redrive, move or delete the messages of a queue.
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use kubemq_api::{DryRunQuery, Filter, Job, JobAction, JobPreview, JobState, NewJob, Page, PageQuery};
+use kubemq_node::session::jobs::{self, JobSpec};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::{Json, Path, Query};
+use super::page::Pager;
+use super::{Call, Problem, browse, time};
+use crate::admin::Shared;
+
+pub(super) fn routes() -> OpenApiRouter<Shared> {
+    OpenApiRouter::new().routes(routes!(list_jobs, start_job)).routes(routes!(get_job, cancel_job))
+}
+
+/// Lists the running jobs and the last 100 that ended, the newest first.
+#[utoipa::path(
+    get,
+    path = "/jobs",
+    tag = "jobs",
+    params(PageQuery),
+    security(("token" = ["view"])),
+    responses((status = OK, body = Page<Job>)),
+)]
+async fn list_jobs(call: Call, Query(query): Query<PageQuery>) -> Result<Json<Page<Job>>, Problem> {
+    let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
+    let (jobs, stale) = call.session.jobs().await;
+    for job in jobs {
+        pager.offer((u64::MAX - job.created_at, job.id.clone()), describe(job));
+    }
+    Ok(Json(Page { stale, ..pager.finish() }))
+}
+
+/// Starts a job, or with `dryRun` counts the messages that it would take. A queue has at most one job at a time.
+#[utoipa::path(
+    post,
+    path = "/jobs",
+    tag = "jobs",
+    params(DryRunQuery),
+    request_body(content = NewJob, example = json!({"action": "redrive", "channel": "orders.dead"})),
+    security(("token" = ["read", "write"])),
+    responses(
+        (status = CREATED, body = Job, description = "The job has started."),
+        (status = OK, body = JobPreview, description = "The result of a dry run."),
+    ),
+)]
+async fn start_job(call: Call, Query(query): Query<DryRunQuery>, Json(new): Json<NewJob>) -> Result<Response, Problem> {
+    let NewJob { action, channel, to, filter, text, sequences, limit, rate } = new;
+    let action = match action {
+        JobAction::Redrive => jobs::JobAction::Redrive,
+        JobAction::Move => jobs::JobAction::Move,
+        JobAction::Delete => jobs::JobAction::Delete,
+    };
+    let spec = JobSpec { action, channel, to, filter: browse::filter(filter)?, text, sequences, limit, rate };
+    if query.dry_run {
+        let jobs::JobPreview { count, is_exact, total } = call.session.preview_job(spec).await?;
+        return Ok(Json(JobPreview { count, exact: is_exact, total }).into_response());
+    }
+    Ok((StatusCode::CREATED, Json(describe(call.session.start_job(spec).await?))).into_response())
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+struct JobPath {
+    /// The id of the job.
+    id: String,
+}
+
+/// Returns a job and its progress.
+#[utoipa::path(
+    get,
+    path = "/jobs/{id}",
+    tag = "jobs",
+    params(JobPath),
+    security(("token" = ["view"])),
+    responses((status = OK, body = Job)),
+)]
+async fn get_job(call: Call, Path(path): Path<JobPath>) -> Result<Json<Job>, Problem> {
+    Ok(Json(describe(call.session.job(&path.id).await?)))
+}
+
+/// Cancels a job and returns its final counts. What it has done stays done. A job that has ended is unchanged.
+#[utoipa::path(
+    delete,
+    path = "/jobs/{id}",
+    tag = "jobs",
+    params(JobPath),
+    security(("token" = ["read", "write"])),
+    responses((status = OK, body = Job)),
+)]
+async fn cancel_job(call: Call, Path(path): Path<JobPath>) -> Result<Json<Job>, Problem> {
+    Ok(Json(describe(call.session.cancel_job(&path.id).await?)))
+}
+
+fn describe(job: jobs::Job) -> Job {
+    let JobSpec { action, channel, to, filter, text, sequences, limit, rate } = job.spec;
+    let action = match action {
+        jobs::JobAction::Redrive => JobAction::Redrive,
+        jobs::JobAction::Move => JobAction::Move,
+        jobs::JobAction::Delete => JobAction::Delete,
+    };
+    let (state, error) = match job.state {
+        jobs::JobState::Running => (JobState::Running, None),
+        jobs::JobState::Waiting(reason) => (JobState::Waiting, Some(reason)),
+        jobs::JobState::Done => (JobState::Done, None),
+        jobs::JobState::Canceled => (JobState::Canceled, None),
+        jobs::JobState::Failed(reason) => (JobState::Failed, Some(reason)),
+    };
+    Job {
+        id: job.id,
+        spec: NewJob { action, channel, to, filter: Filter(filter.source().clone()), text, sequences, limit, rate },
+        state,
+        error,
+        creator: job.creator,
+        created_at: time::format(job.created_at),
+        finished_at: job.finished_at.map(time::format),
+        total: job.total,
+        scanned: job.scanned,
+        done: job.done,
+        skipped: job.skipped,
+    }
+}
