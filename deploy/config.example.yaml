@@ -160,7 +160,7 @@ rest:
 
 api:
 
-  # The port of the HTTP management interface, which serves /health, /ready and /metrics. 0 picks any free port.
+  # The management port, which serves the dashboard, /api/v1, /health, /ready and /metrics. 0 picks any free port.
   # Values: a port, 0 to 65535. Environment: API_PORT, KUBEMQ_API_PORT. Since 0.1.
   port: 8080
 
@@ -173,6 +173,35 @@ api:
   # all. On localhost, REST and the management port reject any other Host header, except an IP address or
   # localhost. Values: a comma-separated list. Environment: API_HOSTS. Since 0.3.
   # hosts:
+
+  # Whether every caller of the management port may read, send and delete messages. By default, a caller without
+  # credentials may only view figures, unless it is on localhost. Values: true or false. Environment: API_OPEN.
+  # Since 0.3.
+  open: false
+
+  # The URL of the OpenID Connect provider with which users sign in to the dashboard. Its ID tokens count only on
+  # the management port. Values: text. Environment: API_OIDC_ISSUER. Since 0.3.
+  # oidc.issuer:
+
+  # The id of the dashboard's public client at that provider. Values: text. Environment: API_OIDC_CLIENT_ID. Since
+  # 0.3.
+  # oidc.clientId:
+
+  # The claim that names the user in `api.admins`, the policy and the audit trail. Choose one that users cannot
+  # change themselves. Values: text. Environment: API_OIDC_NAME_CLAIM. Since 0.3.
+  oidc.nameClaim: sub
+
+  # The claim that lists the user's groups for `api.admins`. Values: text. Environment: API_OIDC_GROUPS_CLAIM.
+  # Since 0.3.
+  oidc.groupsClaim: groups
+
+  # The scopes that the dashboard requests. Some providers need `groups` too. Values: a comma-separated list.
+  # Environment: API_OIDC_SCOPES. Since 0.3.
+  oidc.scopes: openid,profile,email
+
+  # The origin of the provider's token endpoint, if it is not that of the issuer, as with Amazon Cognito. Values:
+  # text. Environment: API_OIDC_TOKEN_ORIGIN. Since 0.3.
+  # oidc.tokenOrigin:
 
   # The address that the management interface listens on: :: for all interfaces, 0.0.0.0 for all IPv4 interfaces,
   # 127.0.0.1 for localhost only. Values: an IP address. Environment: API_BIND_ADDRESS. Since 0.1.
@@ -540,6 +569,11 @@ connectors:
   # unchanged. A file is reloaded when it changes, and the bindings that changed are restarted. Values: text.
   # Environment: CONNECTORS_FILES. Since 0.3.
   # files:
+
+  # The directory with the secrets of bindings that are created through the API: `secret:NAME` stands for the
+  # contents of the file NAME. Every admin can use all of them, so keep no other secrets there. A binding restarts
+  # when one of its secrets changes. Values: text. Environment: CONNECTORS_SECRETS_DIR. Since 0.3.
+  # secretsDir:
 
 shutdown:
 

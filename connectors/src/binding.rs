@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde_json::{Value, json};
+
 use crate::broker::Pattern;
 use crate::describe::KindInfo;
 use crate::secret::{self, MASK};
@@ -118,6 +120,40 @@ impl Binding {
     pub fn has_local_source(&self) -> bool {
         local_placement(&self.sources).is_some()
     }
+
+    /// Returns the channels that the binding reads or writes.
+    #[must_use]
+    pub fn channels(&self) -> Vec<(Pattern, &str)> {
+        let sources = self.sources.iter().filter_map(|end| match end.kind {
+            SourceType::Channel(pattern) => Some((pattern, &end.values)),
+            SourceType::External(_) => None,
+        });
+        let targets = self.targets.iter().filter_map(|end| match end.kind {
+            TargetType::Channel(pattern) => Some((pattern, &end.values)),
+            TargetType::External(_) => None,
+        });
+        sources.chain(targets).map(|(pattern, values)| (pattern, values.text("channel"))).collect()
+    }
+
+    /// Returns the definition in the form of a bindings file, with its secrets masked.
+    #[must_use]
+    pub fn masked_spec(&self) -> BTreeMap<String, Value> {
+        fn endpoint<K>(ends: &[BindingEndpoint<K>], about: fn(&K) -> &'static KindInfo) -> Value {
+            let kind = ends.first().map(|end| about(&end.kind).name);
+            match ends {
+                [only] => json!({"kind": kind, "properties": only.masked}),
+                _ => json!({"kind": kind, "connections": ends.iter().map(|end| &end.masked).collect::<Vec<_>>()}),
+            }
+        }
+        let mut sections = self.raw_settings.0.iter().map(secret::masked);
+        let (own, properties) = (sections.next().unwrap_or_default(), sections.next().unwrap_or_default());
+        let mut spec: BTreeMap<String, Value> = own.into_iter().map(|(name, text)| (name, text.into())).collect();
+        spec.insert("name".to_owned(), json!(&*self.name));
+        spec.insert("source".to_owned(), endpoint(&self.sources, SourceType::about));
+        spec.insert("target".to_owned(), endpoint(&self.targets, TargetType::about));
+        spec.extend((!properties.is_empty()).then(|| ("properties".to_owned(), json!(properties))));
+        spec
+    }
 }
 
 /// Returns the default placement of sources whose input belongs to one machine, and `None` for all others.
@@ -126,7 +162,8 @@ pub(crate) fn local_placement(sources: &[BindingEndpoint<SourceType>]) -> Option
     LOCAL_SOURCES.iter().find(|(kind, _)| *kind == name).map(|(_, placement)| *placement)
 }
 
-/// A binding's raw settings with all references resolved. It includes secrets, so it is never displayed.
+/// A binding's raw settings with all references resolved: its own, its middleware's, and those of each endpoint. It
+/// includes secrets, so it is never displayed.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct RawSettings(pub(crate) Vec<BTreeMap<String, String>>);
 

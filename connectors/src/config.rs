@@ -10,11 +10,16 @@ use kubemq_schema::spelling::did_you_mean;
 pub use kubemq_schema::{Entry, Resolver as ValueResolver, Tree};
 
 pub use self::file::{File, read_file};
+use self::problem::{Location, Problem};
+use self::secrets::Secrets;
 use crate::binding::{self, Binding, BindingEndpoint, OnError, Order, Placement, SourceType, TargetType};
 use crate::describe::KindInfo;
-use crate::{Field, Values, channels, known, middleware, registry};
+use crate::{Field, Values, channels, known, middleware, registry, secret};
 
+pub mod api;
 mod file;
+mod problem;
+mod secrets;
 
 /// The keys of a binding that are not fields.
 const STRUCTURAL_KEYS: [&str; 6] = ["name", "properties", "source", "sources", "target", "targets"];
@@ -28,7 +33,7 @@ const ACCESS_FIELDS: [&str; 3] = ["auth", "jwt_issuer", "jwt_audience"];
 ///
 /// One error message for each problem found.
 pub fn read(list: &Tree, resolver: &ValueResolver) -> Result<Vec<Binding>, Vec<String>> {
-    let mut reader = ConfigReader { resolver, problems: Vec::new(), context: String::new() };
+    let mut reader = ConfigReader::new(Origin::File(resolver));
     let items = match list {
         Tree::Null => &[][..],
         Tree::List(items) => items,
@@ -41,37 +46,67 @@ pub fn read(list: &Tree, resolver: &ValueResolver) -> Result<Vec<Binding>, Vec<S
         if let Some(binding) = reader.binding(item) {
             if !names.insert(Arc::clone(&binding.name)) {
                 let line = line_of(item.entries(), "name");
-                reader.problem(format_args!("duplicated binding names found: {} (line {line})", binding.name));
+                reader.problem(line, format_args!("duplicated binding names found: {}", binding.name));
             }
             bindings.push(binding);
         }
     }
-    if reader.problems.is_empty() { Ok(bindings) } else { Err(reader.problems) }
+    if reader.problems.is_empty() {
+        Ok(bindings)
+    } else {
+        Err(reader.problems.iter().map(Problem::to_string).collect())
+    }
+}
+
+/// Where a binding is defined, which decides what its values may refer to.
+#[derive(Clone, Copy)]
+enum Origin<'a> {
+    File(&'a ValueResolver),
+    Api(&'a Secrets<'a>),
 }
 
 struct ConfigReader<'a> {
-    resolver: &'a ValueResolver,
-    problems: Vec<String>,
+    origin: Origin<'a>,
+    problems: Vec<Problem>,
     /// The part being parsed, used as the prefix of error messages.
     context: String,
 }
 
-impl ConfigReader<'_> {
-    fn problem(&mut self, what: impl std::fmt::Display) {
-        self.problems.push(format!("{}: {what}", self.context));
+impl<'a> ConfigReader<'a> {
+    fn new(origin: Origin<'a>) -> Self {
+        Self { origin, problems: Vec::new(), context: String::new() }
+    }
+
+    /// Records a mistake at the key in `line`.
+    fn problem(&mut self, line: usize, what: impl std::fmt::Display) {
+        self.report(Location::Key(line), what, "");
+    }
+
+    fn report(&mut self, location: Location, what: impl std::fmt::Display, hint: &str) {
+        let (context, text, hint) = (self.context.clone(), what.to_string(), hint.to_owned());
+        self.problems.push(Problem { context, location, text, hint });
+    }
+
+    fn report_repeated(&mut self, first: &Entry, second: &Entry, hint: &str) {
+        let location = Location::Repeated(first.line, second.line);
+        self.report(location, format_args!("`{}` is given twice", second.name), hint);
+    }
+
+    fn is_from_api(&self) -> bool {
+        matches!(self.origin, Origin::Api(_))
     }
 
     fn binding(&mut self, item: &Tree) -> Option<Binding> {
         let before = self.problems.len();
         let Tree::Section(entries) = item else {
-            self.problem("not a valid binding: it needs `name`, `source` and `target`");
+            self.report(Location::Binding, "not a valid binding: it needs `name`, `source` and `target`", "");
             return None;
         };
         let name = match find_entry(entries, "name").map(|entry| &entry.tree) {
             Some(Tree::Value(name)) if !name.trim().is_empty() => name.trim().to_owned(),
             _ => {
                 let line = entries.first().map_or(0, |entry| entry.line);
-                self.problem(format_args!("binding must have name (line {line})"));
+                self.problem(line, "binding must have name");
                 return None;
             }
         };
@@ -81,11 +116,12 @@ impl ConfigReader<'_> {
             self.reject_repeated(entries, names);
         }
         let line = line_of(entries, "name");
+        let missing = |name: &str| Location::MissingBeside(line, name.to_owned());
         let own: Vec<Entry> =
             entries.iter().filter(|entry| !is_one_of(&entry.name, &STRUCTURAL_KEYS)).cloned().collect();
-        let (own_raw, own) = self.values(&own, line, &[binding::FIELDS], &[], &STRUCTURAL_KEYS);
+        let (own_raw, own) = self.values(&own, &missing, &[binding::FIELDS], &[], &STRUCTURAL_KEYS);
         let properties = self.section(entries, "properties");
-        let (properties_raw, properties) = self.values(&properties, line, middleware::FIELDS, &[], &[]);
+        let (properties_raw, properties) = self.values(&properties, &missing, middleware::FIELDS, &[], &[]);
         let mut raw_settings = binding::RawSettings(vec![own_raw, properties_raw]);
         let sources = self.endpoints(entries, "source", "sources", &mut raw_settings, source_kind, SourceType::about);
         self.context.clone_from(&context);
@@ -95,24 +131,24 @@ impl ConfigReader<'_> {
         let order = match order(own.text("order")) {
             Ok(order) => order,
             Err(problem) => {
-                self.problem(format_args!("{problem} (line {})", line_of(entries, "order")));
+                self.problem(line_of(entries, "order"), problem);
                 None
             }
         };
         let on_error = match sources.first().map(|end| on_error(own.text("on_error"), &end.kind)) {
             Some(Ok(on_error)) => on_error,
             Some(Err(problem)) => {
-                self.problem(format_args!("{problem} (line {})", line_of(entries, "on_error")));
+                self.problem(line_of(entries, "on_error"), problem);
                 OnError::default()
             }
             None => OnError::default(),
         };
         let concurrency = own.has("concurrency").then(|| own.count("concurrency"));
         if order == Some(Order::Strict) && concurrency.is_some_and(|concurrency| concurrency > 1) {
-            self.problem(format_args!(
-                "`order: strict` delivers one message at a time: remove `concurrency`, or order by `key:TAG` (line {})",
-                line_of(entries, "concurrency")
-            ));
+            self.problem(
+                line_of(entries, "concurrency"),
+                "`order: strict` delivers one message at a time: remove `concurrency`, or order by `key:TAG`",
+            );
         }
         let placement = self.placement(own.text("placement"), &sources, line_of(entries, "placement"));
         if self.problems.len() > before {
@@ -140,10 +176,11 @@ impl ConfigReader<'_> {
 
     fn placement(&mut self, text: &str, sources: &[BindingEndpoint<SourceType>], line: usize) -> Option<Placement> {
         if text == "every_node" && !sources.is_empty() && binding::local_placement(sources).is_none() {
-            self.problem(format_args!(
+            self.problem(
+                line,
                 "`placement: every_node` needs the source `http` or `storage.filesystem`; with this source, the nodes \
-                 would share one input: remove `placement` (line {line})"
-            ));
+                 would share one input: remove `placement`",
+            );
         }
         (!text.is_empty()).then_some(if text == "every_node" { Placement::EveryNode } else { Placement::OneNode })
     }
@@ -159,22 +196,21 @@ impl ConfigReader<'_> {
         about: fn(&K) -> &'static KindInfo,
     ) -> Vec<BindingEndpoint<K>> {
         let Some(entry) = find_entry(entries, singular).or_else(|| find_entry(entries, plural)) else {
-            self.problem(format_args!("`{singular}` is missing (line {})", line_of(entries, "name")));
+            let location = Location::MissingBeside(line_of(entries, "name"), singular.to_owned());
+            self.report(location, format_args!("`{singular}` is missing"), "");
             return Vec::new();
         };
         let Tree::Section(end) = &entry.tree else {
-            self.problem(format_args!(
-                "`{singular}` must be a section with `kind` and `properties` (line {})",
-                entry.line
-            ));
+            self.problem(entry.line, format_args!("`{singular}` must be a section with `kind` and `properties`"));
             return Vec::new();
         };
         for entry in end {
             if !is_one_of(&entry.name, &["kind", "name", "properties", "connections"]) {
                 let Entry { name, line, .. } = entry;
-                self.problem(format_args!(
-                    "unknown key `{name}` in `{singular}`; settings belong under `properties` (line {line})"
-                ));
+                self.problem(
+                    *line,
+                    format_args!("unknown key `{name}` in `{singular}`; settings belong under `properties`"),
+                );
             }
         }
         for name in ["kind", "properties", "connections"] {
@@ -183,26 +219,37 @@ impl ConfigReader<'_> {
         let name = match find_entry(end, "kind").map(|entry| &entry.tree) {
             Some(Tree::Value(kind)) if !kind.trim().is_empty() => kind.trim(),
             _ => {
-                self.problem(format_args!("binding {singular} error, kind cannot be empty (line {})", entry.line));
+                let location = Location::MissingBelow(entry.line, "kind".to_owned());
+                self.report(location, format_args!("binding {singular} error, kind cannot be empty"), "");
                 return Vec::new();
             }
         };
         let kind = match kind(name) {
             Ok(kind) => kind,
             Err(problem) => {
-                self.problem(format_args!("{singular} {problem} (line {})", line_of(end, "kind")));
+                self.problem(line_of(end, "kind"), format_args!("{singular} {problem}"));
                 return Vec::new();
             }
         };
         let about = about(&kind);
+        if let Some(restriction) = api::restriction(about.name, None).filter(|_| self.is_from_api()) {
+            self.problem(line_of(end, "kind"), restriction);
+            return Vec::new();
+        }
         let context = std::mem::take(&mut self.context);
         self.context = format!("{context}, {singular} {}", about.name);
         let connections = self.connections(end, plural);
         let mut ends = Vec::with_capacity(connections.len());
         for connection in connections {
-            let line = connection.first().map_or(entry.line, |first| first.line);
-            let (mut texts, values) = self.values(&connection, line, &[about.fields], about.ignored, &[]);
-            let shown = binding::masked(about.fields, &texts);
+            let missing = |name: &str| match connection.first() {
+                Some(first) => Location::MissingBeside(first.line, name.to_owned()),
+                None => Location::MissingBelow(entry.line, format!("properties/{name}")),
+            };
+            let (mut texts, values) = self.values(&connection, &missing, &[about.fields], about.ignored, &[]);
+            let mut shown = binding::masked(about.fields, &texts);
+            if self.is_from_api() {
+                self.restrict(about.name, &connection, &mut shown);
+            }
             texts.insert("kind".to_owned(), about.name.to_owned());
             raw_settings.0.push(texts);
             ends.extend(values.map(|values| BindingEndpoint { kind, values, masked: shown }));
@@ -211,24 +258,37 @@ impl ConfigReader<'_> {
         ends
     }
 
+    /// Reports the properties that the API does not accept, and masks those that come from a secret.
+    fn restrict(&mut self, kind: &str, properties: &[Entry], shown: &mut BTreeMap<String, String>) {
+        for Entry { name, line, tree } in properties {
+            if let Some(restriction) = api::restriction(kind, Some(name)) {
+                self.problem(*line, restriction);
+            }
+            if secrets::is_referred_to(tree) {
+                shown.insert(name.to_ascii_lowercase(), secret::MASK.to_owned());
+            }
+        }
+    }
+
     /// Returns the settings of each connection of a source or target.
     fn connections(&mut self, end: &[Entry], plural: &str) -> Vec<Vec<Entry>> {
         let properties = self.section(end, "properties");
         let Some(Entry { line, tree, .. }) = find_entry(end, "connections") else { return vec![properties] };
         for Entry { name, line, .. } in &properties {
-            self.problem(format_args!(
-                "`{name}` in `properties` does not apply to `connections`: set it in each connection (line {line})"
-            ));
+            self.problem(
+                *line,
+                format_args!("`{name}` in `properties` does not apply to `connections`: set it in each connection"),
+            );
         }
         match tree {
             Tree::List(items) if !items.is_empty() => {
                 if items.iter().any(|item| matches!(item, Tree::Value(_) | Tree::List(_))) {
-                    self.problem(format_args!("each item of `connections` must be a section (line {line})"));
+                    self.problem(*line, "each item of `connections` must be a section");
                 }
                 items.iter().map(|item| item.entries().to_vec()).collect()
             }
             _ => {
-                self.problem(format_args!("binding {plural} error, no connections found (line {line})"));
+                self.problem(*line, format_args!("binding {plural} error, no connections found"));
                 Vec::new()
             }
         }
@@ -244,7 +304,7 @@ impl ConfigReader<'_> {
                 "source" | "target" => "; list several of one kind under `connections`, or write one binding for each",
                 _ => "",
             };
-            self.problem(format_args!("{}{hint}", given_twice(first, second)));
+            self.report_repeated(first, second, hint);
         }
     }
 
@@ -254,17 +314,18 @@ impl ConfigReader<'_> {
             Some(Entry { tree: Tree::Section(entries), .. }) => entries.clone(),
             Some(Entry { tree: Tree::Null, .. }) => Vec::new(),
             Some(Entry { line, .. }) => {
-                self.problem(format_args!("`{name}` must be a section (line {line})"));
+                self.problem(*line, format_args!("`{name}` must be a section"));
                 Vec::new()
             }
         }
     }
 
-    /// Validates the values of the section that starts at `line` against fields. Also returns the raw strings.
+    /// Validates the values of a section against fields. Also returns the raw strings. `missing` returns where a key
+    /// that the section lacks belongs.
     fn values(
         &mut self,
         entries: &[Entry],
-        line: usize,
+        missing: &dyn Fn(&str) -> Location,
         fields: &[&[Field]],
         ignored: &[&str],
         others: &[&str],
@@ -278,20 +339,23 @@ impl ConfigReader<'_> {
             let Some(field) = all_fields().find(|field| field.has_name(name)) else {
                 if !is_one_of(name, ignored) {
                     let near = did_you_mean(name, all_fields().map(|field| field.name).chain(others.iter().copied()));
-                    self.problem(format_args!("unknown key `{name}` (line {line}){near}"));
+                    self.report(Location::Key(*line), format_args!("unknown key `{name}`"), &near);
+                } else if self.is_from_api() {
+                    // It may hold a secret.
+                    self.problem(*line, format_args!("`{name}` has no effect: remove it"));
                 }
                 continue;
             };
             if let Some((_, first)) = seen.iter().find(|(other, first)| *other == field.name && conflict(first, entry))
             {
-                self.problem(given_twice(first, entry));
+                self.report_repeated(first, entry, "");
                 continue;
             }
             seen.push((field.name, entry));
             match self.text(field, name, tree) {
                 Ok(text) => drop(texts.insert(name.to_ascii_lowercase(), text)),
                 Err(problem) => {
-                    self.problem(format_args!("{problem} (line {line})"));
+                    self.problem(*line, problem);
                     is_valid = false;
                 }
             }
@@ -300,13 +364,19 @@ impl ConfigReader<'_> {
             return (texts, None);
         }
         let values = Values::check(fields, texts.iter().map(|(name, text)| (name.as_str(), text.as_str())));
-        let values = values.map_err(|failure| self.problem(format_args!("{failure} (line {line})"))).ok();
+        let is_set = |field: &Field| texts.iter().any(|(name, text)| field.has_name(name) && !text.is_empty());
+        let absent = all_fields().find(|field| field.required && !is_set(field)).map_or("", |field| field.name);
+        let values = values.map_err(|failure| self.report(missing(absent), failure, "")).ok();
         (texts, values)
     }
 
     /// Returns a valid value as text, with its references resolved.
     fn text(&self, field: &Field, name: &str, tree: &Tree) -> Result<String, String> {
-        let text = self.resolver.resolve(field, tree).map_err(|error| format!("`{name}` {error}"))?;
+        let text = match self.origin {
+            Origin::File(resolver) => resolver.resolve(field, tree).map_err(|error| error.to_string()),
+            Origin::Api(secrets) => secrets.resolve(field, tree),
+        };
+        let text = text.map_err(|error| format!("`{name}` {error}"))?;
         if ACCESS_FIELDS.contains(&field.name) && text.trim().is_empty() && !tree.text().trim().is_empty() {
             return Err(format!(
                 "`{name}` refers to a variable or file that is empty, which would turn this check off: give it a value, \
@@ -314,7 +384,8 @@ impl ConfigReader<'_> {
             ));
         }
         if !text.is_empty() {
-            crate::values::normalize(field, &text).map_err(|failure| failure.to_string())?;
+            let field = if self.is_from_api() && secrets::is_referred_to(tree) { field.secret() } else { *field };
+            crate::values::normalize(&field, &text).map_err(|failure| failure.to_string())?;
         }
         Ok(text)
     }
@@ -325,10 +396,6 @@ impl ConfigReader<'_> {
 fn conflict(first: &Entry, second: &Entry) -> bool {
     let is_empty = |entry: &Entry| entry.tree.text().is_empty();
     first.name.eq_ignore_ascii_case(&second.name) || first.tree != second.tree && !is_empty(first) && !is_empty(second)
-}
-
-fn given_twice(first: &Entry, second: &Entry) -> String {
-    format!("`{}` is given twice, in lines {} and {}", second.name, first.line, second.line)
 }
 
 /// Returns the line of a key, or else of its section.

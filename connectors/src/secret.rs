@@ -36,17 +36,32 @@ pub fn masked(values: &BTreeMap<String, String>) -> BTreeMap<String, String> {
 #[must_use]
 pub fn for_display(name: &str, value: &str) -> String {
     let is_url = value.contains("://");
-    let has_login = value.split_once('@').is_some_and(|(login, _)| login.contains(':') && !login.contains(' '));
     if looks_secret(name) || (value.trim_start().starts_with('{') && (is_url || looks_secret(value))) {
         MASK.to_owned()
-    } else if has_login || (is_url && value.contains(['@', '?', '#', ';'])) {
+    } else if has_login(value) || (is_url && value.contains(['@', '?', '#', ';'])) {
         server_only(value)
     } else {
         value.to_owned()
     }
 }
 
-fn looks_secret(text: &str) -> bool {
+/// Returns whether a value is an address with a login, or a URL with a parameter such as `token`.
+pub(crate) fn has_credentials(value: &str) -> bool {
+    let parameters = value.split_once("://").and_then(|(_, rest)| rest.split_once(['?', '#', ';']));
+    has_login(value) || parameters.is_some_and(|(_, parameters)| looks_secret(parameters))
+}
+
+/// Returns whether a value is a URL with nothing but a scheme, a host and a port.
+pub(crate) fn is_server_only(value: &str) -> bool {
+    url_server(value).is_some_and(|server| server == value.trim_end_matches('/') && !server.contains('@'))
+}
+
+/// The colon may be that of a scheme, as in `nats://token@host`.
+fn has_login(value: &str) -> bool {
+    value.split_once('@').is_some_and(|(login, _)| login.contains(':') && !login.contains(' '))
+}
+
+pub(crate) fn looks_secret(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     SECRET_NAME_PARTS.iter().any(|part| text.contains(part))
 }

@@ -1,5 +1,5 @@
-//! Runs bindings in this process. Each binding acts as a separate client of the broker, and binding files are reloaded
-//! while the server runs.
+//! Runs bindings in this process. Each binding acts as a separate client of the broker, and is defined in a file or
+//! through the API. Both may change while the server runs; see `definitions`.
 //!
 //! In a cluster most bindings run on one node and fail over to another when that node goes down. See `assignment`.
 //!
@@ -8,11 +8,14 @@
 
 mod assignment;
 mod broker;
+mod changes;
 mod check;
+pub(crate) mod definitions;
 mod failure;
 mod local;
 mod reconcile;
 pub(crate) mod stored;
+mod summary;
 mod traces;
 
 use std::sync::Arc;
@@ -27,11 +30,12 @@ use kubemq_runtime::{Clock, OnFailure};
 pub(crate) use self::assignment::published_names;
 pub use self::broker::NodeBroker;
 pub use self::check::check;
-pub use self::local::{LocalBindings, NodeBindings, PauseError};
+use self::definitions::Definitions;
+pub use self::local::{LocalBindings, NodeBindings, PauseError, TryError};
 use crate::config::bindings::Bindings;
 use crate::peers::members::Members;
 
-/// How often binding files are polled for changes.
+/// How often binding files and secrets are polled for changes.
 const FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait after a file changes before reading it, because the writer may not have finished.
 const RELOAD_DEBOUNCE: Duration = Duration::from_millis(200);
@@ -40,14 +44,16 @@ const RELOAD_DEBOUNCE: Duration = Duration::from_millis(200);
 #[must_use]
 pub fn start(broker: NodeBroker, bindings: Bindings, replica: &Replica, members: Option<Members>) -> LocalBindings {
     let (tasks, catalog) = (&replica.runtime().tasks, Catalog::new(replica));
-    let (reloaded, configured) = watch::channel(Arc::<[Binding]>::from(bindings.all.clone()));
-    let local = LocalBindings::new(Arc::new(Engine::new(Arc::new(broker))), catalog.clone(), configured.clone());
+    let (files, secrets) = (Arc::<[Binding]>::from(bindings.all.clone()), bindings.secrets_directory.clone());
+    let (defining, defined) = watch::channel(Arc::new(Definitions { files: Arc::clone(&files), api: None }));
+    let (reloaded, files) = watch::channel(files);
+    let engine = Arc::new(Engine::new(Arc::new(broker)));
+    let local = LocalBindings::new(engine, replica.clone(), defined.clone(), secrets.clone());
     if let Some(members) = &members {
         members.set_bindings(local.clone());
-        drop(tasks.spawn("binding-names", OnFailure::Log, publish_names(catalog, configured.clone())));
-    }
-    if bindings.all.is_empty() && !bindings.may_change() {
-        return local;
+        drop(tasks.spawn("binding-names", OnFailure::Log, publish_file_names(catalog.clone(), files.clone())));
+        let publishing = publish_api_names(catalog, defined.clone(), replica.node());
+        drop(tasks.spawn("api-binding-names", OnFailure::Log, publishing));
     }
     if !bindings.all.is_empty() {
         tracing::info!("{} bindings loaded", bindings.all.len());
@@ -56,20 +62,41 @@ pub fn start(broker: NodeBroker, bindings: Bindings, replica: &Replica, members:
         let watching = watch_files(bindings, reloaded, replica.runtime().clock.clone());
         drop(tasks.spawn("binding-files", OnFailure::Log, watching));
     }
+    let following = definitions::follow(files, secrets, replica.clone(), defining);
+    drop(tasks.spawn("binding-definitions", OnFailure::Log, following));
     drop(tasks.spawn("binding-pauses", OnFailure::Log, local.clone().follow_pauses()));
-    drop(tasks.spawn("bindings", OnFailure::Log, reconcile::run(local.clone(), configured, replica.clone(), members)));
+    drop(tasks.spawn("bindings", OnFailure::Log, reconcile::run(local.clone(), defined, replica.clone(), members)));
     local
 }
 
-/// Tells the other members which bindings this node has.
-async fn publish_names(catalog: Catalog, mut configured: watch::Receiver<Arc<[Binding]>>) {
+/// Tells the other members which bindings this node has in its files.
+async fn publish_file_names(catalog: Catalog, mut files: watch::Receiver<Arc<[Binding]>>) {
     loop {
-        let names: Vec<String> =
-            configured.borrow_and_update().iter().map(|binding| binding.name.to_string()).collect();
+        let names: Vec<String> = files.borrow_and_update().iter().map(|binding| binding.name.to_string()).collect();
         tokio::select! {
             biased;
-            Ok(()) = configured.changed() => {}
-            () = catalog.keep_published(assignment::NAMES_DOCUMENT, &names) => return,
+            Ok(()) = files.changed() => {}
+            () = catalog.keep_published(assignment::FILE_NAMES_DOCUMENT, &names) => return,
+        }
+    }
+}
+
+/// Tells the other members which bindings from the API this node can run.
+async fn publish_api_names(catalog: Catalog, mut defined: watch::Receiver<Arc<Definitions>>, node: u64) {
+    let mut has_published = false;
+    loop {
+        let definitions = Arc::clone(&defined.borrow_and_update());
+        let names: Vec<&str> = definitions.runnable_from_api().map(|binding| &*binding.name).collect();
+        // No document means no such bindings, so a cluster that has never had any writes nothing.
+        has_published |=
+            !names.is_empty() || catalog.of_member::<Vec<String>>(node, assignment::API_NAMES_DOCUMENT).is_some();
+        let is_due = has_published && definitions.api.is_some();
+        tokio::select! {
+            biased;
+            changed = defined.changed() => if changed.is_err() {
+                return;
+            },
+            () = catalog.keep_published(assignment::API_NAMES_DOCUMENT, &names), if is_due => return,
         }
     }
 }

@@ -25,7 +25,6 @@ pub async fn kubemq(arguments: &[&str]) -> Output {
 /// # Panics
 ///
 /// Panics unless the command ended with this exit code.
-#[must_use]
 pub fn printed(output: &Output, code: i32) -> String {
     let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert_eq!(output.status.code(), Some(code), "{text}");

@@ -2,7 +2,7 @@
 
 use kubemq_schema::spelling::{did_you_mean, nearest};
 
-use super::{Entry, STRUCTURAL_KEYS, Tree, ValueResolver, given_twice, is_one_of, read};
+use super::{Entry, Location, STRUCTURAL_KEYS, Tree, ValueResolver, is_one_of, read};
 use crate::binding::{self, Binding};
 
 /// The key that holds the bindings.
@@ -28,7 +28,9 @@ pub struct File {
 pub fn read_file(tree: &Tree, resolver: &ValueResolver, is_other_key: fn(&str) -> bool) -> Result<File, Vec<String>> {
     let (lists, others): (Vec<&Entry>, Vec<&Entry>) =
         tree.entries().iter().partition(|entry| entry.name.eq_ignore_ascii_case(BINDINGS_KEY));
-    let mut problems: Vec<String> = lists.iter().skip(1).map(|second| given_twice(lists[0], second)).collect();
+    let repeated =
+        |second: &&Entry| format!("`{}` is given twice{}", second.name, Location::Repeated(lists[0].line, second.line));
+    let mut problems: Vec<String> = lists.iter().skip(1).map(repeated).collect();
     let mut warnings = Vec::new();
     for entry in others {
         let Entry { name, line, .. } = entry;

@@ -32,7 +32,7 @@ use crate::Binding;
 use crate::broker::LocalBroker;
 
 pub use self::breaker::MAX_RETRY_AFTER;
-pub use self::report::Status;
+pub use self::report::{Status, error_response};
 pub use self::settle::{ATTEMPTS_TAG, BINDING_TAG, ORIGIN_TAG, REASON_TAG};
 pub use self::state::Phase;
 pub use self::stored::MAX_PENDING_MESSAGES;

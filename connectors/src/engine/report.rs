@@ -1,6 +1,7 @@
 //! Status reports on bindings, for operators and the management API.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 
@@ -11,7 +12,7 @@ use crate::binding::{SourceType, TargetType};
 use crate::broker::Pattern;
 use crate::middleware::metrics::BindingStats;
 use crate::request::failure_to_json;
-use crate::{Message, Request};
+use crate::{Binding, Message, Request};
 
 /// A binding's configuration summary, state and stats.
 #[derive(Clone, Debug)]
@@ -45,19 +46,10 @@ impl Engine {
         all
     }
 
-    /// Returns the channels that a binding reads or writes.
+    /// Returns the configuration and phase of a binding, if it runs here.
     #[must_use]
-    pub fn channels(&self, name: &str) -> Vec<(Pattern, String)> {
-        let Some(worker) = self.find(name) else { return Vec::new() };
-        let sources = worker.binding.sources.iter().filter_map(|end| match end.kind {
-            SourceType::Channel(pattern) => Some((pattern, &end.values)),
-            SourceType::External(_) => None,
-        });
-        let targets = worker.binding.targets.iter().filter_map(|end| match end.kind {
-            TargetType::Channel(pattern) => Some((pattern, &end.values)),
-            TargetType::External(_) => None,
-        });
-        sources.chain(targets).map(|(pattern, values)| (pattern, values.text("channel").to_owned())).collect()
+    pub fn running(&self, name: &str) -> Option<(Arc<Binding>, Phase)> {
+        self.find(name).map(|worker| (Arc::clone(&worker.binding), worker.state.current().0))
     }
 
     /// Returns the response to `GET /bindings`.
@@ -135,7 +127,9 @@ impl Engine {
     }
 }
 
-fn error_response(error: &str) -> Value {
+/// Returns a response to `POST /bindings/request` that reports an error.
+#[must_use]
+pub fn error_response(error: &str) -> Value {
     serde_json::from_slice(&failure_to_json(error)).unwrap_or_default()
 }
 

@@ -29,12 +29,18 @@ pub struct ForeignHost(String);
 /// [`ForeignHost`] otherwise.
 pub fn check_host(request: &Parts, names: &[String]) -> Result<(), ForeignHost> {
     // Browsers always send a host.
-    let Some(host) = authority(request).map(host_of) else { return Ok(()) };
+    let Some(host) = host(request) else { return Ok(()) };
     let is_listed = |name: &String| name == ALL || host_of(name).eq_ignore_ascii_case(host);
     if host.parse::<IpAddr>().is_ok() || host.eq_ignore_ascii_case("localhost") || names.iter().any(is_listed) {
         return Ok(());
     }
     Err(ForeignHost(host.chars().take(256).collect()))
+}
+
+/// Returns the host that a request is for, without its port.
+#[must_use]
+pub fn host(request: &Parts) -> Option<&str> {
+    authority(request).map(host_of)
 }
 
 /// Returns whether a request has no `Origin`, one that matches a pattern, or one that equals its accepted `Host`.

@@ -6,6 +6,7 @@
 //! | `cluster/hold` | Exists while a restored cluster is on hold |
 //! | `jobs/…` | Running and ended jobs, see [`jobs`](crate::session::jobs) |
 //! | `members/ID/KIND` | What a member publishes about itself. The leader removes those of former members |
+//! | `bindings/NAME` | A binding that was defined through the API |
 //! | `paused/BINDING` | Exists while the binding is paused |
 
 use std::collections::BTreeMap;

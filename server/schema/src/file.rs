@@ -29,7 +29,11 @@ pub fn read(path: &Path) -> Result<String, String> {
 }
 
 /// Reads a file that holds one value, such as a password or a key.
-pub(crate) fn read_value(path: &Path) -> Result<String, String> {
+///
+/// # Errors
+///
+/// If the file cannot be read, or is not text.
+pub fn read_value(path: &Path) -> Result<String, String> {
     if std::fs::metadata(path).map_err(|error| error.to_string())?.len() > MAX_FILE_BYTES as u64 {
         return Err("the file is too large for a value".to_owned());
     }

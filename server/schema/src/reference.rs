@@ -162,6 +162,12 @@ pub fn has_variable(text: &str) -> bool {
     next_variable(text, true).is_some()
 }
 
+/// Returns whether the text contains a `${NAME}` that would be resolved in this field.
+#[must_use]
+pub fn has_variable_for(field: &Field, text: &str) -> bool {
+    next_variable(text, field.secret).is_some()
+}
+
 /// Splits the text at its first `${NAME}` into what precedes it, the name, and what follows it.
 fn next_variable(text: &str, allows_lower_case: bool) -> Option<(&str, &str, &str)> {
     let is_allowed = |letter: char| {

@@ -2,29 +2,24 @@
 //!
 //! A caller sees the bindings that the policy lets it see, without their secrets. Calling a target needs a permission.
 
-use std::sync::Arc;
-
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
-use kubemq_connectors::Engine;
-use kubemq_node::session::{AuditEvent, Session};
+use kubemq_connectors::engine;
+use kubemq_node::session::Session;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::{Shared, error_response, json_response};
-use crate::bindings::{NodeBindings, PauseError};
+use crate::bindings::{LocalBindings, NodeBindings, PauseError};
 
-/// Returns the binding engine, or an error response if it has not started.
-fn engine(shared: &Shared) -> Result<Arc<Engine>, Box<Response>> {
-    shared.handles.engine.get().cloned().ok_or_else(not_serving)
-}
-
-fn not_serving() -> Box<Response> {
-    Box::new(error_response(StatusCode::SERVICE_UNAVAILABLE, "the node is not serving yet"))
+/// Returns this node's bindings, or an error response if they have not started.
+fn local(shared: &Shared) -> Result<&LocalBindings, Box<Response>> {
+    let not_serving = || Box::new(error_response(StatusCode::SERVICE_UNAVAILABLE, "the node is not serving yet"));
+    shared.handles.bindings.get().ok_or_else(not_serving)
 }
 
 pub(super) async fn list(State(shared): State<Shared>, parts: Parts) -> Response {
@@ -37,16 +32,13 @@ pub(super) async fn stats(State(shared): State<Shared>, parts: Parts) -> Respons
 
 /// Reports on the bindings that run on this node or, with `?scope=cluster`, on all nodes' running and idle bindings.
 async fn report(shared: &Shared, parts: &Parts) -> Result<NodeBindings, Box<Response>> {
-    let local = shared.handles.bindings.get().ok_or_else(not_serving)?;
+    let local = local(shared)?;
     let mut query = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
     let scope = query.find(|(name, _)| name == "scope").map(|(_, scope)| scope.into_owned());
-    match (scope.as_deref(), shared.handles.members.get()) {
-        (Some("cluster"), Some(members)) => Ok(members.all_bindings().await),
-        (Some("cluster"), None) => Ok(local.report()),
-        (None | Some("node"), _) => Ok(local.running()),
-        (Some(_), _) => {
-            Err(Box::new(error_response(StatusCode::BAD_REQUEST, "unknown scope: use `node` or `cluster`")))
-        }
+    match scope.as_deref() {
+        Some("cluster") => Ok(local.report_of_all(shared.handles.members.get()).await),
+        None | Some("node") => Ok(local.running()),
+        Some(_) => Err(Box::new(error_response(StatusCode::BAD_REQUEST, "unknown scope: use `node` or `cluster`"))),
     }
 }
 
@@ -57,21 +49,9 @@ async fn visible_rows(
     select: fn(NodeBindings) -> Vec<Value>,
 ) -> Result<Response, Box<Response>> {
     let mut rows = select(report(shared, parts).await?);
-    let (viewer, engine) = (super::access::viewer(shared, parts), engine(shared)?);
-    rows.retain(|row| viewer.may_see_binding(&engine, row["binding"].as_str().unwrap_or_default()));
+    let (viewer, local) = (super::access::viewer(shared, parts), local(shared)?);
+    rows.retain(|row| local.is_visible(row["binding"].as_str().unwrap_or_default(), &viewer));
     Ok(json_response(StatusCode::OK, &rows.into()))
-}
-
-/// Returns the rows of `GET /bindings?scope=cluster` that the caller may see.
-pub(super) async fn visible_bindings(shared: &Shared, parts: &Parts) -> Vec<Value> {
-    let Some(local) = shared.handles.bindings.get() else { return Vec::new() };
-    let mut rows = match shared.handles.members.get() {
-        Some(members) => members.all_bindings().await.list,
-        None => local.report().list,
-    };
-    let viewer = super::access::viewer(shared, parts);
-    rows.retain(|row| viewer.may_see_binding(local.engine(), row["binding"].as_str().unwrap_or_default()));
-    rows
 }
 
 /// A test request for a binding's target.
@@ -83,17 +63,17 @@ struct TargetRequest<'a> {
 }
 
 pub(super) async fn request(State(shared): State<Shared>, parts: Parts, body: Bytes) -> Response {
-    match serde_json::from_slice::<TargetRequest<'_>>(kubemq_schema::file::bytes_without_bom(&body)) {
-        Ok(target_request) => match authorized_engine(&shared, &parts, &target_request.binding) {
-            Ok((engine, session)) => {
-                let TargetRequest { binding, payload } = target_request;
-                session.audit(AuditEvent::new("binding.try", format!("bindings/{binding}"))).await;
-                json_response(StatusCode::OK, &engine.request(&binding, payload.get().as_bytes()).await)
-            }
-            Err(rejection) => *rejection,
-        },
-        Err(error) => error_response(StatusCode::BAD_REQUEST, &format!("invalid request, {error}")),
-    }
+    let TargetRequest { binding, payload } = match serde_json::from_slice(kubemq_schema::file::bytes_without_bom(&body))
+    {
+        Ok(request) => request,
+        Err(error) => return error_response(StatusCode::BAD_REQUEST, &format!("invalid request, {error}")),
+    };
+    let (bindings, session) = match authorized(&shared, &parts, &binding) {
+        Ok(authorized) => authorized,
+        Err(rejection) => return *rejection,
+    };
+    let result = bindings.try_request(&session, &binding, payload.get(), shared.handles.members.get()).await;
+    json_response(StatusCode::OK, &result.unwrap_or_else(|error| engine::error_response(&error.to_string())))
 }
 
 /// Pauses or resumes a binding in the whole cluster.
@@ -102,11 +82,10 @@ pub(super) async fn pause(
     parts: Parts,
     Path((name, action)): Path<(String, String)>,
 ) -> Response {
-    let session = match authorized_engine(&shared, &parts, &name) {
-        Ok((_, session)) => session,
+    let (bindings, session) = match authorized(&shared, &parts, &name) {
+        Ok(authorized) => authorized,
         Err(rejection) => return *rejection,
     };
-    let Some(bindings) = shared.handles.bindings.get() else { return *not_serving() };
     let is_paused = match action.as_str() {
         "pause" => true,
         "resume" => false,
@@ -119,8 +98,12 @@ pub(super) async fn pause(
     }
 }
 
-/// Returns the binding engine and the caller's session, if the caller is authorized to control this binding.
-fn authorized_engine(shared: &Shared, parts: &Parts, name: &str) -> Result<(Arc<Engine>, Session), Box<Response>> {
+/// Returns this node's bindings and the caller's session, if the caller is authorized to control this binding.
+fn authorized<'a>(
+    shared: &'a Shared,
+    parts: &Parts,
+    name: &str,
+) -> Result<(&'a LocalBindings, Session), Box<Response>> {
     super::access::require_binding_right(shared, parts, name)?;
-    Ok((engine(shared)?, super::access::session(shared, parts)?))
+    Ok((local(shared)?, super::access::session(shared, parts)?))
 }

@@ -78,9 +78,11 @@ pub(super) async fn execute_audited(
             Some(event("cluster.add").with("address", &add.address).with("replaces", &add.replaces))
         }
         ControlRequest::Remove(remove) => Some(event("cluster.remove").with("member", &remove.member)),
-        ControlRequest::Status | ControlRequest::Heartbeat(_) | ControlRequest::Pause(_) | ControlRequest::Bindings => {
-            None
-        }
+        ControlRequest::Status
+        | ControlRequest::Heartbeat(_)
+        | ControlRequest::Pause(_)
+        | ControlRequest::Bindings
+        | ControlRequest::Try(_) => None,
     };
     // A node cannot store a record after it has removed itself.
     let is_own_removal = matches!(&request, ControlRequest::Remove(remove) if members.is_own_name(&remove.member));

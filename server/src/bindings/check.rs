@@ -15,8 +15,11 @@ use kubemq_runtime::Clock;
 /// Returns what would prevent these bindings from running, as far as it shows without connecting to anything.
 #[must_use]
 pub fn check(bindings: &[Binding]) -> Vec<String> {
-    let broker: Arc<dyn LocalBroker> = Arc::new(OfflineBroker { client: String::new() });
-    kubemq_connectors::check::problems(bindings, &broker)
+    kubemq_connectors::check::problems(bindings, &offline_broker())
+}
+
+pub(super) fn offline_broker() -> Arc<dyn LocalBroker> {
+    Arc::new(OfflineBroker { client: String::new() })
 }
 
 /// A broker that validates names and keys like a node, and is otherwise unavailable.
@@ -127,6 +130,22 @@ mod tests {
             assert!(problems.contains(expected), "{source} to {target}: {problems}");
         }
         assert_eq!(problems(QUEUE, ECHO), "");
+    }
+
+    #[cfg(feature = "http")]
+    #[test]
+    fn two_sources_on_one_route_are_found() {
+        let http = |more: &str| format!("{{methods: post, path: /a, {more}}}");
+        let second = |first: &str, second: &str| {
+            let target = format!("{ECHO}\n- name: c\n  source: {{kind: http, properties: {second}}}\n  target: {ECHO}");
+            problems(&format!("{{kind: http, properties: {first}}}"), &target)
+        };
+        let taken = "binding `c`: source http: the binding b already handles POST for this path on 0.0.0.0:8083";
+        assert!(second(&http(""), &http("listen: ':8083'")).starts_with(taken));
+        assert!(second(&http("hosts: 'x,y'"), &http("hosts: Y")).starts_with(taken));
+        assert_eq!(second(&http(""), &http("hosts: y")) + &second(&http(""), &http("listen: ':8084'")), "");
+        let twice = format!("{{kind: http, connections: [{0}, {0}]}}", http(""));
+        assert!(problems(&twice, ECHO).contains("the binding b already handles POST"));
     }
 
     #[test]

@@ -4,21 +4,33 @@
 //! each node keeps it in memory instead.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
+use kubemq_connectors::config::api::{self, ApiBinding, InvalidField, Spec};
+use kubemq_connectors::engine::Phase;
 use kubemq_connectors::{Binding, Engine};
 use kubemq_node::catalog::{Catalog, CatalogError};
+use kubemq_node::replication::replica::Replica;
 use kubemq_node::session::{AuditEvent, Session};
 use kubemq_runtime::sync::watch;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::published_names;
+use super::assignment::file_names;
+use super::changes::Changes;
+use super::definitions::{DOCUMENTS, Definitions};
+use crate::metrics::Viewer;
 use crate::peers::members::Members;
 
 /// The prefix of the documents that exist while a binding is paused.
-const PAUSED: &str = "paused/";
+pub(super) const PAUSED: &str = "paused/";
+/// How long a change through the API waits for this node to act on it.
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often it checks meanwhile.
+const EFFECT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// See the module documentation. Clones share state.
 #[derive(Clone)]
@@ -27,7 +39,9 @@ pub struct LocalBindings(Arc<Inner>);
 struct Inner {
     engine: Arc<Engine>,
     catalog: Catalog,
-    configured: watch::Receiver<Arc<[Binding]>>,
+    replica: Replica,
+    defined: watch::Receiver<Arc<Definitions>>,
+    secrets_directory: Option<PathBuf>,
     idle: Mutex<Vec<Idle>>,
     /// The pauses that are not in the catalog yet.
     paused_in_memory: Mutex<BTreeSet<String>>,
@@ -49,6 +63,9 @@ pub struct NodeBindings {
     pub list: Vec<Value>,
     /// The counters of each running binding.
     pub stats: Vec<Value>,
+    /// In a report on the cluster, the names of the nodes that did not respond.
+    #[serde(skip)]
+    pub missing: Vec<String>,
 }
 
 /// Why a binding was not paused or resumed.
@@ -65,12 +82,43 @@ pub enum PauseError {
     Catalog(#[from] CatalogError),
 }
 
+/// Why a test request was not executed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TryError {
+    /// No node has such a binding.
+    #[error("no such binding, {0}")]
+    NotFound(String),
+    /// No node runs it.
+    #[error("binding {name} is {state}: {reason}")]
+    NotRunning {
+        /// The binding's name.
+        name: String,
+        /// Its state.
+        state: String,
+        /// The reason for that state.
+        reason: String,
+    },
+    /// The request cannot be passed on to the node that runs it.
+    #[error("the binding runs on the node {0}, and the request is too large to forward: send it to that node")]
+    TooLarge(String),
+    /// The node that runs it did not respond. The request may have been executed.
+    #[error("the binding runs on the node {0}, which did not respond ({1}); the request may have been executed")]
+    NoResponse(String, String),
+}
+
 impl LocalBindings {
-    pub(super) fn new(engine: Arc<Engine>, catalog: Catalog, configured: watch::Receiver<Arc<[Binding]>>) -> Self {
+    pub(super) fn new(
+        engine: Arc<Engine>,
+        replica: Replica,
+        defined: watch::Receiver<Arc<Definitions>>,
+        secrets_directory: Option<PathBuf>,
+    ) -> Self {
         Self(Arc::new(Inner {
             engine,
-            catalog,
-            configured,
+            catalog: Catalog::new(&replica),
+            replica,
+            defined,
+            secrets_directory,
             idle: Mutex::default(),
             paused_in_memory: Mutex::default(),
         }))
@@ -85,33 +133,139 @@ impl LocalBindings {
     /// Returns the dead-letter queues of this node's bindings, whether or not they run here.
     #[must_use]
     pub fn dead_letter_queues(&self) -> BTreeSet<String> {
-        self.0.configured.borrow().iter().map(|binding| binding.dead_letter_queue.clone()).collect()
+        self.definitions().all().map(|binding| binding.dead_letter_queue.clone()).collect()
+    }
+
+    pub(crate) fn catalog(&self) -> &Catalog {
+        &self.0.catalog
+    }
+
+    pub(super) fn definitions(&self) -> Arc<Definitions> {
+        Arc::clone(&self.0.defined.borrow())
+    }
+
+    /// Returns the names of the bindings in the files of all members.
+    pub(crate) fn file_names(&self) -> BTreeSet<String> {
+        file_names(&self.0.catalog, &self.definitions().files, self.0.replica.node())
+    }
+
+    /// Returns whether a viewer may see a binding.
+    pub(crate) fn is_visible(&self, name: &str, viewer: &Viewer) -> bool {
+        viewer.may_see_binding(name, self.definitions().find(name))
+    }
+
+    /// Returns whether any member has a binding of this name, or the API has defined one.
+    pub(crate) fn exists(&self, name: &str) -> bool {
+        self.file_names().contains(name) || self.0.catalog.documents().get(&format!("{DOCUMENTS}{name}")).is_some()
+    }
+
+    pub(crate) fn is_paused(&self, name: &str) -> bool {
+        self.0.catalog.documents().get(&format!("{PAUSED}{name}")).is_some()
+    }
+
+    /// Checks a definition from the API, without connecting to anything. This blocks.
+    pub(crate) fn validate(&self, name: &str, spec: &Spec) -> Result<ApiBinding, Vec<InvalidField>> {
+        let (read, definitions) = (api::read(name, spec, self.0.secrets_directory.as_deref())?, self.definitions());
+        let others: Vec<&Binding> = definitions.all().filter(|other| &*other.name != name).collect();
+        let problems = read.check(spec, &others, &super::check::offline_broker());
+        if problems.is_empty() { Ok(read) } else { Err(problems) }
+    }
+
+    /// Waits briefly until this node has acted on a revision of a document, or on its removal for 0. So a caller can
+    /// use a route as soon as it has created it. A binding that still needs a node assigned is not waited for.
+    pub(crate) async fn wait_for_effect(&self, name: &str, revision: u64, is_standalone: bool) {
+        let has_effect = || {
+            let (definitions, running) = (self.definitions(), self.0.engine.running(name));
+            let Some(definition) = definitions.api.as_ref().and_then(|all| all.get(name)) else {
+                return revision == 0 && (running.is_none() || definitions.find(name).is_some());
+            };
+            let runs_here = |binding: &&Binding| {
+                let is_placed = is_standalone || binding.runs_on_every_node() || running.is_some();
+                is_placed && definition.obstacle.is_none() && !self.0.catalog.is_on_hold()
+            };
+            let has_started = |binding: &Binding| {
+                running.as_ref().is_some_and(|(it, phase)| **it == *binding && *phase != Phase::Starting)
+            };
+            revision != 0
+                && definition.revision >= revision
+                && definition.binding.as_ref().filter(runs_here).is_none_or(has_started)
+        };
+        let clock = &self.0.replica.runtime().clock;
+        let deadline = clock.now() + EFFECT_TIMEOUT;
+        while !has_effect() && clock.now() < deadline {
+            clock.sleep(EFFECT_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Executes a request on a binding's target, on this node or else on one that runs the binding.
+    ///
+    /// # Errors
+    ///
+    /// [`TryError`] if no node has executed it. An error of the target is part of the response.
+    pub async fn try_request(
+        &self,
+        session: &Session,
+        name: &str,
+        payload: &str,
+        members: Option<&Members>,
+    ) -> Result<Value, TryError> {
+        let event = AuditEvent::new("binding.try", format!("{DOCUMENTS}{name}"));
+        if self.0.engine.running(name).is_some() {
+            session.audit(event).await;
+            return Ok(self.0.engine.request(name, payload.as_bytes()).await);
+        }
+        let found = self.summarize(&self.report_of_all(members).await).into_iter().find(|binding| binding.name == name);
+        let status = found.ok_or_else(|| TryError::NotFound(name.to_owned()))?.status;
+        match members.zip(status.nodes.first()) {
+            Some((members, node)) => {
+                session.audit(event).await;
+                members.try_binding(node, name, payload).await
+            }
+            None => {
+                let reason = status.error.unwrap_or_else(|| "no node runs it yet".to_owned());
+                Err(TryError::NotRunning { name: name.to_owned(), state: status.state, reason })
+            }
+        }
     }
 
     /// Reports on the running bindings.
     #[must_use]
     pub fn running(&self) -> NodeBindings {
         let rows = |report: Value| if let Value::Array(rows) = report { rows } else { Vec::new() };
-        NodeBindings { list: rows(self.0.engine.list()), stats: rows(self.0.engine.stats()) }
+        NodeBindings { list: rows(self.0.engine.list()), stats: rows(self.0.engine.stats()), missing: Vec::new() }
     }
 
-    /// Reports on the running and the idle bindings.
+    /// Reports on the running and the idle bindings, and on those from the API that this node cannot run.
     #[must_use]
     pub fn report(&self) -> NodeBindings {
-        let NodeBindings { mut list, stats } = self.running();
-        let documents = self.0.catalog.documents();
-        let is_paused = |binding: &Binding| documents.get(&format!("{PAUSED}{}", binding.name)).is_some();
-        list.extend(self.0.idle.lock().iter().map(|Idle { binding, reason, .. }| {
+        let mut report = self.running();
+        let row = |name: &str, binding: Option<&Binding>, state: &str, reason: &str| {
             json!({
-                "binding": &*binding.name,
+                "binding": name,
                 "ready": false,
-                "state": if is_paused(binding) { "paused" } else { "idle" },
+                "state": if self.is_paused(name) { Phase::Paused.name() } else { state },
                 "error": reason,
-                "source_type": binding.sources.first().map(|end| end.kind.about().name),
-                "target_type": binding.targets.first().map(|end| end.kind.about().name),
+                "source_type": binding.and_then(|it| it.sources.first()).map(|end| end.kind.about().name),
+                "target_type": binding.and_then(|it| it.targets.first()).map(|end| end.kind.about().name),
             })
-        }));
-        NodeBindings { list, stats }
+        };
+        for Idle { binding, reason, .. } in &*self.0.idle.lock() {
+            report.list.push(row(&binding.name, Some(binding), "idle", reason));
+        }
+        for (name, definition) in self.definitions().documents() {
+            if let Some((phase, reason)) = &definition.obstacle {
+                report.list.push(row(name, definition.binding.as_ref(), phase.name(), reason));
+            }
+        }
+        report
+    }
+
+    /// Like [`Self::report`], for all nodes.
+    pub async fn report_of_all(&self, members: Option<&Members>) -> NodeBindings {
+        match members {
+            Some(members) => members.all_bindings().await,
+            None => self.report(),
+        }
     }
 
     /// Replaces the idle bindings, and logs each new warning.
@@ -150,8 +304,7 @@ impl LocalBindings {
             };
         }
         let document = format!("{PAUSED}{name}");
-        let exists = self.is_configured(name) || published_names(catalog).values().any(|names| names.contains(name));
-        if !exists && catalog.documents().get(&document).is_none() {
+        if !self.exists(name) && !self.is_paused(name) {
             return Err(not_found());
         }
         session.put_document(&document, None, is_paused.then_some(&true), event).await?;
@@ -171,8 +324,12 @@ impl LocalBindings {
         runs_here
     }
 
-    fn is_configured(&self, name: &str) -> bool {
-        self.0.configured.borrow().iter().any(|binding| &*binding.name == name)
+    /// Removes the pause of a deleted binding, so that a later one of its name does not start paused.
+    pub(crate) async fn forget_pause(&self, name: &str) -> Result<(), CatalogError> {
+        if self.exists(name) || !self.is_paused(name) {
+            return Ok(());
+        }
+        self.0.catalog.put::<()>(&format!("{PAUSED}{name}"), None, None).await
     }
 
     /// Tells the engine which bindings are paused.
@@ -181,14 +338,18 @@ impl LocalBindings {
         let in_memory = self.0.paused_in_memory.lock();
         let documents = self.0.catalog.documents();
         let stored = documents.list(PAUSED).map(|(name, _)| name.to_owned());
-        self.0.engine.set_paused(stored.chain(in_memory.iter().cloned()).collect());
+        // A deleted binding may lose its pause before this node has stopped it.
+        let (in_files, running) = (self.file_names(), self.0.engine.status().into_iter().map(|status| status.name));
+        let deleted =
+            running.filter(|name| !in_files.contains(name) && documents.get(&format!("{DOCUMENTS}{name}")).is_none());
+        self.0.engine.set_paused(stored.chain(in_memory.iter().cloned()).chain(deleted).collect());
     }
 
     /// Applies each change of the pauses, and moves those in memory to the catalog once there is one. Runs until the
     /// node stops.
     pub(super) async fn follow_pauses(self) {
-        let (catalog, mut changes) = (&self.0.catalog, self.0.catalog.watch());
-        while changes.changed().await.is_ok() {
+        let (catalog, mut changes) = (&self.0.catalog, Changes::new(&self.0.catalog));
+        while changes.next().await {
             let unsaved = if catalog.is_enabled() { self.0.paused_in_memory.lock().clone() } else { BTreeSet::new() };
             for name in unsaved {
                 if let Err(error) = catalog.put(&format!("{PAUSED}{name}"), None, Some(&true)).await {

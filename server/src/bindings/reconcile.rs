@@ -11,17 +11,23 @@ use kubemq_runtime::sync::watch;
 
 use super::LocalBindings;
 use super::assignment::{Assignment, HANDOVER_DELAY, Place, poll_live_members, published_names};
+use super::changes::Changes;
+use super::definitions::Definitions;
 use super::local::Idle;
 use crate::peers::members::Members;
 
 /// Applies each change of the configuration or the assignment, until the node stops.
 pub(super) async fn run(
     local: LocalBindings,
-    mut configured: watch::Receiver<Arc<[Binding]>>,
+    mut defined: watch::Receiver<Arc<Definitions>>,
     replica: Replica,
     members: Option<Members>,
 ) {
     let (runtime, catalog) = (replica.runtime(), Catalog::new(&replica));
+    // A node that has never had a binding sends no heartbeats.
+    if defined.wait_for(|definitions| definitions.runnable().next().is_some()).await.is_err() {
+        return;
+    }
     // Until the node has caught up, it may not know of a pause or a hold.
     replica.leadership().wait_until_serving().await;
     let (heartbeats, mut live) = watch::channel(BTreeSet::from_iter(members.is_none().then(|| replica.node())));
@@ -36,30 +42,35 @@ pub(super) async fn run(
         names: if members.is_some() { published_names(&catalog) } else { [].into() },
         is_on_hold: catalog.is_on_hold(),
     };
-    let (mut documents, mut previous) = (catalog.watch(), Assignment::default());
+    let (mut documents, mut previous, mut applied) = (Changes::new(&catalog), Assignment::default(), Arc::default());
     loop {
-        documents.borrow_and_update();
-        let (all, assignment) = (Arc::clone(&configured.borrow_and_update()), current(&mut live));
-        let is_here = |binding: &&Binding| assignment.place(binding) == Place::Here;
-        let stays = |binding: &&Binding| binding.runs_on_every_node() || previous.place(binding) == Place::Here;
-        local.apply_pauses();
-        if assignment.needs_handover(&previous) && !all.iter().filter(is_here).all(|binding| stays(&binding)) {
-            // Stop bindings that moved away immediately. Start those that moved here only once their previous owner has
-            // had time to learn of the change.
-            local.engine().apply(all.iter().filter(is_here).filter(stays).cloned().collect()).await;
-            runtime.clock.sleep(HANDOVER_DELAY).await;
-            if current(&mut live) != assignment {
-                continue;
+        let (definitions, assignment) = (Arc::clone(&defined.borrow_and_update()), current(&mut live));
+        if assignment != previous || !Arc::ptr_eq(&definitions, &applied) {
+            let all = || definitions.runnable();
+            let is_here = |binding: &&Binding| assignment.place(binding) == Place::Here;
+            let stays = |binding: &&Binding| binding.runs_on_every_node() || previous.place(binding) == Place::Here;
+            local.apply_pauses();
+            if assignment.needs_handover(&previous) && !all().filter(is_here).all(|binding| stays(&binding)) {
+                // Stop bindings that moved away immediately. Start those that moved here only once their previous owner
+                // has had time to learn of the change.
+                let staying = all().filter(is_here).filter(stays).cloned().collect();
+                local.engine().apply(staying).await;
+                runtime.clock.sleep(HANDOVER_DELAY).await;
+                if current(&mut live) != assignment {
+                    applied = Arc::default();
+                    continue;
+                }
             }
+            let here = all().filter(is_here).cloned().collect();
+            local.engine().apply(here).await;
+            local.set_idle(all().filter_map(|binding| idle(binding, &assignment, members.as_ref())).collect());
+            (previous, applied) = (assignment, definitions);
         }
-        local.engine().apply(all.iter().filter(is_here).cloned().collect()).await;
-        local.set_idle(all.iter().filter_map(|binding| idle(binding, &assignment, members.as_ref())).collect());
-        previous = assignment;
         tokio::select! {
             biased;
             Ok(()) = live.changed() => {}
-            Ok(()) = configured.changed() => {}
-            changed = documents.changed() => if changed.is_err() {
+            Ok(()) = defined.changed() => {}
+            has_changed = documents.next() => if !has_changed {
                 return;
             },
         }

@@ -23,6 +23,8 @@ pub struct Bindings {
     pub all: Vec<Binding>,
     /// Warnings about settings that have no effect, or that protect less than they seem to.
     pub warnings: Vec<String>,
+    /// The directory with the secrets of the bindings from the API.
+    pub secrets_directory: Option<PathBuf>,
     /// The files that define them.
     files: Vec<PathBuf>,
     /// Bindings defined in a variable rather than in a file.
@@ -46,14 +48,15 @@ impl Bindings {
         let is_in_file = main.is_some() && setting(&keys::BINDINGS).is_none_or(|it| is_from_file(&it.origin));
         let inline = if is_in_file { Vec::new() } else { config.sections(&keys::BINDINGS).to_vec() };
         let directory = main.as_deref().and_then(Path::parent).map(Path::to_owned).unwrap_or_default();
-        let extra_files = setting(&keys::BINDING_FILES).map(|setting| setting.value.to_string()).unwrap_or_default();
-        let extra_files = extra_files.split(',').map(str::trim).filter(|path| !path.is_empty());
+        let text = |key: &Key| setting(key).map(|setting| setting.value.to_string()).unwrap_or_default();
+        let (extra_files, secrets) = (text(&keys::BINDING_FILES), text(&keys::SECRETS_DIRECTORY));
         // A relative path is tried against the working directory first, then against the configuration file's
         // directory.
-        let extra_files =
-            extra_files.map(|path| if Path::new(path).exists() { path.into() } else { directory.join(path) });
+        let locate = |path: &str| if Path::new(path).exists() { path.into() } else { directory.join(path) };
+        let extra_files = extra_files.split(',').map(str::trim).filter(|path| !path.is_empty()).map(locate);
+        let secrets_directory = (!secrets.is_empty()).then(|| locate(&secrets));
         let files = main.filter(|_| is_in_file).into_iter().chain(extra_files).collect();
-        Self { files, inline, environment: environment.clone(), ..Self::default() }.reload()
+        Self { files, inline, secrets_directory, environment: environment.clone(), ..Self::default() }.reload()
     }
 
     /// Loads the bindings in one file.

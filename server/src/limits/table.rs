@@ -1103,9 +1103,16 @@ pub static LIMITS: &[Limit] = &[
         "a_leader_waits_for_the_claims_of_connected_followers",
     ),
     Limit::fixed(
+        Count(crate::bindings::definitions::MAX_API_BINDINGS as u64),
+        "bindings that are created through the API",
+        "creating another fails with status 409; bindings in files do not count",
+        "none: the request fails",
+        "the_number_and_size_of_bindings_are_limited",
+    ),
+    Limit::fixed(
         Count(broker::MAX_DOCUMENTS as u64),
-        "documents in the replicated catalog: one for each paused binding, and a few for each node",
-        "pausing another binding is rejected",
+        "documents in the replicated catalog: one for each paused binding and each from the API, and a few for each node",
+        "creating or pausing another binding is rejected",
         "none: the command fails",
         "the_catalog_is_bounded_and_survives_a_snapshot_when_full",
     ),

@@ -37,7 +37,9 @@ const BINDING_METRICS: [BindingMetric; 10] = [
 /// Renders the metrics of the bindings that the viewer may see in the Prometheus text format.
 pub(crate) fn render(engine: &Engine, gateway: &Gateway, viewer: &Viewer) -> String {
     let mut by_name: BTreeMap<&str, Vec<Status>> = BTreeMap::new();
-    for status in engine.status().into_iter().filter(|status| viewer.may_see_binding(engine, &status.name)) {
+    let may_see =
+        |name: &str| viewer.may_see_binding(name, engine.running(name).as_ref().map(|(binding, _)| &**binding));
+    for status in engine.status().into_iter().filter(|status| may_see(&status.name)) {
         by_name.entry(status.family).or_default().push(status);
     }
     let families = by_name.iter().flat_map(|(name, all)| families(name, all, gateway));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kubemq_broker::Kind;
-use kubemq_connectors::Engine;
+use kubemq_connectors::Binding;
 use kubemq_node::types::access::Access;
 use prometheus::proto::{Metric, MetricFamily};
 
@@ -17,10 +17,10 @@ pub(crate) struct Viewer {
 impl Viewer {
     /// Returns whether the caller has a permission on the commands channel `bindings.NAME`, or on all of the binding's
     /// own channels.
-    pub(crate) fn may_see_binding(&self, engine: &Engine, name: &str) -> bool {
+    pub(crate) fn may_see_binding(&self, name: &str, binding: Option<&Binding>) -> bool {
         let may_see = |kind, channel: &str| self.access.may_see(&self.client, kind, channel);
         may_see(Kind::Commands, &format!("bindings.{name}")) || {
-            let channels = engine.channels(name);
+            let channels = binding.map(Binding::channels).unwrap_or_default();
             !channels.is_empty() && channels.iter().all(|(kind, channel)| may_see(*kind, channel))
         }
     }

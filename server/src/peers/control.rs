@@ -54,6 +54,8 @@ pub enum ControlRequest {
     Pause(PauseBinding),
     /// See [`ListBindings`].
     Bindings,
+    /// See [`TryBinding`].
+    Try(TryBinding),
 }
 
 /// Implements [`Request`] for a request type, given its response type and the constructor of its wire form.
@@ -86,6 +88,7 @@ request!(TakeSnapshot => Completed, |_| ControlRequest::Snapshot);
 request!(Heartbeat => Option<BTreeSet<u64>>, ControlRequest::Heartbeat);
 request!(PauseBinding => bool, ControlRequest::Pause);
 request!(ListBindings => NodeBindings, |_| ControlRequest::Bindings);
+request!(TryBinding => Value, ControlRequest::Try);
 
 /// Asks the leader for the members and their health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,6 +141,15 @@ pub struct PauseBinding {
     pub binding: String,
     /// True to pause, false to resume.
     pub is_paused: bool,
+}
+
+/// Executes a test request on the target of a binding that runs on the receiving node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TryBinding {
+    /// The binding's name.
+    pub binding: String,
+    /// The request, exactly as the caller wrote it.
+    pub payload: String,
 }
 
 /// The response to a request that returns no data.

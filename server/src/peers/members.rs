@@ -141,7 +141,9 @@ impl Members {
             }
             ControlRequest::Snapshot => self.forward(TakeSnapshot).await,
             ControlRequest::Heartbeat(heartbeat) => self.forward(heartbeat).await,
-            ControlRequest::Pause(_) | ControlRequest::Bindings => Err("use /bindings for bindings".to_owned()),
+            ControlRequest::Pause(_) | ControlRequest::Bindings | ControlRequest::Try(_) => {
+                Err("use /bindings for bindings".to_owned())
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! The management API.
 
 mod audit;
+mod bindings;
 mod browse;
 mod channels;
 mod jobs;

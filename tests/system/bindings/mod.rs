@@ -1,6 +1,7 @@
 //! Bindings and bridges in a running server.
 
 mod bridges;
+mod gateway;
 mod kafka;
 mod placement;
 mod postgres;

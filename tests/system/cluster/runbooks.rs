@@ -48,6 +48,8 @@ async fn back_up_drill_and_restore() {
     drill.restart().await;
     let is_held = async || drill.manage(&["bindings", "list"]).await.contains("on hold").then_some(());
     wait_until("the binding to be on hold", WAIT_TIMEOUT, is_held).await;
+    let tried = printed(&kubemq(&["bindings", "try", "out", "{}", "--management", &drill.http()]).await, 1);
+    assert!(tried.contains("binding out is idle: the restored data is on hold"), "{tried}");
     drill.wait_for_queue("orders", &["one", "two"]).await;
     drill.manage(&["cluster", "resume"]).await;
     drill.wait_for_queue("shipped", &["one", "two"]).await;

@@ -8,14 +8,15 @@ use tokio_util::sync::CancellationToken;
 use super::Worker;
 use crate::binding::{Binding, BindingEndpoint, SourceType, TargetType};
 use crate::broker::LocalBroker;
+use crate::check::{EndpointProblem, Role};
 use crate::targets::echo;
 use crate::{Failure, FailureClass, Values};
 
-/// Returns one message for each endpoint whose start fails permanently.
-pub(crate) fn dry_run(binding: &Binding, local_broker: &Arc<dyn LocalBroker>) -> Vec<String> {
+/// Returns one problem for each endpoint whose start fails permanently.
+pub(crate) fn dry_run(binding: &Binding, local_broker: &Arc<dyn LocalBroker>) -> Vec<EndpointProblem> {
     let worker = Worker::new(binding.clone(), Arc::clone(local_broker));
     let mut problems = Vec::new();
-    for source in &worker.binding.sources {
+    for (index, source) in worker.binding.sources.iter().enumerate() {
         let failure = match source.kind {
             SourceType::External(kind) => first_step((kind.open)(worker.settings(&source.values))),
             // A channel is opened only after the targets have connected, so give it one that needs no connection.
@@ -24,11 +25,19 @@ pub(crate) fn dry_run(binding: &Binding, local_broker: &Arc<dyn LocalBroker>) ->
                 first_step(Worker::new(alone, Arc::clone(local_broker)).run_session(&CancellationToken::new()))
             }
         };
-        problems.extend(failure.map(|failure| format!("source {}: {failure}", source.kind.about().name)));
+        problems.extend(failure.map(|failure| EndpointProblem {
+            role: Role::Source,
+            index,
+            text: failure.to_string(),
+        }));
     }
-    for target in &worker.binding.targets {
+    for (index, target) in worker.binding.targets.iter().enumerate() {
         let failure = first_step(worker.connect(target));
-        problems.extend(failure.map(|failure| format!("target {}: {failure}", target.kind.about().name)));
+        problems.extend(failure.map(|failure| EndpointProblem {
+            role: Role::Target,
+            index,
+            text: failure.to_string(),
+        }));
     }
     problems
 }

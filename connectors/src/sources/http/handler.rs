@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
@@ -40,6 +39,8 @@ pub(super) struct HandlerConfig {
     pub(super) origins: Vec<String>,
     /// Whether only this machine can reach the port.
     pub(super) is_loopback: bool,
+    /// Whether the route names its hosts, so that a request with any other `Host` never reaches it.
+    pub(super) names_hosts: bool,
     pub(super) port: PortSettings,
     pub(super) body_limit: usize,
     pub(super) timeout: Duration,
@@ -80,13 +81,18 @@ struct AccessRecord {
 
 impl RouteHandler {
     /// Handles a request from the peer address `from`. `certificate` is the name in its client certificate.
-    pub(super) async fn handle(&self, request: Request, from: IpAddr, certificate: Option<Arc<str>>) -> HttpResponse {
+    pub(super) async fn handle(
+        &self,
+        head: &Parts,
+        body: Body,
+        from: IpAddr,
+        certificate: Option<Arc<str>>,
+    ) -> HttpResponse {
         let clock = &self.config.runtime.clock;
         let started_at = clock.now();
-        let (head, body) = request.into_parts();
         let mut access = AccessRecord::default();
         let outcome =
-            clock.timeout(self.config.timeout, self.process(&head, body, from, certificate, &mut access)).await;
+            clock.timeout(self.config.timeout, self.process(head, body, from, certificate, &mut access)).await;
         let http_response = match outcome {
             Ok(Ok(http_response) | Err(http_response)) => http_response,
             Err(_) if access.is_reading => response::rejection(StatusCode::REQUEST_TIMEOUT, BodyError::TimedOut),
@@ -233,8 +239,8 @@ impl RouteHandler {
     #[expect(clippy::result_large_err, reason = "the error is the response itself, which is built once and sent")]
     fn check_browser(&self, head: &Parts) -> Result<(), HttpResponse> {
         let config = &self.config;
-        let host =
-            if matches!(config.auth, Auth::None) { browser::check_host(head, &config.port.hosts) } else { Ok(()) };
+        let checks_host = matches!(config.auth, Auth::None) && !config.names_hosts;
+        let host = if checks_host { browser::check_host(head, &config.port.hosts) } else { Ok(()) };
         match host {
             // Browsers send `Origin` with every other method, so gateways may pass on any host name with those.
             Err(foreign) if config.is_loopback && head.method.is_safe() => {

@@ -10,8 +10,8 @@ use axum::extract::Request;
 use axum::http::Method;
 use axum::response::Response;
 use kubemq_listener::accept::Options;
-use kubemq_listener::bind;
 use kubemq_listener::http::{self, Handler, Open, Server};
+use kubemq_listener::{bind, browser};
 use kubemq_runtime::{OnFailure, Runtime};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -74,10 +74,7 @@ impl Registration {
         if let Some((other, method)) =
             handlers.values().find_map(|(other, handler)| Some((handler, other.conflict(&route)?)))
         {
-            return Err(Failure::permanent(format_args!(
-                "the binding {} already handles {method} for this path on {address}",
-                other.config.binding
-            )));
+            return Err(Failure::permanent(super::route_taken(&other.config.binding, method, address)));
         }
         let id = handlers.last_key_value().map_or(0, |(last, _)| last + 1);
         handlers.insert(id, (route, handler));
@@ -143,19 +140,22 @@ impl Listener {
 
     /// Dispatches a request to the handler with the most specific matching route.
     async fn dispatch(&self, request: Request, caller: IpAddr, certificate: Option<Arc<str>>) -> Response {
-        let path = request.uri().path();
+        let (head, body) = request.into_parts();
+        let (host, path) = (browser::host(&head).unwrap_or_default(), head.uri.path());
         let (handler, allowed_methods) = {
             let handlers = self.handlers.lock();
-            let mut matching: Vec<_> =
-                handlers.values().filter_map(|(route, handler)| Some((route.matches(path)?, route, handler))).collect();
-            matching.sort_by_key(|(segments, ..)| *segments);
-            let handler = matching.iter().find(|(_, route, _)| route.methods.contains(request.method()));
+            let mut matching: Vec<_> = handlers
+                .values()
+                .filter_map(|(route, handler)| Some((route.matches(host, path)?, route, handler)))
+                .collect();
+            matching.sort_by_key(|(patterns, ..)| *patterns);
+            let handler = matching.iter().find(|(_, route, _)| route.methods.contains(&head.method));
             let allowed_methods: Vec<Method> =
                 matching.iter().flat_map(|(_, route, _)| route.methods.clone()).collect();
             (handler.map(|(.., handler)| Arc::clone(handler)), allowed_methods)
         };
         match handler {
-            Some(handler) => handler.handle(request, caller, certificate).await,
+            Some(handler) => handler.handle(&head, body, caller, certificate).await,
             None if allowed_methods.is_empty() => response::not_found(),
             None => response::method_not_allowed(&allowed_methods),
         }

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use axum::http::Method;
 use futures_util::FutureExt as _;
 use kubemq_listener::bind::is_reachable_remotely;
 use tokio_util::sync::CancellationToken;
@@ -20,7 +21,7 @@ use self::record::Recorder;
 use self::route::Route;
 use self::tls::Tls;
 use crate::describe::KindInfo;
-use crate::{Failure, Field, Settings, Sink, Source, SourceKind};
+use crate::{Failure, Field, Settings, Sink, Source, SourceKind, Values};
 
 mod caller;
 mod handler;
@@ -55,6 +56,12 @@ const FIELDS: &[Field] = &[
     Field::text("path", "the path; `:name` matches any one segment, and a trailing `*` matches the rest")
         .required()
         .example("/orders"),
+    Field::list(
+        "hosts",
+        "the host names to handle, such as `shop.example` or `*.shop.example`; by default any. On a shared listener, a \
+         request goes to the binding with the most specific host, and then with the most specific path",
+    )
+    .aliases(&["host"]),
     Field::flag(
         "dynamic_mapping",
         "whether to append the path to the channel name: path `/a/b` and channel `q` give `q.a.b`",
@@ -163,12 +170,7 @@ struct HttpSource {
 impl HttpSource {
     fn new(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
-        let listen = values.text("listen");
-        let address =
-            if listen.starts_with(':') { format!("0.0.0.0{listen}") } else { listen.replace("localhost", "127.0.0.1") };
-        let address: SocketAddr = address.parse().map_err(|_| {
-            Failure::permanent(format_args!("`listen: {listen}` is not an address and port such as 0.0.0.0:8083"))
-        })?;
+        let address = listen_address(values)?;
         let tls = Tls::read(values)?;
         let auth = Auth::read(settings)?;
         if matches!(auth, Auth::Certificate) && !tls.as_ref().is_some_and(Tls::requests_client_certificates) {
@@ -183,6 +185,7 @@ impl HttpSource {
             content_types: values.list("content_types").into_iter().map(str::to_ascii_lowercase).collect(),
             origins: values.list("allowed_origins").into_iter().map(str::to_owned).collect(),
             is_loopback: !is_reachable_remotely(address),
+            names_hosts: !values.list("hosts").is_empty(),
             port: settings.local_broker.as_ref().map(|broker| broker.port_settings()).unwrap_or_default(),
             body_limit: values.count("body_limit"),
             timeout: values.milliseconds("request_timeout_ms"),
@@ -192,13 +195,40 @@ impl HttpSource {
             max_in_flight: values.count("concurrency"),
             runtime: kubemq_runtime::Runtime::real(),
         };
-        Ok(Self {
-            address,
-            tls,
-            route: Route::read(&values.list("methods"), values.text("path"))?,
-            rules: Arc::new(rules),
-        })
+        Ok(Self { address, tls, route: route(values)?, rules: Arc::new(rules) })
     }
+}
+
+fn listen_address(values: &Values) -> Result<SocketAddr, Failure> {
+    let listen = values.text("listen");
+    let address =
+        if listen.starts_with(':') { format!("0.0.0.0{listen}") } else { listen.replace("localhost", "127.0.0.1") };
+    address.parse().map_err(|_| {
+        Failure::permanent(format_args!("`listen: {listen}` is not an address and port such as 0.0.0.0:8083"))
+    })
+}
+
+fn route(values: &Values) -> Result<Route, Failure> {
+    Route::read(&values.list("hosts"), &values.list("methods"), values.text("path"))
+}
+
+/// Returns a message if one of the other sources, each given with the name of its binding, has the route of this one.
+pub(crate) fn route_conflict<'a>(
+    values: &Values,
+    mut others: impl Iterator<Item = (&'a str, &'a Values)>,
+) -> Option<String> {
+    let (address, own) = (listen_address(values).ok()?, route(values).ok()?);
+    others.find_map(|(binding, other)| {
+        listen_address(other).ok().filter(|other| *other == address)?;
+        own.conflict(&route(other).ok()?).map(|method| route_taken(binding, method, address))
+    })
+}
+
+fn route_taken(binding: &str, method: &Method, address: SocketAddr) -> String {
+    format!(
+        "the binding {binding} already handles {method} for this path on {address}: change `path`, `hosts`, `methods` \
+         or `listen`"
+    )
 }
 
 #[async_trait]

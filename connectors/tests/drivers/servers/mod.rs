@@ -13,6 +13,7 @@ pub mod mongodb;
 pub mod mosquitto;
 pub mod mysql;
 pub mod nats;
+pub mod nginx;
 pub mod opensearch;
 pub mod pgbouncer;
 mod ports;

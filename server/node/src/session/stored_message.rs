@@ -49,7 +49,7 @@ pub struct StoredMessage {
 
 /// Selects the messages that match a filter and contain a text.
 #[derive(Clone, Debug, Default)]
-pub struct Selector {
+pub(crate) struct Selector {
     filter: Filter,
     text: Option<Regex>,
 }

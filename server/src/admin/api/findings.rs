@@ -1,6 +1,5 @@
 //! Finds what needs an operator's attention, and says it in plain words.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kubemq_api::{ChannelKind, Cluster, Finding, FindingCode, Severity};
@@ -12,7 +11,6 @@ use super::Call;
 use super::call::NodeNames;
 use super::channel_list::ChannelsView;
 use super::cluster::HEALTHY;
-use crate::admin::bindings::visible_bindings;
 
 /// The max number of channels or bindings that are named for one kind of problem.
 const MAX_SUBJECTS: usize = 5;
@@ -76,12 +74,14 @@ pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames
 
 /// Reports the bindings that should move messages and do not.
 pub(super) async fn of_bindings(call: &Call) -> Vec<Finding> {
-    let listing = Box::pin(visible_bindings(&call.shared, &call.parts));
-    let rows = call.gateway.runtime().clock.timeout(BINDINGS_TIMEOUT, listing).await.unwrap_or_default();
-    let (mut findings, mut named) = (Vec::new(), BTreeSet::new());
-    for row in &rows {
-        let [name, state, error] = ["binding", "state", "error"].map(|field| row[field].as_str().unwrap_or_default());
-        if !["running", "paused", "idle"].contains(&state) && !error.is_empty() && named.insert(name) {
+    let listing = Box::pin(super::bindings::visible(call));
+    let Ok(Ok(bindings)) = call.gateway.runtime().clock.timeout(BINDINGS_TIMEOUT, listing).await else {
+        return Vec::new();
+    };
+    let mut findings = Vec::new();
+    for kubemq_api::Binding { name, status, .. } in &bindings.items {
+        if let Some(error) = status.error.as_ref().filter(|_| !["running", "paused", "idle"].contains(&&*status.state))
+        {
             let summary = format!("Binding {name} is not moving messages: {}.", error.trim_end_matches('.'));
             let advice = "Fix the cause; the binding retries by itself, and its messages wait.";
             let found = finding(FindingCode::BindingWaiting, Severity::Warning, summary, advice);

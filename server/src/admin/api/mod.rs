@@ -9,6 +9,7 @@
 
 mod audit;
 mod backup;
+mod bindings;
 mod browse;
 mod call;
 mod channel_list;
@@ -56,6 +57,7 @@ fn described_routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
         .merge(audit::routes())
         .merge(backup::routes())
+        .merge(bindings::routes())
         .merge(browse::routes())
         .merge(channel_list::routes())
         .merge(channels::routes())

@@ -33,6 +33,20 @@ impl Problem {
         Self { status: StatusCode::UNPROCESSABLE_ENTITY, detail, errors: vec![error] }
     }
 
+    /// Several fields have invalid values, each given as for [`Self::invalid`].
+    pub(super) fn all_invalid(fields: impl IntoIterator<Item = (String, String)>) -> Self {
+        let mut errors: Vec<_> = fields.into_iter().map(|(pointer, detail)| FieldError { pointer, detail }).collect();
+        if errors.len() == 1 {
+            let FieldError { pointer, detail } = errors.remove(0);
+            return Self::invalid(pointer, detail);
+        }
+        Self {
+            status: StatusCode::UNPROCESSABLE_ENTITY,
+            detail: format!("{} fields are invalid", errors.len()),
+            errors,
+        }
+    }
+
     pub(super) fn not_found(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, detail)
     }

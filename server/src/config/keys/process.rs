@@ -26,6 +26,18 @@ keys! {
         since: "0.3",
     }
 
+    SECRETS_DIRECTORY {
+        name: "connectors.secretsDir",
+        aliases: &[],
+        env: &["CONNECTORS_SECRETS_DIR"],
+        kind: Kind::Text,
+        default: "",
+        doc: "The directory with the secrets of bindings that are created through the API: `secret:NAME` stands for the \
+             contents of the file NAME. Every admin can use all of them, so keep no other secrets there. A binding \
+             restarts when one of its secrets changes.",
+        since: "0.3",
+    }
+
     GRACE {
         name: "shutdown.graceSeconds",
         aliases: &[],

@@ -2,18 +2,21 @@
 
 use std::time::Duration;
 
-use kubemq_node::cluster::request::{Broadcast, Request};
+use kubemq_node::cluster::request::{Broadcast, Request, Transport as _};
 use serde_json::{Value, json};
 
 use super::Members;
-use crate::bindings::{LocalBindings, NodeBindings, published_names};
+use crate::bindings::{LocalBindings, NodeBindings, TryError, published_names};
 use crate::peers::HANDSHAKE_TIMEOUT;
-use crate::peers::control::{Control, ListBindings, PauseBinding};
+use crate::peers::control::{Control, ListBindings, PauseBinding, TryBinding};
 use crate::peers::sockets::CHANGE_TIMEOUT;
 use crate::peers::versions::PAUSES_BINDINGS;
+use crate::peers::wire::MAX_HANDSHAKE_BYTES;
 
 /// How long the other nodes may take to list their bindings.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The max size of a test request that is forwarded. It travels in the handshake.
+const MAX_FORWARDED_BYTES: usize = MAX_HANDSHAKE_BYTES * 3 / 4;
 
 impl Members {
     /// Lets other members list, pause and resume this node's bindings.
@@ -50,7 +53,7 @@ impl Members {
         let names = self.membership.names();
         let name_of = |node: u64| names.get(&node).cloned().unwrap_or_else(|| node.to_string());
         let mut all = NodeBindings::default();
-        for (node, NodeBindings { list, stats }) in responses.received {
+        for (node, NodeBindings { list, stats, .. }) in responses.received {
             let with_node = |mut row: Value| {
                 row.as_object_mut().map(|row| row.insert("node".to_owned(), name_of(node).into()));
                 row
@@ -60,6 +63,7 @@ impl Members {
         }
         let mut published = published_names(&self.catalog);
         for (node, error) in responses.missing {
+            all.missing.push(name_of(node));
             for binding in published.remove(&node).unwrap_or_default() {
                 if !all.list.iter().any(|row| row["binding"] == *binding) {
                     let (node, error) = (name_of(node), format!("the node does not respond: {error}"));
@@ -71,6 +75,22 @@ impl Members {
         }
         all.list.sort_by_cached_key(|row| (row["binding"].to_string(), row["node"].to_string()));
         all
+    }
+
+    /// Executes a test request on the target of a binding that runs on the node with this name.
+    ///
+    /// # Errors
+    ///
+    /// [`TryError`] if the request is too large, or the node does not respond.
+    pub async fn try_binding(&self, node: &str, binding: &str, payload: &str) -> Result<Value, TryError> {
+        let request = TryBinding { binding: binding.to_owned(), payload: payload.to_owned() };
+        if json!(request).to_string().len() > MAX_FORWARDED_BYTES {
+            return Err(TryError::TooLarge(node.to_owned()));
+        }
+        let failed = |cause: String| TryError::NoResponse(node.to_owned(), cause);
+        let id = self.find(&self.node.status(), node).await.map_err(failed)?;
+        let control = self.control(id).map_err(failed)?;
+        control.call(request).await.map_err(|error| failed(error.to_string()))
     }
 
     fn send_to_others<R: Request<Transport = Control> + Clone>(&self, request: &R) -> Broadcast<R> {

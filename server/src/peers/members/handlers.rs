@@ -11,7 +11,7 @@ use super::Members;
 use crate::bindings::{LocalBindings, NodeBindings};
 use crate::peers::control::{
     AddMember, ClusterStatus, Completed, Control, ControlRequest, GetStatus, Heartbeat, ListBindings, PauseBinding,
-    RemoveMember, TakeSnapshot, TransferLeadership,
+    RemoveMember, TakeSnapshot, TransferLeadership, TryBinding,
 };
 
 /// How often a leader attempts a membership change.
@@ -35,6 +35,7 @@ impl Members {
             ControlRequest::Heartbeat(request) => self.respond(request).await,
             ControlRequest::Pause(request) => self.respond(request).await,
             ControlRequest::Bindings => self.respond(ListBindings).await,
+            ControlRequest::Try(request) => self.respond(request).await,
         }
     }
 
@@ -137,6 +138,13 @@ impl Handler<Heartbeat> for Members {
 impl Handler<PauseBinding> for Members {
     async fn handle(&self, request: PauseBinding) -> Result<bool, String> {
         Ok(self.bindings.get().is_some_and(|bindings| bindings.pause_in_memory(&request.binding, request.is_paused)))
+    }
+}
+
+impl Handler<TryBinding> for Members {
+    async fn handle(&self, request: TryBinding) -> Result<Value, String> {
+        let bindings = self.bindings.get().ok_or("the node is not serving yet")?;
+        Ok(bindings.engine().request(&request.binding, request.payload.as_bytes()).await)
     }
 }
 

@@ -78,7 +78,7 @@ enum Since {
 
 impl Gateway {
     /// Waits briefly until this node's state has every acknowledged write. Returns whether it does.
-    pub(crate) async fn catch_up(&self) -> bool {
+    pub async fn catch_up(&self) -> bool {
         let (leadership, clock) = (self.replica().leadership(), &self.runtime().clock);
         leadership.is_serving() && matches!(clock.timeout(BARRIER_TIMEOUT, leadership.barrier()).await, Ok(Ok(())))
     }

@@ -1,0 +1,106 @@
+use serde_json::json;
+
+use super::*;
+use crate::describe::KindInfo;
+use crate::registry;
+
+fn spec(source: &Value, target: &Value) -> Spec {
+    [("source".to_owned(), source.clone()), ("target".to_owned(), target.clone())].into()
+}
+
+fn queue(properties: Value) -> Value {
+    json!({"kind": "kubemq.queue", "properties": properties})
+}
+
+fn with_source(source: &Value) -> Spec {
+    spec(source, &json!({"kind": "echo"}))
+}
+
+#[test]
+fn errors_point_at_the_field() {
+    let rows = [
+        (queue(json!({"channel": "a", "batchsize": 1})), "/source/properties/batchsize", "did you mean `batch_size`"),
+        (queue(json!({"channel": "a", "batch_size": 0})), "/source/properties/batch_size", "between 1 and 1024"),
+        (queue(json!({"batch_size": 1})), "/source/properties/channel", "`channel` is missing"),
+        (json!({"kind": "kubemq.queue"}), "/source/properties/channel", "`channel` is missing"),
+        (
+            json!({"kind": "queue", "connections": [{"channel": "a"}, {"tls": true}]}),
+            "/source/connections/1/channel",
+            "",
+        ),
+        (json!({"kind": "nonsense"}), "/source/kind", "does not exist"),
+        (json!({}), "/source/kind", "cannot be empty"),
+        (json!("queue"), "/source", "must be a section"),
+        (queue(json!({"channel": "a", "client_id": "admin"})), "/source/properties/client_id", "another client"),
+        (queue(json!({"channel": "a", "max_requeue": "x"})), "/source/properties/max_requeue", "has no effect"),
+        (queue(json!({"channel": "env:HOME"})), "/source/properties/channel", "a variable or a file"),
+        (queue(json!({"channel": "a.${HOME}"})), "/source/properties/channel", "a variable or a file"),
+        (
+            queue(json!({"channel": "a", "ca_cert": "file:ca.pem"})),
+            "/source/properties/ca_cert",
+            "a variable or a file",
+        ),
+        (queue(json!({"channel": "a", "address": "ann:pw@b:1"})), "/source/properties/address", "a login"),
+        (queue(json!({"channel": "a", "auth_token": "t"})), "/source/properties/auth_token", "is secret"),
+        (queue(json!({"channel": "a", "auth_token": "literal:t"})), "/source/properties/auth_token", "is secret"),
+        (queue(json!({"channel": "a", "auth_token": "secret:../t"})), "/source/properties/auth_token", "secret name"),
+        (queue(json!({"channel": "a", "batch_size": "secret:n"})), "/source/properties/batch_size", "is not text"),
+    ];
+    for (source, pointer, text) in rows {
+        let errors = read("b", &with_source(&source), None).unwrap_err();
+        let is_expected = errors.len() == 1 && errors[0].pointer == pointer && errors[0].text.contains(text);
+        assert!(is_expected && !errors[0].text.contains("line"), "{source}: {errors:?}");
+    }
+    let mut valid = with_source(&queue(json!({"channel": "a"})));
+    assert_eq!(read("a b", &valid, None).unwrap_err()[0].pointer, "/name");
+    valid.insert("properties".to_owned(), json!({"metadata": {"password": "p"}}));
+    assert_eq!(read("b", &valid, None).unwrap_err()[0].pointer, "/properties/metadata");
+    assert_eq!(read("b", &Spec::new(), None).unwrap_err()[1].pointer, "/target");
+}
+
+#[test]
+fn no_property_of_any_kind_accepts_a_password_or_reads_the_server() {
+    let sources = registry::SOURCES.iter().map(|kind| ("source", &kind.about));
+    for (role, about) in sources.chain(registry::TARGETS.iter().map(|kind| ("target", &kind.about))) {
+        let KindInfo { name: kind, fields, ignored, .. } = about;
+        let names = fields.iter().map(|field| (field.name, field.secret));
+        for (name, is_secret) in names.chain(ignored.iter().map(|name| (*name, true))) {
+            let values = ["env:A", "file:a", "${A}", "amqp://a:hidden@b", "nats://hidden@b", "http://b/?token=hidden"];
+            let opaque = ["hidden", "secret:a, hidden", "https://hooks.example/hidden", r#"{"a": "hidden"}"#];
+            for value in values.into_iter().chain(opaque.into_iter().filter(|_| is_secret)) {
+                let mut spec = with_source(&queue(json!({"channel": "a"})));
+                spec.insert(role.to_owned(), json!({"kind": kind, "properties": {name: value}}));
+                let errors = read("b", &spec, None).unwrap_err();
+                let field = if *kind == FILESYSTEM_KIND { "kind".to_owned() } else { format!("properties/{name}") };
+                let is_rejected = errors.iter().any(|error| error.pointer == format!("/{role}/{field}"));
+                assert!(is_rejected && !format!("{errors:?}").contains("hidden"), "{kind} {name}: {value}: {errors:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn secrets_are_read_from_their_directory_and_never_shown() {
+    let directory = tempfile::tempdir().unwrap();
+    let spec = with_source(&queue(json!({"channel": "a", "auth_token": "secret:token", "address": "secret:address"})));
+    let missing = |directory| read("b", &spec, directory).unwrap().missing_secrets;
+    assert!(missing(None)[0].contains("the secret `address` is missing: set `connectors.secretsDir`"));
+    std::fs::write(directory.path().join("address"), "hidden:1\n").unwrap();
+    assert!(missing(Some(directory.path())).concat().starts_with("the secret `token` is missing"));
+    std::fs::write(directory.path().join("token"), "\n").unwrap();
+    assert!(missing(Some(directory.path())).concat().ends_with("is empty"));
+    std::fs::write(directory.path().join("token"), "env:HOME").unwrap();
+    let read = read("b", &spec, Some(directory.path())).unwrap();
+    let source = &read.binding.sources[0];
+    assert_eq!((source.values.text("address"), source.values.text("auth_token")), ("hidden:1", "env:HOME"));
+    assert_eq!((&*source.masked["address"], &*source.masked["auth_token"]), ("***", "***"));
+    assert!(read.missing_secrets.is_empty() && read.has_secrets);
+}
+
+#[cfg(feature = "http")]
+#[test]
+fn an_address_without_a_login_and_an_external_client_id_are_accepted() {
+    let properties = json!({"url": "http://shop:8000", "client_id": "shop", "default_headers": "secret:headers"});
+    let target = json!({"kind": "http", "properties": properties});
+    read("b", &spec(&queue(json!({"channel": "a"})), &target), None).unwrap();
+}

@@ -1,0 +1,172 @@
+//! The bindings that this node has: those of its files, and those that were defined through the API.
+//!
+//! A definition by the API is a catalog document. Each node reads its secrets from its own directory, and tells the
+//! others which definitions it can run, so that a binding is assigned only to a node that has what it needs. A file on
+//! any member shadows a document of the same name.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kubemq_broker::Documents;
+use kubemq_connectors::config::api::{self, ApiBinding, Spec};
+use kubemq_connectors::engine::Phase;
+use kubemq_connectors::{Binding, check};
+use kubemq_node::catalog::Catalog;
+use kubemq_node::replication::replica::Replica;
+use kubemq_runtime::sync::watch;
+use serde::{Deserialize, Serialize};
+
+use super::FILE_POLL_INTERVAL;
+use super::assignment::file_names;
+use super::changes::Changes;
+
+/// The prefix of the documents.
+pub(crate) const DOCUMENTS: &str = "bindings/";
+/// The max number of bindings from the API. Their names must fit into the one document in which a node lists them.
+pub(crate) const MAX_API_BINDINGS: usize = 500;
+
+/// The content of a document.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Document {
+    pub(crate) spec: Spec,
+}
+
+impl Document {
+    /// Decodes a document. One of another shape is an empty definition, which shows as invalid.
+    pub(crate) fn decode(stored: &kubemq_broker::Document) -> Self {
+        serde_json::from_slice(&stored.value).unwrap_or_default()
+    }
+}
+
+/// See the module documentation.
+#[derive(Default, PartialEq)]
+pub(super) struct Definitions {
+    pub(super) files: Arc<[Binding]>,
+    /// The documents that are not shadowed, by name. `None` until the node has caught up with the log.
+    pub(super) api: Option<BTreeMap<String, Definition>>,
+}
+
+/// A document as this node reads it.
+#[derive(PartialEq)]
+pub(super) struct Definition {
+    pub(super) revision: u64,
+    /// `None` if this program rejects the definition, for example because it was built without the driver.
+    pub(super) binding: Option<Binding>,
+    /// Why this node cannot run it, and the phase to show.
+    pub(super) obstacle: Option<(Phase, String)>,
+    has_secrets: bool,
+}
+
+impl Definitions {
+    pub(super) fn documents(&self) -> impl Iterator<Item = (&String, &Definition)> {
+        self.api.iter().flatten()
+    }
+
+    /// Returns the bindings from the API that this node can run.
+    pub(super) fn runnable_from_api(&self) -> impl Iterator<Item = &Binding> {
+        self.documents().filter(|(_, it)| it.obstacle.is_none()).filter_map(|(_, it)| it.binding.as_ref())
+    }
+
+    /// Returns all bindings that this node can run.
+    pub(super) fn runnable(&self) -> impl Iterator<Item = &Binding> {
+        self.files.iter().chain(self.runnable_from_api())
+    }
+
+    /// Returns all valid bindings, including those that this node cannot run.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Binding> {
+        self.files.iter().chain(self.documents().filter_map(|(_, it)| it.binding.as_ref()))
+    }
+
+    pub(super) fn find(&self, name: &str) -> Option<&Binding> {
+        let from_api = || self.api.as_ref()?.get(name)?.binding.as_ref();
+        self.files.iter().find(|binding| &*binding.name == name).or_else(from_api)
+    }
+
+    /// Reads the documents and their secrets. This blocks.
+    fn load(Inputs { files, revisions }: Inputs, documents: &Documents, secrets: Option<&Path>) -> Self {
+        let from_files: Vec<&Binding> = files.iter().collect();
+        let read = |(name, revision): (String, u64)| {
+            let Document { spec } = Document::decode(documents.get(&format!("{DOCUMENTS}{name}"))?);
+            let definition = match api::read(&name, &spec, secrets) {
+                Ok(ApiBinding { binding, missing_secrets, has_secrets }) => {
+                    let conflict = check::route_conflict(&binding, &from_files).map(|text| (Phase::Invalid, text));
+                    let missing = (!missing_secrets.is_empty()).then(|| (Phase::Waiting, missing_secrets.join("; ")));
+                    Definition { revision, binding: Some(binding), obstacle: conflict.or(missing), has_secrets }
+                }
+                Err(fields) => {
+                    let texts: Vec<String> = fields.into_iter().map(|field| field.text).collect();
+                    let obstacle = Some((Phase::Invalid, texts.join("; ")));
+                    Definition { revision, binding: None, obstacle, has_secrets: true }
+                }
+            };
+            Some((name, definition))
+        };
+        let api = Some(revisions.into_iter().filter_map(read).collect());
+        Self { files, api }
+    }
+
+    fn log_new_obstacles(&self, before: &Self) {
+        for (name, Definition { obstacle, .. }) in self.documents() {
+            let known = before.api.as_ref().and_then(|api| api.get(name)).and_then(|it| it.obstacle.as_ref());
+            if let Some((_, reason)) = obstacle.as_ref().filter(|obstacle| Some(*obstacle) != known) {
+                tracing::warn!(binding = name, "this node cannot run the binding: {reason}");
+            }
+        }
+    }
+}
+
+/// What the definitions depend on, apart from the secrets.
+#[derive(Clone, PartialEq)]
+struct Inputs {
+    files: Arc<[Binding]>,
+    /// The names and revisions of the documents that are not shadowed.
+    revisions: Vec<(String, u64)>,
+}
+
+impl Inputs {
+    fn new(files: Arc<[Binding]>, documents: &Documents, shadowed: &BTreeSet<String>) -> Self {
+        let visible = documents.list(DOCUMENTS).filter(|(name, _)| !shadowed.contains(*name));
+        Self { files, revisions: visible.map(|(name, document)| (name.to_owned(), document.revision)).collect() }
+    }
+}
+
+/// Publishes the definitions whenever a file, a document or a secret changes. Runs until the node stops.
+pub(super) async fn follow(
+    mut files: watch::Receiver<Arc<[Binding]>>,
+    secrets: Option<PathBuf>,
+    replica: Replica,
+    definitions: watch::Sender<Arc<Definitions>>,
+) {
+    let (runtime, catalog) = (replica.runtime(), Catalog::new(&replica));
+    // Until the node has caught up, its documents may include a binding that was deleted.
+    replica.leadership().wait_until_serving().await;
+    let (mut changes, mut loaded, mut next_poll) = (Changes::new(&catalog), None, runtime.clock.now());
+    loop {
+        let (documents, own) = (catalog.documents(), Arc::clone(&files.borrow_and_update()));
+        let shadowed = file_names(&catalog, &own, replica.node());
+        let inputs = Inputs::new(own, &documents, &shadowed);
+        let before = Arc::clone(&definitions.borrow());
+        let polls = |all: &Definitions| secrets.is_some() && all.documents().any(|(_, it)| it.has_secrets);
+        if loaded.as_ref() != Some(&inputs) || polls(&before) && runtime.clock.now() >= next_poll {
+            loaded = Some(inputs.clone());
+            let directory = secrets.clone();
+            let load = move || Definitions::load(inputs, &documents, directory.as_deref());
+            let Ok(new) = runtime.tasks.spawn_blocking("binding-secrets", load).await else { return };
+            next_poll = runtime.clock.now() + FILE_POLL_INTERVAL;
+            if new != *before {
+                new.log_new_obstacles(&before);
+                definitions.send(Arc::new(new));
+            }
+        }
+        let is_polling = polls(&definitions.borrow());
+        tokio::select! {
+            biased;
+            Ok(()) = files.changed() => {}
+            has_changed = changes.next() => if !has_changed {
+                return;
+            },
+            () = runtime.clock.sleep_until(next_poll), if is_polling => {}
+        }
+    }
+}
