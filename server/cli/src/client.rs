@@ -1,13 +1,14 @@
 //! How the client commands connect to a broker: address, credentials and limits.
 //!
 //! A command opens one connection and exits if it is lost. Commands that keep watching [reconnect](super::reconnect)
-//! instead.
+//! instead, to any of the broker's addresses.
 
 use std::error::Error as _;
 use std::future::Future;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use kubemq_api::SessionInfo;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::kubemq_client::KubemqClient;
 use kubemq_runtime::{Runtime, chain};
@@ -17,9 +18,15 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
+use self::context::{Context, Contexts, split};
+pub use self::failover::Failover;
 use super::credentials::Credentials;
+use super::management::Management;
 use super::output::{CommandOutcome, Failure, Format};
 use super::wrong_port;
+
+pub(crate) mod context;
+pub(crate) mod failover;
 
 /// The gRPC port to use if an address has none.
 pub(super) const DEFAULT_PORT: u16 = 50_000;
@@ -30,9 +37,23 @@ pub const ADDRESS_VARIABLE: &str = "KUBEMQ_ADDRESS";
 /// The environment variable that gives the address of the broker's management port.
 pub const MANAGEMENT_VARIABLE: &str = "KUBEMQ_MANAGEMENT";
 
+/// The environment variable that names the context to use.
+const CONTEXT_VARIABLE: &str = "KUBEMQ_CONTEXT";
+
+/// The environment variable that gives the path of the file with the contexts.
+const CONTEXTS_FILE_VARIABLE: &str = "KUBEMQ_CONTEXTS_FILE";
+
 /// The environment variables for the broker's address and the client's credentials.
-pub const VARIABLES: [&str; 6] =
-    [ADDRESS_VARIABLE, MANAGEMENT_VARIABLE, "KUBEMQ_CA", "KUBEMQ_CERT", "KUBEMQ_KEY", "KUBEMQ_TOKEN"];
+pub const VARIABLES: [&str; 8] = [
+    ADDRESS_VARIABLE,
+    MANAGEMENT_VARIABLE,
+    CONTEXT_VARIABLE,
+    CONTEXTS_FILE_VARIABLE,
+    "KUBEMQ_CA",
+    "KUBEMQ_CERT",
+    "KUBEMQ_KEY",
+    "KUBEMQ_TOKEN",
+];
 
 /// The header in which the response to a ping announces the broker's management port.
 pub const MANAGEMENT_PORT_HEADER: &str = "kubemq-management-port";
@@ -57,13 +78,21 @@ const USER_AGENT: &str = concat!("kubemq-cli/", env!("CARGO_PKG_VERSION"));
 /// Timeout for connecting and receiving the response to the first ping.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
 
+/// Timeout for asking the broker which client a token names.
+const IDENTITY_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Timeout for a call that the broker has no reason to delay.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The flags that every client command has.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Connection {
-    /// The broker's gRPC address [default: $KUBEMQ_ADDRESS, or localhost:50000]
+    /// The saved addresses and credentials to use; see `kubemq context` [default: $KUBEMQ_CONTEXT, or the current
+    /// context]
+    #[arg(long, global = true, value_name = "NAME", help_heading = "Connection")]
+    context: Option<String>,
+
+    /// The broker's gRPC address, or several separated by commas [default: $KUBEMQ_ADDRESS, or localhost:50000]
     // The id differs from the name, so that a subcommand's own `address` argument does not set this flag.
     #[arg(
         id = "broker_address",
@@ -72,14 +101,27 @@ pub struct Connection {
         value_name = "HOST:PORT",
         help_heading = "Connection"
     )]
-    pub address: Option<String>,
+    address: Option<String>,
 
-    /// The client id to use [default: the token's ClientID claim, or kubemq-cli]
+    /// The address of the broker's management port, for the commands that use it [default: $KUBEMQ_MANAGEMENT, or the
+    /// broker is asked, or localhost:8080]
+    #[arg(long, global = true, value_name = "HOST:PORT", help_heading = "Connection")]
+    management: Option<String>,
+
+    /// The client id to use [default: the one that the token names, or kubemq-cli]
     #[arg(long, global = true, value_name = "NAME", help_heading = "Connection")]
     client_id: Option<String>,
 
     #[command(flatten)]
     trust: Credentials,
+
+    /// The flags, completed from a context or from the variables.
+    #[arg(skip)]
+    resolved: OnceLock<Context>,
+
+    /// The address that responded.
+    #[arg(skip)]
+    connected_address: OnceLock<String>,
 
     /// The effective client id. It is cached because determining it may require reading the token from a file.
     #[arg(skip)]
@@ -91,30 +133,44 @@ pub struct Connection {
 }
 
 /// A connection to a broker.
-pub type Client = KubemqClient<InterceptedService<Channel, Token>>;
+pub type Client = KubemqClient<InterceptedService<Failover, Token>>;
 
 impl Connection {
-    /// Connects to the broker.
+    /// Connects to the first of the broker's addresses that responds.
     ///
     /// # Errors
     ///
-    /// Fails if the address or the token is invalid, or if no broker responds at the address.
+    /// Fails if an address or the token is invalid, or if no broker responds.
     pub async fn connect(&self, runtime: &Runtime) -> Result<Client, Failure> {
-        let (address, token) = (self.address(), self.token()?);
-        let endpoint = self.endpoint()?;
+        if self.management.is_some() && self.address.is_none() && self.context.is_none() {
+            return Err(Failure::Usage("this command uses the gRPC port, not --management: give --address".to_owned()));
+        }
+        let addresses = self.addresses()?;
+        let endpoints = addresses.iter().map(|address| self.endpoint_at(address)).collect::<Result<Vec<_>, _>>()?;
+        let handshake = async |address: &str| self.handshake(address, runtime).await;
+        let (index, channel) = Box::pin(failover::first_to_connect(&runtime.clock, &addresses, 0, handshake)).await?;
+        let mut channels: Vec<Channel> = endpoints.iter().map(Endpoint::connect_lazy).collect();
+        channels[index] = channel;
+        self.connected_address.get_or_init(|| addresses[index].clone());
+        Box::pin(self.learn_client_id(runtime)).await?;
+        let client = KubemqClient::with_interceptor(Failover::new(channels.into(), index), self.token()?);
+        Ok(client.max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES))
+    }
+
+    /// Connects to one address, and checks that a broker responds there.
+    async fn handshake(&self, address: &str, runtime: &Runtime) -> Result<Channel, Failure> {
+        let (endpoint, token) = (self.endpoint_at(address)?, self.token()?);
         let handshake = async {
-            let client = KubemqClient::with_interceptor(connect(&endpoint, &address).await?, token);
-            let mut client =
-                client.max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES);
-            let ping_result = client.ping(proto::Empty {}).await;
-            Ok::<_, Failure>((client, ping_result))
+            let channel = connect(&endpoint, address).await?;
+            let ping_result = KubemqClient::with_interceptor(channel.clone(), token).ping(proto::Empty {}).await;
+            Ok::<_, Failure>((channel, ping_result))
         };
         match runtime.clock.timeout(CONNECT_TIMEOUT, handshake).await {
-            Ok(Ok((client, Ok(_)))) => Ok(client),
-            Ok(Ok((client, Err(status)))) => match wrong_port::diagnose(runtime, endpoint.uri()).await {
+            Ok(Ok((channel, Ok(_)))) => Ok(channel),
+            Ok(Ok((channel, Err(status)))) => match wrong_port::diagnose(runtime, endpoint.uri()).await {
                 Some(advice) => Err(Failure::Failed(advice)),
                 // A status without a local cause came from a server, which may simply not allow this client to ping.
-                None if status.source().is_none() => Ok(client),
+                None if status.source().is_none() => Ok(channel),
                 None => Err(Failure::Failed(format!("no broker responds at {address} ({})", chain(&status)))),
             },
             Ok(Err(failure)) => Err(failure),
@@ -126,33 +182,83 @@ impl Connection {
         }
     }
 
-    /// Returns the broker's address from the flag, else from the environment variable, else localhost.
+    /// Asks the broker which client a token without the standard claim names. Only the broker knows its
+    /// `authentication.identityClaim`. If it does not say, the default id is used.
+    async fn learn_client_id(&self, runtime: &Runtime) -> Result<(), Failure> {
+        let Context { client_id, credentials, .. } = self.context()?;
+        if client_id.is_some() || credentials.token()?.is_none() || credentials.client().is_some() {
+            return Ok(());
+        }
+        let mut context = self.context()?.clone();
+        context.addresses = vec![self.address()];
+        // A variable may name the management port of another broker, which must not get this token.
+        context.management.clear();
+        let broker = Management::new(Self { resolved: context.into(), ..self.clone() }, runtime.clone());
+        let session = runtime.clock.timeout(IDENTITY_TIMEOUT, broker.get::<SessionInfo>("/api/v1/session")).await;
+        if let Ok(Ok(SessionInfo { name: Some(name), .. })) = session {
+            self.effective_client_id.get_or_init(|| name);
+        }
+        Ok(())
+    }
+
+    /// Returns the flags, completed from a context or else from the variables. The two are never mixed, and an address
+    /// turns off a context that was not named with it, so that credentials go only to the broker that they are for.
+    pub(crate) fn context(&self) -> Result<&Context, Failure> {
+        if let Some(resolved) = self.resolved.get() {
+            return Ok(resolved);
+        }
+        let flags = Context {
+            addresses: self.address.as_deref().map(split).unwrap_or_default(),
+            management: self.management.as_deref().map(split).unwrap_or_default(),
+            client_id: self.client_id.clone(),
+            credentials: self.trust.clone(),
+        };
+        let environment = Context::from_environment();
+        let has_address = |context: &Context| !context.addresses.is_empty() || !context.management.is_empty();
+        let name = match (self.context.clone(), variable(CONTEXT_VARIABLE)) {
+            (Some(name), _) => Some(name),
+            _ if has_address(&flags) => None,
+            (None, Some(name)) => Some(name),
+            _ if has_address(&environment) => None,
+            (None, None) => Contexts::load()?.current,
+        };
+        let defaults = match name {
+            Some(name) => Contexts::load()?.take(&name)?,
+            None => environment,
+        };
+        Ok(self.resolved.get_or_init(|| flags.or(defaults)))
+    }
+
+    fn addresses(&self) -> Result<Vec<String>, Failure> {
+        let addresses = &self.context()?.addresses;
+        Ok(if addresses.is_empty() { vec![format!("localhost:{DEFAULT_PORT}")] } else { addresses.clone() })
+    }
+
+    /// Returns the address that [`Self::connect`] has connected to, or else the broker's first.
     #[must_use]
     pub fn address(&self) -> String {
-        let variable = || std::env::var(ADDRESS_VARIABLE).ok().filter(|address| !address.is_empty());
-        self.address.clone().or_else(variable).unwrap_or_else(|| format!("localhost:{DEFAULT_PORT}"))
+        self.connected_address.get().cloned().or_else(|| self.addresses().ok()?.into_iter().next()).unwrap_or_default()
     }
 
-    /// Returns the client id to use.
+    /// Returns the client id to use. Call this after [`Self::connect`].
     #[must_use]
     pub fn client_id(&self) -> String {
-        let fallback = || self.trust.client().unwrap_or_else(|| DEFAULT_CLIENT_ID.to_owned());
-        self.effective_client_id.get_or_init(|| self.client_id.clone().unwrap_or_else(fallback)).clone()
+        let configured = || self.context().ok().and_then(|it| it.client_id.clone().or_else(|| it.credentials.client()));
+        self.effective_client_id.get_or_init(|| configured().unwrap_or_else(|| DEFAULT_CLIENT_ID.to_owned())).clone()
     }
 
-    /// Returns the endpoint to connect to.
+    /// Returns the endpoint for one of the broker's addresses.
     ///
     /// # Errors
     ///
     /// Fails if the address is invalid or a certificate cannot be read.
-    pub fn endpoint(&self) -> Result<Endpoint, Failure> {
-        let address = self.address();
+    pub fn endpoint_at(&self, address: &str) -> Result<Endpoint, Failure> {
         let encrypted = match address.split_once("://") {
             Some(("http", _)) => None,
-            scheme => self.trust.tls(scheme.is_some_and(|(scheme, _)| scheme == "https"))?,
+            scheme => self.context()?.credentials.tls(scheme.is_some_and(|(scheme, _)| scheme == "https"))?,
         };
-        let Some(tls) = encrypted else { return endpoint(&address) };
-        let host_port = address.strip_prefix("https://").unwrap_or(&address);
+        let Some(tls) = encrypted else { return endpoint(address) };
+        let host_port = address.strip_prefix("https://").unwrap_or(address);
         endpoint(&format!("https://{host_port}"))?
             .tls_config(tls)
             .map_err(|error| Failure::Usage(format!("invalid TLS configuration: {}", chain(&error))))
@@ -164,12 +270,17 @@ impl Connection {
     ///
     /// Fails if the token's file cannot be read, or the token is not a valid header value.
     pub fn token(&self) -> Result<Token, Failure> {
-        let Some(token) = self.trust.token()? else { return Ok(Token(None)) };
+        let Some(token) = self.context()?.credentials.token()? else { return Ok(Token(None)) };
         let invalid_token = |_| Failure::Usage("the token contains characters that are not allowed in a header".into());
         let mut value: MetadataValue<Ascii> = token.parse().map_err(invalid_token)?;
         value.set_sensitive(true);
         Ok(Token(Some(value)))
     }
+}
+
+/// Returns an environment variable, unless it is empty.
+pub(crate) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|text| !text.trim().is_empty())
 }
 
 /// Adds the access token and the max response size to each call.

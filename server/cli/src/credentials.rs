@@ -1,11 +1,13 @@
 //! The credentials with which a command and a broker authenticate each other: certificates and the access token, read
-//! from flags, files or environment variables.
+//! from flags, environment variables or a context, and from the files that these name.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kubemq_schema::file::{decode_exactly, without_bom};
+use serde::{Deserialize, Serialize};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
+use super::client::variable;
 use super::output::Failure;
 
 /// The start of a certificate or key in PEM format.
@@ -13,8 +15,9 @@ const PEM_PREFIX: &str = "-----BEGIN ";
 /// The token claim that holds the client id.
 const CLIENT_ID_CLAIM: &str = "ClientID";
 
-/// The flags for authentication and TLS.
-#[derive(Clone, Default, clap::Args)]
+/// The flags for authentication and TLS. An empty value counts as none, but still overrides a variable or a context.
+#[derive(Clone, Default, Serialize, Deserialize, clap::Args)]
+#[serde(default)]
 pub(crate) struct Credentials {
     /// The access token, or @FILE to read it from a file [default: $KUBEMQ_TOKEN]
     #[arg(long, global = true, value_name = "TOKEN", help_heading = "Connection")]
@@ -40,9 +43,12 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// Returns the flag's value, or else the environment variable's.
-fn flag_or_env(flag: Option<&String>, variable: &str) -> Option<String> {
-    flag.cloned().or_else(|| std::env::var(variable).ok()).filter(|text| !text.trim().is_empty())
+fn non_empty(value: Option<&String>) -> Option<String> {
+    value.filter(|text| !text.trim().is_empty()).cloned()
+}
+
+fn is_pem(text: &str) -> bool {
+    text.trim_start().starts_with(PEM_PREFIX)
 }
 
 fn read(path: &str, description: &str) -> Result<String, Failure> {
@@ -54,7 +60,7 @@ fn read(path: &str, description: &str) -> Result<String, Failure> {
 /// Returns the PEM text from the file that a flag or variable names. The value may also be the PEM text itself.
 fn pem(value: Option<String>, description: &str) -> Result<Option<String>, Failure> {
     let Some(text) = value else { return Ok(None) };
-    let text = if text.trim_start().starts_with(PEM_PREFIX) { text } else { read(&text, description)? };
+    let text = if is_pem(&text) { text } else { read(&text, description)? };
     if text.contains(PEM_PREFIX) {
         Ok(Some(text))
     } else {
@@ -63,13 +69,44 @@ fn pem(value: Option<String>, description: &str) -> Result<Option<String>, Failu
 }
 
 impl Credentials {
+    pub(crate) fn from_environment() -> Self {
+        let [token, ca, cert, key] = ["KUBEMQ_TOKEN", "KUBEMQ_CA", "KUBEMQ_CERT", "KUBEMQ_KEY"].map(variable);
+        Self { token, ca, cert, key }
+    }
+
+    /// Takes what is not set here from `other`.
+    pub(crate) fn or(self, other: Self) -> Self {
+        let (token, ca) = (self.token.or(other.token), self.ca.or(other.ca));
+        Self { token, ca, cert: self.cert.or(other.cert), key: self.key.or(other.key) }
+    }
+
+    /// Makes the paths absolute, and checks that the files can be used.
+    pub(crate) fn for_any_directory(self) -> Result<Self, Failure> {
+        let absolute =
+            |path: &str| std::path::absolute(path).map_or_else(|_| path.into(), |it| it.display().to_string());
+        let [ca, cert, key] = [self.ca, self.cert, self.key]
+            .map(|value| non_empty(value.as_ref()).map(|text| if is_pem(&text) { text } else { absolute(&text) }));
+        let token = non_empty(self.token.as_ref())
+            .map(|token| token.strip_prefix('@').map(|path| format!("@{}", absolute(path))).unwrap_or(token));
+        let credentials = Self { token, ca, cert, key };
+        credentials.token()?;
+        credentials.tls(false)?;
+        Ok(credentials)
+    }
+
+    /// Returns the names of the flags that have a value.
+    pub(crate) fn kinds(&self) -> Vec<&'static str> {
+        let all = [("ca", &self.ca), ("cert", &self.cert), ("token", &self.token)];
+        all.into_iter().filter_map(|(name, value)| value.as_ref().map(|_| name)).collect()
+    }
+
     /// Returns the access token, if there is one.
     ///
     /// # Errors
     ///
     /// Fails if the token's file cannot be read.
     pub(super) fn token(&self) -> Result<Option<String>, Failure> {
-        let Some(token) = flag_or_env(self.token.as_ref(), "KUBEMQ_TOKEN") else { return Ok(None) };
+        let Some(token) = non_empty(self.token.as_ref()) else { return Ok(None) };
         let text = match token.strip_prefix('@') {
             None => token,
             Some(path) => read(path, "the token")?,
@@ -77,7 +114,7 @@ impl Credentials {
         Ok(Some(text.trim().to_owned()))
     }
 
-    /// Returns the client id in the token, if it has one.
+    /// Returns the client id in the token's standard claim, if it has one.
     pub(super) fn client(&self) -> Option<String> {
         let token = self.token().ok()??;
         let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
@@ -91,9 +128,9 @@ impl Credentials {
     ///
     /// Fails if a file cannot be read, or if only one of certificate and key is given.
     pub(super) fn tls(&self, is_required: bool) -> Result<Option<ClientTlsConfig>, Failure> {
-        let ca = pem(flag_or_env(self.ca.as_ref(), "KUBEMQ_CA"), "the CA certificate")?;
-        let certificate = pem(flag_or_env(self.cert.as_ref(), "KUBEMQ_CERT"), "the client certificate")?;
-        let key = pem(flag_or_env(self.key.as_ref(), "KUBEMQ_KEY"), "the client certificate's key")?;
+        let ca = pem(non_empty(self.ca.as_ref()), "the CA certificate")?;
+        let certificate = pem(non_empty(self.cert.as_ref()), "the client certificate")?;
+        let key = pem(non_empty(self.key.as_ref()), "the client certificate's key")?;
         let identity = match (certificate, key) {
             (Some(certificate), Some(key)) => Some(Identity::from_pem(certificate, key)),
             (None, None) => None,

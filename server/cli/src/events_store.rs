@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kubemq_api::ChannelKind;
 use kubemq_broker::Kind;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::subscribe::{EventsStoreType, SubscribeType};
@@ -13,10 +14,12 @@ use kubemq_schema::quantities;
 use tonic::metadata::MetadataValue;
 
 use super::attach::Attach;
+use super::browse::Browse;
 use super::channels;
 use super::client::{Connection, DEFAULT_CLIENT_ID, await_response, check_error};
 use super::event_flags::EventFlags;
 use super::event_json::EventView;
+use super::management;
 use super::output::{self, CommandOutcome, Failure};
 use super::reconnect::Subscription;
 use super::session::{self, Session};
@@ -41,6 +44,14 @@ pub struct EventsStore {
 
 #[derive(Debug, clap::Subcommand)]
 enum EventsStoreCommand {
+    #[command(flatten)]
+    Grpc(GrpcCommand),
+    #[command(visible_alias = "b")]
+    Browse(Browse),
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum GrpcCommand {
     #[command(visible_alias = "s")]
     Send(StoreEvent),
     #[command(visible_aliases = ["r", "rec", "subscribe", "sub"])]
@@ -139,15 +150,27 @@ impl EventsStore {
     /// Runs the command and returns the exit code of the process.
     #[must_use]
     pub fn run(self) -> ExitCode {
-        let bodies = match &self.command {
-            EventsStoreCommand::Send(send) => send.event.bodies().map(Some),
+        let Self { command, connection } = self;
+        match command {
+            EventsStoreCommand::Grpc(command) => command.run(connection),
+            EventsStoreCommand::Browse(browse) => {
+                management::run(connection, async |broker| browse.run(ChannelKind::EventsStore, broker).await)
+            }
+        }
+    }
+}
+
+impl GrpcCommand {
+    fn run(self, connection: Connection) -> ExitCode {
+        let bodies = match &self {
+            Self::Send(send) => send.event.bodies().map(Some),
             _ => Ok(None),
         };
-        session::run(self.connection, bodies, async |mut session, bodies| match self.command {
-            EventsStoreCommand::Send(send) => send.run(session, bodies.into_iter().flatten()).await,
-            EventsStoreCommand::Receive(receive) => Box::pin(receive.run(session)).await,
-            EventsStoreCommand::Attach(attach) => attach.run(Kind::EventsStore, &session).await,
-            EventsStoreCommand::List { filter } => {
+        session::run(connection, bodies, async |mut session, bodies| match self {
+            Self::Send(send) => send.run(session, bodies.into_iter().flatten()).await,
+            Self::Receive(receive) => Box::pin(receive.run(session)).await,
+            Self::Attach(attach) => attach.run(Kind::EventsStore, &session).await,
+            Self::List { filter } => {
                 let Session { client, connection, runtime } = &mut session;
                 channels::list(client, runtime, connection, &[Kind::EventsStore], &filter).await
             }
@@ -270,8 +293,11 @@ fn parse_seconds(text: &str) -> Result<i64, String> {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<EventsStoreCommand, clap::Error> {
-        crate::flags::tests::parse::<EventsStore>(line).map(|store| store.command)
+    fn parse(line: &str) -> Result<GrpcCommand, clap::Error> {
+        crate::flags::tests::parse::<EventsStore>(line).map(|store| match store.command {
+            EventsStoreCommand::Grpc(command) => command,
+            other => panic!("{other:?}"),
+        })
     }
 
     #[test]
@@ -286,7 +312,7 @@ mod tests {
         ];
         for (flags, expected) in rows {
             for alias in ["receive", "r", "rec", "subscribe", "sub"] {
-                let Ok(EventsStoreCommand::Receive(receive)) = parse(&format!("es {alias} a{flags}")) else {
+                let Ok(GrpcCommand::Receive(receive)) = parse(&format!("es {alias} a{flags}")) else {
                     panic!("{flags}")
                 };
                 assert_eq!(receive.start.position(), expected, "{flags}");
@@ -295,10 +321,10 @@ mod tests {
         assert!(parse("es receive a --start-first --start-last").is_err(), "only one start flag is allowed");
         assert!(parse("es receive a --start-sequence 0").is_err());
         for alias in ["attach", "a", "att", "at"] {
-            assert!(matches!(parse(&format!("es {alias} all -i x")), Ok(EventsStoreCommand::Attach(_))));
+            assert!(matches!(parse(&format!("es {alias} all -i x")), Ok(GrpcCommand::Attach(_))));
         }
-        assert!(matches!(parse("es l -f a"), Ok(EventsStoreCommand::List { filter }) if filter == "a"));
-        assert!(matches!(parse("es s a b -m 3 --metadata x --tag k=v"), Ok(EventsStoreCommand::Send(_))));
+        assert!(matches!(parse("es l -f a"), Ok(GrpcCommand::List { filter }) if filter == "a"));
+        assert!(matches!(parse("es s a b -m 3 --metadata x --tag k=v"), Ok(GrpcCommand::Send(_))));
     }
 
     #[test]

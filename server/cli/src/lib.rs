@@ -1,17 +1,22 @@
-//! The program's client commands, one file each. They use only the public API, so they work with any broker that
-//! implements it.
+//! The program's client commands, one file each. Those that send and receive use only KubeMQ's API, so they work with
+//! any broker that implements it. The others use this broker's [`management`] port.
 
 mod attach;
+pub mod audit;
 pub mod bench;
 mod body;
+mod browse;
 pub mod channels;
 pub mod client;
+pub mod contexts;
 mod credentials;
 mod event_flags;
 pub mod event_json;
 pub mod events;
 pub mod events_store;
 mod flags;
+pub mod jobs;
+pub mod management;
 mod message_json;
 pub mod output;
 pub mod ping;
@@ -20,5 +25,8 @@ pub mod queues;
 mod reconnect;
 mod request_json;
 pub mod requests;
+mod selection;
 mod session;
+pub mod subscribers;
+pub mod top;
 mod wrong_port;

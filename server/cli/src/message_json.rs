@@ -19,7 +19,8 @@ pub(super) fn text(format: Format, view: &impl Serialize, body: &[u8]) -> serde_
     let (name, body) = readable(body)?;
     Ok(match format {
         Format::Table => {
-            let view = output::indented(view)?;
+            // A raw carriage return can only be whitespace between tokens.
+            let (view, body) = (output::indented(view)?, body.replace('\r', ""));
             format!("{},\n    \"{name}\": {body}\n}}", view.trim_end_matches("\n}"))
         }
         Format::Json => {

@@ -1,13 +1,19 @@
-//! The output and exit codes of the client commands. Only this module writes to standard output.
+//! The output and exit codes of the client commands. Only this module and the screen of `top` write to standard output.
 //!
 //! Results go to standard output and everything else (progress, errors) to standard error, so that a script can read
-//! them separately. This module knows nothing about queues.
+//! them separately. Control characters are [escaped](escape) in both. This module knows nothing about queues.
 
 use std::fmt;
 use std::io::{self, IsTerminal as _, Write};
 use std::process::ExitCode;
 
 use serde::Serialize;
+
+pub use self::progress::Progress;
+
+pub(crate) mod escape;
+pub(crate) mod progress;
+pub mod units;
 
 /// How results are printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -70,7 +76,7 @@ pub fn finish(result: Result<CommandOutcome, Failure>) -> ExitCode {
 ///
 /// Fails if writing to standard output fails.
 pub fn line(text: impl fmt::Display) -> io::Result<()> {
-    writeln!(io::stdout().lock(), "{text}")
+    writeln!(io::stdout().lock(), "{}", escape::lines(&text.to_string()))
 }
 
 /// Prints `value` as one line of JSON.
@@ -82,15 +88,47 @@ pub fn json(value: &impl Serialize) -> io::Result<()> {
     line(serde_json::to_string(value)?)
 }
 
-/// Writes `bytes` to standard output unchanged.
+/// Writes `bytes` to standard output: unchanged to a file or a pipe, and as escaped text to a terminal.
 ///
 /// # Errors
 ///
 /// Fails if writing to standard output fails.
 pub fn bytes(bytes: &[u8]) -> io::Result<()> {
     let mut output = io::stdout().lock();
-    output.write_all(bytes)?;
+    if output.is_terminal() {
+        output.write_all(escape::lines(&String::from_utf8_lossy(bytes)).as_bytes())?;
+    } else {
+        output.write_all(bytes)?;
+    }
     output.flush()
+}
+
+/// Prints the result of an action: a sentence for table output, and a value for JSON output.
+///
+/// # Errors
+///
+/// Fails if writing to standard output fails.
+pub fn result(format: Format, view: &impl Serialize, text: impl fmt::Display) -> io::Result<()> {
+    match format {
+        Format::Table => line(text),
+        Format::Json => json(view),
+    }
+}
+
+/// Prints a list: one line of JSON for each item, or a [`sparse_table`], or a note if that would be empty.
+pub(crate) fn items<T: Serialize>(
+    format: Format,
+    items: &[T],
+    header: &[&str],
+    if_empty: &str,
+    row: impl Fn(&T) -> Vec<String>,
+) -> io::Result<()> {
+    match format {
+        Format::Json => items.iter().try_for_each(json)?,
+        Format::Table if items.is_empty() => note(format_args!("{if_empty}")),
+        Format::Table => sparse_table(header, &items.iter().map(row).collect::<Vec<_>>())?,
+    }
+    Ok(())
 }
 
 /// Prints one value as JSON: indented for table output, and on one line for JSON output.
@@ -124,7 +162,7 @@ pub(crate) fn indented(value: &impl Serialize) -> serde_json::Result<String> {
 
 /// Prints a line to standard error. If standard error is closed, the line is silently dropped.
 pub fn note(text: fmt::Arguments<'_>) {
-    writeln!(io::stderr().lock(), "{text}").ok();
+    writeln!(io::stderr().lock(), "{}", escape::lines(&text.to_string())).ok();
 }
 
 /// Asks the user a question and returns whether the reply was yes. The end of the input counts as no.
@@ -151,6 +189,23 @@ pub fn confirm(question: fmt::Arguments<'_>) -> Result<(), Failure> {
     Err(Failure::Failed("canceled, nothing was changed; use --yes to skip the confirmation".to_owned()))
 }
 
+/// Says on standard error what a destructive action will do, and [confirms](confirm) it unless that is done already.
+///
+/// # Errors
+///
+/// As [`confirm`].
+pub fn announce(plan: &str, is_confirmed: bool) -> Result<(), Failure> {
+    note(format_args!("{plan}"));
+    if is_confirmed { Ok(()) } else { confirm(format_args!("Continue?")) }
+}
+
+/// Prints a table without the columns that are empty in all rows.
+pub(crate) fn sparse_table(header: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
+    let used: Vec<usize> = (0..header.len()).filter(|&column| rows.iter().any(|row| !row[column].is_empty())).collect();
+    let rows: Vec<Vec<String>> = rows.iter().map(|row| used.iter().map(|&at| row[at].clone()).collect()).collect();
+    table(&used.iter().map(|&column| header[column]).collect::<Vec<_>>(), &rows)
+}
+
 /// Prints a table. Each column is as wide as its widest cell, with two spaces between columns.
 ///
 /// # Errors
@@ -161,8 +216,10 @@ pub fn table(header: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
 }
 
 fn render_table(header: &[&str], rows: &[Vec<String>]) -> String {
+    let escape_row = |row: &Vec<String>| row.iter().map(|cell| escape::one_line(cell).into_owned()).collect();
+    let rows: Vec<Vec<String>> = rows.iter().map(escape_row).collect();
     let mut widths: Vec<usize> = header.iter().map(|cell| cell.chars().count()).collect();
-    for row in rows {
+    for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
             *width = (*width).max(cell.chars().count());
         }
@@ -172,7 +229,7 @@ fn render_table(header: &[&str], rows: &[Vec<String>]) -> String {
         let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:<width$}")).collect();
         cells.join("  ").trim_end().to_owned()
     };
-    std::iter::once(&header).chain(rows).map(render).collect::<Vec<_>>().join("\n")
+    std::iter::once(&header).chain(&rows).map(render).collect::<Vec<_>>().join("\n")
 }
 
 #[cfg(test)]

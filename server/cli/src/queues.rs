@@ -1,8 +1,9 @@
-//! `kubemq queues`: sends, receives, peeks, purges and lists from a shell.
+//! `kubemq queues`: sends, receives, peeks, purges, lists, browses and redrives from a shell.
 //!
 //! The output format and aliases match KubeMQ's command-line tool, except that bodies which that tool would decode from
 //! base64 are printed unchanged.
 
+mod bulk;
 mod consumer;
 mod manage;
 mod receive;
@@ -12,19 +13,22 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kubemq_api::ChannelKind;
 use kubemq_broker::Kind;
 use kubemq_proto::kubemq as proto;
 
+use self::bulk::{Move, Redrive, Remove};
 use self::consumer::Consumer;
 use self::manage::{Delete, Info, Purge};
 use self::receive::Receive;
 use super::attach::Attach;
 use super::body::{BodyFlags, parse_tag};
-use super::channels;
+use super::browse::Browse;
 use super::client::{Connection, await_response, check_error};
 use super::output::{self, CommandOutcome, Failure};
 use super::queue_json::{MessageView, ResultView};
 use super::session::{self, Session};
+use super::{channels, management};
 use crate::flags::integer;
 
 /// Max number of messages that one receive requests. This is the broker's default limit.
@@ -36,6 +40,8 @@ const MAX_RECEIVE_MESSAGES: i32 = 1024;
   kubemq queues send orders 'one espresso'
   kubemq queues receive orders --messages 10
   kubemq queues list --output json
+  kubemq queues browse orders.dead-letters
+  kubemq queues redrive orders.dead-letters
 
 Exit codes: 0 success, 1 rejected or unreachable, 2 usage error, 3 no message
 available.")]
@@ -48,6 +54,18 @@ pub struct Queues {
 
 #[derive(Debug, clap::Subcommand)]
 enum QueuesCommand {
+    #[command(flatten)]
+    Grpc(GrpcCommand),
+    #[command(visible_alias = "b")]
+    Browse(Browse),
+    Redrive(Redrive),
+    #[command(visible_alias = "mv")]
+    Move(Move),
+    Remove(Remove),
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum GrpcCommand {
     #[command(visible_alias = "s")]
     Send(SendMessage),
     #[command(visible_aliases = ["r", "rec", "subscribe", "sub"])]
@@ -138,23 +156,38 @@ impl Queues {
     /// Runs the command and returns the exit code of the process.
     #[must_use]
     pub fn run(self) -> ExitCode {
-        let bodies = match &self.command {
-            QueuesCommand::Send(send) => send.body.open(send.messages).map(Some),
+        let Self { command, connection } = self;
+        match command {
+            QueuesCommand::Grpc(command) => command.run(connection),
+            QueuesCommand::Browse(it) => {
+                management::run(connection, async |broker| it.run(ChannelKind::Queues, broker).await)
+            }
+            QueuesCommand::Redrive(it) => management::run(connection, async |broker| it.run(broker).await),
+            QueuesCommand::Move(it) => management::run(connection, async |broker| it.run(broker).await),
+            QueuesCommand::Remove(it) => management::run(connection, async |broker| it.run(broker).await),
+        }
+    }
+}
+
+impl GrpcCommand {
+    fn run(self, connection: Connection) -> ExitCode {
+        let bodies = match &self {
+            Self::Send(send) => send.body.open(send.messages).map(Some),
             _ => Ok(None),
         };
-        session::run(self.connection, bodies, async |session, bodies| match self.command {
-            QueuesCommand::Send(send) => send.run(session, bodies.into_iter().flatten()).await,
-            QueuesCommand::Receive(receive) => receive.run(&session).await,
-            QueuesCommand::Peek(peek) => peek.run(session).await,
-            QueuesCommand::Purge(purge) => purge.run(&session).await,
-            QueuesCommand::Ack(mut purge) => {
+        session::run(connection, bodies, async |session, bodies| match self {
+            Self::Send(send) => send.run(session, bodies.into_iter().flatten()).await,
+            Self::Receive(receive) => receive.run(&session).await,
+            Self::Peek(peek) => peek.run(session).await,
+            Self::Purge(purge) => purge.run(&session).await,
+            Self::Ack(mut purge) => {
                 purge.yes = true;
                 purge.run(&session).await
             }
-            QueuesCommand::Info(info) => info.run(&session).await,
-            QueuesCommand::Delete(delete) => delete.run(&session).await,
-            QueuesCommand::List(list) => list.run(session).await,
-            QueuesCommand::Attach(attach) => attach.run(Kind::Queue, &session).await,
+            Self::Info(info) => info.run(&session).await,
+            Self::Delete(delete) => delete.run(&session).await,
+            Self::List(list) => list.run(session).await,
+            Self::Attach(attach) => attach.run(Kind::Queue, &session).await,
         })
     }
 }
@@ -297,16 +330,22 @@ mod tests {
     #[test]
     fn every_alias_of_the_kubemq_tool_is_accepted() {
         for alias in ["receive", "r", "rec", "subscribe", "sub"] {
-            assert!(matches!(parse(&format!("queues {alias} a -m 3 -t 5 -w")).command, QueuesCommand::Receive(_)));
+            assert!(matches!(
+                parse(&format!("queues {alias} a -m 3 -t 5 -w")).command,
+                QueuesCommand::Grpc(GrpcCommand::Receive(_))
+            ));
         }
-        assert!(matches!(parse("queues s a b -e 1 -d 2 -r 3 -q dead -i 2 -m meta").command, QueuesCommand::Send(_)));
-        assert!(matches!(parse("queues p a -m 2 -w 1").command, QueuesCommand::Peek(_)));
-        assert!(matches!(parse("queues ac a -w 1").command, QueuesCommand::Ack(_)));
-        assert!(matches!(parse("queues purge a -w 1 --yes").command, QueuesCommand::Purge(_)));
-        assert!(matches!(parse("queues l -f a").command, QueuesCommand::List(_)));
+        assert!(matches!(
+            parse("queues s a b -e 1 -d 2 -r 3 -q dead -i 2 -m meta").command,
+            QueuesCommand::Grpc(GrpcCommand::Send(_))
+        ));
+        assert!(matches!(parse("queues p a -m 2 -w 1").command, QueuesCommand::Grpc(GrpcCommand::Peek(_))));
+        assert!(matches!(parse("queues ac a -w 1").command, QueuesCommand::Grpc(GrpcCommand::Ack(_))));
+        assert!(matches!(parse("queues purge a -w 1 --yes").command, QueuesCommand::Grpc(GrpcCommand::Purge(_))));
+        assert!(matches!(parse("queues l -f a").command, QueuesCommand::Grpc(GrpcCommand::List(_))));
         for alias in ["attach", "a", "att", "at"] {
             let line = format!("queues {alias} a b -i x -i y -e z");
-            assert!(matches!(parse(&line).command, QueuesCommand::Attach(_)));
+            assert!(matches!(parse(&line).command, QueuesCommand::Grpc(GrpcCommand::Attach(_))));
         }
     }
 

@@ -10,6 +10,8 @@ use tonic::transport::Uri;
 
 /// Timeout of the probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// A path of the gRPC API. A broker's HTTP ports respond to it with their gRPC port.
+const PROBE_PATH: &str = "/kubemq.kubemq/Ping";
 /// How much of the response is read. This covers the headers of any response from our server.
 const MAX_PROBE_BYTES: usize = 1024;
 
@@ -26,7 +28,8 @@ pub(super) async fn diagnose(runtime: &Runtime, uri: &Uri) -> Option<String> {
 
 async fn head(host: &str, port: u16) -> std::io::Result<String> {
     let mut stream = TcpStream::connect((host.trim_matches(['[', ']']), port)).await?;
-    stream.write_all(format!("GET / HTTP/1.1\r\nHost: {host}:{port}\r\nConnection: close\r\n\r\n").as_bytes()).await?;
+    let request = format!("GET {PROBE_PATH} HTTP/1.1\r\nHost: {host}:{port}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
     let mut head = Vec::new();
     stream.take(MAX_PROBE_BYTES as u64).read_to_end(&mut head).await?;
     Ok(String::from_utf8_lossy(&head).into_owned())

@@ -12,14 +12,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use http_body_util::BodyExt as _;
-use kubemq_cli::client;
-use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
+use kubemq_cli::client::Connection;
+use kubemq_cli::management::{self, Management};
+use kubemq_cli::output::{self, CommandOutcome, Failure, Format, Progress, units};
 use kubemq_node::backup::{self, Decoder, KindTotals, STALL_TIMEOUT, Summary};
-use kubemq_runtime::{Runtime, chain};
+use kubemq_runtime::chain;
 use serde_json::json;
 
 use self::destination::Destination;
-use super::management::Management;
 use super::offline;
 use super::settings::Settings;
 
@@ -43,7 +43,7 @@ pub struct BackupArguments {
     #[command(subcommand)]
     command: BackupCommand,
     #[command(flatten)]
-    management: Management,
+    connection: Connection,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -78,42 +78,41 @@ impl BackupArguments {
     /// Runs the command and returns the exit code of the process.
     #[must_use]
     pub fn run(self) -> ExitCode {
-        let Self { command, management } = self;
-        output::finish(client::run(|runtime| async move {
+        let Self { command, connection } = self;
+        management::run(connection, async |management| {
             match command {
-                BackupCommand::Save { path, keep } => save(&management, &path, keep, &runtime).await?,
+                BackupCommand::Save { path, keep } => save(management, &path, keep).await?,
                 BackupCommand::Verify { file } => {
                     let summary = backup::verify(open(&file)?).map_err(|error| failed(&file, &error))?;
                     show(&summary, management.output())?;
                 }
                 BackupCommand::Restore { file, data, config } => {
-                    let (_, directory) = offline::load(Settings::for_data(config, data), &runtime)?;
+                    let (_, directory) = offline::load(Settings::for_data(config, data), management.runtime())?;
                     restore::run(file, directory, management.output()).await?;
                 }
             }
             Ok(CommandOutcome::Done)
-        }))
+        })
     }
 }
 
-async fn save(
-    management: &Management,
-    path: &Path,
-    keep: Option<NonZeroUsize>,
-    runtime: &Runtime,
-) -> Result<(), Failure> {
+async fn save(management: &Management, path: &Path, keep: Option<NonZeroUsize>) -> Result<(), Failure> {
+    let runtime = management.runtime();
     let now = Duration::from_nanos(runtime.clock.wall().0).as_secs();
     let mut destination = Destination::create(path, keep, to_timestamp(now))?;
-    let mut body = management.download(runtime, "/api/v1/backup").await?;
+    let mut body = management.download("/api/v1/backup").await?;
     let incomplete = |why: String| Failure::Failed(format!("the backup was not saved: {why}; see the node's log"));
     let stalled = |_| incomplete(format!("the node sent nothing for {} s", IDLE_TIMEOUT.as_secs()));
-    let mut decoder = Decoder::default();
+    let (mut decoder, mut progress, mut received) = (Decoder::default(), Progress::default(), 0);
     while let Some(frame) = runtime.clock.timeout(IDLE_TIMEOUT, body.frame()).await.map_err(stalled)? {
         let frame = frame.map_err(|status| incomplete(format!("the download was cut off ({})", status.message())))?;
         let bytes = frame.into_data().unwrap_or_default();
         decoder.check(&bytes).map_err(|error| incomplete(error.to_string()))?;
         destination.write(&bytes)?;
+        received += bytes.len() as u64;
+        progress.show(format_args!("saving: {}", units::size(received)));
     }
+    progress.clear();
     let bytes = decoder.finish().map_err(|error| incomplete(error.to_string()))?;
     match (destination.finish()?, management.output()) {
         (None, _) => output::note(format_args!("saved {bytes} bytes")),

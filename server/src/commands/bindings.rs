@@ -1,19 +1,20 @@
-//! `kubemq bindings`: inspects and controls bindings.
+//! `kubemq bindings`: defines, inspects and controls bindings.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use kubemq_cli::client;
+use kubemq_cli::client::Connection;
+use kubemq_cli::management::{self, Management, Method, encode};
 use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
 use kubemq_connectors::catalog;
 use kubemq_connectors::describe::KindInfo;
-use kubemq_runtime::Runtime;
-use serde::de::IgnoredAny;
-use serde_json::Value;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
-use super::management::Management;
 use super::settings;
 use crate::config::bindings::Bindings as Configured;
+
+mod define;
 
 /// The position of the column that `list` adds for a cluster. It follows the columns that scripts may count.
 const NODE_COLUMN: usize = 6;
@@ -23,6 +24,7 @@ const NODE_COLUMN: usize = 6;
 #[command(after_help = "Examples:
   kubemq bindings list
   kubemq bindings check bindings.yaml
+  kubemq bindings apply bindings.yaml
   kubemq bindings kinds cache.redis
   kubemq bindings try prices '{\"metadata\": {\"method\": \"get\", \"key\": \"a\"}}'
   kubemq bindings pause prices
@@ -32,7 +34,7 @@ pub struct BindingsArguments {
     #[command(subcommand)]
     command: BindingsCommand,
     #[command(flatten)]
-    management: Management,
+    connection: Connection,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -40,6 +42,28 @@ enum BindingsCommand {
     /// List the bindings of all nodes with their state and counters
     #[command(visible_alias = "l")]
     List,
+    /// Show a binding's definition and state
+    Show {
+        /// Name of the binding
+        name: String,
+    },
+    /// Create or replace the bindings of a file in the running cluster; write secrets as secret:NAME
+    Apply {
+        /// Path of the bindings file, or - for standard input
+        file: PathBuf,
+        /// Only check the bindings and show what would change
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Delete bindings that were applied; their channels and offsets stay
+    Delete {
+        /// Names of the bindings
+        #[arg(required = true)]
+        names: Vec<String>,
+        /// Do not ask for confirmation, even on a terminal
+        #[arg(long)]
+        yes: bool,
+    },
     /// Validate a bindings file and list all its errors
     #[command(visible_alias = "c")]
     Check {
@@ -79,67 +103,69 @@ impl BindingsArguments {
     /// Runs the command and returns the exit code of the process.
     #[must_use]
     pub fn run(self) -> ExitCode {
-        let Self { command, management } = self;
-        let output = management.output();
+        let Self { command, connection } = self;
+        let output = connection.output;
         match command {
             BindingsCommand::Check { file } => match Configured::from_file(&file) {
                 Ok(bindings) => {
                     let (file, problems) = (file.display().to_string(), crate::bindings::check(&bindings.all));
                     let success = format!("{file}: {} bindings are valid", bindings.all.len());
-                    output::finish(settings::conclude(&file, &bindings.warnings, &problems, &success))
+                    output::finish(settings::conclude(&file, &bindings.warnings, &problems, &success, output))
                 }
-                Err(invalid) => {
-                    settings::print_errors(&invalid);
-                    ExitCode::FAILURE
-                }
+                Err(invalid) => settings::reject(&invalid, output),
             },
             BindingsCommand::Kinds { reference: true, .. } => {
                 output::finish(print_line(catalog::reference().trim_end()))
             }
             BindingsCommand::Kinds { kind, .. } => output::finish(kinds(kind.as_deref(), output)),
             command => {
-                output::finish(client::run(|runtime| async move { command.execute(&management, &runtime).await }))
+                management::run(connection, async |broker| command.execute(broker).await.map(|()| CommandOutcome::Done))
             }
         }
     }
 }
 
+/// The body of `POST /bindings/request`.
+#[derive(serde::Serialize)]
+struct TargetRequest<'a> {
+    binding: &'a str,
+    /// Exactly as typed. Encoding it again could reorder keys or change numbers.
+    payload: &'a RawValue,
+}
+
 impl BindingsCommand {
-    /// Runs a subcommand that needs a running broker.
-    async fn execute(&self, management: &Management, runtime: &Runtime) -> Result<CommandOutcome, Failure> {
-        let action_path = |name: &str, action: &str| {
-            let name: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
-            format!("/bindings/{}/{action}", name.replace('+', "%20"))
-        };
-        let empty_body = || Some("{}".to_owned());
+    /// Runs a subcommand that needs a running broker. Those that brokers without `/api/v1` support use its older routes.
+    async fn execute(&self, broker: &Management) -> Result<(), Failure> {
         match self {
+            Self::Show { name } => Ok(output::show(broker.output(), &broker.get::<Value>(&path(name)).await?)?),
+            Self::Apply { file, dry_run } => define::apply(&define::read(file)?, *dry_run, broker).await,
+            Self::Delete { names, yes } => define::delete(names, *yes, broker).await,
             Self::Try { name, request } => {
-                // Send the request exactly as typed. Re-encoding it could reorder keys or change numbers.
-                serde_json::from_str::<IgnoredAny>(request)
+                let payload = serde_json::from_str(request)
                     .map_err(|error| Failure::Usage(format!("the request is not valid JSON: {error}")))?;
-                let body = format!(r#"{{"binding":{},"payload":{request}}}"#, Value::from(name.as_str()));
-                let response = management.request(runtime, "/bindings/request".to_owned(), Some(body)).await?;
-                output::show(management.output(), &response)?;
-                match response["error"].as_str().filter(|error| !error.is_empty()) {
-                    Some(error) => Err(Failure::Failed(error.to_owned())),
-                    None => Ok(CommandOutcome::Done),
-                }
+                let request = TargetRequest { binding: name, payload };
+                let response: Value = broker.send(Method::POST, "/bindings/request", &request).await?;
+                output::show(broker.output(), &response)?;
+                let error = response["error"].as_str().filter(|error| !error.is_empty());
+                error.map_or(Ok(()), |error| Err(Failure::Failed(error.to_owned())))
             }
-            Self::Pause { name } => {
-                management.request(runtime, action_path(name, "pause"), empty_body()).await?;
-                print_line(&format!("{name} is paused"))
-            }
-            Self::Resume { name } => {
-                management.request(runtime, action_path(name, "resume"), empty_body()).await?;
-                print_line(&format!("{name} is resumed"))
+            Self::Pause { name } | Self::Resume { name } => {
+                let action = if matches!(self, Self::Pause { .. }) { "pause" } else { "resume" };
+                let path = format!("/bindings/{}/{action}", encode(name));
+                let response: Value = broker.send(Method::POST, &path, &json!({})).await?;
+                Ok(output::result(broker.output(), &response, format_args!("{name} is {action}d"))?)
             }
             Self::List | Self::Check { .. } | Self::Kinds { .. } => {
-                let bindings = management.request(runtime, "/bindings?scope=cluster".to_owned(), None).await?;
-                let stats = management.request(runtime, "/bindings/stats?scope=cluster".to_owned(), None).await?;
-                list(&bindings, &stats, management.output())
+                let bindings = broker.get("/bindings?scope=cluster").await?;
+                list(&bindings, &broker.get("/bindings/stats?scope=cluster").await?, broker.output()).map(drop)
             }
         }
     }
+}
+
+/// Returns the path of a binding in the API.
+fn path(name: &str) -> String {
+    format!("/api/v1/bindings/{}", encode(name))
 }
 
 fn print_line(text: &str) -> Result<CommandOutcome, Failure> {

@@ -3,13 +3,12 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use kubemq_cli::client;
+use kubemq_cli::client::Connection;
+use kubemq_cli::management::{self, Management, Method};
 use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
-use kubemq_runtime::Runtime;
 use serde_json::{Value, json};
 
 use super::local_cluster;
-use super::management::Management;
 use super::recover::Recover;
 use crate::peers::control::ClusterStatus;
 
@@ -33,7 +32,7 @@ pub struct ClusterArguments {
     #[command(subcommand)]
     command: ClusterCommand,
     #[command(flatten)]
-    management: Management,
+    connection: Connection,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -94,29 +93,30 @@ impl ClusterArguments {
     /// Runs the command and returns the exit code of the process.
     #[must_use]
     pub fn run(self) -> ExitCode {
-        let Self { command, management } = self;
+        let Self { command, connection } = self;
         if let ClusterCommand::Dev { data, grpc_port, http_port, rest_port, cluster_port } = command {
             return local_cluster::run(
                 &data,
                 local_cluster::Ports { grpc: grpc_port, http: http_port, rest: rest_port, peers: cluster_port },
             );
         }
-        output::finish(client::run(|runtime| async move { command.execute(&management, &runtime).await }))
+        management::run(connection, async |broker| command.execute(broker).await)
     }
 }
 
 impl ClusterCommand {
-    async fn execute(self, management: &Management, runtime: &Runtime) -> Result<CommandOutcome, Failure> {
+    async fn execute(self, management: &Management) -> Result<CommandOutcome, Failure> {
         let (operation, details, message) = match self {
             Self::Status | Self::Dev { .. } => {
-                let status = management.request(runtime, "/cluster".to_owned(), None).await?;
+                let status = management.get("/cluster").await?;
                 return show(&status, management.output());
             }
-            Self::Recover(recover) => return recover.execute(runtime).await,
+            Self::Recover(recover) => return recover.execute(management.runtime()).await,
             Self::Resume => {
-                let response = management.request(runtime, "/cluster/resume".to_owned(), Some("{}".to_owned())).await?;
+                let response: Value = management.send(Method::POST, "/cluster/resume", &json!({})).await?;
                 let was_on_hold = response["was_on_hold"] == true;
-                output::line(if was_on_hold { "resumed: bindings, retention and expiry run" } else { "not on hold" })?;
+                let text = if was_on_hold { "resumed: bindings, retention and expiry run" } else { "not on hold" };
+                output::result(management.output(), &response, text)?;
                 return Ok(CommandOutcome::Done);
             }
             Self::Transfer { to } => ("transfer", json!({ "to": to }), "leadership transferred".to_owned()),
@@ -132,8 +132,8 @@ impl ClusterCommand {
             ),
             Self::Snapshot => ("snapshot", json!({}), "snapshot written".to_owned()),
         };
-        management.request(runtime, format!("/cluster/{operation}"), Some(details.to_string())).await?;
-        output::line(message)?;
+        management.send::<Value>(Method::POST, &format!("/cluster/{operation}"), &details).await?;
+        output::result(management.output(), &json!({"done": operation, "details": details}), message)?;
         Ok(CommandOutcome::Done)
     }
 }

@@ -46,6 +46,9 @@ enum ConfigCommand {
         file: Option<PathBuf>,
         #[command(flatten)]
         settings: Settings,
+        /// Output format
+        #[arg(long, value_enum, default_value_t)]
+        output: Format,
     },
     /// Print an example configuration file with every key, its meaning, range and default
     Example,
@@ -74,12 +77,9 @@ impl Configuration {
                     ExitCode::FAILURE
                 }
             },
-            ConfigCommand::Check { file, settings } => match settings.with_file(file).load() {
-                Ok(config) => output::finish(client::run(|runtime| check(config, runtime))),
-                Err(invalid) => {
-                    settings::print_errors(&invalid);
-                    ExitCode::FAILURE
-                }
+            ConfigCommand::Check { file, settings, output } => match settings.with_file(file).load() {
+                Ok(config) => output::finish(client::run(|runtime| check(config, output, runtime))),
+                Err(invalid) => settings::reject(&invalid, output),
             },
             ConfigCommand::Example => text(&example()),
             ConfigCommand::Reference { page: Some(Page::Configuration) } => text(&reference::configuration()),
@@ -91,10 +91,10 @@ impl Configuration {
     }
 }
 
-async fn check(config: Config, runtime: Runtime) -> Result<CommandOutcome, Failure> {
+async fn check(config: Config, format: Format, runtime: Runtime) -> Result<CommandOutcome, Failure> {
     let problems = serve::preflight(&config, &runtime).await;
     let source = config.file.as_deref().unwrap_or("the configuration (no file)");
-    settings::conclude(source, &config.warnings, &problems, &format!("{source} is valid"))
+    settings::conclude(source, &config.warnings, &problems, &format!("{source} is valid"), format)
 }
 
 fn text(text: &str) -> ExitCode {

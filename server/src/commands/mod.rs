@@ -8,7 +8,6 @@ pub mod config;
 pub mod doctor;
 mod local_cluster;
 pub mod man;
-mod management;
 mod offline;
 mod recover;
 pub mod server;
@@ -19,7 +18,9 @@ pub mod token;
 use std::process::ExitCode;
 
 use kubemq_cli::output::{self, CommandOutcome, Failure};
-use kubemq_cli::{bench, channels, events, events_store, ping, queues, requests};
+use kubemq_cli::{
+    audit, bench, channels, contexts, events, events_store, jobs, ping, queues, requests, subscribers, top,
+};
 
 /// A message broker with durable queues, events, commands and queries in one binary
 #[derive(Debug, clap::Parser)]
@@ -35,6 +36,7 @@ use kubemq_cli::{bench, channels, events, events_store, ping, queues, requests};
   kubemq queues receive orders              receive it
   kubemq events receive 'orders.*'          subscribe to matching channels
   kubemq queries send prices espresso       send a query, print the response
+  kubemq top                                watch rates and backlogs
   kubemq doctor                             check the disk and a node's files
 
 Each command has its own --help with examples and exit codes."
@@ -63,10 +65,18 @@ enum Command {
     Queries(requests::Queries),
     #[command(visible_aliases = ["channel", "ch"])]
     Channels(channels::Channels),
+    #[command(visible_alias = "subscriber")]
+    Subscribers(subscribers::Subscribers),
+    #[command(visible_alias = "job")]
+    Jobs(jobs::Jobs),
+    Top(top::Top),
+    Audit(audit::Audit),
     #[command(visible_aliases = ["binding", "b"])]
     Bindings(bindings::BindingsArguments),
     Cluster(cluster::ClusterArguments),
     Backup(backup::BackupArguments),
+    #[command(visible_aliases = ["contexts", "ctx"])]
+    Context(contexts::ContextArguments),
     Ping(ping::Ping),
     Bench(bench::Bench),
     Config(config::Configuration),
@@ -91,6 +101,11 @@ impl Cli {
             Command::Commands(commands) => commands.run(),
             Command::Queries(queries) => queries.run(),
             Command::Channels(channels) => channels.run(),
+            Command::Subscribers(subscribers) => subscribers.run(),
+            Command::Jobs(jobs) => jobs.run(),
+            Command::Top(top) => top.run(),
+            Command::Audit(audit) => audit.run(),
+            Command::Context(context) => context.run(),
             Command::Bindings(bindings) => bindings.run(),
             Command::Cluster(cluster) => cluster.run(),
             Command::Backup(backup) => backup.run(),
@@ -143,6 +158,14 @@ mod tests {
             "kubemq server --set grpc.port=1 --set api.port=2",
             "kubemq q s orders hello",
             "kubemq queue rec orders",
+            "kubemq queues browse a --tag k=v --from 5 --context prod",
+            "kubemq es browse a --sequence 5 --raw",
+            "kubemq queues redrive a --sequence 1,2 --yes",
+            "kubemq queues mv a b --limit 5 --detach",
+            "kubemq subscribers reset a --group g --to first",
+            "kubemq jobs --output json",
+            "kubemq bindings apply - --dry-run",
+            "kubemq ctx set prod --address a,b --token @file",
             "kubemq ch l",
             "kubemq b l",
             "kubemq cluster s --management localhost:8080",

@@ -1,8 +1,9 @@
 //! The server's configuration flags, shared by every command that needs a configuration.
 
 use std::path::PathBuf;
+use std::process::ExitCode;
 
-use kubemq_cli::output::{self, CommandOutcome, Failure};
+use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
 
 use crate::config::{Config, InvalidConfig, Sources, keys};
 
@@ -101,6 +102,7 @@ pub(super) fn conclude(
     warnings: &[String],
     problems: &[String],
     success: &str,
+    format: Format,
 ) -> Result<CommandOutcome, Failure> {
     // Some mistakes fail a check but cause only a warning at start. Print them once.
     for warning in warnings.iter().filter(|warning| !problems.iter().any(|problem| warning.ends_with(problem))) {
@@ -109,9 +111,25 @@ pub(super) fn conclude(
     for problem in problems {
         output::note(format_args!("configuration validation error: {problem}"));
     }
-    if !problems.is_empty() {
-        return Err(Failure::Failed(format!("{source} is not valid")));
+    match format {
+        Format::Json => output::json(&verdict(problems, warnings))?,
+        Format::Table if problems.is_empty() => output::line(success)?,
+        Format::Table => {}
     }
-    output::line(success)?;
-    Ok(CommandOutcome::Done)
+    if problems.is_empty() { Ok(CommandOutcome::Done) } else { Err(Failure::Failed(format!("{source} is not valid"))) }
+}
+
+/// Ends a check of something that cannot even be loaded.
+pub(super) fn reject(invalid: &InvalidConfig, format: Format) -> ExitCode {
+    print_errors(invalid);
+    if format == Format::Json {
+        let problems: Vec<String> = invalid.problems.iter().map(ToString::to_string).collect();
+        // The exit code reports the failure either way.
+        output::json(&verdict(&problems, &[])).ok();
+    }
+    ExitCode::FAILURE
+}
+
+fn verdict(problems: &[String], warnings: &[String]) -> serde_json::Value {
+    serde_json::json!({"valid": problems.is_empty(), "problems": problems, "warnings": warnings})
 }

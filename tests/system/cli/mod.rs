@@ -1,6 +1,9 @@
 //! The command-line client, and the commands that the manual shows.
 
+mod contexts;
+mod jobs;
 mod management;
 mod manual;
+mod operations;
 mod pubsub;
 mod queues;

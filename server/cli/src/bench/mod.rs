@@ -188,6 +188,7 @@ impl Bench {
     pub fn run(self) -> ExitCode {
         let threads = usize::from(self.command.flags().threads);
         output::finish(client::run_on(threads, |runtime| async move {
+            let client = self.connection.connect(&runtime).await?;
             let load = match &self.command {
                 BenchCommand::Queue(queue) => queue.load(&self.connection)?,
                 BenchCommand::EventsStore(events) => events.load(&self.connection)?,
@@ -195,7 +196,7 @@ impl Bench {
                 BenchCommand::Commands(requests) => requests.load(Mode::Commands, &self.connection)?,
                 BenchCommand::Queries(requests) => requests.load(Mode::Queries, &self.connection)?,
             };
-            self.command.flags().run(load, &self.connection, &runtime).await
+            self.command.flags().run(load, client, self.connection.output, &runtime).await
         }))
     }
 }
@@ -212,12 +213,17 @@ impl BenchCommand {
 }
 
 impl LoadFlags {
-    async fn run(&self, load: Load, connection: &Connection, runtime: &Runtime) -> Result<CommandOutcome, Failure> {
-        let is_table = connection.output == Format::Table;
+    async fn run(
+        &self,
+        load: Load,
+        mut client: Client,
+        format: Format,
+        runtime: &Runtime,
+    ) -> Result<CommandOutcome, Failure> {
+        let is_table = format == Format::Table;
         if is_table {
             output::line(heading(&load))?;
         }
-        let mut client = connection.connect(runtime).await?;
         let kept = if self.delete { Vec::new() } else { load.existing(&mut client, runtime).await? };
         let report = tokio::select! {
             biased;
@@ -244,7 +250,7 @@ impl LoadFlags {
         let default_in_flight = if self.rate.is_some() { OPEN_LOOP_IN_FLIGHT } else { CLOSED_LOOP_IN_FLIGHT };
         Ok(Load {
             address: connection.address(),
-            endpoint: connection.endpoint()?,
+            endpoint: connection.endpoint_at(&connection.address())?,
             receiver_endpoint: None,
             token: connection.token()?,
             client_id: connection.client_id(),

@@ -34,7 +34,7 @@ const DRAIN_WAIT_MILLIS: i32 = 30_000;
 pub(crate) async fn connect(address: &str) -> anyhow::Result<Client> {
     let channel = reach(&endpoint(address).map_err(|failure| anyhow!("{failure}"))?, address).await;
     let channel = channel.map_err(|failure| anyhow!("{failure}"))?;
-    let client = KubemqClient::with_interceptor(channel, Token::default());
+    let client = KubemqClient::with_interceptor(channel.into(), Token::default());
     Ok(client.max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES))
 }
 

@@ -1,0 +1,125 @@
+//! `kubemq queues browse` and `kubemq events_store browse`: search stored messages without consuming them.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kubemq_api::{BrowsePage, BrowseStart, BrowseState, ChannelKind, Message};
+
+use crate::flags::integer;
+use crate::management::{self, Management, Method, encode};
+use crate::output::{self, CommandOutcome, Failure, Format, Progress, units};
+use crate::selection::Selection;
+
+/// The max number of matches that the broker returns for one request.
+const MAX_PAGE_MESSAGES: usize = 100;
+/// How much of a body or a reason a table shows, in characters.
+const MAX_CELL_CHARACTERS: usize = 48;
+
+/// Search the stored messages without consuming them
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  kubemq queues browse orders.dead-letters
+  kubemq queues browse orders --tag region=eu --text espresso
+  kubemq queues browse orders --sequence 42
+  kubemq events_store browse prices --from 2026-01-31T12:00:00Z --output json
+
+A list cuts bodies at 4 KiB; --sequence shows a whole message.
+Exits with code 3 if no message matches.")]
+pub(crate) struct Browse {
+    /// The channel
+    channel: String,
+    /// The max number of messages to show
+    #[arg(short, long, value_name = "COUNT", default_value_t = 20, value_parser = integer::<usize>("messages", 1..=1_000_000))]
+    messages: usize,
+    /// Start at this sequence, or at this time in RFC 3339
+    #[arg(long, value_name = "POSITION")]
+    from: Option<String>,
+    /// Go from newer messages to older ones
+    #[arg(long)]
+    reverse: bool,
+    /// Search the messages that are not due yet
+    #[arg(long)]
+    delayed: bool,
+    /// Show the whole message that has this sequence
+    #[arg(long, value_name = "NUMBER", conflicts_with_all = ["messages", "from", "reverse", "delayed", "Selection"])]
+    sequence: Option<u64>,
+    /// Print only that message's body, byte for byte
+    #[arg(long, requires = "sequence")]
+    raw: bool,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+impl Browse {
+    pub(crate) async fn run(&self, kind: ChannelKind, broker: &Management) -> Result<CommandOutcome, Failure> {
+        let channel = format!("/api/v1/channels/{}/{}", kind.name(), encode(&self.channel));
+        match self.sequence {
+            Some(sequence) => self.show(&broker.get(&format!("{channel}/messages/{sequence}")).await?, broker.output()),
+            None => self.search(&format!("{channel}/browse"), broker).await,
+        }
+    }
+
+    fn show(&self, message: &Message, format: Format) -> Result<CommandOutcome, Failure> {
+        match (self.raw, &message.body_base64) {
+            (false, _) => output::show(format, message)?,
+            (true, None) => output::bytes(message.body.as_deref().unwrap_or_default().as_bytes())?,
+            (true, Some(body)) => {
+                let invalid = |error| Failure::Failed(format!("the broker sent an invalid body: {error}"));
+                output::bytes(&STANDARD.decode(body).map_err(invalid)?)?;
+            }
+        }
+        Ok(CommandOutcome::Done)
+    }
+
+    async fn search(&self, path: &str, broker: &Management) -> Result<CommandOutcome, Failure> {
+        let start =
+            |text: &String| text.parse().map_or_else(|_| BrowseStart::Time(text.clone()), BrowseStart::Sequence);
+        let mut request = kubemq_api::Browse {
+            from: self.from.as_ref().map(start),
+            reverse: self.reverse,
+            state: if self.delayed { BrowseState::Delayed } else { BrowseState::Stored },
+            filter: self.selection.filter()?,
+            text: self.selection.text.clone(),
+            ..kubemq_api::Browse::default()
+        };
+        let (mut rows, mut found, mut scanned, mut is_stale) = (Vec::new(), 0, 0, false);
+        let mut progress = Progress::default();
+        loop {
+            request.limit = Some((self.messages - found).min(MAX_PAGE_MESSAGES));
+            let page: BrowsePage = broker.send(Method::POST, path, &request).await?;
+            progress.clear();
+            match broker.output() {
+                Format::Json => page.items.iter().try_for_each(output::json)?,
+                Format::Table => rows.extend(page.items.iter().map(row)),
+            }
+            (found, scanned, is_stale) = (found + page.items.len(), scanned + page.scanned, is_stale || page.stale);
+            (request.from, request.cursor) = (None, page.next);
+            if request.cursor.is_none() || found >= self.messages {
+                break;
+            }
+            progress.show(format_args!("searched {scanned} messages, found {found}"));
+        }
+        management::warn_if_incomplete(is_stale, &[]);
+        if broker.output() == Format::Table {
+            let (searched, time) = (units::count(scanned, "message"), if self.delayed { "DUE" } else { "TIME" });
+            if found > 0 {
+                output::sparse_table(&["SEQUENCE", time, "ID", "RECEIVED", "ORIGIN", "REASON", "BODY"], &rows)?;
+            }
+            let rest = if request.cursor.is_some() { "; there may be more: raise --messages" } else { "" };
+            output::note(format_args!("found {found} in {searched}{rest}"));
+        }
+        Ok(if found == 0 { CommandOutcome::NothingReceived } else { CommandOutcome::Done })
+    }
+}
+
+fn row(message: &Message) -> Vec<String> {
+    let cell = |text: &str| units::shorten(text, MAX_CELL_CHARACTERS);
+    vec![
+        message.sequence.map(|sequence| sequence.to_string()).unwrap_or_default(),
+        units::time(message.due_at.as_ref().unwrap_or(&message.time)),
+        cell(&message.id),
+        message.receive_count.to_string(),
+        message.origin.clone().unwrap_or_default(),
+        message.reason.as_deref().map(cell).unwrap_or_default(),
+        message.body.as_deref().map_or_else(|| format!("({}, binary)", units::size(message.size)), cell),
+    ]
+}

@@ -1,0 +1,148 @@
+//! `kubemq subscribers`: shows and moves the saved offsets in a channel of stored events.
+
+use std::process::ExitCode;
+
+use kubemq_api::{Reset, ResetResult, ResetTarget, Subscriber, SubscriberType};
+use serde_json::{Value, json};
+
+use crate::client::Connection;
+use crate::management::{self, Management, Method, encode};
+use crate::output::{self, CommandOutcome, Failure, units};
+
+/// Show and move the offsets of the subscribers of stored events
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  kubemq subscribers list prices
+  kubemq subscribers reset prices --group billing --to first
+  kubemq subscribers reset prices --client shop --to 2026-01-31T12:00:00Z
+  kubemq subscribers delete prices --group retired
+
+Exit codes: 0 success, 1 rejected or unreachable, 2 usage error.")]
+pub struct Subscribers {
+    #[command(subcommand)]
+    command: SubscribersCommand,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum SubscribersCommand {
+    /// List a channel's clients and consumer groups with their offsets and lag
+    #[command(visible_alias = "l")]
+    List {
+        /// The channel of stored events
+        channel: String,
+    },
+    /// Move an offset; running subscribers reconnect and continue there
+    Reset {
+        #[command(flatten)]
+        offset: Offset,
+        /// The next event to receive: a sequence, a time in RFC 3339, `first`, or `last` to skip all stored events
+        #[arg(long, value_name = "POSITION")]
+        to: String,
+        /// Only show what would change
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Delete a saved offset
+    Delete(Offset),
+}
+
+/// The offset to change.
+#[derive(Debug, clap::Args)]
+struct Offset {
+    /// The channel of stored events
+    channel: String,
+    /// The consumer group whose offset it is
+    #[arg(long, value_name = "NAME", required_unless_present = "client", conflicts_with = "client")]
+    group: Option<String>,
+    /// The client whose offset it is
+    #[arg(long, value_name = "ID")]
+    client: Option<String>,
+    /// Do not ask for confirmation, even on a terminal
+    #[arg(long)]
+    yes: bool,
+}
+
+impl Subscribers {
+    /// Runs the command and returns the exit code of the process.
+    #[must_use]
+    pub fn run(self) -> ExitCode {
+        management::run(self.connection, async |broker| {
+            match self.command {
+                SubscribersCommand::List { channel } => list(&channel, broker).await?,
+                SubscribersCommand::Reset { offset, to, dry_run } => offset.reset(to, dry_run, broker).await?,
+                SubscribersCommand::Delete(offset) => offset.delete(broker).await?,
+            }
+            Ok(CommandOutcome::Done)
+        })
+    }
+}
+
+fn list_path(channel: &str) -> String {
+    format!("/api/v1/channels/events_store/{}/subscribers", encode(channel))
+}
+
+fn type_name(kind: SubscriberType) -> &'static str {
+    match kind {
+        SubscriberType::Client => "client",
+        SubscriberType::Group => "group",
+    }
+}
+
+async fn list(channel: &str, broker: &Management) -> Result<(), Failure> {
+    let all: Vec<Subscriber> = broker.list(&list_path(channel), usize::MAX).await?;
+    let header = ["NAME", "TYPE", "SEQUENCE", "LAG", "MEMBERS"];
+    Ok(output::items(broker.output(), &all, &header, "the channel has no subscribers", |it| {
+        let numbers = [it.sequence, it.lag, it.members].map(|number| number.to_string());
+        [it.name.clone(), type_name(it.kind).to_owned()].into_iter().chain(numbers).collect()
+    })?)
+}
+
+impl Offset {
+    /// Returns the type and the name of the subscriber.
+    fn subscriber(&self) -> (&'static str, &str) {
+        match &self.group {
+            Some(group) => (type_name(SubscriberType::Group), group),
+            None => (type_name(SubscriberType::Client), self.client.as_deref().unwrap_or_default()),
+        }
+    }
+
+    fn path(&self) -> String {
+        let (kind, name) = self.subscriber();
+        format!("{}/{kind}/{}", list_path(&self.channel), encode(name))
+    }
+
+    async fn reset(&self, to: String, is_dry_run: bool, broker: &Management) -> Result<(), Failure> {
+        let to = to.parse().map_or_else(|_| ResetTarget::Named(to), ResetTarget::Sequence);
+        let (path, preview) = (self.path(), Reset { to, dry_run: true });
+        let result: ResetResult = broker.send(Method::PUT, &path, &preview).await?;
+        if is_dry_run {
+            let text = format!("This would move {}.", self.describe(&result, "would"));
+            return Ok(output::result(broker.output(), &result, text)?);
+        }
+        output::announce(&format!("This will move {}.", self.describe(&result, "will")), self.yes)?;
+        let result: ResetResult = broker.send(Method::PUT, &path, &Reset { dry_run: false, ..preview }).await?;
+        let text = format!("The offset is now {}, with a lag of {}.", result.after.sequence, result.after.lag);
+        Ok(output::result(broker.output(), &result, text)?)
+    }
+
+    fn describe(&self, ResetResult { before, after }: &ResetResult, modal: &str) -> String {
+        let ((kind, name), events) = (self.subscriber(), units::count(before.lag.abs_diff(after.lag), "event"));
+        let effect = if after.lag < before.lag { format!("skip {events}") } else { format!("receive {events} again") };
+        let (from, to) = (before.sequence, after.sequence);
+        format!("the {kind} '{name}' in '{}' from sequence {from} to {to}, so it {modal} {effect}", self.channel)
+    }
+
+    async fn delete(&self, broker: &Management) -> Result<(), Failure> {
+        let ((kind, name), channel) = (self.subscriber(), &self.channel);
+        let preview = format!("{}?dryRun=true", self.path());
+        let found: kubemq_api::Offset = broker.send(Method::DELETE, &preview, &json!({})).await?;
+        let lag = units::count(found.lag, "event");
+        let plan =
+            format!("This will delete the offset of the {kind} '{name}', which has not received {lag} in '{channel}'.");
+        output::announce(&plan, self.yes)?;
+        broker.send::<Value>(Method::DELETE, &self.path(), &json!({})).await?;
+        Ok(output::result(broker.output(), &json!({"deleted": name, "type": kind}), "The offset was deleted.")?)
+    }
+}

@@ -1,0 +1,114 @@
+//! `kubemq bindings apply|delete`: defines bindings in a running broker.
+
+use std::io::Read as _;
+use std::path::Path;
+
+use kubemq_api::{Binding, BindingOrigin, NewBinding};
+use kubemq_cli::management::{Management, Method, RequestError};
+use kubemq_cli::output::{self, Failure, Progress, units};
+use kubemq_schema::{Entry, Tree, file};
+use serde_json::{Map, Value, json};
+
+use super::path;
+
+/// Reads the definitions in a bindings file, with their names. References are left for the broker to judge.
+pub(super) fn read(path: &Path) -> Result<Vec<(String, NewBinding)>, Failure> {
+    let invalid = |text: String| Failure::Failed(format!("{}: {text}", path.display()));
+    let text = if path == Path::new("-") {
+        let input = std::io::stdin().take(file::MAX_FILE_BYTES as u64 + 1);
+        let text = std::io::read_to_string(input).map_err(|error| error.to_string());
+        text.and_then(|text| if text.len() > file::MAX_FILE_BYTES { Err("it is too large".into()) } else { Ok(text) })
+    } else {
+        file::read(path)
+    };
+    let tree = text.and_then(|text| file::parse(&text, path)).and_then(|tree| to_json(&tree)).map_err(invalid)?;
+    let mut keys = tree.as_object().into_iter().flatten();
+    let list = keys.find(|(key, _)| key.eq_ignore_ascii_case("bindings")).and_then(|(_, list)| list.as_array());
+    let list = list.ok_or_else(|| invalid("it has no list under the key `bindings`".to_owned()))?;
+    let mut all: Vec<(String, NewBinding)> = Vec::new();
+    for (index, item) in list.iter().enumerate() {
+        let name = item["name"].as_str().ok_or_else(|| invalid(format!("binding {} has no `name`", index + 1)))?;
+        if all.iter().any(|(other, _)| other == name) {
+            return Err(invalid(format!("it has two bindings with the name `{name}`")));
+        }
+        let spec = item.as_object().cloned().unwrap_or_default().into_iter().collect();
+        all.push((name.to_owned(), NewBinding { spec }));
+    }
+    Ok(all)
+}
+
+fn to_json(tree: &Tree) -> Result<Value, String> {
+    Ok(match tree {
+        Tree::Null => Value::Null,
+        Tree::Value(text) => text.as_str().into(),
+        Tree::List(items) => Value::Array(items.iter().map(to_json).collect::<Result<_, _>>()?),
+        Tree::Section(entries) => {
+            let mut object = Map::new();
+            for Entry { name, line, tree } in entries {
+                if object.insert(name.clone(), to_json(tree)?).is_some() {
+                    return Err(format!("`{name}` is given twice (line {line})"));
+                }
+            }
+            Value::Object(object)
+        }
+    })
+}
+
+/// Creates or replaces the bindings, once the broker has accepted all of them in a dry run.
+pub(super) async fn apply(all: &[(String, NewBinding)], is_dry_run: bool, broker: &Management) -> Result<(), Failure> {
+    let existing: Vec<Binding> = broker.list("/api/v1/bindings", usize::MAX).await?;
+    let (mut progress, mut checked, mut rejected) = (Progress::default(), Vec::new(), 0);
+    for (index, (name, definition)) in all.iter().enumerate() {
+        progress.show(format_args!("checking {name} ({} of {})", index + 1, all.len()));
+        let result = broker.send::<Binding>(Method::PUT, &format!("{}?dryRun=true", path(name)), definition).await;
+        progress.clear();
+        match result {
+            Ok(binding) => checked.push(binding),
+            Err(RequestError::Rejected(problem)) if [409, 422].contains(&problem.status) => {
+                output::note(format_args!("binding {name}: {}", RequestError::Rejected(problem)));
+                rejected += 1;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if rejected > 0 {
+        let rejected = units::count(rejected, "binding");
+        return Err(Failure::Failed(format!("the broker rejected {rejected}, so nothing was changed")));
+    }
+    for (index, ((name, definition), checked)) in all.iter().zip(checked).enumerate() {
+        let change = match existing.iter().find(|binding| binding.name == *name) {
+            None => "created",
+            Some(before) if before.spec == checked.spec => "unchanged",
+            Some(_) => "changed",
+        };
+        progress.show(format_args!("applying {name} ({} of {})", index + 1, all.len()));
+        let binding = if is_dry_run { checked } else { broker.send(Method::PUT, &path(name), definition).await? };
+        progress.clear();
+        let state = if is_dry_run { "dry run" } else { &binding.status.state };
+        let reason = binding.status.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+        let view = json!({"change": change, "dryRun": is_dry_run, "binding": binding});
+        output::result(broker.output(), &view, format_args!("{name} {change} ({state}{reason})"))?;
+    }
+    Ok(())
+}
+
+/// Deletes bindings, once the broker has accepted that for all of them in a dry run.
+pub(super) async fn delete(names: &[String], is_confirmed: bool, broker: &Management) -> Result<(), Failure> {
+    let mut plan = format!("This will delete {}:", units::count(names.len() as u64, "binding"));
+    for name in names {
+        let binding: Binding = broker.send(Method::DELETE, &format!("{}?dryRun=true", path(name)), &json!({})).await?;
+        let status = binding.status;
+        plan += &match binding.source {
+            BindingOrigin::Api => {
+                format!("\n  {name} ({} to {}, {})", status.source_kind, status.target_kind, status.state)
+            }
+            BindingOrigin::File => format!("\n  {name} (only its unused definition; the one in a file stays)"),
+        };
+    }
+    output::announce(&plan, is_confirmed)?;
+    for name in names {
+        broker.send::<Binding>(Method::DELETE, &path(name), &json!({})).await?;
+        output::result(broker.output(), &json!({"deleted": name}), format_args!("{name} deleted"))?;
+    }
+    Ok(())
+}
