@@ -37,18 +37,18 @@ pub(super) async fn change(
     if let Err(rejection) = require_cluster_right(&shared, &parts) {
         return rejection.into_response();
     }
+    // A standalone node can be on hold too.
+    let members = match (operation != "resume").then(|| members(&shared)).transpose() {
+        Ok(members) => members,
+        Err(rejection) => return *rejection,
+    };
     let session = match session(&shared, &parts) {
         Ok(session) => session,
         Err(rejection) => return rejection.into_response(),
     };
-    if operation == "resume" {
-        // A standalone node can be on hold too.
+    let Some(members) = members else {
         let resumed = session.end_hold().await.map_err(|error| error.to_string());
         return to_response(resumed.map(|was_on_hold| json!({"was_on_hold": was_on_hold})));
-    }
-    let members = match members(&shared) {
-        Ok(members) => members,
-        Err(rejection) => return *rejection,
     };
     let details: Value = match serde_json::from_slice(kubemq_schema::file::bytes_without_bom(&body)) {
         Ok(details) => details,

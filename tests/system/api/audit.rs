@@ -27,6 +27,7 @@ async fn changes_and_reads_are_recorded_and_survive_a_restart() {
     client.manage("delete-channel", &[("channel_type", "queues"), ("channel", "q")]).await.unwrap();
     server.manage(&["backup", "save", tempfile::tempdir().unwrap().path().join("a").to_str().unwrap()]).await;
 
+    server.kill();
     server.restart().await;
     let api = Api::of(&server);
     let records = api.get("/audit").await;

@@ -130,6 +130,7 @@ async fn redrive_through_failovers(count: usize, rate: Option<usize>) -> (Durati
     for third in [1, 2] {
         let is_there = |job: &Value| job["done"].as_u64() >= Some((count * third / 3) as u64);
         Api::of(&cluster.nodes[(leader + 1) % 3]).get_when(&path, is_there).await;
+        cluster.nodes[leader].kill();
         cluster.nodes[leader].restart().await;
         leader = cluster.leader().await;
     }

@@ -26,6 +26,8 @@ fn dead_letter(body: &str, region: &str) -> QueueMessage {
 #[tokio::test]
 async fn dead_letters_are_found_counted_redriven_and_audited() {
     let (server, client) = connected().await;
+    // A tag names an origin only if that queue exists.
+    client.manage("create-channel", &[("channel_type", "queues"), ("channel", "orders")]).await.unwrap();
     let large = "x".repeat(5000);
     client.fill_with([dead_letter("a\n\u{1b}[0m", "eu"), dead_letter("b", "us"), dead_letter(&large, "eu")]).await;
     client.fill("dead", (0..150).map(|number| number.to_string())).await;
