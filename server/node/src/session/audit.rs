@@ -204,7 +204,7 @@ impl Session {
         AuditRecord {
             time: format!("{:.3}", time.unwrap_or_default()),
             actor: cut(self.caller.identity.client().unwrap_or(client)),
-            address: self.caller.address.map(|address| address.to_string()).unwrap_or_default(),
+            address: self.caller.address.map(|address| address.to_canonical().to_string()).unwrap_or_default(),
             event,
         }
     }
