@@ -97,7 +97,7 @@ enum StreamState {
         taken: BoxFuture<'static, Result<Held, Error>>,
     },
     /// The client holds a message.
-    Active { ids: RequestRef, held: Held, sequence: u64 },
+    Active { ids: RequestRef, held: Box<Held>, sequence: u64 },
     /// The exchange is complete.
     Finished,
 }
@@ -236,7 +236,7 @@ impl QueueStream {
         self.oversize_watch =
             OversizeWatch::start(&self.session.caller.response_limit, &client_id, batch.bytes, &mut batch.memory);
         let message = batch.messages.pop();
-        self.state = StreamState::Active { ids: ids.clone(), held: batch.held, sequence };
+        self.state = StreamState::Active { ids: ids.clone(), held: Box::new(batch.held), sequence };
         self.start_timer(visibility);
         self.sender.send((StreamQueueMessagesResponse { message, ..response(ids) }, batch.memory)).await
     }
