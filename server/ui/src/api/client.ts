@@ -1,0 +1,83 @@
+import { rejectToken, token } from "../auth/token";
+import type { FieldError, Problem } from "./types";
+
+const READ_TIMEOUT_MS = 15_000;
+/** Longer than the broker's own timeouts, so that its explanation arrives first. */
+const CHANGE_TIMEOUT_MS = 120_000;
+
+/** A request whose response is a `T`. It is plain data, so its JSON tells whether two requests are the same. */
+export interface Call<T> {
+  method: "GET" | "POST" | "PUT" | "DELETE";
+  path: string;
+  query?: Record<string, string | number | boolean | null | undefined>;
+  body?: unknown;
+  headers?: Record<string, string>;
+  /** Never set. It only carries the type. */
+  response?: T;
+}
+
+export class ApiError extends Error {
+  constructor(
+    /** The HTTP status, or 0 if no response from the broker arrived. */
+    readonly status: number,
+    message: string,
+    readonly fields: FieldError[] = [],
+  ) {
+    super(message);
+  }
+}
+
+export function asError(thrown: unknown): Error {
+  return thrown instanceof Error ? thrown : new Error(String(thrown));
+}
+
+export function statusOf(error: Error | undefined): number | undefined {
+  return error instanceof ApiError ? error.status : undefined;
+}
+
+/** The address is relative, so that the page works under any path of a proxy. */
+function addressOf({ path, query = {} }: Call<unknown>): string {
+  const given = Object.entries(query).filter(([, value]) => (value ?? "") !== "");
+  const search = new URLSearchParams(given.map(([name, value]) => [name, String(value)])).toString();
+  return `api/v1/${path}${search && `?${search}`}`;
+}
+
+function errorOf(response: Response, text: string): ApiError {
+  if (response.headers.get("content-type")?.includes("problem+json")) {
+    const problem: Problem = JSON.parse(text);
+    return new ApiError(response.status, problem.detail, problem.errors);
+  }
+  if (response.status >= 502) return new ApiError(0, `The broker is unreachable (HTTP ${response.status}).`);
+  return new ApiError(response.status, `The request failed with HTTP ${response.status}.`);
+}
+
+export async function send<T>(call: Call<T>, signal?: AbortSignal): Promise<T> {
+  const isRead = call.method === "GET";
+  const bearer = token.get();
+  const timeout = AbortSignal.timeout(isRead ? READ_TIMEOUT_MS : CHANGE_TIMEOUT_MS);
+  let response: Response;
+  let text: string;
+  try {
+    response = await fetch(addressOf(call), {
+      method: call.method,
+      headers: {
+        ...(bearer && { authorization: `Bearer ${bearer}` }),
+        ...(!isRead && { "content-type": "application/json" }),
+        ...call.headers,
+      },
+      body: JSON.stringify(call.body),
+      cache: "no-store",
+      signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
+    });
+    text = await response.text();
+  } catch {
+    throw new ApiError(0, timeout.aborted ? "The broker did not respond in time." : "The broker is unreachable.");
+  }
+  if (response.status === 401 && bearer && bearer === token.get()) rejectToken();
+  if (!response.ok) throw errorOf(response, text);
+  try {
+    return JSON.parse(text || "null");
+  } catch {
+    throw new ApiError(0, "The response is not from the broker. If a proxy asks for a login, reload the page.");
+  }
+}

@@ -1,0 +1,77 @@
+// Every request that the dashboard makes.
+import type { Call } from "./client";
+import type * as T from "./types";
+
+export const PAGE_ITEMS = 50;
+
+const encode = encodeURIComponent;
+const channelPath = ({ kind, name }: T.ChannelId) => `channels/${kind}/${encode(name)}`;
+const subscriberPath = (channel: T.ChannelId, { type, name }: T.Subscriber) =>
+  `${channelPath(channel)}/subscribers/${type}/${encode(name)}`;
+/** Applies a change only to the revision that the user saw. Without one, only if nothing has the name yet. */
+const precondition = (revision?: number | null): Record<string, string> =>
+  revision == null ? { "if-none-match": "*" } : { "if-match": `"${revision}"` };
+
+type Query = Call<unknown>["query"];
+const get = <R>(path: string, query?: Query): Call<R> => ({ method: "GET", path, query });
+const list = <R>(path: string, query?: Query) => get<T.Page<R>>(path, { limit: PAGE_ITEMS, ...query });
+const post = <R>(path: string, body?: unknown, query?: Query): Call<R> => ({ method: "POST", path, body, query });
+const put = <R>(path: string, body?: unknown, query?: Query): Call<R> => ({ method: "PUT", path, body, query });
+const remove = <R>(path: string): Call<R> => ({ method: "DELETE", path });
+
+interface ChannelQuery extends NonNullable<Query> {
+  kind?: T.ChannelKind;
+  search?: string;
+  sort?: string;
+  deadLetters?: true;
+  limit?: number;
+}
+
+export const api = {
+  session: () => get<T.SessionInfo>("session"),
+  overview: () => get<T.Overview>("overview"),
+
+  channels: (query: ChannelQuery) => list<T.Channel>("channels", query),
+  channel: (channel: T.ChannelId) => get<T.ChannelDetails>(channelPath(channel)),
+  createChannel: (channel: T.ChannelId) => put(channelPath(channel)),
+  deleteChannel: (channel: T.ChannelId) => remove(channelPath(channel)),
+  purge: (channel: T.ChannelId) => post<T.Count>(`${channelPath(channel)}/purge`),
+
+  sendMessage: (channel: T.ChannelId, message: T.NewMessage) =>
+    post<T.SentMessage>(`${channelPath(channel)}/messages`, message),
+  browse: (channel: T.ChannelId, search: T.Browse) =>
+    post<T.BrowsePage>(`${channelPath(channel)}/browse`, { limit: PAGE_ITEMS, ...search }),
+  message: (channel: T.ChannelId, sequence: number) => get<T.Message>(`${channelPath(channel)}/messages/${sequence}`),
+
+  subscribers: (channel: T.ChannelId) => list<T.Subscriber>(`${channelPath(channel)}/subscribers`),
+  resetSubscriber: (channel: T.ChannelId, subscriber: T.Subscriber, to: T.ResetTarget, dryRun: boolean) =>
+    put<T.ResetResult>(subscriberPath(channel, subscriber), { to, dryRun }),
+  deleteSubscriber: (channel: T.ChannelId, subscriber: T.Subscriber) => remove(subscriberPath(channel, subscriber)),
+
+  jobs: () => list<T.Job>("jobs"),
+  job: (id: string) => get<T.Job>(`jobs/${encode(id)}`),
+  previewJob: (job: T.NewJob) => post<T.JobPreview>("jobs", job, { dryRun: true }),
+  startJob: (job: T.NewJob) => post<T.Job>("jobs", job),
+  cancelJob: (id: string) => remove(`jobs/${encode(id)}`),
+
+  bindings: () => list<T.Binding>("bindings"),
+  binding: (name: string) => get<T.Binding>(`bindings/${encode(name)}`),
+  saveBinding: (name: string, spec: unknown, revision: number | null | undefined, dryRun: boolean) => ({
+    ...put(`bindings/${encode(name)}`, { spec }, { dryRun }),
+    headers: precondition(revision),
+  }),
+  deleteBinding: ({ name, revision }: T.Binding) => ({
+    ...remove(`bindings/${encode(name)}`),
+    headers: precondition(revision),
+  }),
+  controlBinding: (name: string, action: "pause" | "resume") => post(`bindings/${encode(name)}/${action}`),
+  tryBinding: (name: string, payload: unknown) => post(`bindings/${encode(name)}/try`, { payload }),
+
+  cluster: () => get<T.Cluster>("cluster"),
+  changeCluster: (change: "transfer" | "add" | "remove" | "resume", details: T.ClusterChange) =>
+    post(`cluster/${change}`, details),
+
+  clients: (search: string) => list<T.Client>("clients", { search }),
+  audit: (search: string) => list<T.AuditRecord>("audit", { search }),
+  config: () => get<T.Page<T.Setting>>("config"),
+};

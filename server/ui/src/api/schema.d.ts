@@ -1,0 +1,2662 @@
+// Generated from server/api/openapi.json by `npm run build`.
+export interface paths {
+    "/audit": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists audit records, the newest first. A search may return a short or empty page that has a `next`. */
+        get: operations["list_audit_records"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/backup": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Streams a backup of the cluster, as `kubemq backup save` writes it. */
+        get: operations["save_backup"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/bindings": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the bindings of all nodes, by name. */
+        get: operations["list_bindings"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/bindings/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a binding. */
+        get: operations["get_binding"];
+        /** Creates or replaces a binding. A changed binding restarts. One that a file defines is not changed: 409. */
+        put: operations["put_binding"];
+        post?: never;
+        /** Deletes a binding that the API has defined, also if a file shadows it. Its channels and offsets stay. */
+        delete: operations["delete_binding"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/bindings/{name}/pause": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Pauses a binding on all nodes, also across restarts. It finishes the messages in flight. */
+        post: operations["pause_binding"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/bindings/{name}/resume": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Resumes a paused binding. */
+        post: operations["resume_binding"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/bindings/{name}/try": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Executes one request on a binding's target. This is no dry run. If no node runs the binding: 409. */
+        post: operations["try_binding"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/channels": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the channels that the caller may see. */
+        get: operations["list_channels"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/channels/{kind}/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a channel's figures, limits, consumers and history. */
+        get: operations["get_channel"];
+        /** Creates a channel unless it exists. Unlike one that a send creates, it is never removed for being idle. */
+        put: operations["create_channel"];
+        post?: never;
+        /** Deletes a channel with its messages and offsets. The count is that of its messages just before. */
+        delete: operations["delete_channel"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/channels/{kind}/{name}/backlog": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns the work that is left in a channel, for autoscalers. An unknown channel has none. */
+        get: operations["get_backlog"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/channels/{kind}/{name}/browse": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Searches a queue or stored events. It changes nothing, and includes the messages that are in flight. */
+        post: operations["browse_messages"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/channels/{kind}/{name}/messages": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Sends a message to a queue, or an event. */
+        post: operations["send_message"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/channels/{kind}/{name}/messages/{sequence}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns one message with its whole body. */
+        get: operations["get_message"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/channels/{kind}/{name}/purge": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Removes the messages that wait in a queue. Those that are in flight or delayed stay. */
+        post: operations["purge_queue"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/channels/{kind}/{name}/subscribers": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the clients and consumer groups that have an offset in a channel of stored events. */
+        get: operations["list_subscribers"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/channels/{kind}/{name}/subscribers/{type}/{subscriber}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Moves a subscriber's offset. Its open subscriptions end with a retryable status, and resume at the new offset. */
+        put: operations["reset_subscriber"];
+        post?: never;
+        /** Deletes a subscriber's offset and returns it. The subscriber's next subscription starts where it asks to. */
+        delete: operations["delete_subscriber"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/clients": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the connected clients that have sent or are receiving, by client id. */
+        get: operations["list_clients"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/cluster": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns the members and their health. */
+        get: operations["get_cluster"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/cluster/{change}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Writes a snapshot, transfers the leadership, adds or removes a member, or ends the hold after a restore. */
+        post: operations["change_cluster"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/config": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the effective settings of the node that responds, all in one page. Secrets are masked. */
+        get: operations["get_config"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/jobs": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the running jobs and the last 100 that ended, the newest first. */
+        get: operations["list_jobs"];
+        put?: never;
+        /** Starts a job, or with `dryRun` counts the messages that it would take. A queue has at most one job at a time. */
+        post: operations["start_job"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/jobs/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a job and its progress. */
+        get: operations["get_job"];
+        put?: never;
+        post?: never;
+        /** Cancels a job and returns its final counts. What it has done stays done. A job that has ended is unchanged. */
+        delete: operations["cancel_job"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/overview": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns what needs attention, the totals of all channels, and their history. */
+        get: operations["get_overview"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/session": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns who the caller is and how to sign in. It needs no credentials. */
+        get: operations["get_session"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+}
+export type webhooks = Record<string, never>;
+export interface components {
+    schemas: {
+        /** @description One change, or one access to message bodies. */
+        AuditRecord: {
+            /** @description What was done, such as `channel.purge`. */
+            action: string;
+            /** @description The name of the caller. Empty if it had none. */
+            actor: string;
+            /** @description The caller's IP address. */
+            address: string;
+            /** @description The arguments. */
+            details: {
+                [key: string]: unknown;
+            };
+            /**
+             * Format: int64
+             * @description The position in the trail.
+             */
+            sequence: number;
+            /** @description What it was done to, such as `queues/orders`. */
+            target: string;
+            /** @description When it happened, in RFC 3339. */
+            time: string;
+        };
+        /** @description The work that is left in a channel. */
+        Backlog: {
+            /**
+             * Format: int64
+             * @description A queue's unsettled messages, including those in flight, or the lag of a group. 0 for an unknown channel.
+             */
+            backlog: number;
+        };
+        /** @description A binding and its state in the whole cluster. */
+        Binding: {
+            /** @description The name. */
+            name: string;
+            /**
+             * Format: int64
+             * @description The value for `If-Match`. Null for a binding from a file.
+             */
+            revision?: number | null;
+            /** @description Whether a definition by the API exists and is ignored, because a file has a binding of this name. */
+            shadowed: boolean;
+            /** @description Where it is defined. */
+            source: components["schemas"]["BindingOrigin"];
+            /** @description The definition, as in a bindings file. The secrets of one from a file are masked. */
+            spec: {
+                [key: string]: unknown;
+            };
+            /** @description What it is doing. */
+            status: components["schemas"]["BindingStatus"];
+        };
+        /**
+         * @description Where a binding is defined.
+         * @enum {string}
+         */
+        BindingOrigin: "file" | "api";
+        /** @description What a binding is doing. */
+        BindingStatus: {
+            /**
+             * Format: int64
+             * @description Messages that became dead letters.
+             */
+            deadLetters: number;
+            /** @description Why it is not running, or its last error. */
+            error?: string | null;
+            /**
+             * Format: int64
+             * @description Failed calls of the target.
+             */
+            errors: number;
+            /**
+             * Format: int64
+             * @description Messages in progress.
+             */
+            inFlight: number;
+            /** @description The names of the nodes that run it. */
+            nodes: string[];
+            /**
+             * Format: int64
+             * @description Messages received from the source since the binding started on those nodes.
+             */
+            requests: number;
+            /** @description The kind of its source. */
+            sourceKind: string;
+            /** @description The same state as in `GET /bindings`, such as `running`, `waiting`, `paused` or `idle`. */
+            state: string;
+            /** @description The kind of its target. */
+            targetKind: string;
+        };
+        /** @description A test request. The target really executes it. */
+        BindingTest: {
+            /** @description The request, as for `POST /bindings/request`. */
+            payload: unknown;
+        };
+        /** @description A search in a queue or in stored events. It changes nothing. */
+        Browse: {
+            /**
+             * @description The `next` of the previous response. It replaces `from`.
+             * @default null
+             */
+            cursor?: string | null;
+            /**
+             * @description Conditions on tags and fields.
+             * @default {}
+             */
+            filter?: components["schemas"]["Filter"];
+            /** @default null */
+            from?: components["schemas"]["BrowseStart"] | null;
+            /**
+             * @description The max number of matches: 100 by default and at most.
+             * @default null
+             */
+            limit?: number | null;
+            /**
+             * @description Goes from newer messages to older ones.
+             * @default false
+             */
+            reverse?: boolean;
+            /**
+             * @description Which messages are searched.
+             * @default stored
+             */
+            state?: components["schemas"]["BrowseState"];
+            /**
+             * @description Text that the id, the metadata or the body must contain.
+             * @default null
+             */
+            text?: string | null;
+        };
+        /** @description The matches of one call. A call scans a limited number of messages, so it may find none although `next` is set. */
+        BrowsePage: {
+            /** @description The matching messages. Their bodies are cut at 4 KiB. */
+            items: components["schemas"]["Message"][];
+            /** @description The `cursor` that continues the search, or null at the end of the channel. */
+            next?: string | null;
+            /**
+             * Format: int64
+             * @description The number of messages that were looked at.
+             */
+            scanned: number;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+        };
+        /** @description A position in a channel. */
+        BrowseStart: number | string;
+        /**
+         * @description Which messages of a channel are searched.
+         * @enum {string}
+         */
+        BrowseState: "stored" | "delayed";
+        /** @description A channel and its current figures. */
+        Channel: {
+            /**
+             * Format: int64
+             * @description The size of the stored messages.
+             */
+            bytes: number;
+            /**
+             * Format: int64
+             * @description Connected consumers or subscribers.
+             */
+            consumers: number;
+            /** @description Whether this is a queue that holds dead letters. */
+            deadLetters: boolean;
+            /**
+             * Format: int64
+             * @description Messages that are not due yet.
+             */
+            delayed: number;
+            /**
+             * Format: int64
+             * @description Queue messages that were delivered and are not settled yet.
+             */
+            inFlight: number;
+            /** @description The kind. */
+            kind: components["schemas"]["ChannelKind"];
+            /** @description The name. */
+            name: string;
+            /** @description When the oldest message was stored, in RFC 3339. */
+            oldestAt?: string | null;
+            /**
+             * Format: int64
+             * @description Queue messages that wait for a consumer, or the number of stored events.
+             */
+            ready: number;
+            /** @description Counters since the channel was created. */
+            totals: components["schemas"]["ChannelTotals"];
+        };
+        /** @description A client that consumes from a channel. */
+        ChannelClient: {
+            /** @description The client id. */
+            clientId: string;
+            /**
+             * Format: int64
+             * @description The messages of this channel that it has received and not settled.
+             */
+            inFlight: number;
+            /** @description The name of the node that it is connected to. */
+            node: string;
+        };
+        /** @description Everything about one channel. */
+        ChannelDetails: components["schemas"]["Channel"] & {
+            /** @description Whether the caller may read the channel's messages. */
+            canRead: boolean;
+            /** @description Whether the caller may send to, purge or delete the channel. */
+            canWrite: boolean;
+            /** @description The connected clients that consume from the channel. Empty unless the caller is an admin. */
+            clients: components["schemas"]["ChannelClient"][];
+            /**
+             * Format: int64
+             * @description The sequence of the oldest message.
+             */
+            firstSequence?: number | null;
+            /** @description Up to an hour of samples, the oldest first. Only the 100 busiest channels have them. */
+            history: components["schemas"]["Sample"][];
+            /**
+             * Format: int64
+             * @description The sequence of the newest message.
+             */
+            lastSequence?: number | null;
+            /** @description The names of the nodes that did not respond. */
+            missing: string[];
+            /** @description The broker's clock, in RFC 3339. Compute ages from this. */
+            now: string;
+            /** @description The limits that apply to the channel. */
+            settings: components["schemas"]["ChannelSetting"][];
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+        };
+        /**
+         * @description The messaging pattern of a channel.
+         * @enum {string}
+         */
+        ChannelKind: "queues" | "events_store" | "events" | "commands" | "queries";
+        /** @description A limit that applies to a channel. */
+        ChannelSetting: {
+            /** @description What is limited, such as `maxAge`. */
+            name: string;
+            /** @description The key or rule that sets it. */
+            rule: string;
+            /** @description The limit, as it is written in a configuration file. */
+            value: string;
+        };
+        /** @description The counters of a channel. Those of events, commands and queries start over when a node restarts. */
+        ChannelTotals: {
+            /**
+             * Format: int64
+             * @description Messages that were moved to a dead-letter queue.
+             */
+            deadLettered: number;
+            /**
+             * Format: int64
+             * @description Messages settled, or delivered to subscribers.
+             */
+            delivered: number;
+            /**
+             * Format: int64
+             * @description Events that a slow subscriber missed.
+             */
+            dropped: number;
+            /**
+             * Format: int64
+             * @description Messages that expired, or stored events that retention removed.
+             */
+            expired: number;
+            /**
+             * Format: int64
+             * @description Messages that were returned for another delivery.
+             */
+            redelivered: number;
+            /**
+             * Format: int64
+             * @description Messages sent.
+             */
+            sent: number;
+        };
+        /** @description A client id on one connection. */
+        Client: {
+            /** @description Its IP address. Empty for a binding. */
+            address: string;
+            /** @description The channels that it has used on this connection. */
+            channels: components["schemas"]["ClientChannel"][];
+            /** @description The client id. */
+            clientId: string;
+            /**
+             * Format: int64
+             * @description The queue messages that it has received and not settled.
+             */
+            inFlight: number;
+            /** @description The name of the node that it is connected to. */
+            node: string;
+        };
+        /** @description A client's use of a channel. */
+        ClientChannel: {
+            /** @description The kind of the channel. */
+            kind: components["schemas"]["ChannelKind"];
+            /** @description The name of the channel. */
+            name: string;
+            /** @description Whether the client receives from it. */
+            receives: boolean;
+            /** @description Whether the client sends to it. */
+            sends: boolean;
+        };
+        /** @description The cluster. A standalone node is a cluster of one. */
+        Cluster: {
+            /** @description One sentence for each setting that matters and differs between the nodes. */
+            differences: string[];
+            /** @description The cluster's id. */
+            id?: string | null;
+            /** @description The name of the leader, or null if there is none. */
+            leader?: string | null;
+            /** @description The members. */
+            members: components["schemas"]["Member"][];
+            /** @description Whether the cluster was restored and has not been resumed. */
+            onHold: boolean;
+            /** @description Whether the leader did not respond, so that this is the view of one node. */
+            stale: boolean;
+            /** @description Whether the node runs without peers. */
+            standalone: boolean;
+            /**
+             * Format: int64
+             * @description How many more nodes can fail before writes stop.
+             */
+            toleratedFailures: number;
+        };
+        /** @description The arguments of a change to the cluster. */
+        ClusterChange: {
+            /**
+             * @description For `add`: the peer address of the new node.
+             * @default null
+             */
+            address?: string | null;
+            /**
+             * @description For `remove`: the name or address of the member.
+             * @default null
+             */
+            member?: string | null;
+            /**
+             * @description For `add`: the member that it replaces.
+             * @default null
+             */
+            replaces?: string | null;
+            /**
+             * @description For `transfer`: the next leader. By default the leader chooses.
+             * @default null
+             */
+            to?: string | null;
+        };
+        /** @description The result of a request that removes messages. */
+        Count: {
+            /**
+             * Format: int64
+             * @description The number of messages.
+             */
+            count: number;
+        };
+        /** @description An invalid field of a request. */
+        FieldError: {
+            /** @description What is wrong with it. */
+            detail: string;
+            /** @description A JSON pointer into the body, such as `/filter/tags.region`, or the name of a parameter or header. */
+            pointer: string;
+        };
+        /**
+         * @description Conditions that a message must all meet, at most 16. A key is `tags.NAME`, `id`, `metadata`, `origin` or `reason`.
+         *     Its condition is a text, a list of texts, `{"prefix": TEXT}`, `{"exists": BOOLEAN}` or `{"not": CONDITION}`.
+         */
+        Filter: {
+            [key: string]: unknown;
+        };
+        /** @description Something that needs attention. */
+        Finding: {
+            /** @description One sentence that says what to do. */
+            advice: string;
+            /** @description What kind of problem it is. */
+            code: components["schemas"]["FindingCode"];
+            kind?: components["schemas"]["ChannelKind"] | null;
+            /** @description How urgent it is. */
+            severity: components["schemas"]["Severity"];
+            /** @description The name of the channel, binding or node that it concerns. */
+            subject?: string | null;
+            /** @description One sentence that says what is wrong. */
+            summary: string;
+        };
+        /**
+         * @description The kinds of problem.
+         * @enum {string}
+         */
+        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "on_hold" | "settings_differ" | "binding_waiting" | "dead_letters" | "no_consumers";
+        /** @description A job and its progress. */
+        Job: {
+            /** @description When it was started, in RFC 3339. */
+            createdAt: string;
+            /** @description The name of the caller that started it. */
+            creator: string;
+            /**
+             * Format: int64
+             * @description The number of messages that were redriven, moved or deleted.
+             */
+            done: number;
+            /** @description Why the job waits or has failed. */
+            error?: string | null;
+            /** @description When it ended, in RFC 3339. */
+            finishedAt?: string | null;
+            /** @description The id. */
+            id: string;
+            /**
+             * Format: int64
+             * @description The number of messages that were looked at.
+             */
+            scanned: number;
+            /**
+             * Format: int64
+             * @description Matches that were left alone, because they were in flight or have no target.
+             */
+            skipped: number;
+            /** @description What was requested. */
+            spec: components["schemas"]["NewJob"];
+            /** @description The state. */
+            state: components["schemas"]["JobState"];
+            /**
+             * Format: int64
+             * @description The number of messages to scan, as of the start.
+             */
+            total: number;
+        };
+        /**
+         * @description What a job does with each matching message.
+         * @enum {string}
+         */
+        JobAction: "redrive" | "move" | "delete";
+        /** @description What a job would do. */
+        JobPreview: {
+            /**
+             * Format: int64
+             * @description The number of matching messages.
+             */
+            count: number;
+            /** @description Whether the whole queue was counted. If not, `count` is a lower bound. */
+            exact: boolean;
+            /**
+             * Format: int64
+             * @description The number of messages in the queue.
+             */
+            total: number;
+        };
+        /**
+         * @description The state of a job.
+         * @enum {string}
+         */
+        JobState: "running" | "waiting" | "done" | "canceled" | "failed";
+        /** @description The ways to sign in. */
+        Login: {
+            oidc?: components["schemas"]["OidcLogin"] | null;
+            /** @description Whether the broker accepts a bearer token. */
+            token: boolean;
+        };
+        /** @description A member of the cluster. */
+        Member: {
+            /** @description The peer address. */
+            address: string;
+            /**
+             * Format: int64
+             * @description The free space on its disk in bytes. Null if it did not report.
+             */
+            diskFree?: number | null;
+            /** @description `healthy`, or what is wrong. */
+            health: string;
+            /** @description The node id. */
+            id: string;
+            /**
+             * Format: int64
+             * @description The number of log entries that it is behind the leader.
+             */
+            lag?: number | null;
+            /** @description The name. */
+            name: string;
+            /** @description `leader`, `follower`, `replica` or `learner`. */
+            role: string;
+            /** @description The version of its program. Null if it did not report. */
+            version?: string | null;
+        };
+        /** @description A stored message. */
+        Message: {
+            /** @description The body, if it is UTF-8. */
+            body?: string | null;
+            /** @description The body in Base64, if it is not UTF-8. */
+            bodyBase64?: string | null;
+            /** @description The client id of the sender. */
+            clientId: string;
+            /** @description When a delayed message is due, in RFC 3339. */
+            dueAt?: string | null;
+            /** @description When the message expires, in RFC 3339. */
+            expiresAt?: string | null;
+            /** @description The id. */
+            id: string;
+            /** @description Free text that accompanies the body. */
+            metadata: string;
+            /** @description The queue that a dead letter came from, and to which a redrive returns it. */
+            origin?: string | null;
+            /** @description Why the message became a dead letter. */
+            reason?: string | null;
+            /**
+             * Format: int32
+             * @description The number of deliveries so far.
+             */
+            receiveCount: number;
+            /**
+             * Format: int64
+             * @description The position in the channel. A delayed message has none yet.
+             */
+            sequence?: number | null;
+            /**
+             * Format: int64
+             * @description The size of the whole body.
+             */
+            size: number;
+            /** @description Headers. */
+            tags: {
+                [key: string]: string;
+            };
+            /** @description When the message was stored in this channel, in RFC 3339. */
+            time: string;
+            /** @description Whether the body is cut. */
+            truncated: boolean;
+        };
+        /** @description When a queue message is delivered, and how many times. */
+        MessagePolicy: {
+            /**
+             * @description Where the message goes after its last delivery.
+             * @default
+             */
+            deadLetterQueue?: string;
+            /**
+             * Format: int32
+             * @description The delay before the first delivery.
+             * @default 0
+             */
+            delaySeconds?: number;
+            /**
+             * Format: int32
+             * @description The time to live; 0 means no expiration.
+             * @default 0
+             */
+            expirationSeconds?: number;
+            /**
+             * Format: int32
+             * @description The max number of deliveries; 0 means the broker's limit.
+             * @default 0
+             */
+            maxReceiveCount?: number;
+        };
+        /** @description Creates or replaces a binding. */
+        NewBinding: {
+            /** @description The definition, as in a bindings file; `name` may be left out. Write secrets as `secret:NAME`. */
+            spec: {
+                [key: string]: unknown;
+            };
+        };
+        /** @description A job to start. It covers the messages that the queue holds at that moment. */
+        NewJob: {
+            /** @description What to do. */
+            action: components["schemas"]["JobAction"];
+            /** @description The queue. */
+            channel: string;
+            /** @description Conditions on tags and fields. */
+            filter?: components["schemas"]["Filter"];
+            /**
+             * Format: int64
+             * @description The max number of messages.
+             */
+            limit?: number | null;
+            /**
+             * Format: int32
+             * @description The max number of messages per second.
+             */
+            rate?: number | null;
+            /** @description Only the messages with these sequences, at most 1000. */
+            sequences?: number[] | null;
+            /** @description Text that the id, the metadata or the body must contain. */
+            text?: string | null;
+            /** @description The target queue. A move needs it. */
+            to?: string | null;
+        };
+        /** @description A message to send to a queue, or as an event. */
+        NewMessage: {
+            /**
+             * @description The body as text.
+             * @default null
+             */
+            body?: string | null;
+            /**
+             * @description The body in Base64, instead of `body`.
+             * @default null
+             */
+            bodyBase64?: string | null;
+            /**
+             * @description The id. The broker generates one by default.
+             * @default null
+             */
+            id?: string | null;
+            /**
+             * @description Free text that accompanies the body.
+             * @default
+             */
+            metadata?: string;
+            /** @default null */
+            policy?: components["schemas"]["MessagePolicy"] | null;
+            /**
+             * @description Headers.
+             * @default {}
+             */
+            tags?: {
+                [key: string]: string;
+            };
+        };
+        /** @description The progress of a subscriber. */
+        Offset: {
+            /**
+             * Format: int64
+             * @description The number of stored events after it.
+             */
+            lag: number;
+            /**
+             * Format: int64
+             * @description The sequence of the last event that counts as received.
+             */
+            sequence: number;
+        };
+        /** @description An OpenID Connect provider, for the authorization code flow with PKCE. */
+        OidcLogin: {
+            /** @description The id of the public client. */
+            clientId: string;
+            /** @description The provider's URL. */
+            issuer: string;
+            /** @description The scopes to request, separated by spaces. */
+            scope: string;
+        };
+        /** @description The state of the whole broker. Totals and history count only the channels that the caller may see. */
+        Overview: {
+            /** @description Up to an hour of samples, the oldest first. Empty if a policy limits what the caller sees. */
+            history: components["schemas"]["Sample"][];
+            /** @description The name of the leader, or null if there is none. */
+            leader?: string | null;
+            /** @description The names of the nodes that did not respond. */
+            missing: string[];
+            /** @description The name of the node that responded. */
+            node: string;
+            /**
+             * Format: int64
+             * @description The number of nodes; 1 for a standalone node.
+             */
+            nodes: number;
+            /** @description The broker's clock, in RFC 3339. Compute ages from this. */
+            now: string;
+            /** @description What needs attention, the most severe first. */
+            problems: components["schemas"]["Finding"][];
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /** @description Current figures. */
+            totals: components["schemas"]["OverviewTotals"];
+        };
+        /** @description Sums over all channels. */
+        OverviewTotals: {
+            /**
+             * Format: int64
+             * @description The size of the stored messages.
+             */
+            bytes: number;
+            /**
+             * Format: int64
+             * @description The number of channels.
+             */
+            channels: number;
+            /**
+             * Format: int64
+             * @description Connected consumers and subscribers.
+             */
+            consumers: number;
+            /**
+             * Format: int64
+             * @description Messages in dead-letter queues. They also count as `ready`.
+             */
+            deadLetters: number;
+            /**
+             * Format: int64
+             * @description Messages that are not due yet.
+             */
+            delayed: number;
+            /**
+             * Format: int64
+             * @description Messages settled or delivered to subscribers so far.
+             */
+            delivered: number;
+            /**
+             * Format: int64
+             * @description Queue messages that were delivered and are not settled yet.
+             */
+            inFlight: number;
+            /**
+             * Format: int64
+             * @description Queue messages that wait for a consumer.
+             */
+            ready: number;
+            /**
+             * Format: int64
+             * @description Messages sent so far. The difference between two responses gives a live rate.
+             */
+            sent: number;
+        };
+        /** @description One page of a list. */
+        Page_AuditRecord: {
+            /** @description The items of this page. */
+            items: {
+                /** @description What was done, such as `channel.purge`. */
+                action: string;
+                /** @description The name of the caller. Empty if it had none. */
+                actor: string;
+                /** @description The caller's IP address. */
+                address: string;
+                /** @description The arguments. */
+                details: {
+                    [key: string]: unknown;
+                };
+                /**
+                 * Format: int64
+                 * @description The position in the trail.
+                 */
+                sequence: number;
+                /** @description What it was done to, such as `queues/orders`. */
+                target: string;
+                /** @description When it happened, in RFC 3339. */
+                time: string;
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
+        /** @description One page of a list. */
+        Page_Binding: {
+            /** @description The items of this page. */
+            items: {
+                /** @description The name. */
+                name: string;
+                /**
+                 * Format: int64
+                 * @description The value for `If-Match`. Null for a binding from a file.
+                 */
+                revision?: number | null;
+                /** @description Whether a definition by the API exists and is ignored, because a file has a binding of this name. */
+                shadowed: boolean;
+                /** @description Where it is defined. */
+                source: components["schemas"]["BindingOrigin"];
+                /** @description The definition, as in a bindings file. The secrets of one from a file are masked. */
+                spec: {
+                    [key: string]: unknown;
+                };
+                /** @description What it is doing. */
+                status: components["schemas"]["BindingStatus"];
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
+        /** @description One page of a list. */
+        Page_Channel: {
+            /** @description The items of this page. */
+            items: {
+                /**
+                 * Format: int64
+                 * @description The size of the stored messages.
+                 */
+                bytes: number;
+                /**
+                 * Format: int64
+                 * @description Connected consumers or subscribers.
+                 */
+                consumers: number;
+                /** @description Whether this is a queue that holds dead letters. */
+                deadLetters: boolean;
+                /**
+                 * Format: int64
+                 * @description Messages that are not due yet.
+                 */
+                delayed: number;
+                /**
+                 * Format: int64
+                 * @description Queue messages that were delivered and are not settled yet.
+                 */
+                inFlight: number;
+                /** @description The kind. */
+                kind: components["schemas"]["ChannelKind"];
+                /** @description The name. */
+                name: string;
+                /** @description When the oldest message was stored, in RFC 3339. */
+                oldestAt?: string | null;
+                /**
+                 * Format: int64
+                 * @description Queue messages that wait for a consumer, or the number of stored events.
+                 */
+                ready: number;
+                /** @description Counters since the channel was created. */
+                totals: components["schemas"]["ChannelTotals"];
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
+        /** @description One page of a list. */
+        Page_Client: {
+            /** @description The items of this page. */
+            items: {
+                /** @description Its IP address. Empty for a binding. */
+                address: string;
+                /** @description The channels that it has used on this connection. */
+                channels: components["schemas"]["ClientChannel"][];
+                /** @description The client id. */
+                clientId: string;
+                /**
+                 * Format: int64
+                 * @description The queue messages that it has received and not settled.
+                 */
+                inFlight: number;
+                /** @description The name of the node that it is connected to. */
+                node: string;
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
+        /** @description One page of a list. */
+        Page_Job: {
+            /** @description The items of this page. */
+            items: {
+                /** @description When it was started, in RFC 3339. */
+                createdAt: string;
+                /** @description The name of the caller that started it. */
+                creator: string;
+                /**
+                 * Format: int64
+                 * @description The number of messages that were redriven, moved or deleted.
+                 */
+                done: number;
+                /** @description Why the job waits or has failed. */
+                error?: string | null;
+                /** @description When it ended, in RFC 3339. */
+                finishedAt?: string | null;
+                /** @description The id. */
+                id: string;
+                /**
+                 * Format: int64
+                 * @description The number of messages that were looked at.
+                 */
+                scanned: number;
+                /**
+                 * Format: int64
+                 * @description Matches that were left alone, because they were in flight or have no target.
+                 */
+                skipped: number;
+                /** @description What was requested. */
+                spec: components["schemas"]["NewJob"];
+                /** @description The state. */
+                state: components["schemas"]["JobState"];
+                /**
+                 * Format: int64
+                 * @description The number of messages to scan, as of the start.
+                 */
+                total: number;
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
+        /** @description One page of a list. */
+        Page_Setting: {
+            /** @description The items of this page. */
+            items: {
+                /** @description The key. */
+                key: string;
+                /** @description Where the value came from. */
+                origin: string;
+                /** @description The value. Secrets are masked. */
+                value: string;
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
+        /** @description One page of a list. */
+        Page_Subscriber: {
+            /** @description The items of this page. */
+            items: {
+                /**
+                 * Format: int64
+                 * @description The number of stored events that it has not received.
+                 */
+                lag: number;
+                /**
+                 * Format: int64
+                 * @description The number of its open subscriptions.
+                 */
+                members: number;
+                /** @description The client id or the name of the group. */
+                name: string;
+                /**
+                 * Format: int64
+                 * @description The sequence of the last event that it received.
+                 */
+                sequence: number;
+                /** @description Which of the two it is. */
+                type: components["schemas"]["SubscriberType"];
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
+        /** @description The body of every error response, as in RFC 9457. */
+        Problem: {
+            /** @description What happened and what to do. */
+            detail: string;
+            /** @description The invalid fields of the request. */
+            errors?: components["schemas"]["FieldError"][];
+            /**
+             * Format: int32
+             * @description The HTTP status. 503 means that nothing was done, and 504 that the outcome is unknown.
+             */
+            status: number;
+            /** @description The text of the HTTP status. */
+            title: string;
+            /** @description A stable name for programs, such as `urn:kubemq:problem:not-found`. */
+            type: string;
+        };
+        /** @description Moves an offset. Open subscriptions end with a retryable status, and resume at the new offset. */
+        Reset: {
+            /** @description Reports the result, but changes nothing. */
+            dryRun?: boolean;
+            /** @description The next event to receive. */
+            to: components["schemas"]["ResetTarget"];
+        };
+        /** @description The result of a reset. */
+        ResetResult: {
+            /** @description The offset after it. */
+            after: components["schemas"]["Offset"];
+            /** @description The offset before the reset. */
+            before: components["schemas"]["Offset"];
+        };
+        /** @description The next event that a subscriber receives. */
+        ResetTarget: number | string;
+        /** @description Rates and backlog during ten seconds. */
+        Sample: {
+            /**
+             * Format: int64
+             * @description Unsettled queue messages.
+             */
+            backlog: number;
+            /**
+             * Format: double
+             * @description Messages settled or delivered to subscribers per second.
+             */
+            delivered: number;
+            /**
+             * Format: double
+             * @description Messages sent per second.
+             */
+            sent: number;
+            /** @description The end of the interval, in RFC 3339. */
+            time: string;
+        };
+        /** @description The result of a send. */
+        SentMessage: {
+            /** @description The id of the message. */
+            id: string;
+        };
+        /** @description The caller, as the broker sees it. */
+        SessionInfo: {
+            /** @description Whether the caller may do everything. */
+            admin: boolean;
+            /** @description Whether the caller may use the API. If not, it must sign in as `login` says. */
+            authenticated: boolean;
+            /**
+             * Format: int32
+             * @description The port of the gRPC API. Null until the caller is authenticated.
+             */
+            grpcPort?: number | null;
+            /** @description How to sign in. */
+            login: components["schemas"]["Login"];
+            /** @description The name in the caller's token or certificate. */
+            name?: string | null;
+            /**
+             * Format: int32
+             * @description The port of the REST API. Null if it is disabled, and until the caller is authenticated.
+             */
+            restPort?: number | null;
+            /** @description The broker's version. Null until the caller is authenticated. */
+            version?: string | null;
+            /** @description Why the caller may only view, and which setting changes that. Null if it may also read or change messages. */
+            viewOnly?: string | null;
+        };
+        /** @description One effective setting of the node. */
+        Setting: {
+            /** @description The key. */
+            key: string;
+            /** @description Where the value came from. */
+            origin: string;
+            /** @description The value. Secrets are masked. */
+            value: string;
+        };
+        /**
+         * @description How urgent a problem is.
+         * @enum {string}
+         */
+        Severity: "error" | "warning";
+        /** @description A client or consumer group with a saved offset. */
+        Subscriber: {
+            /**
+             * Format: int64
+             * @description The number of stored events that it has not received.
+             */
+            lag: number;
+            /**
+             * Format: int64
+             * @description The number of its open subscriptions.
+             */
+            members: number;
+            /** @description The client id or the name of the group. */
+            name: string;
+            /**
+             * Format: int64
+             * @description The sequence of the last event that it received.
+             */
+            sequence: number;
+            /** @description Which of the two it is. */
+            type: components["schemas"]["SubscriberType"];
+        };
+        /**
+         * @description Whose offset it is.
+         * @enum {string}
+         */
+        SubscriberType: "client" | "group";
+    };
+    responses: never;
+    parameters: never;
+    requestBodies: never;
+    headers: never;
+    pathItems: never;
+}
+export type $defs = Record<string, never>;
+export interface operations {
+    list_audit_records: {
+        parameters: {
+            query?: {
+                /** @description Only records whose actor, action, target or details contain this text. */
+                search?: string;
+                /** @description The max number of items: 100 by default, at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_AuditRecord"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    save_backup: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The backup. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/octet-stream": unknown;
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_bindings: {
+        parameters: {
+            query?: {
+                /** @description The max number of items: 100 by default, at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Binding"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_binding: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The name of the binding, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    /** @description The revision, if it has one. */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Binding"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    put_binding: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: {
+                /** @description The revision that the binding must have, or `*` for any. */
+                "If-Match"?: string | null;
+                /** @description `*` if the binding must not exist yet. */
+                "If-None-Match"?: string | null;
+            };
+            path: {
+                /** @description The name of the binding, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "spec": {
+                 *         "source": {
+                 *           "kind": "http",
+                 *           "properties": {
+                 *             "methods": "post",
+                 *             "path": "/orders"
+                 *           }
+                 *         },
+                 *         "target": {
+                 *           "kind": "kubemq.queue",
+                 *           "properties": {
+                 *             "channel": "orders"
+                 *           }
+                 *         }
+                 *       }
+                 *     }
+                 */
+                "application/json": components["schemas"]["NewBinding"];
+            };
+        };
+        responses: {
+            /** @description It was replaced, was unchanged, or passed the dry run. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Binding"];
+                };
+            };
+            /** @description It was created. */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Binding"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_binding: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: {
+                /** @description The revision that the binding must have. */
+                "If-Match"?: string | null;
+            };
+            path: {
+                /** @description The name of the binding, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The binding as it was. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Binding"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    pause_binding: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The name of the binding, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Binding"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    resume_binding: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The name of the binding, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Binding"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    try_binding: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The name of the binding, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "payload": {
+                 *         "metadata": {
+                 *           "key": "a",
+                 *           "method": "get"
+                 *         }
+                 *       }
+                 *     }
+                 */
+                "application/json": components["schemas"]["BindingTest"];
+            };
+        };
+        responses: {
+            /** @description The target's result: `metadata`, `data`, `is_error` and `error`. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": Record<string, never>;
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_channels: {
+        parameters: {
+            query?: {
+                /** @description Only channels of this kind. */
+                kind?: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description Only channels whose name contains this text, ignoring case. */
+                search?: string;
+                /** @description Only queues that hold dead letters. */
+                deadLetters?: boolean;
+                /** @description The order of the list. */
+                sort?: "name" | "oldest" | "messages" | "bytes";
+                /** @description The max number of items: 100 by default, at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Channel"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_channel: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The kind of the channel. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the channel, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ChannelDetails"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    create_channel: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The kind of the channel. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the channel, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The channel exists. */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_channel: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The kind of the channel. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the channel, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Count"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_backlog: {
+        parameters: {
+            query?: {
+                /** @description The consumer group of stored events whose lag is wanted. */
+                group?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The kind of the channel. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the channel, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Backlog"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    browse_messages: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The kind of the channel. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the channel, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "filter": {
+                 *         "tags.region": [
+                 *           "de",
+                 *           "fr"
+                 *         ]
+                 *       },
+                 *       "text": "timeout"
+                 *     }
+                 */
+                "application/json": components["schemas"]["Browse"];
+            };
+        };
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BrowsePage"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    send_message: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The kind of the channel. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the channel, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "body": "hello",
+                 *       "tags": {
+                 *         "region": "eu"
+                 *       }
+                 *     }
+                 */
+                "application/json": components["schemas"]["NewMessage"];
+            };
+        };
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SentMessage"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_message: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The kind of the channel. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the channel, percent-encoded. */
+                name: string;
+                /** @description The position of the message in the channel. */
+                sequence: number;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Message"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    purge_queue: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The kind of the channel. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the channel, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Count"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_subscribers: {
+        parameters: {
+            query?: {
+                /** @description The max number of items: 100 by default, at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The kind of the channel. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the channel, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Subscriber"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    reset_subscriber: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The kind of the channel, which must be `events_store`. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the channel, percent-encoded. */
+                name: string;
+                /** @description Whether the subscriber is a client or a consumer group. */
+                type: "client" | "group";
+                /** @description The client id or the name of the group, percent-encoded. */
+                subscriber: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "dryRun": true,
+                 *       "to": "first"
+                 *     }
+                 */
+                "application/json": components["schemas"]["Reset"];
+            };
+        };
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ResetResult"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_subscriber: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: never;
+            path: {
+                /** @description The kind of the channel, which must be `events_store`. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the channel, percent-encoded. */
+                name: string;
+                /** @description Whether the subscriber is a client or a consumer group. */
+                type: "client" | "group";
+                /** @description The client id or the name of the group, percent-encoded. */
+                subscriber: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Offset"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_clients: {
+        parameters: {
+            query?: {
+                /** @description Only clients whose id, address or channels contain this text, ignoring case. */
+                search?: string;
+                /** @description The max number of items: 100 by default, at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Client"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_cluster: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Cluster"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    change_cluster: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description What to do. */
+                change: "snapshot" | "transfer" | "add" | "remove" | "resume";
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /** @example {} */
+                "application/json": components["schemas"]["ClusterChange"];
+            };
+        };
+        responses: {
+            /** @description The change is done. */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_config: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Setting"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_jobs: {
+        parameters: {
+            query?: {
+                /** @description The max number of items: 100 by default, at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Job"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    start_job: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "action": "redrive",
+                 *       "channel": "orders.dead"
+                 *     }
+                 */
+                "application/json": components["schemas"]["NewJob"];
+            };
+        };
+        responses: {
+            /** @description The result of a dry run. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["JobPreview"];
+                };
+            };
+            /** @description The job has started. */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Job"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_job: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The id of the job. */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Job"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    cancel_job: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The id of the job. */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Job"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_overview: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Overview"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_session: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SessionInfo"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+}

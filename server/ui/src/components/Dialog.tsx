@@ -1,0 +1,109 @@
+import type { ComponentChildren } from "preact";
+import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useAction } from "../api/action";
+import { Button } from "./Button";
+import { Field } from "./Fields";
+import { ErrorNotice } from "./States";
+
+interface DialogProps {
+  title: string;
+  onClose: () => void;
+  /** `drawer` fills the right side of the window. */
+  shape?: "wide" | "drawer";
+  tools?: ComponentChildren;
+  children: ComponentChildren;
+}
+
+/** A modal dialog that is open for as long as it is rendered. */
+export function Dialog({ title, onClose, shape, tools, children }: DialogProps) {
+  const ref = useRef<HTMLDialogElement>(null);
+  const id = useId();
+  useLayoutEffect(() => {
+    const opener = document.activeElement;
+    const dialog = ref.current;
+    dialog?.showModal();
+    dialog?.querySelector<HTMLElement>(".dialog-body > .field :is(input, textarea, select)")?.focus();
+    return () => {
+      // This runs before the dialog is removed, and until then the rest of the page cannot take the focus.
+      queueMicrotask(() => {
+        if (document.activeElement !== document.body) return;
+        (opener instanceof HTMLElement && opener.isConnected ? opener : document.querySelector("main"))?.focus();
+      });
+    };
+  }, []);
+  return (
+    <dialog
+      ref={ref}
+      class={shape}
+      aria-labelledby={id}
+      onClose={onClose}
+      closedby={shape === "drawer" ? "any" : undefined}
+    >
+      <header>
+        <h2 id={id}>{title}</h2>
+        {tools}
+        <Button variant="quiet" icon="close" label="Close" onClick={onClose} />
+      </header>
+      {children}
+    </dialog>
+  );
+}
+
+interface FormProps extends Omit<DialogProps, "tools"> {
+  submitLabel: string;
+  /** Makes the change. The dialog closes when it succeeds, unless `staysOpen` is set. */
+  onSubmit: () => Promise<unknown>;
+  staysOpen?: boolean;
+  disabled?: boolean;
+  /** Marks the change as destructive: the user must type this name first. */
+  confirmName?: string;
+}
+
+export function FormDialog({
+  submitLabel,
+  onSubmit,
+  staysOpen,
+  disabled,
+  confirmName,
+  children,
+  ...dialog
+}: FormProps) {
+  const action = useAction();
+  const [typed, setTyped] = useState("");
+  const isBlocked = disabled || action.busy || (confirmName !== undefined && typed.trim() !== confirmName.trim());
+  function submit(event: Event) {
+    event.preventDefault();
+    if (isBlocked) return;
+    action.run(async () => {
+      await onSubmit();
+      if (!staysOpen) dialog.onClose();
+    });
+  }
+  return (
+    <Dialog {...dialog}>
+      <form onSubmit={submit}>
+        <div class="dialog-body">
+          {children}
+          {confirmName !== undefined && (
+            <Field
+              label={
+                <>
+                  Type <code>{confirmName}</code> to confirm
+                </>
+              }
+              value={typed}
+              onInput={setTyped}
+            />
+          )}
+          <ErrorNotice error={action.error} />
+        </div>
+        <footer>
+          <Button onClick={dialog.onClose}>Cancel</Button>
+          <Button submit variant={confirmName === undefined ? "primary" : "danger"} disabled={isBlocked}>
+            {action.busy ? "Working…" : submitLabel}
+          </Button>
+        </footer>
+      </form>
+    </Dialog>
+  );
+}

@@ -1,0 +1,46 @@
+// Builds and describes the conditions of a message search.
+import type { Filter } from "../api/types";
+
+export const OPERATORS = {
+  is: { label: "is", needsValue: true, condition: (value: string) => value },
+  not: { label: "is not", needsValue: true, condition: (value: string) => ({ not: value }) },
+  prefix: { label: "starts with", needsValue: true, condition: (value: string) => ({ prefix: value }) },
+  exists: { label: "is set", needsValue: false, condition: () => ({ exists: true }) },
+  missing: { label: "is not set", needsValue: false, condition: () => ({ exists: false }) },
+};
+
+const isObject = (value: unknown): value is Record<string, unknown> =>
+  typeof value === "object" && value !== null && !Array.isArray(value);
+
+/** Reads the filter of a link. Returns nothing if it is damaged: an empty filter would match every message. */
+export function parseFilter(text: string | null): Filter | undefined {
+  try {
+    const filter: unknown = JSON.parse(text || "{}");
+    return isObject(filter) ? filter : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+export const filterText = (filter: Filter) => (Object.keys(filter).length > 0 ? JSON.stringify(filter) : "");
+
+export function describeCondition(key: string, condition: unknown): string {
+  const field = key.replace(/^tags\./, "tag ");
+  if (typeof condition === "string") return `${field} is “${condition}”`;
+  if (Array.isArray(condition)) return `${field} is “${condition.join("” or “")}”`;
+  if (isObject(condition)) {
+    if (typeof condition.prefix === "string") return `${field} starts with “${condition.prefix}”`;
+    if (typeof condition.exists === "boolean") return `${field} is ${condition.exists ? "set" : "not set"}`;
+    if (typeof condition.not === "string") return `${field} is not “${condition.not}”`;
+  }
+  return `${field} matches ${JSON.stringify(condition)}`;
+}
+
+/** Reads a position in a channel: a sequence, or a time, which is local unless it names a zone. */
+export function parsePosition(text: string): number | string | undefined {
+  const trimmed = text.trim();
+  if (/^\d{1,15}$/.test(trimmed)) return Number(trimmed);
+  if (!/^\d{4}-\d\d-\d\d/.test(trimmed)) return undefined;
+  const time = new Date(trimmed.length === 10 ? `${trimmed}T00:00` : trimmed.replace(" ", "T"));
+  return Number.isNaN(time.getTime()) ? undefined : time.toISOString();
+}

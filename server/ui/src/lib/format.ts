@@ -1,0 +1,53 @@
+// Numbers, sizes and times as text.
+const whole = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
+const short = new Intl.NumberFormat("en-US", { notation: "compact", maximumSignificantDigits: 3 });
+const tenths = new Intl.NumberFormat("en-US", { maximumFractionDigits: 1 });
+
+export const count = (value: number) => whole.format(value);
+export const compact = (value: number) => short.format(value);
+
+export function rate(value: number): string {
+  if (value > 0 && value < 0.1) return "<0.1";
+  return value < 10 ? tenths.format(value) : count(value);
+}
+
+export function plural(value: number, noun: string): string {
+  return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+}
+
+export function bytes(value: number): string {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+  const power = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), units.length - 1);
+  return `${tenths.format(value / 1024 ** power)} ${units[power]}`;
+}
+
+export function duration(seconds: number): string {
+  const total = Math.max(0, Math.floor(seconds));
+  const [minutes, hours, days] = [Math.floor(total / 60), Math.floor(total / 3600), Math.floor(total / 86_400)];
+  if (minutes === 0) return `${total} s`;
+  if (hours === 0) return `${minutes} min`;
+  if (days === 0) return minutes % 60 ? `${hours} h ${minutes % 60} min` : `${hours} h`;
+  return hours % 24 ? `${days} d ${hours % 24} h` : `${days} d`;
+}
+
+const pad = (value: number) => String(value).padStart(2, "0");
+
+/** The local time of day, such as 14:03:09. */
+export function timeOfDay(time: string | number): string {
+  const date = new Date(time);
+  return [date.getHours(), date.getMinutes(), date.getSeconds()].map(pad).join(":");
+}
+
+/** The local date and time, such as 2026-03-01 14:03:09. */
+export function dateTime(time: string | number): string {
+  const date = new Date(time);
+  return `${date.getFullYear()}-${pad(date.getMonth() + 1)}-${pad(date.getDate())} ${timeOfDay(time)}`;
+}
+
+/** A right-to-left override in a name would reverse the rest of the sentence that the name is in. */
+export const withoutBidiControls = (text: string) => text.replace(/[\u202a-\u202e\u2066-\u2069]/g, "\ufffd");
+
+export const capitalize = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);
+
+/** The broker's errors start in lower case and have no period. */
+export const sentence = (text: string) => capitalize(text) + (/[.!?]$/.test(text) ? "" : ".");

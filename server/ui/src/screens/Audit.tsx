@@ -1,0 +1,68 @@
+import { usePages } from "../api/resource";
+import { api } from "../api/routes";
+import type { AuditRecord } from "../api/types";
+import { SearchBox } from "../components/Fields";
+import { Screen } from "../components/Screen";
+import { Empty, Loaded } from "../components/States";
+import { PagedTable } from "../components/Table";
+import { useDebounced } from "../lib/debounce";
+import { dateTime } from "../lib/format";
+import { setParameters, useRoute } from "../lib/router";
+
+function detailsOf({ details }: AuditRecord): string {
+  return Object.entries(details)
+    .map(([name, value]) => [name, typeof value === "string" ? value : JSON.stringify(value)])
+    .filter(([, text]) => text !== "null" && text !== "{}" && text !== "")
+    .map(([name, text]) => `${name}: ${text}`)
+    .join(" · ");
+}
+
+export function AuditScreen() {
+  const typed = useRoute().query.get("search") ?? "";
+  const search = useDebounced(typed.trim());
+  const pages = usePages(api.audit(search));
+  return (
+    <Screen title="Audit trail" summary="Who changed something or read message bodies, the newest first.">
+      <div class="toolbar">
+        <SearchBox
+          label="Search by actor, action or target"
+          value={typed}
+          onInput={(value) => setParameters({ search: value })}
+        />
+      </div>
+      <Loaded resource={pages}>
+        {() => (
+          <PagedTable
+            label="Audit records"
+            pages={pages}
+            rowKey={(record) => record.sequence}
+            empty={<Empty icon="audit" title={search ? "No record matches" : "Nothing has been recorded yet"} />}
+            columns={[
+              { title: "Action", type: "name", cell: (record) => record.action },
+              {
+                title: "Target",
+                type: "text",
+                cell: (record) => (
+                  <>
+                    <bdi>{record.target}</bdi>
+                    <small>{detailsOf(record)}</small>
+                  </>
+                ),
+              },
+              {
+                title: "Actor",
+                cell: ({ actor, address }) => (
+                  <>
+                    <span class="clipped">{actor || "Anonymous"}</span>
+                    <small>{address}</small>
+                  </>
+                ),
+              },
+              { title: "Time", type: "number", cell: ({ time }) => <time dateTime={time}>{dateTime(time)}</time> },
+            ]}
+          />
+        )}
+      </Loaded>
+    </Screen>
+  );
+}

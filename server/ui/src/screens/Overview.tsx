@@ -1,0 +1,125 @@
+import { type Resource, SLOW_POLL_INTERVAL_MS, useResource } from "../api/resource";
+import { api } from "../api/routes";
+import type { Finding, Overview } from "../api/types";
+import { Icon } from "../components/Icon";
+import { Card, Screen, Stats, Verdict } from "../components/Screen";
+import { Loaded } from "../components/States";
+import { Table } from "../components/Table";
+import { Prose } from "../components/Text";
+import { Traffic } from "../components/Traffic";
+import { bytes, count, plural } from "../lib/format";
+import { useSeries } from "../lib/rates";
+import { channelLink, link } from "../lib/router";
+import { channelKey, useChannelColumns } from "./channelColumns";
+import { FirstMessage } from "./FirstMessage";
+
+export function OverviewScreen({ overview }: { overview: Resource<Overview> }) {
+  return (
+    <Screen title="Overview">
+      <Loaded resource={overview}>
+        {(data) => (
+          <>
+            {overview.error ? (
+              <Verdict
+                tone="error"
+                title="The state of the broker is unknown"
+                detail="This node has stopped responding. In a cluster, every other node has this dashboard too."
+              />
+            ) : (
+              <Health overview={data} />
+            )}
+            {data.totals.channels === 0 ? <FirstMessage /> : <Activity overview={data} />}
+          </>
+        )}
+      </Loaded>
+    </Screen>
+  );
+}
+
+function remedyOf({ code, subject, kind }: Finding): [title: string, href: string] {
+  if (code === "dead_letters") return ["Inspect", link(subject ? ["dead-letters", subject] : ["dead-letters"])];
+  if (code === "binding_waiting") return ["Open binding", link(subject ? ["bindings", subject] : ["bindings"])];
+  if (code !== "no_consumers") return ["Open cluster", link(["cluster"])];
+  if (!subject) return ["Open queues", link(["channels"], { kind: "queues" })];
+  return ["Open queue", channelLink({ kind: kind ?? "queues", name: subject })];
+}
+
+function Health({ overview: { problems, nodes, leader } }: { overview: Overview }) {
+  const cluster = nodes === 1 ? "One node." : `${nodes} nodes, ${leader ? `led by ${leader}` : "without a leader"}.`;
+  const worst = problems[0];
+  if (!worst) return <Verdict tone="ok" title="Nothing needs attention" detail={cluster} />;
+  const title = `${plural(problems.length, "thing")} ${problems.length === 1 ? "needs" : "need"} attention`;
+  return (
+    <Verdict tone={worst.severity} title={title} detail={cluster}>
+      <ul class="findings">
+        {problems.map((finding, index) => {
+          const [action, href] = remedyOf(finding);
+          return (
+            <li key={`${finding.code} ${finding.subject ?? index}`} class={finding.severity}>
+              <Icon name={finding.severity} />
+              <p>
+                <span class="unseen">{finding.severity}: </span>
+                <b>
+                  <Prose text={finding.summary} />
+                </b>{" "}
+                <span class="muted">
+                  <Prose text={finding.advice} />
+                </span>
+              </p>
+              <a class="button" href={href} aria-label={finding.subject ? `${action} ${finding.subject}` : undefined}>
+                {action}
+              </a>
+            </li>
+          );
+        })}
+      </ul>
+    </Verdict>
+  );
+}
+
+function Activity({ overview: { totals, history, now, missing } }: { overview: Overview }) {
+  const points = useSeries(history, {
+    time: Date.parse(now) / 1000,
+    sent: totals.sent,
+    delivered: totals.delivered,
+    backlog: totals.ready + totals.inFlight,
+    missing: missing.join(),
+  });
+  return (
+    <>
+      <Stats
+        stats={[
+          {
+            label: "Waiting",
+            value: count(totals.ready),
+            href: link(["channels"], { kind: "queues", sort: "messages" }),
+          },
+          { label: "In flight", value: count(totals.inFlight) },
+          { label: "Delayed", value: count(totals.delayed) },
+          {
+            label: "Dead letters",
+            value: count(totals.deadLetters),
+            href: link(["dead-letters"]),
+            tone: totals.deadLetters > 0 ? "warning" : undefined,
+          },
+          { label: "Consumers", value: count(totals.consumers) },
+          { label: "Stored", value: bytes(totals.bytes), href: link(["channels"], { sort: "bytes" }) },
+        ]}
+      />
+      <Traffic points={points} hasBacklog />
+      <LongestWaits channels={totals.channels} />
+    </>
+  );
+}
+
+function LongestWaits({ channels }: { channels: number }) {
+  const queues = useResource(api.channels({ kind: "queues", sort: "oldest", limit: 5 }), SLOW_POLL_INTERVAL_MS);
+  const columns = useChannelColumns(queues, false);
+  const waiting = queues.data?.items.filter((queue) => queue.oldestAt) ?? [];
+  if (waiting.length === 0) return null;
+  return (
+    <Card title="Longest waits" actions={<a href={link(["channels"])}>All channels ({count(channels)})</a>}>
+      <Table label="Longest waits" columns={columns} rows={waiting} rowKey={channelKey} />
+    </Card>
+  );
+}

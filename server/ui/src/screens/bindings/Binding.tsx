@@ -1,0 +1,138 @@
+import { useState } from "preact/hooks";
+import { useAction } from "../../api/action";
+import { send } from "../../api/client";
+import { useResource } from "../../api/resource";
+import { api } from "../../api/routes";
+import type { Binding } from "../../api/types";
+import { useSession } from "../../auth/session";
+import { Button } from "../../components/Button";
+import { CopyButton, Json } from "../../components/Code";
+import { FormDialog } from "../../components/Dialog";
+import { Field } from "../../components/Fields";
+import { Card, Screen, Stats } from "../../components/Screen";
+import { ErrorNotice, Loaded, Notice } from "../../components/States";
+import { Prose } from "../../components/Text";
+import { toast } from "../../components/Toast";
+import { count, sentence } from "../../lib/format";
+import { link, navigate } from "../../lib/router";
+import { BindingState } from "./Bindings";
+import { EditDialog, parseJson } from "./EditDialog";
+
+export function BindingScreen({ name }: { name: string }) {
+  const resource = useResource(api.binding(name));
+  const { admin, viewOnly } = useSession();
+  const [dialog, setDialog] = useState<"edit" | "try" | "delete">();
+  const action = useAction();
+  const binding = resource.data;
+  const status = binding?.status;
+  const close = () => setDialog(undefined);
+  const toggle = status?.state === "paused" ? "resume" : "pause";
+  const actions = binding && !viewOnly && (
+    <>
+      <Button disabled={action.busy} onClick={() => action.run(() => send(api.controlBinding(name, toggle)))}>
+        {toggle === "pause" ? "Pause" : "Resume"}
+      </Button>
+      <Button onClick={() => setDialog("try")}>Send a test request</Button>
+      {admin && binding.source === "api" && (
+        <>
+          <Button onClick={() => setDialog("edit")}>Edit</Button>
+          <Button onClick={() => setDialog("delete")}>Delete</Button>
+        </>
+      )}
+    </>
+  );
+  return (
+    <Screen
+      title={name}
+      parent={{ title: "Bindings", href: link(["bindings"]) }}
+      badges={binding && <BindingState binding={binding} />}
+      summary={status && `${status.sourceKind} → ${status.targetKind}, on ${status.nodes.join(", ") || "no node"}`}
+      actions={actions}
+    >
+      <ErrorNotice error={action.error} />
+      <Loaded resource={resource}>{(data) => <Contents binding={data} />}</Loaded>
+      {dialog === "edit" && binding && <EditDialog binding={binding} onClose={close} />}
+      {dialog === "try" && <TryDialog name={name} onClose={close} />}
+      {dialog === "delete" && binding && <DeleteDialog binding={binding} onClose={close} />}
+    </Screen>
+  );
+}
+
+function Contents({ binding: { status, spec, source, shadowed } }: { binding: Binding }) {
+  const definition = JSON.stringify(spec, null, 2);
+  return (
+    <>
+      {status.error && (
+        <Notice tone="warning">
+          <Prose text={sentence(status.error)} />
+        </Notice>
+      )}
+      {shadowed && (
+        <Notice tone="info">A definition from the API has this name too. It is ignored, because the file wins.</Notice>
+      )}
+      <Stats
+        stats={[
+          { label: "Messages", value: count(status.requests) },
+          { label: "In flight", value: count(status.inFlight) },
+          { label: "Errors", value: count(status.errors) },
+          { label: "Dead letters", value: count(status.deadLetters), href: link(["dead-letters"]) },
+        ]}
+      />
+      <Card title="Definition" actions={<CopyButton text={definition} what="definition" />}>
+        <div class="card-body stack tight">
+          {source === "file" && (
+            <p class="muted">This binding is from a file, so change it there. Secrets are masked.</p>
+          )}
+          <Json text={definition} />
+        </div>
+      </Card>
+    </>
+  );
+}
+
+function TryDialog({ name, onClose }: { name: string; onClose: () => void }) {
+  const [request, setRequest] = useState('{\n  "metadata": {},\n  "data": ""\n}');
+  const [response, setResponse] = useState<string>();
+  async function execute() {
+    setResponse(undefined);
+    setResponse(JSON.stringify(await send(api.tryBinding(name, parseJson(request)))));
+  }
+  return (
+    <FormDialog
+      title="Send a test request"
+      shape="wide"
+      submitLabel="Execute"
+      staysOpen
+      onSubmit={execute}
+      onClose={onClose}
+    >
+      <Notice tone="warning">This is not a dry run: the target really executes the request.</Notice>
+      <Field label="Request" rows={6} value={request} onInput={setRequest} />
+      {response && (
+        <section class="stack tight" aria-live="polite">
+          <h3>Response</h3>
+          <Json text={response} />
+        </section>
+      )}
+    </FormDialog>
+  );
+}
+
+function DeleteDialog({ binding, onClose }: { binding: Binding; onClose: () => void }) {
+  async function remove() {
+    await send(api.deleteBinding(binding));
+    toast(`Deleted ${binding.name}.`);
+    navigate(link(["bindings"]));
+  }
+  return (
+    <FormDialog
+      title="Delete the binding"
+      submitLabel="Delete"
+      confirmName={binding.name}
+      onSubmit={remove}
+      onClose={onClose}
+    >
+      <p>The binding stops on every node and its definition is deleted. Its channels and their messages stay.</p>
+    </FormDialog>
+  );
+}

@@ -1,0 +1,128 @@
+import { useState } from "preact/hooks";
+import { useResource } from "../../api/resource";
+import { api } from "../../api/routes";
+import type { ChannelDetails, ChannelId } from "../../api/types";
+import { Button } from "../../components/Button";
+import { Screen, type Stat, Stats, Tabs } from "../../components/Screen";
+import { Loaded, Notice } from "../../components/States";
+import { Age, Badge } from "../../components/Text";
+import { Traffic } from "../../components/Traffic";
+import { bytes, capitalize, count } from "../../lib/format";
+import { KINDS } from "../../lib/kinds";
+import { useSeries } from "../../lib/rates";
+import { channelLink, link, useRoute } from "../../lib/router";
+import { Messages } from "../messages/Messages";
+import { Consumers, Details } from "./Details";
+import { diagnose } from "./diagnose";
+import { DeleteDialog, PurgeDialog } from "./RemoveDialogs";
+import { SendDialog } from "./SendDialog";
+import { Subscribers } from "./Subscribers";
+
+export function ChannelScreen({ id }: { id: ChannelId }) {
+  const resource = useResource(api.channel(id));
+  const [dialog, setDialog] = useState<"send" | "purge" | "delete">();
+  // Counts this screen's own changes, after which the list of messages is loaded again.
+  const [changes, setChanges] = useState(0);
+  const channel = resource.data;
+  const close = () => setDialog(undefined);
+  const changed = () => setChanges(changes + 1);
+  const actions = channel?.canWrite && (
+    <>
+      {KINDS[id.kind].canSend && (
+        <Button icon="send" onClick={() => setDialog("send")}>
+          Send a message
+        </Button>
+      )}
+      {id.kind === "queues" && <Button onClick={() => setDialog("purge")}>Purge</Button>}
+      {KINDS[id.kind].isStored && <Button onClick={() => setDialog("delete")}>Delete channel</Button>}
+    </>
+  );
+  return (
+    <Screen
+      title={id.name}
+      parent={{ title: "Channels", href: link(["channels"]) }}
+      badges={<Badge>{KINDS[id.kind].one}</Badge>}
+      actions={actions}
+    >
+      <Loaded resource={resource}>
+        {(data) => (
+          <>
+            <Activity channel={data} />
+            <Sections channel={data} changes={changes} />
+          </>
+        )}
+      </Loaded>
+      {dialog === "send" && <SendDialog channel={id} onSent={changed} onClose={close} />}
+      {dialog === "purge" && channel && <PurgeDialog channel={channel} onPurged={changed} onClose={close} />}
+      {dialog === "delete" && channel && <DeleteDialog channel={channel} onClose={close} />}
+    </Screen>
+  );
+}
+
+function statsOf(channel: ChannelDetails): Stat[] {
+  const receivers = { label: `${capitalize(KINDS[channel.kind].receiver)}s`, value: count(channel.consumers) };
+  const oldest = { label: "Oldest", value: <Age time={channel.oldestAt} bare /> };
+  const size = { label: "Size", value: bytes(channel.bytes) };
+  if (channel.kind === "events_store")
+    return [{ label: "Events", value: count(channel.ready) }, oldest, receivers, size];
+  if (channel.kind !== "queues") {
+    const { sent, delivered } = channel.totals;
+    return [{ label: "Sent", value: count(sent) }, { label: "Delivered", value: count(delivered) }, receivers];
+  }
+  return [
+    { label: "Waiting", value: count(channel.ready) },
+    { label: "In flight", value: count(channel.inFlight) },
+    { label: "Delayed", value: count(channel.delayed) },
+    oldest,
+    receivers,
+    size,
+  ];
+}
+
+function Activity({ channel }: { channel: ChannelDetails }) {
+  const points = useSeries(channel.history, {
+    time: Date.parse(channel.now) / 1000,
+    sent: channel.totals.sent,
+    delivered: channel.totals.delivered,
+    backlog: channel.ready + channel.inFlight,
+    missing: channel.missing.join(),
+  });
+  const isQueue = channel.kind === "queues";
+  const diagnosis = isQueue && diagnose(channel, points.at(-1));
+  return (
+    <>
+      {diagnosis && (
+        <Notice tone={diagnosis.tone} isQuiet>
+          {diagnosis.text}
+        </Notice>
+      )}
+      <Stats stats={statsOf(channel)} />
+      <Traffic points={points} hasBacklog={isQueue} />
+    </>
+  );
+}
+
+function Sections({ channel, changes }: { channel: ChannelDetails; changes: number }) {
+  const { query } = useRoute();
+  const sections = [
+    ...(KINDS[channel.kind].isStored ? ["messages"] : []),
+    ...(channel.kind === "events_store" ? ["offsets"] : []),
+    "clients",
+    "details",
+  ];
+  const current = sections.find((section) => section === query.get("tab")) ?? sections[0];
+  const tabs = sections.map((tab) => ({
+    title: capitalize(tab),
+    href: channelLink(channel, { tab }),
+    isCurrent: tab === current,
+  }));
+  return (
+    <>
+      <Tabs label="Channel" tabs={tabs} />
+      {current === "messages" && <Messages channel={channel} changes={changes} />}
+      {current === "offsets" && <Subscribers channel={channel} />}
+      {current === "clients" && <Consumers channel={channel} />}
+      {current === "details" && <Details channel={channel} />}
+    </>
+  );
+}

@@ -1,0 +1,81 @@
+import type { ChannelDetails } from "../../api/types";
+import { useSession } from "../../auth/session";
+import { Card } from "../../components/Screen";
+import { Empty } from "../../components/States";
+import { Table } from "../../components/Table";
+import { Facts, Figure } from "../../components/Text";
+import { count } from "../../lib/format";
+import { KINDS } from "../../lib/kinds";
+import { link } from "../../lib/router";
+
+export function Consumers({ channel }: { channel: ChannelDetails }) {
+  const { admin } = useSession();
+  return (
+    <div class="card">
+      {!admin ? (
+        <Empty icon="lock" title="Only admins see clients">
+          The setting <code>api.admins</code> lists the admins.
+        </Empty>
+      ) : channel.clients.length === 0 ? (
+        <Empty icon="clients" title={`No ${KINDS[channel.kind].receiver} is connected`} />
+      ) : (
+        <Table
+          label="Clients"
+          rows={channel.clients}
+          rowKey={(_client, index) => index}
+          columns={[
+            {
+              title: "Client",
+              type: "name",
+              cell: ({ clientId }) => <a href={link(["clients"], { search: clientId })}>{clientId}</a>,
+            },
+            { title: "Node", cell: (client) => client.node },
+            channel.kind === "queues" && {
+              title: "In flight",
+              type: "number",
+              cell: (client) => <Figure value={client.inFlight} />,
+            },
+          ]}
+        />
+      )}
+    </div>
+  );
+}
+
+export function Details({ channel }: { channel: ChannelDetails }) {
+  const { totals, firstSequence, lastSequence, settings, kind } = channel;
+  const isQueue = kind === "queues";
+  return (
+    <div class="columns">
+      <Card title="Totals">
+        <div class="card-body">
+          <Facts
+            facts={[
+              ["Sent", count(totals.sent)],
+              [isQueue ? "Settled" : "Delivered", count(totals.delivered)],
+              ["Redelivered", isQueue && count(totals.redelivered)],
+              ["Dead-lettered", isQueue && count(totals.deadLettered)],
+              [isQueue ? "Expired" : "Removed by retention", KINDS[kind].isStored && count(totals.expired)],
+              ["Missed by slow subscribers", kind === "events" && count(totals.dropped)],
+              ["Sequences", firstSequence != null && `${firstSequence} to ${lastSequence}`],
+            ]}
+          />
+        </div>
+      </Card>
+      {settings.length > 0 && (
+        <Card title="Limits">
+          <Table
+            label="Limits"
+            rows={settings}
+            rowKey={(setting) => setting.name}
+            columns={[
+              { title: "Limit", type: "name", cell: (setting) => setting.name },
+              { title: "Value", cell: (setting) => setting.value },
+              { title: "Set by", type: "text", cell: (setting) => <code>{setting.rule}</code> },
+            ]}
+          />
+        </Card>
+      )}
+    </div>
+  );
+}

@@ -1,0 +1,58 @@
+// The dialogs that remove all messages of a channel. Their counts follow the channel while they are open.
+import { send } from "../../api/client";
+import { api } from "../../api/routes";
+import type { Channel } from "../../api/types";
+import { FormDialog } from "../../components/Dialog";
+import { toast } from "../../components/Toast";
+import { plural } from "../../lib/format";
+import { link, navigate } from "../../lib/router";
+
+interface Props {
+  channel: Channel;
+  onClose: () => void;
+}
+
+export function PurgeDialog({ channel, onPurged, onClose }: Props & { onPurged: () => void }) {
+  async function purge() {
+    const { count } = await send(api.purge(channel));
+    toast(`Purged ${plural(count, "message")} from ${channel.name}.`);
+    onPurged();
+  }
+  return (
+    <FormDialog
+      title="Purge the queue"
+      submitLabel="Purge"
+      confirmName={channel.name}
+      onSubmit={purge}
+      onClose={onClose}
+    >
+      <p>
+        This deletes <b>{plural(channel.ready, "waiting message")}</b> and cannot be undone. Messages that are in flight
+        or delayed stay.
+      </p>
+    </FormDialog>
+  );
+}
+
+export function DeleteDialog({ channel, onClose }: Props) {
+  async function remove() {
+    await send(api.deleteChannel(channel));
+    toast(`Deleted ${channel.name}.`);
+    navigate(link(["channels"]));
+  }
+  const messages = plural(channel.ready + channel.inFlight + channel.delayed, "message");
+  return (
+    <FormDialog
+      title="Delete the channel"
+      submitLabel="Delete"
+      confirmName={channel.name}
+      onSubmit={remove}
+      onClose={onClose}
+    >
+      <p>
+        This deletes the channel with its <b>{messages}</b>
+        {channel.kind === "events_store" && " and all saved offsets"}. It cannot be undone.
+      </p>
+    </FormDialog>
+  );
+}

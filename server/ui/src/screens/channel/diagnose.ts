@@ -1,0 +1,32 @@
+import type { Channel } from "../../api/types";
+import type { Tone } from "../../components/Text";
+import { duration, plural, rate } from "../../lib/format";
+import type { Point } from "../../lib/rates";
+
+/** A smaller relative difference between the two rates is noise. */
+const TOLERANCE = 0.1;
+
+type Figures = Pick<Channel, "ready" | "inFlight" | "consumers" | "deadLetters">;
+
+/** Says in one sentence whether too much is coming into a queue or too little is going out. */
+export function diagnose(queue: Figures, rates?: Pick<Point, "sent" | "delivered">): { tone: Tone; text: string } {
+  const { ready, inFlight, consumers } = queue;
+  if (queue.deadLetters)
+    return { tone: "warning", text: "This queue holds dead letters. Fix the cause, then redrive them." };
+  if (ready === 0) return { tone: "ok", text: "No message is waiting." };
+  const waiting = `${plural(ready, "message")} ${ready === 1 ? "is" : "are"} waiting`;
+  const isServed = consumers > 0 || inFlight > 0 || (rates?.delivered ?? 0) > 0;
+  if (!isServed) return { tone: "warning", text: `${waiting}, and no consumer is connected.` };
+  if (!rates) return { tone: "info", text: `${waiting}.` };
+  if (rates.delivered === 0)
+    return { tone: "warning", text: `${waiting}, and consumers have settled none in the last seconds.` };
+  const growth = rates.sent - rates.delivered;
+  if (Math.abs(growth) <= rates.sent * TOLERANCE)
+    return { tone: "ok", text: "Consumers are keeping pace with senders." };
+  if (growth > 0)
+    return { tone: "warning", text: `Consumers are falling behind: the backlog grows by ${rate(growth)} per second.` };
+  return {
+    tone: "ok",
+    text: `Consumers are catching up. At this rate the queue is empty in ${duration(Math.ceil(ready / -growth))}.`,
+  };
+}

@@ -1,0 +1,56 @@
+import { useMemo, useState } from "preact/hooks";
+import type { Message } from "../../api/types";
+import { Button } from "../../components/Button";
+import { CopyButton, Json } from "../../components/Code";
+import { Segments } from "../../components/Fields";
+import { bytesOf, hexDump, jsonTokens } from "../../lib/body";
+import { bytes } from "../../lib/format";
+
+/** More than this makes the page slow. The download has the rest. */
+const MAX_SHOWN_BYTES = 128 * 1024;
+
+function download(data: Uint8Array<ArrayBuffer>, name: string) {
+  // With this type a browser never displays the body as a page.
+  const href = URL.createObjectURL(new Blob([data], { type: "application/octet-stream" }));
+  Object.assign(document.createElement("a"), { href, download: name }).click();
+  URL.revokeObjectURL(href);
+}
+
+export function Body({ message }: { message: Message }) {
+  const { body, bodyBase64, size, truncated } = message;
+  const data = useMemo(() => bytesOf({ body, bodyBase64 }), [body, bodyBase64]);
+  const shown = useMemo(() => data.subarray(0, MAX_SHOWN_BYTES), [data]);
+  const text = useMemo(() => new TextDecoder().decode(shown), [shown]);
+  const isJson = useMemo(() => shown.length === size && jsonTokens(text) !== undefined, [shown, size, text]);
+  const views = isJson ? ["JSON", "Text", "Hex"] : bodyBase64 ? ["Hex", "Text"] : ["Text", "Hex"];
+  const [chosen, setChosen] = useState<string>();
+  const view = views.find((one) => one === chosen) ?? views[0] ?? "Text";
+  if (size === 0) return <p class="muted">The body is empty.</p>;
+  return (
+    <section class="stack tight">
+      <div class="row">
+        <h3>Body</h3>
+        <Segments label="View" value={view} options={views.map((one) => [one, one])} onChange={setChosen} />
+        {!truncated && body != null && <CopyButton text={body} what="body" />}
+        {!truncated && (
+          <Button
+            variant="quiet"
+            icon="download"
+            label="Download the body"
+            onClick={() => download(data, `message-${message.sequence ?? "delayed"}.bin`)}
+          />
+        )}
+      </div>
+      {view === "JSON" ? (
+        <Json text={text} />
+      ) : (
+        <pre class={view === "Hex" ? "code hex" : "code"}>{view === "Hex" ? hexDump(shown) : text}</pre>
+      )}
+      {shown.length < size && (
+        <p class="muted">
+          These are the first {bytes(shown.length)} of {bytes(size)}.
+        </p>
+      )}
+    </section>
+  );
+}

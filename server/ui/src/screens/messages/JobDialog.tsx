@@ -1,0 +1,159 @@
+// Starts a job: first its count, then its progress.
+import { useEffect, useState } from "preact/hooks";
+import { send } from "../../api/client";
+import { refreshAll, useResource } from "../../api/resource";
+import { api } from "../../api/routes";
+import type { Job, JobAction, JobPreview, NewJob } from "../../api/types";
+import { Button } from "../../components/Button";
+import { Dialog, FormDialog } from "../../components/Dialog";
+import { Field, MoreOptions } from "../../components/Fields";
+import { ErrorNotice } from "../../components/States";
+import { useDebounced } from "../../lib/debounce";
+import { count, plural } from "../../lib/format";
+import { link } from "../../lib/router";
+import { CancelButton, conditionsOf, isActive, JobProgress, VERBS } from "../JobProgress";
+
+const PROGRESS_INTERVAL_MS = 500;
+
+export function JobButtons(props: { scope?: string; canRedrive: boolean; onChoose: (action: JobAction) => void }) {
+  const title = (action: JobAction) => [VERBS[action].present, props.scope].filter(Boolean).join(" ");
+  return (
+    <div class="row">
+      <Button onClick={() => props.onChoose("delete")}>{title("delete")}</Button>
+      <Button onClick={() => props.onChoose("move")}>{title("move")}</Button>
+      {props.canRedrive && (
+        <Button variant="primary" icon="redrive" onClick={() => props.onChoose("redrive")}>
+          {title("redrive")}
+        </Button>
+      )}
+    </div>
+  );
+}
+
+interface Props {
+  /** The action and the messages. The dialog adds the target and the limits. */
+  scope: NewJob;
+  /** Called when the job has ended, or when the user stops watching it. */
+  onChanged: () => void;
+  onClose: () => void;
+}
+
+export function JobDialog({ scope, onChanged, onClose }: Props) {
+  const [job, setJob] = useState<Job>();
+  if (job) return <Watch started={job} onChanged={onChanged} onClose={onClose} />;
+  return <Confirm scope={scope} onStarted={setJob} onClose={onClose} />;
+}
+
+function Summary({ scope, preview }: { scope: NewJob; preview: JobPreview }) {
+  const conditions = conditionsOf(scope);
+  return (
+    <p>
+      <b class="large">
+        {preview.exact ? "" : "At least "}
+        {plural(preview.count, "message")}
+      </b>
+      <span class="muted">
+        of {count(preview.total)} in <bdi>{scope.channel}</bdi>
+        {conditions && `, where ${conditions}`}
+      </span>
+    </p>
+  );
+}
+
+const EFFECTS: Record<JobAction, string> = {
+  redrive: "Each message returns to its origin unless you set a target, and its delivery count starts over.",
+  move: "Each message moves to the end of the target queue.",
+  delete: "The messages are deleted. This cannot be undone.",
+};
+
+function Confirm({ scope, onStarted, onClose }: { scope: NewJob; onStarted: (job: Job) => void; onClose: () => void }) {
+  const { action } = scope;
+  const [to, setTo] = useState("");
+  const [limit, setLimit] = useState("");
+  const [rate, setRate] = useState("");
+  const target = useDebounced(to.trim());
+  // A move cannot be checked before it has a target, but it matches the same messages as a deletion.
+  const preview = useResource(
+    api.previewJob(target ? { ...scope, to: target } : { ...scope, action: action === "move" ? "delete" : action }),
+    0,
+  );
+  const matches = preview.data;
+  // A deletion stops at the count that the user saw, even if more messages have arrived since.
+  const bounds = [Number(limit), action === "delete" && matches?.exact ? matches.count : 0].filter(
+    (bound) => bound > 0,
+  );
+  const maxMessages = bounds.length > 0 ? Math.min(...bounds) : undefined;
+  const affected = matches?.exact
+    ? plural(Math.min(matches.count, maxMessages ?? matches.count), "message")
+    : "the matches";
+  async function start() {
+    onStarted(
+      await send(
+        api.startJob({ ...scope, to: to.trim() || undefined, limit: maxMessages, rate: Number(rate) || undefined }),
+      ),
+    );
+  }
+  return (
+    <FormDialog
+      title={`${VERBS[action].present} messages`}
+      submitLabel={matches ? `${VERBS[action].present} ${affected}` : VERBS[action].present}
+      confirmName={action === "delete" ? scope.channel : undefined}
+      disabled={!matches || (matches.exact && matches.count === 0)}
+      staysOpen
+      onSubmit={start}
+      onClose={onClose}
+    >
+      <div role="status">
+        {matches ? <Summary scope={scope} preview={matches} /> : !preview.error && <p class="large muted">Counting…</p>}
+      </div>
+      <ErrorNotice error={preview.error} isChange={false} />
+      <p>{EFFECTS[action]} Messages that are in flight are skipped.</p>
+      {action === "move" && <Field label="Target queue" required value={to} onInput={setTo} />}
+      <MoreOptions>
+        {action === "redrive" && (
+          <Field label="Target queue" placeholder="Each message's origin" value={to} onInput={setTo} />
+        )}
+        <Field label="Max messages" type="number" placeholder="All" value={limit} onInput={setLimit} />
+        <Field label="Max messages per second" type="number" placeholder="Unlimited" value={rate} onInput={setRate} />
+      </MoreOptions>
+    </FormDialog>
+  );
+}
+
+function Watch({ started, onChanged, onClose }: Omit<Props, "scope"> & { started: Job }) {
+  const [job, setJob] = useState(started);
+  const isRunning = isActive(job);
+  const progress = useResource(isRunning ? api.job(job.id) : undefined, PROGRESS_INTERVAL_MS);
+  if (progress.data && progress.data !== job) setJob(progress.data);
+  // biome-ignore lint/correctness/useExhaustiveDependencies: runs once, when the job ends
+  useEffect(() => {
+    if (isRunning) return;
+    onChanged();
+    refreshAll();
+  }, [isRunning]);
+  function close() {
+    if (isRunning) onChanged();
+    onClose();
+  }
+  return (
+    <Dialog title={`${VERBS[job.spec.action].present} messages`} onClose={close}>
+      <div class="dialog-body">
+        <div role="status">
+          <JobProgress job={job} />
+        </div>
+        <ErrorNotice error={progress.error} isChange={false} />
+        {isRunning && (
+          <p class="muted">
+            The job continues if you close this. <a href={link(["jobs"])}>Jobs</a> shows its progress.
+          </p>
+        )}
+      </div>
+      <footer>
+        {isRunning && <CancelButton job={job} />}
+        <Button variant="primary" onClick={close}>
+          {isRunning ? "Continue in the background" : "Done"}
+        </Button>
+      </footer>
+    </Dialog>
+  );
+}

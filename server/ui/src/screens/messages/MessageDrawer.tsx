@@ -1,0 +1,131 @@
+import { useState } from "preact/hooks";
+import { statusOf } from "../../api/client";
+import { useResource } from "../../api/resource";
+import { api } from "../../api/routes";
+import type { ChannelDetails, JobAction, Message } from "../../api/types";
+import { Button } from "../../components/Button";
+import { Dialog } from "../../components/Dialog";
+import { ErrorNotice, Failure, Loading, Notice } from "../../components/States";
+import { Age, Facts } from "../../components/Text";
+import { bytes, count, dateTime } from "../../lib/format";
+import { channelLink } from "../../lib/router";
+import { SendDialog } from "../channel/SendDialog";
+import { Body } from "./Body";
+import { JobButtons } from "./JobDialog";
+
+/** A binding adds these to a dead letter. A copy that kept them would look like a dead letter too. */
+const DEAD_LETTER_TAGS = ["x-error", "x-attempts", "x-source", "x-binding"];
+
+function copyOf(message: Message): Message {
+  const tags = Object.entries(message.tags).filter(([name]) => !DEAD_LETTER_TAGS.includes(name));
+  return message.reason ? { ...message, tags: Object.fromEntries(tags) } : message;
+}
+
+interface Props {
+  channel: ChannelDetails;
+  sequence?: number;
+  /** The message as the list has it, with at most the start of its body. */
+  listed?: Message;
+  previous?: Message;
+  next?: Message;
+  /** Opens another message, or none. */
+  onOpen: (message?: Message) => void;
+  onJob: (action: JobAction, sequence: number) => void;
+}
+
+export function MessageDrawer({ channel, sequence, listed, previous, next, onOpen, onJob }: Props) {
+  const needsLoading = sequence !== undefined && (!listed || listed.truncated);
+  const whole = useResource(needsLoading ? api.message(channel, sequence) : undefined, 0);
+  const message = whole.data ?? listed;
+  const [isCopying, setCopying] = useState(false);
+  const tools = (
+    <>
+      <Button
+        variant="quiet"
+        icon="left"
+        label="Previous message"
+        disabled={!previous}
+        onClick={() => onOpen(previous)}
+      />
+      <Button variant="quiet" icon="right" label="Next message" disabled={!next} onClick={() => onOpen(next)} />
+    </>
+  );
+  return (
+    <>
+      <Dialog
+        title={sequence ? `Message #${sequence}` : "Delayed message"}
+        shape="drawer"
+        tools={tools}
+        onClose={() => onOpen()}
+      >
+        {/* biome-ignore lint/a11y/noNoninteractiveTabindex: the keyboard must be able to scroll it */}
+        <div class="dialog-body" tabIndex={0}>
+          {!message && (whole.error ? <Failure error={whole.error} retry={whole.reload} /> : <Loading />)}
+          {message &&
+            (statusOf(whole.error) === 404 ? (
+              <Notice tone="info">This message has left the channel since the list was loaded.</Notice>
+            ) : (
+              <ErrorNotice error={whole.error} isChange={false} />
+            ))}
+          {message && <Contents message={message} isQueue={channel.kind === "queues"} />}
+        </div>
+        {message && channel.canWrite && (
+          <footer>
+            <Button disabled={message.truncated} onClick={() => setCopying(true)}>
+              Edit a copy
+            </Button>
+            {channel.kind === "queues" && sequence && (
+              <JobButtons canRedrive={Boolean(message.origin)} onChoose={(action) => onJob(action, sequence)} />
+            )}
+          </footer>
+        )}
+      </Dialog>
+      {isCopying && message && (
+        <SendDialog
+          channel={message.origin ? { kind: "queues", name: message.origin } : channel}
+          template={copyOf(message)}
+          onClose={() => setCopying(false)}
+        />
+      )}
+    </>
+  );
+}
+
+function Contents({ message, isQueue }: { message: Message; isQueue: boolean }) {
+  const { origin, reason } = message;
+  const tags = Object.entries(message.tags);
+  const when = (time?: string | null) =>
+    time && (
+      <>
+        {dateTime(time)}{" "}
+        <span class="muted">
+          (<Age time={time} />)
+        </span>
+      </>
+    );
+  return (
+    <>
+      <Facts
+        facts={[
+          ["Origin", origin && <a href={channelLink({ kind: "queues", name: origin })}>{origin}</a>],
+          ["Reason", reason && <b>{reason}</b>],
+          ["Id", <span class="mono">{message.id}</span>],
+          ["Stored", when(message.time)],
+          ["Due", when(message.dueAt)],
+          ["Expires", when(message.expiresAt)],
+          ["Sender", message.clientId || null],
+          ["Deliveries", isQueue && count(message.receiveCount)],
+          ["Size", bytes(message.size)],
+          ["Metadata", message.metadata || null],
+        ]}
+      />
+      {tags.length > 0 && (
+        <section class="stack tight">
+          <h3>Tags</h3>
+          <Facts facts={tags} />
+        </section>
+      )}
+      <Body message={message} />
+    </>
+  );
+}

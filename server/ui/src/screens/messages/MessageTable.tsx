@@ -1,0 +1,81 @@
+import type { Message } from "../../api/types";
+import { Table } from "../../components/Table";
+import { Age, None } from "../../components/Text";
+import { bytes } from "../../lib/format";
+
+const PREVIEW_CHARACTERS = 200;
+
+interface Props {
+  messages: Message[];
+  /** The selected sequences. Without it, messages cannot be selected. */
+  selected?: number[];
+  onSelect: (sequences: number[]) => void;
+  onOpen: (message: Message) => void;
+}
+
+function Preview({ message: { body, bodyBase64, metadata } }: { message: Message }) {
+  const text = body || (bodyBase64 ? "" : metadata);
+  if (!text) return <span class="faint">{bodyBase64 ? "Binary data" : "Empty"}</span>;
+  return <span class="preview mono">{text.slice(0, PREVIEW_CHARACTERS)}</span>;
+}
+
+export function MessageTable({ messages, selected, onSelect, onOpen }: Props) {
+  const sequences = messages.flatMap(({ sequence }) => sequence ?? []);
+  const hasOrigins = messages.some(({ origin, reason }) => origin || reason);
+  const isDelayed = sequences.length === 0;
+  const chosen = new Set(selected);
+  const toggle = (sequence: number) => onSelect(sequences.filter((one) => chosen.has(one) !== (one === sequence)));
+  const isAll = chosen.size === sequences.length;
+  return (
+    <Table
+      label="Messages"
+      rows={messages}
+      rowKey={({ sequence }, index) => sequence ?? index}
+      columns={[
+        selected !== undefined && {
+          title: "Selected",
+          type: "check",
+          header: (
+            <label>
+              <span class="unseen">Select all listed messages</span>
+              <input
+                type="checkbox"
+                checked={isAll}
+                indeterminate={chosen.size > 0 && !isAll}
+                onChange={() => onSelect(isAll ? [] : sequences)}
+              />
+            </label>
+          ),
+          cell: ({ sequence }) =>
+            sequence != null && (
+              <label>
+                <span class="unseen">Select message {sequence}</span>
+                <input type="checkbox" checked={chosen.has(sequence)} onChange={() => toggle(sequence)} />
+              </label>
+            ),
+        },
+        {
+          title: "Message",
+          cell: (message) => (
+            <button type="button" class="opener" onClick={() => onOpen(message)}>
+              {message.sequence == null ? "Open" : `#${message.sequence}`}
+            </button>
+          ),
+        },
+        { title: isDelayed ? "Due" : "Stored", cell: ({ dueAt, time }) => <Age time={isDelayed ? dueAt : time} /> },
+        hasOrigins && {
+          title: "Origin",
+          cell: ({ origin }) => (origin ? <span class="clipped">{origin}</span> : <None />),
+        },
+        hasOrigins && {
+          title: "Reason",
+          type: "text",
+          cell: ({ reason }) =>
+            reason ? <span class="preview">{reason.slice(0, PREVIEW_CHARACTERS)}</span> : <None />,
+        },
+        { title: "Body", type: "text", cell: (message) => <Preview message={message} /> },
+        { title: "Size", type: "number", minor: true, cell: ({ size }) => bytes(size) },
+      ]}
+    />
+  );
+}

@@ -1,0 +1,186 @@
+// The messages of a queue or of stored events: search them, open one, and start jobs on them.
+import { useState } from "preact/hooks";
+import { api } from "../../api/routes";
+import type { Browse, ChannelDetails, Filter, JobAction, Message, NewJob } from "../../api/types";
+import { Button } from "../../components/Button";
+import { Empty, ErrorNotice, Failure, Loading, Staleness } from "../../components/States";
+import { parseFilter, parsePosition } from "../../lib/filter";
+import { count, plural } from "../../lib/format";
+import { setParameters, useRoute } from "../../lib/router";
+import { type Search, useBrowse } from "./browse";
+import { Causes } from "./Causes";
+import { JobButtons, JobDialog } from "./JobDialog";
+import { MessageDrawer } from "./MessageDrawer";
+import { MessageTable } from "./MessageTable";
+import { SearchBar } from "./SearchBar";
+
+interface Props {
+  channel: ChannelDetails;
+  /** The list is loaded again when this changes. */
+  changes?: number;
+}
+
+const clearSearch = (
+  <Button onClick={() => setParameters({ text: null, filter: null, from: null })}>Clear the search</Button>
+);
+
+export function Messages(props: Props) {
+  const filter = parseFilter(useRoute().query.get("filter"));
+  if (props.channel.canRead && filter) return <Browser {...props} filter={filter} />;
+  return (
+    <div class="card">
+      {props.channel.canRead ? (
+        <Empty icon="error" title="The filter in this link is invalid" action={clearSearch} />
+      ) : (
+        <Empty icon="lock" title="You may not read these messages">
+          That needs the Read permission on this channel.
+        </Empty>
+      )}
+    </div>
+  );
+}
+
+function Browser({ channel, changes = 0, filter }: Props & { filter: Filter }) {
+  const { query } = useRoute();
+  const isQueue = channel.kind === "queues";
+  const show = query.get("show") ?? (isQueue ? "oldest" : "newest");
+  const isDelayed = show === "delayed";
+  const text = query.get("text") || undefined;
+  const from = isDelayed ? undefined : parsePosition(query.get("from") ?? "");
+  const request = {
+    filter,
+    text,
+    from,
+    reverse: show === "newest",
+    state: isDelayed ? "delayed" : "stored",
+  } satisfies Browse;
+  const isFiltered = text !== undefined || Object.keys(filter).length > 0;
+
+  const [refreshes, setRefreshes] = useState(0);
+  const refresh = () => setRefreshes((old) => old + 1);
+  const search = useBrowse(api.browse(channel, request), changes + refreshes);
+  const { items } = search;
+
+  const [ticked, setTicked] = useState<number[]>([]);
+  // Only what is listed counts as selected, so that a job never touches a message that a later search has hidden.
+  const selected = items.flatMap(({ sequence }) => (sequence != null && ticked.includes(sequence) ? sequence : []));
+  const canStartJobs = isQueue && channel.canWrite && !isDelayed;
+  const [job, setJob] = useState<NewJob>();
+  const startJob = (action: JobAction, scope: Partial<NewJob>) => setJob({ action, channel: channel.name, ...scope });
+
+  // A delayed message has no sequence, and so no link.
+  const [openDelayed, setOpenDelayed] = useState<Message>();
+  const openSequence = Number(query.get("message")) || undefined;
+  function open(message?: Message) {
+    setOpenDelayed(message?.sequence == null ? message : undefined);
+    setParameters({ message: message?.sequence });
+  }
+  const openIndex = items.findIndex((item) => item === openDelayed || (openSequence && item.sequence === openSequence));
+
+  return (
+    <>
+      <SearchBar search={request} hasDelayed={channel.delayed > 0} onRefresh={refresh} />
+      <Staleness stale={search.stale && !channel.stale} />
+      {channel.deadLetters && <Causes messages={items} filter={filter} />}
+      <div class="card messages" aria-busy={search.loading}>
+        {canStartJobs && items.length > 0 && (
+          <header>
+            <span class="muted">
+              {selected.length > 0
+                ? `${count(selected.length)} selected`
+                : `Select messages, or act on all${from === undefined ? " of them" : ", wherever the list starts"}`}
+            </span>
+            <JobButtons
+              scope={selected.length > 0 ? "selected" : isFiltered ? "all matches" : "all"}
+              canRedrive={channel.deadLetters || items.some((item) => item.origin)}
+              onChoose={(action) => startJob(action, selected.length > 0 ? { sequences: selected } : { filter, text })}
+            />
+          </header>
+        )}
+        {items.length > 0 ? (
+          <MessageTable
+            messages={items}
+            selected={canStartJobs ? selected : undefined}
+            onSelect={setTicked}
+            onOpen={open}
+          />
+        ) : (
+          <NoMessages search={search} isNarrowed={isFiltered || from !== undefined} />
+        )}
+        {items.length > 0 && <Progress search={search} isFiltered={isFiltered} />}
+      </div>
+      {(openSequence || openDelayed) && (
+        <MessageDrawer
+          channel={channel}
+          sequence={openSequence}
+          listed={items[openIndex]}
+          previous={items[openIndex - 1]}
+          next={openIndex < 0 ? undefined : items[openIndex + 1]}
+          onOpen={open}
+          onJob={(action, sequence) => {
+            open(undefined);
+            startJob(action, { sequences: [sequence] });
+          }}
+        />
+      )}
+      {job && (
+        <JobDialog
+          scope={job}
+          onChanged={() => {
+            setTicked([]);
+            refresh();
+          }}
+          onClose={() => setJob(undefined)}
+        />
+      )}
+    </>
+  );
+}
+
+/** "Not found yet" differs from "not there": a search may stop before the end of the channel. */
+function NoMessages({ search, isNarrowed }: { search: Search; isNarrowed: boolean }) {
+  const searched = `Searched ${plural(search.scanned, "message")}`;
+  if (search.error) return <Failure error={search.error} retry={search.more} />;
+  if (search.loading)
+    return search.scanned > 0 ? (
+      <Empty icon="search" title="Searching…">
+        {searched} so far.
+      </Empty>
+    ) : (
+      <Loading />
+    );
+  if (search.next) {
+    return (
+      <Empty icon="search" title="No match yet" action={<Button onClick={search.more}>Keep searching</Button>}>
+        {searched}, and there are more.
+      </Empty>
+    );
+  }
+  if (!isNarrowed) return <Empty title="No messages">The channel was empty when this list was loaded.</Empty>;
+  return (
+    <Empty icon="search" title="No message matches" action={clearSearch}>
+      {searched}, up to the end of the channel.
+    </Empty>
+  );
+}
+
+function Progress({ search, isFiltered }: { search: Search; isFiltered: boolean }) {
+  const { items, scanned, next, loading, error, isFull } = search;
+  const listed = isFiltered
+    ? `${count(items.length)} found in ${plural(scanned, "message")}`
+    : plural(items.length, "message");
+  const rest = !next ? "That is all." : isFull ? "To see others, narrow the search or start later." : "There are more.";
+  return (
+    <footer>
+      <span class="muted" role="status">
+        {listed}. {rest}
+      </span>
+      <ErrorNotice error={error} isChange={false} />
+      {next && !isFull && (
+        <Button disabled={loading} onClick={search.more}>
+          {loading ? "Loading…" : "Show more"}
+        </Button>
+      )}
+    </footer>
+  );
+}

@@ -1,0 +1,148 @@
+// The controls of a message search. They keep their state in the address, so that a search is a link.
+import { useState } from "preact/hooks";
+import type { Browse, Filter } from "../../api/types";
+import { Button } from "../../components/Button";
+import { FormDialog } from "../../components/Dialog";
+import { Field, SearchBox, Select } from "../../components/Fields";
+import { Icon } from "../../components/Icon";
+import { describeCondition, filterText, OPERATORS, parsePosition } from "../../lib/filter";
+import { dateTime } from "../../lib/format";
+import { setParameters } from "../../lib/router";
+
+export const setFilter = (filter: Filter) => setParameters({ filter: filterText(filter) });
+
+interface Props {
+  search: Browse & { filter: Filter };
+  hasDelayed: boolean;
+  onRefresh: () => void;
+}
+
+export function SearchBar({ search, hasDelayed, onRefresh }: Props) {
+  const applied = search.text ?? "";
+  const [draft, setDraft] = useState({ applied, text: applied });
+  if (draft.applied !== applied) setDraft({ applied, text: applied });
+  const [dialog, setDialog] = useState<"condition" | "start">();
+  const isDelayed = search.state === "delayed";
+  const { filter, from } = search;
+
+  function submit(event: Event) {
+    event.preventDefault();
+    if (draft.text === applied) onRefresh();
+    else setParameters({ text: draft.text });
+  }
+  function type(text: string) {
+    setDraft({ applied, text });
+    if (text === "") setParameters({ text });
+  }
+  const without = (key: string) => Object.fromEntries(Object.entries(filter).filter(([other]) => other !== key));
+  const orders: [string, string][] = [
+    ["oldest", "Oldest first"],
+    ["newest", "Newest first"],
+  ];
+  if (hasDelayed || isDelayed) orders.push(["delayed", "Delayed messages"]);
+
+  return (
+    <>
+      <form class="toolbar" onSubmit={submit}>
+        <SearchBox label="Search id, metadata and body" value={draft.text} onInput={type} />
+        <Button submit>{draft.text === applied ? "Refresh" : "Search"}</Button>
+        <Button icon="plus" onClick={() => setDialog("condition")}>
+          Condition
+        </Button>
+        {!isDelayed && <Button onClick={() => setDialog("start")}>Start at…</Button>}
+        <Select
+          compact
+          label="Show"
+          value={isDelayed ? "delayed" : search.reverse ? "newest" : "oldest"}
+          options={orders}
+          onChange={(show) => setParameters({ show })}
+        />
+      </form>
+      {(Object.keys(filter).length > 0 || from != null) && (
+        <div class="row">
+          {Object.entries(filter).map(([key, condition]) => (
+            <Chip key={key} text={describeCondition(key, condition)} onRemove={() => setFilter(without(key))} />
+          ))}
+          {from != null && (
+            <Chip
+              text={`starting at ${typeof from === "number" ? `#${from}` : dateTime(from)}`}
+              onRemove={() => setParameters({ from: null })}
+            />
+          )}
+        </div>
+      )}
+      {dialog === "condition" && <ConditionDialog filter={filter} onClose={() => setDialog(undefined)} />}
+      {dialog === "start" && <StartDialog onClose={() => setDialog(undefined)} />}
+    </>
+  );
+}
+
+function Chip({ text, onRemove }: { text: string; onRemove: () => void }) {
+  return (
+    <button type="button" class="chip" aria-label={`Remove: ${text}`} onClick={onRemove}>
+      <span>{text}</span>
+      <Icon name="close" />
+    </button>
+  );
+}
+
+type Operator = keyof typeof OPERATORS;
+
+function ConditionDialog({ filter, onClose }: { filter: Filter; onClose: () => void }) {
+  const [field, setField] = useState("tag");
+  const [tag, setTag] = useState("");
+  const [operator, setOperator] = useState<Operator>("is");
+  const [value, setValue] = useState("");
+  const key = field === "tag" ? `tags.${tag}` : field;
+  const add = async () => setFilter({ ...filter, [key]: OPERATORS[operator].condition(value) });
+  return (
+    <FormDialog
+      title="Add a condition"
+      submitLabel={key in filter ? "Replace" : "Add"}
+      onSubmit={add}
+      onClose={onClose}
+    >
+      <Select
+        label="Field"
+        value={field}
+        onChange={setField}
+        options={[
+          ["tag", "A tag"],
+          ["id", "Message id"],
+          ["metadata", "Metadata"],
+          ["origin", "Origin of a dead letter"],
+          ["reason", "Reason of a dead letter"],
+        ]}
+      />
+      {field === "tag" && <Field label="Tag name" required value={tag} onInput={setTag} />}
+      <Select
+        label="Comparison"
+        value={operator}
+        onChange={setOperator}
+        options={Object.entries(OPERATORS).map(([name, { label }]) => [name as Operator, label])}
+      />
+      {OPERATORS[operator].needsValue && <Field label="Value" value={value} onInput={setValue} />}
+    </FormDialog>
+  );
+}
+
+function StartDialog({ onClose }: { onClose: () => void }) {
+  const [text, setText] = useState("");
+  const from = parsePosition(text);
+  return (
+    <FormDialog
+      title="Start at"
+      submitLabel="Go"
+      disabled={from === undefined}
+      onSubmit={async () => setParameters({ from })}
+      onClose={onClose}
+    >
+      <Field
+        label="Sequence or time"
+        value={text}
+        onInput={setText}
+        hint="For example 1200, or 2026-03-01 14:30 in your time zone."
+      />
+    </FormDialog>
+  );
+}
