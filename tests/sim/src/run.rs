@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::excuses::Excuses;
 use crate::faults::FaultPlan;
-use crate::nodes_scenario::operators;
+use crate::nodes_scenario::{management, operators};
 use crate::world::Failure;
 
 /// A bug that is planted on purpose, to check that the simulation detects it.
@@ -27,6 +27,12 @@ pub enum PlantedBug {
     EarlyReceipt,
     /// A node that ran standalone discards its files when it is given peers, even if it holds messages.
     JoinDiscards,
+    /// A job removes a message without counting it.
+    UncountedStep,
+    /// The commit of a subscription from before a reset is accepted after it.
+    LateCommit,
+    /// A reset is committed without its audit record.
+    UnrecordedReset,
 }
 
 impl PlantedBug {
@@ -42,6 +48,9 @@ impl PlantedBug {
             Self::EarlyResponse,
             Self::EarlyReceipt,
             Self::JoinDiscards,
+            Self::UncountedStep,
+            Self::LateCommit,
+            Self::UnrecordedReset,
         ];
         all.into_iter().find(|planted_bug| planted_bug.to_string() == name)
     }
@@ -58,6 +67,9 @@ impl fmt::Display for PlantedBug {
             Self::EarlyResponse => "early-answer",
             Self::EarlyReceipt => "early-receipt",
             Self::JoinDiscards => "join-discards",
+            Self::UncountedStep => "uncounted-step",
+            Self::LateCommit => "late-commit",
+            Self::UnrecordedReset => "unrecorded-reset",
         })
     }
 }
@@ -72,13 +84,17 @@ pub enum Scenario {
     Nodes,
     /// Whole nodes that find their cluster through their peers, and an operator who makes mistakes.
     Operators,
+    /// Whole nodes, and an operator who runs jobs and resets offsets.
+    Management,
 }
 
 impl Scenario {
     /// Parses the value of `--scene`.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        [Self::Raft, Self::Nodes, Self::Operators].into_iter().find(|scenario| scenario.to_string() == name)
+        [Self::Raft, Self::Nodes, Self::Operators, Self::Management]
+            .into_iter()
+            .find(|scenario| scenario.to_string() == name)
     }
 }
 
@@ -88,6 +104,7 @@ impl fmt::Display for Scenario {
             Self::Raft => "raft",
             Self::Nodes => "nodes",
             Self::Operators => "operators",
+            Self::Management => "management",
         })
     }
 }
@@ -122,6 +139,7 @@ impl RunConfig {
         self.plan.clone().unwrap_or_else(|| match self.scenario {
             Scenario::Raft | Scenario::Nodes => FaultPlan::draw(self.seed, self.seconds),
             Scenario::Operators => operators::fault_plan(self.seed, self.seconds),
+            Scenario::Management => management::fault_plan(self.seed, self.seconds),
         })
     }
 
@@ -167,6 +185,7 @@ pub fn run(config: &RunConfig) -> RunReport {
         Scenario::Raft => crate::raft_scenario::run(config),
         Scenario::Nodes => crate::nodes_scenario::run(config),
         Scenario::Operators => operators::run(config),
+        Scenario::Management => management::run(config),
     };
     // With tracing on, the nodes also log, and each log line reads the system clock.
     if let Err(reason) = crate::tripwire::check()

@@ -131,7 +131,7 @@ impl Scenario {
     }
 
     /// Checks that all nodes have the same state, and adds their index counters to the stats.
-    fn check_equal(&self) -> Result<(), String> {
+    pub(super) fn check_equal(&self) -> Result<(), String> {
         let mut digests = BTreeSet::new();
         for node in self.cluster.nodes() {
             let running = self.cluster.running(node).ok_or("a node is down")?;

@@ -12,6 +12,7 @@ mod consumers;
 mod events;
 mod final_checks;
 mod holders;
+pub mod management;
 pub mod operators;
 mod producers;
 mod receivers;

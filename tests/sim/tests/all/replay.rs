@@ -106,3 +106,20 @@ fn discarding_the_messages_of_a_standalone_node_is_detected() {
     let (seed, reason) = first_failure(PlantedBug::JoinDiscards, Scenario::Operators, 1, 1).unwrap();
     assert!(reason.contains("is lost"), "{seed}: {reason}");
 }
+
+#[test]
+fn management_replays() {
+    assert_eq!(hash_in_subprocess(Scenario::Management, 21), hash(Scenario::Management, 21));
+}
+
+#[test]
+fn miscounted_jobs_undone_resets_and_missing_records_are_detected() {
+    for (planted_bug, words) in [
+        (PlantedBug::UncountedStep, &["is lost", "the count is wrong"][..]),
+        (PlantedBug::LateCommit, &["was not delivered again"]),
+        (PlantedBug::UnrecordedReset, &["has 0 audit records"]),
+    ] {
+        let (seed, reason) = first_failure(planted_bug, Scenario::Management, 5, 5).unwrap();
+        assert!(words.iter().any(|word| reason.contains(word)), "{planted_bug}, {seed}: {reason}");
+    }
+}
