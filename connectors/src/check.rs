@@ -86,7 +86,7 @@ pub(crate) fn route_conflicts(_: &Binding, _: &[&Binding]) -> Vec<EndpointProble
 
 /// Ends a check. A driver that connects when it is created calls this after reading its settings, just before it
 /// resolves a name or opens a socket.
-#[cfg(any(feature = "messaging", feature = "mongodb"))]
+#[cfg(any(feature = "messaging", feature = "mongodb", feature = "sql"))]
 pub(crate) fn before_connecting() -> Result<(), crate::Failure> {
     IS_CHECKING.try_with(|()| crate::Failure::unavailable("a check does not connect")).map_or(Ok(()), Err)
 }

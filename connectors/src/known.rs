@@ -21,7 +21,7 @@ pub(crate) const TARGETS: &[(&str, Option<&str>)] = &[
     ("stores.couchbase", None),
     ("stores.aerospike", None),
     ("stores.rethinkdb", None),
-    ("stores.consulkv", None),
+    ("stores.consulkv", Some("consul")),
     ("messaging.mqtt", Some("mqtt")),
     ("messaging.rabbitmq", Some("amqp")),
     ("messaging.kafka", Some("kafka")),
@@ -33,6 +33,45 @@ pub(crate) const TARGETS: &[(&str, Option<&str>)] = &[
     ("storage.hdfs", None),
     ("serverless.openfaas", Some("http")),
     ("aws.s3", Some("s3")),
+    ("aws.amazonmq", Some("stomp")),
+    ("aws.msk", Some("kafka")),
+    ("aws.sqs", Some("aws")),
+    ("aws.sns", Some("aws")),
+    ("aws.kinesis", Some("aws")),
+    ("aws.lambda", Some("aws")),
+    ("aws.dynamodb", Some("aws")),
+    ("aws.athena", Some("aws")),
+    ("aws.cloudwatch.events", Some("aws")),
+    ("aws.cloudwatch.logs", Some("aws")),
+    ("aws.cloudwatch.metrics", Some("aws")),
+    ("aws.elasticsearch", Some("aws")),
+    ("aws.redshift.service", Some("aws")),
+    ("aws.rds.mysql", Some("aws")),
+    ("aws.rds.postgres", Some("aws")),
+    ("aws.rds.mariadb", Some("sql")),
+    ("aws.rds.redshift", Some("sql")),
+    ("gcp.pubsub", Some("gcp")),
+    ("gcp.storage", Some("gcp")),
+    ("gcp.cache.redis", Some("redis")),
+    ("gcp.stores.mysql", Some("sql")),
+    ("gcp.stores.postgres", Some("sql")),
+    ("azure.storage.blob", Some("azure")),
+    ("azure.storage.queue", Some("azure")),
+    ("azure.stores.mysql", Some("sql")),
+    ("azure.stores.postgres", Some("sql")),
+    ("messaging.amqp", None),
+    ("aws.keyspaces", None),
+    ("aws.rds.mssql", None),
+    ("gcp.bigquery", None),
+    ("gcp.bigtable", Some("gcp")),
+    ("gcp.cloudfunctions", None),
+    ("gcp.firebase", None),
+    ("gcp.firestore", None),
+    ("gcp.spanner", None),
+    ("azure.eventhubs", None),
+    ("azure.servicebus", None),
+    ("azure.storage.files", None),
+    ("azure.stores.azuresql", None),
 ];
 
 /// Sources, in the same format.
@@ -47,10 +86,18 @@ pub(crate) const SOURCES: &[(&str, Option<&str>)] = &[
     ("storage.filesystem", Some("filesystem")),
     ("storage.minio", Some("s3")),
     ("aws.s3", Some("s3")),
+    ("aws.amazonmq", Some("stomp")),
+    ("aws.msk", Some("kafka")),
+    ("stores.postgres", Some("sql")),
+    ("aws.sqs", Some("aws")),
+    ("gcp.pubsub", Some("gcp")),
+    ("messaging.amqp", None),
+    ("azure.eventhubs", None),
+    ("azure.servicebus", None),
 ];
 
-/// Families of kinds that are unsupported, except for those listed above.
-const UNSUPPORTED_FAMILIES: [&str; 3] = ["aws.", "azure.", "gcp."];
+/// The clouds have their own names for common kinds, which are suggested only for a name in a cloud.
+const CLOUDS: [&str; 3] = ["aws.", "azure.", "gcp."];
 
 /// Returns a kind's name in lower case, without the prefix that older files use.
 pub(crate) fn unprefixed(name: &str, prefix: &str) -> String {
@@ -74,10 +121,9 @@ pub(crate) fn explain_missing<'a>(
             )
         }
         Some((_, None)) => format!("kind `{name}` is not supported in this version"),
-        None if UNSUPPORTED_FAMILIES.iter().any(|family| unprefixed.starts_with(family)) => {
-            format!("kind `{name}` is not supported in this version")
-        }
         None => {
+            let is_in_cloud = |kind: &str| CLOUDS.iter().any(|cloud| kind.starts_with(cloud));
+            let kinds = kinds.filter(|kind| is_in_cloud(unprefixed) || !is_in_cloud(kind));
             let near = Some(did_you_mean(unprefixed, kinds)).filter(|near| !near.is_empty());
             let near = near.as_deref().unwrap_or(";");
             format!("kind `{name}` does not exist{near} `kubemq bindings kinds` lists all kinds")

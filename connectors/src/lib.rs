@@ -17,6 +17,8 @@ pub mod broker;
 pub mod catalog;
 pub mod channels;
 pub mod check;
+#[cfg(feature = "cloud")]
+mod cloud;
 pub mod config;
 pub mod describe;
 #[cfg(any(feature = "http", feature = "messaging"))]

@@ -44,6 +44,59 @@ pub static TARGETS: &[&TargetKind] = &[
     &targets::nats::KIND,
     #[cfg(feature = "amqp")]
     &targets::rabbitmq::KIND,
+    #[cfg(feature = "aws")]
+    &targets::aws::sqs::KIND,
+    #[cfg(feature = "aws")]
+    &targets::aws::sns::KIND,
+    #[cfg(feature = "aws")]
+    &targets::aws::kinesis::KIND,
+    #[cfg(feature = "aws")]
+    &targets::aws::lambda::KIND,
+    #[cfg(feature = "aws")]
+    &targets::aws::dynamodb::KIND,
+    #[cfg(feature = "aws")]
+    &targets::aws::athena::KIND,
+    #[cfg(feature = "aws")]
+    &targets::aws::events::KIND,
+    #[cfg(feature = "aws")]
+    &targets::aws::logs::KIND,
+    #[cfg(feature = "aws")]
+    &targets::aws::metrics::KIND,
+    #[cfg(feature = "aws")]
+    &targets::aws::elasticsearch::KIND,
+    #[cfg(feature = "aws")]
+    &targets::aws::redshift::KIND,
+    #[cfg(feature = "aws")]
+    &targets::sql::RDS_MYSQL,
+    #[cfg(feature = "aws")]
+    &targets::sql::RDS_POSTGRES,
+    #[cfg(feature = "sql")]
+    &targets::sql::RDS_MARIADB,
+    #[cfg(feature = "sql")]
+    &targets::sql::REDSHIFT,
+    #[cfg(feature = "gcp")]
+    &targets::gcp::bigtable::KIND,
+    #[cfg(feature = "gcp")]
+    &targets::gcp::pubsub::KIND,
+    #[cfg(feature = "gcp")]
+    &targets::gcp::storage::KIND,
+    &targets::memorystore::MEMCACHED,
+    #[cfg(feature = "redis")]
+    &targets::memorystore::REDIS,
+    #[cfg(feature = "sql")]
+    &targets::sql::CLOUD_SQL_MYSQL,
+    #[cfg(feature = "sql")]
+    &targets::sql::CLOUD_SQL_POSTGRES,
+    #[cfg(feature = "azure")]
+    &targets::azure::blob::KIND,
+    #[cfg(feature = "azure")]
+    &targets::azure::queue::KIND,
+    #[cfg(feature = "sql")]
+    &targets::sql::AZURE_MYSQL,
+    #[cfg(feature = "sql")]
+    &targets::sql::AZURE_POSTGRES,
+    #[cfg(feature = "consul")]
+    &targets::consul::KIND,
 ];
 
 /// The kinds of sources that this program was built with.
@@ -66,4 +119,10 @@ pub static SOURCES: &[&SourceKind] = &[
     &crate::sources::nats::KIND,
     #[cfg(feature = "amqp")]
     &crate::sources::rabbitmq::KIND,
+    #[cfg(feature = "sql")]
+    &crate::sources::postgres::KIND,
+    #[cfg(feature = "aws")]
+    &crate::sources::sqs::KIND,
+    #[cfg(feature = "gcp")]
+    &crate::sources::pubsub::KIND,
 ];

@@ -1,7 +1,4 @@
 //! A client for S3 and S3-compatible services.
-//!
-//! Credentials come only from the binding's settings. They are never read from the environment, from other tools'
-//! files, or from a cloud metadata endpoint.
 
 use std::time::Duration;
 
@@ -12,6 +9,7 @@ use reqwest::{Client, StatusCode, Url};
 use rusty_s3::actions::{ListObjectsV2, ListObjectsV2Response, PutObject};
 use rusty_s3::{Bucket, Credentials, Method, S3Action, UrlStyle, signing};
 
+use crate::cloud::aws;
 use crate::http::Reply;
 use crate::{Failure, http};
 
@@ -37,7 +35,7 @@ pub(crate) struct S3 {
     endpoint: Url,
     style: UrlStyle,
     region: String,
-    credentials: Credentials,
+    credentials: aws::Credentials,
     /// Whether the binding names the bucket, so that no message is at fault if it is missing.
     pub(crate) has_fixed_bucket: bool,
 }
@@ -69,7 +67,7 @@ impl S3 {
     pub(crate) fn new(
         endpoint: Option<&str>,
         region: &str,
-        credentials: Credentials,
+        credentials: aws::Credentials,
         timeout: Duration,
     ) -> Result<Self, Failure> {
         // Amazon wants virtual-hosted URLs, which few other services support.
@@ -102,14 +100,22 @@ impl S3 {
             .ok_or_else(|| Failure::permanent(format_args!("`{name}` is not a valid bucket name")))
     }
 
-    fn list_buckets_url(&self) -> Url {
+    async fn credentials(&self) -> Result<Credentials, Failure> {
+        let current = self.credentials.get().await?;
+        Ok(match current.session_token {
+            Some(token) => Credentials::new_with_token(current.access_key_id, current.secret_access_key, token),
+            None => Credentials::new(current.access_key_id, current.secret_access_key),
+        })
+    }
+
+    fn list_buckets_url(&self, credentials: &Credentials) -> Url {
         signing::sign(
             &Timestamp::now(),
             Method::Get,
             self.endpoint.clone(),
-            self.credentials.key(),
-            self.credentials.secret(),
-            self.credentials.token(),
+            credentials.key(),
+            credentials.secret(),
+            credentials.token(),
             &self.region,
             SIGNATURE_TTL.as_secs(),
             std::iter::empty(),
@@ -120,10 +126,11 @@ impl S3 {
     /// Checks that the service accepts the credentials, and has the bucket if one is given. The credentials need not
     /// permit a listing.
     pub(crate) async fn probe(&self, bucket: Option<&Bucket>) -> Result<(), Failure> {
+        let credentials = self.credentials().await?;
         let url = bucket.map_or_else(
-            || self.list_buckets_url(),
+            || self.list_buckets_url(&credentials),
             |bucket| {
-                let mut action = bucket.list_objects_v2(Some(&self.credentials));
+                let mut action = bucket.list_objects_v2(Some(&credentials));
                 action.with_max_keys(1);
                 action.sign(SIGNATURE_TTL)
             },
@@ -134,7 +141,7 @@ impl S3 {
     }
 
     pub(crate) async fn buckets(&self) -> Result<Vec<(String, String)>, Failure> {
-        let url = self.list_buckets_url();
+        let url = self.list_buckets_url(&self.credentials().await?);
         let response = self.call(Method::Get, url, HeaderMap::new(), Bytes::new(), None).await?;
         let text = String::from_utf8_lossy(&response.body).into_owned();
         let buckets = text.split("<Bucket>").skip(1);
@@ -145,17 +152,20 @@ impl S3 {
 
     /// Creates a bucket in this region.
     pub(crate) async fn create(&self, bucket: &Bucket) -> Result<S3Response, Failure> {
-        let action = bucket.create_bucket(&self.credentials);
+        let credentials = self.credentials().await?;
+        let action = bucket.create_bucket(&credentials);
         let body = action.body();
         self.send_action(&action, body.into()).await
     }
 
     pub(crate) async fn delete_bucket(&self, bucket: &Bucket) -> Result<S3Response, Failure> {
-        self.send_action(&bucket.delete_bucket(&self.credentials), Bytes::new()).await
+        let credentials = self.credentials().await?;
+        self.send_action(&bucket.delete_bucket(&credentials), Bytes::new()).await
     }
 
     pub(crate) async fn exists(&self, bucket: &Bucket) -> Result<bool, Failure> {
-        let url = bucket.head_bucket(Some(&self.credentials)).sign(SIGNATURE_TTL);
+        let credentials = self.credentials().await?;
+        let url = bucket.head_bucket(Some(&credentials)).sign(SIGNATURE_TTL);
         let response = self.client.head(url).send().await.map_err(http::transport_failure)?;
         match response.status() {
             StatusCode::NOT_FOUND => Ok(false),
@@ -172,7 +182,8 @@ impl S3 {
         prefix: &str,
         token: Option<&str>,
     ) -> Result<ListObjectsV2Response, Failure> {
-        let mut action = bucket.list_objects_v2(Some(&self.credentials));
+        let credentials = self.credentials().await?;
+        let mut action = bucket.list_objects_v2(Some(&credentials));
         if !prefix.is_empty() {
             action.with_prefix(prefix);
         }
@@ -186,25 +197,26 @@ impl S3 {
 
     /// Returns an object, or fails if it exceeds the size limit.
     pub(crate) async fn get(&self, bucket: &Bucket, key: &str, max_bytes: usize) -> Result<S3Response, Failure> {
-        let url = bucket.get_object(Some(&self.credentials), validate_key(key)?).sign(SIGNATURE_TTL);
+        let credentials = self.credentials().await?;
+        let url = bucket.get_object(Some(&credentials), validate_key(key)?).sign(SIGNATURE_TTL);
         self.call(Method::Get, url, HeaderMap::new(), Bytes::new(), Some(max_bytes)).await
     }
 
     /// Returns an object's ETag.
     pub(crate) async fn etag(&self, bucket: &Bucket, key: &str) -> Result<String, Failure> {
-        Ok(self
-            .send_action(&bucket.head_object(Some(&self.credentials), validate_key(key)?), Bytes::new())
-            .await?
-            .etag())
+        let credentials = self.credentials().await?;
+        Ok(self.send_action(&bucket.head_object(Some(&credentials), validate_key(key)?), Bytes::new()).await?.etag())
     }
 
     pub(crate) async fn put(&self, bucket: &Bucket, key: &str, data: Bytes) -> Result<S3Response, Failure> {
-        self.send_action(&bucket.put_object(Some(&self.credentials), validate_key(key)?), data).await
+        let credentials = self.credentials().await?;
+        self.send_action(&bucket.put_object(Some(&credentials), validate_key(key)?), data).await
     }
 
     /// Copies an object. `source` is the URL-encoded `BUCKET/KEY`.
     pub(crate) async fn copy(&self, bucket: &Bucket, key: &str, source: &str) -> Result<S3Response, Failure> {
-        let mut action = PutObject::new(bucket, Some(&self.credentials), validate_key(key)?);
+        let credentials = self.credentials().await?;
+        let mut action = PutObject::new(bucket, Some(&credentials), validate_key(key)?);
         action.headers_mut().insert("x-amz-copy-source", source);
         let url = action.sign(SIGNATURE_TTL);
         let mut headers = HeaderMap::new();
@@ -220,9 +232,8 @@ impl S3 {
 
     /// Deletes an object. A missing object is not an error.
     pub(crate) async fn delete(&self, bucket: &Bucket, key: &str) -> Result<(), Failure> {
-        self.send_action(&bucket.delete_object(Some(&self.credentials), validate_key(key)?), Bytes::new())
-            .await
-            .map(drop)
+        let credentials = self.credentials().await?;
+        self.send_action(&bucket.delete_object(Some(&credentials), validate_key(key)?), Bytes::new()).await.map(drop)
     }
 
     async fn send_action<'a, A: S3Action<'a>>(&self, action: &A, body: Bytes) -> Result<S3Response, Failure> {
@@ -312,7 +323,8 @@ mod tests {
     use super::*;
 
     fn s3() -> S3 {
-        S3::new(Some("http://127.0.0.1:1/"), "eu-west-1", Credentials::new("a", "b"), SIGNATURE_TTL).unwrap()
+        S3::new(Some("http://127.0.0.1:1/"), "eu-west-1", aws::Credentials::fixed("a", "b", None), SIGNATURE_TTL)
+            .unwrap()
     }
 
     #[test]

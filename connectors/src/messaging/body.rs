@@ -19,8 +19,16 @@ pub(crate) const MODE: Field = Field::choice(
 .default("auto");
 
 /// For each kind of broker, a tag that its source adds to every message. Tags stay with a message in a channel.
-const SOURCE_TAGS: &[&str] =
-    &["activemq.destination", "kafka.offset", "mqtt.topic", "nats.subject", "rabbitmq.routing_key"];
+const SOURCE_TAGS: &[&str] = &[
+    "activemq.destination",
+    "kafka.offset",
+    "mqtt.topic",
+    "nats.subject",
+    "postgres.id",
+    "pubsub.message_id",
+    "rabbitmq.routing_key",
+    "sqs.message_id",
+];
 
 /// The form of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,7 +27,7 @@ pub const KIND: SourceKind = SourceKind {
         about: "Consumes records from Kafka topics as a member of a consumer group.",
         fields: FIELDS,
         ignored: &[],
-        tested_with: "Apache Kafka 4.4",
+        tested_with: "Apache Kafka 4.4, and a stand-in for the IAM login of MSK",
         notes: "A record's key, headers, timestamp, topic, partition and offset become tags, from which a Kafka \
              target can rebuild the record. An offset is committed once all records before it are durable in this \
              broker, so some records may be delivered twice after a crash or a rebalance. A record that cannot be \
@@ -83,6 +83,11 @@ const FIELDS: &[Field] = &[
     kafka::FIELDS[4],
     kafka::FIELDS[5],
     kafka::FIELDS[6],
+    kafka::FIELDS[7],
+    kafka::FIELDS[8],
+    kafka::FIELDS[9],
+    kafka::FIELDS[10],
+    kafka::FIELDS[11],
     tls::FIELDS[0],
     tls::FIELDS[1],
     tls::FIELDS[2],

@@ -14,7 +14,13 @@ pub mod kafka;
 pub mod mqtt;
 #[cfg(feature = "nats")]
 pub mod nats;
+#[cfg(feature = "sql")]
+pub mod postgres;
+#[cfg(feature = "gcp")]
+pub mod pubsub;
 #[cfg(feature = "amqp")]
 pub mod rabbitmq;
 #[cfg(feature = "s3")]
 pub mod s3;
+#[cfg(feature = "aws")]
+pub mod sqs;

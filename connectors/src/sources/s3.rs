@@ -6,11 +6,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use kubemq_runtime::Clock;
-use rusty_s3::{Bucket, Credentials};
+use rusty_s3::Bucket;
 use tokio_util::sync::CancellationToken;
 
 use super::file;
 use crate::binding::OnError;
+use crate::cloud::aws::{Credentials, credentials};
 use crate::describe::KindInfo;
 use crate::s3::S3;
 use crate::targets::s3::{amazon_client, endpoint_url};
@@ -64,7 +65,7 @@ pub const MINIO: SourceKind = SourceKind {
     open: |settings| {
         async move {
             let values = &settings.values;
-            let credentials = Credentials::new(values.text("access_key_id"), values.text("secret_access_key"));
+            let credentials = Credentials::fixed(values.text("access_key_id"), values.text("secret_access_key"), None);
             let s3 = S3::new(
                 Some(&endpoint_url(values)),
                 values.text("region"),
@@ -84,10 +85,11 @@ pub const AWS: SourceKind = SourceKind {
         aliases: &[],
         about: "Ingests the objects that appear in an Amazon S3 bucket.",
         fields: &[
-            Field::text("aws_key", "the access key id").required().example("AKIAEXAMPLE"),
-            Field::text("aws_secret_key", "the secret access key").required().secret().example("secret"),
+            credentials::KEY,
+            credentials::SECRET,
             Field::text("region", "the bucket's region").required().example("eu-west-1"),
-            Field::text("token", "the session token").secret(),
+            credentials::TOKEN,
+            credentials::PROFILE,
             Field::text("endpoint", "the full URL of an S3-compatible service to use instead of Amazon's")
                 .example("http://localhost:8333"),
             Field::text("bucket_name", "the bucket").required().example("incoming"),

@@ -17,7 +17,7 @@ use crate::targets::{MAX_RESPONSE_BYTES, push_json_line, valid_prefix};
 use crate::template::Template;
 use crate::{
     BatchOutcome, Batching, Failure, FailureClass, Field, InputFormat, Message, Operation, Request, Response, Settings,
-    Target, TargetKind, http,
+    Target, TargetKind, Values, http,
 };
 
 const INDEX: Field = Field::text("index", "the index").required().example("orders");
@@ -79,7 +79,26 @@ struct Elasticsearch {
     /// The node that responded last.
     current: AtomicUsize,
     login: Option<(String, String)>,
+    #[cfg(feature = "aws")]
+    signer: Option<crate::cloud::aws::Signer>,
     plan: Option<(Template, KeyMapping)>,
+}
+
+/// Creates a target for Amazon OpenSearch Service.
+#[cfg(feature = "aws")]
+pub(super) fn signed(settings: &Settings, signer: crate::cloud::aws::Signer) -> Result<Box<dyn Target>, Failure> {
+    Ok(Box::new(Elasticsearch { signer: Some(signer), ..Elasticsearch::new(settings)? }))
+}
+
+pub(super) fn client(values: &Values) -> Result<Client, Failure> {
+    let mut client = http::client(values.seconds("timeout_seconds"));
+    if let Some(certificates) = values.optional("ca_cert") {
+        let certificates = Certificate::from_pem_bundle(certificates.as_bytes());
+        let certificates =
+            certificates.map_err(|_| Failure::permanent("`ca_cert` does not contain a PEM certificate"))?;
+        client = client.tls_certs_merge(certificates);
+    }
+    http::build(client)
 }
 
 impl Elasticsearch {
@@ -93,23 +112,18 @@ impl Elasticsearch {
         if nodes.is_empty() {
             return Err(Failure::permanent("`urls` is empty"));
         }
-        let mut client = http::client(values.seconds("timeout_seconds"));
-        if let Some(certificates) = values.optional("ca_cert") {
-            let certificates = Certificate::from_pem_bundle(certificates.as_bytes());
-            let certificates =
-                certificates.map_err(|_| Failure::permanent("`ca_cert` does not contain a PEM certificate"))?;
-            client = client.tls_certs_merge(certificates);
-        }
         let plan = match (values.optional("index"), KeyMapping::read(values)?) {
             (Some(index), Some(plan)) => Some((Template::parse(index)?, plan)),
             (None, None) => None,
             _ => return Err(Failure::permanent("`index` and `key` must be set together")),
         };
         Ok(Self {
-            client: http::build(client)?,
+            client: client(values)?,
             nodes,
             current: AtomicUsize::new(0),
-            login: values.optional("username").map(|name| (name.to_owned(), values.text("password").to_owned())),
+            login: values.has("username").then(|| (values.text("username").into(), values.text("password").into())),
+            #[cfg(feature = "aws")]
+            signer: None,
             plan,
         })
     }
@@ -133,6 +147,12 @@ impl Elasticsearch {
             let mut call = http::request(&self.client, method.clone(), url, headers.clone(), body.clone());
             if let Some((name, password)) = &self.login {
                 call = call.basic_auth(name, Some(password));
+            }
+            #[cfg(feature = "aws")]
+            if let Some(signer) = &self.signer {
+                let mut request = call.build().map_err(http::transport_failure)?;
+                signer.sign(&mut request).await?;
+                call = reqwest::RequestBuilder::from_parts(self.client.clone(), request);
             }
             match call.send().await {
                 Ok(response) => {

@@ -24,7 +24,7 @@ pub const KIND: TargetKind = TargetKind {
         about: "Produces records to Kafka topics.",
         fields: FIELDS,
         ignored: &[],
-        tested_with: "Apache Kafka 4.4",
+        tested_with: "Apache Kafka 4.4, and a stand-in for the IAM login of MSK",
         notes: "A message is confirmed once all in-sync replicas have it. Messages with the same key go to the same \
              partition and keep their order. Tags become headers, and a message that came from Kafka gets its \
              key, headers and timestamp back. The producer's own retries add no duplicates, but a request that is \
@@ -67,6 +67,11 @@ const FIELDS: &[Field] = &[
     kafka::FIELDS[4],
     kafka::FIELDS[5],
     kafka::FIELDS[6],
+    kafka::FIELDS[7],
+    kafka::FIELDS[8],
+    kafka::FIELDS[9],
+    kafka::FIELDS[10],
+    kafka::FIELDS[11],
     tls::FIELDS[0],
     tls::FIELDS[1],
     tls::FIELDS[2],

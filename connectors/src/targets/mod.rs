@@ -2,12 +2,20 @@
 
 #[cfg(feature = "stomp")]
 pub mod activemq;
+#[cfg(feature = "aws")]
+pub mod aws;
+#[cfg(feature = "azure")]
+pub mod azure;
 pub(crate) mod channel;
+#[cfg(feature = "consul")]
+pub mod consul;
 pub mod echo;
 #[cfg(feature = "http")]
 pub mod elasticsearch;
 #[cfg(feature = "filesystem")]
 pub mod filesystem;
+#[cfg(feature = "gcp")]
+pub mod gcp;
 #[cfg(feature = "http")]
 pub mod http;
 #[cfg(feature = "kafka")]
@@ -16,6 +24,7 @@ mod keys;
 #[cfg(any(feature = "filesystem", feature = "s3"))]
 mod lines;
 pub mod memcached;
+pub mod memorystore;
 #[cfg(feature = "mongodb")]
 pub mod mongodb;
 #[cfg(feature = "mqtt")]
@@ -60,9 +69,9 @@ fn with_timeout<T>(
 ///
 /// The failure of the very first request.
 #[cfg(any(feature = "filesystem", feature = "http", feature = "mongodb", feature = "redis", feature = "sql"))]
-fn valid_prefix<T>(
-    requests: &[crate::Request],
-    mut convert: impl FnMut(&crate::Request) -> Result<T, Failure>,
+pub(crate) fn valid_prefix<R, T>(
+    requests: &[R],
+    mut convert: impl FnMut(&R) -> Result<T, Failure>,
 ) -> Result<Vec<T>, Failure> {
     let mut converted = Vec::with_capacity(requests.len());
     for request in requests {

@@ -5,9 +5,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, TryStreamExt as _};
-use rusty_s3::{Bucket, Credentials};
+use rusty_s3::Bucket;
 use serde_json::{Value, json};
 
+use crate::cloud::aws::{Credentials, credentials};
 use crate::describe::KindInfo;
 use crate::s3::S3;
 use crate::targets::lines::{self, Collector};
@@ -66,7 +67,7 @@ pub const MINIO: TargetKind = TargetKind {
     connect: |settings| {
         async move {
             let values = &settings.values;
-            let credentials = Credentials::new(values.text("access_key_id"), values.text("secret_access_key"));
+            let credentials = Credentials::fixed(values.text("access_key_id"), values.text("secret_access_key"), None);
             let s3 = S3::new(
                 Some(&endpoint_url(values)),
                 values.text("region"),
@@ -86,10 +87,11 @@ pub const AWS: TargetKind = TargetKind {
         aliases: &[],
         about: "Stores objects in Amazon S3.",
         fields: &[
-            Field::text("aws_key", "the access key id").required().example("AKIAEXAMPLE"),
-            Field::text("aws_secret_key", "the secret access key").required().secret().example("secret"),
+            credentials::KEY,
+            credentials::SECRET,
             Field::text("region", "the region of the buckets").required().example("eu-west-1"),
-            Field::text("token", "the session token").secret(),
+            credentials::TOKEN,
+            credentials::PROFILE,
             Field::text("endpoint", "the full URL of an S3-compatible service to use instead of Amazon's")
                 .example("http://localhost:8333"),
             BUCKET,
@@ -132,11 +134,7 @@ pub(crate) fn endpoint_url(values: &Values) -> String {
 
 /// Creates an Amazon S3 client from the settings.
 pub(crate) fn amazon_client(values: &Values) -> Result<S3, Failure> {
-    let (key, secret) = (values.text("aws_key"), values.text("aws_secret_key"));
-    let credentials = match values.optional("token") {
-        Some(token) => Credentials::new_with_token(key, secret, token),
-        None => Credentials::new(key, secret),
-    };
+    let credentials = Credentials::read(values)?;
     S3::new(values.optional("endpoint"), values.text("region"), credentials, values.seconds("timeout_seconds"))
 }
 

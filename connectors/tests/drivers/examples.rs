@@ -51,3 +51,19 @@ fn catalog_examples_are_accepted() {
         bindings(&text).unwrap_or_else(|problems| panic!("{end} {}:\n{text}{problems}", about.name));
     }
 }
+
+/// Regenerates any stale page and then fails.
+#[test]
+fn catalog_pages_are_up_to_date() {
+    let (mut stale, mut kinds) = (Vec::new(), 0);
+    for (path, text) in catalog::files() {
+        kinds += text.matches("\n### ").count();
+        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(&path);
+        if std::fs::read_to_string(&file).ok().as_ref() != Some(&text) {
+            std::fs::write(file, text).unwrap();
+            stale.push(path);
+        }
+    }
+    assert_eq!(kinds, catalog::sources().len() + catalog::targets().len(), "each kind is on one page");
+    assert!(stale.is_empty(), "these files were stale and have been regenerated: {stale:?}");
+}

@@ -382,3 +382,23 @@ async fn group_shares_partitions_and_misses_no_record() {
     }
     second.stop().await;
 }
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn logs_in_to_msk_with_aws_credentials() {
+    let server = Kafka::like_msk().await;
+    let login = |secret: &str, more: &[(&'static str, &str)]| {
+        let iam = [("security_protocol", "sasl_plaintext"), ("sasl_mechanism", "aws_msk_iam"), ("region", "us-east-1")];
+        let keys = [("aws_key", "key"), ("aws_secret_key", secret), ("token", "session/token")];
+        compliance::extended(compliance::extended(properties(server.sasl_port, &iam), &keys), more)
+    };
+    let target = connected(&targets::kafka::KIND, &login("secret", &[("topic", "a")])).await;
+    retry_while_unavailable(async || target.execute(tagged(b"x", &[])).await).await;
+    let reading = login("secret", &[("topics", "a"), ("consumer_group", "g"), ("initial_offset", "oldest")]);
+    let mut source = RunningSource::open(&sources::kafka::KIND, &reading).await;
+    assert_eq!(source.next().await.data, "x");
+    source.stop().await;
+    let wrong = login("wrong-password", &[("topic", "a")]);
+    let failure = async { connect(&targets::kafka::KIND, &wrong).await?.probe().await }.await.unwrap_err();
+    assert_eq!(failure.class(), FailureClass::Unavailable, "{failure}");
+}

@@ -6,6 +6,8 @@
 
 // Shared helpers.
 mod brokers;
+#[cfg(feature = "cloud")]
+mod clouds;
 mod compliance;
 mod kinds;
 mod servers;
@@ -18,12 +20,22 @@ use kubemq_connectors::{Failure, Message, broker};
 
 #[cfg(feature = "stomp")]
 mod activemq;
+#[cfg(feature = "aws")]
+mod aws;
+#[cfg(feature = "aws")]
+mod aws_signed;
+#[cfg(feature = "azure")]
+mod azure;
+#[cfg(feature = "consul")]
+mod consul;
 #[cfg(feature = "http")]
 mod elasticsearch;
 #[cfg(feature = "full")]
 mod examples;
 #[cfg(feature = "filesystem")]
 mod filesystem;
+#[cfg(feature = "gcp")]
+mod gcp;
 #[cfg(feature = "http")]
 mod http_source;
 #[cfg(feature = "http")]
@@ -39,6 +51,8 @@ mod mqtt;
 mod mysql;
 #[cfg(feature = "nats")]
 mod nats;
+#[cfg(feature = "sql")]
+mod outbox;
 #[cfg(feature = "sql")]
 mod postgres;
 #[cfg(feature = "amqp")]

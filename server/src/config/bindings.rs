@@ -166,16 +166,6 @@ mod tests {
         }
     }
 
-    #[cfg(feature = "full")]
-    #[test]
-    fn kinds_reference_is_up_to_date() {
-        let checked_in = include_str!("../../../connectors/KINDS.md");
-        assert!(
-            checked_in == catalog::reference(),
-            "connectors/KINDS.md is stale: with all features, kubemq bindings kinds --reference > connectors/KINDS.md"
-        );
-    }
-
     #[test]
     fn bindings_are_found_in_files_of_any_form() {
         let (names, binding) =

@@ -3,6 +3,7 @@
 mod bridges;
 mod gateway;
 mod kafka;
+mod outbox;
 mod placement;
 mod postgres;
 mod single_node;

@@ -8,6 +8,7 @@ use rdkafka::ClientConfig;
 use rdkafka::config::RDKafkaLogLevel;
 
 use super::gate::Gate;
+use crate::cloud::aws::credentials;
 use crate::messaging::{stream, tls};
 use crate::{Failure, Field, Settings, Values};
 
@@ -19,15 +20,27 @@ pub(crate) const FIELDS: &[Field] = &[
         &["plaintext", "ssl", "sasl_plaintext", "sasl_ssl", "sasl-plaintext", "sasl-ssl"],
         "whether to use TLS (ssl) and authentication (sasl); defaults to both if `sasl_username` is set",
     ),
-    Field::choice("sasl_mechanism", &["plain", "scram-sha-256", "scram-sha-512", "oauthbearer"], "the SASL mechanism")
-        .default("plain"),
+    Field::choice(
+        "sasl_mechanism",
+        &["plain", "scram-sha-256", "scram-sha-512", "oauthbearer", MSK_IAM],
+        "the SASL mechanism; `aws_msk_iam` logs in to Amazon MSK with AWS credentials",
+    )
+    .default("plain"),
     Field::text("sasl_username", "the SASL user name, or the OAuth client id").aliases(&["saslUsername"]),
     Field::text("sasl_password", "the SASL password, or the OAuth client secret").secret().aliases(&["saslPassword"]),
     Field::text("oauth_token_url", "with `oauthbearer`: the endpoint that issues tokens for client credentials")
         .secret()
         .example("https://login.example.com/oauth2/token"),
     Field::text("oauth_scope", "with `oauthbearer`: the scopes to request, separated by spaces"),
+    Field::text("region", "with `aws_msk_iam`: the cluster's region"),
+    credentials::KEY,
+    credentials::SECRET,
+    credentials::TOKEN,
+    credentials::PROFILE,
 ];
+
+/// The name that Amazon's Java library gives this login. On the wire it is OAUTHBEARER.
+pub(super) const MSK_IAM: &str = "aws_msk_iam";
 
 /// How often topics are checked for new partitions and leaders, in milliseconds.
 const METADATA_REFRESH_INTERVAL_MS: &str = "10000";
@@ -52,7 +65,9 @@ pub(super) async fn client(settings: &Settings) -> Result<(ClientConfig, Gate), 
         (true, true) => "sasl_ssl",
     };
     config.set("security.protocol", protocol);
-    if has_login {
+    if has_login && values.text("sasl_mechanism") == MSK_IAM {
+        config.set("sasl.mechanism", "OAUTHBEARER");
+    } else if has_login {
         if !values.has("sasl_username") {
             return Err(Failure::permanent("`sasl_username` is missing, but `security_protocol` requires SASL"));
         }
@@ -61,7 +76,7 @@ pub(super) async fn client(settings: &Settings) -> Result<(ClientConfig, Gate), 
     }
     if uses_oauth(values) {
         // `bindings check` stops at the first connection, which comes before the first token.
-        super::tokens::credentials(values)?;
+        super::tokens::Issuer::read(values)?;
     }
     // This also reports invalid certificates and keys in the same words as the other kinds do.
     let tls = is_encrypted.then(|| tls::config(values)).transpose()?.map(Arc::new);
@@ -73,7 +88,7 @@ pub(super) async fn client(settings: &Settings) -> Result<(ClientConfig, Gate), 
 
 /// Returns whether the client logs in with OAuth tokens.
 pub(super) fn uses_oauth(values: &Values) -> bool {
-    security(values).1 && values.text("sasl_mechanism") == "oauthbearer"
+    security(values).1 && matches!(values.text("sasl_mechanism"), "oauthbearer" | MSK_IAM)
 }
 
 fn brokers(values: &Values) -> Result<Vec<(String, u16)>, Failure> {
@@ -113,7 +128,7 @@ fn system_roots() -> String {
 fn security(values: &Values) -> (bool, bool) {
     match values.text("security_protocol") {
         "" => {
-            let has_login = values.has("sasl_username");
+            let has_login = values.has("sasl_username") || values.text("sasl_mechanism") == MSK_IAM;
             (has_login || tls::is_configured(values), has_login)
         }
         protocol => (protocol.ends_with("ssl"), protocol.starts_with("sasl")),

@@ -80,6 +80,7 @@ impl StompClient {
         let host = values.text("host");
         let (scheme, host_and_port) = host.split_once("://").unwrap_or(("", host));
         let is_encrypted = match scheme {
+            "" if is_amazon_mq(host_and_port) => true,
             "" | "tcp" | "stomp" => tls::is_configured(values),
             "ssl" | "tls" | "stomp+ssl" => true,
             _ => {
@@ -280,4 +281,19 @@ async fn serve(
     }
     frames.close();
     receipts.lock().waiting.clear();
+}
+
+/// Amazon MQ has only TLS ports, and KubeMQ's configuration files name its brokers without a scheme.
+fn is_amazon_mq(address: &str) -> bool {
+    let host = address.split(':').next().unwrap_or_default();
+    host.contains(".mq.") && [".amazonaws.com", ".amazonaws.com.cn", ".on.aws"].iter().any(|end| host.ends_with(end))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn amazon_mq_is_recognized_by_its_host_name() {
+        let addresses = ["b-1.mq.eu-west-1.amazonaws.com:61614", "ec2-1.compute.amazonaws.com:61613", "a.mq.example"];
+        assert_eq!(addresses.map(super::is_amazon_mq), [true, false, false]);
+    }
 }

@@ -4,12 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use sqlx::error::DatabaseError;
 
 use super::argument::{Argument, ParameterForm};
 use super::rows::Rows;
 use super::text::{Placeholders, Quotes};
 use crate::Failure;
+
+/// Returns the password for a new connection, for servers whose passwords expire.
+pub(super) type PasswordSource = Box<dyn Fn() -> BoxFuture<'static, Result<String, sqlx::Error>> + Send + Sync>;
 
 /// A database server and the options for connecting to it.
 #[async_trait]
@@ -112,7 +116,7 @@ pub(super) fn list(columns: &[&Column], piece: impl Fn(usize, &Column) -> String
 }
 
 /// Returns an error's message, with the server's code.
-pub(super) fn describe_error(error: &sqlx::Error) -> String {
+pub(crate) fn describe_error(error: &sqlx::Error) -> String {
     match error {
         sqlx::Error::Database(error) => match error.code() {
             Some(code) => format!("{} ({code})", error.message()),

@@ -2,9 +2,12 @@
 
 mod argument;
 mod driver;
+mod managed;
 mod mysql;
 mod pool;
 mod postgres;
+#[cfg(feature = "aws")]
+mod rds;
 mod rows;
 mod script;
 mod session;
@@ -14,8 +17,13 @@ mod text;
 
 use crate::{Field, Operation};
 
+pub(crate) use self::driver::describe_error;
+pub use self::managed::{AZURE_MYSQL, AZURE_POSTGRES, CLOUD_SQL_MYSQL, CLOUD_SQL_POSTGRES, RDS_MARIADB, REDSHIFT};
 pub use self::mysql::{MYSQL, PERCONA, SINGLESTORE};
+pub(crate) use self::postgres::postgres_options;
 pub use self::postgres::{COCKROACHDB, CRATE, POSTGRES};
+#[cfg(feature = "aws")]
+pub use self::rds::{RDS_MYSQL, RDS_POSTGRES};
 
 /// Returns the fields of a kind. Only `connection` differs between kinds.
 const fn fields(connection: Field) -> [Field; 10] {

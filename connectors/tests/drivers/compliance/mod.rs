@@ -108,6 +108,11 @@ pub fn extended(mut properties: Properties, more: &[(&'static str, &str)]) -> Pr
 /// Runs the whole suite for requests. See [`binding`] for messages.
 pub async fn all(subject: &Subject) {
     all_without_connection_faults(subject).await;
+    connection_faults(subject).await;
+}
+
+/// Runs the checks that break connections.
+pub async fn connection_faults(subject: &Subject) {
     starts_before_its_system(subject).await;
     reconnects(subject).await;
     replaces_dead_idle_connections(subject).await;

@@ -35,6 +35,15 @@ impl Kafka {
 
     /// Starts a broker that advertises a proxy's port to the clients of its `proxied_port`.
     pub async fn behind_proxy(proxy_port: u16) -> Self {
+        Self::with(proxy_port, false).await
+    }
+
+    /// Starts a broker whose OAUTHBEARER login is that of Amazon MSK, for the secret key `secret` in us-east-1.
+    pub async fn like_msk() -> Self {
+        Self::with(free_port(), true).await
+    }
+
+    async fn with(proxy_port: u16, is_like_msk: bool) -> Self {
         let proxied_port = free_port();
         let (folder, home, port) = (folder(), installed("kafka"), free_port());
         let (control_port, sasl_port, tls_port) = (free_port(), free_port(), free_port());
@@ -44,7 +53,7 @@ impl Kafka {
         std::fs::write(folder.path().join("pair.pem"), pair).expect("the folder is writable");
         let module = "org.apache.kafka.common.security";
         let (data, password) = (folder.path().display(), Self::PASSWORD);
-        let config = format!(
+        let mut config = format!(
             "process.roles=broker,controller\n\
              node.id=1\n\
              controller.quorum.voters=1@127.0.0.1:{control_port}\n\
@@ -75,12 +84,19 @@ impl Kafka {
              transaction.state.log.min.isr=1\n\
              group.initial.rebalance.delay.ms=0\n"
         );
+        let classes = format!("{}/lib/*:{data}", home.display());
+        if is_like_msk {
+            let source = folder.path().join("MskLogin.java");
+            std::fs::write(&source, include_str!("MskLogin.java")).expect("the folder is writable");
+            run(Command::new("javac").args(["-proc:none", "-cp", &classes]).arg(source));
+            config.push_str("listener.name.login.oauthbearer.sasl.server.callback.handler.class=MskLogin\n");
+        }
         let file = folder.path().join("config");
         std::fs::write(&file, config).expect("the folder is writable");
         let java = move |program: &str| -> Command {
             let mut command = unprivileged("java".as_ref());
             command.args(["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx256m", "-cp"]);
-            command.arg(format!("{}/lib/*", home.display())).arg(program);
+            command.arg(&classes).arg(program);
             command
         };
         let mut format = java("kafka.tools.StorageTool");

@@ -6,6 +6,7 @@
 
 pub mod activemq;
 pub mod certificates;
+pub mod clouds;
 pub mod kafka;
 pub mod line;
 pub mod memcached;

@@ -52,8 +52,13 @@ impl Postgres {
     }
     /// Runs a statement with `psql` and returns its first value, or `None` while the server is down.
     pub fn query(&self, statement: &str) -> Option<String> {
+        Self::query_at(self.process.port, statement)
+    }
+
+    /// Like [`query`](Self::query), for the server on a port.
+    pub fn query_at(port: u16, statement: &str) -> Option<String> {
         let output = debian("postgres", &format!("{}/psql", Self::PROGRAMS))
-            .args(["-Atqc", statement, &Self::url(self.process.port)])
+            .args(["-Atqc", statement, &Self::url(port)])
             .output()
             .expect("psql starts");
         let text = String::from_utf8_lossy(&output.stdout);

@@ -14,15 +14,24 @@ use sqlx::{SqlSafeStr as _, Statement as _, TypeInfo as _};
 
 use super::values;
 use crate::targets::sql::argument::{Argument, ParameterForm};
-use crate::targets::sql::driver::{Column, Connection, Prepared};
+use crate::targets::sql::driver::{Column, Connection, PasswordSource, Prepared};
 use crate::targets::sql::rows::Rows;
 use crate::targets::sql::text::Placeholders;
 
-pub(super) async fn connect(
-    options: &Arc<MySqlConnectOptions>,
-    timeout: Duration,
-) -> Result<Box<dyn Connection>, sqlx::Error> {
-    let mut connection = MySqlConnection::connect_with(options).await?;
+pub(super) struct Login {
+    pub(super) options: MySqlConnectOptions,
+    pub(super) passwords: Option<PasswordSource>,
+}
+
+impl Login {
+    async fn connect(&self) -> Result<MySqlConnection, sqlx::Error> {
+        let Some(passwords) = &self.passwords else { return MySqlConnection::connect_with(&self.options).await };
+        MySqlConnection::connect_with(&self.options.clone().password(&passwords().await?)).await
+    }
+}
+
+pub(super) async fn connect(login: &Arc<Login>, timeout: Duration) -> Result<Box<dyn Connection>, sqlx::Error> {
+    let mut connection = login.connect().await?;
     let own = "SELECT CAST(id AS CHAR), host FROM information_schema.processlist WHERE id = CONNECTION_ID()";
     let thread = match connection.fetch_all(sqlx::raw_sql(own)).await {
         Ok(rows) => rows.first().and_then(|row| {
@@ -33,7 +42,7 @@ pub(super) async fn connect(
         Err(sqlx::Error::Database(_)) => None,
         Err(error) => return Err(error),
     };
-    let watchdog = Watchdog { options: Arc::clone(options), thread, timeout };
+    let watchdog = Watchdog { login: Arc::clone(login), thread, timeout };
     Ok(Box::new(MysqlConnection { connection, watchdog }))
 }
 
@@ -44,7 +53,7 @@ struct MysqlConnection {
 
 /// Cancels statements that run too long. MySQL's own timeout applies only to `SELECT`.
 struct Watchdog {
-    options: Arc<MySqlConnectOptions>,
+    login: Arc<Login>,
     /// The connection's id in the server, and the client address that the server sees.
     thread: Option<(u64, String)>,
     timeout: Duration,
@@ -70,7 +79,7 @@ impl Watchdog {
 
     async fn cancel(&self) -> Result<(), sqlx::Error> {
         let Some((id, host)) = &self.thread else { return Err(sqlx::Error::RowNotFound) };
-        let mut connection = MySqlConnection::connect_with(&self.options).await?;
+        let mut connection = self.login.connect().await?;
         // A load balancer may lead to another server, where the same id belongs to another client.
         let same = sqlx::query("SELECT 1 FROM information_schema.processlist WHERE id = ? AND host = ?");
         connection.fetch_one(same.bind(id).bind(host)).await?;

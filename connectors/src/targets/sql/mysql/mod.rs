@@ -10,8 +10,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use sqlx::error::DatabaseError;
-use sqlx::mysql::{MySqlConnectOptions, MySqlDatabaseError};
+use sqlx::mysql::MySqlDatabaseError;
 
+use self::connection::Login;
 use super::argument::Argument;
 use super::driver::{Cause, Column, Connection, Database, Insert, Prepared, list};
 use super::target::Sql;
@@ -45,8 +46,8 @@ pub const MYSQL: TargetKind = TargetKind {
     operations: OPERATIONS,
     connect: |settings| {
         async move {
-            let options = Arc::new(options::read(&settings.values)?);
-            Sql::create(&settings, OPERATIONS, Box::new(Mysql(options)))
+            let login = Login { options: options::read(&settings.values)?, passwords: None };
+            Sql::create(&settings, OPERATIONS, Box::new(Mysql(Arc::new(login))))
         }
         .boxed()
     },
@@ -74,7 +75,19 @@ pub const SINGLESTORE: TargetKind = TargetKind {
     ..MYSQL
 };
 
-struct Mysql(Arc<MySqlConnectOptions>);
+/// Creates a target that gets a new password for each connection. `connection` has the other options, and must require
+/// TLS, because the server needs such a password as it is.
+#[cfg(feature = "aws")]
+pub(super) fn with_passwords(
+    settings: &crate::Settings,
+    connection: &crate::Values,
+    passwords: super::driver::PasswordSource,
+) -> Result<Box<dyn crate::Target>, crate::Failure> {
+    let login = Login { options: options::read(connection)?.enable_cleartext_plugin(true), passwords: Some(passwords) };
+    Sql::create(settings, OPERATIONS, Box::new(Mysql(Arc::new(login))))
+}
+
+struct Mysql(Arc<Login>);
 
 #[async_trait]
 impl Database for Mysql {
@@ -83,9 +96,9 @@ impl Database for Mysql {
     }
 
     fn address(&self) -> String {
-        match self.0.get_socket() {
+        match self.0.options.get_socket() {
             Some(socket) => socket.display().to_string(),
-            None => format!("{}:{}", self.0.get_host(), self.0.get_port()),
+            None => format!("{}:{}", self.0.options.get_host(), self.0.options.get_port()),
         }
     }
 

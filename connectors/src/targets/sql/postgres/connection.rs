@@ -16,7 +16,7 @@ use sqlx::{SqlSafeStr as _, Statement as _, TypeInfo as _};
 use super::options::Options;
 use super::values;
 use crate::targets::sql::argument::{Argument, ParameterForm};
-use crate::targets::sql::driver::{Column, Connection, Prepared};
+use crate::targets::sql::driver::{Column, Connection, PasswordSource, Prepared};
 use crate::targets::sql::rows::Rows;
 use crate::targets::sql::session::is_in_sync;
 use crate::targets::sql::text::{Placeholders, Quotes, TransactionControl, transaction_control, words};
@@ -28,6 +28,7 @@ const TRANSACTIONAL_KEYWORDS: [&str; 6] = ["delete", "insert", "merge", "select"
 
 pub(super) struct Connector {
     pub(super) options: Options,
+    pub(super) passwords: Option<PasswordSource>,
     /// Whether the server reports where a setting came from, as PostgreSQL itself does.
     reports_setting_sources: bool,
     is_behind_pooler: AtomicBool,
@@ -35,7 +36,7 @@ pub(super) struct Connector {
 
 impl Connector {
     pub(super) fn new(options: Options, reports_setting_sources: bool) -> Self {
-        Self { options, reports_setting_sources, is_behind_pooler: AtomicBool::new(false) }
+        Self { options, passwords: None, reports_setting_sources, is_behind_pooler: AtomicBool::new(false) }
     }
 
     pub(super) async fn connect(&self, timeout: Duration) -> Result<Box<dyn Connection>, sqlx::Error> {
@@ -54,8 +55,7 @@ impl Connector {
                 (connection, None)
             }
             None => {
-                let options: PgConnectOptions =
-                    self.options.driver.clone().extra_float_digits(None).statement_cache_capacity(0);
+                let options = self.login().await?.extra_float_digits(None).statement_cache_capacity(0);
                 let connection = PgConnection::connect_with(&options).await?;
                 self.is_behind_pooler.store(true, Ordering::Relaxed);
                 (connection, Some(format!("SET LOCAL statement_timeout = {milliseconds}")))
@@ -69,10 +69,16 @@ impl Connector {
         Ok(Box::new(PostgresConnection { connection, local_timeout, is_in_transaction: false }))
     }
 
+    async fn login(&self) -> Result<PgConnectOptions, sqlx::Error> {
+        let options = self.options.driver.clone();
+        let Some(passwords) = &self.passwords else { return Ok(options) };
+        Ok(options.password(&passwords().await?))
+    }
+
     /// Connects, and returns `None` if there is a pooler. The driver sends `extra_float_digits` at startup, and a
     /// pooler either rejects it or does not pass it on in its own startup.
     async fn connect_directly(&self) -> Result<Option<PgConnection>, sqlx::Error> {
-        let mut connection = match PgConnection::connect_with(&self.options.driver).await {
+        let mut connection = match PgConnection::connect_with(&self.login().await?).await {
             Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some(PROTOCOL_VIOLATION) => {
                 return Ok(None);
             }

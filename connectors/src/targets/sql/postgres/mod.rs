@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use sqlx::error::DatabaseError;
-use sqlx::postgres::PgDatabaseError;
+use sqlx::postgres::{PgConnectOptions, PgDatabaseError};
 
 use self::connection::Connector;
 use super::argument::{Argument, ParameterForm};
@@ -18,7 +18,7 @@ use super::target::Sql;
 use super::text::Quotes;
 use super::{EXEC, IGNORED, NOTES, OPERATIONS, QUERY, fields};
 use crate::describe::KindInfo;
-use crate::{Failure, Field, Operation, Settings, Target, TargetKind};
+use crate::{Failure, Field, Operation, Settings, Target, TargetKind, Values};
 
 const CONNECTION: Field = Field::text(
     "connection",
@@ -84,6 +84,23 @@ fn create(
 ) -> Result<Box<dyn Target>, Failure> {
     let connector = Connector::new(options::read(&settings.values)?, is_postgres);
     Sql::create(settings, operations, Box::new(Postgres(connector)))
+}
+
+/// Creates a target that gets a new password for each connection. `connection` has the other options.
+#[cfg(feature = "aws")]
+pub(super) fn with_passwords(
+    settings: &Settings,
+    connection: &Values,
+    passwords: super::driver::PasswordSource,
+) -> Result<Box<dyn Target>, Failure> {
+    let mut connector = Connector::new(options::read(connection)?, true);
+    connector.passwords = Some(passwords);
+    Sql::create(settings, OPERATIONS, Box::new(Postgres(connector)))
+}
+
+/// Reads a binding's `connection` and `ca_cert`.
+pub(crate) fn postgres_options(values: &Values) -> Result<PgConnectOptions, Failure> {
+    Ok(options::read(values)?.driver)
 }
 
 struct Postgres(Connector);

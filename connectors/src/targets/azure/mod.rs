@@ -1,0 +1,4 @@
+//! The Azure kinds.
+
+pub mod blob;
+pub mod queue;

@@ -1,0 +1,5 @@
+//! The Google Cloud kinds.
+
+pub mod bigtable;
+pub mod pubsub;
+pub mod storage;

@@ -1,0 +1,35 @@
+bindings:
+  - name: sqs
+    source: &requests
+      kind: kubemq.query
+      properties: {address: "localhost:50000", channel: query.cloud}
+    target:
+      kind: aws.sqs
+      properties:
+        {aws_key: id, aws_secret_key: secret, region: us-east-1, token: "", retries: "1", default_delay: "10", max_receive: "0", dead_letter: ""}
+  - name: opensearch
+    source: *requests
+    target:
+      kind: aws.elasticsearch
+      properties: {aws_key: id, aws_secret_key: secret}
+  - name: rds
+    source: *requests
+    target:
+      kind: aws.rds.postgres
+      properties:
+        {aws_key: id, aws_secret_key: secret, region: us-east-1, db_user: app, db_name: shop, end_point: localhost, max_idle_connections: "10"}
+  - name: cloud-sql
+    source: *requests
+    target:
+      kind: gcp.stores.postgres
+      properties: {use_proxy: "false", connection: "postgres://app:secret@localhost:5432/shop"}
+  - name: blobs
+    source: *requests
+    target:
+      kind: azure.storage.blob
+      properties: {storage_account: shop, storage_access_key: c2VjcmV0, policy: exponential, max_tries: "1", try_timeout: "1000"}
+  - name: consul
+    source: *requests
+    target:
+      kind: stores.consulkv
+      properties: {address: "localhost:8500", wait_time: "36000", insecure_skip_verify: "false", tls: "false"}
