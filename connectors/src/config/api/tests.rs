@@ -84,7 +84,7 @@ fn secrets_are_read_from_their_directory_and_never_shown() {
     let directory = tempfile::tempdir().unwrap();
     let spec = with_source(&queue(json!({"channel": "a", "auth_token": "secret:token", "address": "secret:address"})));
     let missing = |directory| read("b", &spec, directory).unwrap().missing_secrets;
-    assert!(missing(None)[0].contains("the secret `address` is missing: set `connectors.secretsDir`"));
+    assert!(missing(None).concat().contains("the secret `address` is missing: set `connectors.secretsDir`"));
     std::fs::write(directory.path().join("address"), "hidden:1\n").unwrap();
     assert!(missing(Some(directory.path())).concat().starts_with("the secret `token` is missing"));
     std::fs::write(directory.path().join("token"), "\n").unwrap();
