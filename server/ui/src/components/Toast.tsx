@@ -1,3 +1,4 @@
+import { useLayoutEffect, useRef } from "preact/hooks";
 import { withoutBidiControls } from "../lib/format";
 import { createStore, useStore } from "../lib/store";
 
@@ -15,8 +16,14 @@ export function toast(text: string) {
 
 export function Toast() {
   const text = useStore(message);
+  const element = useRef<HTMLDivElement>(null);
+  useLayoutEffect(() => {
+    // Showing a popover again puts it above any dialog that has opened since.
+    if (text) element.current?.togglePopover(false);
+    element.current?.togglePopover(true);
+  }, [text]);
   return (
-    <div class="toast" role="status">
+    <div ref={element} class="toast" role="status" popover="manual">
       {text && <p>{text}</p>}
     </div>
   );

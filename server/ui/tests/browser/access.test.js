@@ -7,9 +7,7 @@ import { startBroker } from "./broker.js";
 import { button, inspect, link, open, see } from "./browser.js";
 
 async function behindProxy(t, node, options) {
-  // Playwright cannot replace the page after the provider's redirect, so with SERVE_DIST the proxy does.
-  const fromSources = Boolean(process.env.SERVE_DIST);
-  const proxy = await startProxy({ target: node.url, prefix: "/tools/broker", fromSources, ...options });
+  const proxy = await startProxy({ target: node.url, prefix: "/tools/broker", ...options });
   t.after(proxy.stop);
   return proxy.url;
 }

@@ -47,6 +47,7 @@ describe("actions", () => {
     await page.getByRole("textbox", { name: "Body" }).fill("corrected");
     await button(page, "Send").click();
     await page.getByRole("dialog", { name: "Send to shipments" }).waitFor({ state: "detached" });
+    await inspect(page, "copy-sent");
     const [copy] = (await node.api("POST", "channels/queues/shipments/browse", {})).items;
     assert.deepEqual([copy.body, copy.tags], ["corrected", order(20).tags]);
   });

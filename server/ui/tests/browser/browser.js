@@ -1,7 +1,7 @@
 // Headless Chromium, and the checks that apply to every page.
 import assert from "node:assert/strict";
-import { existsSync, readFileSync } from "node:fs";
-import { delimiter, join } from "node:path";
+import { existsSync } from "node:fs";
+import { basename, delimiter, join } from "node:path";
 import axe from "axe-core";
 import { chromium } from "playwright-core";
 import { root } from "../../scripts/bundle.js";
@@ -22,21 +22,14 @@ function launch() {
 }
 
 /** Replaces a file that is embedded in the server with the one in dist, which saves rebuilding the server. */
-async function serveDist(route) {
-  const name = new URL(route.request().url()).pathname.split("/").at(-1) || "index.html";
-  const body = readFileSync(join(root, "dist", name));
-  await route.fetch().then(
-    (response) => route.fulfill({ response, body }),
-    () => route.abort().catch(() => {}),
-  );
-}
+const serveDist = (route) => route.fulfill({ path: join(root, "dist", basename(route.request().url())) });
 
 /** Opens `url` in a new browser. The test fails on a script error, a violation of the CSP or an `alert`. */
 export async function open(t, url, options = {}) {
   const browser = await launch();
   const context = await browser.newContext({ viewport: DESKTOP, ...options });
   context.setDefaultTimeout(Number(process.env.BROWSER_TIMEOUT_MS ?? WAIT_TIMEOUT_MS));
-  if (process.env.SERVE_DIST) await context.route(/^http:\/\/[^/]+\/(app\.js|app\.css|icon\.svg)?(\?.*)?$/, serveDist);
+  if (process.env.SERVE_DIST) await context.route("**/app.{js,css}", serveDist);
   const page = await context.newPage();
   const faults = [];
   page.on("pageerror", (error) => faults.push(error.stack));

@@ -70,8 +70,8 @@ describe("failover", () => {
     await button(page, "Live: pause updates").waitFor();
   });
 
-  test("leadership is transferred from the page", async (t) => {
-    const [leader, follower] = await roles();
+  test("leadership is transferred, and a node is removed, from the page", async (t) => {
+    const [leader, follower, other] = await roles();
     const page = await open(t, `${leader.url}#/cluster`);
     await button(page, `Make leader: ${follower.name}`).click();
     await button(page, "Transfer leadership").click();
@@ -79,5 +79,11 @@ describe("failover", () => {
       .filter({ hasText: `${follower.name} leader` })
       .waitFor();
     assert.equal((await roles())[0], follower);
+
+    await button(page, `Remove ${other.name}`).click();
+    await page.getByLabel("to confirm").fill(other.name);
+    await button(page, "Remove").click();
+    await see(page, "2 of 2 nodes healthy");
+    assert.equal((await follower.api("GET", "cluster")).members.length, 2);
   });
 });
