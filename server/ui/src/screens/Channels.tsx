@@ -95,7 +95,7 @@ function CreateDialog({ onClose }: { onClose: () => void }) {
         required
         value={name}
         onInput={setName}
-        hint="A channel that you create is kept while it is idle."
+        hint="No whitespace, * or >. A channel that you create is kept while it is idle."
       />
       <Select label="Kind" value={kind} onChange={setKind} options={stored.map((one) => [one, KINDS[one].one])} />
     </FormDialog>

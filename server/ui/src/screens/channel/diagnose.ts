@@ -15,8 +15,12 @@ export function diagnose(queue: Figures, rates?: Pick<Point, "sent" | "delivered
     return { tone: "warning", text: "This queue holds dead letters. Fix the cause, then redrive them." };
   if (ready === 0) return { tone: "ok", text: "No message is waiting." };
   const waiting = `${plural(ready, "message")} ${ready === 1 ? "is" : "are"} waiting`;
-  const isServed = consumers > 0 || inFlight > 0 || (rates?.delivered ?? 0) > 0;
-  if (!isServed) return { tone: "warning", text: `${waiting}, and no consumer is connected.` };
+  if (consumers === 0 && inFlight === 0) {
+    // Jobs count as deliveries too, and a consumer that polls is not connected between its calls.
+    if (rates?.delivered)
+      return { tone: "info", text: `${waiting}. Some left in the last seconds, but no consumer is connected now.` };
+    return { tone: "warning", text: `${waiting}, and no consumer is connected.` };
+  }
   if (!rates) return { tone: "info", text: `${waiting}.` };
   if (rates.delivered === 0)
     return { tone: "warning", text: `${waiting}, and consumers have settled none in the last seconds.` };
