@@ -187,6 +187,8 @@ pub enum Order {
     Strict,
     /// One at a time among messages with the same value of this tag.
     Key(String),
+    /// One at a time among items that have the same key in their external system. Items without a key have no order.
+    SourceKey,
     /// No ordering.
     Unordered,
 }

@@ -106,6 +106,12 @@ impl Failure {
         Self { is_timeout, ..self }
     }
 
+    /// Returns the message without line breaks, for a log.
+    #[must_use]
+    pub fn one_line(&self) -> String {
+        self.text.replace(['\r', '\n'], " ")
+    }
+
     /// Returns whether a command or query got no response in time.
     #[must_use]
     pub fn is_timeout(&self) -> bool {

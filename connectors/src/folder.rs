@@ -58,7 +58,7 @@ impl Folder {
             let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
             let is_new = parent.is_some_and(|parent| !dir.exists(parent));
             if let Some(parent) = parent {
-                dir.create_dir_all(parent)?;
+                create_folders(dir, parent)?;
             }
             let folder = dir.open_dir(parent.unwrap_or(Path::new(".")))?;
             let written = write(&folder, &temp_name, &data).and_then(|()| folder.rename(&temp_name, &folder, name));
@@ -109,7 +109,7 @@ impl Folder {
         self.run_blocking(path, move |dir, path| {
             let to = Dir::open_ambient_dir(to, ambient_authority())?;
             if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-                to.create_dir_all(parent)?;
+                create_folders(&to, parent)?;
             }
             let reserved = reserve(&to, path, random)?;
             match dir.rename(path, &to, &reserved) {
@@ -192,6 +192,13 @@ fn reserve(dir: &Dir, path: &Path, random: u64) -> io::Result<PathBuf> {
         }
     }
     Err(ErrorKind::AlreadyExists.into())
+}
+
+fn create_folders(dir: &Dir, path: &Path) -> io::Result<()> {
+    dir.create_dir_all(path).map_err(|error| match path.ancestors().find(|ancestor| dir.is_file(ancestor)) {
+        Some(file) => io::Error::new(ErrorKind::NotADirectory, format!("`{}` is a file, not a folder", file.display())),
+        None => error,
+    })
 }
 
 fn write(folder: &Dir, name: &str, data: &[u8]) -> io::Result<()> {

@@ -171,14 +171,15 @@ fn status_failure(status: StatusCode, body: &[u8]) -> Failure {
         text => format!("the service responded with {status}: {text}"),
     };
     let failure = match status.as_u16() {
-        501 | 505 => Failure::retryable(text),
-        500 => Failure::ambiguous(text),
+        500 | 501 | 505 => Failure::ambiguous(text),
         // Credentials can be fixed on the service's side, and until then no message is at fault.
         401 | 407 | 408 | 425 | 429 | 502.. => Failure::unavailable(text),
         // The request is invalid, and will be on every retry.
-        400 | 405 | 406 | 411 | 413..=417 | 422 | 431 => Failure::permanent(text),
-        // A permission, path or state that an operator can fix.
-        _ => Failure::retryable(text),
+        400 | 406 | 411 | 413..=417 | 422 | 431 => Failure::permanent(text),
+        // The request conflicts with the current state of its resource.
+        409 | 412 | 423 | 424 => Failure::retryable(text),
+        // A wrong permission, path or method may affect this request or all of them.
+        _ => Failure::ambiguous(text),
     };
     // The service may be another binding whose command or query timed out.
     failure.detect_timeout()
@@ -249,16 +250,17 @@ mod tests {
     fn statuses_are_classified() {
         let class = |status| status_failure(StatusCode::from_u16(status).unwrap(), b"").class();
         assert_eq!([400, 413, 422].map(class), [FailureClass::Permanent; 3]);
-        assert_eq!([302, 403, 404, 409, 501].map(class), [FailureClass::Retryable; 5]);
+        assert_eq!([409, 412].map(class), [FailureClass::Retryable; 2]);
         assert_eq!([401, 408, 429, 500, 502, 503, 504].map(class), [FailureClass::Unavailable; 7]);
         let message = status_failure(StatusCode::NOT_FOUND, b" no such order\n").to_string();
         assert_eq!(message, "the service responded with 404 Not Found: no such order");
     }
 
     #[test]
-    fn only_status_500_can_be_the_fault_of_a_message_that_is_not_rejected() {
+    fn status_that_every_message_may_get_is_ambiguous() {
         let is_ambiguous = |status| status_failure(StatusCode::from_u16(status).unwrap(), b"").is_ambiguous();
-        assert_eq!([500, 429, 502, 503, 504].map(is_ambiguous), [true, false, false, false, false]);
+        assert_eq!([301, 302, 403, 404, 405, 410, 500, 501].map(is_ambiguous), [true; 8]);
+        assert_eq!([400, 409, 429, 502, 503, 504].map(is_ambiguous), [false; 6]);
     }
 
     #[test]

@@ -60,6 +60,6 @@ pub use describe::{Field, Operation, SourceKind, TargetKind};
 pub use engine::Engine;
 pub use failure::{Failure, FailureClass};
 pub use request::{Message, Request, Response};
-pub use source::{Item, Sink, Source};
+pub use source::{Item, ItemRules, Sink, Source};
 pub use target::{BatchOutcome, Batching, InputFormat, Progress, Settings, Siblings, Target};
 pub use values::Values;

@@ -284,7 +284,14 @@ impl S3 {
             }
             // A policy may deny only some keys.
             "AccessDenied" if self.has_fixed_bucket => Err(Failure::ambiguous(error_message(&text))),
-            _ => http::check(reply.status, &reply.headers, error_message(&text).as_bytes(), false),
+            code => {
+                http::check(reply.status, &reply.headers, error_message(&text).as_bytes(), false).map_err(|failure| {
+                    // Any other code, such as `NoSuchKey`, is about what the request named.
+                    let is_about_request =
+                        !code.is_empty() && failure.is_ambiguous() && !reply.status.is_server_error();
+                    if is_about_request { Failure::retryable(failure) } else { failure }
+                })
+            }
         }
     }
 }

@@ -28,6 +28,17 @@ pub struct Item {
     pub id: Option<String>,
 }
 
+/// What the engine needs to know about a source's items if the target is not a channel of the local broker.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ItemRules {
+    /// Returns the key within which the external system orders an item, if it has one. Unless the binding sets `order`,
+    /// items with the same key reach the target in order.
+    pub ordering_key: Option<fn(&Item) -> Option<String>>,
+    /// Returns whether an item marks a deletion and has no body. Many targets can never accept one, so it becomes a
+    /// dead letter where another item would block.
+    pub is_tombstone: Option<fn(&Item) -> bool>,
+}
+
 /// Where a source delivers its items: the binding's middleware, and the broker behind it. Clones share the same sink.
 #[derive(Clone)]
 pub struct Sink(Arc<dyn Fn(Item) -> BoxFuture<'static, Result<Response, Failure>> + Send + Sync>);
@@ -61,6 +72,11 @@ impl Sink {
 /// An external system that supplies items to a channel.
 #[async_trait]
 pub trait Source: Send + 'static {
+    /// Returns the rules for its items. By default they have no order, and none is a tombstone.
+    fn item_rules(&self) -> ItemRules {
+        ItemRules::default()
+    }
+
     /// Receives and delivers items until `stop` is cancelled. Then it finishes those in flight, acknowledges the
     /// delivered ones, and returns.
     ///

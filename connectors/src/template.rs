@@ -120,6 +120,11 @@ fn field<'a>(body: &'a [u8], path: &[String]) -> Result<Option<&'a str>, serde_j
     Ok(found)
 }
 
+/// The failure for a string that is valid JSON but cannot be decoded.
+pub(crate) fn unpaired_surrogate(field: impl std::fmt::Display) -> Failure {
+    Failure::permanent(format_args!("`{field}` is not valid Unicode: it has a \\u escape for half of a surrogate pair"))
+}
+
 fn not_json(error: serde_json::Error) -> Failure {
     Failure::permanent(format_args!("the body is not JSON: {error}"))
 }
@@ -214,7 +219,7 @@ impl Template {
                     Extracted::Missing => return Err(Failure::permanent(format_args!("the message has no {part}"))),
                     Extracted::Text(text) => escape(text)?,
                     Extracted::Json(json) if json.starts_with('"') => {
-                        escape(&serde_json::from_str::<String>(&json).map_err(not_json)?)?
+                        escape(&serde_json::from_str::<String>(&json).map_err(|_| unpaired_surrogate(part))?)?
                     }
                     Extracted::Json(json) => escape(&json)?,
                 }),

@@ -91,7 +91,11 @@ impl Breaker {
         if self.logged_at.is_none_or(|logged_at| now >= logged_at + LOG_INTERVAL) {
             self.logged_at = Some(now);
             let binding = &*self.binding;
-            tracing::warn!(binding, %failure, "target is unavailable; messages wait until it recovers");
+            tracing::warn!(
+                binding,
+                failure = %failure.one_line(),
+                "target is unavailable; messages wait until it recovers"
+            );
         }
         let not_before = failure.retry_after().map(|delay| now + delay.min(MAX_RETRY_AFTER));
         let is_later = not_before > self.not_before;

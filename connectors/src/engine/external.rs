@@ -21,7 +21,7 @@ use crate::binding::{Binding, OnError, Order};
 use crate::broker::{Broker, Pattern, Policy};
 use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
-use crate::source::{Item, POLICY_TAG_PREFIX, Sink};
+use crate::source::{Item, ItemRules, POLICY_TAG_PREFIX, Sink};
 use crate::targets::channel::CHANNEL_SUFFIX_KEY;
 use crate::{Failure, FailureClass, Message, Request, Response, Source, SourceKind};
 
@@ -38,11 +38,15 @@ pub(super) struct Intake {
     /// The local broker, which stores the dead letters.
     pub(super) broker: Arc<dyn Broker>,
     pub(super) stop: CancellationToken,
+    /// Whether the target is a channel of the local broker, which takes concurrent messages in the order sent.
+    pub(super) is_target_local: bool,
 }
 
 /// An item whose source waits for the verdict.
 struct PendingItem {
     request: Request,
+    key: Option<String>,
+    is_tombstone: bool,
     /// Receives the verdict and the number of failed attempts.
     verdict: oneshot::Sender<(Verdict, u32)>,
 }
@@ -54,6 +58,10 @@ impl Payload for PendingItem {
 
     fn request(&self) -> Result<Request, Failure> {
         Ok(self.request.clone())
+    }
+
+    fn source_key(&self) -> Option<&str> {
+        self.key.as_deref()
     }
 
     fn is_withdrawn(&self) -> bool {
@@ -77,12 +85,16 @@ pub(super) async fn forward(mut source: Box<dyn Source>, intake: Intake) -> Resu
     let (items, arrivals) = mpsc::unbounded_channel();
     // Dropping the set cancels the requests that the source no longer waits for.
     let mut scheduling = JoinSet::new();
-    scheduling.spawn(Arc::clone(&intake).schedule(arrivals));
+    let rules = if intake.is_target_local { ItemRules::default() } else { source.item_rules() };
+    let default_order = if rules.ordering_key.is_some() { Order::SourceKey } else { Order::Unordered };
+    scheduling.spawn(Arc::clone(&intake).schedule(arrivals, default_order));
     let sink = Sink::new(move |item| {
+        let key = rules.ordering_key.and_then(|key_of| key_of(&item));
+        let is_tombstone = rules.is_tombstone.is_some_and(|is_tombstone| is_tombstone(&item));
         let (request, (verdict, outcome)) = (request(item), oneshot::channel());
         let message = Arc::clone(&request.message);
         // If the scheduler is gone, the item is dropped, which the receiver reports.
-        items.send(PendingItem { request, verdict }).ok();
+        items.send(PendingItem { request, key, is_tombstone, verdict }).ok();
         Arc::clone(&intake).outcome(message, outcome).boxed()
     });
     source.run(sink, stop).await
@@ -96,20 +108,24 @@ impl Intake {
     }
 
     /// Sends the arriving items until the binding stops, then finishes those in flight.
-    async fn schedule(self: Arc<Self>, mut arrivals: mpsc::UnboundedReceiver<PendingItem>) {
+    async fn schedule(self: Arc<Self>, mut arrivals: mpsc::UnboundedReceiver<PendingItem>, default_order: Order) {
         let binding = &self.binding;
-        let order = binding.order.clone().unwrap_or(Order::Unordered);
+        let order = binding.order.clone().unwrap_or(default_order);
         let on_error = match binding.on_error {
             // The source knows best what a rejected item blocks, unless the binding defines an order.
             OnError::Block if order == Order::Unordered => OnError::Requeue,
             on_error => on_error,
         };
         let rule = RetryRule { on_error, max_attempts: binding.max_receive_count, earlier_attempts: 0 };
+        let tombstone_rule = match binding.on_error {
+            OnError::Block => RetryRule { on_error: OnError::DeadLetter, ..rule },
+            _ => rule,
+        };
         let concurrency = if order == Order::Strict { 1 } else { binding.concurrency.unwrap_or(usize::MAX) };
         let resumes_in_order = concurrency == 1 || binding.order.is_none() && binding.concurrency.is_none();
         let schedule = Schedule { order, concurrency, batching: self.chain.batching(), resumes_in_order };
         let mut scheduler = Scheduler::new(&binding.name, &self.chain, &self.state, schedule);
-        let (mut arrived, mut is_stopping) = (Vec::new(), false);
+        let (mut arrived, mut is_stopping) = (Vec::<PendingItem>::new(), false);
         let mut stopped = std::pin::pin!(self.stop.cancelled());
         loop {
             if is_stopping {
@@ -124,7 +140,10 @@ impl Intake {
                     if count == 0 {
                         return;
                     }
-                    arrived.drain(..).for_each(|item| scheduler.push(item, rule));
+                    for item in arrived.drain(..) {
+                        let rule = if item.is_tombstone { tombstone_rule } else { rule };
+                        scheduler.push(item, rule);
+                    }
                 }
                 () = scheduler.advance() => {
                     for (job, verdict) in scheduler.verdicts.drain(..) {

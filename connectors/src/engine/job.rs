@@ -12,6 +12,11 @@ pub(super) trait Payload: Send + 'static {
     /// Builds the request for one attempt.
     fn request(&self) -> Result<Request, Failure>;
 
+    /// Returns the key for [`Order::SourceKey`].
+    fn source_key(&self) -> Option<&str> {
+        None
+    }
+
     /// Returns whether the source has stopped waiting for the outcome.
     fn is_withdrawn(&self) -> bool {
         false
@@ -73,6 +78,7 @@ impl<P: Payload> Job<P> {
     pub(super) fn ordering_key(&self, order: &Order) -> Option<&str> {
         match order {
             Order::Key(tag) => Some(self.payload.message().tags.get(tag).map_or("", String::as_str)),
+            Order::SourceKey => self.payload.source_key(),
             Order::Strict => Some(""),
             Order::Unordered => None,
         }

@@ -57,12 +57,22 @@ async fn handle(context: Arc<SourceContext>, IncomingMessage { message, reply_to
             let (binding, id) = (&context.binding, &message.id);
             context.metrics.count_dead_letter();
             if binding.on_error == OnError::DeadLetter {
-                tracing::warn!(binding = &*binding.name, id, %error, "event failed at the target; sending it to the dead-letter queue");
+                tracing::warn!(
+                    binding = &*binding.name,
+                    id,
+                    error = %error.one_line(),
+                    "event failed at the target; sending it to the dead-letter queue"
+                );
                 let dead_letter =
                     dead_letter(binding, &message, binding.dead_letter_queue.clone(), 1, &error.to_string());
                 context.send_until_stored(Pattern::Queue, dead_letter, &Policy::default()).await;
             } else {
-                tracing::warn!(binding = &*binding.name, id, %error, "event failed at the target and is dropped");
+                tracing::warn!(
+                    binding = &*binding.name,
+                    id,
+                    error = %error.one_line(),
+                    "event failed at the target and is dropped"
+                );
             }
         }
         if !context.response_channel.is_empty() {

@@ -33,6 +33,8 @@ pub(super) struct Schedule {
     pub(super) concurrency: usize,
     pub(super) batching: Batching,
     /// Whether a message for which the target was unavailable is retried before any later one, whatever `order` allows.
+    /// After an ambiguous failure, later ones still go first if `concurrency` allows it: only they can show whose fault
+    /// it is.
     pub(super) resumes_in_order: bool,
 }
 
@@ -221,7 +223,7 @@ impl<P: Payload> Scheduler<P> {
         jobs.iter_mut().for_each(|job| job.stalls = job.stalls.saturating_add(1));
         if failure.is_ambiguous() && jobs.len() > 1 {
             self.split(jobs);
-        } else if self.resumes_in_order {
+        } else if self.resumes_in_order && (self.concurrency == 1 || !is_ambiguous) {
             self.backlog.put_back(jobs);
         } else {
             let stalls = jobs.first().map_or(1, |job| job.stalls);
@@ -241,7 +243,12 @@ impl<P: Payload> Scheduler<P> {
             return self.conclude(job, Verdict::GivenUp(failure));
         }
         if is_final {
-            tracing::warn!(binding, id, %failure, "target keeps rejecting the message; retrying with backoff");
+            tracing::warn!(
+                binding,
+                id,
+                failure = %failure.one_line(),
+                "target keeps rejecting the message; retrying with backoff"
+            );
         }
         self.state.set_target_failure(format!("the target rejected a message (id {id}): {failure}"));
         if job.rule.on_error == OnError::Requeue {

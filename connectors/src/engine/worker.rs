@@ -110,12 +110,20 @@ impl Worker {
             };
             let name = &*self.binding.name;
             if failure.class() == FailureClass::Permanent {
-                tracing::error!(binding = name, error = %failure, "binding cannot run; fix its configuration");
+                tracing::error!(
+                    binding = name,
+                    error = %failure.one_line(),
+                    "binding cannot run; fix its configuration"
+                );
                 self.state.set(Phase::Invalid, failure.to_string());
                 session.cancelled().await;
                 continue;
             }
-            tracing::warn!(binding = name, error = %failure, "binding failed; restarting it after a backoff");
+            tracing::warn!(
+                binding = name,
+                error = %failure.one_line(),
+                "binding failed; restarting it after a backoff"
+            );
             self.state.set(Phase::Waiting, failure.to_string());
             tokio::select! {
                 biased;
@@ -241,6 +249,12 @@ impl Worker {
                     state: Arc::clone(&self.state),
                     broker: self.local_broker.client(&default_client_id(&self.binding.name)),
                     stop: stop.clone(),
+                    is_target_local: self.binding.targets.iter().all(|target| {
+                        matches!(
+                            target.kind,
+                            TargetType::Channel(Pattern::Queue | Pattern::EventsStore | Pattern::Events)
+                        ) && self.is_local(&target.values)
+                    }),
                 };
                 return external::forward(source, intake).await;
             }

@@ -44,8 +44,8 @@ pub(crate) const MAX_INFLIGHT: Field = Field::number(
     "max_inflight",
     1,
     10_000,
-    "maximum number of messages in flight to the channel; with 1, the next message is fetched only after the \
-     previous one is durable",
+    "maximum number of messages that the target has not yet confirmed, for Kafka per partition; with 1, the next \
+     message is fetched only after the previous one is confirmed",
 )
 .default("256");
 

@@ -55,7 +55,15 @@ impl Log {
     pub(super) fn write(&self, summary: &RequestSummary, result: Result<&Response, &Failure>) {
         let (binding, request) = (&*self.binding, &summary.metadata);
         match result {
-            Err(error) => tracing::error!(binding, ?request, data = summary.data, %error, "error processing request"),
+            Err(error) => {
+                tracing::error!(
+                    binding,
+                    ?request,
+                    data = summary.data,
+                    error = %error.one_line(),
+                    "error processing request"
+                )
+            }
             Ok(response) if self.level >= Level::Info => {
                 let response_data =
                     (self.level == Level::Debug).then(|| response.data.as_deref().map(excerpt)).flatten();

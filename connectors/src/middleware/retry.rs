@@ -98,7 +98,7 @@ impl Retry {
             if is_last || is_too_soon || failure.class() == FailureClass::Permanent {
                 return Err(failure.with_message(text).with_timeout(timed_out));
             }
-            tracing::debug!(attempt, %failure, "attempt failed; retrying");
+            tracing::debug!(attempt, failure = %failure.one_line(), "attempt failed; retrying");
             metrics.count_retry();
             tokio::time::sleep(delay).await;
         }
@@ -167,7 +167,9 @@ mod tests {
         for (kind, min, max) in [("back-off", 3000, 3100), ("fixed", 2000, 2100), ("random", 0, 300)] {
             let (result, attempts, elapsed) =
                 run_with_retries(&[three, second, ("retry_delay_type", kind)], FailureClass::Retryable, 9).await;
-            assert_eq!(result.unwrap_err().to_string(), "All attempts fail:\n#1: no\n#2: no\n#3: no");
+            let failure = result.unwrap_err();
+            assert_eq!(failure.one_line(), "All attempts fail: #1: no #2: no #3: no");
+            assert_eq!(failure.to_string(), "All attempts fail:\n#1: no\n#2: no\n#3: no");
             assert_eq!(attempts, 3);
             assert!((min..max).contains(&elapsed.as_millis()), "{kind}: {elapsed:?}");
         }

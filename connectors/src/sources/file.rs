@@ -48,7 +48,7 @@ pub(crate) async fn ingest_all<F: std::fmt::Debug, T: Future<Output = Result<boo
                 abort.cancel();
                 outcome = Err(failure);
             }
-            Err(failure) => tracing::warn!(?file, error = %failure, "could not ingest the file; will retry"),
+            Err(failure) => tracing::warn!(?file, error = %failure.one_line(), "could not ingest the file; will retry"),
         }
     }
     (settled, outcome)

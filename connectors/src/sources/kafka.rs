@@ -16,8 +16,9 @@ use crate::messaging::kafka::assignment::Assignment;
 use crate::messaging::kafka::consumer::{Consumer, Event, Events, Interruption, TopicPartition};
 use crate::messaging::kafka::offsets::Start;
 use crate::messaging::kafka::partition::DeliveryOptions;
+use crate::messaging::kafka::record;
 use crate::messaging::{DYNAMIC_MAPPING, MAX_INFLIGHT, kafka, tls};
-use crate::{Failure, Field, Settings, Sink, Source, SourceKind};
+use crate::{Failure, Field, ItemRules, Settings, Sink, Source, SourceKind};
 
 /// The `messaging.kafka` source.
 pub const KIND: SourceKind = SourceKind {
@@ -29,11 +30,13 @@ pub const KIND: SourceKind = SourceKind {
         ignored: &[],
         tested_with: "Apache Kafka 4.4, and a stand-in for the IAM login of MSK",
         notes: "A record's key, headers, timestamp, topic, partition and offset become tags, from which a Kafka \
-             target can rebuild the record. An offset is committed once all records before it are durable in this \
-             broker, so some records may be delivered twice after a crash or a rebalance. A record that cannot be \
-             delivered blocks only its own partition. The source creates no topic. A partition that is added later, \
-             and a topic that appears while the binding runs, are read from their start; a recreated topic is read \
-             from `initial_offset`.",
+             target can rebuild the record. An offset is committed once the target has confirmed all records before \
+             it, so some records may be delivered twice after a crash or a rebalance. By default, records with the \
+             same key reach the target in order. A record that the target keeps rejecting holds up its key, and the \
+             rest of its partition after `max_inflight` records; with `order: strict` it holds up all partitions. A \
+             tombstone that a target outside this broker rejects becomes a dead letter even with `on_error: block`. \
+             The source creates no topic. A partition that is added later, and a topic that appears while the binding \
+             runs, are read from their start; a recreated topic is read from `initial_offset`.",
         example: "brokers: localhost:9092\nconsumer_group: kubemq\ntopics: orders\ninitial_offset: oldest\n",
     },
     on_error: &[OnError::Block, OnError::Skip, OnError::DeadLetter],
@@ -67,6 +70,12 @@ const FIELDS: &[Field] = &[
         "how the group divides its partitions; all members must use the same strategy",
     )
     .default("range"),
+    Field::choice(
+        "tombstones",
+        &["deliver", "skip"],
+        "whether a record without a value is delivered, with an empty body and the tag `kafka.tombstone`, or skipped",
+    )
+    .default("deliver"),
     MAX_INFLIGHT,
     Field::number("fetch_max_bytes", 1024, 104_857_600, "maximum bytes per partition in one fetch").default("1048576"),
     Field::number(
@@ -249,9 +258,14 @@ impl KafkaSource {
 
 #[async_trait]
 impl Source for KafkaSource {
+    fn item_rules(&self) -> ItemRules {
+        record::ITEM_RULES
+    }
+
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         let values = &self.settings.values;
         let (is_mapped, max_in_flight) = (values.flag(DYNAMIC_MAPPING.name), values.count(MAX_INFLIGHT.name));
+        let sink = if values.text("tombstones") == "skip" { record::skipping_tombstones(sink) } else { sink };
         let options = DeliveryOptions { sink, is_mapped, max_in_flight };
         let mut rejoins = 0;
         loop {

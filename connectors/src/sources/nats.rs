@@ -245,7 +245,11 @@ impl Feed for NatsSource {
             return match outcome {
                 Err(error) if is_rejected => {
                     let binding = &*self.settings.binding;
-                    tracing::warn!(binding, %error, "core NATS message was rejected and is lost; set `on_error: dead_letter` to keep such messages");
+                    tracing::warn!(
+                        binding,
+                        error = %error.one_line(),
+                        "core NATS message was rejected and is lost; set `on_error: dead_letter` to keep such messages"
+                    );
                     Ok(())
                 }
                 outcome => outcome,

@@ -284,7 +284,7 @@ fn classify(status: StatusCode, result: &Value) -> Failure {
     let text = format!("Error {} ({}){reason}", status.as_u16(), status.canonical_reason().unwrap_or("unknown"));
     match status.as_u16() {
         _ if result["error"]["type"] == "index_closed_exception" => Failure::unavailable(text),
-        500 => Failure::ambiguous(text),
+        300..=399 | 500 => Failure::ambiguous(text),
         // Authentication, throttling, or nodes that are starting or full: the request is not at fault.
         401 | 403 | 408 | 429 | 501.. => Failure::unavailable(text),
         400 | 405 | 406 | 413 | 415 => Failure::permanent(text),
@@ -356,6 +356,7 @@ mod tests {
     #[test]
     fn errors_are_classified() {
         for (status, expected) in [
+            (302, FailureClass::Unavailable),
             (400, FailureClass::Permanent),
             (401, FailureClass::Unavailable),
             (404, FailureClass::Retryable),

@@ -17,9 +17,14 @@ pub(super) const FORMAT: Field = Field::choice(
      adds the time and a random suffix to that name",
 )
 .default("raw");
-pub(super) const MAX_BYTES: Field =
-    Field::bytes("batch_max_bytes", 1, 104_857_600, "with `format: jsonl`: the size at which the messages are written")
-        .default("8388608");
+pub(super) const MAX_BYTES: Field = Field::bytes(
+    "batch_max_bytes",
+    1,
+    104_857_600,
+    "with `format: jsonl`: the size at which the messages are written. From another broker, a batch also holds no \
+     more than the source's `max_inflight` allows",
+)
+.default("8388608");
 pub(super) const MAX_AGE: Field = Field::seconds(
     "batch_max_age_seconds",
     0,

@@ -216,3 +216,14 @@ async fn backup_keeps_files_of_the_same_name() {
     let read = |name| std::fs::read_to_string(backup.path().join(name)).unwrap();
     assert_eq!([read("a.txt"), read("a-1.txt")], ["earlier", "later"]);
 }
+
+#[tokio::test]
+async fn error_names_the_file_that_is_in_the_place_of_a_folder() {
+    let (folder, path) = folder();
+    std::fs::write(folder.path().join("a"), "").unwrap();
+    for name in ["a/x", "a/b/x"] {
+        let target = target("storage.filesystem", &[("base_path", &path), ("filename", name)]).await.unwrap();
+        let failure = target.execute(Request::raw(message("m1", "x"))).await.unwrap_err();
+        assert_eq!(failure.to_string(), format!("{name}: `a` is a file, not a folder"));
+    }
+}

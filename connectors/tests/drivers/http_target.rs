@@ -147,15 +147,16 @@ async fn message_is_confirmed_only_by_a_success_status() {
         ("status/200", None),
         ("status/204", None),
         ("status/303", None),
-        ("status/302", Some(FailureClass::Retryable)),
+        ("status/302", Some(FailureClass::Unavailable)),
         ("status/400", Some(FailureClass::Permanent)),
         ("status/401", Some(FailureClass::Unavailable)),
-        ("status/404", Some(FailureClass::Retryable)),
+        ("status/404", Some(FailureClass::Unavailable)),
+        ("status/409", Some(FailureClass::Retryable)),
         ("status/500", Some(FailureClass::Unavailable)),
         // Following this redirect would drop the body.
-        ("found", Some(FailureClass::Retryable)),
+        ("found", Some(FailureClass::Unavailable)),
         ("moved", None),
-        ("circle", Some(FailureClass::Retryable)),
+        ("circle", Some(FailureClass::Unavailable)),
     ] {
         let target = target("http", &[("url", &format!("{base_url}/{path}"))]).await.unwrap();
         let failure = target.execute(Request::raw(message("m1", "x"))).await.err();

@@ -152,3 +152,56 @@ async fn values_keep_their_types_and_a_timeout_cancels() {
     assert_eq!(run(&*requests, "query", running).await, Value::Null);
     assert_eq!(run(&*requests, "query", "select * from t").await, expected);
 }
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn table_respects_its_indexes_engine_and_types() {
+    let server = Mysql::start().await;
+    let base = || properties(server.process.port);
+    let requests = connected(&MYSQL, &base()).await;
+    let tables = "create table users (id int, shop int, email varchar(9) unique, name text, primary key (id, shop));
+        create table single (id varchar(9) primary key, email varchar(9) unique);
+        create table loose (id int, n int, index (id));
+        create table isam (id int check (id <> 2)) engine=MyISAM;
+        create table typed (id int primary key, doc json, at datetime(3), day date, twice int as (id * 2))";
+    run(&*requests, "exec", tables).await;
+    let select = async |sql: &str| run(&*requests, "query", sql).await;
+    let body = |value: Value| message("m", value.to_string().as_bytes());
+
+    for (on_conflict, name) in [("ignore", "Ada"), ("update", "Eve")] {
+        let settings = [("table", "users"), ("key", "shop,id"), ("on_conflict", on_conflict)];
+        let target = connected(&MYSQL, &extended(base(), &settings)).await;
+        let user = |id: u32, name: &str| body(json!({"id": id, "shop": 1, "email": "a@x", "name": name}));
+        target.execute(user(1, "Ada")).await.unwrap();
+        target.execute(user(1, "Eve")).await.unwrap();
+        let failure = target.execute(user(2, "Bob")).await.unwrap_err();
+        assert!(failure.class() == FailureClass::Permanent && failure.to_string().contains("unique"), "{failure}");
+        assert_eq!(select("select id, name from users").await, json!([{"id": 1, "name": name}]));
+    }
+    let target = connected(&MYSQL, &extended(base(), &[("table", "single"), ("key", "id")])).await;
+    let batch = |rows: [(&str, &str); 2]| rows.map(|(id, email)| body(json!({"id": id, "email": email})));
+    for (rows, confirmed) in
+        [([("a", "1"), ("b", "2")], 2), ([("a", "3"), ("b", "4")], 2), ([("a", "5"), ("c", "4")], 0)]
+    {
+        assert_eq!(target.execute_batch(&batch(rows)).await.confirmed.len(), confirmed, "{rows:?}");
+    }
+    assert_eq!(select("select email from single order by id").await, json!([{"email": "3"}, {"email": "4"}]));
+
+    let target = connected(&MYSQL, &extended(base(), &[("table", "loose"), ("key", "id")])).await;
+    let failure = target.execute(body(json!({"id": 1}))).await.unwrap_err();
+    assert!(failure.class() == FailureClass::Unavailable && failure.to_string().contains("unique"), "{failure}");
+    run(&*requests, "exec", "create unique index once on loose (id)").await;
+    target.execute(body(json!({"id": 1}))).await.unwrap();
+
+    let target = connected(&MYSQL, &extended(base(), &[("table", "isam")])).await;
+    let outcome = target.execute_batch(&[0, 1, 2, 3].map(|id| body(json!({"id": id})))).await;
+    assert_eq!((outcome.confirmed.len(), select("select id from isam").await), (2, json!([{"id": 0}, {"id": 1}])));
+
+    let target = connected(&MYSQL, &extended(base(), &[("table", "typed"), ("key", "id")])).await;
+    let time = "2024-06-01T02:00:00.25+09:00";
+    target.execute(body(json!({"id": 1, "doc": "123", "at": time, "day": time, "twice": 7}))).await.unwrap();
+    assert_eq!(
+        select("select json_type(doc) as doc, at, day, twice from typed").await,
+        json!([{"doc": "STRING", "at": "2024-05-31T17:00:00.25Z", "day": "2024-06-01T00:00:00Z", "twice": 2}])
+    );
+}

@@ -291,6 +291,19 @@ async fn table_maps_fields_to_columns() {
 
 #[tokio::test]
 #[ignore = "needs a real server: tests/services"]
+async fn table_fills_a_new_column_at_once_and_skips_a_generated_one() {
+    let table = "create table t (id int primary key, twice int generated always as (id * 2) stored)";
+    let (server, requests) = prepared(table).await;
+    let settings = extended(properties(server.process.port), &[("table", "t"), ("key", "id")]);
+    let target = connected(&POSTGRES, &settings).await;
+    target.execute(message("m1", br#"{"id":1,"twice":7}"#)).await.unwrap();
+    exec(&*requests, "alter table t add added int").await;
+    target.execute(message("m2", br#"{"id":1,"added":5}"#)).await.unwrap();
+    assert_eq!(query(&*requests, "select * from t").await, json!([{"id": 1, "twice": 2, "added": 5}]));
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
 async fn statement_keeps_values_and_follows_its_table() {
     let (server, requests) = prepared("create table t (n int, amount numeric, doc jsonb, at timestamp)").await;
     let insert = "INSERT INTO t VALUES (:body.n, :body.amount, :body.doc, :body.at)";

@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use super::*;
 use crate::describe::KindInfo;
 use crate::engine::external::{Intake, forward};
-use crate::{Binding, FailureClass, Item, OnError, Sink, Source, SourceKind};
+use crate::{Binding, FailureClass, Item, ItemRules, OnError, Sink, Source, SourceKind};
 
 const KIND: SourceKind = SourceKind {
     about: KindInfo { name: "messaging.test", ..crate::targets::echo::KIND.about },
@@ -17,10 +17,14 @@ const KIND: SourceKind = SourceKind {
 type Outcomes = Vec<Option<FailureClass>>;
 
 /// Delivers all of its items at once.
-struct Burst(Vec<String>, Arc<Mutex<Outcomes>>);
+struct Burst(Vec<String>, Arc<Mutex<Outcomes>>, ItemRules);
 
 #[async_trait]
 impl Source for Burst {
+    fn item_rules(&self) -> ItemRules {
+        self.2
+    }
+
     async fn run(&mut self, sink: Sink, _: CancellationToken) -> Result<(), Failure> {
         let mut deliveries = Vec::new();
         for body in &self.0 {
@@ -33,15 +37,32 @@ impl Source for Burst {
     }
 }
 
+/// A body starts with its key, or with `-` if it has none. A tombstone ends with `!`.
+const KEYED: ItemRules = ItemRules {
+    ordering_key: Some(|item| Some(item.tags[0].1.clone()).filter(|key| key != "-")),
+    is_tombstone: Some(|item| item.data.ends_with(b"!")),
+};
+
 async fn deliver(harness: &Harness, on_error: OnError, bodies: &[&str]) -> Outcomes {
+    deliver_with(harness, on_error, bodies, ItemRules::default(), false).await
+}
+
+async fn deliver_with(
+    harness: &Harness,
+    on_error: OnError,
+    bodies: &[&str],
+    rules: ItemRules,
+    is_target_local: bool,
+) -> Outcomes {
     let (worker, target) = (&harness.worker, Arc::clone(&harness.target) as Arc<dyn Target>);
     let binding = Arc::new(Binding { on_error, ..(*worker.binding).clone() });
     let (metrics, state) = (Arc::clone(&worker.metrics), Arc::clone(&worker.state));
     let chain = Arc::new(Chain::new(&binding.name, &binding.properties, Arc::clone(&metrics), target));
     let (broker, stop) = (Arc::new(harness.memory.clone()), harness.stop.clone());
     let outcomes = Arc::default();
-    let source = Burst(bodies.iter().map(|body| (*body).to_owned()).collect(), Arc::clone(&outcomes));
-    forward(Box::new(source), Intake { binding, kind: &KIND, chain, metrics, state, broker, stop }).await.unwrap();
+    let source = Burst(bodies.iter().map(|body| (*body).to_owned()).collect(), Arc::clone(&outcomes), rules);
+    let intake = Intake { binding, kind: &KIND, chain, metrics, state, broker, stop, is_target_local };
+    forward(Box::new(source), intake).await.unwrap();
     outcomes.lock().unwrap().clone()
 }
 
@@ -101,4 +122,44 @@ async fn order_holds_across_a_retry() {
         assert_eq!(harness.received().join(" "), expected);
         harness.shutdown().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn items_keep_the_order_of_their_key_by_default() {
+    let bodies = ["a1", "a2", "b1", "-1", "-2"];
+    for (settings, is_target_local, expected) in [
+        (&[][..], false, "a1 b1 -1 -2 a2"),
+        (&[("concurrency", "8")], false, "a1 b1 -1 -2 a2"),
+        (&[("order", "none")], false, "a1 a2 b1 -1 -2"),
+        (&[], true, "a1 a2 b1 -1 -2"),
+    ] {
+        let harness = Harness::start("queue", settings, SECOND, always_ok);
+        assert_eq!(deliver_with(&harness, OnError::Block, &bodies, KEYED, is_target_local).await, [None; 5]);
+        assert_eq!(harness.received().join(" "), expected, "{settings:?}");
+        harness.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_tombstone_becomes_a_dead_letter_instead_of_blocking() {
+    let script: ResponseScript =
+        |body, _| if body.ends_with('!') { Err(Failure::permanent("not JSON")) } else { Ok(Response::done()) };
+    for settings in [&[][..], &[("order", "none")]] {
+        let harness = Harness::start("queue", settings, NO_LATENCY, script);
+        let delivered = deliver_with(&harness, OnError::Block, &["a1", "a!", "a2"], KEYED, false);
+        assert_eq!(tokio::time::timeout(600 * SECOND, delivered).await.unwrap(), [None; 3]);
+        assert_eq!(harness.dead_letters(), ["a!"]);
+        harness.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn later_items_show_that_an_ambiguous_failure_is_the_fault_of_its_item() {
+    let script: ResponseScript =
+        |body, _| if body == "a1" { Err(Failure::ambiguous("404")) } else { Ok(Response::done()) };
+    let harness = Harness::start("queue", &[("max_receive_count", "1")], SECOND, script);
+    let delivered = deliver_with(&harness, OnError::DeadLetter, &["a1", "b1", "b2", "b3"], KEYED, false);
+    assert_eq!(tokio::time::timeout(600 * SECOND, delivered).await.unwrap(), [None; 4]);
+    assert_eq!(harness.dead_letters(), ["a1"]);
+    harness.shutdown().await;
 }

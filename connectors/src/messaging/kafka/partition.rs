@@ -70,7 +70,13 @@ impl<R: Records> Partition<R> {
                 return Ok(());
             }
             let ((topic, partition), offset) = (&self.name, self.waiting.front().map(|record| record.offset));
-            tracing::warn!(topic, partition, offset, %failure, "could not deliver a Kafka record; retrying with backoff");
+            tracing::warn!(
+                topic,
+                partition,
+                offset,
+                failure = %failure.one_line(),
+                "could not deliver a Kafka record; retrying with backoff"
+            );
             attempts = if offset == failed_at { attempts.saturating_add(1) } else { 1 };
             failed_at = offset;
             if stop.run_until_cancelled(tokio::time::sleep(backoff.delay_after(attempts))).await.is_none() {

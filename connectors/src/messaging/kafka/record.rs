@@ -11,11 +11,16 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use rdkafka::message::{BorrowedMessage, Headers as _, Message as _};
 use serde_json::Value;
 
 use crate::messaging::tags;
-use crate::{Failure, Item};
+use crate::{Failure, Item, ItemRules, Response, Sink};
+
+/// Records are ordered by key, and one without a value is a tombstone.
+pub(crate) const ITEM_RULES: ItemRules =
+    ItemRules { ordering_key: Some(ordering_key), is_tombstone: Some(is_tombstone) };
 
 const HEADER_ORDER_TAG: &str = "kafka.header_order";
 const NULL_HEADERS_TAG: &str = "kafka.null_headers";
@@ -103,6 +108,28 @@ pub(crate) fn item(topic: &str, partition: i32, record: &Record, is_mapped: bool
     }
 }
 
+fn tag<'a>(item: &'a Item, name: &str) -> Option<&'a str> {
+    item.tags.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
+}
+
+/// Kafka orders a key only within its partition, so the same key elsewhere need not wait.
+fn ordering_key(item: &Item) -> Option<String> {
+    let key = tag(item, "kafka.key").or_else(|| tag(item, "kafka.key_b64"))?;
+    Some(format!("{}:{}:{key}", tag(item, "kafka.topic")?, tag(item, "kafka.partition")?))
+}
+
+fn is_tombstone(item: &Item) -> bool {
+    item.data.is_empty() && tag(item, "kafka.tombstone").is_some()
+}
+
+/// Returns a sink that confirms tombstones without delivering them.
+pub(crate) fn skipping_tombstones(sink: Sink) -> Sink {
+    Sink::new(move |item| {
+        let sink = sink.clone();
+        async move { if is_tombstone(&item) { Ok(Response::done()) } else { sink.deliver(item).await } }.boxed()
+    })
+}
+
 /// Converts a message to a record. Fields without a tag get the defaults of a new record.
 ///
 /// # Errors
@@ -188,5 +215,25 @@ mod tests {
         assert_eq!(metadata["timestamp"], "1970-01-01 00:00:01.5 +0000 UTC");
         assert_eq!((&metadata["partition"], &metadata["offset"]), (&"0".into(), &"0".into()));
         assert_eq!(item.channel, "");
+    }
+
+    #[test]
+    fn records_are_ordered_by_key_within_their_partition() {
+        let key = |topic, partition, key: Option<&'static [u8]>| {
+            let record = Record { key: key.map(Bytes::from_static), ..Record::default() };
+            ordering_key(&item(topic, partition, &record, false))
+        };
+        let (text, binary) = (Some(&b"a"[..]), Some(&b"\xff"[..]));
+        let keys = [key("t", 0, text), key("t", 0, binary), key("t", 1, text), key("u", 0, text), key("t", 0, text)];
+        assert_eq!(keys.into_iter().map(Option::unwrap).collect::<BTreeSet<_>>().len(), 4);
+        assert_eq!(key("t", 0, None), None);
+    }
+
+    #[tokio::test]
+    async fn only_tombstones_are_skipped() {
+        let sink = skipping_tombstones(Sink::new(|_| async { Err(Failure::permanent("delivered")) }.boxed()));
+        let with = |value| item("t", 0, &Record { value, ..Record::default() }, false);
+        assert!(sink.deliver(with(None)).await.is_ok());
+        assert!(sink.deliver(with(Some(Bytes::new()))).await.is_err());
     }
 }

@@ -31,13 +31,13 @@ pub const KIND: TargetKind = TargetKind {
         ignored: &[],
         tested_with: "the test suite's HTTP server",
         notes: "With `url`, each message is sent to that URL unchanged, and is acknowledged after a 2xx or 303 \
-             response. Without `url`, the sender names the service in a request and finds the status in the response's \
-             `code`. A status of 5xx, 408 or 429 is a failure in that mode too, and so is any other status if no \
-             sender waits for the response, as with a queue. A call that times out is canceled by closing its \
-             connection or resetting its HTTP/2 stream, but the service may finish it anyway. It is retried like any \
-             interrupted call, so add `Idempotency-Key: {message_id}` to the headers if the service supports it.",
-        example: "url: http://localhost:8000/customers/{tags.customer}/orders\nheaders: '{\"Idempotency-Key\": \
-             \"{message_id}\"}'",
+             response. Without `url`, the sender names the service in a request and finds the status in the \
+             response's `code`. The section \"HTTP statuses\" of the bindings manual has the outcome of each status. \
+             A call that times out is canceled by closing its connection or resetting its HTTP/2 stream, but the \
+             service may finish it anyway. It is retried like any interrupted call, so add `Idempotency-Key: \
+             {message_id}` to the headers if the service supports it.",
+        example: "url: http://localhost:8000/customers/{tags.customer}/orders\n\
+                  default_headers: '{\"Idempotency-Key\": \"{message_id}\"}'",
     },
     operations: OPERATIONS,
     connect: |settings| async move { Ok(Box::new(Http::new(&settings)?) as Box<dyn Target>) }.boxed(),
@@ -191,7 +191,7 @@ impl Http {
             }
             url = next;
         }
-        Err(Failure::retryable(format_args!("the service redirected the call more than {MAX_REDIRECTS} times")))
+        Err(Failure::ambiguous(format_args!("the service redirected the call more than {MAX_REDIRECTS} times")))
     }
 }
 

@@ -127,6 +127,11 @@ impl ClientIdentity {
     }
 }
 
+/// An ambiguous failure is a denied permission, which another connection would get too.
+fn needs_new_connection(failure: &Failure) -> bool {
+    failure.class() == FailureClass::Unavailable && !failure.is_ambiguous()
+}
+
 impl Connector {
     /// Reads a binding's settings. It connects on the first request.
     pub(super) fn new(values: &Values) -> Result<Self, Failure> {
@@ -215,7 +220,7 @@ impl Connector {
         let mut current = self.current.lock();
         if let Some(same) = current.as_mut().filter(|current| Some(current.number) == used) {
             match &result {
-                Err(failure) if failure.class() == FailureClass::Unavailable => *current = None,
+                Err(failure) if needs_new_connection(failure) => *current = None,
                 _ => same.confirmed_at = Instant::now(),
             }
         }
@@ -230,7 +235,7 @@ impl Connector {
     {
         let (was_connected, started_at) = (self.current.lock().is_some(), Instant::now());
         let failure = match self.run(&work).await {
-            Err(failure) if failure.class() == FailureClass::Unavailable => failure,
+            Err(failure) if needs_new_connection(&failure) => failure,
             result => return result,
         };
         if !was_connected || started_at.elapsed() >= self.timeout {

@@ -288,7 +288,7 @@ impl Target for Redis {
     async fn probe(&self) -> Result<(), Failure> {
         match self.send(&redis::cmd("PING")).await {
             // The user may lack the permission to ping.
-            Err(failure) if failure.class() != FailureClass::Unavailable => Ok(()),
+            Err(failure) if failure.class() != FailureClass::Unavailable || failure.is_ambiguous() => Ok(()),
             result => result,
         }
     }
@@ -300,7 +300,11 @@ impl Target for Redis {
 
 /// Converts a driver error to a classified failure.
 fn to_failure(error: &RedisError) -> Failure {
-    Failure::new(classify(error), describe(error))
+    match error.code() {
+        // The user's ACL may deny the command, or only some keys.
+        Some("NOPERM") => Failure::ambiguous(describe(error)),
+        _ => Failure::new(classify(error), describe(error)),
+    }
 }
 
 fn classify(error: &RedisError) -> FailureClass {
@@ -357,9 +361,11 @@ mod tests {
         ] {
             assert_eq!(class_of(line), FailureClass::Unavailable, "{line}");
         }
-        for line in ["WRONGTYPE x", "ERR syntax", "NOPERM x", "ETAG x"] {
+        for line in ["WRONGTYPE x", "ERR syntax", "ETAG x"] {
             assert_eq!(class_of(line), FailureClass::Retryable, "{line}");
         }
+        let denied = redis::parse_redis_value(b"-NOPERM x\r\n").unwrap().extract_error().unwrap_err();
+        assert!(to_failure(&denied).is_ambiguous());
         let io = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
         assert_eq!(classify(&io.into()), FailureClass::Unavailable);
     }

@@ -1,10 +1,12 @@
 //! The values for a statement's placeholders. Numbers keep the digits that were sent.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde_json::value::RawValue;
 
-use crate::template::{Extracted, MessagePart};
+use crate::template::{Extracted, MessagePart, unpaired_surrogate};
 use crate::{Failure, Message};
 
 /// A value for a placeholder in a statement.
@@ -29,6 +31,10 @@ pub(super) enum ParameterForm {
     Json,
     /// An array in PostgreSQL's text format.
     Array,
+    /// A date and time in UTC, in a database that does not read RFC 3339.
+    UtcTime,
+    /// A date in such a database.
+    Date,
 }
 
 impl Argument {
@@ -37,11 +43,21 @@ impl Argument {
         if *part == MessagePart::Body {
             return Ok(Self::Bytes(message.body.clone()));
         }
-        Ok(match part.extract(message)? {
+        let argument = match part.extract(message)? {
             Extracted::Missing => Self::Null,
             Extracted::Text(text) => Self::Text(text.to_owned()),
             Extracted::Json(json) => Self::Json(json.into_owned()),
-        })
+        };
+        argument.check_unicode(part)?;
+        Ok(argument)
+    }
+
+    /// Rejects a JSON string that cannot be decoded, and names its field.
+    pub(super) fn check_unicode(&self, field: impl std::fmt::Display) -> Result<(), Failure> {
+        match self {
+            Self::Json(json) if json.contains("\\u") && unquote(json).is_err() => Err(unpaired_surrogate(field)),
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn from_json(json: &str) -> Self {
@@ -75,6 +91,16 @@ impl Argument {
             Self::Column(_) => return Err(sqlx::Error::Encode("several values cannot be sent as one".into())),
         }))
     }
+}
+
+/// Returns the members of a JSON object, or why the text is not one.
+pub(super) fn members(json: &[u8]) -> Result<BTreeMap<String, &RawValue>, String> {
+    serde_json::from_slice(json).map_err(|error| match json.trim_ascii_start().first() {
+        Some(b'[') if error.is_data() => "it is an array".to_owned(),
+        None => "it is empty".to_owned(),
+        _ if error.is_data() => "it is a single value".to_owned(),
+        _ => error.to_string(),
+    })
 }
 
 /// PostgreSQL's maximum number of array dimensions.
@@ -120,5 +146,14 @@ mod tests {
         }
         assert_eq!(text("null", ParameterForm::Json).unwrap(), None);
         assert!(text(&format!("{}{}", "[".repeat(100_000), "]".repeat(100_000)), ParameterForm::Array).is_err());
+    }
+
+    #[test]
+    fn errors_use_the_terms_of_json_and_name_the_field() {
+        assert_eq!(members(b" [1]").unwrap_err(), "it is an array");
+        let message = Message { body: r#"{"half":"\ud83d","whole":"\ud83d\ude00"}"#.into(), ..Message::default() };
+        let of = |name| Argument::of(&MessagePart::parse(name).unwrap(), &message);
+        assert!(of("body.half").unwrap_err().to_string().starts_with("`body.half` is not valid Unicode"));
+        assert!(of("body.whole").is_ok());
     }
 }

@@ -32,6 +32,12 @@ pub(super) trait Database: Send + Sync + 'static {
     /// Builds the statement that writes several rows.
     fn insert(&self, insert: Insert<'_>) -> (Prepared, Vec<Argument>);
 
+    /// Returns whether an [`insert`](Self::insert) failed because a row conflicts with one that has another key, in a
+    /// database whose own message does not say so.
+    fn is_conflict_with_other_key(&self, _: &dyn DatabaseError) -> bool {
+        false
+    }
+
     /// Classifies a server error.
     fn classify(&self, error: &dyn DatabaseError) -> Cause;
 }
@@ -63,8 +69,7 @@ pub(super) trait Connection: Send + 'static {
     /// Has the server check a statement, and rewrites it with the server's own placeholders.
     async fn describe(&mut self, statement: &Placeholders) -> Result<Prepared, sqlx::Error>;
 
-    /// Returns the columns of a table.
-    async fn columns(&mut self, table: &str) -> Result<Vec<Column>, sqlx::Error>;
+    async fn describe_table(&mut self, table: &str) -> Result<TableSchema, sqlx::Error>;
 
     /// Runs one statement and returns the number of affected rows. Its rows are added to `rows`, if that is given.
     async fn run(
@@ -90,6 +95,22 @@ impl Prepared {
     }
 }
 
+/// What the database says about a table.
+pub(super) struct TableSchema {
+    pub(super) columns: Vec<Column>,
+    /// `None` if they are unknown, or if the database itself checks the key of an upsert.
+    pub(super) unique_indexes: Option<Vec<UniqueIndex>>,
+    /// Whether a statement that fails leaves no rows behind.
+    pub(super) is_transactional: bool,
+}
+
+#[derive(Default)]
+pub(super) struct UniqueIndex {
+    pub(super) columns: Vec<String>,
+    /// Whether it covers only the first characters of a column.
+    pub(super) has_prefix: bool,
+}
+
 /// A column of a table.
 #[derive(Debug)]
 pub(super) struct Column {
@@ -97,6 +118,8 @@ pub(super) struct Column {
     pub(super) form: ParameterForm,
     /// The cast from a parameter to its type, if the database needs one.
     pub(super) cast: String,
+    /// Whether the database computes its value.
+    pub(super) is_generated: bool,
 }
 
 /// Rows that have values for the same columns.
@@ -107,6 +130,8 @@ pub(super) struct Insert<'a> {
     pub(super) key: Vec<&'a Column>,
     /// The columns that a conflict overwrites; empty to keep the existing row.
     pub(super) updated: Vec<&'a Column>,
+    /// Whether a row can conflict only with one that has the same key.
+    pub(super) conflicts_only_on_key: bool,
     pub(super) rows: Vec<Vec<Argument>>,
 }
 

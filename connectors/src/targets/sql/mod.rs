@@ -100,5 +100,6 @@ const OPERATIONS: &[Operation] = &[QUERY, EXEC, TRANSACTION];
 const NOTES: &str = "A message may be delivered twice if the broker or the database fails after the write was \
      confirmed and before the message was acknowledged. To store each message exactly once, put its id in a column \
      with a unique key, and either name that column in `key` or make the statement skip rows that already exist. \
-     `table` needs the privileges SELECT and INSERT, and UPDATE to overwrite rows. A binding follows a change of the \
-     table within a second.";
+     `table` needs the privileges SELECT and INSERT, and UPDATE to overwrite rows. A binding reads the table's \
+     columns again when a new field appears, and otherwise once a second. For up to a second after `ALTER TABLE` it \
+     may therefore use a column's old type, or ignore a field that it already ignored before.";

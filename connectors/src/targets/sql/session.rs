@@ -1,6 +1,6 @@
 //! Runs statements on one connection, each within a timeout, and keeps their descriptions up to date.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use kubemq_runtime::Backoff;
 use tokio::time::Instant;
 
 use super::argument::Argument;
-use super::driver::{Column, Connection, Prepared};
+use super::driver::{Connection, Prepared, TableSchema};
 use super::rows::Rows;
 use super::text::Placeholders;
 
@@ -17,6 +17,8 @@ use super::text::Placeholders;
 const DESCRIPTION_TTL: Duration = Duration::from_secs(1);
 /// Maximum number of descriptions that a connection keeps.
 const MAX_DESCRIPTIONS: usize = 64;
+/// Maximum number of fields without a column that a connection remembers.
+const MAX_IGNORED_FIELDS: usize = 1024;
 /// How long after the timeout the server has to confirm that it has canceled a statement.
 pub(super) const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The SQLSTATE with which all of these databases ask for a transaction to be retried.
@@ -83,7 +85,9 @@ pub(super) struct Session {
     pub(super) used_at: Instant,
     timeout: Duration,
     descriptions: BTreeMap<Arc<Placeholders>, Prepared>,
-    columns: Option<Arc<[Column]>>,
+    schema: Option<Arc<TableSchema>>,
+    /// The fields that had no column in a schema that was read after they first appeared.
+    ignored_fields: BTreeSet<String>,
     /// When the oldest description was made.
     described_at: Option<Instant>,
 }
@@ -91,7 +95,16 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(connection: Box<dyn Connection>, timeout: Duration) -> Self {
         let (now, descriptions) = (Instant::now(), BTreeMap::new());
-        Self { connection, opened_at: now, used_at: now, timeout, descriptions, columns: None, described_at: None }
+        Self {
+            connection,
+            opened_at: now,
+            used_at: now,
+            timeout,
+            descriptions,
+            schema: None,
+            ignored_fields: BTreeSet::new(),
+            described_at: None,
+        }
     }
 
     /// Drops the descriptions if they are too old. Returns whether any remain.
@@ -104,7 +117,7 @@ impl Session {
 
     pub(super) async fn clear_descriptions(&mut self) -> Result<(), StatementError> {
         self.descriptions.clear();
-        (self.columns, self.described_at) = (None, None);
+        (self.schema, self.described_at) = (None, None);
         Ok(within(self.timeout, self.connection.clear_statements()).await?)
     }
 
@@ -121,16 +134,33 @@ impl Session {
         Ok(prepared)
     }
 
-    /// Returns the columns of the binding's table.
-    pub(super) async fn columns(&mut self, table: &str) -> Result<Arc<[Column]>, StatementError> {
-        if let Some(columns) = &self.columns {
-            return Ok(Arc::clone(columns));
+    /// Returns the schema of the binding's table.
+    pub(super) async fn schema(&mut self, table: &str) -> Result<Arc<TableSchema>, StatementError> {
+        if let Some(schema) = &self.schema {
+            return Ok(Arc::clone(schema));
         }
-        let described = within(self.timeout, self.connection.columns(table)).await;
-        let columns: Arc<[Column]> = described.map_err(StatementError::from_description)?.into();
+        let described = within(self.timeout, self.connection.describe_table(table)).await;
+        let schema = Arc::new(described.map_err(StatementError::from_description)?);
         self.described_at.get_or_insert_with(Instant::now);
-        self.columns = Some(Arc::clone(&columns));
-        Ok(columns)
+        self.schema = Some(Arc::clone(&schema));
+        Ok(schema)
+    }
+
+    /// Drops the cached schema if a field without a column appears for the first time: its column may be new.
+    pub(super) async fn expire_schema_for<'a>(
+        &mut self,
+        unknown_fields: impl FnOnce(&TableSchema) -> BTreeSet<&'a str>,
+    ) -> Result<(), StatementError> {
+        let mut fields = self.schema.as_deref().map(unknown_fields).unwrap_or_default();
+        fields.retain(|field| !self.ignored_fields.contains(*field));
+        if fields.is_empty() {
+            return Ok(());
+        }
+        if self.ignored_fields.len() + fields.len() > MAX_IGNORED_FIELDS {
+            self.ignored_fields.clear();
+        }
+        self.ignored_fields.extend(fields.into_iter().take(MAX_IGNORED_FIELDS).map(str::to_owned));
+        self.clear_descriptions().await
     }
 
     /// Runs a statement whose rows are not needed.

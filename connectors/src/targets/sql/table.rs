@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use serde_json::value::RawValue;
-
-use super::argument::{Argument, ParameterForm};
-use super::driver::{Column, Insert};
+use super::argument::{Argument, ParameterForm, members};
+use super::driver::{Column, Insert, TableSchema, UniqueIndex};
 use crate::template::MessagePart;
 use crate::{Failure, Field, Message, Settings};
 
 /// Maximum number of values in one statement, which is MySQL's limit for placeholders.
 const MAX_VALUES: usize = 65_535;
+/// No database allows a longer name for a column.
+const MAX_COLUMN_NAME_BYTES: usize = 256;
 
 pub(super) const TABLE: Field = Field::text(
     "table",
@@ -85,9 +85,34 @@ impl Table {
                 .map(|(column, part)| Ok((column.clone(), Argument::of(part, message)?)))
                 .collect();
         }
-        let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(&message.body)
+        let fields = members(&message.body)
             .map_err(|error| Failure::permanent(format_args!("the body is not a JSON object: {error}")))?;
         Ok(fields.into_iter().map(|(name, json)| (name, Argument::from_json(json.get()))).collect())
+    }
+
+    /// Returns the fields that have no column, but could get one.
+    pub(super) fn unknown_fields<'a>(schema: &TableSchema, rows: &'a [Row]) -> BTreeSet<&'a str> {
+        let mut fields: BTreeSet<&str> = BTreeSet::new();
+        fields.extend(rows.iter().flat_map(Row::keys).map(String::as_str));
+        fields.retain(|name| name.len() <= MAX_COLUMN_NAME_BYTES && column_index(&schema.columns, name).is_none());
+        fields
+    }
+
+    /// Checks that the key has a unique index, and returns whether rows can conflict only on that.
+    fn check_key(&self, schema: &TableSchema, key: &[usize]) -> Result<bool, Failure> {
+        let Some(indexes) = schema.unique_indexes.as_ref().filter(|_| !key.is_empty()) else { return Ok(false) };
+        let key: BTreeSet<Option<usize>> = key.iter().copied().map(Some).collect();
+        let is_key = |index: &UniqueIndex| {
+            index.columns.iter().map(|name| column_index(&schema.columns, name)).collect::<BTreeSet<_>>() == key
+        };
+        if !indexes.iter().any(is_key) {
+            return Err(Failure::unavailable(format_args!(
+                "the table {} has no unique index on exactly the columns of `key` ({}); create one or change `key`",
+                self.name,
+                self.key.join(", ")
+            )));
+        }
+        Ok(indexes.iter().all(|index| is_key(index) && !index.has_prefix))
     }
 
     /// Builds the insert for as many of the first rows as one statement can write: those that have the same columns and
@@ -96,7 +121,8 @@ impl Table {
     /// # Errors
     ///
     /// A permanent failure if the first row cannot be written, and an outage if the settings do not fit the table.
-    pub(super) fn insert<'a>(&'a self, all: &'a [Column], rows: &[Row]) -> Result<Insert<'a>, Failure> {
+    pub(super) fn insert<'a>(&'a self, schema: &'a TableSchema, rows: &[Row]) -> Result<Insert<'a>, Failure> {
+        let all = schema.columns.as_slice();
         let find = |name: &String| {
             column_index(all, name)
                 .ok_or_else(|| Failure::unavailable(format_args!("the table {} has no column `{name}`", self.name)))
@@ -104,12 +130,17 @@ impl Table {
         self.mapping.iter().try_for_each(|(name, _)| find(name).map(drop))?;
         let key: Vec<usize> = self.key.iter().map(find).collect::<Result<_, _>>()?;
         if let Some(unmapped) = key.iter().find(|key| {
-            !self.mapping.is_empty() && self.mapping.iter().all(|(name, _)| column_index(all, name) != Some(**key))
+            !self.mapping.is_empty()
+                && !all[**key].is_generated
+                && self.mapping.iter().all(|(name, _)| column_index(all, name) != Some(**key))
         }) {
             return Err(Failure::unavailable(format_args!("`columns` lacks the key column `{}`", all[*unmapped].name)));
         }
+        let conflicts_only_on_key = self.check_key(schema, &key)?;
+        // Without a rollback, the retry of a failed statement would repeat the rows before the bad one.
+        let max_rows = if schema.is_transactional { rows.len() } else { 1 };
         let (mut present, mut values, mut seen_keys) = (Vec::new(), Vec::new(), BTreeSet::new());
-        for row in rows {
+        for row in rows.iter().take(max_rows) {
             let cells = self.cells(all, row);
             let row_key = match self.key_of(all, &key, &cells) {
                 Ok(row_key) => row_key,
@@ -134,6 +165,7 @@ impl Table {
             columns: columns(&present),
             key: columns(&key),
             updated: columns(&updated),
+            conflicts_only_on_key,
             rows: values,
         })
     }
@@ -143,6 +175,7 @@ impl Table {
         let mut cells = BTreeMap::new();
         for (name, value) in row {
             match column_index(all, name) {
+                Some(index) if all[index].is_generated => {}
                 Some(index) if all[index].name == *name => drop(cells.insert(index, value)),
                 Some(index) => drop(cells.entry(index).or_insert(value)),
                 None if self.has_logged_ignored_field.swap(true, Ordering::Relaxed) => {}
@@ -168,6 +201,7 @@ impl Table {
                 self.name
             )));
         }
+        cells.iter().try_for_each(|(index, value)| value.check_unicode(&all[*index].name))?;
         let value = |index: &usize| match cells.get(index) {
             None | Some(Argument::Null) => {
                 Err(Failure::permanent(format_args!("the message has no value for the key `{}`", all[*index].name)))
@@ -175,7 +209,7 @@ impl Table {
             // A value that is not text only ends its statement early.
             Some(value) => Ok(value.text(ParameterForm::Scalar).ok().flatten().unwrap_or_default().into_owned()),
         };
-        key.iter().map(value).collect()
+        key.iter().filter(|index| !all[**index].is_generated).map(value).collect()
     }
 }
 

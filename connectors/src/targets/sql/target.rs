@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use serde_json::value::RawValue;
 
-use super::argument::Argument;
+use super::argument::{Argument, members};
 use super::driver::{self, Cause, Database};
 use super::pool::{Lease, Pool};
 use super::session::{CANCEL_TIMEOUT, Output, Session, Statement, StatementError, is_in_sync};
@@ -101,6 +101,14 @@ impl Sql {
     }
 
     fn failure(&self, failed: &StatementError) -> Failure {
+        if let (Mode::Table(table), Some(error)) = (&self.mode, failed.error.as_database_error())
+            && self.pool.database.is_conflict_with_other_key(error)
+        {
+            return Failure::permanent(format_args!(
+                "the row violates a unique index of the table {}: a row with another `key` has the same value",
+                table.name
+            ));
+        }
         let is_configured = !matches!(self.mode, Mode::Requests);
         let mut failure = driver::failure(&*self.pool.database, &failed.error, is_configured);
         if is_configured && failed.is_from_description {
@@ -182,7 +190,7 @@ impl Sql {
             return Err(Failure::permanent(format_args!("no {operation} statement found: put the SQL in `data`")));
         }
         let parameters: Option<BTreeMap<String, &RawValue>> =
-            parameters.map(serde_json::from_str).transpose().map_err(|error| {
+            parameters.map(|json| members(json.as_bytes())).transpose().map_err(|error| {
                 Failure::permanent(format_args!("`parameters` is not a JSON object such as {{\"id\": 5}}: {error}"))
             })?;
         let statement = |sql: &'a str| {
@@ -205,10 +213,11 @@ impl Sql {
             Ok(lease) => lease,
             Err(failure) => return BatchOutcome::failed(failure),
         };
-        let (mut written, mut rejection, mut result) = (0, None, Ok(()));
+        let (mut written, mut rejection) = (0, None);
+        let mut result = lease.session.expire_schema_for(|schema| Table::unknown_fields(schema, rows)).await;
         let started_at = tokio::time::Instant::now();
         // Rows that do not fit in the time of one statement wait for the next batch.
-        while written < rows.len() && started_at.elapsed() < self.timeout {
+        while result.is_ok() && written < rows.len() && started_at.elapsed() < self.timeout {
             match self.insert(&mut lease.session, table, &rows[written..]).await {
                 Ok(Ok(count)) => {
                     written += count;
@@ -236,8 +245,8 @@ impl Sql {
     ) -> Result<Result<usize, Failure>, StatementError> {
         let mut is_cached = session.expire_descriptions().await?;
         loop {
-            let columns = session.columns(&table.name).await?;
-            let result = match table.insert(&columns, rows) {
+            let schema = session.schema(&table.name).await?;
+            let result = match table.insert(&schema, rows) {
                 Ok(insert) => {
                     let count = insert.rows.len();
                     let (prepared, arguments) = self.pool.database.insert(insert);

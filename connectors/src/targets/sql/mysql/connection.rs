@@ -10,11 +10,11 @@ use sqlx::error::BoxDynError;
 use sqlx::mysql::{MySqlArguments, MySqlConnectOptions, MySqlConnection, MySqlStatement};
 use sqlx::types::Decimal;
 use sqlx::{Arguments as _, AssertSqlSafe, Column as _, Connection as _, Either, Executor as _, Row as _};
-use sqlx::{SqlSafeStr as _, Statement as _, TypeInfo as _};
+use sqlx::{SqlSafeStr as _, Statement as _};
 
-use super::values;
+use super::{schema, values};
 use crate::targets::sql::argument::{Argument, ParameterForm};
-use crate::targets::sql::driver::{Column, Connection, PasswordSource, Prepared};
+use crate::targets::sql::driver::{Connection, PasswordSource, Prepared, TableSchema};
 use crate::targets::sql::rows::Rows;
 use crate::targets::sql::text::Placeholders;
 
@@ -116,14 +116,9 @@ impl Connection for MysqlConnection {
         Ok(Prepared { sql: sql.into(), parameter_forms, is_persistent: true })
     }
 
-    async fn columns(&mut self, table: &str) -> Result<Vec<Column>, sqlx::Error> {
+    async fn describe_table(&mut self, table: &str) -> Result<TableSchema, sqlx::Error> {
         let described = self.prepare(format!("SELECT * FROM {table}")).await?;
-        let columns = described.columns().iter().map(|column| Column {
-            name: column.name().to_owned(),
-            form: if column.type_info().name() == "JSON" { ParameterForm::Json } else { ParameterForm::Scalar },
-            cast: String::new(),
-        });
-        Ok(columns.collect())
+        self.watchdog.guard(schema::read(&mut self.connection, table, described.columns())).await
     }
 
     async fn run(
@@ -168,7 +163,7 @@ async fn run(
 fn add(encoded: &mut MySqlArguments, argument: &Argument, form: ParameterForm) -> Result<(), BoxDynError> {
     match argument {
         Argument::Bytes(bytes) if std::str::from_utf8(bytes).is_err() => return encoded.add(bytes.as_ref()),
-        Argument::Json(json) if form == ParameterForm::Scalar && !json.starts_with(['"', '{', '[']) => {
+        Argument::Json(json) if form != ParameterForm::Json && !json.starts_with(['"', '{', '[']) => {
             if let Ok(flag) = json.parse::<bool>() {
                 return encoded.add(flag);
             } else if let Ok(integer) = json.parse::<i64>() {
@@ -182,5 +177,18 @@ fn add(encoded: &mut MySqlArguments, argument: &Argument, form: ParameterForm) -
         }
         _ => {}
     }
-    encoded.add(argument.text(form)?.as_deref())
+    let text = argument.text(form)?;
+    let time = text.as_deref().and_then(|text| from_rfc3339(text, form));
+    encoded.add(time.as_deref().or(text.as_deref()))
+}
+
+/// Converts a time with an offset for a column of dates or times. MariaDB rejects any offset, and MySQL rejects `Z`.
+fn from_rfc3339(text: &str, form: ParameterForm) -> Option<String> {
+    let time = || text.parse::<jiff::Timestamp>().ok();
+    match form {
+        ParameterForm::UtcTime => Some(time()?.strftime("%Y-%m-%d %H:%M:%S%.6f").to_string()),
+        // As in PostgreSQL, the offset does not change the date.
+        ParameterForm::Date => time().and(text.split(['T', 't', ' ']).next()).map(str::to_owned),
+        _ => None,
+    }
 }

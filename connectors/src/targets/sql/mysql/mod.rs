@@ -2,6 +2,7 @@
 
 mod connection;
 mod options;
+mod schema;
 mod values;
 
 use std::sync::Arc;
@@ -87,6 +88,9 @@ pub(super) fn with_passwords(
     Sql::create(settings, OPERATIONS, Box::new(Mysql(Arc::new(login))))
 }
 
+/// The error number with which an upsert stops at a row that has another key.
+const SUBQUERY_HAS_SEVERAL_ROWS: u16 = 1242;
+
 struct Mysql(Arc<Login>);
 
 #[async_trait]
@@ -112,23 +116,36 @@ impl Database for Mysql {
         level.into_iter().chain(["START TRANSACTION".to_owned()]).collect()
     }
 
-    fn insert(&self, Insert { table, columns, key, updated, rows }: Insert<'_>) -> (Prepared, Vec<Argument>) {
+    fn insert(&self, insert: Insert<'_>) -> (Prepared, Vec<Argument>) {
+        let Insert { table, columns, key, updated, conflicts_only_on_key, rows } = insert;
         let name = |_: usize, column: &Column| format!("`{}`", column.name.replace('`', "``"));
         let row = format!("({})", list(&columns, |_, _| "?".to_owned()));
         let values = vec![row.as_str(); rows.len()].join(",");
         let mut sql = format!("INSERT INTO {table} ({}) VALUES {values}", list(&columns, name));
-        if let Some(first) = key.first() {
-            let assignments = match updated.is_empty() {
-                // Unlike `INSERT IGNORE`, this does not hide other errors.
-                true => format!("{0} = {0}", name(0, first)),
-                false => list(&updated, |index, column| format!("{0} = VALUES({0})", name(index, column))),
-            };
-            sql.push_str(&format!(" ON DUPLICATE KEY UPDATE {assignments}"));
+        if let Some(unchanged) = key.iter().chain(&columns).find(|column| !column.is_generated && !key.is_empty()) {
+            let unchanged = name(0, unchanged);
+            // Unlike `INSERT IGNORE`, an assignment that changes nothing does not hide other errors.
+            let mut value = unchanged.clone();
+            if !conflicts_only_on_key {
+                // The clause applies to a conflict on any unique index. If the existing row has another key, the
+                // subquery fails the statement.
+                let existing = list(&key, name);
+                let new = list(&key, |index, column| format!("VALUES({})", name(index, column)));
+                value = format!("IF(IF(({existing}) <=> ({new}), 1, (SELECT 1 UNION SELECT 2)), {value}, {value})");
+            }
+            sql.push_str(&format!(" ON DUPLICATE KEY UPDATE {unchanged} = {value}"));
+            for column in &updated {
+                sql.push_str(&format!(", {0} = VALUES({0})", name(0, column)));
+            }
         }
         let parameter_forms = rows.iter().flat_map(|_| columns.iter().map(|column| column.form)).collect();
         // The server limits the prepared statements of all clients, and each number of rows would be another one.
         let prepared = Prepared { sql: sql.into(), parameter_forms, is_persistent: rows.len() == 1 };
         (prepared, rows.into_iter().flatten().collect())
+    }
+
+    fn is_conflict_with_other_key(&self, error: &dyn DatabaseError) -> bool {
+        error.try_downcast_ref::<MySqlDatabaseError>().is_some_and(|error| error.number() == SUBQUERY_HAS_SEVERAL_ROWS)
     }
 
     fn classify(&self, error: &dyn DatabaseError) -> Cause {

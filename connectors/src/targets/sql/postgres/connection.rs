@@ -16,7 +16,7 @@ use sqlx::{SqlSafeStr as _, Statement as _, TypeInfo as _};
 use super::options::Options;
 use super::values;
 use crate::targets::sql::argument::{Argument, ParameterForm};
-use crate::targets::sql::driver::{Column, Connection, PasswordSource, Prepared};
+use crate::targets::sql::driver::{Column, Connection, PasswordSource, Prepared, TableSchema};
 use crate::targets::sql::rows::Rows;
 use crate::targets::sql::session::is_in_sync;
 use crate::targets::sql::text::{Placeholders, Quotes, TransactionControl, transaction_control, words};
@@ -196,14 +196,21 @@ impl Connection for PostgresConnection {
         })
     }
 
-    async fn columns(&mut self, table: &str) -> Result<Vec<Column>, sqlx::Error> {
+    async fn describe_table(&mut self, table: &str) -> Result<TableSchema, sqlx::Error> {
         let described = self.prepare(format!("SELECT * FROM {table}")).await?;
+        let generated = format!(
+            "SELECT json_agg(attname) FROM pg_attribute WHERE attrelid = E'{}'::regclass AND attgenerated <> ''",
+            table.replace('\\', "\\\\").replace('\'', "''")
+        );
+        let generated = ask(&mut self.connection, generated).await?.unwrap_or_default();
+        let generated: Vec<String> = serde_json::from_str(&generated).unwrap_or_default();
         let columns = described.columns().iter().map(|column| Column {
             name: column.name().to_owned(),
             form: form(column.type_info()),
             cast: cast(column.type_info()),
+            is_generated: generated.iter().any(|name| name == column.name()),
         });
-        Ok(columns.collect())
+        Ok(TableSchema { columns: columns.collect(), unique_indexes: None, is_transactional: true })
     }
 
     async fn run(

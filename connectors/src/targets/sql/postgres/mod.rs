@@ -129,7 +129,7 @@ impl Database for Postgres {
     }
 
     /// Each column is one array, so that the statement is the same for any number of rows.
-    fn insert(&self, Insert { table, columns, key, updated, rows }: Insert<'_>) -> (Prepared, Vec<Argument>) {
+    fn insert(&self, Insert { table, columns, key, updated, rows, .. }: Insert<'_>) -> (Prepared, Vec<Argument>) {
         let name = |_: usize, column: &Column| format!("\"{}\"", column.name.replace('"', "\"\""));
         let array = |column: &Column| if column.form == ParameterForm::Bytes { "bytea[]" } else { "text[]" };
         let mut sql = format!(
