@@ -25,7 +25,7 @@ pub const KIND: SourceKind = SourceKind {
         fields: FIELDS,
         ignored: &[],
         tested_with: "ActiveMQ Classic 6.3",
-        notes: "A message is acknowledged once it is durable in this broker. Messages that were in flight when a \
+        notes: "A message is acknowledged once the target has confirmed it. Messages that were in flight when a \
              connection broke are redelivered. Messages published to a topic while the binding is not subscribed are \
              lost; to avoid that, have ActiveMQ copy them to a queue. The tag `activemq.body_type` marks a `TextMessage` \
              (`text`). A `MapMessage` (`map`) or `ObjectMessage` (`object`) arrives as JSON, for which ActiveMQ needs \

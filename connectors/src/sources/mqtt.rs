@@ -29,7 +29,7 @@ pub const KIND: SourceKind = SourceKind {
         ignored: &[],
         tested_with: "Mosquitto 2.0",
         notes: "With QoS 1 or 2, the MQTT broker keeps messages while the binding is disconnected, and each is \
-             acknowledged once it is durable in this broker. If the subscription or the publisher uses QoS 0, \
+             acknowledged once the target has confirmed it. If the subscription or the publisher uses QoS 0, \
              messages published while the binding is not subscribed are lost. Retained messages are delivered once \
              for each session, which with `qos: 0` means at each start. The binding remembers its `topic` in this \
              broker, and unsubscribes from the old one when it changes. With `version: 5`, a message's \

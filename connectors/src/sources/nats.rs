@@ -31,7 +31,7 @@ pub const KIND: SourceKind = SourceKind {
         ignored: &[],
         tested_with: "NATS 2.15",
         notes: "If JetStream streams store the subject, the binding creates a durable consumer on each of them and \
-             acknowledges a message once it is durable in this broker. It then receives only what those streams \
+             acknowledges a message once the target has confirmed it. It then receives only what those streams \
              store. After a crash, messages that were in flight are redelivered 30 seconds later, after newer ones; \
              `max_inflight: 1` keeps the order even then. Without a stream, or without permission to use JetStream, \
              the binding subscribes with core NATS, which has no acknowledgements: a message is lost if it is \

@@ -30,7 +30,7 @@ pub const KIND: SourceKind = SourceKind {
         fields: FIELDS,
         ignored: &["auto_ack"],
         tested_with: "RabbitMQ 3.10",
-        notes: "A message is acknowledged once it is durable in this broker. Messages that were in flight when a \
+        notes: "A message is acknowledged once the target has confirmed it. Messages that were in flight when a \
              connection broke are redelivered with the tag `rabbitmq.redelivered`. For a stream queue, the binding \
              saves its offset in this broker from the first message on, and resumes there. A property that is not \
              UTF-8, such as a binary correlation id, arrives as the header `x-kubemq-base64-NAME`.",
