@@ -241,8 +241,8 @@ impl Core {
     }
 
     /// Records everything that consumers at `gateway` hold. Messages that were delivered there and are not claimed
-    /// become ready again.
-    fn claim_all(&mut self, gateway: u64, held: Vec<(ChannelId, Vec<u64>)>) {
+    /// become ready again, except those that were being settled. Those stay in flight and are returned.
+    fn claim_all(&mut self, gateway: u64, held: Vec<(ChannelId, Vec<u64>)>) -> Vec<(ChannelId, Sequences)> {
         let claimed: BTreeMap<ChannelId, BTreeSet<u64>> =
             held.iter().map(|(id, sequences)| (*id, sequences.iter().copied().collect())).collect();
         let is_free = |id: &ChannelId, sequence: &u64| !claimed.get(id).is_some_and(|all| all.contains(sequence));
@@ -253,9 +253,15 @@ impl Core {
         for (id, sequences) in held {
             self.claim(gateway, id, sequences);
         }
+        let mut settling = Vec::new();
         for (id, sequences) in free {
-            self.release(gateway, id, sequences);
+            let channel = self.dispatch.channels.get(&id);
+            let is_settling = |sequence: &u64| channel.is_some_and(|it| it.in_flight.is_settling(gateway, *sequence));
+            let (kept, released): (Vec<u64>, Vec<u64>) = sequences.into_iter().partition(is_settling);
+            settling.extend((!kept.is_empty()).then(|| (id, kept.into_iter().collect())));
+            self.release(gateway, id, released);
         }
+        settling
     }
 
     /// Starts delivering. Every message is ready, except those that are in flight or being settled.

@@ -251,6 +251,40 @@ fn evicted_delayed_messages_are_released_in_order_by_another_leader() {
     assert_eq!(failure, None);
 }
 
+/// Receives one message and acks it, but the leader cannot reach this node any more, so the ack is not committed.
+async fn ack_without_commit(visit: ClientContext, leader: usize) {
+    let session = visit.running.node.session();
+    let mut held = session.take(Take::new(CHANNELS[0], 1, session.after(Duration::from_secs(5)))).await.unwrap();
+    visit.scenario.cluster.network().partition(leader, visit.node);
+    held.ack_all().forget();
+}
+
+#[test]
+fn message_is_not_delivered_while_a_dead_followers_ack_waits_in_the_log() {
+    let failure = scripted(|scenario, leader| {
+        Box::pin(async move {
+            let (cluster, world) = (scenario.cluster.clone(), scenario.cluster.world().clone());
+            let [follower, other] =
+                [1, 2].map(|step| cluster.nodes()[(cluster.nodes().binary_search(&leader).unwrap() + step) % 3]);
+            send(&scenario, leader).await?;
+            world.sleep(Duration::from_millis(500)).await;
+            cluster.kill(other, None, KillMode::PowerLoss, true);
+            scenario
+                .run_client(follower, Duration::from_secs(10), move |visit| ack_without_commit(visit, leader))
+                .await;
+            world.sleep(Duration::from_millis(30)).await;
+            cluster.kill(follower, None, KillMode::PowerLoss, true);
+            cluster.network().heal();
+            cluster.start(follower);
+            let took = cluster.call(leader, Duration::from_secs(60), |running| take(running, Duration::from_secs(5)));
+            assert_eq!(took.await, Some(0));
+            cluster.start(other);
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
+
 #[test]
 fn stalled_leader_delivers_nothing() {
     let failure = scripted(|scenario, old| {

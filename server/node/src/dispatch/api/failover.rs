@@ -8,6 +8,9 @@ use crate::dispatch::{Core, ReceivedEvents};
 /// Message sequences by queue.
 type ByQueue = Vec<(ChannelId, Vec<u64>)>;
 
+/// Messages that stay in flight until they are passed to [`Failover::release_unsettled`].
+type Settling = Vec<(ChannelId, Sequences)>;
+
 /// See the module documentation. `node` is the id of this node.
 pub(crate) struct Failover<'a>(pub(super) &'a Mutex<Core>);
 
@@ -30,16 +33,18 @@ impl Failover<'_> {
         (core.held_at(node), core.dispatch.subscriptions.report_received())
     }
 
-    /// Records everything that the clients of `follower` hold. Messages that it does not claim become ready again.
-    pub(crate) fn accept_claims(&self, follower: u64, held: ByQueue, received: Vec<ReceivedEvents>) {
+    /// Records everything that the clients of `follower` hold. Messages that it does not claim become ready again,
+    /// except those that it was settling.
+    pub(crate) fn accept_claims(&self, follower: u64, held: ByQueue, received: Vec<ReceivedEvents>) -> Settling {
         let mut core = self.0.lock();
-        core.claim_all(follower, held);
+        let settling = core.claim_all(follower, held);
         core.record_current_claims(received);
+        settling
     }
 
-    /// Releases every message held by the clients of a follower that is gone.
-    pub(crate) fn release_all(&self, follower: u64) {
-        self.0.lock().claim_all(follower, Vec::new());
+    /// Releases every message held by the clients of a follower that is gone, except those that it was settling.
+    pub(crate) fn release_all(&self, follower: u64) -> Settling {
+        self.0.lock().claim_all(follower, Vec::new())
     }
 
     /// Releases the messages whose settlements were `lost` with an earlier leader, and returns them.

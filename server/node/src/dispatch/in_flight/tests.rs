@@ -142,6 +142,18 @@ fn a_new_leader_recounts_the_messages_in_flight() {
 }
 
 #[test]
+fn a_message_that_a_dead_node_was_settling_stays_in_flight_until_it_is_released() {
+    let fixture = QueueFixture::new(10, &["a"]);
+    let mut poll = fixture.poll("a");
+    let held = poll.next(2);
+    fixture.0.lock().mark_settling(1, held[0].channel, [held[0].sequence]);
+    let settling = fixture.0.lock().claim_all(1, Vec::new());
+    assert_eq!(poll.next(1)[0].sequence, held[1].sequence);
+    fixture.0.lock().release_unsettled(1, settling);
+    assert_eq!(poll.next(1)[0].sequence, held[0].sequence);
+}
+
+#[test]
 fn a_get_does_not_scan_the_messages_in_flight() {
     let clock = Clock::real();
     let quickest = [1_000, 100_000].map(|held| {

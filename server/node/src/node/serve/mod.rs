@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures_util::future::{AbortHandle, BoxFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use kubemq_broker::{ChannelId, Operation, Sequences};
 use kubemq_proto::kubemq::Subscribe;
 use kubemq_raft::network::Replies;
 use kubemq_raft::{Batch, Origin};
@@ -58,6 +59,23 @@ pub(super) struct Server {
 impl Server {
     fn replica(&self) -> &Replica {
         self.gateway.replica()
+    }
+
+    /// Releases messages that a follower was settling when it died. Its settlement may be in this leader's log and not
+    /// committed yet. Another consumer would then get a message that is about to disappear, and its own nack or requeue
+    /// would have no effect. So they are released only once everything that was proposed so far is applied.
+    fn release_after_commit(&self, follower: u64, settling: Vec<(ChannelId, Sequences)>) {
+        let Some(&(channel, _)) = settling.first() else { return };
+        let (replica, leaderships) = (self.replica().clone(), self.replica().leadership().leaderships());
+        let marker = replica.propose(vec![Operation::Ack { channel, sequences: Sequences::default() }.to_bytes()]);
+        let release = async move {
+            marker.await.ok();
+            // A new term starts with a new record of what is in flight.
+            if replica.leadership().leaderships() == leaderships {
+                replica.dispatcher().failover().release_unsettled(follower, || settling);
+            }
+        };
+        drop(self.gateway.runtime().tasks.spawn("release-settling", OnFailure::Log, release));
     }
 
     /// Serves one link and returns the stream of its outgoing frames.
@@ -164,7 +182,8 @@ impl ServedLink {
             Notification::Claims(claims) => {
                 let held = claims.held.into_iter().map(|held| (held.channel(), held.sequences)).collect();
                 let received = claims.received.into_iter().filter_map(GroupClaim::into_received).collect();
-                self.server.replica().dispatcher().failover().accept_claims(node, held, received);
+                let settling = self.server.replica().dispatcher().failover().accept_claims(node, held, received);
+                self.server.release_after_commit(node, settling);
                 self.server.followers.claimed(node, claims.term);
             }
             Notification::OpenPoll(poll) => {
@@ -182,10 +201,10 @@ impl ServedLink {
                 }
             }
             Notification::Release(Messages { channel, sequences }) => {
-                leader.release(node, kubemq_broker::ChannelId(channel), &mut sequences.into_iter());
+                leader.release(node, ChannelId(channel), &mut sequences.into_iter());
             }
             Notification::SkipOversized(Oversized { channel, sequence, bytes }) => {
-                leader.skip_oversized(kubemq_broker::ChannelId(channel), sequence, bytes);
+                leader.skip_oversized(ChannelId(channel), sequence, bytes);
             }
             Notification::Settling(messages) => {
                 leader.mark_settling(node, messages.channel(), &mut messages.sequences.into_iter())
@@ -302,7 +321,7 @@ impl ServedLink {
                     break;
                 }
             }
-            server.replica().dispatcher().failover().release_all(peer.node);
+            server.release_after_commit(peer.node, server.replica().dispatcher().failover().release_all(peer.node));
         };
         drop(runtime.tasks.spawn("release-held", OnFailure::Log, release));
     }
