@@ -5,6 +5,7 @@
 //! Figures mean little without the baselines of the same run, so both are always printed. These are not tests: no speed
 //! is ever asserted.
 
+mod api;
 mod bindings;
 mod cluster;
 mod disk;
@@ -42,6 +43,7 @@ use workload::{Times, WORKLOADS};
   target/dist/kubemq-bench table --only 'upstream stream, 64' --rounds 1
   tests/bench/peers/install && target/dist/kubemq-bench peers --write
   target/dist/kubemq-bench cluster --write
+  target/dist/kubemq-bench api --write
   tests/bench/bindings target/dist/kubemq-bench --seconds 1 --write
   target/dist/kubemq-bench push --list
   target/dist/kubemq-bench push backlog-in-batches --scale 0.1
@@ -91,6 +93,8 @@ enum Command {
     Profile(Selection),
     /// Compare three nodes on this machine with a single node
     Cluster(Selection),
+    /// Measure the management API: long lists, a redrive, and the cost of an open dashboard
+    Api(Selection),
     /// Compare bindings with their drivers alone; the external systems must be running
     Bindings {
         #[command(flatten)]
@@ -191,6 +195,11 @@ async fn command(arguments: &Arguments, runtime: Runtime) -> anyhow::Result<()> 
             let broker = broker.clone().map_or_else(default_broker_path, Ok)?;
             let plan = table::Plan { broker: &broker, directory, rounds, times, only };
             show(&cluster::run(&plan, &runtime).await?, *write)
+        }
+        Command::Api(Selection { broker, only, write }) => {
+            let broker = broker.clone().map_or_else(default_broker_path, Ok)?;
+            let plan = table::Plan { broker: &broker, directory, rounds, times, only };
+            show(&api::run(&plan).await?, *write)
         }
         Command::Bindings { systems, broker, write } => {
             let broker = broker.clone().map_or_else(default_broker_path, Ok)?;

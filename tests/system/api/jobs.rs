@@ -1,7 +1,5 @@
 //! Guarantee: a job handles each matching message exactly once and counts exactly, also through failovers.
 
-use std::time::Duration;
-
 use kubemq_proto::kubemq::{QueueMessage, QueueMessagePolicy, QueuesDownstreamRequestType as Kind};
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{attributes, bodies, message_with};
@@ -114,18 +112,18 @@ async fn a_job_takes_only_what_it_selects_and_can_be_canceled() {
     }
 }
 
-/// Redrives `count` dead letters at `rate`, and kills the leader after one and after two thirds of them. Returns how long
-/// it took to send them and to redrive them.
-async fn redrive_through_failovers(count: usize, rate: Option<usize>) -> (Duration, Duration) {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_redrive_is_exact_although_the_leader_is_killed_twice() {
+    let (count, rate) = (6000, 2000);
     let mut cluster = Cluster::start().await;
     let client = Client::connect(&cluster.nodes[0].grpc()).await;
     let share = count / 4;
     let sending = (0..4).map(|part| send_poison(&client, "work", part * share..(part + 1) * share));
-    let (_, sent_in) = kubemq_tests::timed(futures_util::future::join_all(sending)).await;
+    futures_util::future::join_all(sending).await;
     nack(&client, "work", count).await;
 
     let mut leader = cluster.leader().await;
-    let (started, job) = (now(), json!({"action": "redrive", "channel": "dead", "rate": rate}));
+    let job = json!({"action": "redrive", "channel": "dead", "rate": rate});
     let path = path(&Api::of(&cluster.nodes[0]).ok("POST", "/jobs", &job).await);
     for third in [1, 2] {
         let is_there = |job: &Value| job["done"].as_u64() >= Some((count * third / 3) as u64);
@@ -135,7 +133,6 @@ async fn redrive_through_failovers(count: usize, rate: Option<usize>) -> (Durati
         leader = cluster.leader().await;
     }
     let job = Api::of(&cluster.nodes[leader]).get_when(&path, |job| job["finishedAt"].is_string()).await;
-    let redriven_in = now().since(started);
     assert_eq!(counts(&job), json!(["done", count, count, count, 0]));
 
     let (client, mut seen) = (Client::connect(&cluster.nodes[leader].grpc()).await, Vec::new());
@@ -151,18 +148,4 @@ async fn redrive_through_failovers(count: usize, rate: Option<usize>) -> (Durati
     seen.sort_unstable();
     assert!(seen.into_iter().eq(0..count), "each message arrives once");
     assert_eq!(client.queues_info("").await.waiting, 0);
-    (sent_in, redriven_in)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_redrive_is_exact_although_the_leader_is_killed_twice() {
-    redrive_through_failovers(6000, Some(2000)).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "compares rates, which needs an idle machine"]
-async fn timing_a_million_dead_letters_are_redriven_at_a_third_of_the_publish_rate() {
-    let (sent_in, redriven_in) = redrive_through_failovers(1_000_000, None).await;
-    println!("sent in {sent_in:?}, redriven in {redriven_in:?}");
-    assert!(sent_in >= redriven_in.mul_f64(0.3));
 }
