@@ -104,7 +104,7 @@ impl Browse {
             if found > 0 {
                 output::sparse_table(&["SEQUENCE", time, "ID", "RECEIVED", "ORIGIN", "REASON", "BODY"], &rows)?;
             }
-            let rest = if request.cursor.is_some() { "; there may be more: raise --messages" } else { "" };
+            let rest = if request.cursor.is_some() { " searched so far; raise --messages to see more" } else { "" };
             output::note(format_args!("found {found} in {searched}{rest}"));
         }
         Ok(if found == 0 { CommandOutcome::NothingReceived } else { CommandOutcome::Done })

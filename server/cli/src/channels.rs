@@ -161,13 +161,13 @@ pub(super) async fn delete(
     let name = kind.name();
     let listed = listed(client, runtime, &connection.client_id(), kind, channel).await?;
     let existed = listed.iter().any(|listed| listed.name == channel);
-    if existed {
-        if !yes {
-            output::confirm(format_args!("Delete the '{name}' channel '{channel}' and all its messages?"))?;
-        }
-        let tags = [("channel_type", name), ("channel", channel)];
-        manage(client, runtime, &connection.client_id(), "delete-channel", &tags).await?;
-    } else {
+    if existed && !yes {
+        output::confirm(format_args!("Delete the '{name}' channel '{channel}' and all its messages?"))?;
+    }
+    // A policy may hide the channel. The broker then rejects the call, instead of this command reporting success.
+    let tags = [("channel_type", name), ("channel", channel)];
+    manage(client, runtime, &connection.client_id(), "delete-channel", &tags).await?;
+    if !existed {
         output::note(format_args!("there is no '{name}' channel '{channel}'"));
     }
     match connection.output {

@@ -151,7 +151,7 @@ async fn wait_until_ended(mut job: Job, broker: &Management) -> Result<Job, Fail
 fn summary(job: &Job) -> String {
     let skipped = match job.skipped {
         0 => String::new(),
-        count => format!(", {count} skipped because they were in flight or have no target"),
+        count => format!(", {count} skipped because they were in flight, or have no origin to return to"),
     };
     let (done, participle) = (units::count(job.done, "message"), participle(job.spec.action));
     format!("Job {} ({}): {done} {participle}{skipped}.", job.id, state(job.state))

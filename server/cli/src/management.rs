@@ -291,7 +291,10 @@ fn timed_out(address: &str, timeout: Duration) -> Failure {
 }
 
 fn not_a_broker(address: &str, error: &(dyn std::error::Error + 'static)) -> Failure {
-    Failure::Failed(format!("{address} does not respond like a broker's management port ({})", chain(error)))
+    Failure::Failed(format!(
+        "no valid response from {address}: the node has stopped, or this is not its management port ({})",
+        chain(error)
+    ))
 }
 
 async fn read_body(body: Body, address: &str) -> Result<Bytes, RequestError> {

@@ -64,6 +64,8 @@ async fn dead_letters_return_to_their_origins_with_their_policies() {
     let limit = "receive limit of 1 reached";
     assert_eq!(column(&letters, "reason"), json!([limit, limit, limit, "status 400", null]));
 
+    let into_itself = json!({"action": "redrive", "channel": "parked", "to": "parked"});
+    assert_eq!(api.problem("POST", "/jobs", &into_itself).await, (422, "/to".to_owned()));
     let redrive = json!({"action": "redrive", "channel": "parked"});
     assert_eq!(api.ok("POST", "/jobs?dryRun", &redrive).await, json!({"count": 4, "exact": true, "total": 5}));
     assert_eq!(counts(&run(&api, redrive).await), json!(["done", 5, 5, 4, 1]));

@@ -45,7 +45,7 @@ async fn dead_letters_are_found_counted_redriven_and_audited() {
     assert_eq!(column(&kubemq("queues redrive dead --dry-run").await, "/count"), [3]);
     let redriven = kubemq("queues redrive dead --tag region=us --yes").await;
     assert_eq!(column(&redriven, "/done"), [1]);
-    assert!(printed(&redriven, 0).contains("This will redrive 1 of the 153 messages in 'dead' to their origins"));
+    assert!(printed(&redriven, 0).contains("This will redrive 1 of the 153 messages in 'dead' to its origin"));
     server.wait_for_queue("orders", &["b"]).await;
     printed(&kubemq("queues redrive dead --tag region=us").await, 3);
     assert_eq!(column(&kubemq("queues remove dead --sequence 1,3").await, "/done"), [2]);

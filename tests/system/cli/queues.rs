@@ -199,3 +199,25 @@ async fn bench_measures_queue_loads() {
         assert_eq!(column(&left, "name").len(), expected);
     }
 }
+
+#[tokio::test]
+async fn receiving_without_an_ack_never_counts_as_a_delivery() {
+    let server = kubemq_tests::Server::start().await;
+    run(&server, &["queues", "send", "q", "x", "-r", "1", "-q", "q.dead"], "").await;
+    for _ in 0..12 {
+        let received = run(&server, &["queues", "receive", "q", "--no-ack", "-t", "10"], "").await;
+        assert_eq!(received.status.code(), Some(0), "{received:?}");
+    }
+}
+
+#[tokio::test]
+async fn purging_or_deleting_a_queue_that_the_policy_hides_fails() {
+    let policy = r#"[{"ClientID": ".*", "Channel": "other", "Queues": true, "Read": true, "Write": true}]"#;
+    let environment = [("AUTHORIZATION_ENABLE", "true"), ("AUTHORIZATION_POLICY_DATA", policy)];
+    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let server = kubemq_tests::Server::start_with(kubemq_tests::Options { environment, ..Default::default() }).await;
+    for command in ["purge", "delete"] {
+        assert_eq!(run(&server, &["queues", command, "hidden"], "").await.status.code(), Some(1), "{command}");
+        assert_eq!(run(&server, &["queues", command, "other"], "").await.status.code(), Some(0), "{command}");
+    }
+}

@@ -1,6 +1,7 @@
 //! Calls HTTP services: the one configured in the binding, or one that the sender names.
 
 mod auth;
+mod redact;
 
 use std::collections::BTreeMap;
 
@@ -143,11 +144,11 @@ impl Http {
         http::set_content_type(&mut sent, &data);
         let mut may_renew = !sent.contains_key(AUTHORIZATION);
         loop {
-            let (authorization, mut headers) = (self.auth.header(&self.client).await?, sent.clone());
+            let (authorization, mut all) = (self.auth.header(&self.client).await?, sent.clone());
             if let Some(authorization) = &authorization {
-                headers.entry(AUTHORIZATION).or_insert_with(|| authorization.clone());
+                all.entry(AUTHORIZATION).or_insert_with(|| authorization.clone());
             }
-            let response = self.send_following_redirects(method.clone(), url.clone(), headers, &data).await?;
+            let response = self.send_following_redirects(method.clone(), url.clone(), all, &data).await?;
             // A token may be revoked before it expires.
             if may_renew
                 && response.status() == StatusCode::UNAUTHORIZED
@@ -156,7 +157,14 @@ impl Http {
                 may_renew = false;
                 continue;
             }
-            return Reply::read(response, self.max_response_bytes).await;
+            let mut reply = Reply::read(response, self.max_response_bytes).await?;
+            if !reply.status.is_success() {
+                let configured = self.call.as_ref().map_or(&self.headers, |_| headers).values().map(String::as_str);
+                let credentials = configured.chain(authorization.as_ref().and_then(|value| value.to_str().ok()));
+                let url = self.call.as_ref().map(|_| &url);
+                reply.body = reply.body.map(|body| redact::without_secrets(body, url, credentials));
+            }
+            return Ok(reply);
         }
     }
 

@@ -140,6 +140,7 @@ impl JobFlags {
 fn plan(job: &NewJob, preview: &JobPreview) -> String {
     let target = match (&job.to, job.action) {
         (Some(to), _) => format!(" to '{to}'"),
+        (None, JobAction::Redrive) if preview.count == 1 => " to its origin".to_owned(),
         (None, JobAction::Redrive) => " to their origins".to_owned(),
         (None, _) => String::new(),
     };

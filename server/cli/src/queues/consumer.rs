@@ -31,6 +31,8 @@ pub(super) struct Consumer {
     responses: LocalBoxStream<'static, Result<QueuesDownstreamResponse, Status>>,
     /// The transaction of the most recently received messages.
     transaction: String,
+    /// The transactions with unsettled messages, and how many each has.
+    unsettled: Vec<(String, usize)>,
 }
 
 impl Consumer {
@@ -47,6 +49,7 @@ impl Consumer {
             requests,
             responses: responses.try_flatten_stream().boxed_local(),
             transaction: String::new(),
+            unsettled: Vec::new(),
         }
     }
 
@@ -74,11 +77,16 @@ impl Consumer {
         };
         check_error(response.is_error, &response.error)?;
         self.transaction = response.transaction_id;
+        self.unsettled.retain(|(_, count)| *count > 0);
+        self.unsettled.push((self.transaction.clone(), response.messages.len()));
         Ok(response.messages)
     }
 
     /// Acks one of the most recently received messages, which removes it from the queue.
     pub(super) async fn settle(&mut self, message: &QueueMessage) {
+        if let Some((_, count)) = self.unsettled.last_mut() {
+            *count = count.saturating_sub(1);
+        }
         let sequence = message.attributes.as_ref().map_or(0, |attributes| attributes.sequence);
         self.request(QueuesDownstreamRequest {
             request_type_data: Kind::AckRange.into(),
@@ -95,6 +103,11 @@ impl Consumer {
     ///
     /// Fails if the broker rejected a settlement or is unreachable.
     pub(super) async fn finish(self) -> Result<(), Failure> {
+        // Otherwise this process's exit could look like a crash, which counts as a failed delivery.
+        for (transaction, _) in self.unsettled.iter().filter(|(_, count)| *count > 0) {
+            let (request_type_data, ref_transaction_id) = (Kind::CloseByClient.into(), transaction.clone());
+            self.request(QueuesDownstreamRequest { request_type_data, ref_transaction_id, ..Default::default() }).await;
+        }
         // A broker that closes the stream has stored all settlements by then. A broker that leaves it open processes
         // requests in order, so it responds to this one last.
         self.request(QueuesDownstreamRequest {

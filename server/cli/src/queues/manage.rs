@@ -22,7 +22,7 @@ pub(super) struct Info {
     channel: String,
 }
 
-/// Remove all waiting messages from a queue
+/// Remove all waiting messages from a queue, except delayed ones
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   kubemq queues purge orders
@@ -65,25 +65,22 @@ impl Info {
 
 impl Purge {
     pub(super) async fn run(self, session: &Session) -> Result<CommandOutcome, Failure> {
-        let mut removed = 0;
-        if let Some(queue) = session.queue(&self.channel).await? {
-            if !self.yes {
-                output::confirm(format_args!(
-                    "Remove all {} messages from the queue '{}'?",
-                    queue.waiting, queue.name
-                ))?;
-            }
-            let mut client = session.client.clone();
-            let call = client.ack_all_queue_messages(proto::AckAllQueueMessagesRequest {
-                client_id: session.connection.client_id(),
-                channel: self.channel,
-                wait_time_seconds: self.wait,
-                ..Default::default()
-            });
-            let response = await_response(&session.runtime, seconds(self.wait), call).await?;
-            check_error(response.is_error, &response.error)?;
-            removed = response.affected_messages;
+        if let Some(queue) = session.queue(&self.channel).await?
+            && !self.yes
+        {
+            output::confirm(format_args!("Remove all {} messages from the queue '{}'?", queue.waiting, queue.name))?;
         }
+        // A policy may hide the queue. The broker then rejects the call, instead of this command reporting success.
+        let mut client = session.client.clone();
+        let call = client.ack_all_queue_messages(proto::AckAllQueueMessagesRequest {
+            client_id: session.connection.client_id(),
+            channel: self.channel,
+            wait_time_seconds: self.wait,
+            ..Default::default()
+        });
+        let response = await_response(&session.runtime, seconds(self.wait), call).await?;
+        check_error(response.is_error, &response.error)?;
+        let removed = response.affected_messages;
         match session.connection.output {
             Format::Table => output::line(format_args!("Removed {removed} messages"))?,
             Format::Json => output::json(&serde_json::json!({ "acked": removed }))?,
@@ -108,7 +105,7 @@ impl Session {
             await_response(&self.runtime, Duration::ZERO, client.queues_info(request)).await?.info.unwrap_or_default();
         let queue = info.queues.into_iter().find(|queue| queue.name == name);
         if queue.is_none() {
-            output::note(format_args!("there is no queue '{name}'"));
+            output::note(format_args!("there is no queue '{name}' that this client may see"));
         }
         Ok(queue)
     }

@@ -7,6 +7,7 @@
 //! A handler's `security` names what it needs: `view`, `read`, `write`, `control` (of a binding or the cluster) or
 //! `admin`. A test calls every route with that much too little, and with the `example` of its request body.
 
+mod arguments;
 mod audit;
 mod backup;
 mod bindings;
@@ -36,7 +37,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use utoipa_axum::router::OpenApiRouter;
@@ -79,6 +80,7 @@ pub(super) fn routes(shared: &Shared) -> Router<Shared> {
             Problem::new(StatusCode::METHOD_NOT_ALLOWED, "this route does not have that method")
         })
         .fallback(async move || Problem::not_found(unknown))
+        .layer(from_fn(arguments::reject_unknown))
         .layer(from_fn_with_state(shared.clone(), respond_in_time))
 }
 

@@ -4,7 +4,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 
 /// The checked-in description. A test keeps it current, so the program need not build it.
-const DESCRIPTION: &str = include_str!("../../../api/openapi.json");
+pub(super) const DESCRIPTION: &str = include_str!("../../../api/openapi.json");
 
 pub(super) async fn serve() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], DESCRIPTION)

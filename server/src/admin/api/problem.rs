@@ -10,6 +10,10 @@ use kubemq_node::session::{Error, ManagementError, Unavailable};
 use super::extract::Json;
 use crate::admin::access::{ADMIN_ADVICE, Denied, VIEW_ONLY_ADVICE};
 
+/// What makes a channel name valid.
+const NAME_RULES: &str = "a name has no white space, `*`, `>` or `..`, does not begin or end with a dot, and is at most \
+    256 bytes long";
+
 /// Why a request failed.
 #[derive(Debug)]
 pub(in crate::admin) struct Problem {
@@ -132,7 +136,10 @@ impl From<Error> for Problem {
             Error::Unavailable(error) => error.into(),
             Error::ViewOnly => Self::new(StatusCode::FORBIDDEN, format!("{text}: {VIEW_ONLY_ADVICE}")),
             Error::NotAdmin => Self::new(StatusCode::FORBIDDEN, format!("{text}: {ADMIN_ADVICE}")),
-            Error::AccessDenied | Error::AnotherClient(_) => Self::new(StatusCode::FORBIDDEN, text),
+            Error::AccessDenied => {
+                Self::new(StatusCode::FORBIDDEN, format!("{text}; the broker's log names the channel and the right"))
+            }
+            Error::AnotherClient(_) => Self::new(StatusCode::FORBIDDEN, text),
             Error::CredentialsExpired => Self::new(StatusCode::UNAUTHORIZED, text),
             Error::Unconfirmed | Error::Interrupted => Self::new(StatusCode::GATEWAY_TIMEOUT, text),
             Error::ShuttingDown => Self::unavailable(text),
@@ -144,7 +151,7 @@ impl From<Error> for Problem {
             | Error::QueueName
             | Error::SourceQueue
             | Error::StoredChannel
-            | Error::Destination => Self::invalid("name", text),
+            | Error::Destination => Self::invalid("name", format!("{text}: {NAME_RULES}")),
             Error::GroupName => Self::invalid("group", text),
             Error::EmptyMessage | Error::MessageTooLarge => Self::invalid("/body", text),
             Error::Expiration => Self::invalid("/policy/expirationSeconds", text),

@@ -19,7 +19,7 @@ use crate::auth::{self, PolicyOptions, Security, SignatureAlgorithm, Source, Tok
 use crate::grpc::server as grpc;
 
 /// One operation of the API, with arguments that are valid.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Operation {
     method: String,
     path: String,
@@ -190,6 +190,19 @@ async fn an_id_token_counts_only_on_this_port_and_grants_nothing_by_itself() {
         let on_grpc =
             Security::start(&options, &runtime).await.unwrap().authenticate(&headers, &ConnectionInfo::default());
         assert_eq!(on_grpc.ok().and_then(|caller| caller.client), None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_route_ignores_an_argument() {
+    let port = Port::start(&auth::Options::default()).await;
+    for operation in operations() {
+        let with_parameter = Operation { path: format!("{}?unknown=1", operation.path), ..operation.clone() };
+        let with_field = Operation { body: r#"{"unknown": 1}"#.to_owned(), ..operation };
+        // The body of a request that needs no credentials is not read.
+        for request in [with_parameter, with_field].iter().filter(|request| request.path != SESSION_PATH) {
+            assert_eq!(port.call(request, "127.0.0.1", &[]).await, StatusCode::UNPROCESSABLE_ENTITY, "{request:?}");
+        }
     }
 }
 

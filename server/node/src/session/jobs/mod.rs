@@ -185,7 +185,11 @@ impl Session {
     }
 
     /// Returns a job as callers see it. The hold is not part of its document.
-    fn shown(&self, job: Job) -> Job {
+    fn shown(&self, mut job: Job) -> Job {
+        // What a job searches for may quote messages.
+        if !self.may(Kind::Queue, &job.spec.channel, Action::Read) {
+            job.spec = JobSpec { text: None, filter: Default::default(), ..job.spec };
+        }
         if job.finished_at.is_some() || !Catalog::new(self.gateway.replica()).is_on_hold() {
             return job;
         }
@@ -213,7 +217,7 @@ fn check_spec(spec: &JobSpec) -> Result<(), ManagementError> {
     let invalid = |field, reason: &str| Err(ManagementError::invalid(field, reason));
     match (spec.action, spec.to.as_deref()) {
         (JobAction::Move, None) => return invalid("/to", "a move needs a target queue"),
-        (JobAction::Move, Some(to)) if to == spec.channel => return invalid("/to", "the target must be another queue"),
+        (_, Some(to)) if to == spec.channel => return invalid("/to", "the target must be another queue"),
         (JobAction::Delete, Some(_)) => return invalid("/to", "a deletion has no target queue"),
         (_, Some(to)) if validate::queue_destination(to).is_err() => {
             return invalid("/to", "the queue name is invalid");
@@ -221,7 +225,7 @@ fn check_spec(spec: &JobSpec) -> Result<(), ManagementError> {
         _ => {}
     }
     if spec.sequences.as_ref().is_some_and(|sequences| !(1..=MAX_JOB_SEQUENCES).contains(&sequences.len())) {
-        return invalid("/sequences", &format!("name from 1 to {MAX_JOB_SEQUENCES} sequences"));
+        return invalid("/sequences", &format!("must list between 1 and {MAX_JOB_SEQUENCES} sequences"));
     }
     match (spec.limit, spec.rate) {
         (Some(0), _) => invalid("/limit", "the limit must be at least 1"),
