@@ -92,9 +92,9 @@ async fn a_read_waits_for_queued_writes_only_after_a_miss() {
     let (mut queued, mut absent) = (Box::pin(queued), Box::pin(absent));
     let both = async { tokio::join!(&mut queued, &mut absent) };
     let wait = async {
-        // Release the first put, which is in progress.
-        release.send(()).unwrap();
-        runtime.clock.timeout(TEST_TIMEOUT, stored).await.unwrap()
+        // Queue the read before the first put is released. Otherwise the thread may already wait in the second put.
+        let read = runtime.clock.timeout(TEST_TIMEOUT, stored);
+        futures_util::future::join(read, async { release.send(()).unwrap() }).await.0.unwrap()
     };
     let mut both = Box::pin(both);
     let found = tokio::select! {
