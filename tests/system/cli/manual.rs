@@ -64,6 +64,7 @@ async fn the_first_calls_of_the_management_api_work() {
 fn pages() -> Vec<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let manual = std::fs::read_dir(root.join("deploy/manual")).unwrap().map(|entry| entry.unwrap().path());
+    let manual = manual.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
     let pages = manual.chain(["README.md", "connectors/README.md"].map(|page| root.join(page)));
     pages.map(|page| std::fs::read_to_string(page).unwrap()).collect()
 }
