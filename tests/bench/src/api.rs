@@ -48,7 +48,10 @@ async fn lists(options: &Options) -> String {
     let arguments = vec!["--set".to_owned(), format!("store.maxQueues={CHANNELS}")];
     let server = Server::start_with(Options { arguments, ..options.clone() }).await;
     let (api, client) = (Api::of(&server), Client::connect(&server.grpc()).await);
-    client.fill_with((0..CHANNELS).map(|number| message(&format!("orders.{number}"), &BODY[..]))).await;
+    for first in (0..CHANNELS).step_by(BATCH_MESSAGES) {
+        let numbers = first..first + BATCH_MESSAGES;
+        client.fill_with(numbers.map(|number| message(&format!("orders.{number}"), &BODY[..]))).await;
+    }
     let mut rows = String::new();
     for path in ["/overview", "/channels", "/channels?sort=oldest", "/channels?search=99"] {
         let mut micros = Vec::new();
