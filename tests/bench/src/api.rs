@@ -110,9 +110,10 @@ async fn redrive(plan: &Plan<'_>, options: &Options) -> anyhow::Result<String> {
     let api = Api::of(&cluster.nodes[leader]);
     let job = api.get_when(&path, |job| job["finishedAt"].is_string()).await;
     let rate = DEAD_LETTERS as f64 / now().since(started).as_secs_f64();
-    let (work, dead) = tokio::join!(api.get("/channels/queues/work/backlog"), api.get("/channels/queues/dead/backlog"));
-    let is_exact = job["done"] == DEAD_LETTERS && work["backlog"] == DEAD_LETTERS && dead["backlog"] == 0;
-    anyhow::ensure!(is_exact, "the counts are not exact: {job}, {work} in the queue, {dead} left");
+    let (queue, dead) =
+        tokio::join!(api.get("/channels/queues/orders/backlog"), api.get("/channels/queues/dead/backlog"));
+    let is_exact = job["done"] == DEAD_LETTERS && queue["backlog"] == DEAD_LETTERS && dead["backlog"] == 0;
+    anyhow::ensure!(is_exact, "the counts are not exact: {job}, {queue} in the queue, {dead} left");
     let name =
         "Redrive of 1,000,000 dead letters on three nodes with the leader killed twice, against their publish rate";
     Ok(comparison(name, rate, publishing))
@@ -122,12 +123,12 @@ async fn make_dead_letters(client: &Client) {
     let policy = QueueMessagePolicy { max_receive_count: 1, max_receive_queue: "dead".into(), ..Default::default() };
     let mut stream = client.downstream().await;
     for _ in 0..DEAD_LETTERS / BATCH_MESSAGES {
-        client.fill_with((0..BATCH_MESSAGES).map(|_| message_with("work", &BODY[..], policy.clone()))).await;
-        let (transaction, _) = stream.hold("work", BATCH_MESSAGES).await;
+        client.fill_with((0..BATCH_MESSAGES).map(|_| message_with("orders", &BODY[..], policy.clone()))).await;
+        let (transaction, _) = stream.hold("orders", BATCH_MESSAGES).await;
         stream.send(settle(QueuesDownstreamRequestType::NAckAll, &transaction)).await;
     }
     // The response to a get follows the settlements before it.
-    stream.get(get("work", 1, 1)).await;
+    stream.get(get("orders", 1, 1)).await;
 }
 
 async fn publish_rate(plan: &Plan<'_>, server: &Server) -> anyhow::Result<f64> {

@@ -147,14 +147,14 @@ async fn failed_sends_and_requests_have_an_error_type() {
     };
     client.send_request(command("nobody", 3, 10)).await.unwrap_err();
     let decline = |request| Response { executed: false, ..executed(&request) };
-    let _responder = client.respond(SubscribeType::Commands, "doors", "", decline).await;
-    client.send_request(command("doors", 4, 60_000)).await.unwrap();
+    let _responder = client.respond(SubscribeType::Commands, "locks", "", decline).await;
+    client.send_request(command("locks", 4, 60_000)).await.unwrap();
 
     let rejected = expect(&collector, 1, &["send a b rejected"]).await;
     assert_eq!(rejected[0].attributes["messaging.message.id"], "é".repeat(128));
     expect(&collector, 2, &["send news rejected"]).await;
     expect(&collector, 3, &["send nobody timeout"]).await;
-    expect(&collector, 4, &["send doors not_executed", "receive doors"]).await;
+    expect(&collector, 4, &["send locks not_executed", "receive locks"]).await;
 }
 
 /// Sends a queue message over REST with these tags and the headers of trace 1, and returns the tags that arrive.

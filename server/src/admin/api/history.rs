@@ -87,7 +87,7 @@ impl History {
     }
 }
 
-/// What one pass over the channels found.
+/// The result of one scan of all channels.
 struct Round<'a> {
     before: &'a Counters,
     counters: Counters,
