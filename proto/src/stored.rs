@@ -3,8 +3,6 @@
 //! The stored form is an encoded [`QueueMessage`] without the channel and the attributes, because the broker's index
 //! already has both. Delivery adds them back. A body is copied only where encoding requires it.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use prost::{DecodeError, Message as _};
 
@@ -37,18 +35,6 @@ pub fn prepare(message: &mut QueueMessage, limits: &QueueLimits) -> String {
         policy.max_receive_count = limits.max_receive_count;
     }
     std::mem::take(&mut message.channel)
-}
-
-/// Returns how long the message is delayed after it is sent.
-#[must_use]
-pub fn delay(policy: &QueueMessagePolicy) -> Duration {
-    Duration::from_secs(u64::try_from(policy.delay_seconds).unwrap_or(0))
-}
-
-/// Returns the message's TTL, counted from when it is sent or its delay ends. Zero means that it never expires.
-#[must_use]
-pub fn expiration(policy: &QueueMessagePolicy) -> Duration {
-    Duration::from_secs(u64::try_from(policy.expiration_seconds).unwrap_or(0))
 }
 
 /// Builds the message to deliver from its stored form.

@@ -224,6 +224,18 @@ pub enum Rejection {
     /// The disk is nearly full: sends are rejected, settlements are not.
     #[error("no space left to store messages")]
     NoSpace,
+    /// The queue has reached a bound of its rule.
+    #[error("queue is full")]
+    QueueFull,
+    /// The memory for keys is used up, and the message would add one.
+    #[error("no memory left for messages with a key or a priority; consume the backlog or raise limits.keys")]
+    TooManyKeys,
+    /// The channel's rules need a protocol level that the cluster has not reached.
+    #[error("the channel's rules cannot be applied until all nodes are upgraded")]
+    RulesNotSupported,
+    /// A tag to which a rule gives a meaning has a malformed value.
+    #[error("{0}")]
+    InvalidTag(String),
     /// The node is not ready to serve requests yet.
     #[error("grpc server is not ready to accept requests")]
     NotReady,

@@ -35,6 +35,7 @@ fn publish_and_ack(channels: u64) -> Result<(), NameError> {
         channel: names[(number % channels) as usize].clone(),
         delay_ms: 0,
         expiration_ms: 0,
+        options: None,
         message: message.clone(),
     };
     let mut spent = Duration::ZERO;

@@ -13,8 +13,10 @@ use crate::limits::{MAX_CATALOG_BYTES, MAX_DOCUMENT_BYTES, MAX_DOCUMENTS};
 pub const FIRST_LEVEL: u32 = 2;
 /// The level that added documents and chains.
 pub const CATALOG_LEVEL: u32 = 3;
+/// The level that added what channel rules need: bounds, backoff, de-duplication, delivery order and cancellation.
+pub const RULES_LEVEL: u32 = 4;
 /// The highest level whose operations this program can apply.
-pub const NEWEST_LEVEL: u32 = CATALOG_LEVEL;
+pub const NEWEST_LEVEL: u32 = RULES_LEVEL;
 
 /// One document.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,11 +3,13 @@
 
 use std::sync::Arc;
 
-use crate::copies::{Copies, MessageCopy};
+use crate::copies::{Copies, MessageCopy, RemovedCopies};
 use crate::cursors::{Cursors, SubscriberKey};
 use crate::failed_deliveries::FailedDeliveries;
 use crate::name::{ChannelId, Kind};
-use crate::operation::MoveItem;
+use crate::operation::{Deferral, MoveItem};
+use crate::options::DeliveryOrder;
+use crate::publish::after;
 use crate::reference::Reference;
 use crate::restore::ChannelHeader;
 use crate::runs::{Run, RunLookup, Runs, SealedBlock};
@@ -117,6 +119,8 @@ pub struct Channel {
     id: ChannelId,
     kind: Kind,
     pub(crate) explicit: bool,
+    /// The number of copies with a key or a priority.
+    ordered: u32,
     name: Arc<str>,
     /// The sequence that the next message gets.
     next: u64,
@@ -137,6 +141,7 @@ impl Channel {
             id,
             kind,
             explicit: false,
+            ordered: 0,
             name,
             next: 1,
             settled: Settled::new(),
@@ -269,8 +274,44 @@ impl Channel {
     }
 
     /// Returns the copy with this sequence, if the message was stored again and is unsettled.
-    pub(crate) fn copy(&self, sequence: u64) -> Option<&MessageCopy> {
+    #[must_use]
+    pub fn copy(&self, sequence: u64) -> Option<&MessageCopy> {
         self.copies.find(sequence)
+    }
+
+    /// Returns the unsettled copies from sequence `first` on, in ascending order.
+    pub fn copies_from(&self, first: u64) -> impl Iterator<Item = &MessageCopy> {
+        self.copies.iter_from(first)
+    }
+
+    /// Whether any unsettled message has a key or a priority.
+    #[must_use]
+    pub fn has_ordered(&self) -> bool {
+        self.ordered > 0
+    }
+
+    /// Returns the delivery order of a message.
+    #[must_use]
+    pub fn order(&self, sequence: u64) -> DeliveryOrder {
+        self.has_ordered().then(|| self.copy(sequence)).flatten().map(MessageCopy::order).unwrap_or_default()
+    }
+
+    /// Returns the time, in nanoseconds, before which a message must not be delivered; 0 if it never backed off.
+    #[must_use]
+    pub fn not_before(&self, sequence: u64) -> u64 {
+        self.failed_deliveries.not_before(sequence)
+    }
+
+    /// Whether any unsettled message has backed off.
+    #[must_use]
+    pub fn has_backoffs(&self) -> bool {
+        self.failed_deliveries.backoffs().next().is_some()
+    }
+
+    /// Counts the messages that are backing off at `time`.
+    #[must_use]
+    pub fn backing_off(&self, time: u64) -> u64 {
+        self.failed_deliveries.backoffs().filter(|(_, not_before)| *not_before > time).count() as u64
     }
 
     /// Returns the body reference and size of a message that is being moved. The result is the same on every node,
@@ -366,16 +407,31 @@ impl Channel {
         self.waiting == 0 && self.totals.delayed == 0 && self.cursors.len() == 0
     }
 
-    /// Returns the memory used by this channel.
+    /// Returns the memory used by this channel, except its [`Channel::key_bytes`].
     #[must_use]
     pub fn index_bytes(&self) -> u64 {
         CHANNEL_BYTES
             + self.name.len() as u64
             + self.runs.index_bytes()
-            + self.copies.index_bytes()
+            + self.copy_bytes()
             + self.settled.index_bytes()
             + self.cursors.index_bytes()
             + self.failed_deliveries.index_bytes()
+    }
+
+    /// Returns the memory used by messages with a key, a priority or a backoff.
+    #[must_use]
+    pub fn key_bytes(&self) -> u64 {
+        self.ordered_bytes() + self.failed_deliveries.key_bytes()
+    }
+
+    /// Returns the memory used by copies without a key or a priority.
+    pub(crate) fn copy_bytes(&self) -> u64 {
+        self.copies.index_bytes() - self.ordered_bytes()
+    }
+
+    fn ordered_bytes(&self) -> u64 {
+        if self.ordered == 0 { 0 } else { self.copies.index_bytes() * u64::from(self.ordered) / self.copies.count() }
     }
 
     /// Stores a message whose body is at `body` in the log.
@@ -391,6 +447,7 @@ impl Channel {
     pub(crate) fn store_copy(&mut self, copy: MessageCopy) -> u64 {
         let sequence = self.next;
         let bytes = u64::from(copy.bytes);
+        self.ordered += u32::from(copy.is_ordered());
         self.copies.push(MessageCopy { sequence, ..copy });
         self.record_stored(bytes);
         sequence
@@ -423,7 +480,8 @@ impl Channel {
             self.settled.mark(from, to, self.next);
             self.failed_deliveries.settle(from, to);
             let (runs, run_bytes) = self.runs.settle(from, to, &self.copies, &mut removed.dropped);
-            let (copies, copy_bytes) = self.copies.settle(from, to);
+            let RemovedCopies { count: copies, bytes: copy_bytes, ordered } = self.copies.settle(from, to);
+            self.ordered -= ordered;
             debug_assert_eq!(runs + copies, to - from, "every unsettled sequence is in a run or a copy");
             self.waiting = self.waiting.saturating_sub(to - from);
             self.waiting_bytes = self.waiting_bytes.saturating_sub(run_bytes + copy_bytes);
@@ -443,6 +501,23 @@ impl Channel {
             (from..to).for_each(|sequence| self.failed_deliveries.add(sequence, 1));
         }
         count
+    }
+
+    /// Records a failed delivery at `time` and the backoff after it, unless the message is settled.
+    pub(crate) fn defer(&mut self, Deferral { sequence, deliveries, delay_ms }: Deferral, time: u64) {
+        if !self.is_unsettled(sequence) {
+            return;
+        }
+        let stored_again = self.copy(sequence).map_or(0, |copy| copy.receive_count);
+        let uncounted = deliveries.saturating_sub(stored_again).saturating_sub(self.failed_deliveries.get(sequence));
+        if uncounted > 0 {
+            self.failed_deliveries.add(sequence, uncounted);
+            self.totals.redelivered = self.totals.redelivered.saturating_add(1);
+        }
+        if delay_ms > 0 {
+            self.failed_deliveries.back_off(sequence, after(time, delay_ms));
+        }
+        self.last_activity = time;
     }
 
     /// Returns the ranges `[first, end)` of unsettled messages within `[from, to)`.
@@ -491,6 +566,7 @@ impl Channel {
                 return None;
             }
             bytes = bytes.saturating_add(u64::from(copy.bytes));
+            self.ordered += u32::from(copy.is_ordered());
         }
         self.waiting = waiting;
         self.waiting_bytes = bytes;

@@ -1,11 +1,12 @@
 //! Copies are messages that were stored again: returned, dead-lettered, requeued, or released after their delay. Each
-//! refers to the body that the first publish wrote. They are kept in blocks of 64, which are shared with snapshots and
-//! copied on write.
+//! refers to the body that the first publish wrote. A message with a key or a priority is a copy from the start, because
+//! a run has no room for either. Copies are kept in blocks of 64, which are shared with snapshots and copied on write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::limits::COPIES_PER_BLOCK;
+use crate::options::DeliveryOrder;
 use crate::reference::Reference;
 
 /// Memory used by a block, excluding its copies.
@@ -26,7 +27,7 @@ pub struct MessageCopy {
     pub time: u64,
     /// When it expires, in nanoseconds; 0 means never. This overrides the expiration in the published policy.
     pub expires_at: u64,
-    /// The channel from which it was dead-lettered after reaching its receive limit.
+    /// The channel from which it was dead-lettered.
     pub rerouted_from: Option<Arc<str>>,
     pub(crate) body: Reference,
     /// How many times it was received and returned. The next consumer sees this count plus one.
@@ -37,9 +38,49 @@ pub struct MessageCopy {
     pub cleared_policy: bool,
     /// Whether it counts as newly sent at [`MessageCopy::time`], because it was released after a delay or requeued.
     pub fresh: bool,
+    /// Whether it was dead-lettered because it expired, instead of at its receive limit.
+    pub has_expired: bool,
+    /// The [parts](DeliveryOrder::to_parts) of the order that it was sent with. As one field they would need padding.
+    pub(crate) order_tag: u8,
+    pub(crate) order_key: u32,
 }
 
 impl MessageCopy {
+    /// Returns a message that counts as newly sent at `time`, and never expires.
+    pub(crate) fn new(body: Reference, bytes: u32, time: u64, order: DeliveryOrder) -> Self {
+        let (order_tag, order_key) = order.to_parts();
+        Self {
+            sequence: 0,
+            time,
+            expires_at: 0,
+            rerouted_from: None,
+            body,
+            receive_count: 0,
+            bytes,
+            cleared_policy: false,
+            fresh: true,
+            has_expired: false,
+            order_tag,
+            order_key,
+        }
+    }
+
+    /// Returns its delivery order. That of a dead letter is dormant until the message is redriven.
+    #[must_use]
+    pub fn order(&self) -> DeliveryOrder {
+        if self.cleared_policy { DeliveryOrder::Arrival } else { self.sent_order() }
+    }
+
+    /// Returns the order that it was sent with.
+    pub(crate) fn sent_order(&self) -> DeliveryOrder {
+        DeliveryOrder::from_parts(self.order_tag, self.order_key).unwrap_or_default()
+    }
+
+    /// Whether it has a key or a priority that applies.
+    pub(crate) fn is_ordered(&self) -> bool {
+        self.order_tag != 0 && !self.cleared_policy
+    }
+
     /// When the background sweep should remove it, in nanoseconds; 0 means never. Dead letters stay until a consumer
     /// polls for them.
     pub(crate) fn sweep_at(&self) -> u64 {
@@ -49,6 +90,15 @@ impl MessageCopy {
 
 const _: () =
     assert!(size_of::<MessageCopy>() <= 64, "the memory budget assumes 64 bytes per copy, including its sequence");
+
+/// The copies that one settlement removed.
+#[derive(Default)]
+pub(crate) struct RemovedCopies {
+    pub(crate) count: u64,
+    pub(crate) bytes: u64,
+    /// How many of them had a key or a priority.
+    pub(crate) ordered: u32,
+}
 
 /// All copies of one channel.
 #[derive(Clone, Debug, Default)]
@@ -83,13 +133,13 @@ impl Copies {
         block.get(index)
     }
 
-    /// Removes the copies in `[first, end)` and returns their count and total size.
-    pub(crate) fn settle(&mut self, first: u64, end: u64) -> (u64, u64) {
+    /// Removes the copies in `[first, end)`.
+    pub(crate) fn settle(&mut self, first: u64, end: u64) -> RemovedCopies {
+        let mut removed = RemovedCopies::default();
         if self.count == 0 {
-            return (0, 0);
+            return removed;
         }
         let from = self.blocks.range(..=first).next_back().map_or(first, |(key, _)| *key);
-        let (mut count, mut bytes) = (0, 0);
         let mut empty = Vec::new();
         for (key, block) in self.blocks.range_mut(from..end) {
             let low = block.partition_point(|copy| copy.sequence < first);
@@ -98,8 +148,11 @@ impl Copies {
                 continue;
             }
             let copies = Arc::make_mut(block);
-            count += (high - low) as u64;
-            bytes += copies.drain(low..high).map(|copy| u64::from(copy.bytes)).sum::<u64>();
+            for copy in copies.drain(low..high) {
+                removed.count += 1;
+                removed.bytes += u64::from(copy.bytes);
+                removed.ordered += u32::from(copy.is_ordered());
+            }
             if copies.is_empty() {
                 empty.push(*key);
             } else if copies.len() < copies.capacity() / 4 {
@@ -113,8 +166,8 @@ impl Copies {
             // An emptied tree keeps a node allocated; a new tree has none.
             self.blocks = BTreeMap::new();
         }
-        self.count -= count;
-        (count, bytes)
+        self.count -= removed.count;
+        removed
     }
 
     /// Returns the number of copies in `[first, end)`.
@@ -148,6 +201,13 @@ impl Copies {
     /// Returns all copies in ascending order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &MessageCopy> {
         self.blocks.values().flat_map(|block| block.iter())
+    }
+
+    /// Returns the copies from sequence `first` on, in ascending order.
+    pub(crate) fn iter_from(&self, first: u64) -> impl Iterator<Item = &MessageCopy> {
+        let from = self.blocks.range(..=first).next_back().map_or(first, |(key, _)| *key);
+        let blocks = self.blocks.range(from..).map(|(_, block)| block);
+        blocks.flat_map(move |block| &block[block.partition_point(|copy| copy.sequence < first)..])
     }
 
     /// Restores a block from a snapshot. Returns `None` if it is not a valid successor of the blocks restored so far.

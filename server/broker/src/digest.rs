@@ -42,6 +42,7 @@ pub(crate) fn digest(state: &State) -> u64 {
             sum.slice(&document.value);
         }
     }
+    state.keys.add_to(&mut sum);
     sum.value()
 }
 
@@ -90,8 +91,13 @@ fn add_channel(sum: &mut Checksum, channel: &Channel) {
         sum.word(sequence);
         sum.word(u64::from(deliveries));
     }
+    for (sequence, not_before) in channel.failed_deliveries.backoffs() {
+        sum.word(sequence);
+        sum.word(not_before);
+    }
     for copy in channel.copies.iter() {
-        let flags = u64::from(copy.cleared_policy) | u64::from(copy.fresh) << 1;
+        let flags = u64::from(copy.cleared_policy) | u64::from(copy.fresh) << 1 | u64::from(copy.has_expired) << 2;
+        let flags = flags | u64::from(copy.order_tag) << 8 | u64::from(copy.order_key) << 32;
         let numbers = [copy.sequence, copy.body.word(), copy.time, copy.expires_at, u64::from(copy.receive_count)];
         for number in numbers.into_iter().chain([u64::from(copy.bytes), flags]) {
             sum.word(number);

@@ -37,6 +37,9 @@ pub enum OperationError {
     /// The document is too large, or the catalog has reached a limit.
     #[error("the document is too large or the catalog is full")]
     CatalogFull,
+    /// The message would take its queue past a bound.
+    #[error("the queue is full")]
+    QueueFull,
 }
 
 impl From<DecodeError> for OperationError {
@@ -65,7 +68,12 @@ pub enum Outcome {
         /// When it is due, in nanoseconds.
         due: u64,
     },
-    /// An `Ack` or `Drop` was applied.
+    /// A message with the same de-duplication key was accepted earlier, so nothing was stored.
+    Duplicate {
+        /// When that message was accepted, in nanoseconds.
+        time: u64,
+    },
+    /// An `Ack`, `Drop` or `Cancel` was applied.
     Settled {
         /// Number of messages settled, excluding those that were already gone.
         count: u64,
@@ -99,7 +107,7 @@ pub enum Outcome {
     },
     /// A `DeleteIfIdle` kept its channel because the channel is in use.
     Kept,
-    /// A `Tick`, a `FailDelivery` or a `Raise` was applied.
+    /// An operation without a result was applied, such as a `Tick`, a `Defer` or a `Raise`.
     Recorded,
     /// A `Put` was applied.
     Written {

@@ -23,7 +23,7 @@ pub const BITS_PER_BLOCK: u64 = 1024;
 /// Max number of sequence ranges in one operation.
 pub const MAX_SEQUENCE_RANGES: usize = 1 << 20;
 
-/// Max number of messages in one `Move`.
+/// Max number of messages in one `Move` or `Defer`.
 pub const MAX_MOVE_ITEMS: usize = 4_096;
 
 /// Max number of timers in one `Release`.
@@ -34,6 +34,12 @@ pub const MAX_CURSORS_PER_CHANNEL: usize = 100_000;
 
 /// Max number of steps in one `Chain`.
 pub const MAX_CHAIN_STEPS: usize = 64;
+
+/// Max number of publishes that one `AllOrNone` makes atomic.
+pub const MAX_ATOMIC_PUBLISHES: u16 = 64;
+
+/// The highest priority of a message. The lowest, and the default, is 0.
+pub const MAX_PRIORITY: u8 = 9;
 
 /// Max size of one catalog document.
 pub const MAX_DOCUMENT_BYTES: usize = 64 << 10;

@@ -23,12 +23,14 @@ pub(crate) struct ChannelMemory {
     sealed: u64,
     /// The part used by copies.
     copies: u64,
+    /// The memory of messages with a key, a priority or a backoff, which is not part of the total.
+    keyed: u64,
 }
 
 impl ChannelMemory {
     pub(crate) fn of(channel: &Channel) -> Self {
-        let (sealed, copies) = (channel.runs.evictable_bytes(), channel.copies.index_bytes());
-        Self { total: channel.index_bytes(), sealed, copies }
+        let (sealed, copies) = (channel.runs.evictable_bytes(), channel.copy_bytes());
+        Self { total: channel.index_bytes(), sealed, copies, keyed: channel.key_bytes() }
     }
 
     /// Updates the totals after a channel's usage changed from `before` to `after`.
@@ -37,6 +39,7 @@ impl ChannelMemory {
         self.total = replaced(self.total, before.total, after.total);
         self.sealed = replaced(self.sealed, before.sealed, after.sealed);
         self.copies = replaced(self.copies, before.copies, after.copies);
+        self.keyed = replaced(self.keyed, before.keyed, after.keyed);
     }
 }
 
@@ -70,6 +73,14 @@ impl State {
     #[must_use]
     pub fn copy_bytes(&self) -> u64 {
         self.channel_memory.copies
+    }
+
+    /// Returns the memory of the state that channel rules add: de-duplication keys, named delayed messages, and
+    /// messages with a key, a priority or a backoff. It is not part of the index's memory, so that a backlog of such
+    /// messages blocks no other sends.
+    #[must_use]
+    pub fn key_bytes(&self) -> u64 {
+        self.channel_memory.keyed + self.keys.bytes()
     }
 
     /// Returns the memory used by resident sealed blocks, which is how much could be evicted.

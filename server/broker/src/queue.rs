@@ -1,23 +1,19 @@
-//! Implements the operations. Each one is atomic, and references to messages or channels that no longer exist have no
-//! effect.
+//! Implements the operations on channels and their stored messages. Each one is atomic, and references to messages or
+//! channels that no longer exist have no effect.
 
 use std::sync::Arc;
 
 use crate::audit::AUDIT_ID;
-use crate::catalog::CATALOG_LEVEL;
+use crate::catalog::{CATALOG_LEVEL, RULES_LEVEL};
 use crate::channel::{Channel, Removed};
 use crate::copies::MessageCopy;
 use crate::effect::{BlockKey, Effect, OperationError, Outcome};
 use crate::memory::ChannelMemory;
 use crate::name::{ChannelId, Kind, Name};
-use crate::operation::{DropReason, MoveItem, MoveMode, TimerRef};
+use crate::operation::{Deferral, DropReason, MoveItem, MoveMode};
 use crate::reference::Reference;
 use crate::sequences::Sequences;
 use crate::state::{ApplyContext, State};
-use crate::timer::{Scheduled, Timer};
-use crate::timers::Released;
-
-const NANOS_PER_MS: u64 = 1_000_000;
 
 /// The channel that an operation stores messages in.
 #[derive(Clone, Copy)]
@@ -70,52 +66,20 @@ impl State {
         if context.created.replace(id) == Some(id) { Err(OperationError::Malformed) } else { Ok(id) }
     }
 
-    pub(crate) fn publish(
-        &mut self,
-        at: Reference,
-        to: Destination<'_>,
-        delay_ms: u64,
-        expiration_ms: u64,
-        bytes: u32,
-        context: &mut ApplyContext,
-    ) -> Result<Outcome, OperationError> {
-        let Destination { kind, name } = to;
-        if !kind.is_stored() {
-            return Err(OperationError::NotStored);
-        }
-        let id = self.find_or_create(at, kind, name, context)?;
-        let time = context.time;
-        if delay_ms > 0 {
-            let due = time.saturating_add(delay_ms.saturating_mul(NANOS_PER_MS));
-            self.schedule(Timer { due, body: at, scheduled: Scheduled::new(id, expiration_ms, bytes) }, context);
-            return Ok(Outcome::Scheduled { time, due });
-        }
-        let stored = self.update_channel(id, |channel| {
-            channel.last_activity = time;
-            channel.count_sent(u64::from(bytes));
-            channel.store(at, bytes)
-        });
-        let Some((sequence, sealed)) = stored else { return Err(OperationError::TooManyChannels) };
-        if let Some(block) = sealed {
-            let key = BlockKey::Runs { channel: id, first_sequence: block.first_sequence };
-            context.effects.push(Effect::Sealed { key, block: block.bytes });
-        }
-        if expiration_ms > 0 {
-            self.track_expiry(id, sequence, time.saturating_add(expiration_ms.saturating_mul(NANOS_PER_MS)));
-        }
-        context.mark_ready(id);
-        Ok(Outcome::Stored { sequence, time })
-    }
-
     /// Records when the newest message of a queue expires. Stored events are removed by retention instead.
-    fn track_expiry(&mut self, id: ChannelId, sequence: u64, at: u64) {
+    pub(crate) fn track_expiry(&mut self, id: ChannelId, sequence: u64, at: u64) {
         if at > 0 && self.channels.get(&id).is_some_and(|channel| channel.kind() == Kind::Queue) {
             self.expiries.add(id, sequence, at);
         }
     }
 
-    /// Stores a copy in a channel. Returns `None` if the channel does not exist.
-    fn store_copy(&mut self, id: ChannelId, copy: MessageCopy, change: impl FnOnce(&mut Channel)) -> Option<()> {
+    /// Stores a copy in a channel. Returns its sequence, or `None` if the channel does not exist.
+    pub(crate) fn store_copy(
+        &mut self,
+        id: ChannelId,
+        copy: MessageCopy,
+        change: impl FnOnce(&mut Channel),
+    ) -> Option<u64> {
         let sweep_at = copy.sweep_at();
         let sequence = self.update_channel(id, |channel| {
             channel.last_activity = copy.time;
@@ -123,23 +87,7 @@ impl State {
             channel.store_copy(copy)
         })?;
         self.track_expiry(id, sequence, sweep_at);
-        Some(())
-    }
-
-    fn schedule(&mut self, timer: Timer, context: &mut ApplyContext) {
-        // In a real log, references only increase, so this check never fails. With other input, a duplicate or
-        // out-of-order timer is ignored.
-        if !self.timers.can_append(&timer) {
-            return;
-        }
-        self.update_channel(timer.scheduled.channel, |channel| {
-            channel.last_activity = context.time;
-            channel.totals.delayed = channel.totals.delayed.saturating_add(1);
-        });
-        if let Some((key, block)) = self.timers.add(timer) {
-            context.effects.push(Effect::Sealed { key, block });
-        }
-        context.due = Some(context.due.map_or(timer.due, |due| due.min(timer.due)));
+        Some(sequence)
     }
 
     /// Settles ranges of one channel. The callback updates the channel's counters.
@@ -178,18 +126,21 @@ impl State {
         sequences: &Sequences,
         reason: DropReason,
         context: &mut ApplyContext,
-    ) -> Outcome {
+    ) -> Result<Outcome, OperationError> {
+        if reason >= DropReason::Overflow {
+            self.documents.require(RULES_LEVEL)?;
+        }
         let ranges = sequences.ranges().iter().copied();
         let count = self.settle(id, ranges, context, |channel, removed| match reason {
             DropReason::Expired => channel.totals.expired = channel.totals.expired.saturating_add(removed.count),
             _ => channel.count_settled(removed.count, removed.bytes),
         });
         self.report_lost(id, reason, count, context);
-        Outcome::Settled { count }
+        Ok(Outcome::Settled { count })
     }
 
     /// Reports queue messages that were removed without being processed. Removed events are not reported.
-    fn report_lost(&self, id: ChannelId, reason: DropReason, count: u64, context: &mut ApplyContext) {
+    pub(crate) fn report_lost(&self, id: ChannelId, reason: DropReason, count: u64, context: &mut ApplyContext) {
         if let Some(channel) = self.channels.get(&id).filter(|channel| channel.kind() == Kind::Queue && count > 0) {
             context.effects.push(Effect::Lost { queue: Arc::clone(channel.name()), reason, count });
         }
@@ -205,6 +156,12 @@ impl State {
             }
         });
         Outcome::Recorded
+    }
+
+    pub(crate) fn defer(&mut self, id: ChannelId, items: &[Deferral], time: u64) -> Result<Outcome, OperationError> {
+        self.documents.require(RULES_LEVEL)?;
+        self.update_channel(id, |channel| items.iter().for_each(|item| channel.defer(*item, time)));
+        Ok(Outcome::Recorded)
     }
 
     pub(crate) fn purge(
@@ -236,8 +193,10 @@ impl State {
         if !kind.is_stored() {
             return Err(OperationError::NotStored);
         }
-        if matches!(mode, MoveMode::Redrive | MoveMode::Transfer) {
-            self.documents.require(CATALOG_LEVEL)?;
+        match mode {
+            MoveMode::Return | MoveMode::DeadLetter | MoveMode::Requeue => {}
+            MoveMode::Redrive | MoveMode::Transfer => self.documents.require(CATALOG_LEVEL)?,
+            MoveMode::Expired => self.documents.require(RULES_LEVEL)?,
         }
         let Some(source) = self.channels.get(&from) else { return Ok(Outcome::Moved { count: 0 }) };
         // A move with nothing to move does not create the destination channel.
@@ -268,7 +227,7 @@ impl State {
             }
             match mode {
                 MoveMode::Return => channel.totals.redelivered = channel.totals.redelivered.saturating_add(count),
-                MoveMode::DeadLetter => {
+                MoveMode::DeadLetter | MoveMode::Expired => {
                     channel.totals.dead_lettered = channel.totals.dead_lettered.saturating_add(count);
                 }
                 MoveMode::Requeue | MoveMode::Redrive | MoveMode::Transfer => {}
@@ -294,56 +253,22 @@ impl State {
         let was_cleared = before.is_some_and(|copy| copy.cleared_policy);
         let (rerouted_from, cleared_policy) = match mode {
             MoveMode::Return | MoveMode::Transfer => (before.and_then(|copy| copy.rerouted_from.clone()), was_cleared),
-            MoveMode::DeadLetter => (Some(Arc::clone(source.name())), true),
+            MoveMode::DeadLetter | MoveMode::Expired => (Some(Arc::clone(source.name())), true),
             MoveMode::Requeue => (None, was_cleared),
             MoveMode::Redrive => (None, false),
         };
+        let keeps_origin = matches!(mode, MoveMode::Return | MoveMode::Transfer);
         let copy = MessageCopy {
-            sequence: 0,
-            time,
             expires_at: item.expires_at,
             rerouted_from,
-            body,
             receive_count: item.receive_count,
-            bytes,
             cleared_policy,
             fresh: matches!(mode, MoveMode::Requeue | MoveMode::Redrive),
+            has_expired: mode == MoveMode::Expired || keeps_origin && before.is_some_and(|copy| copy.has_expired),
+            ..MessageCopy::new(body, bytes, time, before.map(MessageCopy::sent_order).unwrap_or_default())
         };
         self.update_channel(from, |channel| channel.settle(item.sequence, item.sequence, removed));
         Some(copy)
-    }
-
-    pub(crate) fn release(&mut self, timers: &[TimerRef], context: &mut ApplyContext) -> Outcome {
-        let time = context.time;
-        let mut count = 0;
-        for timer in timers.iter().filter(|timer| timer.due <= time) {
-            let Some(Released { timer, dropped }) = self.timers.release(timer) else { continue };
-            if let Some(key) = dropped {
-                context.effects.push(Effect::Dropped { key });
-            }
-            let Scheduled { channel, expiration, bytes } = timer.scheduled;
-            let copy = MessageCopy {
-                sequence: 0,
-                time,
-                expires_at: expiration.expires_at(time),
-                rerouted_from: None,
-                body: timer.body,
-                receive_count: 0,
-                bytes,
-                cleared_policy: false,
-                fresh: true,
-            };
-            let stored = self.store_copy(channel, copy, |channel| {
-                channel.totals.delayed = channel.totals.delayed.saturating_sub(1);
-                channel.count_sent(u64::from(bytes));
-            });
-            // If the channel has been deleted, the timer was all that remained of the message.
-            if stored.is_some() {
-                count += 1;
-                context.mark_ready(channel);
-            }
-        }
-        Outcome::Released { count }
     }
 
     pub(crate) fn create(
@@ -372,10 +297,15 @@ impl State {
 
     pub(crate) fn delete_if_idle(&mut self, id: ChannelId, last_activity: u64, context: &mut ApplyContext) -> Outcome {
         let Some(channel) = self.channels.get(&id) else { return Outcome::Deleted { existed: false } };
-        if channel.explicit || !channel.is_empty() || channel.last_activity != last_activity {
+        if !self.is_disposable(channel) || channel.last_activity != last_activity {
             return Outcome::Kept;
         }
         Outcome::Deleted { existed: self.remove(id, context) }
+    }
+
+    /// Whether a channel was created implicitly and holds nothing, not even de-duplication keys.
+    pub(crate) fn is_disposable(&self, channel: &Channel) -> bool {
+        !channel.explicit && channel.is_empty() && !self.keys.dedup.has_keys(channel.id())
     }
 
     fn remove(&mut self, id: ChannelId, context: &mut ApplyContext) -> bool {
@@ -386,6 +316,7 @@ impl State {
         if let Some(names) = self.names.get_mut(channel.kind().index()) {
             names.remove(channel.name());
         }
+        self.keys.dedup.forget_channel(id);
         context.ready.retain(|ready| *ready != id);
         context.effects.push(Effect::Deleted { channel: id });
         true
@@ -402,7 +333,7 @@ impl ApplyContext {
         self.effects
     }
 
-    fn mark_ready(&mut self, id: ChannelId) {
+    pub(crate) fn mark_ready(&mut self, id: ChannelId) {
         if self.ready.last() != Some(&id) {
             self.ready.push(id);
         }

@@ -20,14 +20,15 @@ use crate::limits::{
 };
 use crate::memory::ChannelMemory;
 use crate::name::{ChannelId, Kind, Name};
+use crate::options::DeliveryOrder;
 use crate::origins::Origin;
 use crate::reference::Reference;
 use crate::runs::{Run, Runs, SEALED_LIST_BYTES, Seal};
 use crate::settled::{Bits, Settled};
 use crate::snapshot::{
-    CHANNEL, COPIES, CURSORS, DOCUMENT, END, EXPIRIES, FAILED_DELIVERIES, FULL, GENERATIONS, HEADER, MAGIC,
-    OLDEST_VERSION, ORIGIN, PARTIAL, RESULTS, RUNS, TIMER_BLOCK, TIMERS, VERSION, WITHOUT_CATALOG, WITHOUT_EXPIRIES,
-    WITHOUT_LAST_USED, WITHOUT_SIZES, WITHOUT_TIMER_BLOCKS,
+    BACKOFFS, CHANNEL, COPIES, CURSORS, DEDUP_KEYS, DELAYED_OPTIONS, DOCUMENT, END, EXPIRIES, FAILED_DELIVERIES, FULL,
+    GENERATIONS, HEADER, MAGIC, OLDEST_VERSION, ORIGIN, PARTIAL, RESULTS, RUNS, TIMER_BLOCK, TIMERS, VERSION,
+    WITHOUT_CATALOG, WITHOUT_EXPIRIES, WITHOUT_LAST_USED, WITHOUT_SIZES, WITHOUT_TIMER_BLOCKS,
 };
 use crate::snapshot_reader::Records;
 use crate::state::State;
@@ -242,7 +243,7 @@ impl PartialState {
         if tag != RESULTS {
             self.finish_origin()?;
         }
-        if !matches!(tag, FULL | PARTIAL | CURSORS | GENERATIONS | FAILED_DELIVERIES | RUNS | COPIES) {
+        if !matches!(tag, FULL | PARTIAL | CURSORS | GENERATIONS | FAILED_DELIVERIES | BACKOFFS | RUNS | COPIES) {
             self.finish_channel()?;
         }
         let unreadable = |_: Malformed| RestoreError::Record(tag);
@@ -269,6 +270,9 @@ impl PartialState {
             }
             GENERATIONS => read_generations(record, self.channel()?).ok_or(RestoreError::Record(tag)),
             FAILED_DELIVERIES => read_failed_deliveries(record, self.channel()?).ok_or(RestoreError::Record(tag)),
+            BACKOFFS => read_backoffs(record, self.channel()?).ok_or(RestoreError::Record(tag)),
+            DEDUP_KEYS => self.state.keys.dedup.restore(record).ok_or(RestoreError::Record(tag)),
+            DELAYED_OPTIONS => self.state.keys.delayed.restore(record).ok_or(RestoreError::Record(tag)),
             EXPIRIES => read_expiries(record, &mut self.state.expiries).ok_or(RestoreError::Record(tag)),
             TIMERS if self.version <= WITHOUT_TIMER_BLOCKS => {
                 read_single_timers(record, &mut self.timers).ok_or(RestoreError::Record(tag))
@@ -510,6 +514,17 @@ fn read_failed_deliveries(record: &mut Bytes, channel: &mut Channel) -> Option<(
     Some(())
 }
 
+fn read_backoffs(record: &mut Bytes, channel: &mut Channel) -> Option<()> {
+    for _ in 0..take_number(record).ok()? {
+        let (sequence, not_before) = (take_number(record).ok()?, take_number(record).ok()?);
+        if not_before == 0 || !channel.is_unsettled(sequence) || channel.not_before(sequence) > 0 {
+            return None;
+        }
+        channel.failed_deliveries.back_off(sequence, not_before);
+    }
+    Some(())
+}
+
 fn read_expiries(record: &mut Bytes, expiries: &mut Expiries) -> Option<()> {
     let at = ExpiryKey { minute: take_number(record).ok()?, channel: ChannelId(take_number(record).ok()?) };
     at.minute.checked_mul(BUCKET_NANOS)?;
@@ -588,18 +603,18 @@ fn read_copies(record: &mut Bytes, names: &mut BTreeSet<Arc<str>>) -> Option<Vec
         let expires_at = take_number(record).ok()?;
         let receive_count = take_number_u32(record).ok()?;
         let bytes = take_number_u32(record).ok()?;
-        let flags = take_byte(record).ok().filter(|flags| *flags < 8)?;
+        let flags = take_byte(record).ok().filter(|flags| *flags < 32)?;
         let rerouted_from = if flags & 4 == 0 { None } else { Some(intern_name(record, names)?) };
+        let order = if flags & 16 == 0 { DeliveryOrder::Arrival } else { DeliveryOrder::decode(record).ok()? };
         copies.push(MessageCopy {
             sequence,
-            time,
             expires_at,
             rerouted_from,
-            body,
             receive_count,
-            bytes,
             cleared_policy: flags & 1 != 0,
             fresh: flags & 2 != 0,
+            has_expired: flags & 8 != 0,
+            ..MessageCopy::new(body, bytes, time, order)
         });
     }
     Some(copies)
@@ -659,6 +674,7 @@ fn read_outcome(record: &mut Bytes) -> Option<Outcome> {
             7 => OperationError::TooManyCursors,
             8 => OperationError::Conflict,
             9 => OperationError::CatalogFull,
+            10 => OperationError::QueueFull,
             _ => return None,
         }),
         12 => Outcome::Trimmed { count: first },
@@ -666,6 +682,7 @@ fn read_outcome(record: &mut Bytes) -> Option<Outcome> {
         14 => Outcome::Advanced { after: first },
         15 => Outcome::CursorsRemoved { count: first },
         16 => Outcome::Written { revision: first },
+        17 => Outcome::Duplicate { time: first },
         _ => return None,
     })
 }

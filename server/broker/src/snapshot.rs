@@ -5,22 +5,24 @@
 //! A record consists of its length, its tag and its content. The stream starts with a header and ends with a checksum
 //! of everything before it. Each channel is written as its header, its settled set, its cursors, its blocks of runs and
 //! its blocks of copies. The blocks of delayed messages follow, minute by minute, and then the expiry lists, the
-//! origins and the catalog.
+//! origins, the catalog and the keys.
 
 use std::collections::btree_map;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::catalog::CATALOG_LEVEL;
+use crate::catalog::{CATALOG_LEVEL, RULES_LEVEL};
 use crate::channel::{Channel, Totals};
 use crate::codec::{Checksum, put_number, put_text};
 use crate::copies::MessageCopy;
 use crate::cursors::{Cursor, put_cursor, put_key};
 use crate::effect::{BlockKey, OperationError, Outcome};
 use crate::expiries::ExpiryKey;
+use crate::keys::SHARDS;
 use crate::limits::{MAX_SNAPSHOT_CHUNK_BYTES, MAX_SNAPSHOT_RECORD_BYTES};
 use crate::name::ChannelId;
+use crate::options::DeliveryOrder;
 use crate::origins::Origin;
 use crate::reference::Reference;
 use crate::referenced::ReferenceWalk;
@@ -31,7 +33,9 @@ use crate::state::State;
 use crate::timer::{BUCKET_NANOS, Timer};
 
 pub(crate) const MAGIC: &[u8; 4] = b"KMQB";
-pub(crate) const VERSION: u8 = 7;
+pub(crate) const VERSION: u8 = 8;
+/// The last version without keys, priorities and backoffs. It is written while the level is 3.
+pub(crate) const WITHOUT_KEYS: u8 = 7;
 /// The last version without a protocol level and a catalog. It is written until the level is raised, because members of
 /// version 0.2.0 must be able to read it.
 pub(crate) const WITHOUT_CATALOG: u8 = 6;
@@ -62,6 +66,9 @@ pub(crate) const FAILED_DELIVERIES: u8 = 13;
 pub(crate) const EXPIRIES: u8 = 14;
 pub(crate) const DOCUMENT: u8 = 15;
 pub(crate) const GENERATIONS: u8 = 16;
+pub(crate) const BACKOFFS: u8 = 17;
+pub(crate) const DEDUP_KEYS: u8 = 18;
+pub(crate) const DELAYED_OPTIONS: u8 = 19;
 
 /// Max number of items in one record.
 const ITEMS_PER_RECORD: usize = 1024;
@@ -132,6 +139,8 @@ enum Stage {
     /// Expiry lists, starting at this list and skipping this many of its entries.
     Expiries(ExpiryKey, usize),
     Origins,
+    /// The tables of keys, starting at this shard.
+    Keys(u16),
     End,
     Done,
 }
@@ -248,8 +257,9 @@ impl SnapshotChunks {
             Stage::Origins => {
                 self.origins();
                 self.documents();
-                Stage::End
+                Stage::Keys(0)
             }
+            Stage::Keys(shard) => self.keys(shard),
             Stage::End => {
                 let checksum = self.checksum.value();
                 self.record(END, |out| out.put_u64_le(checksum));
@@ -285,7 +295,11 @@ impl SnapshotChunks {
         let level = Some(self.state.documents.level()).filter(|level| *level >= CATALOG_LEVEL);
         self.record(HEADER, |out| {
             out.put_slice(MAGIC);
-            out.put_u8(if level.is_some() { VERSION } else { WITHOUT_CATALOG });
+            out.put_u8(match level {
+                None => WITHOUT_CATALOG,
+                Some(..RULES_LEVEL) => WITHOUT_KEYS,
+                Some(_) => VERSION,
+            });
             for number in [limits.channels, limits.origins, entry, time].into_iter().chain(level.map(u64::from)) {
                 put_number(out, number);
             }
@@ -365,6 +379,30 @@ impl SnapshotChunks {
                 }
             });
         }
+        let all: Vec<(u64, u64)> = channel.failed_deliveries.backoffs().collect();
+        for backoffs in all.chunks(ITEMS_PER_RECORD) {
+            self.record(BACKOFFS, |out| {
+                put_number(out, backoffs.len() as u64);
+                for (sequence, not_before) in backoffs {
+                    put_number(out, *sequence);
+                    put_number(out, *not_before);
+                }
+            });
+        }
+    }
+
+    /// Writes one shard of the tables of keys, and returns the next stage.
+    fn keys(&mut self, shard: u16) -> Stage {
+        if shard == SHARDS || self.state.keys.bytes() == 0 {
+            return Stage::End;
+        }
+        for content in self.state.keys.dedup.encode(shard) {
+            self.record(DEDUP_KEYS, |out| out.put_slice(&content));
+        }
+        for content in self.state.keys.delayed.encode(shard) {
+            self.record(DELAYED_OPTIONS, |out| out.put_slice(&content));
+        }
+        Stage::Keys(shard + 1)
     }
 
     /// Writes the next entries of an expiry list, and returns the next stage.
@@ -508,10 +546,14 @@ fn put_copies(out: &mut BytesMut, copies: &[MessageCopy]) {
         put_number(out, copy.expires_at);
         put_number(out, u64::from(copy.receive_count));
         put_number(out, u64::from(copy.bytes));
-        let rerouted = u8::from(copy.rerouted_from.is_some());
-        out.put_u8(u8::from(copy.cleared_policy) | u8::from(copy.fresh) << 1 | rerouted << 2);
+        let order = Some(copy.sent_order()).filter(|order| *order != DeliveryOrder::Arrival);
+        let flags = [copy.cleared_policy, copy.fresh, copy.rerouted_from.is_some(), copy.has_expired, order.is_some()];
+        out.put_u8(flags.into_iter().enumerate().map(|(bit, flag)| u8::from(flag) << bit).sum());
         if let Some(name) = &copy.rerouted_from {
             put_text(out, name);
+        }
+        if let Some(order) = order {
+            order.encode(out);
         }
     }
 }
@@ -558,6 +600,7 @@ pub(crate) fn outcome_as_numbers(outcome: Outcome) -> (u8, u64, u64) {
         Outcome::Advanced { after } => (14, after, 0),
         Outcome::CursorsRemoved { count } => (15, count, 0),
         Outcome::Written { revision } => (16, revision, 0),
+        Outcome::Duplicate { time } => (17, time, 0),
     }
 }
 
@@ -572,6 +615,7 @@ fn error_number(error: OperationError) -> u64 {
         OperationError::TooManyCursors => 7,
         OperationError::Conflict => 8,
         OperationError::CatalogFull => 9,
+        OperationError::QueueFull => 10,
     }
 }
 

@@ -1,5 +1,6 @@
 //! The replicated state, and the only way to change it: [`State::apply`]. The individual operations are implemented in
-//! [`crate::queue`], [`crate::events_store`], [`crate::catalog`] and [`crate::chain`]; no other code changes the state.
+//! [`crate::publish`], [`crate::queue`], [`crate::events_store`], [`crate::catalog`] and [`crate::chain`]; no other
+//! code changes the state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,16 +8,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::audit::AUDIT_ID;
-use crate::catalog::Documents;
+use crate::catalog::{Documents, RULES_LEVEL};
 use crate::channel::Channel;
 use crate::effect::{Applied, BatchOutcome, BatchResponse, Effect, OperationError, Outcome};
 use crate::events_store::Progress;
 use crate::expiries::Expiries;
+use crate::keys::Keys;
 use crate::limits::{ENTRY_BOUND, Limits};
 use crate::memory::ChannelMemory;
 use crate::name::{ChannelId, Kind, Names};
 use crate::operation::Operation;
 use crate::origins::{BatchView, Origins};
+use crate::publish::Incoming;
 use crate::queue::Destination;
 use crate::reference::Reference;
 use crate::restore::{RestoreError, SnapshotLoader};
@@ -39,6 +42,7 @@ pub struct State {
     pub(crate) origins: Origins,
     pub(crate) channel_memory: ChannelMemory,
     pub(crate) documents: Documents,
+    pub(crate) keys: Keys,
 }
 
 /// A delayed message: its due time and its location.
@@ -95,6 +99,7 @@ impl State {
             origins: Origins::default(),
             channel_memory: ChannelMemory::default(),
             documents: Documents::default(),
+            keys: Keys::default(),
         }
     }
 
@@ -128,16 +133,26 @@ impl State {
 
     fn apply_batch(&mut self, entry: u64, batch: &BatchView<'_>, context: &mut ApplyContext) -> BatchOutcome {
         let mut results = Vec::with_capacity(batch.operations.len());
-        for (index, bytes) in batch.operations.iter().enumerate() {
-            let part = u16::try_from(index).ok().and_then(|index| batch.first_part.checked_add(index));
-            let outcome = match part {
-                Some(part) if entry < ENTRY_BOUND => {
-                    let (at, decoded) = (Reference::new(entry, part), Operation::decode(bytes).map_err(Into::into));
-                    decoded.and_then(|operation| self.run(at, operation, context)).unwrap_or_else(Outcome::Rejected)
-                }
-                _ => Outcome::Rejected(OperationError::Exhausted),
+        while let Some((bytes, following)) = batch.operations.get(results.len()..).and_then(<[Bytes]>::split_first) {
+            let part = u16::try_from(results.len()).ok().and_then(|index| batch.first_part.checked_add(index));
+            let Some(part) = part.filter(|_| entry < ENTRY_BOUND) else {
+                results.push(Outcome::Rejected(OperationError::Exhausted));
+                continue;
             };
-            results.push(outcome);
+            match Operation::decode(bytes) {
+                Ok(Operation::AllOrNone { count }) => match self.admit_all(count, following, context.time) {
+                    Ok(()) => results.push(Outcome::Recorded),
+                    Err(error) => {
+                        let rejected = 1 + following.len().min(count.into());
+                        results.extend(std::iter::repeat_n(Outcome::Rejected(error), rejected));
+                    }
+                },
+                Ok(operation) => {
+                    let outcome = self.run(Reference::new(entry, part), operation, context);
+                    results.push(outcome.unwrap_or_else(Outcome::Rejected));
+                }
+                Err(error) => results.push(Outcome::Rejected(error.into())),
+            }
         }
         let results: Arc<[Outcome]> = results.into();
         self.origins.record(batch, Arc::clone(&results), entry, self.limits.origins);
@@ -152,14 +167,11 @@ impl State {
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
         match operation {
-            Operation::Publish { kind, channel, delay_ms, expiration_ms, message } => {
-                let bytes = u32::try_from(message.len()).unwrap_or(u32::MAX);
-                self.publish(at, Destination { kind, name: &channel }, delay_ms, expiration_ms, bytes, context)
+            Operation::Publish { .. } => {
+                self.publish(at, Incoming::of(&operation).ok_or(OperationError::Malformed)?, context)
             }
             Operation::Ack { channel, sequences } => Ok(self.ack(channel, &sequences, context)),
-            Operation::Drop { channel, sequences, reason } => {
-                Ok(self.drop_messages(channel, &sequences, reason, context))
-            }
+            Operation::Drop { channel, sequences, reason } => self.drop_messages(channel, &sequences, reason, context),
             Operation::Move { from, to: (kind, name), mode, items } => {
                 self.move_to(at, from, Destination { kind, name: &name }, mode, &items, context)
             }
@@ -196,6 +208,15 @@ impl State {
                 Ok(Outcome::Recorded)
             }
             Operation::Chain { steps } => self.run_chain(at, steps, context),
+            Operation::Defer { channel, items } => self.defer(channel, &items, context.time),
+            Operation::Cancel { channel, key } => self.cancel(&channel, key, context),
+            Operation::ForgetKeys => {
+                self.documents.require(RULES_LEVEL)?;
+                self.keys.dedup.forget_expired(context.time);
+                Ok(Outcome::Recorded)
+            }
+            // It applies to the parts of a batch, so it cannot be a step of a chain.
+            Operation::AllOrNone { .. } => Err(OperationError::Malformed),
         }
     }
 
@@ -263,6 +284,13 @@ impl State {
         self.timers.count()
     }
 
+    /// Returns when the first de-duplication key expires, in nanoseconds. From then on, [`Operation::ForgetKeys`] has
+    /// memory to free.
+    #[must_use]
+    pub fn first_key_expiry(&self) -> Option<u64> {
+        self.keys.dedup.first_expiry()
+    }
+
     /// Returns the epoch and number of the last batch that was applied for node `origin`.
     #[must_use]
     pub fn last_batch(&self, origin: u64) -> Option<(u64, u64)> {
@@ -291,7 +319,7 @@ impl State {
         before: u64,
         max_channels: usize,
     ) -> (Vec<(ChannelId, u64)>, Option<ChannelId>) {
-        let idle = |channel: &Channel| !channel.explicit && channel.is_empty() && channel.last_activity < before;
+        let idle = |channel: &Channel| self.is_disposable(channel) && channel.last_activity < before;
         let mut channels = self.channels.range(from..);
         let idle_channels = channels.by_ref().take(max_channels).filter(|(_, channel)| idle(channel));
         let found = idle_channels.map(|(id, channel)| (*id, channel.last_activity)).collect();
@@ -315,6 +343,7 @@ impl State {
             origins: self.origins.clone(),
             channel_memory: self.channel_memory,
             documents: self.documents.clone(),
+            keys: self.keys.clone(),
         })
     }
 

@@ -35,7 +35,7 @@ impl Broker {
 
 fn publish(channel: &str, delay_ms: u64) -> Operation {
     let (channel, message) = (Name::new(channel).unwrap(), Bytes::from_static(b"message"));
-    Operation::Publish { kind: Kind::Queue, channel, delay_ms, expiration_ms: 0, message }
+    Operation::Publish { kind: Kind::Queue, channel, delay_ms, expiration_ms: 0, options: None, message }
 }
 
 /// Bytes per item.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
-use kubemq_broker::{Documents, Limits, NEWEST_LEVEL, State};
+use kubemq_broker::{CATALOG_LEVEL, Documents, Limits, NEWEST_LEVEL, State};
 use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
 use kubemq_raft::network::{Call, Frame, Peers, Replies, StreamKind};
@@ -35,12 +35,15 @@ use crate::maintenance::channel_limit::enforce_channel_limit;
 use crate::maintenance::drops::{log_drops, log_drops_periodically};
 use crate::maintenance::expiry::drop_expired_messages;
 use crate::maintenance::idle::delete_idle_channels;
+use crate::maintenance::keys::forget_expired_keys;
 use crate::maintenance::offsets::commit_offsets;
+use crate::maintenance::overflow::drop_overflow;
 use crate::maintenance::repair::repair_from_peers;
 use crate::maintenance::retention::{Retention, enforce_retention};
 use crate::maintenance::scrub::{ScrubOptions, Scrubber, scrub_periodically};
 use crate::maintenance::shared_retention::SharedRetention;
-use crate::maintenance::timers::release_when_due;
+use crate::maintenance::shared_rules;
+use crate::maintenance::timers::{release_when_due, wake_queues};
 use crate::membership::routes::Routes;
 use crate::membership::{ClusterSetup, Identity, Membership, Profile, Standing, level, new_node_id, profile};
 use crate::pubsub::{self, PubSub};
@@ -55,6 +58,7 @@ use crate::replication::replica::{Replica, ReplicaParts};
 use crate::session::jobs::run_jobs;
 use crate::session::{Caller, Gateway, Session, Settings};
 use crate::types::access::Access;
+use crate::types::rules::{Rule, Rules};
 
 /// How long a stopping node waits for submitted operations to be committed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,6 +105,10 @@ pub struct Options {
     /// The target size of the index in memory. The remainder up to the maximum is for growth until the next snapshot,
     /// and for the memory that the on-disk index uses.
     pub index_goal_bytes: u64,
+    /// The maximum memory for the state that channel rules add, in bytes.
+    pub key_bytes: u64,
+    /// The channel rules of the configuration file at start-up. See [`Rules::set_file_rules`] for later changes.
+    pub rules: Vec<Rule>,
     /// The rate and frequency of scrubbing.
     pub scrub: ScrubOptions,
     /// The access policy that the creators of jobs are subject to while their jobs run.
@@ -128,6 +136,8 @@ impl Options {
             max_channels: None,
             index_bytes: 256 << 20,
             index_goal_bytes: 128 << 20,
+            key_bytes: 256 << 20,
+            rules: Vec::new(),
             scrub: ScrubOptions::default(),
             access: Access::default(),
         }
@@ -302,7 +312,9 @@ impl Node {
         let dispatcher = Dispatcher::new(State::new(options.state));
         let outbox_cell = Arc::new(OnceLock::new());
         let feed = IndexFeed::new(index.clone());
-        let memory = IndexMemory::new(options.index_bytes, options.index_goal_bytes);
+        let memory = IndexMemory::new(options.index_bytes, options.index_goal_bytes, options.key_bytes);
+        let rules = Rules::default();
+        rules.set_file_rules(options.rules);
         let (publisher, documents) = watch::channel(Documents::default());
         let machine = Machine {
             dispatcher: dispatcher.clone(),
@@ -310,6 +322,7 @@ impl Node {
             outbox: Arc::clone(&outbox_cell),
             feed: feed.clone(),
             memory: memory.clone(),
+            rules: rules.clone(),
             documents: publisher,
         };
         let is_standalone = matches!(options.formation, Formation::Standalone);
@@ -354,6 +367,7 @@ impl Node {
             memory: memory.clone(),
             corruption: CorruptionTracker::default(),
             documents,
+            rules,
         });
         let catalog = Catalog::new(&replica);
         identity.set_level(catalog.documents().level());
@@ -389,6 +403,9 @@ impl Node {
             own("leadership", Box::pin(follow_leadership)),
             own("links", Box::pin(links.maintain())),
             own("timers", Box::pin(release_when_due(replica.clone()))),
+            own("wakeups", Box::pin(wake_queues(replica.clone()))),
+            own("overflow", Box::pin(drop_overflow(replica.clone()))),
+            own("keys", Box::pin(forget_expired_keys(replica.clone()))),
             own("expiry", Box::pin(drop_expired_messages(replica.clone()))),
             own("drops", Box::pin(log_drops_periodically(replica.clone()))),
             own("channel-limit", Box::pin(enforce_channel_limit(replica.clone(), options.max_channels))),
@@ -410,6 +427,7 @@ impl Node {
             tasks.extend([
                 spawn_optional("repair", Box::pin(repair_from_peers(replica.clone()))),
                 own("profile", Box::pin(profile::publish_and_compare(replica.clone(), options.profile))),
+                own("shared-rules", Box::pin(shared_rules::publish_and_compare(replica.clone()))),
                 own("shared-retention", Box::pin(retention.publish(replica))),
                 own("former-members", Box::pin(catalog.clone().remove_former_members())),
             ]);
@@ -417,8 +435,9 @@ impl Node {
         match options.formation {
             Formation::Standalone => {
                 raft.start_standalone(RECOVERY_TIMEOUT).await?;
-                if options.protocol >= NEWEST_LEVEL {
-                    runtime.clock.timeout(RAISE_TIMEOUT, catalog.wait_for(level::is_raised)).await.ok();
+                if options.protocol >= CATALOG_LEVEL {
+                    let raised = catalog.wait_for(|documents| level::is_raised_to(documents, options.protocol));
+                    runtime.clock.timeout(RAISE_TIMEOUT, raised).await.ok();
                 }
             }
             Formation::Bootstrap(members) if raft.status().voters.is_empty() => form(&raft, members).await?,

@@ -13,6 +13,9 @@ pub(super) fn classify(error: Error) -> Failure {
         Error::RequestTimedOut | Error::RequestTooLarge => Failure::timed_out(error_text(error)),
         Error::AccessDenied => Failure::denied(error_text(error)),
         Error::NoSpace
+        | Error::QueueFull
+        | Error::TooManyKeys
+        | Error::RulesNotSupported
         | Error::Unavailable(Unavailable::NotLeader | Unavailable::Unknown | Unavailable::OffsetReset)
         | Error::Interrupted
         | Error::Unconfirmed
@@ -45,6 +48,8 @@ mod tests {
             (Error::AccessDenied, FailureClass::Retryable),
             (Error::RequestTimedOut, FailureClass::Retryable),
             (Error::NoSpace, FailureClass::Unavailable),
+            (Error::QueueFull, FailureClass::Unavailable),
+            (Error::InvalidTag("t".to_owned()), FailureClass::Permanent),
             (Error::Unconfirmed, FailureClass::Unavailable),
             (Unavailable::NotLeader.into(), FailureClass::Unavailable),
         ];

@@ -34,6 +34,7 @@ pub(crate) fn operation(random: &Random) -> Operation {
             channel,
             delay_ms: random.below(3) * 1_000,
             expiration_ms: random.below(3) * 5_000,
+            options: None,
             message: Bytes::from(vec![7; below(random, 40)]),
         },
         4 => Operation::Ack { channel: id, sequences },
@@ -111,6 +112,7 @@ fn filled(random: &Random, delay_ms: impl Fn() -> u64) -> State {
             channel: Name::new("a").expect("the name is valid"),
             delay_ms: delay_ms(),
             expiration_ms: 0,
+            options: None,
             message: Bytes::from_static(b"message"),
         };
         apply(&mut state, entry, entry, number, &[publish.to_bytes()]);

@@ -87,6 +87,7 @@ fn due_timers_are_returned_in_bounded_batches() {
         // All are due within half a minute, in shuffled order.
         delay_ms: 30_000 + number * 7_919 % 30_000,
         expiration_ms: 0,
+        options: None,
         message: Bytes::from_static(b"m"),
     };
     let pieces = |count: u64| (0..count / 1000).map(|piece| (piece * 1000..(piece + 1) * 1000).map(send).collect());
@@ -122,7 +123,14 @@ fn the_head_of_each_channel_is_resident_after_a_restore() {
     for entry in 1..=64 * 6 + 1 {
         let publish = |number| {
             let (delay_ms, expiration_ms, message) = (0, 0, Bytes::from_static(b"m"));
-            Operation::Publish { kind: Kind::Queue, channel: channel(number), delay_ms, expiration_ms, message }
+            Operation::Publish {
+                kind: Kind::Queue,
+                channel: channel(number),
+                delay_ms,
+                expiration_ms,
+                options: None,
+                message,
+            }
         };
         let operations: Vec<Bytes> = (0..CHANNELS).map(|number| publish(number).to_bytes()).collect();
         let batch = BatchView { origin: 1, epoch: 1, number: entry, first_part: 1, operations: &operations };

@@ -16,7 +16,7 @@ fn name(text: &str) -> Name {
 
 fn publish(channel: &str, delay_ms: u64) -> Operation {
     let message = Bytes::from_static(b"message");
-    Operation::Publish { kind: Kind::Queue, channel: name(channel), delay_ms, expiration_ms: 5, message }
+    Operation::Publish { kind: Kind::Queue, channel: name(channel), delay_ms, expiration_ms: 5, options: None, message }
 }
 
 fn operations() -> Vec<Operation> {
@@ -155,7 +155,14 @@ fn rich_state() -> State {
     apply(&mut state, &settle.map(|operation| operation.to_bytes()));
     let stored = |_| {
         let message = Bytes::from_static(b"event");
-        Operation::Publish { kind: Kind::EventsStore, channel: name("e"), delay_ms: 0, expiration_ms: 0, message }
+        Operation::Publish {
+            kind: Kind::EventsStore,
+            channel: name("e"),
+            delay_ms: 0,
+            expiration_ms: 0,
+            options: None,
+            message,
+        }
     };
     apply(&mut state, &(0..90).map(stored).map(|operation| operation.to_bytes()).collect::<Vec<_>>());
     let e = state.channel(Kind::EventsStore, "e").unwrap().id();

@@ -68,6 +68,7 @@ impl History {
             channel: name(self.name),
             delay_ms,
             expiration_ms: self.expiration_ms,
+            options: None,
             message: Bytes::from(vec![b'm'; size]),
         };
         let publish_stored = || Operation::Publish {
@@ -75,6 +76,7 @@ impl History {
             channel: name("stored"),
             delay_ms: 0,
             expiration_ms: 0,
+            options: None,
             message: Bytes::from_static(b"event"),
         };
         let channel = ChannelId((1 << 16) + 1);

@@ -12,7 +12,7 @@ const MALFORMED: Outcome = Outcome::Rejected(OperationError::Malformed);
 
 fn event(channel: &str) -> Operation {
     let (channel, message) = (name(channel), "event".into());
-    Operation::Publish { kind: Kind::EventsStore, channel, delay_ms: 0, expiration_ms: 0, message }
+    Operation::Publish { kind: Kind::EventsStore, channel, delay_ms: 0, expiration_ms: 0, options: None, message }
 }
 
 fn group(group: &str) -> SubscriberKey {

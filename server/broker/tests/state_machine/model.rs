@@ -155,7 +155,7 @@ impl Model {
     fn operation(&mut self, at: (u64, u16), operation: &Operation) -> Outcome {
         let time = self.time;
         match operation {
-            Operation::Publish { kind, channel, delay_ms, expiration_ms, message } => {
+            Operation::Publish { kind, channel, delay_ms, expiration_ms, options: None, message } => {
                 if !matches!(kind, Kind::Queue | Kind::EventsStore) {
                     return Outcome::Rejected(OperationError::NotStored);
                 }

@@ -68,7 +68,7 @@ pub(crate) fn name(text: &str) -> Name {
 
 pub(crate) fn publish(channel: &str, delay_ms: u64, expiration_ms: u64, size: usize) -> Operation {
     let message = Bytes::from(vec![b'm'; size]);
-    Operation::Publish { kind: Kind::Queue, channel: name(channel), delay_ms, expiration_ms, message }
+    Operation::Publish { kind: Kind::Queue, channel: name(channel), delay_ms, expiration_ms, options: None, message }
 }
 
 fn item(sequence: u64) -> MoveItem {
@@ -115,8 +115,14 @@ fn publish_gives_gap_free_sequences_from_1_and_creates_the_channel() {
 #[test]
 fn publish_is_rejected_if_the_message_cannot_be_stored() {
     let full = Limits { channels: 1, ..Limits::default() };
-    let events =
-        |kind| Operation::Publish { kind, channel: name("e"), delay_ms: 0, expiration_ms: 0, message: Bytes::new() };
+    let events = |kind| Operation::Publish {
+        kind,
+        channel: name("e"),
+        delay_ms: 0,
+        expiration_ms: 0,
+        options: None,
+        message: Bytes::new(),
+    };
     for (limits, operation, expected) in [
         (Limits::default(), events(Kind::Events), OperationError::NotStored),
         (Limits::default(), events(Kind::Commands), OperationError::NotStored),
@@ -609,7 +615,14 @@ fn corrupt_blocks_are_rejected() {
 
 fn publish_stored(channel: &str, size: usize) -> Operation {
     let message = Bytes::from(vec![b'm'; size]);
-    Operation::Publish { kind: Kind::EventsStore, channel: name(channel), delay_ms: 0, expiration_ms: 0, message }
+    Operation::Publish {
+        kind: Kind::EventsStore,
+        channel: name(channel),
+        delay_ms: 0,
+        expiration_ms: 0,
+        options: None,
+        message,
+    }
 }
 
 fn open(channel: &str, subscriber: &SubscriberKey, start: Start) -> Operation {

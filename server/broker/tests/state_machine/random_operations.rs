@@ -143,7 +143,7 @@ impl Generator<'_> {
         let expiration_ms = if self.random.once_in(3) { self.random.below(100_000) } else { 0 };
         // All messages of a channel have the same size, so the equal shares of a run or block are exact.
         let message = Bytes::from(vec![b'm'; name.as_str().len() * 7 + usize::from(kind == Kind::Queue)]);
-        Operation::Publish { kind, channel: name, delay_ms, expiration_ms, message }
+        Operation::Publish { kind, channel: name, delay_ms, expiration_ms, options: None, message }
     }
 
     /// Returns a message's location, as the proposer of a move would look it up.

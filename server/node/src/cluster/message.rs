@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kubemq_broker::{ChannelId, Name, SubscriberKey};
+use kubemq_broker::{ChannelId, DeliveryOrder, Name, SubscriberKey};
 use prost::{Message, Oneof};
 
 use crate::dispatch::{CopyMetadata, ReceivedEvents, Reserved, Span};
@@ -506,6 +506,13 @@ pub(crate) struct WireCopy {
     rerouted_from: Option<String>,
     #[prost(bool, tag = "4")]
     cleared_policy: bool,
+    #[prost(bool, tag = "5")]
+    has_expired: bool,
+    /// See [`DeliveryOrder::to_parts`].
+    #[prost(uint32, tag = "6")]
+    order_tag: u32,
+    #[prost(uint32, tag = "7")]
+    order_key: u32,
 }
 
 impl From<&Reserved> for WireReserved {
@@ -522,6 +529,9 @@ impl From<&Reserved> for WireReserved {
                 expires_at: copy.expires_at,
                 rerouted_from: copy.rerouted_from.as_deref().map(str::to_owned),
                 cleared_policy: copy.cleared_policy,
+                has_expired: copy.has_expired,
+                order_tag: copy.order.to_parts().0.into(),
+                order_key: copy.order.to_parts().1,
             }),
         }
     }
@@ -541,6 +551,11 @@ impl From<WireReserved> for Reserved {
                 expires_at: copy.expires_at,
                 rerouted_from: copy.rerouted_from.map(Arc::from),
                 cleared_policy: copy.cleared_policy,
+                has_expired: copy.has_expired,
+                order: u8::try_from(copy.order_tag)
+                    .ok()
+                    .and_then(|tag| DeliveryOrder::from_parts(tag, copy.order_key))
+                    .unwrap_or_default(),
             }),
         }
     }
@@ -654,7 +669,14 @@ mod tests {
 
     #[test]
     fn a_reserved_message_round_trips() {
-        let copy = CopyMetadata { time: 1, expires_at: 2, rerouted_from: Some("q".into()), cleared_policy: true };
+        let copy = CopyMetadata {
+            time: 1,
+            expires_at: 2,
+            rerouted_from: Some("q".into()),
+            cleared_policy: true,
+            has_expired: true,
+            order: DeliveryOrder::Key(9),
+        };
         for copy in [None, Some(copy)] {
             let reserved = Reserved {
                 channel: ChannelId(3),

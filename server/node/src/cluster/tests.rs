@@ -47,7 +47,14 @@ fn check_response<R: Request<Transport = Link, Response: Debug>>(response: R::Re
 }
 
 fn reserved() -> Reserved {
-    let copy = CopyMetadata { time: 1, expires_at: 2, rerouted_from: Some("q".into()), cleared_policy: true };
+    let copy = CopyMetadata {
+        time: 1,
+        expires_at: 2,
+        rerouted_from: Some("q".into()),
+        cleared_policy: true,
+        has_expired: false,
+        order: Default::default(),
+    };
     Reserved { channel: ChannelId(3), sequence: 4, entry: 5, part: 6, bytes: 7, receive_count: 8, copy: Some(copy) }
 }
 

@@ -3,7 +3,7 @@
 //! The dispatcher's state is in memory, under the same lock as the replicated state. A committed message therefore
 //! becomes ready and is reserved for the longest-waiting poll in one step. The dispatcher decides nothing that must be
 //! durable. A message is *ready* if it is unsettled in the replicated state, and the dispatcher has not recorded it as
-//! in flight, being settled or unreadable.
+//! in flight, being settled or unreadable, and it does not wait for its backoff or for an earlier message of its key.
 //!
 //! Every node has a dispatcher. On a follower it only tracks what the node's own clients hold, so that the node does
 //! not deliver those messages again if it becomes the leader. Any node serves subscribers of stored events, except for
@@ -16,14 +16,20 @@ mod drops;
 mod evicted;
 pub(crate) mod in_flight;
 mod in_flight_set;
+mod overflow;
 mod polls;
+pub(crate) mod queue;
 pub(crate) mod subscriptions;
 mod view;
+mod waiting_lists;
+mod wakeups;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use kubemq_broker::{BlockKey, Channel, ChannelId, Effect, ExpiryKey, Kind, Lookup, Sequences, State};
+use kubemq_broker::{
+    BlockKey, Channel, ChannelId, DeliveryOrder, Effect, ExpiryKey, Kind, Lookup, MoveItem, Sequences, State, Stored,
+};
 use kubemq_runtime::FixedHashMap;
 use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
@@ -32,8 +38,10 @@ pub(crate) use self::api::{DueTimers, Eviction};
 use self::drops::Drops;
 use self::evicted::BlockRequests;
 use self::in_flight::InFlightLimit;
-use self::in_flight_set::InFlightSet;
+pub(crate) use self::overflow::{Bounds, Overflow};
+use self::queue::{ChannelDispatch, Demand};
 use self::subscriptions::SubscriptionTable;
+use self::wakeups::Wakeups;
 pub(crate) use polls::{Poll, PollRequest};
 pub(crate) use subscriptions::{FetchLimit, Leave, Member, ReceivedEvents, Span, StoredEvent, SubscriptionKey};
 pub use view::View;
@@ -62,6 +70,8 @@ struct DispatchState {
     next_poll: u64,
     /// Notified when a timer was set that is due before all others.
     timer_set: Arc<Notify>,
+    /// The queues that need a turn at a certain time.
+    wakeups: Wakeups,
     /// The subscriptions to stored events.
     subscriptions: SubscriptionTable,
     /// Evicted index blocks that a caller is waiting for.
@@ -70,26 +80,6 @@ struct DispatchState {
     drops: Drops,
     /// Wakes every task that waits for entries to be applied.
     applied: Arc<Notify>,
-}
-
-/// The dispatch state of a queue that has consumers. In a queue without one, every unsettled message is ready.
-#[derive(Default)]
-struct ChannelDispatch {
-    /// Below this sequence, only messages in `released` can be ready.
-    cursor: u64,
-    /// Released messages. They are delivered again before the message at the cursor.
-    released: BTreeSet<u64>,
-    /// Messages that are in flight or being settled, and therefore not ready.
-    in_flight: InFlightSet,
-    /// Messages whose body is unreadable on this node. It neither delivers nor settles them.
-    corrupt: BTreeSet<u64>,
-    /// Messages that were too large for a consumer, with their sizes. They are ready only for consumers that accept
-    /// that size.
-    oversized: BTreeMap<u64, u64>,
-    /// Waiting polls, longest wait first. While a poll waits, the only ready messages are those too large for it.
-    queue: VecDeque<u64>,
-    /// Peeks that wait for the channel to change.
-    watchers: Vec<Arc<Notify>>,
 }
 
 struct WaitingPoll {
@@ -103,17 +93,6 @@ struct WaitingPoll {
     queued: bool,
     reserved: Vec<Reserved>,
     notify: Arc<Notify>,
-}
-
-/// What one reservation may take.
-#[derive(Clone, Copy)]
-struct Demand {
-    /// The node that the consumer is connected to.
-    gateway: u64,
-    /// The maximum number of messages.
-    want: usize,
-    /// The maximum size of one message, in bytes.
-    max_bytes: u64,
 }
 
 /// A message that is reserved for one consumer: the location of its body, and its metadata.
@@ -137,10 +116,13 @@ pub(crate) struct CopyMetadata {
     pub(crate) time: u64,
     /// When it expires, in nanoseconds; 0 for never.
     pub(crate) expires_at: u64,
-    /// The channel whose receive limit it reached.
+    /// The channel from which it was dead-lettered.
     pub(crate) rerouted_from: Option<Arc<str>>,
     /// Whether the policy in the body no longer applies.
     pub(crate) cleared_policy: bool,
+    /// Whether it was dead-lettered because it expired.
+    pub(crate) has_expired: bool,
+    pub(crate) order: DeliveryOrder,
 }
 
 impl Core {
@@ -178,7 +160,11 @@ impl Core {
                 Effect::Ready { channel } => {
                     ready.insert(channel);
                 }
-                Effect::Settled { channel, sequences } => self.dispatch.settled(channel, sequences.iter()),
+                Effect::Settled { channel, sequences } => {
+                    if self.dispatch.settled(channel, &sequences, &self.state) {
+                        ready.insert(channel);
+                    }
+                }
                 Effect::Deleted { channel } => self.dispatch.deleted(channel),
                 Effect::Lost { queue, reason, count } => self.dispatch.drops.add(&queue, reason, count),
                 Effect::CursorReset { channel } => self.dispatch.subscriptions.end_outdated(&self.state, Some(channel)),
@@ -266,11 +252,7 @@ impl Core {
 
     /// Starts delivering. Every message is ready, except those that are in flight or being settled.
     fn start_delivering(&mut self) {
-        for channel in self.dispatch.channels.values_mut() {
-            channel.cursor = 0;
-            channel.released.clear();
-            channel.oversized.clear();
-        }
+        self.dispatch.channels.values_mut().for_each(ChannelDispatch::rewind);
         self.dispatch.in_flight = self
             .dispatch
             .in_flight
@@ -301,7 +283,7 @@ impl Core {
         for watcher in dispatch.watchers.drain(..) {
             watcher.notify_one();
         }
-        let mut position = 0;
+        let (mut position, now) = (0, self.dispatch.wakeups.now(self.state.time()));
         while let Some(next) = dispatch.queue.get(position).copied() {
             let Some(poll) = self.dispatch.polls.get_mut(&next) else {
                 dispatch.queue.remove(position);
@@ -309,9 +291,10 @@ impl Core {
             };
             let before = poll.reserved.len();
             let want = self.dispatch.in_flight.allowance(poll.want);
-            let demand = Demand { gateway: poll.gateway, want, max_bytes: poll.max_bytes };
+            let demand = Demand { gateway: poll.gateway, want, max_bytes: poll.max_bytes, now };
             let evicted = dispatch.reserve(channel, demand, &mut poll.reserved);
             self.dispatch.evicted.request(id, evicted);
+            self.dispatch.wakeups.schedule(id, dispatch);
             let got = poll.reserved.len() - before;
             self.dispatch.in_flight.acquire(got);
             if want < poll.want && got == want {
@@ -346,11 +329,12 @@ impl Core {
     /// A message that was also delivered at another node, by another leader, stays in flight there.
     fn release(&mut self, gateway: u64, id: ChannelId, sequences: impl IntoIterator<Item = u64>) {
         let Some(dispatch) = self.dispatch.channels.get_mut(&id) else { return };
+        let channel = self.state.channel_by_id(id);
         for sequence in sequences {
             if dispatch.in_flight.remove_at(gateway, sequence) {
                 self.dispatch.in_flight.release(1);
-                if sequence < dispatch.cursor {
-                    dispatch.released.insert(sequence);
+                if let Some(channel) = channel {
+                    dispatch.make_ready(sequence, channel);
                 }
             }
         }
@@ -443,9 +427,9 @@ impl Core {
         (ready, busy.len() as u64)
     }
 
-    /// Returns up to `max` ready messages of `channel` from sequence `from` on, without reserving them. Stops at an
-    /// evicted index block, and also returns whether it did.
-    fn visible(&mut self, channel: &str, from: u64, max: usize) -> (Vec<Reserved>, bool) {
+    /// Returns up to `max` ready messages of `channel` from sequence `from` on, without reserving them, and
+    /// regardless of keys and priorities. Stops at an evicted index block, and also returns whether it did.
+    fn visible(&mut self, channel: &str, from: u64, max: usize, now: u64) -> (Vec<Reserved>, bool) {
         let Some(channel) = self.state.channel(Kind::Queue, channel) else { return (Vec::new(), false) };
         let dispatch = self.dispatch.channels.get(&channel.id());
         let mut visible = Vec::new();
@@ -453,7 +437,8 @@ impl Core {
         while visible.len() < max {
             let Some(sequence) = channel.next_unsettled(from) else { break };
             from = sequence + 1;
-            if dispatch.is_some_and(|dispatch| !dispatch.is_deliverable(sequence)) {
+            if dispatch.is_some_and(|dispatch| !dispatch.is_deliverable(sequence)) || channel.not_before(sequence) > now
+            {
                 continue;
             }
             match channel.locate(sequence) {
@@ -490,10 +475,11 @@ impl Core {
         self.dispatch.evicted.notify_loaded();
     }
 
-    /// Returns whether an index block of `channel` is being loaded, in which case it has more messages than can be
-    /// delivered now.
-    fn waits_for_index(&self, channel: &str) -> bool {
-        self.state.channel(Kind::Queue, channel).is_some_and(|channel| self.dispatch.evicted.is_requested(channel.id()))
+    /// Returns whether `channel` may have more messages than can be delivered now, because an index block is being loaded
+    /// or a long scan is in progress.
+    fn has_more(&self, channel: &str) -> bool {
+        let Some(id) = self.state.channel(Kind::Queue, channel).map(Channel::id) else { return false };
+        self.dispatch.evicted.is_requested(id) || self.dispatch.channels.get(&id).is_some_and(|it| it.is_interrupted)
     }
 
     /// Returns a signal for the next message that becomes ready in `channel`, which need not exist.
@@ -545,8 +531,17 @@ impl Reserved {
             expires_at: copy.expires_at,
             rerouted_from: copy.rerouted_from.clone(),
             cleared_policy: copy.cleared_policy,
+            has_expired: copy.has_expired,
+            order: copy.order(),
         });
         Self { channel, sequence, entry, part, bytes, receive_count, copy }
+    }
+
+    /// Returns the item that moves this message to a dead-letter queue, where it does not expire.
+    pub(crate) fn to_dead_letter(&self) -> MoveItem {
+        let stored =
+            Stored { entry: self.entry, part: self.part, bytes: u32::try_from(self.bytes).unwrap_or(u32::MAX) };
+        MoveItem { sequence: self.sequence, receive_count: 0, expires_at: 0, stored: Some(stored) }
     }
 }
 
@@ -555,6 +550,7 @@ impl DispatchState {
     fn stop_delivering(&mut self) {
         self.in_flight.close();
         self.drops.set_leader(false);
+        self.channels.values_mut().for_each(|channel| (channel.lists, channel.is_interrupted) = (None, false));
         // Wake them in arrival order.
         let waiting: BTreeMap<u64, &Arc<Notify>> = self.polls.iter().map(|(id, poll)| (*id, &poll.notify)).collect();
         for notify in waiting.into_values() {
@@ -591,15 +587,18 @@ impl DispatchState {
         self.polls.len()
     }
 
-    fn settled(&mut self, id: ChannelId, sequences: impl Iterator<Item = u64>) {
-        let Some(dispatch) = self.channels.get_mut(&id) else { return };
-        for sequence in sequences {
+    /// Forgets settled messages. Returns whether that made other messages ready.
+    fn settled(&mut self, id: ChannelId, sequences: &Sequences, state: &State) -> bool {
+        let Some(dispatch) = self.channels.get_mut(&id) else { return false };
+        for sequence in sequences.iter() {
             self.in_flight.release(dispatch.in_flight.remove(sequence));
             dispatch.released.remove(&sequence);
             dispatch.corrupt.remove(&sequence);
             dispatch.oversized.remove(&sequence);
         }
+        let has_ready = state.channel_by_id(id).is_some_and(|channel| dispatch.advance_keys(sequences.iter(), channel));
         self.remove_if_idle(id);
+        has_ready
     }
 
     /// Forgets a deleted channel. Its polls continue with the next channel of the same name.
@@ -619,72 +618,8 @@ impl DispatchState {
 
     /// Removes the dispatch state of a channel if it is empty.
     fn remove_if_idle(&mut self, id: ChannelId) {
-        let idle = self.channels.get(&id).is_some_and(|dispatch| {
-            let is_empty = dispatch.in_flight.is_empty() && dispatch.released.is_empty() && dispatch.corrupt.is_empty();
-            is_empty && dispatch.oversized.is_empty() && dispatch.queue.is_empty() && dispatch.watchers.is_empty()
-        });
-        if idle {
+        if self.channels.get(&id).is_some_and(ChannelDispatch::is_idle) {
             self.channels.remove(&id);
         }
-    }
-}
-
-impl ChannelDispatch {
-    /// Returns whether a client polls the channel, peeks at it or holds one of its messages.
-    fn is_used(&self) -> bool {
-        let is_watched = self.watchers.iter().any(|watcher| Arc::strong_count(watcher) > 1);
-        is_watched || !self.in_flight.is_empty() || !self.queue.is_empty()
-    }
-
-    /// Returns whether a message is neither in flight nor corrupt.
-    fn is_deliverable(&self, sequence: u64) -> bool {
-        !self.in_flight.contains(sequence) && !self.corrupt.contains(&sequence)
-    }
-
-    /// Takes the released or skipped message with the lowest sequence, among those that the consumer accepts.
-    fn next_released(&mut self, max_bytes: u64) -> Option<u64> {
-        let skipped = self.oversized.iter().find(|(_, bytes)| **bytes <= max_bytes).map(|(sequence, _)| *sequence);
-        match skipped {
-            Some(sequence) if self.released.first().is_none_or(|first| sequence < *first) => {
-                self.oversized.remove(&sequence);
-                Some(sequence)
-            }
-            _ => self.released.pop_first(),
-        }
-    }
-
-    /// Reserves as many ready messages as `demand` allows, lowest sequence first. The exact size of a message is known
-    /// only after it has been read. Returns the evicted index block, if any, that must be loaded for the following
-    /// messages.
-    fn reserve(&mut self, channel: &Channel, demand: Demand, into: &mut Vec<Reserved>) -> Option<u64> {
-        let Demand { gateway, want, max_bytes } = demand;
-        let end = into.len() + want;
-        while into.len() < end {
-            let released = self.next_released(max_bytes);
-            let sequence = match released {
-                Some(sequence) => sequence,
-                None => channel.next_unsettled(self.cursor)?,
-            };
-            if !self.is_deliverable(sequence) {
-                self.cursor = self.cursor.max(sequence + 1);
-                continue;
-            }
-            let location = match channel.locate(sequence) {
-                Lookup::Found(location) => location,
-                Lookup::Evicted(block) => {
-                    self.released.extend(released);
-                    return Some(block);
-                }
-                // The message was settled after it was released.
-                Lookup::Missing => {
-                    self.cursor = self.cursor.max(sequence + 1);
-                    continue;
-                }
-            };
-            self.cursor = self.cursor.max(sequence + 1);
-            into.push(Reserved::new(channel.id(), sequence, &location));
-            self.in_flight.insert(gateway, sequence);
-        }
-        evicted::next_prefetch(channel, self.cursor)
     }
 }

@@ -50,9 +50,12 @@ impl Poll {
             let dispatch = core.dispatch.channels.entry(channel.id()).or_default();
             if dispatch.queue.is_empty() || !dispatch.oversized.is_empty() {
                 let allowed = core.dispatch.in_flight.allowance(want);
-                let demand = Demand { gateway: self.request.gateway, want: allowed, max_bytes: self.request.max_bytes };
+                let PollRequest { gateway, max_bytes, .. } = self.request;
+                let demand =
+                    Demand { gateway, want: allowed, max_bytes, now: core.dispatch.wakeups.now(core.state.time()) };
                 let evicted = dispatch.reserve(channel, demand, &mut reserved);
                 core.dispatch.evicted.request(channel.id(), evicted);
+                core.dispatch.wakeups.schedule(channel.id(), dispatch);
                 core.dispatch.in_flight.acquire(reserved.len());
             }
             if !reserved.is_empty() {
@@ -90,9 +93,9 @@ impl Poll {
         self.notify.notified()
     }
 
-    /// Returns whether more messages will be available once an index block is loaded.
+    /// Returns whether more messages may be available once an index block is loaded or a long scan has ended.
     pub(crate) fn has_more(&self) -> bool {
-        self.core.lock().waits_for_index(&self.request.channel)
+        self.core.lock().has_more(&self.request.channel)
     }
 }
 

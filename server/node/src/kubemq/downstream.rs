@@ -440,7 +440,7 @@ impl Downstream {
             };
             let abandoned: Vec<_> = held.into_iter().map(abandon).collect();
             for (submitted, mut held, sequences) in abandoned {
-                // Whether or not the delivery was counted, dropping `held` releases the remaining messages.
+                // Dropping `held` releases the messages that were not dead-lettered as intended.
                 submitted.await.ok();
                 held.restore(&sequences);
             }

@@ -337,8 +337,7 @@ impl QueueStream {
             let submitted = if moves_to_tail { held.nack(&[sequence]) } else { held.abandon(&[sequence]) };
             let returned = async move {
                 let outcomes = submitted.await;
-                // Whether or not the delivery was counted, dropping `held` releases the message if it is still in the
-                // queue.
+                // Dropping `held` releases the message if it was not moved as intended.
                 if !moves_to_tail || outcomes.is_ok_and(|outcomes| outcomes.iter().any(is_rejected)) {
                     held.restore(&[sequence]);
                 }

@@ -24,6 +24,13 @@ pub(crate) fn log_drops(replica: &Replica) {
         let name = reason.name();
         if reason == DropReason::ReceiveLimit {
             tracing::warn!(reason = name, messages, queues, "messages reached their receive limit and were dropped");
+        } else if reason == DropReason::Overflow {
+            tracing::warn!(
+                reason = name,
+                messages,
+                queues,
+                "queues exceeded their bounds; their oldest messages were dropped"
+            );
         } else {
             tracing::info!(reason = name, messages, queues, "messages were dropped without being processed");
         }

@@ -2,17 +2,19 @@
 //! forever.
 //!
 //! Consumers skip and remove the expired messages that they encounter. In addition, the leader scans the state's expiry
-//! lists every few seconds and proposes to drop what has expired. A message in flight is left to its consumer and
+//! lists every few seconds and proposes to drop or dead-letter what has expired. A message in flight is left to its consumer and
 //! checked again later. Recently expired messages are also left to consumers, because their responses report how many
 //! messages expired.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{DropReason, ExpiryKey, Operation};
+use kubemq_broker::limits::MAX_MOVE_ITEMS;
+use kubemq_broker::{ChannelId, DropReason, ExpiryKey, Kind, MoveItem, MoveMode, Name, Operation, Sequences};
 
 use crate::catalog::Catalog;
-use crate::replication::replica::Replica;
+use crate::replication::replica::{Replica, Unavailable};
 
 /// How often the expiry lists are scanned.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
@@ -54,13 +56,19 @@ fn cutoff(replica: &Replica) -> u64 {
 async fn scan_step(replica: &Replica, from: ExpiryKey) -> Option<ExpiryKey> {
     let until = cutoff(replica);
     let (expired, next) = replica.dispatcher().queues().expired(from, until, LISTS_PER_STEP);
-    let reason = DropReason::Expired;
-    let operations: Vec<Bytes> = expired
-        .into_iter()
-        .filter(|(_, sequences)| !sequences.is_empty())
-        .flat_map(|(channel, sequences)| sequences.split().into_iter().map(move |sequences| (channel, sequences)))
-        .map(|(channel, sequences)| Operation::Drop { channel, sequences, reason }.to_bytes())
-        .collect();
+    let mut operations = Vec::new();
+    for (channel, sequences) in expired.into_iter().filter(|(_, sequences)| !sequences.is_empty()) {
+        let queue =
+            replica.dispatcher().read(|state| state.channel_by_id(channel).map(|queue| Arc::clone(queue.name())));
+        if let Some(to) = queue.and_then(|queue| expiry_queue(replica, &queue)) {
+            if let Err(error) = dead_letter(replica, channel, &sequences, &to).await {
+                tracing::debug!(%error, "could not dead-letter expired messages; will retry");
+            }
+        } else {
+            let drop = |sequences| Operation::Drop { channel, sequences, reason: DropReason::Expired }.to_bytes();
+            operations.extend(sequences.split().into_iter().map(drop));
+        }
+    }
     if !operations.is_empty()
         && let Err(error) = replica.propose(operations).await
     {
@@ -70,4 +78,44 @@ async fn scan_step(replica: &Replica, from: ExpiryKey) -> Option<ExpiryKey> {
         replica.runtime().clock.sleep(STEP_DELAY).await;
     }
     next
+}
+
+/// Moves expired messages to the queue `to`, as far as the index has room for them.
+async fn dead_letter(replica: &Replica, channel: ChannelId, expired: &Sequences, to: &str) -> Result<(), Unavailable> {
+    let mut expired = expired.iter().peekable();
+    // Dead letters stay in memory, like delayed messages that were released.
+    while expired.peek().is_some()
+        && replica.dispatcher().read(|state| replica.index_memory().can_release_delayed(state))
+    {
+        let mut items = Vec::new();
+        while items.len() < MAX_MOVE_ITEMS
+            && let Some(sequence) = expired.next()
+        {
+            items.extend(replica.index().message(channel, sequence).await?.map(|message| message.to_dead_letter()));
+        }
+        replica.propose(dead_letter_operations(replica, channel, to, &items)).await?;
+    }
+    Ok(())
+}
+
+/// Returns the queue that the expired messages of `queue` are moved to, or `None` if they are dropped.
+pub(crate) fn expiry_queue(replica: &Replica, queue: &str) -> Option<Arc<str>> {
+    replica.rules().resolve(Kind::Queue, queue)?.expiry_queue().cloned()
+}
+
+/// Returns the operations that move expired messages to the queue `to`. Until all members are upgraded, the dead letters
+/// do not record that they expired.
+pub(crate) fn dead_letter_operations(replica: &Replica, from: ChannelId, to: &str, expired: &[MoveItem]) -> Vec<Bytes> {
+    let mode = if replica.rules().are_supported() { MoveMode::Expired } else { MoveMode::DeadLetter };
+    move_operations(from, to, mode, expired)
+}
+
+/// Returns the operations that move messages to the queue `to`, each within the size limit.
+pub(crate) fn move_operations(from: ChannelId, to: &str, mode: MoveMode, items: &[MoveItem]) -> Vec<Bytes> {
+    // The name was validated on arrival. An invalid one moves nothing.
+    let Ok(to) = Name::new(to) else { return Vec::new() };
+    let piece = |items: &[MoveItem]| {
+        Operation::Move { from, to: (Kind::Queue, to.clone()), mode, items: items.to_vec() }.to_bytes()
+    };
+    items.chunks(MAX_MOVE_ITEMS).map(piece).collect()
 }

@@ -1,13 +1,16 @@
-//! A node's background work: it releases delayed messages, drops expired ones, commits offsets, enforces retention,
-//! scrubs its files, and repairs corruption from its peers.
+//! A node's background work: it releases delayed messages, drops expired ones, commits offsets, enforces retention
+//! and the bounds of queues, scrubs its files, and repairs corruption from its peers.
 
 pub(crate) mod channel_limit;
 pub(crate) mod drops;
 pub(crate) mod expiry;
 pub(crate) mod idle;
+pub(crate) mod keys;
 pub(crate) mod offsets;
+pub(crate) mod overflow;
 pub(crate) mod repair;
 pub mod retention;
 pub mod scrub;
 pub(crate) mod shared_retention;
+pub mod shared_rules;
 pub(crate) mod timers;

@@ -215,7 +215,14 @@ mod tests {
     #[test]
     fn the_audit_trail_has_its_own_retention() {
         let (channel, message) = (Name::new(kubemq_broker::AUDIT_CHANNEL).unwrap(), vec![0; 1 << 20].into());
-        let record = Operation::Publish { kind: Kind::EventsStore, channel, delay_ms: 0, expiration_ms: 0, message };
+        let record = Operation::Publish {
+            kind: Kind::EventsStore,
+            channel,
+            delay_ms: 0,
+            expiration_ms: 0,
+            options: None,
+            message,
+        };
         let mut operations = vec![record.to_bytes(); (MAX_AUDIT_BYTES >> 20) as usize + 3];
         operations[0] = Operation::Raise { level: kubemq_broker::NEWEST_LEVEL }.to_bytes();
         let batch = kubemq_broker::BatchView { origin: 1, epoch: 1, number: 1, first_part: 1, operations: &operations };

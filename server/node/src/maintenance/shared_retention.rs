@@ -4,11 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kubemq_broker::Kind;
 use kubemq_runtime::Instant;
 
 use super::retention::{Retention, RetentionLimits};
+use super::shared_rules::rules_of_members;
 use crate::catalog::Catalog;
 use crate::replication::replica::Replica;
+use crate::types::rules::RuleSet;
 
 /// The kind of member document that holds a [`Retention`].
 const DOCUMENT: &str = "retention";
@@ -50,12 +53,12 @@ impl SharedRetention {
         let all = others.into_values().flatten().filter(|other| *other != *self.own).chain([self.own().clone()]);
         self.missing_since
             .is_none_or(|since| now.since(since) >= PUBLISH_TIMEOUT)
-            .then(|| MemberSettings(all.collect()))
+            .then(|| MemberSettings(all.collect(), rules_of_members(replica)))
     }
 }
 
-/// The settings of one or more members.
-pub(super) struct MemberSettings(Vec<Retention>);
+/// The settings of one or more members, and their channel rules.
+pub(super) struct MemberSettings(Vec<Retention>, Vec<Arc<RuleSet>>);
 
 impl MemberSettings {
     pub(super) fn limits_for(&self, channel: &str) -> RetentionLimits {
@@ -64,7 +67,16 @@ impl MemberSettings {
             events: most_generous(one.events, other.events),
             bytes: most_generous(one.bytes, other.bytes),
         };
-        self.0.iter().map(|member| member.limits_for(channel)).reduce(generous).unwrap_or_default()
+        let fallback = self.0.iter().map(|member| member.limits_for(channel)).reduce(generous).unwrap_or_default();
+        let under_rules = self.1.iter().map(|rules| match rules.resolve(Kind::EventsStore, channel) {
+            Some(rule) => RetentionLimits {
+                age: rule.max_age.or(fallback.age),
+                events: rule.max_messages.or(fallback.events),
+                bytes: rule.max_bytes.or(fallback.bytes),
+            },
+            None => fallback,
+        });
+        under_rules.reduce(generous).unwrap_or(fallback)
     }
 
     pub(super) fn offset_ttl(&self) -> Option<Duration> {
@@ -91,9 +103,22 @@ mod tests {
         let one = Retention { defaults: limits(Some(5), Some(100)), idle: None, ..Retention::default() };
         let rules = vec![("audit".to_owned(), limits(Some(90), Some(1)))];
         let other = Retention { defaults: limits(Some(7), None), rules, ..Retention::default() };
-        let members = MemberSettings(vec![one, other]);
+        let members = MemberSettings(vec![one, other], Vec::new());
         assert_eq!(members.limits_for("orders"), limits(Some(7), None));
         assert_eq!(members.limits_for("audit"), limits(Some(90), Some(100)));
         assert_eq!((members.idle(), members.offset_ttl()), (None, Retention::default().offset_ttl));
+    }
+
+    #[test]
+    fn a_channel_rule_shortens_retention_only_if_all_members_have_it() {
+        let rules = |spec: serde_json::Value| {
+            let rule = crate::types::rules::Rule::new("events_store", "a", spec.as_object().unwrap().clone()).unwrap();
+            Arc::new(RuleSet::default().with_file_rules(vec![rule]))
+        };
+        let age = |sets| MemberSettings(vec![Retention::default()], sets).limits_for("a").age.unwrap().as_secs() / 3600;
+        let (short, long) = (rules(serde_json::json!({"maxAge": "1h"})), rules(serde_json::json!({"maxAge": "90d"})));
+        assert_eq!(age(vec![Arc::clone(&short)]), 1);
+        assert_eq!(age(vec![short, Arc::default()]), 7 * 24);
+        assert_eq!(age(vec![Arc::default(), long]), 90 * 24);
     }
 }

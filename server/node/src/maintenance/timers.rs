@@ -1,4 +1,4 @@
-//! Releases delayed messages. One task handles all of them and sleeps until the earliest is due.
+//! Releases delayed messages and ends backoffs. One task handles all of each, and sleeps until the earliest is due.
 
 use std::time::Duration;
 
@@ -47,6 +47,23 @@ pub(crate) async fn release_when_due(replica: Replica) {
             let until = |at: u64| Duration::from_nanos(at.saturating_sub(now)).min(MAX_TIMER_SLEEP);
             // Ends early when an earlier timer is set.
             clock.timeout(due.next_poll.map_or(MAX_IDLE_SLEEP, until), timer_set.notified()).await.ok();
+        }
+    }
+}
+
+/// Gives each queue a turn when one of its backoffs ends, or its last turn was interrupted, until the node stops.
+pub(crate) async fn wake_queues(replica: Replica) {
+    let queues = replica.dispatcher().queues();
+    let earlier = queues.earlier_wakeup_signal();
+    loop {
+        let now = replica.time().0;
+        match queues.wake(now) {
+            None => earlier.notified().await,
+            Some(due) if due <= now => tokio::task::yield_now().await,
+            Some(due) => {
+                let sleep = Duration::from_nanos(due - now).min(MAX_TIMER_SLEEP);
+                replica.runtime().clock.timeout(sleep, earlier.notified()).await.ok();
+            }
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Raises the protocol level once all members support it, and gives the cluster its id at the same time.
+//! Raises the protocol level to the highest that all members support, and gives the cluster its id the first time.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{Documents, NEWEST_LEVEL, Operation};
+use kubemq_broker::{CATALOG_LEVEL, Documents, Operation};
 use kubemq_raft::Peers;
 use kubemq_raft::network::Peer;
 use kubemq_runtime::chain;
@@ -15,31 +15,32 @@ use crate::replication::replica::Replica;
 /// How often the leader checks whether all members are upgraded.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns whether the level is this program's newest, and the cluster has an id.
-pub(crate) fn is_raised(documents: &Documents) -> bool {
-    documents.level() >= NEWEST_LEVEL && documents.get(CLUSTER_ID).is_some()
+/// Returns whether the level is at least `level`, and the cluster has an id.
+pub(crate) fn is_raised_to(documents: &Documents, level: u32) -> bool {
+    documents.level() >= level && documents.get(CLUSTER_ID).is_some()
 }
 
-/// While this node leads, waits until all members support the newest level and raises it. `protocol` is the highest
-/// version that this node may use.
+/// While this node leads, raises the level as the members are upgraded, up to `protocol`, which is the highest version
+/// that this node may use.
 pub(crate) async fn raise_level(replica: Replica, peers: Arc<dyn Peers>, protocol: u32) {
-    if protocol < NEWEST_LEVEL {
+    if protocol < CATALOG_LEVEL {
         return;
     }
     let catalog = Catalog::new(&replica);
     loop {
         replica.leadership().wait_until_leader().await;
-        if is_raised(&catalog.documents()) {
+        if is_raised_to(&catalog.documents(), protocol) {
             return;
         }
         let status = replica.raft().status();
-        let mut others = status.members().filter(|(id, _)| *id != status.node);
-        let are_upgraded = others
-            .all(|(id, member)| peers.protocol(&Peer { id, address: member.address.as_str().into() }) >= NEWEST_LEVEL);
-        if are_upgraded {
+        let others = status.members().filter(|(id, _)| *id != status.node);
+        let supported =
+            others.map(|(id, member)| peers.protocol(&Peer { id, address: member.address.as_str().into() }));
+        let level = supported.fold(protocol, u32::min);
+        if level >= CATALOG_LEVEL && !is_raised_to(&catalog.documents(), level) {
             // The write is rejected if the cluster already has an id.
             let create_id = catalog::put_operation(CLUSTER_ID, Some(0), Some(&ClusterId::random(replica.runtime())));
-            let operations = [Operation::Raise { level: NEWEST_LEVEL }].into_iter().chain(create_id);
+            let operations = [Operation::Raise { level }].into_iter().chain(create_id);
             if replica.propose(operations.map(|operation| operation.to_bytes()).collect()).await.is_ok() {
                 continue;
             }

@@ -5,6 +5,8 @@
 //! they are needed. Some data cannot be evicted: channels, copies, unsealed blocks and the metadata of evicted blocks.
 //! The gateway bounds it by rejecting sends while [`IndexMemory::is_full`]. Delayed messages become copies when they
 //! are due. If they would crowd out other messages, they wait until consumers have received some.
+//!
+//! The state that channel rules add has its own limit, at which only the sends that would add to it are rejected.
 
 mod lost;
 
@@ -41,6 +43,8 @@ pub struct IndexMemory(Arc<IndexMemoryInner>);
 struct IndexMemoryInner {
     max_bytes: u64,
     goal: u64,
+    max_key_bytes: u64,
+    is_full_of_keys: AtomicBool,
     /// The entry of the newest durable snapshot.
     durable: AtomicU64,
     is_full: AtomicBool,
@@ -50,11 +54,14 @@ struct IndexMemoryInner {
 }
 
 impl IndexMemory {
-    /// The index may use `max_bytes` bytes of memory. Blocks are evicted above `goal` bytes.
-    pub(crate) fn new(max_bytes: u64, goal: u64) -> Self {
+    /// The index may use `max_bytes` bytes of memory. Blocks are evicted above `goal` bytes. Keys may use
+    /// `max_key_bytes` in addition.
+    pub(crate) fn new(max_bytes: u64, goal: u64, max_key_bytes: u64) -> Self {
         Self(Arc::new(IndexMemoryInner {
             max_bytes,
             goal,
+            max_key_bytes,
+            is_full_of_keys: AtomicBool::new(false),
             durable: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
             wants_snapshot: AtomicBool::new(false),
@@ -74,9 +81,22 @@ impl IndexMemory {
         self.0.goal
     }
 
-    /// Updates the full flag after the state has changed.
+    /// Updates the full flags after the state has changed.
     pub(crate) fn update(&self, state: &State) {
         self.0.is_full.store(state.index_bytes() >= self.0.max_bytes, Ordering::Relaxed);
+        self.0.is_full_of_keys.store(state.key_bytes() >= self.0.max_key_bytes, Ordering::Relaxed);
+    }
+
+    /// Returns the memory limit of keys, in bytes.
+    #[must_use]
+    pub fn max_key_bytes(&self) -> u64 {
+        self.0.max_key_bytes
+    }
+
+    /// Returns whether keys are at their limit.
+    #[must_use]
+    pub fn is_full_of_keys(&self) -> bool {
+        self.0.is_full_of_keys.load(Ordering::Relaxed)
     }
 
     /// Returns whether the index is at its limit.

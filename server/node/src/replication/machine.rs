@@ -14,6 +14,7 @@ use crate::dispatch::Dispatcher;
 use crate::replication::index_feed::IndexFeed;
 use crate::replication::index_memory::IndexMemory;
 use crate::replication::outbox::Outbox;
+use crate::types::rules::Rules;
 
 /// See the module documentation.
 pub(crate) struct Machine {
@@ -24,6 +25,7 @@ pub(crate) struct Machine {
     pub(crate) outbox: Arc<OnceLock<Weak<Outbox>>>,
     pub(crate) feed: IndexFeed,
     pub(crate) memory: IndexMemory,
+    pub(crate) rules: Rules,
     /// Publishes the catalog, so that it can be read and watched without the dispatcher's lock.
     pub(crate) documents: watch::Sender<Documents>,
 }
@@ -32,6 +34,7 @@ impl Machine {
     fn observe(&self, state: &State) {
         self.memory.update(state);
         if !state.documents().is_unchanged_since(&self.documents.borrow()) {
+            self.rules.update(state.documents());
             self.documents.send(state.documents().clone());
         }
     }

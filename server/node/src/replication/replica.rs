@@ -18,6 +18,7 @@ use super::outbox::{COMMON, LeaderScope, Outbox, Submitted};
 use crate::cluster::Links;
 use crate::cluster::request::RequestError;
 use crate::dispatch::Dispatcher;
+use crate::types::rules::Rules;
 
 /// Why a call cannot be served now. None of these is the client's fault.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,6 +61,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) memory: IndexMemory,
     pub(crate) corruption: CorruptionTracker,
     pub(crate) documents: watch::Receiver<Documents>,
+    pub(crate) rules: Rules,
 }
 
 impl Replica {
@@ -113,6 +115,12 @@ impl Replica {
     #[must_use]
     pub fn tolerated_failures(&self) -> u64 {
         self.0.raft.status().tolerated_failures(|node| self.0.links.is_open(node))
+    }
+
+    /// Returns the channel rules that are in force on this node.
+    #[must_use]
+    pub fn rules(&self) -> &Rules {
+        &self.0.rules
     }
 
     pub(crate) fn documents(&self) -> &watch::Receiver<Documents> {

@@ -221,7 +221,14 @@ impl Session {
         let mut message = BytesMut::new();
         frame::store_event(event, &mut message);
         let (channel, message) = (Name::new(AUDIT_CHANNEL).ok()?, message.freeze());
-        Some(Operation::Publish { kind: Kind::EventsStore, channel, delay_ms: 0, expiration_ms: 0, message })
+        Some(Operation::Publish {
+            kind: Kind::EventsStore,
+            channel,
+            delay_ms: 0,
+            expiration_ms: 0,
+            options: None,
+            message,
+        })
     }
 
     async fn store_alone(&self, record: AuditRecord) {

@@ -106,6 +106,18 @@ pub enum Error {
     /// The node has no space left to store messages.
     #[error("the node has no space left to store messages")]
     NoSpace,
+    /// The queue has reached a bound of its rule.
+    #[error("the queue is full")]
+    QueueFull,
+    /// The node has reached its memory limit for keys, and the message would add one.
+    #[error("the node has reached its memory limit for keys")]
+    TooManyKeys,
+    /// The channel's rules need operations that not all members support yet.
+    #[error("the channel's rules cannot be applied until all nodes are upgraded")]
+    RulesNotSupported,
+    /// A tag to which a rule gives a meaning has a malformed value. The text names the tag and the rule.
+    #[error("{0}")]
+    InvalidTag(String),
     /// No node has this transaction.
     #[error("no node has this transaction")]
     UnknownTransaction,
@@ -158,6 +170,7 @@ impl From<broker::OperationError> for Error {
         match reason {
             broker::OperationError::TooManyChannels => Self::TooManyChannels,
             broker::OperationError::TooManyCursors => Self::TooManySubscriptions,
+            broker::OperationError::QueueFull => Self::QueueFull,
             broker::OperationError::Exhausted | broker::OperationError::CatalogFull => Self::NoSpace,
             broker::OperationError::Malformed
             | broker::OperationError::Conflict

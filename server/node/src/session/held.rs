@@ -3,20 +3,26 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_MOVE_ITEMS;
-use kubemq_broker::{ChannelId, DropReason, Kind, MoveItem, MoveMode, Name, Operation, Sequences, Stored};
+use kubemq_broker::{
+    ChannelId, Deferral, DeliveryOrder, DropReason, Kind, MoveItem, MoveMode, Operation, Sequences, Stored,
+};
 use kubemq_runtime::UnixNanos;
 
 use super::caller::Identity;
+use super::send_rules::millis;
 use super::traces::HeldSpans;
 use super::unsettled::{Policies, Unsettled, UnsettledMessages};
 use super::{Dequeued, Error, Gateway, MemoryReservation, Session, Submitted, Unavailable, receive};
 use crate::dispatch::Reserved;
+use crate::maintenance::expiry::{dead_letter_operations, move_operations};
 use crate::replication::corruption::Unreadable;
 use crate::types::access::Action;
 use crate::types::clients::{ChannelUse, InFlightGauge};
+use crate::types::rules::{Backoff, Settings};
 
 /// The size of a message's attributes in a response. It excludes the stored bytes and the channel names.
 pub(super) const ENVELOPE_BYTES: u64 = 96;
@@ -36,6 +42,10 @@ pub struct Delivery {
     pub rerouted_from: Option<Arc<str>>,
     /// Whether its policy no longer applies, as in a dead-letter channel.
     pub cleared_policy: bool,
+    /// Whether it was dead-lettered because it expired, instead of at its receive limit.
+    pub died_by_expiry: bool,
+    /// Its key or priority.
+    pub order: DeliveryOrder,
     /// The stored message, encoded without channel and attributes.
     pub message: Bytes,
     /// The location in the log.
@@ -60,6 +70,8 @@ impl Delivery {
                 expires_at,
                 rerouted_from: None,
                 cleared_policy: false,
+                died_by_expiry: false,
+                order: DeliveryOrder::Arrival,
                 message,
                 stored,
             });
@@ -71,6 +83,8 @@ impl Delivery {
             expires_at: copy.expires_at,
             rerouted_from: copy.rerouted_from.clone(),
             cleared_policy: copy.cleared_policy,
+            died_by_expiry: copy.has_expired,
+            order: copy.order,
             message,
             stored,
         })
@@ -118,7 +132,7 @@ pub struct Held {
     identity: Identity,
     channel_id: Option<ChannelId>,
     channel: Arc<str>,
-    /// The messages, lowest sequence first. The caller may move them out.
+    /// The messages, by priority and then lowest sequence first. The caller may move them out.
     pub deliveries: Vec<Delivery>,
     /// The memory reserved for the deliveries. Move it together with them.
     pub memory: MemoryReservation,
@@ -220,7 +234,7 @@ impl Held {
         self.identity == *identity
     }
 
-    /// Moves the messages out in the form that clients see, lowest sequence first. They remain unsettled.
+    /// Moves the messages out in the form that clients see, in their order. They remain unsettled.
     ///
     /// # Errors
     ///
@@ -278,50 +292,104 @@ impl Held {
         self.ack(&sequences)
     }
 
-    /// Rejects the messages, which counts as a delivery. Depending on its policy, each is stored again at the tail,
-    /// dead-lettered or discarded.
+    /// Rejects the messages, which counts as a delivery. Depending on its policy and the queue's rules, each is
+    /// dead-lettered, discarded or stored again at the tail. With a key or a backoff, it keeps its position instead.
     pub fn nack(&mut self, sequences: &[u64]) -> Submitted {
         let (Some(channel), settled) = (self.channel_id, self.settle(sequences)) else {
             return self.gateway.replica().submit(Vec::new());
         };
-        let (retry, final_operations) = self.apply_policies(channel, settled);
+        let settings = self.settings();
+        let (retry, final_operations) = self.apply_policies(channel, settled, settings.as_deref());
         self.spans.settle(sequences, "nack");
+        let backoff = self.backoff(settings.as_deref());
+        let (deferred, returned): (Vec<Unsettled>, Vec<Unsettled>) =
+            retry.into_iter().partition(|message| backoff.is_some() || self.policies.of(message).has_key);
         let items: Vec<MoveItem> =
-            retry.iter().map(|message| moving(message, message.receive_count, message.expires_at)).collect();
+            returned.iter().map(|message| moving(message, message.receive_count, message.expires_at)).collect();
+        returned.into_iter().for_each(|message| self.moving.insert(message));
         let mut operations = move_operations(channel, &self.channel, MoveMode::Return, &items);
         operations.extend(final_operations);
-        self.gateway.replica().submit(operations)
+        self.gateway.submit_failures(channel, self.deferrals(channel, &deferred, backoff), operations)
     }
 
-    /// Counts a failed delivery because the consumer's connection broke. The messages keep their positions, unless
-    /// their policy dead-letters or discards them. They stay in flight until they are passed to [`Held::restore`].
+    /// Counts a failed delivery because the consumer's connection broke. The messages keep their positions and are
+    /// released after the commit, unless their policy dead-letters or discards them.
     pub fn abandon(&mut self, sequences: &[u64]) -> Submitted {
         let (Some(channel), settled) = (self.channel_id, self.settle(sequences)) else {
             return self.gateway.replica().submit(Vec::new());
         };
-        let (retry, final_operations) = self.apply_policies(channel, settled);
+        let settings = self.settings();
+        let (retry, final_operations) = self.apply_policies(channel, settled, settings.as_deref());
         self.spans.settle(sequences, "abandon");
-        let retry = retry.iter().map(|message| message.sequence);
-        let mut operations = split_operations(retry, |sequences| Operation::FailDelivery { channel, sequences });
-        operations.extend(final_operations);
-        self.gateway.replica().submit(operations)
+        let failures = match self.backoff(settings.as_deref()) {
+            Some(backoff) => self.deferrals(channel, &retry, Some(backoff)),
+            None => {
+                let pieces = retry.iter().map(|message| message.sequence).collect::<Sequences>().split().into_iter();
+                let fail = |sequences: Sequences| {
+                    (Operation::FailDelivery { channel, sequences: sequences.clone() }, sequences)
+                };
+                pieces.filter(|sequences| !sequences.is_empty()).map(fail).collect()
+            }
+        };
+        self.gateway.submit_failures(channel, failures, final_operations)
+    }
+
+    /// Returns the queue's settings as they are now, so that a new rule also applies to messages that already wait.
+    fn settings(&self) -> Option<Arc<Settings>> {
+        self.gateway.replica().rules().resolve(Kind::Queue, &self.channel)
+    }
+
+    fn backoff(&self, settings: Option<&Settings>) -> Option<Backoff> {
+        settings?.backoff.filter(|_| self.gateway.replica().rules().are_supported())
+    }
+
+    /// Returns the operations that count a failed delivery of `messages` and start their backoffs, each with its
+    /// sequences.
+    fn deferrals(
+        &self,
+        channel: ChannelId,
+        messages: &[Unsettled],
+        backoff: Option<Backoff>,
+    ) -> Vec<(Operation, Sequences)> {
+        let deferral = |message: &Unsettled| {
+            let delay_ms = backoff.map_or(0, |backoff| {
+                // The random part keeps messages that failed together from being retried together.
+                let delay_ms = millis(backoff.after(message.receive_count));
+                delay_ms + self.gateway.runtime().random.below(delay_ms / 5 + 1)
+            });
+            Deferral { sequence: message.sequence, deliveries: message.receive_count, delay_ms }
+        };
+        let piece = |messages: &[Unsettled]| {
+            let operation = Operation::Defer { channel, items: messages.iter().map(deferral).collect() };
+            (operation, messages.iter().map(|message| message.sequence).collect())
+        };
+        messages.chunks(MAX_MOVE_ITEMS).map(piece).collect()
     }
 
     /// Returns the messages that may be delivered again, and the operations that dead-letter or drop the others.
-    fn apply_policies(&mut self, channel: ChannelId, settled: Vec<Unsettled>) -> (Vec<Unsettled>, Vec<Bytes>) {
-        let now = self.gateway.replica().time().0;
-        let mut retry = Vec::new();
-        let mut expired = Vec::new();
+    fn apply_policies(
+        &mut self,
+        channel: ChannelId,
+        settled: Vec<Unsettled>,
+        settings: Option<&Settings>,
+    ) -> (Vec<Unsettled>, Vec<Bytes>) {
+        let replica = self.gateway.replica();
+        let now = replica.time().0;
+        let rule_limit = settings.and_then(|settings| settings.max_receive_count).unwrap_or(u32::MAX);
+        let rule_queue = settings.and_then(|settings| settings.dead_letter_queue.as_ref());
+        let expiry_queue = settings.and_then(Settings::expiry_queue);
+        let (mut retry, mut expired, mut discarded) = (Vec::new(), Vec::new(), Vec::new());
         let mut dead: BTreeMap<Arc<str>, Vec<MoveItem>> = BTreeMap::new();
-        let mut discarded = Vec::new();
         for message in settled {
-            let (policy, receive_count) = (self.policies.of(&message), message.receive_count);
-            if receive_count < policy.max_receive_count {
+            let policy = self.policies.of(&message);
+            if policy.is_cleared || message.receive_count < policy.max_receive_count.min(rule_limit) {
                 retry.push(message);
-            } else if message.expires_at != 0 && message.expires_at < now {
-                expired.push(message.sequence);
-                self.spans.settle(&[message.sequence], "drop");
-            } else if let Some(queue) = &policy.max_receive_queue {
+                continue;
+            }
+            if message.expires_at != 0 && message.expires_at < now {
+                expired.push(moving(&message, 0, 0));
+                self.spans.settle(&[message.sequence], if expiry_queue.is_some() { "dead_letter" } else { "drop" });
+            } else if let Some(queue) = policy.max_receive_queue.as_ref().or(rule_queue) {
                 let expires_at = if self.gateway.is_strict() { message.expires_at } else { 0 };
                 dead.entry(Arc::clone(queue)).or_default().push(moving(&message, 0, expires_at));
                 self.spans.settle(&[message.sequence], "dead_letter");
@@ -335,6 +403,10 @@ impl Held {
         for (queue, items) in dead {
             operations.extend(move_operations(channel, &queue, MoveMode::DeadLetter, &items));
         }
+        if let Some(queue) = expiry_queue {
+            operations.extend(dead_letter_operations(replica, channel, queue, &std::mem::take(&mut expired)));
+        }
+        let expired = expired.iter().map(|item| item.sequence).collect();
         for (dropped, reason) in [(expired, DropReason::Expired), (discarded, DropReason::ReceiveLimit)] {
             operations.extend(split_operations(dropped, |sequences| Operation::Drop { channel, sequences, reason }));
         }
@@ -348,9 +420,12 @@ impl Held {
             return self.gateway.replica().submit(Vec::new());
         };
         let now = self.gateway.replica().time().0;
+        let settings = self.gateway.replica().rules().resolve(Kind::Queue, to.0);
         let item = |message: &Unsettled| {
-            let ttl = u64::from(self.policies.of(message).expiration_seconds) * 1_000_000_000;
-            moving(message, 0, if ttl == 0 { 0 } else { now + ttl })
+            let policy = self.policies.of(message);
+            let ttl = Duration::from_secs(policy.expiration_seconds.into());
+            let ttl = settings.as_ref().filter(|_| !policy.is_cleared).map_or(ttl, |rule| rule.cap_expiration(ttl));
+            moving(message, 0, if ttl.is_zero() { 0 } else { now.saturating_add(millis(ttl) * 1_000_000) })
         };
         let items: Vec<MoveItem> = settled.iter().map(item).collect();
         settled.into_iter().for_each(|message| self.moving.insert(message));
@@ -424,13 +499,4 @@ fn split_operations(
         return Vec::new();
     }
     sequences.split().into_iter().map(|sequences| operation(sequences).to_bytes()).collect()
-}
-
-fn move_operations(from: ChannelId, to: &str, mode: MoveMode, items: &[MoveItem]) -> Vec<Bytes> {
-    // The name was validated on arrival. An invalid one moves nothing.
-    let Ok(to) = Name::new(to) else { return Vec::new() };
-    let piece = |items: &[MoveItem]| {
-        Operation::Move { from, to: (Kind::Queue, to.clone()), mode, items: items.to_vec() }.to_bytes()
-    };
-    items.chunks(MAX_MOVE_ITEMS).map(piece).collect()
 }

@@ -75,6 +75,7 @@ mod tests {
             channel: channel(),
             delay_ms: 0,
             expiration_ms: 0,
+            options: None,
             message: "event".into(),
         });
         assert_eq!(lags.len(), MAX_REPORTED_SUBSCRIBERS);

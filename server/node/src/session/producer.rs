@@ -1,25 +1,28 @@
 //! Turns the messages of one call or stream into batches of log operations, and their outcomes into results.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kubemq_broker::{Kind, Name, Outcome, put_publish_header};
+use kubemq_broker::{Kind, Name, Outcome, PublishOptions, put_publish_header};
 use kubemq_proto::{frame, id, stored};
 use kubemq_raft::ClockOffset;
 use prost::Message as _;
 
 use super::notices::Rejected;
+use super::send_rules::{PublishPlan, limits_under, millis};
 use super::traces::ActiveSpan;
 use super::{Enqueue, Error, Gateway, Message, Session, Unavailable, validate};
 use crate::pubsub::Publisher;
 use crate::types::codec::{EventRecord, QueueRecord};
+use crate::types::rules::Settings;
 use crate::types::traffic::{PendingSends, Side};
 
 /// The maximum size of the buffer that small messages share to avoid an allocation each.
 const MAX_SHARED_BUFFER_BYTES: usize = 64 * 1024;
 /// A message of this size or more gets its own buffer, because it would waste the rest of a shared one.
 const DEDICATED_BUFFER_THRESHOLD: usize = 16 * 1024;
-/// An upper bound of the header of a publish operation, excluding the channel name.
+/// An upper bound of the header of a publish operation, excluding the channel name and the options.
 const MAX_HEADER_BYTES: usize = 32;
 
 /// The result of publishing one message.
@@ -47,6 +50,9 @@ pub struct Receipt {
     pub delayed_until: u64,
     /// When the message expires.
     pub expires_at: u64,
+    /// Whether nothing was stored, because a message with the same de-duplication key was. `stored_at` is that of the
+    /// first message, and the other times are 0.
+    pub is_duplicate: bool,
 }
 
 /// Validates, authorizes and encodes the messages of one call or stream, and collects them in a batch.
@@ -55,6 +61,8 @@ pub struct Producer<'a> {
     buffer: SharedBuffer,
     /// Created for the first event that is not stored.
     publisher: Option<Publisher>,
+    /// The channel of the latest message in this batch, and what its rules say.
+    resolved: Option<(Kind, String, Option<Arc<Settings>>)>,
     operations: Vec<Bytes>,
     /// The total size of `operations`.
     bytes: usize,
@@ -85,7 +93,7 @@ struct SubmittedMessage {
 impl<'a> Producer<'a> {
     pub(super) fn new(session: &'a Session) -> Self {
         let (buffer, operations, batch) = Default::default();
-        Self { session, buffer, publisher: None, operations, bytes: 0, batch }
+        Self { session, buffer, publisher: None, resolved: None, operations, bytes: 0, batch }
     }
 
     /// Adds queue messages to the batch. Each gets a result.
@@ -104,17 +112,26 @@ impl<'a> Producer<'a> {
     fn try_enqueue(&mut self, mut message: Enqueue, no_space: Option<&Error>) -> Result<(), (String, Error)> {
         let session = self.session;
         let limits = session.limits();
+        let plan = session.may_send(&message).and_then(|()| self.plan_enqueue(&message));
         if message.message.id.is_empty() {
             message.message.id = id::nuid(&session.runtime().random);
         }
-        if let Err(error) = session.may_send(&message).and_then(|()| validate::queue_message(&message, limits)) {
-            let Message { channel, client, id, .. } = &message.message;
-            session.gateway.0.notices.rejected_send(Kind::Queue, &Rejected { channel, client, id }, &error);
-            return Err((message.message.id, error));
-        }
+        let plan = match plan {
+            Ok(plan) => plan,
+            Err(error) => {
+                let Message { channel, client, id, .. } = &message.message;
+                session.gateway.0.notices.rejected_send(Kind::Queue, &Rejected { channel, client, id }, &error);
+                return Err((message.message.id, error));
+            }
+        };
         let ignored_bytes = message.ignored_bytes;
         let mut record = QueueRecord::from(message);
-        let storable = validate::storable_message(&record.channel, record.encoded_len() + ignored_bytes, limits);
+        let size = record.encoded_len();
+        let storable = validate::storable_message(&record.channel, size + ignored_bytes, limits).and_then(|()| {
+            // Such a message would never fit, so its sender must not wait for room as it does for a full queue.
+            let max_bytes = plan.options.and_then(|options| options.max_bytes);
+            if max_bytes.is_some_and(|max| size as u64 > max) { Err(Error::MessageTooLarge) } else { Ok(()) }
+        });
         if let Some(error) = storable.err().or_else(|| no_space.cloned()) {
             let rejected = Rejected { channel: &record.channel, client: &record.client_id, id: &record.message_id };
             session.gateway.0.notices.rejected_send(Kind::Queue, &rejected, &error);
@@ -123,17 +140,39 @@ impl<'a> Producer<'a> {
         let Ok(name) = Name::from_bytes(Bytes::from(stored::prepare(&mut record, limits))) else {
             return Err((record.message_id, Error::QueueName));
         };
-        let policy = record.policy.as_ref();
-        let delay = policy.map(stored::delay).unwrap_or_default();
-        let expiration = policy.map(stored::expiration).unwrap_or_default();
         let bytes = record.encoded_len();
         self.batch.sent.add(session.gateway.traffic(), Kind::Queue, name.as_str(), &record.client_id, bytes);
-        let operation = encode_publish(&name, bytes, &mut self.buffer, |out| {
-            put_publish_header(out, Kind::Queue, &name, millis(delay), millis(expiration));
-            record.encode_raw(out);
-        });
-        self.accept(record.message_id, operation, Kind::Queue, expiration);
+        let operation = self.buffer.encode_publish(Kind::Queue, &name, &plan, bytes, |out| record.encode_raw(out));
+        self.accept(record.message_id, operation, Kind::Queue, plan.expiration);
         Ok(())
+    }
+
+    /// Validates a queue message, and applies its queue's rules.
+    fn plan_enqueue(&mut self, enqueue: &Enqueue) -> Result<PublishPlan, Error> {
+        let (session, Enqueue { message, policy, .. }) = (self.session, enqueue);
+        let settings = self.settings(Kind::Queue, &message.channel);
+        let limits = settings.and_then(|settings| limits_under(settings, session.limits()));
+        validate::queue_message(enqueue, limits.as_ref().unwrap_or(session.limits()))?;
+        let seconds = |seconds: u32| Duration::from_secs(seconds.into());
+        let plan = policy.as_ref().map_or_else(PublishPlan::default, |policy| PublishPlan {
+            delay: seconds(policy.delay_seconds),
+            expiration: seconds(policy.expiration_seconds),
+            options: None,
+        });
+        settings.map_or(Ok(plan), |settings| session.gateway.apply_rules(settings, Kind::Queue, message, plan))
+    }
+
+    /// Returns what the rules say about a channel. Consecutive messages to one channel share the lookup.
+    #[inline]
+    fn settings(&mut self, kind: Kind, channel: &str) -> Option<&Settings> {
+        let rules = self.session.gateway.replica().rules();
+        if rules.is_empty() {
+            return None;
+        }
+        if !self.resolved.as_ref().is_some_and(|(known_kind, known, _)| *known_kind == kind && known == channel) {
+            self.resolved = Some((kind, channel.to_owned(), rules.resolve(kind, channel)));
+        }
+        self.resolved.as_ref()?.2.as_deref()
     }
 
     /// Adds an event to store to the batch. It gets a result.
@@ -147,13 +186,16 @@ impl<'a> Producer<'a> {
     pub(super) fn store_checked_event(&mut self, event: Message) {
         self.trace(Kind::EventsStore, &event);
         let gateway = &self.session.gateway;
+        let plan = self.settings(Kind::EventsStore, &event.channel).map_or(Ok(PublishPlan::default()), |settings| {
+            gateway.apply_rules(settings, Kind::EventsStore, &event, PublishPlan::default())
+        });
         let record = EventRecord { store: true, ..self.session.event_record(event) };
         let bytes = record.encoded_len();
         let name = validate::storable_event(&record.channel, bytes, gateway.limits())
             .and_then(|()| gateway.no_space_error().map_or(Ok(()), Err))
             .and_then(|()| Name::new(&record.channel).map_err(|_| Error::Destination));
-        let name = match name {
-            Ok(name) => name,
+        let (name, plan) = match name.and_then(|name| Ok((name, plan?))) {
+            Ok(accepted) => accepted,
             Err(error) => {
                 self.session.count_rejected(Kind::EventsStore, Side::Send);
                 self.session.log_rejected_event(Kind::EventsStore, &record, &error);
@@ -162,10 +204,8 @@ impl<'a> Producer<'a> {
         };
         let id = record.event_id.clone();
         self.batch.sent.add(gateway.traffic(), Kind::EventsStore, &record.channel, &record.client_id, bytes);
-        let operation = encode_publish(&name, bytes, &mut self.buffer, |out| {
-            put_publish_header(out, Kind::EventsStore, &name, 0, 0);
-            frame::store_event(record, out);
-        });
+        let operation =
+            self.buffer.encode_publish(Kind::EventsStore, &name, &plan, bytes, |out| frame::store_event(record, out));
         self.accept(id, operation, Kind::EventsStore, Duration::ZERO);
     }
 
@@ -226,7 +266,7 @@ impl<'a> Producer<'a> {
 
     /// Returns the operations to submit and their pending results, and starts a new batch.
     pub(super) fn take_batch(&mut self) -> (Vec<Bytes>, Batch) {
-        self.bytes = 0;
+        (self.bytes, self.resolved) = (0, None);
         (std::mem::take(&mut self.operations), std::mem::take(&mut self.batch))
     }
 }
@@ -267,7 +307,7 @@ fn receipt(outcome: &Outcome, expiration: Duration, offset: ClockOffset) -> Resu
     match outcome {
         Outcome::Stored { time, .. } => {
             let time = offset.to_wall_time(*time);
-            Ok(Receipt { stored_at: time, delayed_until: 0, expires_at: expires(time, expiration) })
+            Ok(Receipt { stored_at: time, expires_at: expires(time, expiration), ..Receipt::default() })
         }
         Outcome::Scheduled { time, due } => {
             let due = offset.to_wall_time(*due);
@@ -275,32 +315,15 @@ fn receipt(outcome: &Outcome, expiration: Duration, offset: ClockOffset) -> Resu
                 stored_at: offset.to_wall_time(*time),
                 delayed_until: due,
                 expires_at: expires(due, expiration),
+                is_duplicate: false,
             })
+        }
+        Outcome::Duplicate { time } => {
+            Ok(Receipt { stored_at: offset.to_wall_time(*time), is_duplicate: true, ..Receipt::default() })
         }
         Outcome::Rejected(reason) => Err((*reason).into()),
         _ => Err(Error::Unconfirmed),
     }
-}
-
-/// Returns the publish operation that `write` encodes for a message of the given size.
-fn encode_publish(
-    name: &Name,
-    message_bytes: usize,
-    shared: &mut SharedBuffer,
-    write: impl FnOnce(&mut BytesMut),
-) -> Bytes {
-    let need = MAX_HEADER_BYTES + name.as_bytes().len() + message_bytes;
-    if need >= DEDICATED_BUFFER_THRESHOLD {
-        let mut own = BytesMut::with_capacity(need);
-        write(&mut own);
-        return own.freeze();
-    }
-    if shared.bytes.capacity() < need {
-        shared.size = (2 * shared.size).clamp(need, MAX_SHARED_BUFFER_BYTES);
-        shared.bytes.reserve(shared.size);
-    }
-    write(&mut shared.bytes);
-    shared.bytes.split().freeze()
 }
 
 /// The buffer for the small messages of one call or stream. It grows with their number, so a call with one message
@@ -312,8 +335,32 @@ struct SharedBuffer {
     size: usize,
 }
 
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+impl SharedBuffer {
+    /// Returns a publish operation. `write` encodes its message, which has the given size.
+    fn encode_publish(
+        &mut self,
+        kind: Kind,
+        name: &Name,
+        plan: &PublishPlan,
+        message_bytes: usize,
+        write: impl FnOnce(&mut BytesMut),
+    ) -> Bytes {
+        let options = plan.options.as_ref();
+        let header =
+            MAX_HEADER_BYTES + name.as_bytes().len() + options.map_or(0, |_| PublishOptions::MAX_ENCODED_BYTES);
+        let (need, mut own) = (header + message_bytes, BytesMut::new());
+        let is_dedicated = need >= DEDICATED_BUFFER_THRESHOLD;
+        if is_dedicated {
+            own.reserve(need);
+        } else if self.bytes.capacity() < need {
+            self.size = (2 * self.size).clamp(need, MAX_SHARED_BUFFER_BYTES);
+            self.bytes.reserve(self.size);
+        }
+        let out = if is_dedicated { &mut own } else { &mut self.bytes };
+        put_publish_header(out, kind, name, millis(plan.delay), millis(plan.expiration), options);
+        write(out);
+        if is_dedicated { own.freeze() } else { self.bytes.split().freeze() }
+    }
 }
 
 fn expires(from: u64, expiration: Duration) -> u64 {
@@ -351,7 +398,7 @@ mod tests {
             let (operations, _) = batch(&node.session(), vec![Enqueue { policy: Some(policy), ..message(body) }; 3]);
             assert_eq!(operations.len(), 3);
             for operation in &operations {
-                let Ok(Operation::Publish { kind, channel, delay_ms, expiration_ms, message }) =
+                let Ok(Operation::Publish { kind, channel, delay_ms, expiration_ms, options: None, message }) =
                     Operation::decode(operation)
                 else {
                     panic!("not a publish");
@@ -387,9 +434,10 @@ mod tests {
     #[test]
     fn a_receipt_has_wall_clock_times() {
         let stored = receipt(&Outcome::Stored { sequence: 1, time: 100 }, Duration::ZERO, ClockOffset(-50));
-        assert_eq!(stored, Ok(Receipt { stored_at: 50, delayed_until: 0, expires_at: 0 }));
+        assert_eq!(stored, Ok(Receipt { stored_at: 50, ..Receipt::default() }));
         let scheduled = Outcome::Scheduled { time: 100, due: 5_000_000_100 };
-        let expected = Receipt { stored_at: 50, delayed_until: 5_000_000_050, expires_at: 15_000_000_050 };
+        let expected =
+            Receipt { stored_at: 50, delayed_until: 5_000_000_050, expires_at: 15_000_000_050, is_duplicate: false };
         assert_eq!(receipt(&scheduled, Duration::from_secs(10), ClockOffset(-50)), Ok(expected));
     }
 }

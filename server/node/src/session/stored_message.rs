@@ -107,8 +107,11 @@ impl Gateway {
         };
         let policy = policy.unwrap_or_default();
         let (origin, reason) = match &delivery.rerouted_from {
+            Some(origin) if delivery.died_by_expiry => (Some(origin.to_string()), Some("expired".to_owned())),
             Some(origin) => {
-                (Some(origin.to_string()), Some(format!("receive limit of {} reached", policy.max_receive_count)))
+                let rule = self.replica().rules().resolve(Kind::Queue, origin).and_then(|rule| rule.max_receive_count);
+                let limit = policy.max_receive_count.min(rule.unwrap_or(u32::MAX));
+                (Some(origin.to_string()), Some(format!("receive limit of {limit} reached")))
             }
             None if kind == Kind::Queue => self.origin_and_reason(channel, &message.tags),
             None => (None, None),

@@ -3,18 +3,19 @@
 //! A message whose body cannot be read is skipped for all consumers (see
 //! [`corruption`](crate::replication::corruption)). No consumer holds it, so none settles it.
 
+use std::cmp::Reverse;
 use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{ChannelId, DropReason, Kind, Operation, Outcome, Sequences};
+use kubemq_broker::{ChannelId, DeliveryOrder, Kind, MoveItem, Outcome};
 use kubemq_runtime::Instant;
 use kubemq_storage::Error as StorageError;
 
 use super::held::{Delivery, ENVELOPE_BYTES, Held};
 use super::receive::DELIVERY_MARGIN;
 use super::response_budget::BudgetExhausted;
-use super::{Error, Gateway, LEADER_RETRY_BACKOFF, MemoryReservation, Session, Submitted, Unavailable};
+use super::{Error, Gateway, LEADER_RETRY_BACKOFF, MemoryReservation, Session, Unavailable};
 use crate::dispatch::PollRequest;
 use crate::dispatch::Reserved;
 use crate::replication::corruption::{MessageLocation, Unreadable};
@@ -64,7 +65,8 @@ pub struct Peeked {
 
 impl Session {
     /// Takes messages from a queue. Returns once it has `max` messages or enough bytes, or at the deadline with those
-    /// that it has. Expired messages are removed and counted.
+    /// that it has. It returns at once with a message that has a key, because the key waits for that message. Expired
+    /// messages are removed and counted.
     ///
     /// Only the leader delivers messages, and only within its lease. If the leader changes meanwhile, the messages are
     /// released and the call retries with the new one. If there is no leader until the deadline, the result is empty,
@@ -101,7 +103,8 @@ impl Session {
                     held.forget_settled();
                 }
                 // Messages that were released while this poll waited were appended out of order.
-                held.deliveries.sort_unstable_by_key(|delivery| delivery.sequence);
+                held.deliveries
+                    .sort_unstable_by_key(|delivery| (Reverse(delivery.order.priority()), delivery.sequence));
                 return Ok(held);
             }
             expired = held.expired;
@@ -268,7 +271,7 @@ impl Gateway {
             for message in visible {
                 let Some(delivery) = self.read_message(&take.channel, &message, false).await? else { continue };
                 if delivery.has_expired(self.replica().time()) {
-                    expired.push(message.sequence);
+                    expired.push(message.to_dead_letter());
                     continue;
                 }
                 if delivery.message.len() as u64 > take.max_message_bytes {
@@ -283,7 +286,7 @@ impl Gateway {
                 peeked.deliveries.push(delivery);
             }
             peeked.expired += count(&expired);
-            if let Some(dropped) = self.drop_expired(channel, expired) {
+            if let Some(dropped) = self.remove_expired(channel, &take.channel, expired, false) {
                 // These messages are not in flight, so wait for their removal, or the next peek would count them again.
                 dropped.await.ok();
             }
@@ -335,10 +338,13 @@ impl Gateway {
                 fill = Fill::Full;
                 break;
             }
-            reserved.messages.pop_front();
+            let message = reserved.messages.pop_front();
             if is_expired {
-                reserved.expired.push(sequence);
+                reserved.expired.extend(message.map(|message| message.to_dead_letter()));
             } else {
+                if matches!(delivery.order, DeliveryOrder::Key(_)) {
+                    fill = Fill::Full;
+                }
                 *bytes += size;
                 held.push(channel, delivery);
             }
@@ -346,7 +352,7 @@ impl Gateway {
         let expired = std::mem::take(&mut reserved.expired);
         held.expired += count(&expired);
         if let Some(channel) = held.channel_id().or(reserved.channel)
-            && let Some(dropped) = self.drop_expired(channel, expired)
+            && let Some(dropped) = self.remove_expired(channel, held.channel(), expired, true)
         {
             // If the removal fails, the next consumer finds the messages expired again.
             dropped.forget();
@@ -416,23 +422,6 @@ impl Gateway {
         }
         Ok(delivery)
     }
-
-    /// Removes expired messages. They are not delivered while the removal is pending.
-    fn drop_expired(&self, channel: ChannelId, sequences: Vec<u64>) -> Option<Submitted> {
-        if sequences.is_empty() {
-            return None;
-        }
-        self.replica().leadership().leader().mark_settling(
-            self.replica().node(),
-            channel,
-            &mut sequences.iter().copied(),
-        );
-        let sequences: Sequences = sequences.into_iter().collect();
-        let pieces = sequences.split().into_iter();
-        let reason = DropReason::Expired;
-        let operations = pieces.map(|sequences| Operation::Drop { channel, sequences, reason }.to_bytes());
-        Some(self.replica().propose(operations.collect()))
-    }
 }
 
 /// Returns the sizes that `messages` will have in a response, as far as they are known before reading.
@@ -441,8 +430,8 @@ fn sizes<'a>(messages: impl IntoIterator<Item = &'a Reserved>, take: &Take) -> i
     messages.into_iter().map(move |message| message.bytes + envelope)
 }
 
-fn count(sequences: &[u64]) -> u32 {
-    u32::try_from(sequences.len()).unwrap_or(u32::MAX)
+fn count(messages: &[MoveItem]) -> u32 {
+    u32::try_from(messages.len()).unwrap_or(u32::MAX)
 }
 
 /// Whether a response can hold more messages.
@@ -458,7 +447,7 @@ struct ReservedMessages<'a> {
     channel: Option<ChannelId>,
     messages: std::collections::VecDeque<Reserved>,
     /// Expired messages that are not removed yet.
-    expired: Vec<u64>,
+    expired: Vec<MoveItem>,
 }
 
 impl<'a> ReservedMessages<'a> {
@@ -481,7 +470,11 @@ impl Drop for ReservedMessages<'_> {
         let (leader, node) = (self.gateway.replica().leadership().leader(), self.gateway.replica().node());
         if let Some(channel) = self.channel {
             let own = self.messages.iter().filter(|message| message.channel == channel);
-            leader.release(node, channel, &mut self.expired.iter().copied().chain(own.map(|message| message.sequence)));
+            leader.release(
+                node,
+                channel,
+                &mut self.expired.iter().map(|item| item.sequence).chain(own.map(|message| message.sequence)),
+            );
         }
         // These belong to a channel that was deleted and recreated meanwhile.
         for other in self.messages.iter().filter(|message| Some(message.channel) != self.channel) {

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use kubemq_broker::Stored;
+use kubemq_broker::{DeliveryOrder, Stored};
 use kubemq_proto::stored;
 
 use super::held::Delivery;
@@ -17,11 +17,21 @@ pub(super) struct ReturnPolicy {
     pub(super) max_receive_count: u32,
     pub(super) max_receive_queue: Option<Arc<str>>,
     pub(super) expiration_seconds: u32,
+    /// Whether the message is a dead letter, to which no receive limit applies.
+    pub(super) is_cleared: bool,
+    /// Whether the message has a key, and so must keep its position.
+    pub(super) has_key: bool,
 }
 
 impl ReturnPolicy {
     /// Used for a message whose own policy no longer applies.
-    const CLEARED: Self = Self { max_receive_count: u32::MAX, max_receive_queue: None, expiration_seconds: 0 };
+    const CLEARED: Self = Self {
+        max_receive_count: u32::MAX,
+        max_receive_queue: None,
+        expiration_seconds: 0,
+        is_cleared: true,
+        has_key: false,
+    };
 
     fn of(delivery: &Delivery) -> Self {
         if delivery.cleared_policy {
@@ -34,6 +44,8 @@ impl ReturnPolicy {
             max_receive_count: if max_receive_count == 0 { u32::MAX } else { max_receive_count },
             max_receive_queue: (!policy.max_receive_queue.is_empty()).then(|| policy.max_receive_queue.into()),
             expiration_seconds: u32::try_from(policy.expiration_seconds).unwrap_or(0),
+            is_cleared: false,
+            has_key: matches!(delivery.order, DeliveryOrder::Key(_)),
         }
     }
 }

@@ -9,5 +9,6 @@ pub mod filter;
 pub mod log_limiter;
 pub mod message;
 pub mod report;
+pub mod rules;
 pub mod traffic;
 pub(crate) mod wildcard;

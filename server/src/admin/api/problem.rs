@@ -143,7 +143,9 @@ impl From<Error> for Problem {
             Error::CredentialsExpired => Self::new(StatusCode::UNAUTHORIZED, text),
             Error::Unconfirmed | Error::Interrupted => Self::new(StatusCode::GATEWAY_TIMEOUT, text),
             Error::ShuttingDown => Self::unavailable(text),
-            Error::NoSpace | Error::TooManyChannels => Self::new(StatusCode::INSUFFICIENT_STORAGE, text),
+            Error::NoSpace | Error::TooManyChannels | Error::QueueFull | Error::TooManyKeys => {
+                Self::new(StatusCode::INSUFFICIENT_STORAGE, text)
+            }
             Error::ChannelName
             | Error::ChannelWildcard
             | Error::ChannelWhiteSpace

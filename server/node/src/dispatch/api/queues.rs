@@ -7,7 +7,7 @@ use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
 use tokio::sync::futures::OwnedNotified;
 
-use crate::dispatch::{Core, Poll, PollRequest, Reserved};
+use crate::dispatch::{Bounds, Core, Overflow, Poll, PollRequest, Reserved};
 
 /// See the module documentation. A `gateway` is the id of the node that a consumer is connected to.
 pub(crate) struct Queues<'a>(pub(super) &'a Arc<Mutex<Core>>);
@@ -90,15 +90,21 @@ impl Queues<'_> {
         self.0.lock().mark_corrupt(message, is_held)
     }
 
-    /// Returns up to `max` ready messages from sequence `from` on without reserving them. Waits for the index block of
-    /// the first one if that is evicted.
-    pub(crate) fn peek(&self, channel: &str, from: u64, max: usize) -> impl Future<Output = Vec<Reserved>> + use<> {
+    /// Returns up to `max` ready messages from sequence `from` on without reserving them, and skips those that are in
+    /// backoff at `now`. Waits for the index block of the first one if that is evicted.
+    pub(crate) fn peek(
+        &self,
+        channel: &str,
+        from: u64,
+        max: usize,
+        now: u64,
+    ) -> impl Future<Output = Vec<Reserved>> + use<> {
         let (core, channel) = (Arc::clone(self.0), channel.to_owned());
         async move {
             loop {
                 let loaded = {
                     let mut core = core.lock();
-                    let (visible, is_evicted) = core.visible(&channel, from, max);
+                    let (visible, is_evicted) = core.visible(&channel, from, max, now);
                     if !visible.is_empty() || !is_evicted {
                         return visible;
                     }
@@ -151,6 +157,23 @@ impl Queues<'_> {
         let due = core.state.due(now, ahead, max);
         core.dispatch.evicted.request_all(due.evicted.iter().copied());
         DueTimers { due, loaded: core.dispatch.evicted.loaded(), has_capacity: has_capacity(&core.state) }
+    }
+
+    /// Gives a queue that is due at `now` its turn, in which backoffs end and long scans continue. Returns when the next
+    /// one is due.
+    pub(crate) fn wake(&self, now: u64) -> Option<u64> {
+        self.0.lock().wake(now)
+    }
+
+    /// Returns the signal for a queue that is due earlier than [`Queues::wake`] has said.
+    pub(crate) fn earlier_wakeup_signal(&self) -> Arc<Notify> {
+        Arc::clone(&self.0.lock().dispatch.wakeups.signal)
+    }
+
+    /// Withholds the oldest messages from sequence `from` on by which a queue exceeds its bounds, until they are settled
+    /// or released.
+    pub(crate) fn reserve_overflow(&self, gateway: u64, channel: ChannelId, bounds: Bounds, from: u64) -> Overflow {
+        self.0.lock().reserve_overflow(gateway, channel, bounds, from)
     }
 
     /// Returns the signal for a new timer that is due before all others.

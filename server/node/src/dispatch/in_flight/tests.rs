@@ -38,6 +38,7 @@ impl QueueFixture {
             channel: Name::new(queue).unwrap(),
             delay_ms: 0,
             expiration_ms: 0,
+            options: None,
             message: Bytes::from_static(b"message"),
         };
         self.apply(&vec![publish; messages]);

@@ -33,6 +33,7 @@ impl SubscriptionFixture {
             channel: Name::new("e").unwrap(),
             delay_ms: 0,
             expiration_ms: 0,
+            options: None,
             message: Bytes::from_static(b"event"),
         };
         self.apply(&vec![publish; count]);

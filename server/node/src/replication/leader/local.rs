@@ -67,7 +67,7 @@ impl Leader for Local {
     }
 
     fn peek(&self, channel: &str, from: u64, max: usize) -> BoxFuture<'static, Vec<Reserved>> {
-        Box::pin(self.dispatcher.queues().peek(channel, from, max))
+        Box::pin(self.dispatcher.queues().peek(channel, from, max, self.raft.time().now()))
     }
 
     fn arrival(&self, channel: &str) -> BoxFuture<'static, ()> {

@@ -603,6 +603,7 @@ impl OutboxInner {
             | Operation::Drop { channel, sequences, .. }
             | Operation::FailDelivery { channel, sequences } => Some((channel, sequences)),
             Operation::Move { from, items, .. } => Some((from, items.iter().map(|item| item.sequence).collect())),
+            Operation::Defer { channel, items } => Some((channel, items.iter().map(|item| item.sequence).collect())),
             _ => None,
         }));
     }
@@ -728,6 +729,24 @@ pub struct Submitted {
 impl Submitted {
     /// Ignores the outcomes. The operations are still executed.
     pub fn forget(self) {}
+
+    /// Returns a submission that resolves when its [`Completion`] is given the outcomes, for work that must happen
+    /// between a commit and its confirmation.
+    pub(crate) fn pending() -> (Completion, Self) {
+        let (responder, receiver) = oneshot::channel();
+        let chunks = SubmissionChunks { first: Some(receiver), rest: VecDeque::new() };
+        (Completion(responder), Self { chunks, outcomes: Vec::new() })
+    }
+}
+
+/// See [`Submitted::pending`]. If it is dropped, the outcome is unknown.
+pub(crate) struct Completion(oneshot::Sender<SubmitResult>);
+
+impl Completion {
+    pub(crate) fn complete(self, result: Result<Vec<Outcome>, Unavailable>) {
+        // The caller may have stopped waiting.
+        self.0.send(result.map(|outcomes| Outcomes { range: 0..outcomes.len(), batch: outcomes.into() })).ok();
+    }
 }
 
 impl Future for Submitted {

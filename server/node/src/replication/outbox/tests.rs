@@ -12,8 +12,15 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn publish(bytes: usize) -> Bytes {
     let message = vec![7; bytes].into();
-    Operation::Publish { kind: Kind::Queue, channel: Name::new("q").unwrap(), delay_ms: 0, expiration_ms: 0, message }
-        .to_bytes()
+    Operation::Publish {
+        kind: Kind::Queue,
+        channel: Name::new("q").unwrap(),
+        delay_ms: 0,
+        expiration_ms: 0,
+        options: None,
+        message,
+    }
+    .to_bytes()
 }
 
 /// All tasks but the log's writer share one thread, so nothing is confirmed before something is awaited.

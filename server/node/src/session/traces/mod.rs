@@ -181,7 +181,8 @@ fn error_class(error: &Error) -> &'static str {
     match error {
         Error::AccessDenied | Error::CredentialsExpired | Error::AnotherClient(_) => "access_denied",
         Error::MessageTooLarge | Error::RequestTooLarge => "too_large",
-        Error::NoSpace => "no_space",
+        Error::NoSpace | Error::TooManyKeys => "no_space",
+        Error::QueueFull => "queue_full",
         Error::TooManyChannels | Error::TooManyRequests => "limit_reached",
         Error::RequestTimedOut => "timeout",
         Error::Unconfirmed | Error::Interrupted => "unconfirmed",

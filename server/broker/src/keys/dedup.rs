@@ -1,0 +1,130 @@
+//! The de-duplication keys of all channels. Lookups ignore expired keys, and `ForgetKeys` frees their memory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use super::table::{ChannelKey, SHARDS, Sharded as _, Table};
+use crate::codec::{put_number, take_number};
+use crate::name::ChannelId;
+use crate::options::KeyHash;
+
+/// The max number of shards that one `ForgetKeys` sweeps, which bounds how long it takes.
+const SHARDS_PER_SWEEP: usize = 32;
+
+/// When a key was first stored and when its window ends, in nanoseconds.
+#[derive(Clone, Copy, Debug)]
+struct Window {
+    start: u64,
+    end: u64,
+}
+
+/// See the module documentation.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DedupKeys {
+    windows: Table<ChannelKey, Window>,
+    /// The earliest end of a window in each shard. It must be exact, because it decides what a sweep removes, and a
+    /// restored replica computes it from the keys.
+    earliest: BTreeMap<u16, u64>,
+    /// The number of keys of each channel that has any.
+    counts: Arc<BTreeMap<ChannelId, u64>>,
+}
+
+impl DedupKeys {
+    /// Returns when the key was first stored, if its window includes `time`.
+    pub(crate) fn stored_at(&self, channel: ChannelId, key: KeyHash, time: u64) -> Option<u64> {
+        self.windows.get(&(key, channel)).filter(|window| time < window.end).map(|window| window.start)
+    }
+
+    /// Starts the window of a key that is new or has expired.
+    pub(crate) fn record(&mut self, channel: ChannelId, key: KeyHash, start: u64, end: u64) {
+        let key = (key, channel);
+        if self.insert(key, Window { start, end }) {
+            // The replaced window may have been the shard's earliest.
+            self.retain(key.shard(), |_, window| start < window.end);
+        }
+    }
+
+    /// Returns whether the key was there before.
+    fn insert(&mut self, key: ChannelKey, window: Window) -> bool {
+        let earliest = self.earliest.entry(key.shard()).or_insert(window.end);
+        *earliest = window.end.min(*earliest);
+        let existed = self.windows.insert(key, window).is_some();
+        *Arc::make_mut(&mut self.counts).entry(key.1).or_default() += u64::from(!existed);
+        existed
+    }
+
+    fn retain(&mut self, shard: u16, keep: impl Fn(ChannelId, Window) -> bool) {
+        let (counts, mut earliest) = (Arc::make_mut(&mut self.counts), None::<u64>);
+        self.windows.retain(shard, |(_, channel), window| {
+            let is_kept = keep(*channel, *window);
+            if is_kept {
+                earliest = Some(earliest.map_or(window.end, |earliest| earliest.min(window.end)));
+            } else if let Some(count) = counts.get_mut(channel).filter(|count| **count > 1) {
+                *count -= 1;
+            } else {
+                counts.remove(channel);
+            }
+            is_kept
+        });
+        match earliest {
+            Some(earliest) => self.earliest.insert(shard, earliest),
+            None => self.earliest.remove(&shard),
+        };
+    }
+
+    /// Removes the keys that have expired at `time` from the shards where the first one expired longest ago.
+    pub(crate) fn forget_expired(&mut self, time: u64) {
+        let expired = self.earliest.iter().filter(|(_, end)| **end <= time);
+        let mut shards: Vec<(u64, u16)> = expired.map(|(shard, end)| (*end, *shard)).collect();
+        shards.sort_unstable();
+        for (_, shard) in shards.into_iter().take(SHARDS_PER_SWEEP) {
+            self.retain(shard, |_, window| time < window.end);
+        }
+    }
+
+    /// Removes the keys of a deleted channel.
+    pub(crate) fn forget_channel(&mut self, deleted: ChannelId) {
+        if self.has_keys(deleted) {
+            (0..SHARDS).for_each(|shard| self.retain(shard, |channel, _| channel != deleted));
+        }
+    }
+
+    /// Returns whether a channel has keys, including expired ones that are not forgotten yet.
+    pub(crate) fn has_keys(&self, channel: ChannelId) -> bool {
+        self.counts.contains_key(&channel)
+    }
+
+    /// Returns when the first window ends.
+    pub(crate) fn first_expiry(&self) -> Option<u64> {
+        self.earliest.values().min().copied()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.windows.bytes()
+    }
+
+    /// Encodes one shard as the contents of snapshot records.
+    pub(crate) fn encode(&self, shard: u16) -> Vec<BytesMut> {
+        self.windows.encode(shard, |out, (key, channel), window| {
+            key.encode(out);
+            for number in [channel.0, window.start, window.end - window.start] {
+                put_number(out, number);
+            }
+        })
+    }
+
+    /// Restores the keys of one snapshot record. Returns `None` if it is malformed or repeats a key.
+    pub(crate) fn restore(&mut self, record: &mut Bytes) -> Option<()> {
+        while !record.is_empty() {
+            let key = (KeyHash::decode(record).ok()?, ChannelId(take_number(record).ok()?));
+            let start = take_number(record).ok()?;
+            let end = start.checked_add(take_number(record).ok()?)?;
+            if self.insert(key, Window { start, end }) {
+                return None;
+            }
+        }
+        Some(())
+    }
+}

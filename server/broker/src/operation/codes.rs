@@ -1,0 +1,52 @@
+//! The operation codes and format versions with which every encoded operation starts.
+
+/// The format version of all operations except those below.
+pub(super) const VERSION: u8 = 1;
+/// The format version of a publish with options. Without them, version 1 is written, which needs no level.
+pub(super) const PUBLISH_VERSION: u8 = 2;
+/// The format version in which moves are written. Version 1 can still be decoded.
+pub(super) const MOVE_VERSION: u8 = 2;
+/// The format version in which releases are written. Version 1 can still be decoded.
+pub(super) const RELEASE_VERSION: u8 = 2;
+/// The format version in which drops are written. Version 1 had no reason field and always meant that the messages had
+/// expired.
+pub(super) const DROP_VERSION: u8 = 2;
+/// The format version of a cursor move with a generation. Without one, version 1 is written, which needs no level.
+pub(super) const MOVE_CURSOR_VERSION: u8 = 2;
+
+pub(super) const PUBLISH: u8 = 1;
+pub(super) const ACK: u8 = 2;
+pub(super) const MOVE: u8 = 3;
+pub(super) const DROP: u8 = 4;
+pub(super) const RELEASE: u8 = 5;
+pub(super) const CREATE: u8 = 6;
+pub(super) const DELETE: u8 = 7;
+pub(super) const PURGE: u8 = 8;
+pub(super) const TICK: u8 = 9;
+pub(super) const DELETE_IF_IDLE: u8 = 10;
+pub(super) const TRIM: u8 = 11;
+pub(super) const OPEN_CURSOR: u8 = 12;
+pub(super) const MOVE_CURSOR: u8 = 13;
+pub(super) const REMOVE_STALE_CURSORS: u8 = 14;
+pub(super) const FAIL_DELIVERY: u8 = 15;
+pub(super) const RAISE: u8 = 16;
+pub(super) const PUT: u8 = 17;
+pub(crate) const CHAIN: u8 = 18;
+pub(super) const LIMIT_CHANNELS: u8 = 19;
+pub(super) const RESET_CURSOR: u8 = 20;
+pub(super) const DEFER: u8 = 21;
+pub(super) const CANCEL: u8 = 22;
+pub(super) const FORGET_KEYS: u8 = 23;
+pub(super) const ALL_OR_NONE: u8 = 24;
+
+/// Returns the latest format version of an operation.
+pub(super) fn latest_version(code: u8) -> u8 {
+    match code {
+        PUBLISH => PUBLISH_VERSION,
+        MOVE => MOVE_VERSION,
+        RELEASE => RELEASE_VERSION,
+        DROP => DROP_VERSION,
+        MOVE_CURSOR => MOVE_CURSOR_VERSION,
+        _ => VERSION,
+    }
+}

@@ -1,0 +1,257 @@
+//! Decodes operations. It never panics: unknown or malformed input gives a [`DecodeError`], and `apply` rejects the
+//! operation. A node must not apply an operation of a newer program at all; see [`Operation::check_supported`].
+
+use bytes::Bytes;
+
+use super::codes::{
+    ACK, ALL_OR_NONE, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, DROP_VERSION, FAIL_DELIVERY,
+    FORGET_KEYS, LIMIT_CHANNELS, MOVE, MOVE_CURSOR, MOVE_CURSOR_VERSION, MOVE_VERSION, OPEN_CURSOR, PUBLISH,
+    PUBLISH_VERSION, PURGE, PUT, RAISE, RELEASE, RELEASE_VERSION, REMOVE_STALE_CURSORS, RESET_CURSOR, TRIM,
+    latest_version,
+};
+use super::{Deferral, DropReason, MoveItem, MoveMode, Operation, TimerRef};
+use crate::catalog::NEWEST_LEVEL;
+use crate::chain::{self, Step};
+use crate::codec::{DecodeError, take_byte, take_bytes, take_number, take_number_u16, take_number_u32};
+use crate::cursors::{Start, SubscriberKey};
+use crate::limits::{ENTRY_BOUND, MAX_ATOMIC_PUBLISHES, MAX_MOVE_ITEMS, MAX_RELEASE_TIMERS};
+use crate::name::{ChannelId, Kind, Name};
+use crate::options::{KeyHash, PublishOptions};
+use crate::reference::Stored;
+use crate::sequences::Sequences;
+use crate::timer::{Expiration, Scheduled};
+
+impl Operation {
+    /// Checks that `bytes` are not an operation of a newer program. Skipping such an operation would leave this node
+    /// with a different state than the others. Other malformed input passes, because every version rejects it alike.
+    ///
+    /// # Errors
+    ///
+    /// The code, version or level that this program does not know.
+    pub fn check_supported(bytes: &[u8]) -> Result<(), DecodeError> {
+        use DecodeError::{UnknownCode, UnknownLevel, UnknownVersion};
+        match *bytes {
+            [code, version, ..] if code < RAISE => check_header(code, version),
+            _ => match Self::decode(&Bytes::copy_from_slice(bytes)) {
+                Err(error @ (UnknownCode(_) | UnknownVersion { .. } | UnknownLevel(_))) => Err(error),
+                _ => Ok(()),
+            },
+        }
+    }
+
+    /// Returns how many of the operations after `bytes` must be in the same batch as it.
+    #[must_use]
+    pub fn followers(bytes: &Bytes) -> usize {
+        match (bytes.first() == Some(&ALL_OR_NONE)).then(|| Self::decode(bytes)) {
+            Some(Ok(Self::AllOrNone { count })) => count.into(),
+            _ => 0,
+        }
+    }
+
+    /// Decodes a part of an entry and returns its [`Operation::Publish`], which may be a step of a chain.
+    pub fn decode_message(bytes: &Bytes) -> Result<Option<Self>, DecodeError> {
+        let is_publish = |operation: &Self| matches!(operation, Self::Publish { .. });
+        Ok(match Self::decode(bytes)? {
+            Self::Chain { steps } => steps.into_iter().filter_map(Step::into_operation).find(is_publish),
+            operation => Some(operation).filter(is_publish),
+        })
+    }
+
+    /// Decodes an operation. The name and the message are slices of `bytes`.
+    pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
+        let mut rest = bytes.clone();
+        let code = take_byte(&mut rest)?;
+        let version = take_byte(&mut rest)?;
+        check_header(code, version)?;
+        let operation = match code {
+            PUBLISH => {
+                let (kind, channel) = take_channel(&mut rest)?;
+                let delay_ms = take_number(&mut rest)?;
+                let expiration_ms = take_number(&mut rest)?;
+                let options =
+                    if version < PUBLISH_VERSION { None } else { Some(Box::new(PublishOptions::decode(&mut rest)?)) };
+                return Ok(Self::Publish { kind, channel, delay_ms, expiration_ms, options, message: rest });
+            }
+            ACK => Self::Ack { channel: take_id(&mut rest)?, sequences: Sequences::decode(&mut rest)? },
+            MOVE => decode_move(&mut rest, version)?,
+            DROP => {
+                let reason = if version < DROP_VERSION { DropReason::Expired } else { take_reason(&mut rest)? };
+                Self::Drop { channel: take_id(&mut rest)?, sequences: Sequences::decode(&mut rest)?, reason }
+            }
+            RELEASE => decode_release(&mut rest, version)?,
+            CREATE => {
+                let (kind, channel) = take_channel(&mut rest)?;
+                Self::Create { kind, channel }
+            }
+            DELETE => {
+                let (kind, channel) = take_channel(&mut rest)?;
+                Self::Delete { kind, channel }
+            }
+            PURGE => {
+                let (kind, channel) = take_channel(&mut rest)?;
+                let upto = take_number(&mut rest)?;
+                Self::Purge { kind, channel, upto, in_flight: Sequences::decode(&mut rest)? }
+            }
+            DELETE_IF_IDLE => {
+                Self::DeleteIfIdle { channel: take_id(&mut rest)?, last_activity: take_number(&mut rest)? }
+            }
+            TRIM => Self::Trim { channel: take_id(&mut rest)?, upto: take_number(&mut rest)? },
+            OPEN_CURSOR => {
+                let channel = Name::from_bytes(take_bytes(&mut rest)?)?;
+                let subscriber = SubscriberKey::decode(&mut rest)?;
+                let start = Start::decode(take_byte(&mut rest)?, take_number(&mut rest)?)?;
+                Self::OpenCursor { channel, subscriber, start }
+            }
+            MOVE_CURSOR => {
+                let channel = take_id(&mut rest)?;
+                let subscriber = SubscriberKey::decode(&mut rest)?;
+                let (after, events, bytes) =
+                    (take_number(&mut rest)?, take_number(&mut rest)?, take_number(&mut rest)?);
+                let generation = if version < MOVE_CURSOR_VERSION { 0 } else { take_number(&mut rest)? };
+                Self::MoveCursor { channel, subscriber, after, events, bytes, generation }
+            }
+            RESET_CURSOR => {
+                let (channel, subscriber) = (take_id(&mut rest)?, SubscriberKey::decode(&mut rest)?);
+                let to = match take_byte(&mut rest)? {
+                    0 => None,
+                    tag => Some(Start::decode(tag, take_number(&mut rest)?)?),
+                };
+                Self::ResetCursor { channel, subscriber, to }
+            }
+            REMOVE_STALE_CURSORS => {
+                Self::RemoveStaleCursors { channel: take_id(&mut rest)?, before: take_number(&mut rest)? }
+            }
+            FAIL_DELIVERY => {
+                Self::FailDelivery { channel: take_id(&mut rest)?, sequences: Sequences::decode(&mut rest)? }
+            }
+            RAISE => match take_number_u32(&mut rest)? {
+                level @ ..=NEWEST_LEVEL => Self::Raise { level },
+                level => return Err(DecodeError::UnknownLevel(level)),
+            },
+            PUT => {
+                let name = Name::from_bytes(take_bytes(&mut rest)?)?;
+                let revision = Some(take_number(&mut rest)?).filter(|revision| *revision != u64::MAX);
+                Self::Put { name, revision, value: take_bytes(&mut rest)? }
+            }
+            CHAIN => Self::Chain { steps: chain::decode(&mut rest)? },
+            LIMIT_CHANNELS => Self::LimitChannels { channels: take_number(&mut rest)? },
+            DEFER => decode_defer(&mut rest)?,
+            CANCEL => {
+                Self::Cancel { channel: Name::from_bytes(take_bytes(&mut rest)?)?, key: KeyHash::decode(&mut rest)? }
+            }
+            FORGET_KEYS => Self::ForgetKeys,
+            ALL_OR_NONE => match take_number_u16(&mut rest)? {
+                count @ ..=MAX_ATOMIC_PUBLISHES => Self::AllOrNone { count },
+                _ => return Err(DecodeError::TooMany),
+            },
+            _ => Self::Tick,
+        };
+        if rest.is_empty() { Ok(operation) } else { Err(DecodeError::Trailing) }
+    }
+}
+
+fn check_header(code: u8, version: u8) -> Result<(), DecodeError> {
+    if !(PUBLISH..=ALL_OR_NONE).contains(&code) {
+        return Err(DecodeError::UnknownCode(code));
+    }
+    if version == 0 || version > latest_version(code) {
+        return Err(DecodeError::UnknownVersion { code, version });
+    }
+    Ok(())
+}
+
+fn take_channel(from: &mut Bytes) -> Result<(Kind, Name), DecodeError> {
+    let number = take_byte(from)?;
+    let kind = Kind::from_number(number).ok_or(DecodeError::UnknownKind(number))?;
+    let name = Name::from_bytes(take_bytes(from)?)?;
+    Ok((kind, name))
+}
+
+fn take_id(from: &mut Bytes) -> Result<ChannelId, DecodeError> {
+    Ok(ChannelId(take_number(from)?))
+}
+
+fn take_reason(from: &mut Bytes) -> Result<DropReason, DecodeError> {
+    let number = take_byte(from)?;
+    let reason = DropReason::ALL.into_iter().find(|reason| *reason as u8 == number);
+    reason.ok_or(DecodeError::UnknownReason(number))
+}
+
+fn decode_move(from: &mut Bytes, version: u8) -> Result<Operation, DecodeError> {
+    let source = take_id(from)?;
+    let to = take_channel(from)?;
+    let mode = match take_byte(from)? {
+        1 => MoveMode::Return,
+        2 => MoveMode::DeadLetter,
+        3 => MoveMode::Requeue,
+        4 => MoveMode::Redrive,
+        5 => MoveMode::Transfer,
+        6 => MoveMode::Expired,
+        other => return Err(DecodeError::UnknownMode(other)),
+    };
+    let count = take_number(from)?;
+    if count > MAX_MOVE_ITEMS as u64 {
+        return Err(DecodeError::TooMany);
+    }
+    let mut items = Vec::with_capacity((count as usize).min(from.len() / 3));
+    for _ in 0..count {
+        let sequence = take_number(from)?;
+        let receive_count = take_number_u32(from)?;
+        let expires_at = take_number(from)?;
+        let stored = if version < MOVE_VERSION { None } else { take_stored(from)? };
+        items.push(MoveItem { sequence, receive_count, expires_at, stored });
+    }
+    Ok(Operation::Move { from: source, to, mode, items })
+}
+
+fn decode_defer(from: &mut Bytes) -> Result<Operation, DecodeError> {
+    let channel = take_id(from)?;
+    let count = take_number(from)?;
+    if count > MAX_MOVE_ITEMS as u64 {
+        return Err(DecodeError::TooMany);
+    }
+    let mut items = Vec::with_capacity((count as usize).min(from.len() / 3));
+    for _ in 0..count {
+        let (sequence, deliveries) = (take_number(from)?, take_number_u32(from)?);
+        items.push(Deferral { sequence, deliveries, delay_ms: take_number(from)? });
+    }
+    Ok(Operation::Defer { channel, items })
+}
+
+fn take_stored(from: &mut Bytes) -> Result<Option<Stored>, DecodeError> {
+    let entry = take_number(from)?;
+    if entry == 0 {
+        return Ok(None);
+    }
+    if entry >= ENTRY_BOUND {
+        return Err(DecodeError::Number);
+    }
+    Ok(Some(Stored { entry, part: take_number_u16(from)?, bytes: take_number_u32(from)? }))
+}
+
+fn decode_release(from: &mut Bytes, version: u8) -> Result<Operation, DecodeError> {
+    let count = take_number(from)?;
+    if count > MAX_RELEASE_TIMERS as u64 {
+        return Err(DecodeError::TooMany);
+    }
+    let mut timers = Vec::with_capacity((count as usize).min(from.len() / 3));
+    for _ in 0..count {
+        let due = take_number(from)?;
+        let entry = take_number(from)?;
+        let part = take_number_u16(from)?;
+        let scheduled = if version < RELEASE_VERSION { None } else { take_scheduled(from)? };
+        timers.push(TimerRef { due, entry, part, scheduled });
+    }
+    Ok(Operation::Release { timers })
+}
+
+fn take_scheduled(from: &mut Bytes) -> Result<Option<Scheduled>, DecodeError> {
+    match take_byte(from)? {
+        0 => Ok(None),
+        1 => {
+            let (channel, expiration) = (take_id(from)?, Expiration(take_number_u32(from)?));
+            Ok(Some(Scheduled { channel, expiration, bytes: take_number_u32(from)? }))
+        }
+        _ => Err(DecodeError::Number),
+    }
+}

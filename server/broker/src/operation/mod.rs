@@ -1,0 +1,310 @@
+//! Operations are the changes that log entries contain.
+
+mod codes;
+mod decode;
+mod encode;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+
+pub(crate) use self::codes::CHAIN;
+pub use self::encode::put_publish_header;
+use crate::chain::Step;
+use crate::cursors::{Start, SubscriberKey};
+use crate::name::{ChannelId, Kind, Name};
+use crate::options::{KeyHash, PublishOptions};
+use crate::reference::Stored;
+use crate::sequences::Sequences;
+use crate::timer::Scheduled;
+
+/// How an [`Operation::Move`] treats the copies that it stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum MoveMode {
+    /// A nack, a reject or an expired visibility timeout: the message returns to the queue and keeps its policy and its
+    /// dead-letter source.
+    Return = 1,
+    /// The receive limit was reached: the policy is cleared and the copy records the channel that it came from.
+    DeadLetter = 2,
+    /// A requeue or resend: the copy counts as newly sent, and any earlier dead-letter source is cleared.
+    Requeue = 3,
+    /// An operator sends a dead letter again: like a requeue, but its policy applies again. Needs level 3.
+    Redrive = 4,
+    /// An operator moves the message to another queue. It keeps its policy and its dead-letter source. Needs level 3.
+    Transfer = 5,
+    /// Like a dead letter, but the message expired. Needs level 4.
+    Expired = 6,
+}
+
+/// Why messages are removed without having been processed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub enum DropReason {
+    /// Their TTL expired.
+    Expired = 1,
+    /// They reached their receive limit and have no dead-letter channel.
+    ReceiveLimit = 2,
+    /// Their channel was purged.
+    Purged = 3,
+    /// Their channel was deleted.
+    Deleted = 4,
+    /// They were the oldest in a queue that exceeded its bounds. Needs level 4.
+    Overflow = 5,
+    /// They were delayed, and were canceled or replaced by their key. Needs level 4.
+    Canceled = 6,
+}
+
+impl DropReason {
+    /// All reasons, in the order of their numbers.
+    pub const ALL: [Self; 6] =
+        [Self::Expired, Self::ReceiveLimit, Self::Purged, Self::Deleted, Self::Overflow, Self::Canceled];
+
+    /// The reason's name in metrics and logs.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Expired => "expired",
+            Self::ReceiveLimit => "receive_limit",
+            Self::Purged => "purged",
+            Self::Deleted => "deleted",
+            Self::Overflow => "overflow",
+            Self::Canceled => "cancelled",
+        }
+    }
+}
+
+/// One message of a move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MoveItem {
+    /// Its sequence in the source channel.
+    pub sequence: u64,
+    /// The receive count to store in the copy.
+    pub receive_count: u32,
+    /// When the copy expires, in nanoseconds; 0 means never.
+    pub expires_at: u64,
+    /// The location of the first publish, as the proposer looked it up. It is included because a node that applies the
+    /// move may have evicted the block that holds it. Not needed if the message is already a copy. Version 1 did not
+    /// have this field.
+    pub stored: Option<Stored>,
+}
+
+/// One message of a [`Operation::Defer`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Deferral {
+    /// Its sequence.
+    pub sequence: u64,
+    /// The number of its deliveries, including the one that failed. It is absolute, so that two consumers that hold the
+    /// same delivery count once.
+    pub deliveries: u32,
+    /// How long it must not be delivered, in milliseconds.
+    pub delay_ms: u64,
+}
+
+/// Identifies one delayed message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TimerRef {
+    /// When it is due, in nanoseconds.
+    pub due: u64,
+    /// The entry that contains it.
+    pub entry: u64,
+    /// The part of that entry.
+    pub part: u16,
+    /// Its channel, TTL and size, as the proposer looked them up. They are included because a node that applies the
+    /// release may have evicted the block that holds them. Version 1 did not have this field.
+    pub scheduled: Option<Scheduled>,
+}
+
+/// One change to the state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// Stores a message at the tail, or sets a timer if it has a delay. Creates the channel if needed.
+    Publish {
+        /// Kind of the channel. Only stored kinds are accepted.
+        kind: Kind,
+        /// Name of the channel.
+        channel: Name,
+        /// Delay in milliseconds; 0 for none.
+        delay_ms: u64,
+        /// TTL in milliseconds, counted from when the message becomes visible; 0 means that it never expires.
+        expiration_ms: u64,
+        /// What the channel's rules require. Needs level 4.
+        options: Option<Box<PublishOptions>>,
+        /// The encoded message. It stays in the log; the state records only its length.
+        message: Bytes,
+    },
+    /// Settles messages. Messages that are already gone are ignored.
+    Ack {
+        /// The channel.
+        channel: ChannelId,
+        /// The sequences of the messages.
+        sequences: Sequences,
+    },
+    /// Atomically settles messages in one channel and stores copies in another. Messages that are already gone are
+    /// ignored.
+    Move {
+        /// The source channel.
+        from: ChannelId,
+        /// Kind and name of the destination channel, which may be the source channel.
+        to: (Kind, Name),
+        /// How the copies are treated.
+        mode: MoveMode,
+        /// The messages, in the order in which they are stored.
+        items: Vec<MoveItem>,
+    },
+    /// Removes messages that were not processed and never will be. Messages that are already gone are ignored.
+    Drop {
+        /// The channel.
+        channel: ChannelId,
+        /// The sequences of the messages.
+        sequences: Sequences,
+        /// Why they are dropped.
+        reason: DropReason,
+    },
+    /// Stores delayed messages that are due. Messages that were already released, or are not due at the entry's time,
+    /// are ignored.
+    Release {
+        /// The messages, in the order in which they are stored.
+        timers: Vec<TimerRef>,
+    },
+    /// Creates a channel, or marks an existing one as explicitly created.
+    Create {
+        /// Its kind.
+        kind: Kind,
+        /// Its name.
+        channel: Name,
+    },
+    /// Deletes a channel with all its messages.
+    Delete {
+        /// Its kind.
+        kind: Kind,
+        /// Its name.
+        channel: Name,
+    },
+    /// Settles all messages up to a sequence, except those in flight.
+    Purge {
+        /// Kind of the channel.
+        kind: Kind,
+        /// Name of the channel.
+        channel: Name,
+        /// The last sequence to purge.
+        upto: u64,
+        /// The messages in flight, which are kept.
+        in_flight: Sequences,
+    },
+    /// Only advances the state's time to the entry's time.
+    Tick,
+    /// Deletes an implicitly created channel if it is still empty and has not been used since the proposer checked it.
+    DeleteIfIdle {
+        /// The channel.
+        channel: ChannelId,
+        /// The last activity that the proposer saw. Any later activity keeps the channel.
+        last_activity: u64,
+    },
+    /// Removes the oldest events of an events-store channel, and counts them as expired.
+    Trim {
+        /// The channel. A channel of another kind is left unchanged.
+        channel: ChannelId,
+        /// The last sequence to remove.
+        upto: u64,
+    },
+    /// Creates a cursor for an events-store subscriber unless it has one. Creates the channel if needed.
+    OpenCursor {
+        /// Name of the events-store channel.
+        channel: Name,
+        /// The subscriber.
+        subscriber: SubscriberKey,
+        /// Where the subscriber starts if it has no cursor yet.
+        start: Start,
+    },
+    /// Advances the cursor of an events-store subscriber. A cursor never moves backward.
+    MoveCursor {
+        /// The channel.
+        channel: ChannelId,
+        /// The subscriber.
+        subscriber: SubscriberKey,
+        /// The sequence up to which the subscriber has received everything.
+        after: u64,
+        /// Number of events delivered since the cursor was last advanced.
+        events: u64,
+        /// Total size of those events.
+        bytes: u64,
+        /// The cursor's [generation](crate::Channel::cursor_generation) when the subscription started. The move is
+        /// ignored if the cursor has a later one.
+        generation: u64,
+    },
+    /// Moves a cursor in either direction, or removes it, and starts a new generation of it. It is rejected as a
+    /// conflict if there is no such cursor. Needs level 3.
+    ResetCursor {
+        /// The channel.
+        channel: ChannelId,
+        /// The subscriber.
+        subscriber: SubscriberKey,
+        /// The next event to deliver, or `None` to remove the cursor.
+        to: Option<Start>,
+    },
+    /// Removes cursors that have long been unused and cannot be resumed from, because the events after them have been
+    /// trimmed.
+    RemoveStaleCursors {
+        /// The channel. A channel of another kind is left unchanged.
+        channel: ChannelId,
+        /// Cursors used at or after this time (in nanoseconds) are kept.
+        before: u64,
+    },
+    /// Counts a failed delivery for messages whose consumer lost its connection. They keep their positions. Messages
+    /// that are already gone are ignored.
+    FailDelivery {
+        /// The channel.
+        channel: ChannelId,
+        /// The sequences of the messages.
+        sequences: Sequences,
+    },
+    /// Raises the protocol level. It may be proposed only once every member supports that level.
+    Raise {
+        /// The new level.
+        level: u32,
+    },
+    /// Writes or removes a catalog document. Needs level 3.
+    Put {
+        /// The document's name.
+        name: Name,
+        /// The revision that it must have, where 0 means that it must not exist. `None` accepts any.
+        revision: Option<u64>,
+        /// The new content. An empty value removes the document.
+        value: Bytes,
+    },
+    /// Runs operations and guards in order, up to the first rejection. The outcome is that rejection, or else the
+    /// outcome of the first operation. Needs level 3.
+    Chain {
+        /// The steps.
+        steps: Vec<Step>,
+    },
+    /// Sets the max number of channels. Existing channels stay, even beyond it. Needs level 3.
+    LimitChannels {
+        /// The new limit.
+        channels: u64,
+    },
+    /// Counts failed deliveries and makes the messages back off. They keep their positions. Messages that are already
+    /// gone are ignored. Needs level 4.
+    Defer {
+        /// The queue.
+        channel: ChannelId,
+        /// The messages.
+        items: Vec<Deferral>,
+    },
+    /// Removes the delayed message that has a key, if there is one. Needs level 4.
+    Cancel {
+        /// Name of the queue.
+        channel: Name,
+        /// The message's [`PublishOptions::delay_key`].
+        key: KeyHash,
+    },
+    /// Frees the memory of some expired de-duplication keys. Needs level 4.
+    ForgetKeys,
+    /// Makes the publishes that follow it in the same batch atomic: if one of them would be rejected, this operation
+    /// and all of them are rejected for that reason. They must go to different channels. Needs level 4.
+    AllOrNone {
+        /// The number of those publishes.
+        count: u16,
+    },
+}

@@ -1,0 +1,202 @@
+use bytes::{BufMut as _, BytesMut};
+
+use super::*;
+use crate::catalog::NEWEST_LEVEL;
+use crate::codec::DecodeError;
+use crate::limits::ENTRY_BOUND;
+use crate::name::NameError;
+use crate::options::{Dedup, DeliveryOrder};
+
+fn name(text: &str) -> Name {
+    Name::new(text).unwrap()
+}
+
+fn examples() -> Vec<Operation> {
+    let sequences: Sequences = [1, 2, 3, 9, 40].into_iter().collect();
+    let items = vec![
+        MoveItem { sequence: 7, receive_count: 3, expires_at: 0, stored: None },
+        MoveItem {
+            sequence: 2,
+            receive_count: u32::MAX,
+            expires_at: u64::MAX,
+            stored: Some(Stored { entry: ENTRY_BOUND - 1, part: u16::MAX, bytes: u32::MAX }),
+        },
+    ];
+    vec![
+        Operation::Publish {
+            kind: Kind::Queue,
+            channel: name("orders"),
+            delay_ms: 300,
+            expiration_ms: 70_000,
+            options: None,
+            message: Bytes::from_static(b"body"),
+        },
+        Operation::Publish {
+            kind: Kind::EventsStore,
+            channel: name("x"),
+            delay_ms: 0,
+            expiration_ms: 0,
+            options: None,
+            message: Bytes::new(),
+        },
+        Operation::Ack { channel: ChannelId(77), sequences: sequences.clone() },
+        Operation::Move { from: ChannelId(1), to: (Kind::Queue, name("dead")), mode: MoveMode::DeadLetter, items },
+        Operation::Drop {
+            channel: ChannelId(u64::MAX),
+            sequences: Sequences::range(1, u64::MAX),
+            reason: DropReason::Expired,
+        },
+        Operation::Drop { channel: ChannelId(1), sequences: Sequences::one(1), reason: DropReason::ReceiveLimit },
+        Operation::Release {
+            timers: vec![
+                TimerRef { due: 5, entry: 6, part: 7, scheduled: None },
+                TimerRef {
+                    due: u64::MAX,
+                    entry: 1 << 40,
+                    part: 1,
+                    scheduled: Some(Scheduled::new(ChannelId(u64::MAX), u64::MAX, u32::MAX)),
+                },
+            ],
+        },
+        Operation::Create { kind: Kind::Queries, channel: name("q") },
+        Operation::Delete { kind: Kind::Events, channel: name("é") },
+        Operation::Purge { kind: Kind::Queue, channel: name("q"), upto: 99, in_flight: sequences },
+        Operation::Tick,
+        Operation::DeleteIfIdle { channel: ChannelId(4), last_activity: 1 << 60 },
+        Operation::Trim { channel: ChannelId(4), upto: u64::MAX },
+        Operation::OpenCursor {
+            channel: name("e"),
+            subscriber: SubscriberKey::client(&name("c")),
+            start: Start::At(7),
+        },
+        Operation::OpenCursor { channel: name("e"), subscriber: SubscriberKey::group(&name("c")), start: Start::New },
+        Operation::MoveCursor {
+            channel: ChannelId(9),
+            subscriber: SubscriberKey::group(&name("gr")),
+            after: 1 << 40,
+            events: 3,
+            bytes: 4000,
+            generation: 1 << 30,
+        },
+        Operation::ResetCursor { channel: ChannelId(9), subscriber: SubscriberKey::group(&name("gr")), to: None },
+        Operation::ResetCursor {
+            channel: ChannelId(9),
+            subscriber: SubscriberKey::client(&name("c")),
+            to: Some(Start::At(300)),
+        },
+        Operation::RemoveStaleCursors { channel: ChannelId(9), before: 1 << 60 },
+        Operation::FailDelivery { channel: ChannelId(9), sequences: Sequences::range(7, 1 << 40) },
+        Operation::Raise { level: NEWEST_LEVEL },
+        Operation::Publish {
+            kind: Kind::Queue,
+            channel: name("x"),
+            delay_ms: 1,
+            expiration_ms: 0,
+            options: Some(Box::new(PublishOptions {
+                max_messages: Some(u64::MAX),
+                max_bytes: Some(0),
+                dedup: Some(Dedup { key: KeyHash([1, u64::MAX]), window_ms: 120_000 }),
+                order: DeliveryOrder::Key(u32::MAX),
+                delay_key: Some(KeyHash([3, 4])),
+            })),
+            message: Bytes::from_static(b"body"),
+        },
+        Operation::Defer { channel: ChannelId(9), items: vec![Deferral { sequence: 4, deliveries: 2, delay_ms: 900 }] },
+        Operation::Cancel { channel: name("q"), key: KeyHash([7, 8]) },
+        Operation::ForgetKeys,
+        Operation::AllOrNone { count: 3 },
+        Operation::LimitChannels { channels: 1 << 40 },
+        Operation::Put { name: name("a/b"), revision: None, value: Bytes::from_static(b"{}") },
+        Operation::Put { name: name("a/b"), revision: Some(0), value: Bytes::new() },
+        Operation::Chain {
+            steps: vec![
+                Step::Revision { name: name("a/b"), revision: 7 },
+                Step::Alive { channel: ChannelId(9), sequences: Sequences::one(3) },
+                Step::Run(Operation::Tick),
+            ],
+        },
+    ]
+}
+
+#[test]
+fn operations_round_trip() {
+    for operation in examples() {
+        let bytes = operation.to_bytes();
+        assert_eq!(Operation::decode(&bytes), Ok(operation));
+    }
+}
+
+#[test]
+fn a_version_1_drop_means_expired() {
+    let dropped =
+        Operation::Drop { channel: ChannelId(7), sequences: Sequences::range(3, 4), reason: DropReason::Expired };
+    assert_eq!(Operation::decode(&Bytes::from_static(&[4, 1, 7, 1, 3, 1])), Ok(dropped));
+}
+
+#[test]
+fn a_cursor_move_without_a_generation_is_written_as_version_1() {
+    let subscriber = SubscriberKey::client(&name("c"));
+    let moved =
+        Operation::MoveCursor { channel: ChannelId(7), subscriber, after: 3, events: 2, bytes: 9, generation: 0 };
+    assert_eq!(moved.to_bytes()[..], [13, 1, 7, 2, 1, b'c', 3, 2, 9]);
+}
+
+#[test]
+fn decoding_does_not_copy_the_message() {
+    let operation = examples().remove(0);
+    let bytes = operation.to_bytes();
+    let Ok(Operation::Publish { message, .. }) = Operation::decode(&bytes) else { panic!("expected a publish") };
+    assert_eq!(message.as_ptr(), bytes[bytes.len() - 4..].as_ptr());
+}
+
+#[test]
+fn a_truncated_operation_is_rejected_or_is_a_shorter_publish() {
+    for operation in examples() {
+        let bytes = operation.to_bytes();
+        for length in 0..bytes.len() {
+            match Operation::decode(&bytes.slice(..length)) {
+                Ok(Operation::Publish { .. }) => assert!(matches!(operation, Operation::Publish { .. })),
+                Ok(other) => panic!("{operation:?} truncated to {length} bytes was decoded as {other:?}"),
+                Err(_) => {}
+            }
+        }
+        if !matches!(operation, Operation::Publish { .. }) {
+            let mut longer = BytesMut::from(&bytes[..]);
+            longer.put_u8(0);
+            assert_eq!(Operation::decode(&longer.freeze()), Err(DecodeError::Trailing), "{operation:?}");
+        }
+    }
+}
+
+#[test]
+fn invalid_input_gives_a_specific_error() {
+    for (bytes, expected) in [
+        (&[][..], DecodeError::Truncated),
+        (&[0, 1], DecodeError::UnknownCode(0)),
+        (&[99, 1], DecodeError::UnknownCode(99)),
+        (&[9], DecodeError::Truncated),
+        (&[9, 2], DecodeError::UnknownVersion { code: 9, version: 2 }),
+        (&[6, 1, 9, 1, b'a'], DecodeError::UnknownKind(9)),
+        (&[6, 1, 1, 0], DecodeError::Name(NameError::Empty)),
+        (&[6, 1, 1, 1, 0xff], DecodeError::Name(NameError::NotUtf8)),
+        (&[3, 1, 5, 1, 1, b'a', 7, 0], DecodeError::UnknownMode(7)),
+        (&[3, 1, 5, 1, 1, b'a', 1, 0x81, 0x20], DecodeError::TooMany),
+        (&[5, 1, 0x81, 0x08], DecodeError::TooMany),
+        (&[4, 2, 7, 1, 0], DecodeError::UnknownReason(7)),
+        (&[1, 2, 1, 1, b'a', 0, 0, 32], DecodeError::Number),
+        (&[1, 2, 1, 1, b'a', 0, 0, 8, 10, 0], DecodeError::Number),
+        (&[21, 1, 5, 0x81, 0x20], DecodeError::TooMany),
+        (&[24, 1, 0xff, 0x01], DecodeError::TooMany),
+        (&[5, 2, 1, 1, 1, 1, 2], DecodeError::Number),
+        (&[5, 3, 0], DecodeError::UnknownVersion { code: 5, version: 3 }),
+        (&[2, 1, 5, 0x81, 0x80, 0x40], DecodeError::TooMany),
+        (&[12, 1, 1, b'a', 0], DecodeError::Name(NameError::Empty)),
+        (&[12, 1, 1, b'a', 1, 1], DecodeError::Name(NameError::Empty)),
+        (&[12, 1, 1, b'a', 2, 3, b'c'], DecodeError::UnknownSubscriberType(3)),
+        (&[12, 1, 1, b'a', 2, 1, 0xff], DecodeError::Name(NameError::NotUtf8)),
+        (&[12, 1, 1, b'a', 2, 1, b'c', 5, 0], DecodeError::UnknownStart(5)),
+        (&[12, 1, 1, b'a', 2, 1, b'c', 1, 9], DecodeError::Number),
+    ] {
+        assert_eq!(Operation::decode(&Bytes::copy_from_slice(bytes)), Err(expected), "{bytes:?}");
+    }
+}

@@ -1,0 +1,156 @@
+//! The optional parts of a publish: bounds, a de-duplication key, a delivery order and a name for a delayed message.
+//!
+//! The node that accepts a message derives them from the channel's rules. The core never sees a rule, so replicas cannot
+//! diverge over one, and a stored message keeps the key that it was sent with.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use crate::codec::{Malformed, put_number, take_byte, take_number, take_number_u32, take_word};
+use crate::limits::MAX_PRIORITY;
+
+const MAX_MESSAGES: u8 = 1;
+const MAX_BYTES: u8 = 2;
+const DEDUP: u8 = 4;
+const ORDER: u8 = 8;
+const DELAY_KEY: u8 = 16;
+
+/// 128 bits of a cryptographic hash of a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyHash(pub [u64; 2]);
+
+impl KeyHash {
+    pub(crate) fn encode(self, out: &mut BytesMut) {
+        self.0.into_iter().for_each(|word| out.put_u64_le(word));
+    }
+
+    pub(crate) fn decode(from: &mut Bytes) -> Result<Self, Malformed> {
+        Ok(Self([take_word(from)?, take_word(from)?]))
+    }
+}
+
+/// When a message is delivered relative to the others in its queue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DeliveryOrder {
+    /// In the order of arrival.
+    #[default]
+    Arrival,
+    /// After all earlier messages with this key hash are settled. A collision only serializes two keys.
+    Key(u32),
+    /// Before all messages of a lower priority. The value is from 1 to [`MAX_PRIORITY`].
+    Priority(u8),
+}
+
+impl DeliveryOrder {
+    /// Returns the priority, which is 0 unless the message has one.
+    #[must_use]
+    pub fn priority(self) -> u8 {
+        if let Self::Priority(priority) = self { priority } else { 0 }
+    }
+
+    /// Returns the order as a tag and a key. The tag is 0 for arrival, the priority, or `u8::MAX` for a key.
+    #[must_use]
+    pub fn to_parts(self) -> (u8, u32) {
+        match self {
+            Self::Arrival => (0, 0),
+            Self::Key(key) => (u8::MAX, key),
+            Self::Priority(priority) => (priority, 0),
+        }
+    }
+
+    /// The inverse of [`DeliveryOrder::to_parts`]. Returns `None` for an unknown tag.
+    #[must_use]
+    pub fn from_parts(tag: u8, key: u32) -> Option<Self> {
+        match tag {
+            0 => Some(Self::Arrival),
+            u8::MAX => Some(Self::Key(key)),
+            priority => (priority <= MAX_PRIORITY).then_some(Self::Priority(priority)),
+        }
+    }
+
+    pub(crate) fn encode(self, out: &mut BytesMut) {
+        let (tag, key) = self.to_parts();
+        out.put_u8(tag);
+        put_number(out, u64::from(key));
+    }
+
+    pub(crate) fn decode(from: &mut Bytes) -> Result<Self, Malformed> {
+        Self::from_parts(take_byte(from)?, take_number_u32(from)?).ok_or(Malformed::Number)
+    }
+}
+
+/// A key that may be stored only once per window.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Dedup {
+    /// The key.
+    pub key: KeyHash,
+    /// How long after the first send a message with this key is a duplicate, in milliseconds.
+    pub window_ms: u64,
+}
+
+/// See the module documentation. Stored events use only `dedup`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PublishOptions {
+    /// Rejects the message if the queue would then hold more messages, including delayed ones and those in flight.
+    pub max_messages: Option<u64>,
+    /// Rejects the message if the queue's stored messages would then have more bytes.
+    pub max_bytes: Option<u64>,
+    /// Stores nothing if this key was stored within its window.
+    pub dedup: Option<Dedup>,
+    /// The delivery order.
+    pub order: DeliveryOrder,
+    /// Replaces the delayed message that has this key. If this message is delayed, it then has the key.
+    pub delay_key: Option<KeyHash>,
+}
+
+impl PublishOptions {
+    /// An upper bound of the encoded size.
+    pub const MAX_ENCODED_BYTES: usize = 72;
+
+    /// Returns whether a message with these options can add to [`State::key_bytes`](crate::State::key_bytes).
+    #[must_use]
+    pub fn adds_keys(&self) -> bool {
+        self.dedup.is_some() || self.order != DeliveryOrder::Arrival || self.delay_key.is_some()
+    }
+
+    /// Writes a byte that says which parts follow, and then those parts.
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
+        let order = Some(self.order).filter(|order| *order != DeliveryOrder::Arrival);
+        let present = [
+            self.max_messages.map(|_| MAX_MESSAGES),
+            self.max_bytes.map(|_| MAX_BYTES),
+            self.dedup.map(|_| DEDUP),
+            order.map(|_| ORDER),
+            self.delay_key.map(|_| DELAY_KEY),
+        ];
+        out.put_u8(present.into_iter().flatten().sum());
+        for bound in [self.max_messages, self.max_bytes].into_iter().flatten() {
+            put_number(out, bound);
+        }
+        if let Some(Dedup { key, window_ms }) = self.dedup {
+            key.encode(out);
+            put_number(out, window_ms);
+        }
+        if let Some(order) = order {
+            order.encode(out);
+        }
+        if let Some(key) = self.delay_key {
+            key.encode(out);
+        }
+    }
+
+    pub(crate) fn decode(from: &mut Bytes) -> Result<Self, Malformed> {
+        let present = take_byte(from)?;
+        if present >= 2 * DELAY_KEY {
+            return Err(Malformed::Number);
+        }
+        let has = |part: u8| present & part != 0;
+        let take_dedup = |from: &mut Bytes| Ok(Dedup { key: KeyHash::decode(from)?, window_ms: take_number(from)? });
+        Ok(Self {
+            max_messages: has(MAX_MESSAGES).then(|| take_number(from)).transpose()?,
+            max_bytes: has(MAX_BYTES).then(|| take_number(from)).transpose()?,
+            dedup: has(DEDUP).then(|| -> Result<Dedup, Malformed> { take_dedup(from) }).transpose()?,
+            order: has(ORDER).then(|| DeliveryOrder::decode(from)).transpose()?.unwrap_or_default(),
+            delay_key: has(DELAY_KEY).then(|| KeyHash::decode(from)).transpose()?,
+        })
+    }
+}

@@ -1,0 +1,215 @@
+//! Publishing: the checks that a message must pass, storing or delaying it, and releasing or canceling delayed ones.
+
+use bytes::Bytes;
+
+use crate::catalog::RULES_LEVEL;
+use crate::channel::Channel;
+use crate::copies::MessageCopy;
+use crate::effect::{BlockKey, Effect, OperationError, Outcome};
+use crate::name::{ChannelId, Kind, Name};
+use crate::operation::{DropReason, Operation, TimerRef};
+use crate::options::{DeliveryOrder, KeyHash, PublishOptions};
+use crate::queue::Destination;
+use crate::reference::Reference;
+use crate::state::{ApplyContext, State};
+use crate::timer::{Scheduled, Timer};
+use crate::timers::Released;
+
+/// Returns the time that is `millis` after `time`, in nanoseconds.
+pub(crate) fn after(time: u64, millis: u64) -> u64 {
+    time.saturating_add(millis.saturating_mul(1_000_000))
+}
+
+/// The fields of an [`Operation::Publish`], with the size of the message in its place.
+#[derive(Clone, Copy)]
+pub(crate) struct Incoming<'a> {
+    pub(crate) to: Destination<'a>,
+    pub(crate) delay_ms: u64,
+    pub(crate) expiration_ms: u64,
+    pub(crate) bytes: u32,
+    pub(crate) options: Option<&'a PublishOptions>,
+}
+
+impl<'a> Incoming<'a> {
+    /// Returns `None` for any other operation.
+    pub(crate) fn of(operation: &'a Operation) -> Option<Self> {
+        let Operation::Publish { kind, channel, delay_ms, expiration_ms, options, message } = operation else {
+            return None;
+        };
+        Some(Self {
+            to: Destination { kind: *kind, name: channel },
+            delay_ms: *delay_ms,
+            expiration_ms: *expiration_ms,
+            bytes: u32::try_from(message.len()).unwrap_or(u32::MAX),
+            options: options.as_deref(),
+        })
+    }
+}
+
+impl State {
+    pub(crate) fn publish(
+        &mut self,
+        at: Reference,
+        message: Incoming<'_>,
+        context: &mut ApplyContext,
+    ) -> Result<Outcome, OperationError> {
+        let (Destination { kind, name }, time) = (message.to, context.time);
+        if let Some(first) = self.admit(message, time)? {
+            return Ok(Outcome::Duplicate { time: first });
+        }
+        let id = self.find_or_create(at, kind, name, context)?;
+        if let Some(dedup) = message.options.and_then(|options| options.dedup) {
+            self.keys.dedup.record(id, dedup.key, time, after(time, dedup.window_ms));
+        }
+        let options = message.options.filter(|_| kind == Kind::Queue);
+        let (order, delay_key) = options.map(|options| (options.order, options.delay_key)).unwrap_or_default();
+        if let Some(key) = delay_key {
+            self.cancel_timer(id, key, context);
+        }
+        let Incoming { delay_ms, expiration_ms, bytes, .. } = message;
+        if delay_ms > 0 {
+            let scheduled = Scheduled::new(id, expiration_ms, bytes);
+            let timer = Timer { due: after(time, delay_ms), body: at, scheduled };
+            // In a real log, references only increase, so this check never fails. With other input, a duplicate or
+            // out-of-order timer is ignored.
+            if self.timers.can_append(&timer) {
+                self.schedule(timer, context);
+                self.keys.delayed.add(timer, order, delay_key);
+            }
+            return Ok(Outcome::Scheduled { time, due: timer.due });
+        }
+        let expires_at = if expiration_ms == 0 { 0 } else { after(time, expiration_ms) };
+        let sequence = if order == DeliveryOrder::Arrival {
+            self.store_in_run(id, at, bytes, context).inspect(|sequence| self.track_expiry(id, *sequence, expires_at))
+        } else {
+            let copy = MessageCopy { expires_at, ..MessageCopy::new(at, bytes, time, order) };
+            self.store_copy(id, copy, |channel| channel.count_sent(u64::from(bytes)))
+        };
+        context.mark_ready(id);
+        sequence.map(|sequence| Outcome::Stored { sequence, time }).ok_or(OperationError::TooManyChannels)
+    }
+
+    /// Makes every check of a publish except that of the channel limit. For a duplicate, returns when the first message
+    /// was stored.
+    fn admit(&self, message: Incoming<'_>, time: u64) -> Result<Option<u64>, OperationError> {
+        let Destination { kind, name } = message.to;
+        if !kind.is_stored() {
+            return Err(OperationError::NotStored);
+        }
+        let Some(options) = message.options else { return Ok(None) };
+        self.documents.require(RULES_LEVEL)?;
+        let channel = self.channel(kind, name.as_str());
+        let id = channel.map(Channel::id);
+        // A retry of a stored message succeeds even if the queue has filled up since.
+        let first = id.zip(options.dedup).and_then(|(id, dedup)| self.keys.dedup.stored_at(id, dedup.key, time));
+        if first.is_some() || kind != Kind::Queue {
+            return Ok(first);
+        }
+        let replaced = id.zip(options.delay_key).and_then(|(id, key)| self.keys.delayed.find(id, key));
+        let others = channel.map_or(0, |channel| channel.waiting().saturating_add(channel.totals().delayed));
+        let others = others.saturating_sub(u64::from(replaced.is_some()));
+        let bytes = channel.map_or(0, Channel::waiting_bytes).saturating_add(u64::from(message.bytes));
+        let is_full =
+            options.max_messages.is_some_and(|max| others >= max) || options.max_bytes.is_some_and(|max| bytes > max);
+        if is_full { Err(OperationError::QueueFull) } else { Ok(None) }
+    }
+
+    /// Checks that the `count` operations at the start of `following` are publishes to different channels, and that all
+    /// of them will succeed.
+    pub(crate) fn admit_all(&self, count: u16, following: &[Bytes], time: u64) -> Result<(), OperationError> {
+        self.documents.require(RULES_LEVEL)?;
+        let members = following.get(..usize::from(count)).ok_or(OperationError::Malformed)?;
+        let members: Vec<Operation> = members.iter().map(Operation::decode).collect::<Result<_, _>>()?;
+        let (mut destinations, mut new_channels) = (Vec::with_capacity(members.len()), 0);
+        for member in &members {
+            let message = Incoming::of(member).ok_or(OperationError::Malformed)?;
+            let Destination { kind, name } = message.to;
+            if destinations.contains(&(kind, name)) {
+                return Err(OperationError::Malformed);
+            }
+            destinations.push((kind, name));
+            self.admit(message, time)?;
+            new_channels += u64::from(self.find(kind, name.as_str()).is_none());
+        }
+        let has_room = new_channels == 0 || self.channel_count() + new_channels <= self.limits.channels;
+        if has_room { Ok(()) } else { Err(OperationError::TooManyChannels) }
+    }
+
+    /// Stores a message that needs no state of its own. Returns its sequence, or `None` if the channel does not exist.
+    fn store_in_run(&mut self, id: ChannelId, body: Reference, bytes: u32, context: &mut ApplyContext) -> Option<u64> {
+        let (sequence, sealed) = self.update_channel(id, |channel| {
+            channel.last_activity = context.time;
+            channel.count_sent(u64::from(bytes));
+            channel.store(body, bytes)
+        })?;
+        if let Some(block) = sealed {
+            let key = BlockKey::Runs { channel: id, first_sequence: block.first_sequence };
+            context.effects.push(Effect::Sealed { key, block: block.bytes });
+        }
+        Some(sequence)
+    }
+
+    fn schedule(&mut self, timer: Timer, context: &mut ApplyContext) {
+        self.update_channel(timer.scheduled.channel, |channel| {
+            channel.last_activity = context.time;
+            channel.totals.delayed = channel.totals.delayed.saturating_add(1);
+        });
+        if let Some((key, block)) = self.timers.add(timer) {
+            context.effects.push(Effect::Sealed { key, block });
+        }
+        context.due = Some(context.due.map_or(timer.due, |due| due.min(timer.due)));
+    }
+
+    /// Removes a delayed message. Returns its timer and its delivery order, or `None` if it is already gone.
+    fn unschedule(&mut self, timer: &TimerRef, context: &mut ApplyContext) -> Option<(Timer, DeliveryOrder)> {
+        let Released { timer, dropped } = self.timers.release(timer)?;
+        context.effects.extend(dropped.map(|key| Effect::Dropped { key }));
+        Some((timer, self.keys.delayed.remove(&timer)))
+    }
+
+    pub(crate) fn release(&mut self, timers: &[TimerRef], context: &mut ApplyContext) -> Outcome {
+        let time = context.time;
+        let mut count = 0;
+        for timer in timers.iter().filter(|timer| timer.due <= time) {
+            let Some((timer, order)) = self.unschedule(timer, context) else { continue };
+            let Scheduled { channel, expiration, bytes } = timer.scheduled;
+            let expires_at = expiration.expires_at(time);
+            let copy = MessageCopy { expires_at, ..MessageCopy::new(timer.body, bytes, time, order) };
+            let stored = self.store_copy(channel, copy, |channel| {
+                channel.totals.delayed = channel.totals.delayed.saturating_sub(1);
+                channel.count_sent(u64::from(bytes));
+            });
+            // If the channel has been deleted, the timer was all that remained of the message.
+            if stored.is_some() {
+                count += 1;
+                context.mark_ready(channel);
+            }
+        }
+        Outcome::Released { count }
+    }
+
+    pub(crate) fn cancel(
+        &mut self,
+        queue: &Name,
+        key: KeyHash,
+        context: &mut ApplyContext,
+    ) -> Result<Outcome, OperationError> {
+        self.documents.require(RULES_LEVEL)?;
+        let canceled = self.find(Kind::Queue, queue.as_str()).is_some_and(|id| self.cancel_timer(id, key, context));
+        Ok(Outcome::Settled { count: u64::from(canceled) })
+    }
+
+    /// Removes the delayed message that has this key. Returns whether there was one.
+    fn cancel_timer(&mut self, id: ChannelId, key: KeyHash, context: &mut ApplyContext) -> bool {
+        let Some(timer) = self.keys.delayed.find(id, key) else { return false };
+        if self.unschedule(&timer.scheduled.reference(timer.key()), context).is_none() {
+            return false;
+        }
+        self.update_channel(id, |channel| {
+            channel.last_activity = context.time;
+            channel.totals.delayed = channel.totals.delayed.saturating_sub(1);
+        });
+        self.report_lost(id, DropReason::Canceled, 1, context);
+        true
+    }
+}

@@ -1,0 +1,188 @@
+//! The dispatch state of one queue, which decides what a poll gets next.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use kubemq_broker::{Channel, DeliveryOrder, Lookup};
+use kubemq_runtime::sync::Notify;
+
+use super::in_flight_set::InFlightSet;
+use super::waiting_lists::WaitingLists;
+use super::{Reserved, evicted};
+
+/// The max number of messages that one turn under the lock looks at without delivering them.
+pub const MAX_SKIPPED_PER_TURN: usize = 16_384;
+
+/// The dispatch state of a queue that has consumers. In a queue without one, every unsettled message is ready.
+#[derive(Default)]
+pub(super) struct ChannelDispatch {
+    /// Below this sequence, only messages in `released` and `lists` can be ready.
+    pub(super) cursor: u64,
+    /// Released messages. They are delivered again before the message at the cursor.
+    pub(super) released: BTreeSet<u64>,
+    /// Messages that are in flight or being settled, and therefore not ready.
+    pub(super) in_flight: InFlightSet,
+    /// Messages whose body is unreadable on this node. It neither delivers nor settles them.
+    pub(super) corrupt: BTreeSet<u64>,
+    /// Messages that were too large for a consumer, with their sizes. They are ready only for consumers that accept
+    /// that size.
+    pub(super) oversized: BTreeMap<u64, u64>,
+    /// Waiting polls, longest wait first. While a poll waits, the only ready messages are those too large for it.
+    pub(super) queue: VecDeque<u64>,
+    /// Peeks that wait for the channel to change.
+    pub(super) watchers: Vec<Arc<Notify>>,
+    /// Exists from the first message with a key, a priority or a backoff until the last one is settled.
+    pub(super) lists: Option<Box<WaitingLists>>,
+    /// Whether a turn ended at [`MAX_SKIPPED_PER_TURN`], so that more messages may be ready.
+    pub(super) is_interrupted: bool,
+    /// When this queue is listed in the dispatcher's wake-ups.
+    pub(super) wake_at: Option<u64>,
+}
+
+/// What one reservation may take.
+#[derive(Clone, Copy)]
+pub(super) struct Demand {
+    /// The node that the consumer is connected to.
+    pub(super) gateway: u64,
+    /// The maximum number of messages.
+    pub(super) want: usize,
+    /// The maximum size of one message, in bytes.
+    pub(super) max_bytes: u64,
+    /// A cluster time that has been reached.
+    pub(super) now: u64,
+}
+
+impl ChannelDispatch {
+    /// Returns whether a client polls the channel, peeks at it or holds one of its messages.
+    pub(super) fn is_used(&self) -> bool {
+        let is_watched = self.watchers.iter().any(|watcher| Arc::strong_count(watcher) > 1);
+        is_watched || !self.in_flight.is_empty() || !self.queue.is_empty()
+    }
+
+    /// Returns whether the state can be removed without losing anything, or repeating a long scan.
+    pub(super) fn is_idle(&self) -> bool {
+        let has_messages = !self.in_flight.is_empty() || !self.released.is_empty() || self.lists.is_some();
+        let has_skipped = !self.corrupt.is_empty() || !self.oversized.is_empty();
+        !has_messages && !has_skipped && self.queue.is_empty() && self.watchers.is_empty()
+    }
+
+    /// Returns whether a message is neither in flight nor corrupt.
+    pub(super) fn is_deliverable(&self, sequence: u64) -> bool {
+        !self.in_flight.contains(sequence) && !self.corrupt.contains(&sequence)
+    }
+
+    /// Starts again at the head of the queue.
+    pub(super) fn rewind(&mut self) {
+        (self.cursor, self.lists, self.is_interrupted) = (0, None, false);
+        self.released.clear();
+        self.oversized.clear();
+    }
+
+    /// Makes a message ready again in its old position.
+    pub(super) fn make_ready(&mut self, sequence: u64, channel: &Channel) {
+        let add =
+            |lists: &mut WaitingLists| lists.add_prioritized(channel.order(sequence).priority(), sequence, channel);
+        if !self.lists.as_deref_mut().is_some_and(add) && sequence < self.cursor {
+            self.released.insert(sequence);
+        }
+    }
+
+    /// Lets the keys of settled messages go on. Returns whether that made a message ready.
+    pub(super) fn advance_keys(&mut self, settled: impl Iterator<Item = u64>, channel: &Channel) -> bool {
+        let Some(lists) = &mut self.lists else { return false };
+        if !channel.has_ordered() && !channel.has_backoffs() {
+            self.lists = None;
+            return false;
+        }
+        let before = self.released.len();
+        self.released.extend(settled.filter_map(|sequence| lists.next_head(sequence, channel)));
+        self.released.len() > before
+    }
+
+    /// Makes messages ready whose backoff has ended at `now`.
+    pub(super) fn end_backoffs(&mut self, now: u64, channel: &Channel) {
+        for _ in 0..MAX_SKIPPED_PER_TURN {
+            let Some(sequence) = self.lists.as_mut().and_then(|lists| lists.take_due(now)) else { return };
+            if channel.is_unsettled(sequence) {
+                self.make_ready(sequence, channel);
+            }
+        }
+    }
+
+    /// Returns when the queue needs a turn even if nothing else happens.
+    pub(super) fn next_turn(&self) -> Option<u64> {
+        if self.is_interrupted { Some(0) } else { self.lists.as_ref()?.next_backoff_end() }
+    }
+
+    /// Reserves as many ready messages as `demand` allows: by priority, and then lowest sequence first. The exact size of
+    /// a message is known only after it has been read. Returns the evicted index block, if any, that must be loaded for
+    /// the following messages.
+    pub(super) fn reserve(&mut self, channel: &Channel, demand: Demand, into: &mut Vec<Reserved>) -> Option<u64> {
+        let Demand { gateway, want, max_bytes, now } = demand;
+        // Nothing may be delivered while a message of a higher priority could be among those not scanned yet.
+        let is_scanned = want == 0
+            || !channel.has_ordered()
+            || self.lists.get_or_insert_default().scan_priorities(channel, MAX_SKIPPED_PER_TURN);
+        let (end, mut skipped) = (into.len() + want, 0);
+        while into.len() < end {
+            if !is_scanned || skipped == MAX_SKIPPED_PER_TURN {
+                self.is_interrupted = true;
+                return None;
+            }
+            let listed = self.lists.as_mut().and_then(|lists| lists.take_prioritized());
+            let listed = listed.or_else(|| self.next_released(max_bytes));
+            let sequence = listed.or_else(|| channel.next_unsettled(self.cursor))?;
+            let is_ready = self.has_its_turn(channel, sequence, listed.is_some())
+                && self.is_deliverable(sequence)
+                && !self.backs_off(channel, sequence, now);
+            match is_ready.then(|| channel.locate(sequence)) {
+                Some(Lookup::Found(location)) => {
+                    into.push(Reserved::new(channel.id(), sequence, &location));
+                    self.in_flight.insert(gateway, sequence);
+                }
+                Some(Lookup::Evicted(block)) => {
+                    self.released.extend(listed);
+                    return Some(block);
+                }
+                // A missing message was settled after it was released.
+                Some(Lookup::Missing) | None => skipped += 1,
+            }
+            if listed.is_none() {
+                self.cursor = sequence + 1;
+            }
+        }
+        evicted::next_prefetch(channel, self.cursor)
+    }
+
+    /// Returns whether the delivery order allows a message now. It comes from a list, or else from the cursor.
+    fn has_its_turn(&mut self, channel: &Channel, sequence: u64, is_listed: bool) -> bool {
+        let Some(lists) = &mut self.lists else { return true };
+        match channel.order(sequence) {
+            DeliveryOrder::Arrival => true,
+            DeliveryOrder::Priority(_) => is_listed,
+            DeliveryOrder::Key(_) if is_listed => lists.is_head(sequence),
+            DeliveryOrder::Key(key) => lists.join_key(key, sequence, channel),
+        }
+    }
+
+    /// Returns whether a message is in backoff at `now`. If so, it becomes ready again when that ends.
+    fn backs_off(&mut self, channel: &Channel, sequence: u64, now: u64) -> bool {
+        let not_before = channel.not_before(sequence);
+        if not_before > now {
+            self.lists.get_or_insert_default().back_off(sequence, not_before);
+        }
+        not_before > now
+    }
+
+    /// Takes the released or skipped message with the lowest sequence, among those that the consumer accepts.
+    fn next_released(&mut self, max_bytes: u64) -> Option<u64> {
+        let skipped = self.oversized.iter().find(|(_, bytes)| **bytes <= max_bytes).map(|(sequence, _)| *sequence);
+        match skipped {
+            Some(sequence) if self.released.first().is_none_or(|first| sequence < *first) => {
+                self.oversized.remove(&sequence);
+                Some(sequence)
+            }
+            _ => self.released.pop_first(),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Turns a channel's rules and a message's tags into the delay, the TTL and the options of its publish operation.
+
+use std::time::Duration;
+
+use kubemq_broker::limits::MAX_PRIORITY;
+use kubemq_broker::{Dedup, DeliveryOrder, KeyHash, Kind, PublishOptions};
+use kubemq_proto::validate::QueueLimits;
+use ring::digest::{SHA256, digest};
+
+use super::{Error, Gateway, Message};
+use crate::types::rules::{DedupSource, OrderSource, Settings, Tag};
+
+/// How many characters of a malformed value an error repeats.
+const MAX_QUOTED_CHARS: usize = 64;
+
+/// The fields of a publish operation other than its channel and its message.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PublishPlan {
+    pub(super) delay: Duration,
+    /// Zero means that the message never expires.
+    pub(super) expiration: Duration,
+    pub(super) options: Option<PublishOptions>,
+}
+
+/// Returns the hash by which the state machine knows a key.
+pub(super) fn key_hash(key: &str) -> KeyHash {
+    let digest = digest(&SHA256, key.as_bytes());
+    let (words, _) = digest.as_ref().as_chunks::<8>();
+    KeyHash([0, 1].map(|index| words.get(index).copied().map_or(0, u64::from_le_bytes)))
+}
+
+/// Returns the limits for the policies of a queue's messages, if its rules change them.
+pub(super) fn limits_under(settings: &Settings, limits: &QueueLimits) -> Option<QueueLimits> {
+    let max_delay_seconds = i32::try_from(settings.max_delay?.as_secs()).ok()?;
+    Some(QueueLimits { max_delay_seconds, ..limits.clone() })
+}
+
+/// Returns a duration in milliseconds, rounded up so that nothing happens early.
+pub(super) fn millis(duration: Duration) -> u64 {
+    duration.as_secs().saturating_mul(1000).saturating_add(duration.subsec_nanos().div_ceil(1_000_000).into())
+}
+
+impl Gateway {
+    /// Applies a channel's rules to `plan`, which has the delay and the TTL that the sender asked for. The message's id
+    /// must be the sender's own, or empty.
+    pub(super) fn apply_rules(
+        &self,
+        settings: &Settings,
+        kind: Kind,
+        message: &Message,
+        mut plan: PublishPlan,
+    ) -> Result<PublishPlan, Error> {
+        let mut options = PublishOptions { dedup: dedup(settings, message), ..PublishOptions::default() };
+        if kind == Kind::Queue {
+            let until_due = self.time_until_due(settings, message)?;
+            plan.delay = plan.delay.max(until_due.unwrap_or_default());
+            plan.expiration = settings.cap_expiration(plan.expiration);
+            options.order = order(settings, message)?;
+            // A message that is rescheduled to a past time must still replace its predecessor.
+            let delay_key = settings.delay_key.as_ref().filter(|_| until_due.is_some() || !plan.delay.is_zero());
+            options.delay_key = delay_key.and_then(|tag| tag.value(&message.tags)).map(key_hash);
+            if !settings.drops_oldest {
+                (options.max_messages, options.max_bytes) = (settings.max_messages, settings.max_bytes);
+            }
+        }
+        if options == PublishOptions::default() {
+            return Ok(plan);
+        }
+        if !self.replica().rules().are_supported() {
+            return Err(Error::RulesNotSupported);
+        }
+        if options.adds_keys() && self.replica().index_memory().is_full_of_keys() {
+            return Err(Error::TooManyKeys);
+        }
+        Ok(PublishPlan { options: Some(options), ..plan })
+    }
+
+    /// Returns the time until a message's `deliverAt`, which is zero if that has passed.
+    fn time_until_due(&self, settings: &Settings, message: &Message) -> Result<Option<Duration>, Error> {
+        let Some((tag, value)) = settings.deliver_at.as_ref().and_then(|tag| Some((tag, tag.value(&message.tags)?)))
+        else {
+            return Ok(None);
+        };
+        let invalid = |problem: &str| invalid_tag(tag, "deliverAt", value, problem);
+        let due: jiff::Timestamp = value
+            .trim()
+            .parse()
+            .map_err(|_| invalid("is not an RFC 3339 time with an offset, such as 2030-01-31T09:00:00Z"))?;
+        let now = self.replica().offset().to_wall_time(self.replica().time().0);
+        let nanos = (due.as_nanosecond() - i128::from(now)).max(0);
+        let delay = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
+        let max = settings.max_delay.map_or(self.limits().max_delay_seconds.unsigned_abs().into(), |max| max.as_secs());
+        if delay > Duration::from_secs(max) {
+            return Err(invalid(&format!("is more than {max} seconds from now; raise the rule's maxDelay")));
+        }
+        Ok(Some(delay))
+    }
+}
+
+fn dedup(settings: &Settings, message: &Message) -> Option<Dedup> {
+    let key = match settings.dedup_by.as_ref()? {
+        DedupSource::Tag(tag) => tag.value(&message.tags),
+        DedupSource::MessageId => Some(message.id.as_str()).filter(|id| !id.is_empty()),
+    };
+    Some(Dedup { key: key_hash(key?), window_ms: millis(settings.dedup_window()) })
+}
+
+fn order(settings: &Settings, message: &Message) -> Result<DeliveryOrder, Error> {
+    let Some(source @ (OrderSource::Key(tag) | OrderSource::Priority(tag))) = &settings.order else {
+        return Ok(DeliveryOrder::Arrival);
+    };
+    let Some(value) = tag.value(&message.tags) else { return Ok(DeliveryOrder::Arrival) };
+    if matches!(source, OrderSource::Key(_)) {
+        // 32 bits are all that a message has room for.
+        return Ok(DeliveryOrder::Key(key_hash(value).0[0] as u32));
+    }
+    match value.trim().parse() {
+        Ok(0) => Ok(DeliveryOrder::Arrival),
+        Ok(priority @ ..=MAX_PRIORITY) => Ok(DeliveryOrder::Priority(priority)),
+        _ => Err(invalid_tag(tag, "priorityBy", value, &format!("is not a whole number from 0 to {MAX_PRIORITY}"))),
+    }
+}
+
+fn invalid_tag(Tag { name, rule }: &Tag, setting: &str, value: &str, problem: &str) -> Error {
+    let value: String = value.chars().take(MAX_QUOTED_CHARS).collect();
+    Error::InvalidTag(format!("invalid tag {name} ({setting} in the rule for {rule}): {value:?} {problem}"))
+}

@@ -1,0 +1,99 @@
+//! Channel rules: settings for all channels of one kind whose names match a pattern.
+//!
+//! Rules come from this node's configuration file and from the catalog. Each node resolves them for the messages of its
+//! own clients, and puts what the state machine needs into each operation.
+
+mod rule;
+mod set;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kubemq_broker::{Documents, Kind, RULES_LEVEL};
+use kubemq_runtime::sync::Notify;
+use parking_lot::RwLock;
+
+pub use self::rule::{KINDS, MAX_PATTERN_BYTES, Rule, RuleError, Spec, kind_named};
+pub use self::set::{MAX_CACHED_CHANNELS, MAX_FILE_RULES_BYTES, RuleSet, check_file_rules};
+pub use self::settings::{
+    Backoff, DedupSource, MAX_BACKOFF, MAX_DEDUP_WINDOW, MAX_DELAY, OrderSource, SETTINGS, Settings, Tag,
+};
+
+/// The prefix of the catalog documents that hold rules. The name continues with `KIND/PATTERN`, and the content is the
+/// rule's [`Spec`].
+pub const DOCUMENT_PREFIX: &str = "rules/";
+
+/// The rules that are in force on this node. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Rules(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// Lets a node without rules skip the lock.
+    has_rules: AtomicBool,
+    is_supported: AtomicBool,
+    current: RwLock<Arc<RuleSet>>,
+    changed: Notify,
+}
+
+impl Rules {
+    /// Returns the merged settings of a channel, or `None` if no rule matches it.
+    #[inline]
+    #[must_use]
+    pub fn resolve(&self, kind: Kind, channel: &str) -> Option<Arc<Settings>> {
+        if self.is_empty() { None } else { self.current().resolve(kind, channel) }
+    }
+
+    /// Returns whether there are no rules at all.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        !self.0.has_rules.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether all members can apply the operations that rules need.
+    #[must_use]
+    pub fn are_supported(&self) -> bool {
+        self.0.is_supported.load(Ordering::Relaxed)
+    }
+
+    /// Returns the rules as they are now. A change replaces the whole set.
+    #[must_use]
+    pub fn current(&self) -> Arc<RuleSet> {
+        Arc::clone(&self.0.current.read())
+    }
+
+    /// Waits until `known` is no longer the current set. Cancel safe.
+    pub async fn replaced(&self, known: &Arc<RuleSet>) {
+        loop {
+            let changed = self.0.changed.notified();
+            if !Arc::ptr_eq(known, &self.current()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Replaces the rules of the configuration file, which have passed [`check_file_rules`].
+    pub fn set_file_rules(&self, rules: Vec<Rule>) {
+        self.replace(|current| (current.file_rules() != rules).then(|| current.with_file_rules(rules)));
+    }
+
+    /// Takes the stored rules and the protocol level from the catalog.
+    pub(crate) fn update(&self, documents: &Documents) {
+        self.0.is_supported.store(documents.level() >= RULES_LEVEL, Ordering::Relaxed);
+        self.replace(|current| current.with_documents(documents));
+    }
+
+    fn replace(&self, change: impl FnOnce(&RuleSet) -> Option<RuleSet>) {
+        let mut current = self.0.current.write();
+        let Some(next) = change(&current) else { return };
+        self.0.has_rules.store(!next.is_empty(), Ordering::Relaxed);
+        *current = Arc::new(next);
+        drop(current);
+        self.0.changed.notify_waiters();
+    }
+}

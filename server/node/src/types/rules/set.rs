@@ -1,0 +1,155 @@
+//! All rules at one moment, and how they merge into the settings of a channel.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kubemq_broker::{Documents, Kind};
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::DOCUMENT_PREFIX;
+use super::rule::{Rule, precedence};
+use super::settings::Settings;
+
+/// The max size of a file's rules as JSON. Each node publishes them in one catalog document.
+pub const MAX_FILE_RULES_BYTES: usize = 60 << 10;
+
+/// The max number of channels of one kind whose settings are cached. Beyond it, the cache starts over.
+pub const MAX_CACHED_CHANNELS: usize = 16_384;
+
+type Cache = BTreeMap<Box<str>, Option<Arc<Settings>>>;
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub struct RuleSet {
+    file: Vec<Rule>,
+    /// The rules in the catalog, with their revisions.
+    stored: Vec<(Rule, u64)>,
+    /// The revision of every rule document, including any that this version cannot read.
+    revisions: Vec<u64>,
+    /// The file's rules and the stored ones that they do not shadow. A rule wins over those after it.
+    in_force: Vec<Rule>,
+    cache: Mutex<BTreeMap<Kind, Cache>>,
+}
+
+/// Checks the rules of a file as a whole.
+///
+/// # Errors
+///
+/// The index of the first rule that repeats another or exceeds the total size, and what to do about it.
+pub fn check_file_rules(rules: &[Rule]) -> Result<(), (usize, String)> {
+    let mut bytes = 0;
+    for (index, rule) in rules.iter().enumerate() {
+        if rules.iter().take(index).any(|earlier| earlier.has_same_scope(rule)) {
+            return Err((
+                index,
+                format!("there is already a rule for {} {}; merge them", rule.kind().name(), rule.pattern()),
+            ));
+        }
+        bytes += serde_json::to_vec(rule).map_or(0, |json| json.len() + 1);
+        if bytes > MAX_FILE_RULES_BYTES {
+            let max = MAX_FILE_RULES_BYTES >> 10;
+            return Err((index, format!("the file's rules exceed {max} KiB; use patterns, or `kubemq rules set`")));
+        }
+    }
+    Ok(())
+}
+
+impl RuleSet {
+    fn new(file: Vec<Rule>, stored: Vec<(Rule, u64)>, revisions: Vec<u64>) -> Self {
+        let mut in_force: Vec<Rule> = file.iter().chain(stored.iter().map(|(rule, _)| rule)).cloned().collect();
+        // The sort is stable, so a file's rule stays ahead of the stored one that it shadows.
+        in_force.sort_by(|a, b| (a.kind(), precedence(a.pattern())).cmp(&(b.kind(), precedence(b.pattern()))));
+        in_force.dedup_by(|later, earlier| later.has_same_scope(earlier));
+        Self { file, stored, revisions, in_force, cache: Mutex::default() }
+    }
+
+    /// Returns the set that a node with another file has.
+    pub(crate) fn with_file_rules(&self, file: Vec<Rule>) -> Self {
+        Self::new(file, self.stored.clone(), self.revisions.clone())
+    }
+
+    /// Returns this set with the stored rules of `documents`, or `None` if they have not changed.
+    pub(super) fn with_documents(&self, documents: &Documents) -> Option<Self> {
+        let revisions: Vec<u64> = documents.list(DOCUMENT_PREFIX).map(|(_, document)| document.revision).collect();
+        if revisions == self.revisions {
+            return None;
+        }
+        let stored = documents.list(DOCUMENT_PREFIX).filter_map(|(name, document)| {
+            let read = || {
+                let (kind, pattern) = name.split_once('/')?;
+                Rule::new(kind, pattern, serde_json::from_slice(&document.value).ok()?).ok()
+            };
+            let rule = read();
+            if rule.is_none() {
+                tracing::warn!(rule = name, "ignoring a stored rule that this version cannot read; upgrade this node");
+            }
+            Some((rule?, document.revision))
+        });
+        Some(Self::new(self.file.clone(), stored.collect(), revisions))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.in_force.is_empty()
+    }
+
+    /// Returns the rules of the configuration file, in its order.
+    #[must_use]
+    pub fn file_rules(&self) -> &[Rule] {
+        &self.file
+    }
+
+    /// Returns the rules in the catalog with their revisions, including those that a file's rule shadows.
+    #[must_use]
+    pub fn stored_rules(&self) -> &[(Rule, u64)] {
+        &self.stored
+    }
+
+    /// Returns whether any rule in force has this setting.
+    pub(crate) fn uses(&self, setting: &str) -> bool {
+        self.in_force.iter().any(|rule| rule.spec().contains_key(setting))
+    }
+
+    /// Returns the merged settings of a channel, or `None` if no rule matches it.
+    #[must_use]
+    pub fn resolve(&self, kind: Kind, channel: &str) -> Option<Arc<Settings>> {
+        if let Some(cached) = self.cache.lock().get(&kind).and_then(|cache| cache.get(channel)) {
+            return cached.clone();
+        }
+        let settings = self.merge(kind, channel).map(Arc::new);
+        let mut caches = self.cache.lock();
+        let cache = caches.entry(kind).or_default();
+        if cache.len() >= MAX_CACHED_CHANNELS {
+            cache.clear();
+        }
+        // The name has not been validated yet, so a client could fill the cache with huge ones.
+        if channel.len() <= kubemq_broker::limits::MAX_NAME_BYTES {
+            cache.insert(channel.into(), settings.clone());
+        }
+        settings
+    }
+
+    fn merge(&self, kind: Kind, channel: &str) -> Option<Settings> {
+        let mut merged: Option<Settings> = None;
+        for rule in self.in_force.iter().rev().filter(|rule| rule.matches(kind, channel)) {
+            // This cannot fail, because the rule was checked in the same way when it was created.
+            rule.apply_to(merged.get_or_insert_default()).ok();
+        }
+        merged.map(|settings| settings.for_channel(channel))
+    }
+
+    /// Returns each setting that a channel gets from a rule: its name, its value as written, and that rule.
+    #[must_use]
+    pub fn explain(&self, kind: Kind, channel: &str) -> Vec<(&str, &Value, &Rule)> {
+        let is_order = |name: &str| matches!(name, "orderBy" | "priorityBy");
+        let mut settings: Vec<(&str, &Value, &Rule)> = Vec::new();
+        for rule in self.in_force.iter().filter(|rule| rule.matches(kind, channel)) {
+            for (name, value) in rule.spec() {
+                if !settings.iter().any(|(known, ..)| known == name || is_order(known) && is_order(name)) {
+                    settings.push((name, value, rule));
+                }
+            }
+        }
+        settings
+    }
+}
