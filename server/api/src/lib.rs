@@ -13,6 +13,7 @@ mod common;
 mod jobs;
 mod messages;
 mod overview;
+mod schedules;
 mod session;
 mod subscribers;
 
@@ -25,5 +26,6 @@ pub use common::*;
 pub use jobs::*;
 pub use messages::*;
 pub use overview::*;
+pub use schedules::*;
 pub use session::*;
 pub use subscribers::*;

@@ -51,6 +51,14 @@ pub struct SentMessage {
     pub id: String,
 }
 
+/// The result of canceling a delayed message.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Cancellation {
+    /// True if the message will never be delivered. False if it was already released, or the key is unknown.
+    pub cancelled: bool,
+}
+
 /// A search in a queue or in stored events. It changes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
