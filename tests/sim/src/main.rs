@@ -18,7 +18,7 @@ const USAGE: &str = "usage:
   kubemq-sim run --seed N [--seconds 60] [--scene SCENE] [--plant BUG] [--trace FILE]
   kubemq-sim fixed [--seconds 30] [--scene SCENE] [--jobs CORES] [--failures 1]
   kubemq-sim sweep [--minutes 3] [--from N] [--count N] [--seconds 30] [--scene SCENE] [--jobs 1] [--failures 1]
-SCENE is nodes, raft, operators or management";
+SCENE is nodes, raft, operators, management or rules";
 
 /// Seeds that are a multiple of this run twice and must produce the same trace.
 const REPLAY_CHECK_EVERY: u64 = 16;
@@ -62,7 +62,7 @@ fn arguments() -> anyhow::Result<Arguments> {
             "--seconds" => arguments.seconds = Some(value.parse()?),
             "--scene" => {
                 arguments.scenario =
-                    Some(Scenario::from_name(&value).context("--scene must be nodes, raft, operators or management")?)
+                    Some(Scenario::from_name(&value).with_context(|| format!("unknown scene\n{USAGE}"))?)
             }
             "--plant" => arguments.planted_bug = PlantedBug::from_name(&value).context("unknown planted bug")?,
             "--trace" => arguments.trace = Some(value),
@@ -184,6 +184,7 @@ fn sweep(arguments: &Arguments) -> anyhow::Result<bool> {
             3 => Scenario::Raft,
             1 if seed % 8 == 5 => Scenario::Management,
             1 => Scenario::Operators,
+            2 if seed % 8 == 6 => Scenario::Rules,
             _ => Scenario::Nodes,
         });
         Seed { scenario, seed }

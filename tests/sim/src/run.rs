@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::excuses::Excuses;
 use crate::faults::FaultPlan;
-use crate::nodes_scenario::{management, operators};
+use crate::nodes_scenario::{management, operators, rules};
 use crate::world::Failure;
 
 /// A bug that is planted on purpose, to check that the simulation detects it.
@@ -33,6 +33,8 @@ pub enum PlantedBug {
     LateCommit,
     /// A reset is committed without its audit record.
     UnrecordedReset,
+    /// One of the [bugs](rules::planted_bugs) that the workloads of the `rules` scenario plant.
+    Named(&'static str),
 }
 
 impl PlantedBug {
@@ -52,7 +54,8 @@ impl PlantedBug {
             Self::LateCommit,
             Self::UnrecordedReset,
         ];
-        all.into_iter().find(|planted_bug| planted_bug.to_string() == name)
+        let named = rules::planted_bugs().map(|(name, _)| Self::Named(name));
+        all.into_iter().chain(named).find(|planted_bug| planted_bug.to_string() == name)
     }
 }
 
@@ -70,6 +73,7 @@ impl fmt::Display for PlantedBug {
             Self::UncountedStep => "uncounted-step",
             Self::LateCommit => "late-commit",
             Self::UnrecordedReset => "unrecorded-reset",
+            Self::Named(name) => name,
         })
     }
 }
@@ -86,13 +90,15 @@ pub enum Scenario {
     Operators,
     /// Whole nodes, and an operator who runs jobs and resets offsets.
     Management,
+    /// Whole nodes, and clients that use channel rules.
+    Rules,
 }
 
 impl Scenario {
     /// Parses the value of `--scene`.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        [Self::Raft, Self::Nodes, Self::Operators, Self::Management]
+        [Self::Raft, Self::Nodes, Self::Operators, Self::Management, Self::Rules]
             .into_iter()
             .find(|scenario| scenario.to_string() == name)
     }
@@ -105,6 +111,7 @@ impl fmt::Display for Scenario {
             Self::Nodes => "nodes",
             Self::Operators => "operators",
             Self::Management => "management",
+            Self::Rules => "rules",
         })
     }
 }
@@ -140,6 +147,7 @@ impl RunConfig {
             Scenario::Raft | Scenario::Nodes => FaultPlan::draw(self.seed, self.seconds),
             Scenario::Operators => operators::fault_plan(self.seed, self.seconds),
             Scenario::Management => management::fault_plan(self.seed, self.seconds),
+            Scenario::Rules => rules::fault_plan(self.seed, self.seconds),
         })
     }
 
@@ -186,6 +194,7 @@ pub fn run(config: &RunConfig) -> RunReport {
         Scenario::Nodes => crate::nodes_scenario::run(config),
         Scenario::Operators => operators::run(config),
         Scenario::Management => management::run(config),
+        Scenario::Rules => rules::run(config),
     };
     // With tracing on, the nodes also log, and each log line reads the system clock.
     if let Err(reason) = crate::tripwire::check()

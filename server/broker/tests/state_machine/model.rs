@@ -230,7 +230,9 @@ impl Model {
                 }
                 match mode {
                     MoveMode::Return => self.channel(*from).redelivered += removed.len() as u64,
-                    MoveMode::DeadLetter => self.channel(*from).dead_lettered += removed.len() as u64,
+                    MoveMode::DeadLetter | MoveMode::Expired => {
+                        self.channel(*from).dead_lettered += removed.len() as u64
+                    }
                     MoveMode::Requeue | MoveMode::Redrive | MoveMode::Transfer => {}
                 }
                 for (_, (message, item)) in &named {
@@ -240,7 +242,7 @@ impl Model {
                     let (rerouted_from, cleared_policy, fresh) = match mode {
                         MoveMode::Redrive => (None, false, true),
                         MoveMode::Return | MoveMode::Transfer => (previous_queue, was_cleared, false),
-                        MoveMode::DeadLetter => (Some(source.name.clone()), true, false),
+                        MoveMode::DeadLetter | MoveMode::Expired => (Some(source.name.clone()), true, false),
                         MoveMode::Requeue => (None, was_cleared, true),
                     };
                     let copy = ModelCopy {
@@ -356,6 +358,11 @@ impl Model {
                 Outcome::Recorded
             }
             Operation::Raise { .. }
+            | Operation::Publish { .. }
+            | Operation::Defer { .. }
+            | Operation::Cancel { .. }
+            | Operation::ForgetKeys
+            | Operation::AllOrNone { .. }
             | Operation::Put { .. }
             | Operation::Chain { .. }
             | Operation::ResetCursor { .. }

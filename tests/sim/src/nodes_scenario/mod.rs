@@ -16,6 +16,7 @@ pub mod management;
 pub mod operators;
 mod producers;
 mod receivers;
+pub mod rules;
 #[cfg(test)]
 mod scripted;
 #[cfg(test)]
@@ -29,6 +30,7 @@ use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use kubemq_node::membership::{Membership, Verdict};
 use kubemq_node::node::{Formation, Node, NodeResources, Options};
+use kubemq_node::types::rules::Rule;
 use kubemq_proto::validate::QueueLimits;
 use kubemq_raft::network::{Call, Frame, Replies, StreamKind};
 use kubemq_raft::{Member, PeerError};
@@ -103,13 +105,15 @@ impl Running {
 
 struct Nodes {
     sizes: Sizes,
+    /// The channel rules in each node's configuration file.
+    rules: Vec<Rule>,
     /// How the operator starts each node. A node without an entry is bootstrapped with fixed ids.
     launches: Mutex<BTreeMap<usize, Launch>>,
 }
 
 impl Nodes {
     fn new(sizes: Sizes) -> Self {
-        Self { sizes, launches: Mutex::default() }
+        Self { sizes, rules: Vec::new(), launches: Mutex::default() }
     }
 }
 
@@ -134,7 +138,7 @@ impl Program for Nodes {
     type Running = Running;
 
     fn boot(&self, boot: Boot) -> BoxFuture<'static, Result<Running, String>> {
-        let (sizes, launch) = (self.sizes, self.launches.lock().get(&boot.node).cloned());
+        let (sizes, rules, launch) = (self.sizes, self.rules.clone(), self.launches.lock().get(&boot.node).cloned());
         Box::pin(async move {
             let (node, joins) = (boot.node, boot.joins);
             let member = |node| (node as u64, Member { address: address(node) });
@@ -160,6 +164,7 @@ impl Program for Nodes {
                 queue: QueueLimits { max_response_bytes: 400_000, ..QueueLimits::default() },
                 retention: events::retention(),
                 index_goal_bytes: sizes.index,
+                rules,
                 ..Options::new("data")
             };
             let peers = match launch {

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use kubemq_sim::nodes_scenario::rules;
 use kubemq_sim::run::{PlantedBug, RunConfig, Scenario, run};
 
 const SECONDS: u64 = 5;
@@ -121,5 +122,18 @@ fn miscounted_jobs_undone_resets_and_missing_records_are_detected() {
     ] {
         let (seed, reason) = first_failure(planted_bug, Scenario::Management, 5, 5).unwrap();
         assert!(words.iter().any(|word| reason.contains(word)), "{planted_bug}, {seed}: {reason}");
+    }
+}
+
+#[test]
+fn rules_replay() {
+    assert_eq!(hash_in_subprocess(Scenario::Rules, 21), hash(Scenario::Rules, 21));
+}
+
+#[test]
+fn every_planted_bug_of_the_rules_scenario_is_detected() {
+    for (name, words) in rules::planted_bugs() {
+        let failure = first_failure(PlantedBug::Named(name), Scenario::Rules, 8, 15);
+        assert!(failure.as_ref().is_some_and(|(_, reason)| reason.contains(words)), "{name}: {failure:?}");
     }
 }

@@ -84,7 +84,7 @@ async fn operate(scenario: Scenario, plan: FaultPlan) -> Result<String, String> 
 
 impl Scenario {
     /// Runs a request of an admin at `node`. Returns `None` if there was no response.
-    async fn manage<T, F>(&self, node: usize, request: impl FnOnce(Session) -> F) -> Option<T>
+    pub(super) async fn manage<T, F>(&self, node: usize, request: impl FnOnce(Session) -> F) -> Option<T>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
@@ -94,7 +94,7 @@ impl Scenario {
     }
 
     /// Runs a request that must succeed, because there are no faults.
-    async fn read<T, F>(&self, request: impl FnOnce(Session) -> F) -> Result<T, String>
+    pub(super) async fn read<T, F>(&self, request: impl FnOnce(Session) -> F) -> Result<T, String>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, ManagementError>> + Send + 'static,
