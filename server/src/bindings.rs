@@ -19,7 +19,6 @@ mod summary;
 mod traces;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use kubemq_connectors::{Binding, Engine};
 use kubemq_node::catalog::Catalog;
@@ -34,11 +33,6 @@ use self::definitions::Definitions;
 pub use self::local::{LocalBindings, NodeBindings, PauseError, TryError};
 use crate::config::bindings::Bindings;
 use crate::peers::members::Members;
-
-/// How often binding files and secrets are polled for changes.
-const FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long to wait after a file changes before reading it, because the writer may not have finished.
-const RELOAD_DEBOUNCE: Duration = Duration::from_millis(200);
 
 /// Starts the bindings and watches their files. In a cluster, only the bindings assigned to this node run.
 #[must_use]
@@ -58,7 +52,7 @@ pub fn start(broker: NodeBroker, bindings: Bindings, replica: &Replica, members:
     if !bindings.all.is_empty() {
         tracing::info!("{} bindings loaded", bindings.all.len());
     }
-    if bindings.may_change() {
+    if !bindings.watched.is_empty() {
         let watching = watch_files(bindings, reloaded, replica.runtime().clock.clone());
         drop(tasks.spawn("binding-files", OnFailure::Log, watching));
     }
@@ -103,12 +97,9 @@ async fn publish_api_names(catalog: Catalog, mut defined: watch::Receiver<Arc<De
 
 async fn watch_files(mut bindings: Bindings, reloaded: watch::Sender<Arc<[Binding]>>, clock: Clock) {
     while !reloaded.is_closed() {
-        clock.sleep(FILE_POLL_INTERVAL).await;
-        if bindings.have_changed() {
-            clock.sleep(RELOAD_DEBOUNCE).await;
-            reload(&mut bindings);
-            reloaded.send(bindings.all.clone().into());
-        }
+        bindings.watched.changed(&clock).await;
+        reload(&mut bindings);
+        reloaded.send(bindings.all.clone().into());
     }
 }
 
@@ -119,9 +110,6 @@ fn reload(bindings: &mut Bindings) {
             tracing::info!("reloaded bindings: {} configured", bindings.all.len());
             bindings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         }
-        Err(invalid) => {
-            tracing::error!("cannot reload bindings; keeping the current ones: {invalid}");
-            bindings.skip_changes();
-        }
+        Err(invalid) => tracing::error!("cannot reload bindings; keeping the current ones: {invalid}"),
     }
 }

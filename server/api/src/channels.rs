@@ -53,6 +53,9 @@ pub struct Channel {
     pub ready: u64,
     /// Queue messages that were delivered and are not settled yet.
     pub in_flight: u64,
+    /// Queue messages that wait for their next delivery after a failed one. They do not count as `ready`.
+    #[serde(default)]
+    pub backing_off: u64,
     /// Messages that are not due yet.
     pub delayed: u64,
     /// The size of the stored messages.
@@ -96,7 +99,7 @@ pub struct ChannelDetails {
     pub first_sequence: Option<u64>,
     /// The sequence of the newest message.
     pub last_sequence: Option<u64>,
-    /// The limits that apply to the channel.
+    /// The limits and rule settings that apply to the channel.
     pub settings: Vec<ChannelSetting>,
     /// The connected clients that consume from the channel. Empty unless the caller is an admin.
     pub clients: Vec<ChannelClient>,
@@ -114,16 +117,18 @@ pub struct ChannelDetails {
     pub missing: Vec<String>,
 }
 
-/// A limit that applies to a channel.
+/// A limit or a rule's setting that applies to a channel.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ChannelSetting {
-    /// What is limited, such as `maxAge`.
+    /// The name of the setting, such as `maxAge`.
     pub name: String,
-    /// The limit, as it is written in a configuration file.
+    /// The value, as it is written in a configuration file. One with several parts, such as `backoff`, is JSON.
     pub value: String,
-    /// The key or rule that sets it.
+    /// The configuration key that sets it, or `rule PATTERN` for a channel rule.
     pub rule: String,
+    /// The pattern of the channel rule that sets it, or null if a configuration key does.
+    pub pattern: Option<String>,
 }
 
 /// A client that consumes from a channel.

@@ -39,6 +39,9 @@ pub struct OverviewTotals {
     pub ready: u64,
     /// Queue messages that were delivered and are not settled yet.
     pub in_flight: u64,
+    /// Queue messages that wait for their next delivery after a failed one. They do not count as `ready`.
+    #[serde(default)]
+    pub backing_off: u64,
     /// Messages that are not due yet.
     pub delayed: u64,
     /// Messages in dead-letter queues. They also count as `ready`.
@@ -100,6 +103,8 @@ pub enum FindingCode {
     OnHold,
     /// Nodes differ in a setting that matters.
     SettingsDiffer,
+    /// A node's changed configuration file is invalid, so its earlier rules or schedules stay. The subject is the node.
+    ReloadFailed,
     /// A binding is not moving messages. The subject is the binding.
     BindingWaiting,
     /// A queue holds dead letters. The subject is the queue.

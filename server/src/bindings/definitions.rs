@@ -17,9 +17,9 @@ use kubemq_node::replication::replica::Replica;
 use kubemq_runtime::sync::watch;
 use serde::{Deserialize, Serialize};
 
-use super::FILE_POLL_INTERVAL;
 use super::assignment::file_names;
 use super::changes::Changes;
+use crate::config::watched::FILE_POLL_INTERVAL;
 
 /// The prefix of the documents.
 pub(crate) const DOCUMENTS: &str = "bindings/";

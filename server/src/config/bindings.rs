@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use kubemq_connectors::Binding;
 use kubemq_connectors::config;
@@ -14,6 +13,7 @@ use kubemq_schema::{Resolver, Tree, file};
 
 use super::key::Key;
 use super::load::{Origin, Problem, is_top_level_name};
+use super::watched::WatchedFiles;
 use super::{Config, InvalidConfig, keys};
 
 /// The bindings and their sources. Debug output shows only their number, because the environment contains secrets.
@@ -30,8 +30,8 @@ pub struct Bindings {
     /// Bindings defined in a variable rather than in a file.
     inline: Vec<Tree>,
     environment: BTreeMap<String, String>,
-    /// Every file that was read while loading, with its modification time.
-    modified_times: Vec<(PathBuf, Option<SystemTime>)>,
+    /// Every file that was read while loading.
+    pub(crate) watched: WatchedFiles,
 }
 
 impl std::fmt::Debug for Bindings {
@@ -73,30 +73,13 @@ impl Bindings {
         Self { files: vec![path.to_owned()], environment, ..Self::default() }.reload()
     }
 
-    /// Returns whether any file has changed since the bindings were loaded.
-    #[must_use]
-    pub fn have_changed(&self) -> bool {
-        self.modified_times.iter().any(|(path, modified)| modified_time(path) != *modified)
-    }
-
-    /// Returns whether the bindings come from files, which may change.
-    #[must_use]
-    pub fn may_change(&self) -> bool {
-        !self.modified_times.is_empty()
-    }
-
-    /// Records the files' current modification times without reading them.
-    pub fn skip_changes(&mut self) {
-        self.modified_times.iter_mut().for_each(|(path, modified)| *modified = modified_time(path));
-    }
-
     /// Loads all bindings again.
     ///
     /// # Errors
     ///
     /// All errors found in the current files.
     pub fn reload(&self) -> Result<Self, InvalidConfig> {
-        let mut new = Self { all: Vec::new(), warnings: Vec::new(), modified_times: Vec::new(), ..self.clone() };
+        let mut new = Self { all: Vec::new(), warnings: Vec::new(), watched: WatchedFiles::default(), ..self.clone() };
         let mut problems = Vec::new();
         let texts = self.files.iter().map(|path| {
             let tree = file::read(path).and_then(|text| file::parse(&text, path));
@@ -104,14 +87,13 @@ impl Bindings {
         });
         let inline = Some(Tree::List(self.inline.clone())).filter(|_| !self.inline.is_empty());
         let inline = inline.map(|tree| (keys::BINDINGS.name.to_owned(), Path::new(""), Ok(tree)));
-        new.modified_times.extend(self.files.iter().map(|path| (path.clone(), modified_time(path))));
+        new.watched.add(self.files.iter().cloned());
         for (location, directory, tree) in texts.chain(inline) {
             let resolver = Resolver::new(self.environment.clone(), directory.to_owned());
             let problem = |text| Problem { location: location.clone(), text };
             let read = tree.map_err(|text| vec![text]);
             let read = read.and_then(|tree| config::read_file(&tree, &resolver, is_top_level_name));
-            new.modified_times
-                .extend(resolver.files_read().into_iter().map(|path| (path.clone(), modified_time(&path))));
+            new.watched.add(resolver.files_read());
             match read {
                 Ok(config::File { bindings, warnings }) => {
                     new.warnings.extend(warnings.into_iter().map(|warning| format!("{location}: {warning}")));
@@ -131,10 +113,6 @@ impl Bindings {
 
 fn is_from_file(origin: &Origin) -> bool {
     matches!(origin, Origin::File(_) | Origin::Default)
-}
-
-fn modified_time(path: &Path) -> Option<SystemTime> {
-    std::fs::metadata(path).and_then(|file| file.modified()).ok()
 }
 
 #[cfg(test)]

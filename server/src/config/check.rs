@@ -15,6 +15,7 @@ use kubemq_storage::log::SyncPolicy;
 use super::bindings::Bindings;
 use super::key::{self, Key, Kind, Value};
 use super::keys;
+use super::list::FileList;
 use super::load::{Origin, Problem, RawConfig};
 use super::{
     Api, Config, Grpc, InvalidConfig, LogFormat, Logging, Memory, RestListener, Setting, cluster, retention, security,
@@ -129,10 +130,12 @@ impl Checked {
                 page_cache_bytes: self.number(&keys::PAGE_CACHE),
                 ingest_bytes: self.size(&keys::INGEST),
                 index_bytes: Some(self.number(&keys::INDEX)).filter(|bytes| *bytes > 0),
+                key_bytes: Some(self.number(&keys::KEYS)).filter(|bytes| *bytes > 0),
                 max_channels: Some(self.number(&keys::MAX_CHANNELS)).filter(|channels| *channels > 0),
                 free_disk_bytes: self.number(&keys::FREE_DISK),
             },
             bindings: Bindings::default(),
+            rules: FileList::default(),
             grace: Duration::from_secs(self.number(&keys::GRACE)),
             warnings,
             file,
@@ -354,6 +357,8 @@ mod tests {
         assert_eq!(paced.snapshot_idle, Duration::from_secs(8));
         assert_eq!(with(&[("LIMITS_INDEX", "2GiB")]).unwrap().memory.index_bytes, Some(2 << 30));
         assert_eq!(with(&[("LIMITS_INDEX", "auto")]).unwrap().memory.index_bytes, None);
+        let key_bytes = |text| with(&[("LIMITS_KEYS", text)]).unwrap().memory.key_bytes;
+        assert_eq!((key_bytes("2GiB"), key_bytes("auto")), (Some(2 << 30), None));
         let kept = with(&[("STORE_MAX_RETENTION", "5"), ("STORE_MAX_MESSAGES", "6"), ("STORE_MAX_QUEUE_SIZE", "7")]);
         let keep = RetentionLimits { age: Some(Duration::from_secs(300)), events: Some(6), bytes: Some(7) };
         assert_eq!(kept.unwrap().retention.defaults, keep);

@@ -14,6 +14,7 @@ use std::time::Duration;
 use kubemq_node::maintenance::retention::Retention;
 use kubemq_node::maintenance::scrub::ScrubOptions;
 use kubemq_node::pubsub;
+use kubemq_node::types::rules::Rule;
 use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
 use kubemq_schema::Tree;
@@ -21,6 +22,7 @@ use kubemq_storage::log::SyncPolicy;
 
 use self::bindings::Bindings;
 use self::key::{Key, Value};
+use self::list::FileList;
 use crate::peers::Cluster;
 use crate::telemetry::traces::TraceOptions;
 use crate::{auth, rest};
@@ -32,13 +34,16 @@ mod environment;
 pub mod key;
 pub mod keys;
 mod legacy;
+pub mod list;
 mod load;
 mod log_level;
 mod near_miss;
 pub(crate) mod retention;
+mod rules;
 mod security;
 mod show;
 mod traces;
+pub(crate) mod watched;
 
 pub use load::{Origin, Problem, Sources};
 pub use show::{Line, example, listing};
@@ -86,6 +91,8 @@ pub struct Config {
     pub memory: Memory,
     /// The bindings that connect channels to external systems.
     pub bindings: Bindings,
+    /// The channel rules.
+    pub rules: FileList<Rule>,
     /// The total time allowed for shutdown.
     pub grace: Duration,
     /// Warnings about settings that have no effect, or that protect less than they seem to.
@@ -157,6 +164,8 @@ pub struct Memory {
     pub ingest_bytes: usize,
     /// Memory for the index of stored messages, in bytes. `None` means a fraction of the available memory.
     pub index_bytes: Option<u64>,
+    /// Memory for the keys of channel rules, in bytes. `None` means as much as for the index.
+    pub key_bytes: Option<u64>,
     /// The max number of stored channels. `None` means as many as the index has memory for.
     pub max_channels: Option<u64>,
     /// The disk space to keep free, in bytes.
@@ -208,7 +217,10 @@ impl Config {
     ///
     /// All errors found in the configuration.
     pub fn load(sources: &Sources) -> Result<Self, InvalidConfig> {
-        let mut config = check::check(load::load(sources), &host_name(sources))?;
+        let raw = load::load(sources);
+        let rules = FileList::read(sources, &raw);
+        let mut config = check::check(raw, &host_name(sources))?;
+        config.rules = rules?;
         config.bindings = Bindings::read(&config, &sources.environment)?;
         config.warnings.extend(config.bindings.warnings.iter().cloned());
         Ok(config)

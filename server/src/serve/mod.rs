@@ -180,6 +180,8 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
     process.phase.send(Phase::Serving(node.gateway().clone()));
     let broker = NodeBroker::new(node.gateway().clone(), security.access().clone(), grpc_address, node.raft().watch())
         .with_ports(&security, grpc_options.ingest.clone());
+    let rules = node.replica().rules().clone();
+    std::mem::take(&mut config.rules).watch(node.replica(), move |reloaded| rules.set_file_rules(reloaded));
     let bindings = std::mem::take(&mut config.bindings);
     let members = process.handles.members.get().cloned();
     let bindings = bindings::start(broker, bindings, node.replica(), members.clone());
@@ -475,6 +477,8 @@ fn options(config: &Config, data: PathBuf) -> Options {
         compatibility: config.compatibility,
         index_bytes,
         max_channels: Some(config.memory.max_channels.unwrap_or_else(|| memory::default_max_channels(index_bytes))),
+        key_bytes: config.memory.key_bytes.unwrap_or(index_bytes),
+        rules: config.rules.items.clone(),
         index_goal_bytes: index_bytes / 2,
         scrub: config.scrub,
         ..Options::new(data)

@@ -109,6 +109,7 @@ impl ChannelsView {
             name: channel.name.as_ref().to_owned(),
             ready: channel.waiting - channel.in_flight(),
             in_flight: channel.in_flight(),
+            backing_off: 0,
             delayed: channel.totals.delayed,
             bytes: channel.bytes,
             oldest_at: oldest_at.map(time::format),

@@ -84,8 +84,12 @@ async fn consumers(call: &Call, kind: Kind, name: &str) -> Vec<ChannelClient> {
 
 /// Returns the limits of a channel, each with the key that sets it on this node.
 fn settings(call: &Call, kind: Kind, name: &str) -> Vec<ChannelSetting> {
-    let setting =
-        |name: &str, value: String, rule: &str| ChannelSetting { name: name.to_owned(), value, rule: rule.to_owned() };
+    let setting = |name: &str, value: String, rule: &str| ChannelSetting {
+        name: name.to_owned(),
+        value,
+        rule: rule.to_owned(),
+        pattern: None,
+    };
     let duration = |time: Duration| format!("{:#}", jiff::SignedDuration::try_from(time).unwrap_or_default());
     let seconds = |seconds: i32| duration(Duration::from_secs(seconds.unsigned_abs().into()));
     match kind {

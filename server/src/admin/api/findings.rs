@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use kubemq_api::{ChannelKind, Cluster, Finding, FindingCode, Severity};
 use kubemq_broker::Kind;
+use kubemq_node::catalog::Catalog;
+use kubemq_node::maintenance::shared_rules::members_with_other_rules;
 use kubemq_node::session::inventory::{ChannelFigures, Reports};
 use kubemq_schema::quantities::format_size;
 
@@ -11,6 +13,7 @@ use super::Call;
 use super::call::NodeNames;
 use super::channel_list::ChannelsView;
 use super::cluster::HEALTHY;
+use crate::config::list::reload_errors;
 
 /// The max number of channels or bindings that are named for one kind of problem.
 const MAX_SUBJECTS: usize = 5;
@@ -69,6 +72,27 @@ pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames
         let advice = "Give it the same value on all nodes.";
         finding(FindingCode::SettingsDiffer, Severity::Warning, format!("The setting {difference}."), advice)
     }));
+    findings
+}
+
+/// Reports configuration files that could not be reloaded, and members whose files have other rules than this node's.
+pub(super) fn of_files(call: &Call, names: &NodeNames) -> Vec<Finding> {
+    let (replica, mut findings) = (call.gateway.replica(), Vec::new());
+    for ((node, list), error) in reload_errors(&Catalog::new(replica)).into_iter().take(MAX_SUBJECTS) {
+        // The error may quote any part of the file.
+        let (name, cause) = (names.of(node), if call.is_admin() { error.as_str() } else { "see its log" });
+        let summary = format!("Node {name} could not reload `{list}` and keeps the earlier ones: {cause}.");
+        let advice = "Correct the file; the node reloads it by itself, and would not restart with it.";
+        let found = finding(FindingCode::ReloadFailed, Severity::Warning, summary, advice);
+        findings.push(Finding { subject: Some(name), ..found });
+    }
+    let others = names.of_all(&members_with_other_rules(replica));
+    if !others.is_empty() {
+        let (own, others) = (names.of(replica.node()), others.join(", "));
+        let summary = format!("The `channels` rules in the file of node {own} differ from those of {others}.");
+        let advice = "Give all nodes the same rules: until then, a message's treatment depends on the node.";
+        findings.push(finding(FindingCode::SettingsDiffer, Severity::Warning, summary, advice));
+    }
     findings
 }
 

@@ -38,6 +38,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
     let (reports, stale, names) = (&view.inventory.reports, view.inventory.is_stale, call.node_names());
     let cluster = cluster::describe(&call, status, reports, stale);
     let mut problems = findings::of_cluster(&cluster, reports, &names);
+    problems.extend(findings::of_files(&call, &names));
     problems.extend(bindings);
     problems.extend(suspects.findings(&view, call.now()).await);
     problems.sort_by_key(|problem| problem.severity);

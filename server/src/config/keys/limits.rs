@@ -155,6 +155,18 @@ keys! {
         since: "0.1",
     }
 
+    KEYS {
+        name: "limits.keys",
+        aliases: &[],
+        env: &["LIMITS_KEYS"],
+        kind: Kind::BytesOrAuto { min: MIB, max: 1024 * GIB },
+        default: "auto",
+        doc: "Memory for what channel rules add: de-duplication keys, named delayed messages, and messages with an \
+             ordering key, a priority or a backoff. `auto` means as much as `limits.index`, in addition to it. It is \
+             used only by channels with such rules. At the limit, only sends that would add to it are rejected.",
+        since: "0.3",
+    }
+
     FREE_DISK {
         name: "limits.freeDisk",
         aliases: &[],

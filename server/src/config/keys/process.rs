@@ -1,8 +1,22 @@
-//! Keys for bindings and for shutdown.
+//! Keys for channel rules, for bindings and for shutdown.
 
 use crate::config::key::Kind;
 
 keys! {
+    CHANNELS {
+        name: "channels",
+        aliases: &[],
+        env: &["KUBEMQ_CHANNELS"],
+        kind: Kind::Sections,
+        default: "",
+        doc: "Channel rules, such as `[{kind: queues, pattern: orders.*, maxReceiveCount: 5, orderBy: tags.customer}]`. \
+             Each has a `kind` (queues, events_store or events), a `pattern` and its settings: maxReceiveCount, \
+             deadLetterQueue, maxAge, onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff, dedupBy, \
+             dedupWindow, orderBy, priorityBy, deliverAt, delayKey or filters. They are reloaded when the file \
+             changes. Give all nodes the same rules, or set them once with `kubemq rules set`.",
+        since: "0.3",
+    }
+
     BINDINGS {
         name: "bindings",
         aliases: &[],
