@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tonic::body::Body;
 pub use tonic::codegen::http::Method;
-use tonic::codegen::http::header::{CONTENT_TYPE, HeaderValue};
+use tonic::codegen::http::header::{CONTENT_TYPE, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use tonic::codegen::http::{Request, StatusCode, Uri};
 use tonic::service::Interceptor as _;
 use tonic::transport::Channel;
@@ -121,7 +121,7 @@ impl Management {
     ///
     /// If the broker does not respond, or responds with an error.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, RequestError> {
-        parse(&self.exchange(Method::GET, path, Vec::new(), RESPONSE_TIMEOUT).await?)
+        parse(&self.exchange(Method::GET, path, Vec::new(), None, RESPONSE_TIMEOUT).await?)
     }
 
     /// Sends a request with a JSON body and returns the response. It is never repeated.
@@ -135,14 +135,26 @@ impl Management {
         path: &str,
         body: &impl Serialize,
     ) -> Result<T, RequestError> {
+        self.send_if(method, path, body, None).await
+    }
+
+    /// Like [`Self::send`]. With a `revision`, the broker rejects the request unless the thing at `path` still has that
+    /// revision, where 0 means that it must not exist.
+    pub(crate) async fn send_if<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: &impl Serialize,
+        revision: Option<u64>,
+    ) -> Result<T, RequestError> {
         let body = serde_json::to_vec(body).map_err(|error| Failure::Usage(error.to_string()))?;
-        parse(&self.exchange(method, path, body, RESPONSE_TIMEOUT).await?)
+        parse(&self.exchange(method, path, body, revision, RESPONSE_TIMEOUT).await?)
     }
 
     /// Sends a GET request of a command that keeps watching. Returns the failure as the inner error if the command
     /// should try again.
     pub(crate) async fn poll<T: DeserializeOwned>(&self, path: &str) -> Result<Result<T, Failure>, Failure> {
-        match self.exchange(Method::GET, path, Vec::new(), POLL_TIMEOUT).await {
+        match self.exchange(Method::GET, path, Vec::new(), None, POLL_TIMEOUT).await {
             Ok(body) => Ok(Ok(parse(&body)?)),
             Err(error) if error.is_temporary() => Ok(Err(error.into())),
             Err(error) => Err(error.into()),
@@ -178,7 +190,7 @@ impl Management {
     /// As [`Self::get`].
     pub async fn download(&self, path: &str) -> Result<Body, RequestError> {
         let (address, channel) = self.connected().await?;
-        let call = self.call(&address, channel, Method::GET, path, Vec::new());
+        let call = self.call(&address, channel, Method::GET, path, Vec::new(), None);
         self.runtime.clock.timeout(RESPONSE_TIMEOUT, call).await.map_err(|_| timed_out(&address, RESPONSE_TIMEOUT))?
     }
 
@@ -187,10 +199,12 @@ impl Management {
         method: Method,
         path: &str,
         body: Vec<u8>,
+        revision: Option<u64>,
         timeout: Duration,
     ) -> Result<Bytes, RequestError> {
         let (address, channel) = self.connected().await?;
-        let exchange = async { read_body(self.call(&address, channel, method, path, body).await?, &address).await };
+        let exchange =
+            async { read_body(self.call(&address, channel, method, path, body, revision).await?, &address).await };
         let result = self.runtime.clock.timeout(timeout, Box::pin(exchange)).await;
         let result = result.unwrap_or_else(|_| Err(timed_out(&address, timeout).into()));
         if result.as_ref().is_err_and(RequestError::is_temporary) {
@@ -236,6 +250,7 @@ impl Management {
         method: Method,
         path: &str,
         body: Vec<u8>,
+        revision: Option<u64>,
     ) -> Result<Body, RequestError> {
         let mut request = Request::new(Body::new(Full::new(Bytes::from(body))));
         *request.method_mut() = method;
@@ -244,6 +259,10 @@ impl Management {
         *request.headers_mut() =
             credentials.map_err(|status| client::status_failure(&status))?.into_parts().0.into_headers();
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        request.headers_mut().extend(revision.map(|revision| match revision {
+            0 => (IF_NONE_MATCH, HeaderValue::from_static("*")),
+            revision => (IF_MATCH, HeaderValue::from(revision)),
+        }));
         let response = channel.oneshot(request).await.map_err(|error| not_a_broker(address, &error))?;
         // A gRPC server rejects an unknown path with HTTP status 200.
         if response.headers().contains_key("grpc-status") {

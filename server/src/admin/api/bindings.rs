@@ -3,8 +3,8 @@
 //! Only an admin defines a binding, but the binding does not get that admin's rights. Like one from a file, it acts as
 //! the client `bindings-NAME` under the policy, so the policy alone tells what an `http` source lets its callers do.
 
-use axum::http::{HeaderName, StatusCode, header};
-use axum::response::{IntoResponse as _, Response};
+use axum::http::StatusCode;
+use axum::response::Response;
 use kubemq_api::{Binding, BindingOrigin, BindingStatus, BindingTest, DryRunQuery, NewBinding, Page, PageQuery};
 use kubemq_broker::Documents;
 use kubemq_broker::limits::MAX_DOCUMENT_BYTES;
@@ -19,6 +19,7 @@ use utoipa_axum::routes;
 
 use super::extract::{Json, Path, Query};
 use super::page::Pager;
+use super::revision::{expected_revision, with_revision};
 use super::{Call, Problem};
 use crate::admin::{Shared, access};
 use crate::bindings::definitions::{DOCUMENTS, Document, MAX_API_BINDINGS};
@@ -101,7 +102,7 @@ async fn put_binding(
         return Err(defined_in_a_file(&name));
     }
     let (key, documents) = (format!("{DOCUMENTS}{name}"), local.catalog().documents());
-    let (before, expected) = (documents.get(&key), expected_revision(&call, documents.revision(&key))?);
+    let (before, expected) = (documents.get(&key), expected_revision(&call, "binding", documents.revision(&key))?);
     spec.entry("name".to_owned()).or_insert_with(|| name.as_str().into());
     let document = Document { spec };
     check_limits(&documents, &key, &document)?;
@@ -144,7 +145,7 @@ async fn delete_binding(
     if binding.source == BindingOrigin::File && !binding.shadowed {
         return Err(defined_in_a_file(&name));
     }
-    let expected = expected_revision(&call, local.catalog().documents().revision(&key))?;
+    let expected = expected_revision(&call, "binding", local.catalog().documents().revision(&key))?;
     if dry_run {
         return Ok(Json(binding));
     }
@@ -270,38 +271,8 @@ async fn validate(call: &Call, name: &str, document: &Document) -> Result<Bindin
     })
 }
 
-/// Evaluates `If-Match` and `If-None-Match` against the current revision, which is 0 if there is no document. Returns
-/// the revision that the write must still find, unless the request has no condition.
-fn expected_revision(call: &Call, current: u64) -> Result<Option<u64>, Problem> {
-    let matches = |name: HeaderName, label: &str| {
-        let Some(tags) = call.parts.headers.get(name) else { return Ok(None) };
-        // A proxy that compresses responses marks their tags as weak.
-        let tags = tags.to_str().unwrap_or_default().split(',').map(|tag| tag.trim().trim_start_matches("W/"));
-        let mut is_match = false;
-        for tag in tags {
-            is_match |= match tag.trim_matches('"').parse::<u64>() {
-                Ok(revision) => revision == current,
-                Err(_) if tag == "*" => current != 0,
-                Err(_) => return Err(Problem::invalid(label, "must be the `ETag` of the binding, or `*`")),
-            };
-        }
-        Ok(Some(is_match))
-    };
-    let detail = match (matches(header::IF_MATCH, "If-Match")?, matches(header::IF_NONE_MATCH, "If-None-Match")?) {
-        (None, None) => return Ok(None),
-        (Some(false), _) if current == 0 => "the binding does not exist any more".to_owned(),
-        (Some(false), _) => {
-            format!("the binding was changed in the meantime and has revision {current}; read it again")
-        }
-        (_, Some(true)) => "a binding of this name already exists".to_owned(),
-        _ => return Ok(Some(current)),
-    };
-    Err(Problem::new(StatusCode::PRECONDITION_FAILED, detail))
-}
-
 fn with_etag(status: StatusCode, binding: Binding) -> Response {
-    let etag = binding.revision.map(|revision| [(header::ETAG, format!("\"{revision}\""))]);
-    (status, etag, Json(binding)).into_response()
+    with_revision(status, binding.revision, binding)
 }
 
 fn defined_in_a_file(name: &str) -> Problem {

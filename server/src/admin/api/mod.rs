@@ -25,6 +25,7 @@ mod openapi;
 mod overview;
 mod page;
 mod problem;
+mod revision;
 mod send;
 mod session;
 mod subscribers;
