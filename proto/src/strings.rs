@@ -236,6 +236,9 @@ pub enum Rejection {
     /// A tag to which a rule gives a meaning has a malformed value.
     #[error("{0}")]
     InvalidTag(String),
+    /// A message cannot be sent to the destinations of its route.
+    #[error("{0}")]
+    Route(String),
     /// The node is not ready to serve requests yet.
     #[error("grpc server is not ready to accept requests")]
     NotReady,

@@ -12,12 +12,12 @@ use crate::time::ClockOffset;
 
 /// Max operations in a batch, and in an entry.
 pub const MAX_OPERATIONS: usize = 1024;
-/// Max bytes in a batch, and in an entry, unless it holds a single operation.
+/// Max bytes in a batch, and in an entry, unless its operations cannot be split.
 pub const MAX_BYTES: usize = 1024 * 1024;
 /// The byte limit when operations are large. They gain little from sharing an fsync, and the next write has to wait for
 /// that fsync.
 pub const MAX_LARGE_BYTES: usize = 256 * 1024;
-/// Max bytes of a single operation.
+/// Max bytes of a single operation, and of operations that must be in one batch.
 pub const MAX_OPERATION_BYTES: usize = 1 << 30;
 /// Operations up to this average size count as small.
 const SMALL_OPERATION_BYTES: usize = 8 * 1024;
@@ -50,7 +50,8 @@ pub struct Batch {
     pub origin: Origin,
     /// The sequence number among its origin's batches. Starts at 1 and has no gaps.
     pub number: u64,
-    /// The encoded operations: at least one, and within the limits that [`exceeds_limits`] checks.
+    /// The encoded operations: at least one, and within the limits that [`exceeds_limits`] checks. Operations that must
+    /// be applied together may exceed its byte limit, and then get an entry of their own.
     pub operations: Arc<Vec<Bytes>>,
 }
 

@@ -130,7 +130,7 @@ impl Batcher {
     pub(crate) fn submit(&self, batch: Batch, deadline: Instant, on_error: OnError) -> Result<(), ProposeError> {
         let bytes = batch.bytes();
         let count = batch.operations.len();
-        if count == 0 || bytes > batch::MAX_OPERATION_BYTES || batch::exceeds_limits(count, bytes) {
+        if count == 0 || count > batch::MAX_OPERATIONS || bytes > batch::MAX_OPERATION_BYTES {
             return Err(ProposeError::Malformed);
         }
         {

@@ -94,6 +94,11 @@ pub mod routes {
     pub use crate::pubsub::routes::{MAX_CACHED_SUBJECT_BYTES, ROUTES_PER_GENERATION};
 }
 
+pub mod routing {
+    pub use crate::session::producer::fan_out::MAX_STAGED_COPY_BYTES;
+    pub use crate::types::routing::{MAX_COPY_BYTES, MAX_DESTINATIONS};
+}
+
 pub mod scrub {
     pub use crate::maintenance::scrub::MAX_KNOWN_CORRUPTIONS;
 }

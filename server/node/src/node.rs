@@ -58,6 +58,7 @@ use crate::replication::replica::{Replica, ReplicaParts};
 use crate::session::jobs::run_jobs;
 use crate::session::{Caller, Gateway, Session, Settings};
 use crate::types::access::Access;
+use crate::types::routing::Routing;
 use crate::types::rules::{Rule, Rules};
 
 /// How long a stopping node waits for submitted operations to be committed.
@@ -109,6 +110,8 @@ pub struct Options {
     pub key_bytes: u64,
     /// The channel rules of the configuration file at start-up. See [`Rules::set_file_rules`] for later changes.
     pub rules: Vec<Rule>,
+    /// Whether clients can send one message to several channels, and the routing table.
+    pub routing: Routing,
     /// The rate and frequency of scrubbing.
     pub scrub: ScrubOptions,
     /// The access policy that the creators of jobs are subject to while their jobs run.
@@ -138,6 +141,7 @@ impl Options {
             index_goal_bytes: 128 << 20,
             key_bytes: 256 << 20,
             rules: Vec::new(),
+            routing: Routing::default(),
             scrub: ScrubOptions::default(),
             access: Access::default(),
         }
@@ -339,7 +343,7 @@ impl Node {
         let leader = LeaderConnection::new(Arc::clone(&local) as _);
         let outbox = Outbox::new(leader.clone(), runtime.clock.clone(), runtime.random.branch("epochs"), id);
         outbox_cell.set(Arc::downgrade(&outbox)).ok();
-        let pubsub = PubSub::new(&runtime, options.pubsub);
+        let pubsub = PubSub::new(&runtime, options.pubsub, rules.clone());
         if !is_standalone {
             pubsub.set_clustered(id);
         }
@@ -375,6 +379,7 @@ impl Node {
             setup.zip(routes).map(|(setup, routes)| Membership::new(replica.clone(), setup, routes, standing));
         let settings = Settings {
             limits: options.queue,
+            routing: options.routing,
             subscriptions: options.subscriptions,
             compatibility: options.compatibility,
         };

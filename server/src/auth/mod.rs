@@ -455,13 +455,7 @@ async fn start_policy(policy_options: &PolicyOptions, runtime: &Runtime) -> Resu
         }
         (Err(reason), _) => return Err(SecurityError::Unreadable { what, reason }),
     };
-    let reload_interval = match &source {
-        Source::Text(_) => None,
-        Source::File(_) => Some(FILE_POLL_INTERVAL),
-        // A policy that has never been loaded is retried even without a reload interval.
-        Source::Url(_) | Source::Provider(_) => reload_interval.or(loaded.is_none().then_some(Duration::MAX)),
-    };
-    if let Some(reload_interval) = reload_interval {
+    if let Some(reload_interval) = source.poll_interval(reload_interval, loaded.is_some()) {
         let shared = access.clone();
         Reload::start(runtime, WatchedSources { what, sources: vec![source], loaded, reload_interval }, move |texts| {
             let policy = parse(texts.first().map_or("", String::as_str)).map_err(|error| error.to_string())?;

@@ -10,6 +10,7 @@ use kubemq_runtime::{Runtime, chain};
 use kubemq_schema::file::{decode_exactly, without_bom};
 
 use super::provider::keys_url;
+use super::reload::FILE_POLL_INTERVAL;
 
 /// The max size of a source's contents.
 pub(crate) const MAX_SOURCE_BYTES: u64 = 4 * 1024 * 1024;
@@ -85,6 +86,16 @@ impl Source {
         }
     }
 
+    /// Returns how often to poll the source for changes, if at all. `configured` is the interval for a URL.
+    pub(crate) fn poll_interval(&self, configured: Option<Duration>, is_loaded: bool) -> Option<Duration> {
+        match self {
+            Self::Text(_) => None,
+            Self::File(_) => Some(FILE_POLL_INTERVAL),
+            // What has never been loaded is retried even without an interval.
+            Self::Url(_) | Self::Provider(_) => configured.or((!is_loaded).then_some(Duration::MAX)),
+        }
+    }
+
     async fn with_timeout(
         &self,
         fetching: impl Future<Output = Result<String, String>>,
@@ -129,7 +140,7 @@ async fn fetch(url: &str) -> Result<String, String> {
 
 /// Decodes the text from base64 if only the decoded form starts with one of the expected prefixes; otherwise returns it
 /// unchanged, except for a byte order mark. Tools that generate cluster configuration encode it in base64.
-pub(super) fn decode_if_base64(text: &str, prefixes: &[&str]) -> String {
+pub(crate) fn decode_if_base64(text: &str, prefixes: &[&str]) -> String {
     let text = without_bom(text);
     let has_prefix = |text: &str| prefixes.iter().any(|prefix| text.trim_start().starts_with(prefix));
     if has_prefix(text) {

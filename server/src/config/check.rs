@@ -65,6 +65,7 @@ pub(super) fn check(raw: RawConfig, host_name: &str) -> Result<Config, InvalidCo
     checked.apply_strict_defaults();
     let security = security::options(&checked, &mut problems);
     warnings.extend(security::warnings(&checked, &security));
+    warnings.extend(super::routing::warning(&checked));
     let cluster = cluster::cluster(&checked, &mut problems);
     if !problems.is_empty() {
         return Err(InvalidConfig { problems });
@@ -124,6 +125,7 @@ impl Checked {
             subscriptions: self.compatibility_mode(&keys::SUBSCRIPTIONS),
             compatibility: self.compatibility_mode(&keys::COMPATIBILITY),
             security: auth::Options::default(),
+            routing: super::routing::options(&self),
             cluster: None,
             memory: Memory {
                 tail_cache_bytes: self.number(&keys::TAIL_CACHE),

@@ -31,6 +31,7 @@ mod cluster;
 mod limits;
 mod listeners;
 mod process;
+mod routing;
 mod security;
 mod store;
 mod telemetry;
@@ -39,6 +40,7 @@ pub use self::cluster::*;
 pub use self::limits::*;
 pub use self::listeners::*;
 pub use self::process::*;
+pub use self::routing::*;
 pub use self::security::*;
 pub use self::store::*;
 pub use self::telemetry::*;
@@ -49,6 +51,7 @@ pub fn all() -> impl Iterator<Item = &'static Key> {
         store::SECTION,
         listeners::SECTION,
         security::SECTION,
+        routing::SECTION,
         cluster::SECTION,
         telemetry::SECTION,
         limits::SECTION,

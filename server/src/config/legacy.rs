@@ -4,7 +4,7 @@
 //! causes only a warning.
 
 /// Sections, as KubeMQ spells them, in which every unknown key is ignored.
-pub(super) static SECTIONS: &[&str] = &["client", "broker", "rest", "routing", "notification", "cluster", "connectors"];
+pub(super) static SECTIONS: &[&str] = &["client", "broker", "rest", "notification", "cluster", "connectors"];
 
 /// Individual keys, as KubeMQ spells them.
 pub(super) static KEYS: &[&str] = &[
@@ -45,11 +45,6 @@ pub(super) static ENVIRONMENT: &[&str] = &[
     "STORE_MAX_SUBSCRIBERS",
     "QUEUE_MAX_INFLIGHT",
     "QUEUE_PUB_ACK_WAIT_SECONDS",
-    "ROUTING_ENABLE",
-    "ROUTING_DATA",
-    "ROUTING_FILE_PATH",
-    "ROUTING_URL",
-    "ROUTING_AUTO_RELOAD",
     "CLUSTER_IS_SEED",
     "CLUSTER_REPLICATION_REPLICA_ID",
     "CLUSTER_REPLICATION_RAFT_ADDRESS",

@@ -39,6 +39,7 @@ mod load;
 mod log_level;
 mod near_miss;
 pub(crate) mod retention;
+mod routing;
 mod rules;
 mod security;
 mod show;
@@ -46,6 +47,7 @@ mod traces;
 pub(crate) mod watched;
 
 pub use load::{Origin, Problem, Sources};
+pub use routing::RoutingOptions;
 pub use show::{Line, example, listing};
 
 /// A validated configuration.
@@ -85,6 +87,8 @@ pub struct Config {
     pub compatibility: CompatibilityMode,
     /// TLS, authentication and authorization.
     pub security: auth::Options,
+    /// How one message is sent to several channels; `None` if routing is off.
+    pub routing: Option<RoutingOptions>,
     /// The cluster that the node belongs to, if any.
     pub cluster: Option<Cluster>,
     /// Memory and disk limits.

@@ -112,7 +112,7 @@ fn is_any_invalid(checked: &Checked, keys: &[&Key]) -> bool {
 type CheckResult<T> = Result<Option<T>, (&'static Key, String)>;
 
 /// Returns the first source that is set: inline text, then file, then URL.
-fn source(checked: &Checked, text: &Key, file: &Key, url: Option<&Key>) -> Option<Source> {
+pub(super) fn source(checked: &Checked, text: &Key, file: &Key, url: Option<&Key>) -> Option<Source> {
     let given = |key: &Key| Some(checked.text(key)).filter(|text| !text.is_empty());
     given(text)
         .map(Source::Text)

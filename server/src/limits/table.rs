@@ -64,6 +64,27 @@ pub static LIMITS: &[Limit] = &[
         "batch_of_millions_of_empty_messages_is_rejected",
     ),
     Limit::fixed(
+        Count(node::routing::MAX_DESTINATIONS as u64),
+        "destinations of one routed message",
+        "the message is rejected",
+        "none: the sender gets an error",
+        "the_destinations_of_a_route_are_bounded",
+    ),
+    Limit::fixed(
+        Bytes(node::routing::MAX_COPY_BYTES as u64),
+        "size of the stored copies of one routed message, not counting the first",
+        "the message is rejected",
+        "none: the sender gets an error",
+        "the_memory_for_copies_is_bounded",
+    ),
+    Limit::fixed(
+        Bytes(node::routing::MAX_STAGED_COPY_BYTES as u64),
+        "size of those copies on one node while they wait for a leader or for room in the outbox",
+        "further routed messages are rejected",
+        "none: the sender gets an error",
+        "the_memory_for_copies_is_bounded",
+    ),
+    Limit::fixed(
         Count(elements::MAX_ENTRIES as u64),
         "tags, sequence numbers and JSON fields in one request",
         "the call fails with RESOURCE_EXHAUSTED or status 413",
@@ -489,7 +510,7 @@ pub static LIMITS: &[Limit] = &[
     ),
     Limit::fixed(
         Bytes(raft::batch::MAX_OPERATION_BYTES as u64),
-        "size of one operation",
+        "size of one operation, or of operations that are applied together",
         "the batch is rejected",
         "none: clients reach `grpc.bodyLimit` first",
         "a_batch_that_violates_the_limits_is_rejected",

@@ -6,13 +6,14 @@ use super::*;
 use crate::config::key::Kind;
 
 /// Numeric keys that are defaults or intervals, not limits.
-const NOT_LIMITS: [&str; 6] = [
+const NOT_LIMITS: [&str; 7] = [
     "cluster.protocol",
     "cluster.size",
     "queue.defaultWaitTimeoutSeconds",
     "queue.defaultVisibilitySeconds",
     "rest.cors.maxAge",
     "authorization.autoReload",
+    "routing.autoReload",
 ];
 
 fn path(relative: &str) -> PathBuf {

@@ -151,7 +151,8 @@ mod tests {
 
     #[tokio::test]
     async fn channels_beyond_the_label_limit_are_summed() {
-        let pubsub = PubSub::new(&kubemq_runtime::Runtime::real(), kubemq_node::pubsub::Limits::default());
+        let pubsub =
+            PubSub::new(&kubemq_runtime::Runtime::real(), kubemq_node::pubsub::Limits::default(), Default::default());
         let subscribe = |number: usize| {
             let channel = format!("c.{number:05}");
             pubsub.subscribe(

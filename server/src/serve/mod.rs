@@ -10,6 +10,7 @@ mod old_secret;
 mod preflight;
 mod profile;
 mod ready;
+mod routing;
 mod signals;
 
 use std::io;
@@ -25,6 +26,7 @@ use kubemq_node::backup::{Directory, Survivor};
 use kubemq_node::catalog::Catalog;
 use kubemq_node::membership::{Refusal, Verdict};
 use kubemq_node::node::{Node, NodeResources, Options, StartError};
+use kubemq_node::types::routing::Routing;
 use kubemq_raft::Peers;
 use kubemq_raft::network::NoPeers;
 use kubemq_runtime::sync::watch;
@@ -38,6 +40,7 @@ use tokio::net::TcpListener;
 use self::member::Member;
 pub use self::preflight::preflight;
 use self::ready::{Addresses, Ready};
+pub use self::routing::RoutingError;
 use self::signals::Signals;
 use crate::admin::{self, NodeHandles};
 use crate::admission::{IngestBudget, Phase};
@@ -67,6 +70,9 @@ pub enum ServerError {
     /// The cluster credentials are unusable.
     #[error(transparent)]
     Secret(#[from] SecretError),
+    /// The routing table is unusable.
+    #[error(transparent)]
+    Routing(#[from] RoutingError),
     /// A port cannot be used.
     #[error(transparent)]
     Bind(#[from] BindError),
@@ -104,7 +110,7 @@ impl ServerError {
     #[must_use]
     pub fn is_rejection(&self) -> bool {
         match self {
-            Self::Bind(_) | Self::Security(_) | Self::Secret(_) | Self::Refused(_) => true,
+            Self::Bind(_) | Self::Security(_) | Self::Secret(_) | Self::Routing(_) | Self::Refused(_) => true,
             Self::DataDir(error) => !matches!(error, DataDirError::Disk { .. }),
             Self::Start(StartError::Storage { cause, .. }) => {
                 matches!(cause, StorageError::Locked { .. } | StorageError::UnknownVersion { .. })
@@ -139,6 +145,7 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
     log_configuration(&config);
     install_crypto_provider();
     let security = Security::start(&config.security, &runtime).await?;
+    let routing = routing::start(config.routing.as_ref(), &runtime).await?;
     let (http, http_address) = listen("HTTP", config.api.address, "--http-port")?;
     let (grpc, grpc_address) = listen("gRPC", config.grpc.address, "--grpc-port")?;
     warn_if_insecure(&config.security, grpc_address);
@@ -162,7 +169,7 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
     let mut process = Process::start(runtime, &security, listeners, grpc_options.clone(), config.rest.options.clone());
 
     let environment = NodeEnvironment::new(&config, process.runtime.clone());
-    let started = Box::pin(start(&config, cluster, &environment, &security));
+    let started = Box::pin(start(&config, cluster, &environment, &security, routing));
     let (node, member, data_dir, running) = tokio::select! {
         biased;
         signal = signals.next() => {
@@ -331,6 +338,7 @@ async fn start(
     cluster: Option<(Cluster, TcpListener)>,
     environment: &NodeEnvironment,
     security: &Security,
+    routing: Routing,
 ) -> Result<(Node, Option<Member>, DataDir, RunningMarker), ServerError> {
     let runtime = &environment.runtime;
     let membership = cluster.as_ref().map(|(cluster, _)| (cluster.name.clone(), cluster.is_explicit));
@@ -339,7 +347,7 @@ async fn start(
     let OpenedDataDir { data_dir, is_in_cluster, lost_power } =
         opened.map_err(|_| ServerError::Task { task: "data-directory" })??;
 
-    let options = Options { access: security.access().clone(), ..options(config, environment.data.clone()) };
+    let options = Options { access: security.access().clone(), routing, ..options(config, environment.data.clone()) };
     let starting = Box::pin(async {
         if let Some((cluster, listener)) = cluster.filter(|_| is_in_cluster) {
             let options = Options { profile: profile::profile(config, &cluster.plan.name), ..options };

@@ -9,8 +9,8 @@ use crate::auth::{self, Security, Source};
 use crate::config::Config;
 use crate::peers::Secret;
 
-/// Loads the certificates, keys, policy and cluster credentials as a start does, and checks the ports, the data
-/// directory and the bindings. Returns one message for each problem.
+/// Loads the certificates, keys, policy, routing table and cluster credentials as a start does, and checks the ports,
+/// the data directory and the bindings. Returns one message for each problem.
 pub async fn preflight(config: &Config, runtime: &Runtime) -> Vec<String> {
     super::install_crypto_provider();
     let is_local = |source: &Source| matches!(source, Source::Text(_) | Source::File(_));
@@ -26,6 +26,8 @@ pub async fn preflight(config: &Config, runtime: &Runtime) -> Vec<String> {
     for part in parts {
         problems.extend(Security::start(&part, runtime).await.err().map(|error| chain(&error).to_string()));
     }
+    let routing = config.routing.as_ref().filter(|routing| routing.table.as_ref().is_some_and(is_local));
+    problems.extend(super::routing::start(routing, runtime).await.err().map(|error| error.to_string()));
     if let Some(cluster) = &config.cluster {
         let loaded = Secret::load(&cluster.protection, &cluster.name, runtime).await;
         problems.extend(loaded.err().map(|error| chain(&error).to_string()));
@@ -80,6 +82,8 @@ mod tests {
             ("SECURITY_CERT_FILENAME=none.pem SECURITY_KEY_DATA=x".to_owned(), Some("none.pem cannot be read")),
             ("AUTHORIZATION_ENABLE=1 AUTHORIZATION_POLICY_DATA=[{".to_owned(), Some("Error 413")),
             ("KUBEMQ_HOST=a KUBEMQ_PEERS=a=h:1,b=h:2 CLUSTER_SECRET=short".to_owned(), Some("at least 16 characters")),
+            ("ROUTING_ENABLE=1 ROUTING_DATA=[{}]".to_owned(), Some("invalid routing table entry key")),
+            ("ROUTING_ENABLE=1 ROUTING_FILE_PATH=none.json".to_owned(), Some("cannot read the routing table")),
             ("GRPC_PORT=8080".to_owned(), Some("`grpc.port` and `api.port` are both 8080")),
             ("KUBEMQ_DATA=Cargo.toml/data".to_owned(), Some("Cargo.toml is not a directory")),
         ];

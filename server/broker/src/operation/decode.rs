@@ -40,6 +40,7 @@ impl Operation {
     }
 
     /// Returns how many of the operations after `bytes` must be in the same batch as it.
+    #[inline]
     #[must_use]
     pub fn followers(bytes: &Bytes) -> usize {
         match (bytes.first() == Some(&ALL_OR_NONE)).then(|| Self::decode(bytes)) {

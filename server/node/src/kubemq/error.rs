@@ -42,6 +42,8 @@ impl From<Error> for Rejection {
             Error::TooManyKeys => Self::TooManyKeys,
             Error::RulesNotSupported => Self::RulesNotSupported,
             Error::InvalidTag(problem) => Self::InvalidTag(problem),
+            Error::Route(error) => Self::Route(error.to_string()),
+            Error::AlreadySettled => Self::AckFailed,
             Error::UnknownTransaction => Self::UnknownTransaction,
             Error::Unconfirmed => Self::PublishTimeout,
             Error::Interrupted => Self::OutcomeUnknown,

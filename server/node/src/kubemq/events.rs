@@ -16,7 +16,7 @@ use super::{Api, error_text, validate};
 use crate::session::publishing::{self, Publishing};
 use crate::session::stream::Ended;
 use crate::session::subscription::StoredSubscription;
-use crate::session::{Producer, Published, Session, Subscription};
+use crate::session::{Message, Producer, Published, Session, Subscription};
 use crate::types::traffic::Side;
 
 impl Api<'_> {
@@ -26,8 +26,14 @@ impl Api<'_> {
     ///
     /// If the event is invalid or not allowed, or there is no leader to store it. Other failures are in the result.
     pub async fn send_event(self, event: Event) -> Result<EventResult, Rejection> {
-        let published =
-            if event.store { self.0.store_event(event.into()).await? } else { self.0.send_event(event.into())? };
+        let published = if self.0.routing().is_route(&event.channel) {
+            // Boxed, so that the future of every other event stays small.
+            Box::pin(self.0.route_event(kind_of(&event), event.into())).await?
+        } else if event.store {
+            self.0.store_event(event.into()).await?
+        } else {
+            self.0.send_event(event.into())?
+        };
         require_leader(&published)?;
         Ok(event_result(published))
     }
@@ -52,6 +58,10 @@ impl Api<'_> {
             .inspect_err(|_| self.0.count_rejected(Kind::EventsStore, Side::Receive))?;
         Ok(self.0.subscribe_stored(&subscribe.into(), position).await?)
     }
+}
+
+fn kind_of(event: &Event) -> Kind {
+    if event.store { Kind::EventsStore } else { Kind::Events }
 }
 
 fn event_result(Published { id, result }: Published) -> EventResult {
@@ -79,22 +89,38 @@ where
 /// The protocol of an event stream. Events that are not stored are sent once all available requests are staged.
 struct EventStream;
 
+/// Tells which results of a group belong to routed events that are not stored themselves. The client gets those only if
+/// they are errors.
+#[derive(Default)]
+struct PendingEvents {
+    results: usize,
+    /// Their indexes, ascending.
+    silent: Vec<usize>,
+}
+
 impl Publishing for EventStream {
     type Request = Event;
     type Response = EventResult;
-    type Pending = ();
+    type Pending = PendingEvents;
 
     const REQUESTS_PER_YIELD: usize = 256;
 
-    fn stage(event: Event, producer: &mut Producer<'_>, _: &mut ()) -> bool {
-        if !event.store {
-            return producer.send_event(event.into());
+    fn stage(event: Event, producer: &mut Producer<'_>, pending: &mut PendingEvents) -> bool {
+        if producer.is_route(&event.channel) {
+            pending.silent.extend((!event.store).then_some(pending.results));
+            producer.fan_out(kind_of(&event), Message::from(event).into());
+        } else if event.store {
+            producer.store_event(event.into());
+        } else if !producer.send_event(event.into()) {
+            return false;
         }
-        producer.store_event(event.into());
+        pending.results += 1;
         true
     }
 
-    fn responses(_: &Session, (): (), results: Vec<Published>) -> Vec<EventResult> {
-        results.into_iter().map(event_result).collect()
+    fn responses(_: &Session, pending: PendingEvents, results: Vec<Published>) -> Vec<EventResult> {
+        let is_silent = |index: &usize| pending.silent.binary_search(index).is_ok();
+        let reported = results.into_iter().enumerate().filter(|(index, it)| it.result.is_err() || !is_silent(index));
+        reported.map(|(_, published)| event_result(published)).collect()
     }
 }

@@ -155,7 +155,8 @@ impl QueueStream {
         request.request_id = id::or_nuid(request.request_id, &self.session.runtime().random);
         let ids = RequestRef { request_id: request.request_id.clone(), kind: request.stream_request_type_data };
         self.last = ids.clone();
-        let step = match validate::stream(&request, self.session.limits()) {
+        let limits = request.modified_message.as_ref().and_then(|new| self.session.limits_of_queue(&new.channel));
+        let step = match validate::stream(&request, limits.as_ref().unwrap_or(self.session.limits())) {
             Ok(step) => step,
             Err(rejection) => return self.send_error(ids, &rejection).await,
         };
@@ -285,10 +286,24 @@ impl QueueStream {
     }
 
     async fn replace(&mut self, ids: RequestRef, modified: QueueMessage) -> Step {
-        let StreamState::Active { sequence, .. } = self.state else {
+        let StreamState::Active { held, sequence, .. } = &mut self.state else {
             return self.send_error(ids, &Rejection::NothingToAck).await;
         };
-        // Remove the old message only after the new one is stored.
+        let sequence = *sequence;
+        if !self.session.can_replace() {
+            return self.send_then_ack(ids, modified, sequence).await;
+        }
+        let failure = self.session.replace(held, sequence, modified.into()).await.result.err().map(send_failure);
+        if let Some(failure) = failure.as_ref().filter(|_| held.holds(sequence)) {
+            return self.send_error(ids, failure).await;
+        }
+        self.state = StreamState::Finished;
+        self.end(ids, failure.as_ref()).await
+    }
+
+    /// Replaces the message in two commits, while some members do not support chains. A crash between them leaves both
+    /// messages.
+    async fn send_then_ack(&mut self, ids: RequestRef, modified: QueueMessage, sequence: u64) -> Step {
         if self.session.send(modified.into()).await.result.is_err() {
             return self.send_error(ids, &Rejection::SendFailed).await;
         }
@@ -369,6 +384,18 @@ impl QueueStream {
             None => self.send_ok(ids).await?,
         }
         Err(Ended::Finished)
+    }
+}
+
+/// KubeMQ has one error for every failure to send a modified message. Those that it does not know keep their own text.
+fn send_failure(error: Error) -> Rejection {
+    match error {
+        Error::QueueFull
+        | Error::TooManyKeys
+        | Error::RulesNotSupported
+        | Error::InvalidTag(_)
+        | Error::AlreadySettled => error.into(),
+        _ => Rejection::SendFailed,
     }
 }
 

@@ -28,7 +28,7 @@ impl Api<'_> {
     /// [`Unavailable::NotLeader`] if the message was definitely not stored. An invalid message or an unknown outcome is
     /// reported in the result.
     pub async fn send(self, message: QueueMessage) -> Result<SendQueueMessageResult, Unavailable> {
-        let published = self.0.send(message.into()).await;
+        let published = Published::only(self.0.send_all_routed([Enqueue::from(message)]).await);
         require_leader(&published)?;
         Ok(send_result(published))
     }
@@ -46,7 +46,7 @@ impl Api<'_> {
             self.0.count_rejected(Kind::Queue, Side::Send);
             return Ok(Err(Rejection::EmptyBatch));
         }
-        let published = self.0.send_all(batch.messages.into_iter().map(Enqueue::from)).await;
+        let published = self.0.send_all_routed(batch.messages.into_iter().map(Enqueue::from)).await;
         published.iter().try_for_each(require_leader)?;
         let have_errors = published.iter().any(|published| published.result.is_err());
         let results = published.into_iter().map(send_result).collect();

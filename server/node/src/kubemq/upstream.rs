@@ -49,7 +49,7 @@ impl Publishing for Upstream {
 
     fn stage(request: QueuesUpstreamRequest, producer: &mut Producer<'_>, pending: &mut Vec<PendingRequest>) -> bool {
         pending.push(PendingRequest { id: request.request_id, messages: request.messages.len() });
-        producer.enqueue(request.messages.into_iter().map(Enqueue::from));
+        producer.enqueue_routed(request.messages.into_iter().map(Enqueue::from));
         true
     }
 

@@ -13,6 +13,7 @@ use kubemq_proto::frame::Frame;
 use kubemq_runtime::{Clock, Random};
 use parking_lot::Mutex;
 
+use super::filters::{Filters, Selection, selected};
 use crate::cluster::message::{Interest, Notification, PubSubBatch, ResponseToken, ServerMessage};
 use crate::cluster::request::Broadcast;
 use crate::cluster::requests::Flush;
@@ -168,29 +169,36 @@ impl RemoteRoute {
     }
 
     /// Forwards `frames`. Returns how many were dropped because a node does not keep up.
-    pub(super) fn deliver(&self, frames: &[Frame], random: &Random) -> u64 {
-        let mut to: BTreeMap<u64, (&Arc<RemoteNode>, bool, Vec<String>)> = BTreeMap::new();
+    pub(super) fn deliver(&self, frames: &[Frame], filters: Option<&Filters>, random: &Random) -> u64 {
+        // The recipients at one node share a batch if they get the same frames.
+        let mut to = BTreeMap::<(u64, Selection), (&Arc<RemoteNode>, bool, Vec<String>)>::new();
         for node in &self.for_each {
-            to.insert(node.node, (node, true, Vec::new()));
+            to.insert((node.node, None), (node, true, Vec::new()));
         }
         for (group, nodes) in &self.groups {
+            let selection = filters.and_then(|filters| filters.select(group));
+            if selection.as_ref().is_some_and(|selection| !selection.contains(&true)) {
+                continue;
+            }
             let chosen = usize::try_from(random.below(nodes.len() as u64)).unwrap_or(0);
             if let Some(node) = nodes.get(chosen) {
-                to.entry(node.node).or_insert((node, false, Vec::new())).2.push(group.to_string());
+                to.entry((node.node, selection)).or_insert((node, false, Vec::new())).2.push(group.to_string());
             }
         }
         let mut dropped = 0;
-        for (node, for_each, groups) in to.into_values() {
+        for ((_, selection), (node, for_each, groups)) in to {
+            let payloads: Vec<Bytes> =
+                selected(frames, selection.as_deref()).cloned().flat_map(Frame::into_parts).collect();
+            let count = selected(frames, selection.as_deref()).count();
             let batch = PubSubBatch {
                 pattern: self.pattern,
                 subject: self.subject.to_string(),
                 for_each,
                 groups,
-                count: u32::try_from(frames.len()).unwrap_or(u32::MAX),
+                count: u32::try_from(count).unwrap_or(u32::MAX),
             };
-            let payloads = frames.iter().cloned().flat_map(Frame::into_parts).collect();
             if !node.sender.offer(ServerMessage::PubSub(batch), payloads) {
-                dropped += frames.len() as u64;
+                dropped += count as u64;
             }
         }
         dropped

@@ -9,6 +9,7 @@
 
 mod cache;
 pub(crate) mod counters;
+mod filters;
 mod inbox;
 mod interests;
 mod pending;
@@ -27,6 +28,7 @@ use kubemq_runtime::{Instant, Runtime};
 use prost::Message as _;
 
 use self::cache::Cache;
+use self::filters::Filters;
 use self::inbox::{Budget, Owner};
 use self::interests::Interests;
 pub(crate) use self::interests::RemoteNode;
@@ -39,6 +41,7 @@ pub use self::routes::Subscription;
 use crate::cluster::message::Interest;
 use crate::types::access::Access;
 pub use crate::types::channel_counters::ChannelCounters;
+use crate::types::rules::Rules;
 use crate::types::traffic::{Side, Traffic, TrafficKind, TrafficRow};
 
 /// The limits of pub/sub messages, responses and counters.
@@ -149,12 +152,13 @@ struct PubSubInner {
     cache: Cache,
     traffic: Traffic,
     interests: Interests,
+    rules: Rules,
 }
 
 impl PubSub {
-    /// Returns an instance without subscribers.
+    /// Returns an instance without subscribers. `rules` has the filters of groups.
     #[must_use]
-    pub fn new(runtime: &Runtime, limits: Limits) -> Self {
+    pub fn new(runtime: &Runtime, limits: Limits, rules: Rules) -> Self {
         let budget = Budget::new(limits.subscribers_bytes);
         let traffic = Traffic::new(limits.named_clients);
         let routes = |pattern: Pattern| Routes::new(pattern, runtime, &budget, &traffic);
@@ -169,6 +173,7 @@ impl PubSub {
             interests: Interests::default(),
             runtime: runtime.clone(),
             limits,
+            rules,
         }))
     }
 
@@ -251,7 +256,7 @@ impl PubSub {
         let route = self.routes(pattern).route(&request.channel);
         let (sent, bytes) = self.count(pattern, &request);
         waiting.token().clone_into(&mut request.reply_channel);
-        route.deliver(&mut vec![Frame::request(request)], bytes, runtime);
+        route.deliver(&mut vec![Frame::request(request)], bytes, None, runtime);
         let Ok(Some(response)) = runtime.clock.timeout_at(deadline, waiting.response()).await else {
             sent.count_error();
             return Err(NoResponse::TimedOut);
@@ -441,7 +446,9 @@ impl Publisher {
         let Some(last) = self.last.take_if(|_| !self.frames.is_empty()) else { return };
         let is_current = last.version == self.pubsub.routes(Pattern::Events).version();
         let last = if is_current { last } else { self.look_up(last.channel) };
-        last.route.deliver(&mut self.frames, std::mem::take(&mut self.bytes), &self.pubsub.0.runtime);
+        let PubSubInner { runtime, rules, .. } = &*self.pubsub.0;
+        let filters = Filters::for_batch(rules, &last.channel, &self.frames);
+        last.route.deliver(&mut self.frames, std::mem::take(&mut self.bytes), filters.as_ref(), runtime);
         self.last = Some(last);
     }
 }
@@ -473,7 +480,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_publisher_keeps_order_and_sees_new_subscriptions() {
-        let pubsub = PubSub::new(&Runtime::real(), Limits::default());
+        let pubsub = PubSub::new(&Runtime::real(), Limits::default(), Rules::default());
         let mut a = pubsub.subscribe(Pattern::Events, &subscribe("a"), &Access::default());
         let mut publisher = pubsub.publisher();
         publisher.send(event("a", "1"));
@@ -499,7 +506,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_response_reaches_only_its_requester() {
-        let pubsub = PubSub::new(&Runtime::real(), Limits::default());
+        let pubsub = PubSub::new(&Runtime::real(), Limits::default(), Rules::default());
         let mut responder = pubsub.subscribe(Pattern::Commands, &subscribe("a"), &Access::default());
         let mut other = pubsub.subscribe(Pattern::Queries, &subscribe("a"), &Access::default());
         let request = Request { channel: "a".to_owned(), ..Request::default() };
@@ -521,7 +528,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_without_a_response_times_out() {
-        let pubsub = PubSub::new(&Runtime::real(), Limits { pending_requests: 1, ..Limits::default() });
+        let pubsub =
+            PubSub::new(&Runtime::real(), Limits { pending_requests: 1, ..Limits::default() }, Rules::default());
         let request = || Request { channel: "a".to_owned(), ..Request::default() };
         let deadline = pubsub.0.runtime.clock.now() + Duration::from_millis(50);
         let access = Access::default();

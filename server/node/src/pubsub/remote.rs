@@ -29,7 +29,7 @@ impl LinkObserver for PubSub {
         let mut payloads = payloads.into_iter();
         let pair = || Some([payloads.next()?, payloads.next()?]);
         let mut frames: Vec<Frame> = std::iter::from_fn(pair).map(Frame::from_parts).collect();
-        let to = Recipients { each: batch.for_each, groups: Some(&batch.groups) };
+        let to = Recipients { each: batch.for_each, groups: Some(&batch.groups), filters: None };
         self.routes(pattern).route(&batch.subject).deliver_locally(&mut frames, to, self.0.runtime.clock.wall());
     }
 }

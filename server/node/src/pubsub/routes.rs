@@ -17,6 +17,7 @@ use parking_lot::RwLock;
 
 use super::Pattern;
 use super::counters::{AtomicCounters, CountedChannels};
+use super::filters::{Filters, selected};
 use super::inbox::{Budget, Inbox, InboxReader, Owner, PushOutcome, QueuedFrame};
 use super::interests::{InterestGuard, RemoteInterest, RemoteNode, RemoteRoute};
 use super::subjects::{Subjects, has_wildcard};
@@ -238,14 +239,20 @@ impl Routes {
 
 impl Route {
     /// Drains `frames` to all recipients of this route. Returns how many copies were delivered on this node.
-    pub(super) fn deliver(&self, frames: &mut Vec<Frame>, sent_bytes: u64, runtime: &Runtime) -> u64 {
+    pub(super) fn deliver(
+        &self,
+        frames: &mut Vec<Frame>,
+        sent_bytes: u64,
+        filters: Option<&Filters>,
+        runtime: &Runtime,
+    ) -> u64 {
         let (messages, time) = (count(frames.len()), runtime.clock.wall());
         self.counters.sent(messages, sent_bytes, time);
         if let Some(remote) = &self.remote {
-            let dropped = remote.deliver(frames, &self.random);
+            let dropped = remote.deliver(frames, filters, &self.random);
             self.counters.delivered(0, 0, dropped);
         }
-        self.deliver_locally(frames, Recipients { each: true, groups: None }, time)
+        self.deliver_locally(frames, Recipients { each: true, groups: None, filters }, time)
     }
 
     /// Drains `frames` to the local subscribers that `to` selects. Returns how many copies were delivered.
@@ -265,10 +272,12 @@ impl Route {
             outcome.dropped += more.dropped;
         };
         let groups = self.groups.iter().filter(|(name, _)| to.includes(name));
-        for (_, group) in groups {
+        for (name, group) in groups {
+            let selection = to.filters.and_then(|filters| filters.select(name));
+            let frames = selected(&held, selection.as_deref()).cloned();
             match group.as_slice() {
-                [only] => add(only.push(held.iter().cloned(), batch)),
-                members => held.iter().for_each(|frame| add(self.deliver_to_one(members, Arc::clone(frame), batch))),
+                [only] => add(only.push(frames, batch)),
+                members => frames.for_each(|frame| add(self.deliver_to_one(members, frame, batch))),
             }
         }
         if let Some((last, others)) = self.single.split_last().filter(|_| to.each) {
@@ -296,6 +305,8 @@ pub(super) struct Recipients<'a> {
     pub(super) each: bool,
     /// The groups in which one member is included. `None` means all groups.
     pub(super) groups: Option<&'a [String]>,
+    /// The filters of the groups. Events from another node have passed them there.
+    pub(super) filters: Option<&'a Filters>,
 }
 
 impl Recipients<'_> {
@@ -391,7 +402,7 @@ mod tests {
 
         fn send(&self, channel: &str) -> u64 {
             let event = Event { channel: channel.to_owned(), ..Event::default() };
-            self.routes.route(channel).deliver(&mut vec![Frame::event(event)], 1, &self.runtime)
+            self.routes.route(channel).deliver(&mut vec![Frame::event(event)], 1, None, &self.runtime)
         }
 
         fn counted(&self, channel: &str) -> crate::types::channel_counters::ChannelCounters {

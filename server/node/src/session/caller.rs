@@ -25,6 +25,7 @@
 //! | To | Use |
 //! |---|---|
 //! | send to a queue | [`Session::send`], [`Session::send_all`], [`publishing`](super::publishing) |
+//! | send to several channels | [`Session::send_all_routed`], [`Session::route_event`] |
 //! | receive and settle | [`Session::take`], [`Session::consumer`], [`transactions`](super::transactions) |
 //! | inspect or empty a queue | [`Session::peek`], [`Session::purge`] |
 //! | send events | [`Session::send_event`], [`Session::store_event`], [`publishing`](super::publishing) |

@@ -3,6 +3,7 @@
 use kubemq_broker::{self as broker, Outcome};
 
 use super::Unavailable;
+use crate::types::routing::RouteError;
 
 /// An error of a [`Session`](super::Session).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -118,6 +119,12 @@ pub enum Error {
     /// A tag to which a rule gives a meaning has a malformed value. The text names the tag and the rule.
     #[error("{0}")]
     InvalidTag(String),
+    /// A message cannot be sent to the destinations of its route.
+    #[error(transparent)]
+    Route(#[from] RouteError),
+    /// The message that was to be replaced is no longer in its queue, so the new one was not stored.
+    #[error("the message to replace is no longer in its queue")]
+    AlreadySettled,
     /// No node has this transaction.
     #[error("no node has this transaction")]
     UnknownTransaction,

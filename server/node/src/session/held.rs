@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_MOVE_ITEMS;
 use kubemq_broker::{
-    ChannelId, Deferral, DeliveryOrder, DropReason, Kind, MoveItem, MoveMode, Operation, Sequences, Stored,
+    ChannelId, Deferral, DeliveryOrder, DropReason, Kind, MoveItem, MoveMode, Operation, Sequences, Step, Stored,
 };
 use kubemq_runtime::UnixNanos;
 
@@ -274,6 +274,20 @@ impl Held {
         };
         let sequences = settled.iter().map(|message| message.sequence);
         self.gateway.replica().submit(split_operations(sequences, |sequences| Operation::Ack { channel, sequences }))
+    }
+
+    /// Runs `publish` and acknowledges the message in one step. Neither happens if the publish is rejected, or if the
+    /// message is already settled.
+    pub(super) fn ack_with(&mut self, sequence: u64, publish: Operation) -> Submitted {
+        self.spans.settle(&[sequence], "ack");
+        let (Some(channel), Some(message)) = (self.channel_id, self.settle(&[sequence]).pop()) else {
+            return self.gateway.replica().submit(Vec::new());
+        };
+        self.moving.insert(message);
+        let sequences: Sequences = [sequence].into_iter().collect();
+        let alive = Step::Alive { channel, sequences: sequences.clone() };
+        let steps = vec![alive, Step::Run(publish), Step::Run(Operation::Ack { channel, sequences })];
+        self.gateway.replica().submit(vec![Operation::Chain { steps }.to_bytes()])
     }
 
     /// Auto-acks all messages. This has no effect if the leader changes first.

@@ -24,13 +24,14 @@ mod management_error;
 mod notices;
 pub mod offsets;
 mod permit;
-mod producer;
+pub(crate) mod producer;
 pub mod publishing;
 mod receive;
 mod redelivery;
 mod relay;
 pub(crate) mod remote_events;
 mod remote_settlement;
+mod replace;
 mod requests;
 pub(crate) mod response_budget;
 pub(crate) mod response_limit;
@@ -55,6 +56,7 @@ pub use kubemq_proto::subscribe::Position;
 use kubemq_proto::validate::QueueLimits;
 use kubemq_runtime::Runtime;
 use kubemq_runtime::latency::Latency;
+use kubemq_runtime::sync::Semaphore;
 
 use crate::pubsub::PubSub;
 pub(crate) use crate::replication::leadership::LEADER_RETRY_BACKOFF;
@@ -67,6 +69,7 @@ use crate::types::log_limiter::LogLimiter;
 pub use crate::types::message::{
     DeliveredEvent, Dequeued, Enqueue, Message, Partition, Policy, Request, RequestKind, Response, Subscriber,
 };
+use crate::types::routing::Routing;
 use crate::types::traffic::Traffic;
 
 pub use audit::{AuditEvent, AuditRecord};
@@ -111,6 +114,9 @@ struct GatewayInner {
     recent_reads: audit::RecentReads,
     scan_slots: scan::ScanSlots,
     tracer: OnceLock<traces::Tracer>,
+    routing: Routing,
+    /// Has a permit for each byte that copies of routed messages may use before they are submitted.
+    copy_memory: Arc<Semaphore>,
     subscriptions: CompatibilityMode,
     compatibility: CompatibilityMode,
 }
@@ -118,6 +124,7 @@ struct GatewayInner {
 /// The settings of a gateway.
 pub(crate) struct Settings {
     pub(crate) limits: QueueLimits,
+    pub(crate) routing: Routing,
     /// The compatibility mode of subscriptions to stored events.
     pub(crate) subscriptions: CompatibilityMode,
     /// The compatibility mode of everything else.
@@ -126,7 +133,7 @@ pub(crate) struct Settings {
 
 impl Gateway {
     pub(crate) fn new(replica: Replica, pubsub: PubSub, settings: Settings) -> Self {
-        let Settings { limits, subscriptions, compatibility } = settings;
+        let Settings { limits, routing, subscriptions, compatibility } = settings;
         let response_budget = ResponseBudget::new(limits.response_budget_bytes);
         Self(Arc::new(GatewayInner {
             notices: Notices::new(replica.runtime().clock.clone()),
@@ -143,6 +150,8 @@ impl Gateway {
             recent_reads: audit::RecentReads::default(),
             scan_slots: scan::ScanSlots::default(),
             tracer: OnceLock::new(),
+            routing,
+            copy_memory: Arc::new(Semaphore::new(producer::fan_out::MAX_STAGED_COPY_BYTES)),
             subscriptions,
             compatibility,
         }))

@@ -1,14 +1,18 @@
 //! Turns the messages of one call or stream into batches of log operations, and their outcomes into results.
 
+pub(crate) mod fan_out;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kubemq_broker::{Kind, Name, Outcome, PublishOptions, put_publish_header};
+use kubemq_broker::{Kind, Name, OperationError, Outcome, PublishOptions, put_publish_header};
 use kubemq_proto::{frame, id, stored};
 use kubemq_raft::ClockOffset;
+use kubemq_runtime::sync::OwnedSemaphorePermit;
 use prost::Message as _;
 
+use self::fan_out::FanOut;
 use super::notices::Rejected;
 use super::send_rules::{PublishPlan, limits_under, millis};
 use super::traces::ActiveSpan;
@@ -36,7 +40,7 @@ pub struct Published {
 
 impl Published {
     /// Returns the result of a batch of one message.
-    pub(super) fn only(mut results: Vec<Self>) -> Self {
+    pub(crate) fn only(mut results: Vec<Self>) -> Self {
         results.pop().unwrap_or(Self { id: String::new(), result: Err(Error::Unconfirmed) })
     }
 }
@@ -67,6 +71,10 @@ pub struct Producer<'a> {
     /// The total size of `operations`.
     bytes: usize,
     batch: Batch,
+    /// The id for queue messages without one, if they are the copies of a routed message.
+    generated_id: Option<String>,
+    /// The memory that the copies of routed messages use until the batch is submitted.
+    copy_memory: Vec<OwnedSemaphorePermit>,
 }
 
 /// The results of messages that are submitted together.
@@ -74,8 +82,9 @@ pub struct Producer<'a> {
 pub(super) struct Batch {
     /// One per message, in order; complete once settled.
     results: Vec<Published>,
-    /// One per operation, in order.
+    /// One per operation that is not part of `fan_outs`, in order.
     waiting: Vec<SubmittedMessage>,
+    fan_outs: Vec<FanOut>,
     sent: PendingSends,
     /// Queue messages that were rejected before submission.
     rejected: usize,
@@ -92,8 +101,18 @@ struct SubmittedMessage {
 
 impl<'a> Producer<'a> {
     pub(super) fn new(session: &'a Session) -> Self {
-        let (buffer, operations, batch) = Default::default();
-        Self { session, buffer, publisher: None, resolved: None, operations, bytes: 0, batch }
+        let (buffer, operations, batch, generated_id, copy_memory) = Default::default();
+        Self {
+            session,
+            buffer,
+            publisher: None,
+            resolved: None,
+            operations,
+            bytes: 0,
+            batch,
+            generated_id,
+            copy_memory,
+        }
     }
 
     /// Adds queue messages to the batch. Each gets a result.
@@ -114,7 +133,7 @@ impl<'a> Producer<'a> {
         let limits = session.limits();
         let plan = session.may_send(&message).and_then(|()| self.plan_enqueue(&message));
         if message.message.id.is_empty() {
-            message.message.id = id::nuid(&session.runtime().random);
+            message.message.id = self.generated_id.clone().unwrap_or_else(|| id::nuid(&session.runtime().random));
         }
         let plan = match plan {
             Ok(plan) => plan,
@@ -264,9 +283,27 @@ impl<'a> Producer<'a> {
         self.bytes
     }
 
+    /// Submits the batch of a unary call, and returns its results.
+    pub(super) async fn commit(mut self) -> Vec<Published> {
+        let gateway = &self.session.gateway;
+        if self.operations.is_empty() {
+            return self.batch.finish(gateway, Ok(Vec::new()));
+        }
+        gateway.wait_for_capacity().await;
+        // Wait for a leader before submitting, so that a caller that cancels meanwhile has sent nothing.
+        let available = gateway.replica().leadership().available().await;
+        let (operations, batch) = self.take_batch();
+        let outcomes = match available {
+            Ok(()) => gateway.replica().submit(operations).await,
+            Err(unavailable) => Err(unavailable),
+        };
+        batch.finish(gateway, outcomes)
+    }
+
     /// Returns the operations to submit and their pending results, and starts a new batch.
     pub(super) fn take_batch(&mut self) -> (Vec<Bytes>, Batch) {
         (self.bytes, self.resolved) = (0, None);
+        self.copy_memory.clear();
         (std::mem::take(&mut self.operations), std::mem::take(&mut self.batch))
     }
 }
@@ -274,6 +311,7 @@ impl<'a> Producer<'a> {
 impl Batch {
     /// Completes the results from the outcomes of the operations, and counts the failures.
     pub(super) fn finish(mut self, gateway: &Gateway, outcomes: Result<Vec<Outcome>, Unavailable>) -> Vec<Published> {
+        let outcomes = if self.fan_outs.is_empty() { outcomes } else { self.finish_fan_outs(gateway, outcomes) };
         let without_outcome = match outcomes {
             Err(Unavailable::NotLeader) => Unavailable::NotLeader.into(),
             _ => Error::Unconfirmed,
@@ -321,6 +359,8 @@ fn receipt(outcome: &Outcome, expiration: Duration, offset: ClockOffset) -> Resu
         Outcome::Duplicate { time } => {
             Ok(Receipt { stored_at: offset.to_wall_time(*time), is_duplicate: true, ..Receipt::default() })
         }
+        // Only the guard of a replacement can conflict.
+        Outcome::Rejected(OperationError::Conflict) => Err(Error::AlreadySettled),
         Outcome::Rejected(reason) => Err((*reason).into()),
         _ => Err(Error::Unconfirmed),
     }
@@ -420,10 +460,8 @@ mod tests {
         let (operations, batch) = batch(&node.session(), vec![message(1), bad, message(1), message(1)]);
         assert_eq!(operations.len(), 3);
         // The third operation has no outcome.
-        let outcomes = vec![
-            Outcome::Stored { sequence: 1, time: 100 },
-            Outcome::Rejected(kubemq_broker::OperationError::TooManyChannels),
-        ];
+        let outcomes =
+            vec![Outcome::Stored { sequence: 1, time: 100 }, Outcome::Rejected(OperationError::TooManyChannels)];
         let results = batch.finish(node.gateway(), Ok(outcomes));
         assert_eq!((results[0].id.len(), results[1].id.as_str()), (22, "mine"));
         let errors: Vec<_> = results.into_iter().map(|published| published.result.err()).collect();

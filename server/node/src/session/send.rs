@@ -15,20 +15,9 @@ impl Session {
 
     /// Stores messages in their queues and returns one result for each, in order. They succeed or fail independently.
     pub async fn send_all(&self, messages: impl IntoIterator<Item = Enqueue>) -> Vec<Published> {
-        let gateway = &self.gateway;
         let mut producer = Producer::new(self);
         producer.enqueue(messages);
-        let (operations, batch) = producer.take_batch();
-        if operations.is_empty() {
-            return batch.finish(gateway, Ok(Vec::new()));
-        }
-        gateway.wait_for_capacity().await;
-        // Wait for a leader before submitting, so that a caller that cancels meanwhile has sent nothing.
-        let outcomes = match gateway.replica().leadership().available().await {
-            Ok(()) => gateway.replica().submit(operations).await,
-            Err(unavailable) => Err(unavailable),
-        };
-        batch.finish(gateway, outcomes)
+        producer.commit().await
     }
 
     /// Checks that the node can store messages now.

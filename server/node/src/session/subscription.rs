@@ -4,7 +4,7 @@
 //! ones, or a little earlier if they must come from disk. A lagging subscriber therefore slows only itself. A
 //! subscriber's offset follows the events that were delivered over its connections (see [`dispatch`](crate::dispatch)).
 //! The leader serves each consumer group, and members on other nodes get their events [from the
-//! leader](super::remote_events).
+//! leader](super::remote_events). A group's filter is applied there, as the events are read.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -27,6 +27,7 @@ use crate::replication::replica::Replica;
 use crate::types::access::Action;
 use crate::types::codec::{self, SubscriberRecord};
 use crate::types::connection::Connection;
+use crate::types::filter::{Fields, Filter};
 use crate::types::traffic::{Side, TrafficRow};
 
 /// How many events a subscription fetches at a time.
@@ -36,6 +37,8 @@ pub const FETCH_BYTES: u64 = 512 * 1024;
 const FETCH_SIZE: FetchLimit = FetchLimit { events: FETCH_EVENTS, bytes: FETCH_BYTES };
 /// When fewer events than this are buffered, the next ones are read ahead from disk.
 const READ_AHEAD_THRESHOLD: usize = 256;
+/// After skipping this many events in a row, a subscription yields to other tasks.
+const SKIPS_PER_YIELD: u64 = FETCH_EVENTS;
 /// How long to wait for a client's previous subscription to end. The client may have noticed the end before this node
 /// did.
 const UNSUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -348,6 +351,7 @@ impl StoredSubscription {
             // From now on this node's dispatcher serves the group.
             remote.pause();
         }
+        let mut skipped = 0;
         loop {
             if self.buffered < READ_AHEAD_THRESHOLD {
                 if self.is_lagging && self.reading.is_none() && self.remaining.is_none() {
@@ -365,6 +369,11 @@ impl StoredSubscription {
             if let Some((event, buffered)) = self.member.take() {
                 self.buffered = buffered;
                 if event.event.is_none() {
+                    skipped += 1;
+                    if skipped == SKIPS_PER_YIELD {
+                        cx.waker().wake_by_ref();
+                        return Poll::Pending;
+                    }
                     continue;
                 }
                 self.remaining = self.remaining.map(|remaining| remaining.saturating_sub(1));
@@ -400,12 +409,16 @@ impl StoredSubscription {
             self.is_lagging = false;
             return false;
         };
-        let log = self.gateway.replica().log();
+        let (log, filter) = (self.gateway.replica().log(), self.filter());
         let mut rest = ranges.as_slice();
         while let Some((range, later)) = rest.split_first()
             && let Some(parts) = log.cached_parts(range.entry, parts(range))
         {
-            self.member.add(generation, events(range, parts.time, parts.bytes));
+            let events = events(range, parts.time, parts.bytes);
+            match &filter {
+                Some(filter) => self.member.add(generation, filtered(events.collect(), filter)),
+                None => self.member.add(generation, events),
+            }
             rest = later;
         }
         if !rest.is_empty() {
@@ -414,7 +427,10 @@ impl StoredSubscription {
             let channel = Arc::clone(&self.key.channel);
             self.reading = Some(Box::pin(async move {
                 for range in ranges {
-                    let events = read_range(&replica, &channel, &range).await?;
+                    let mut events = read_range(&replica, &channel, &range).await?;
+                    if let Some(filter) = &filter {
+                        events = filtered(events, filter);
+                    }
                     member.add(generation, events);
                 }
                 Ok(())
@@ -422,6 +438,25 @@ impl StoredSubscription {
         }
         true
     }
+
+    /// Returns the filter that the subscription's group has now.
+    fn filter(&self) -> Option<Arc<Filter>> {
+        let SubscriptionKey { channel, subscriber, .. } = &self.key;
+        let settings = self.gateway.replica().rules().resolve(Kind::EventsStore, channel)?;
+        settings.filter_for(subscriber.name()).filter(|_| subscriber.is_group()).cloned()
+    }
+}
+
+/// Marks the events that `filter` rejects as skipped.
+fn filtered(mut events: Vec<StoredEvent>, filter: &Filter) -> Vec<StoredEvent> {
+    let matches = |stored: &bytes::Bytes| {
+        let decoded = Encoded(Frame::stored_event("", 0, 0, stored.clone())).into_event();
+        decoded.is_ok_and(|event| filter.matches(&Fields::of(&event.message)))
+    };
+    for event in &mut events {
+        event.event = event.event.take().filter(matches);
+    }
+    events
 }
 
 /// The handle through which the transport reports how many events of a subscription it has written to the connection.

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
+use super::message::Message;
+
 /// The max number of conditions in a filter.
 pub const MAX_CONDITIONS: usize = 16;
 /// The max size of a filter's keys and conditions as JSON.
@@ -37,6 +39,14 @@ pub struct Fields<'a> {
     pub origin: Option<&'a str>,
     /// Why the message became a dead letter.
     pub reason: Option<&'a str>,
+}
+
+impl<'a> Fields<'a> {
+    /// Returns the fields of a message that is not a dead letter.
+    #[must_use]
+    pub fn of(Message { id, metadata, tags, .. }: &'a Message) -> Self {
+        Self { id, metadata, tags, origin: None, reason: None }
+    }
 }
 
 /// Why a filter is invalid.

@@ -9,6 +9,7 @@ pub mod filter;
 pub mod log_limiter;
 pub mod message;
 pub mod report;
+pub mod routing;
 pub mod rules;
 pub mod traffic;
 pub(crate) mod wildcard;

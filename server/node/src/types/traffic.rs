@@ -241,6 +241,7 @@ pub struct PendingSends(Vec<Run>);
 /// Consecutive messages that belong to one row.
 #[derive(Debug)]
 struct Run {
+    kind: Kind,
     row: Arc<TrafficRow>,
     messages: usize,
     bytes: usize,
@@ -249,12 +250,12 @@ struct Run {
 impl PendingSends {
     /// Records the next message.
     pub fn add(&mut self, traffic: &Traffic, kind: Kind, channel: &str, client: &str, bytes: usize) {
-        match self.0.last_mut().filter(|run| run.row.covers(channel, client)) {
+        match self.0.last_mut().filter(|run| run.kind == kind && run.row.covers(channel, client)) {
             Some(run) => {
                 run.messages += 1;
                 run.bytes += bytes;
             }
-            None => self.0.push(Run { row: traffic.row(kind, Side::Send, channel, client), messages: 1, bytes }),
+            None => self.0.push(Run { kind, row: traffic.row(kind, Side::Send, channel, client), messages: 1, bytes }),
         }
     }
 
@@ -262,7 +263,7 @@ impl PendingSends {
     /// prorated. `offset` converts their cluster time to wall-clock time.
     pub fn count_stored(&mut self, outcomes: &[Outcome], offset: ClockOffset) {
         let mut rest = outcomes;
-        for Run { row, messages, bytes } in std::mem::take(&mut self.0) {
+        for Run { row, messages, bytes, .. } in std::mem::take(&mut self.0) {
             let (own, later) = rest.split_at(messages.min(rest.len()));
             rest = later;
             let times = own.iter().filter_map(|outcome| match outcome {

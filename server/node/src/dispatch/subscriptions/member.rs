@@ -74,7 +74,7 @@ struct AssignedSpan {
 pub(crate) struct StoredEvent {
     pub(crate) sequence: u64,
     pub(crate) time: u64,
-    /// The stored bytes, or `None` if they are unreadable.
+    /// The stored bytes, or `None` if the event is skipped because it is unreadable or the group's filter rejects it.
     pub(crate) event: Option<Bytes>,
 }
 
@@ -135,19 +135,21 @@ impl Member {
         self.is_reset()
     }
 
-    /// Consumes the next event for the connection. Also returns how many events remain buffered.
+    /// Consumes the next event for the connection, or skips it. Also returns how many events remain buffered.
     pub(crate) fn take(&self) -> Option<(StoredEvent, usize)> {
         let mut window = self.window.lock();
         window.was_polled = true;
         let event = window.events.pop_front()?;
+        let Some(bytes) = &event.event else {
+            window.skip(event.sequence);
+            return Some((event, window.events.len()));
+        };
         window.record_taken(event.sequence);
         if let Some(span) = window.open_span() {
             span.next = event.sequence + 1;
         }
-        if let Some(bytes) = &event.event {
-            window.taken_events += 1;
-            window.taken_bytes += bytes.len() as u64;
-        }
+        window.taken_events += 1;
+        window.taken_bytes += bytes.len() as u64;
         Some((event, window.events.len()))
     }
 
@@ -248,6 +250,22 @@ impl Window {
             self.open += 1;
         }
         self.spans.get_mut(self.open)
+    }
+
+    /// Removes the next event from its span, so that it holds back no offset. It does not count as taken, because
+    /// clients and other nodes confirm events by the number that they have received.
+    fn skip(&mut self, sequence: u64) {
+        let Some(span) = self.open_span().filter(|span| span.next == sequence) else { return };
+        let rest = AssignedSpan { committed: sequence + 1, next: sequence + 1, end: span.end };
+        span.end = sequence;
+        if span.committed == sequence {
+            self.spans.remove(self.open);
+        } else {
+            self.open += 1;
+        }
+        if rest.next < rest.end {
+            self.spans.insert(self.open, rest);
+        }
     }
 
     fn record_taken(&mut self, sequence: u64) {

@@ -686,17 +686,19 @@ impl OutboxInner {
     }
 }
 
-/// Returns how many of `operations` fit into one batch, at least one, and their bytes.
+/// Returns how many of `operations` fit into one batch, at least one, and their bytes. An atomic group is never split:
+/// one that exceeds the byte limit gets a batch of its own, as a large operation does.
 fn first_chunk(operations: &[Bytes]) -> (usize, usize) {
-    let mut bytes = 0;
-    for (count, operation) in operations.iter().enumerate() {
-        let more = bytes + operation.len();
-        if exceeds_limits(count + 1, more) {
-            return (count, bytes);
+    let (mut count, mut bytes) = (0, 0);
+    while let Some(first) = operations.get(count) {
+        let end = (count + 1 + Operation::followers(first)).min(operations.len());
+        let more = bytes + operations[count..end].iter().map(Bytes::len).sum::<usize>();
+        if count > 0 && exceeds_limits(end, more) {
+            break;
         }
-        bytes = more;
+        (count, bytes) = (end, more);
     }
-    (operations.len(), bytes)
+    (count, bytes)
 }
 
 /// The receivers for the chunks of one submission. There is nearly always just one.

@@ -1,0 +1,52 @@
+//! Loads the routing table, and reloads it when it changes.
+
+use kubemq_node::types::routing::{RouteTable, Routing, TableError};
+use kubemq_runtime::Runtime;
+
+use crate::auth::source::decode_if_base64;
+use crate::auth::{Reload, Source, WatchedSources};
+use crate::config::RoutingOptions;
+
+/// The routing table is unusable, so the node does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum RoutingError {
+    /// The table cannot be read.
+    #[error("cannot read the routing table: {0}")]
+    Unreadable(String),
+    /// The table is invalid.
+    #[error(transparent)]
+    Invalid(#[from] TableError),
+}
+
+/// Returns the node's routing, which is off without `options`. A URL that does not respond does not prevent a start.
+pub(super) async fn start(options: Option<&RoutingOptions>, runtime: &Runtime) -> Result<Routing, RoutingError> {
+    let Some(options) = options else { return Ok(Routing::default()) };
+    let Some(source) = &options.table else { return Ok(Routing::enabled(Some(RouteTable::default()))) };
+    let text = match source.read(runtime).await {
+        Ok(text) => Some(text),
+        Err(reason) if matches!(source, Source::Url(_)) => {
+            tracing::error!("cannot read the routing table; rejecting sends to `route:` until it is loaded: {reason}");
+            None
+        }
+        Err(reason) => return Err(RoutingError::Unreadable(reason)),
+    };
+    let routing = Routing::enabled(text.as_deref().map(parse).transpose()?);
+    let reload_interval = source.poll_interval(options.reload_interval, text.is_some());
+    if let Some(reload_interval) = reload_interval {
+        let (shared, sources, loaded) = (routing.clone(), vec![source.clone()], text.map(|text| vec![text]));
+        let watched = WatchedSources { what: "the routing table", sources, loaded, reload_interval };
+        Reload::start(runtime, watched, move |texts| {
+            shared.replace(parse(texts.first().map_or("", String::as_str)).map_err(|error| error.to_string())?);
+            Ok(())
+        });
+    }
+    Ok(routing)
+}
+
+fn parse(text: &str) -> Result<RouteTable, TableError> {
+    let table = RouteTable::parse(&decode_if_base64(text, &["["]))?;
+    for warning in table.warnings() {
+        tracing::warn!("{warning}");
+    }
+    Ok(table)
+}
