@@ -5,4 +5,5 @@ mod dead_letters;
 mod lost_responses;
 mod mixed_load;
 mod retention;
+mod routing;
 mod subscribers;

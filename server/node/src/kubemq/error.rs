@@ -43,7 +43,7 @@ impl From<Error> for Rejection {
             Error::RulesNotSupported => Self::RulesNotSupported,
             Error::InvalidTag(problem) => Self::InvalidTag(problem),
             Error::Route(error) => Self::Route(error.to_string()),
-            Error::AlreadySettled => Self::AckFailed,
+            Error::AlreadySettled => Self::NothingToAck,
             Error::UnknownTransaction => Self::UnknownTransaction,
             Error::Unconfirmed => Self::PublishTimeout,
             Error::Interrupted => Self::OutcomeUnknown,

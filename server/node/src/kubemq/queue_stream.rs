@@ -395,6 +395,7 @@ fn send_failure(error: Error) -> Rejection {
         | Error::RulesNotSupported
         | Error::InvalidTag(_)
         | Error::AlreadySettled => error.into(),
+        Error::Unconfirmed => Rejection::OutcomeUnknown,
         _ => Rejection::SendFailed,
     }
 }

@@ -141,7 +141,7 @@ impl Holder {
         self.context.settled(settling, if is_done { Outcome::Done } else { Outcome::Unknown });
     }
 
-    /// Sends a replacement message, and then acknowledges this one.
+    /// Replaces the message with another one.
     async fn replace(&mut self, message: Hold) {
         // Later messages get higher numbers.
         let number = self.context.scenario.cluster.world().now() / 1000;
@@ -159,6 +159,9 @@ impl Holder {
             Some(response) if response.error == Rejection::AckFailed.to_string() => (Outcome::Done, Outcome::Unknown),
             Some(response) if response.error == Rejection::SendFailed.to_string() => {
                 (Outcome::Unknown, Outcome::NotDone)
+            }
+            Some(response) if response.error == Rejection::NothingToAck.to_string() => {
+                (Outcome::NotDone, Outcome::Unknown)
             }
             _ => (Outcome::Unknown, Outcome::Unknown),
         };

@@ -30,6 +30,7 @@ use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use kubemq_node::membership::{Membership, Verdict};
 use kubemq_node::node::{Formation, Node, NodeResources, Options};
+use kubemq_node::types::routing::Routing;
 use kubemq_node::types::rules::Rule;
 use kubemq_proto::validate::QueueLimits;
 use kubemq_raft::network::{Call, Frame, Replies, StreamKind};
@@ -165,6 +166,7 @@ impl Program for Nodes {
                 retention: events::retention(),
                 index_goal_bytes: sizes.index,
                 rules,
+                routing: Routing::enabled(None),
                 ..Options::new("data")
             };
             let peers = match launch {

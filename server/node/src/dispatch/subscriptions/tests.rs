@@ -385,3 +385,22 @@ fn a_reset_ends_the_subscriptions_and_voids_the_claims_of_the_previous_generatio
     fixture.assign(&new, 100);
     assert_eq!(take(&new, 4), [3, 4, 5, 6]);
 }
+
+#[test]
+fn skipped_events_are_not_counted_and_do_not_hold_back_the_offset() {
+    for (confirmed, expected) in [(0, 1), (1, 2), (2, 5), (3, 8)] {
+        let mut fixture = SubscriptionFixture::new(true);
+        fixture.store(7);
+        fixture.core.dispatch.subscriptions.announce(&fixture.key).unwrap();
+        let member = fixture.join_announced(&fixture.key.clone(), Connection::with_explicit_confirmation());
+        let want = FetchLimit { events: 8, bytes: u64::MAX };
+        let (generation, _) = fixture.core.assign_events(&fixture.key, &member, want, Waker::noop()).unwrap();
+        let read = |sequence| StoredEvent { sequence, time: 0, event: [2, 3, 6].contains(&sequence).then(Bytes::new) };
+        member.add(generation, (1..=8).map(read));
+        while member.take().is_some() {}
+        assert_eq!(member.taken(), (3, false));
+        member.arrivals.record_written(confirmed);
+        let commit = fixture.core.remove_member(&fixture.key, &member, Leave::Clean);
+        assert_eq!(commit.as_ref().map(offset), Some(expected), "{confirmed} confirmed");
+    }
+}

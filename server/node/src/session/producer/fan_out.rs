@@ -240,3 +240,6 @@ impl Batch {
         Ok(others)
     }
 }
+
+#[cfg(test)]
+mod tests;

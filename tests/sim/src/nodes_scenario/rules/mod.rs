@@ -3,6 +3,10 @@
 //! It consists of independent [`Workload`]s, each with its own channels, clients, checks and planted bugs. A seed runs
 //! a few of them, which keeps a run short.
 
+mod contents;
+mod fan_out;
+mod filters;
+mod replace;
 mod stage;
 
 use std::sync::Arc;
@@ -24,6 +28,9 @@ use crate::world::Simulation;
 /// All workloads. To add one, write a module with a `WORKLOAD` and list it here.
 const WORKLOADS: &[Workload] = &[
     // One per line.
+    fan_out::WORKLOAD,
+    filters::WORKLOAD,
+    replace::WORKLOAD,
 ];
 
 /// How many workloads one seed runs.
