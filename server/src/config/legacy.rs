@@ -4,7 +4,7 @@
 //! causes only a warning.
 
 /// Sections, as KubeMQ spells them, in which every unknown key is ignored.
-pub(super) static SECTIONS: &[&str] = &["client", "broker", "rest", "notification", "cluster", "connectors"];
+pub(super) static SECTIONS: &[&str] = &["client", "broker", "rest", "routing", "notification", "cluster", "connectors"];
 
 /// Individual keys, as KubeMQ spells them.
 pub(super) static KEYS: &[&str] = &[

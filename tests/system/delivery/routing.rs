@@ -18,7 +18,7 @@ const ROUTED: &str = "X-KUBEMQ-ROUTED";
 
 fn options(rules: &Value, more: &[(&str, &str)]) -> Options {
     let mut options = Options::default();
-    options.environment.push(("KUBEMQ_CHANNELS".to_owned(), rules.to_string()));
+    options.environment.insert("KUBEMQ_CHANNELS".to_owned(), rules.to_string());
     options.environment.extend(more.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
     options
 }
@@ -68,7 +68,7 @@ async fn a_group_at_any_node_gets_only_matching_events() {
 
 #[tokio::test]
 async fn a_binding_gets_only_matching_events_and_its_offset_passes_the_others() {
-    let source = json!({"channel": "orders", "group": "eu.copy", "start": "first"});
+    let source = json!({"channel": "orders", "group": "eu.copy", "start_from": "first"});
     let bindings = json!([{
         "name": "copy",
         "source": {"kind": "kubemq.events-store", "properties": source},
@@ -137,7 +137,8 @@ async fn a_routed_message_reaches_all_destinations_or_none() {
 #[tokio::test]
 async fn the_routing_table_is_reloaded_from_its_file() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    let write = |routes: &str| std::fs::write(&file, json!([{"Key": "^orders", "Routes": routes}]).to_string()).unwrap();
+    let write =
+        |routes: &str| std::fs::write(&file, json!([{"Key": "^orders", "Routes": routes}]).to_string()).unwrap();
     write("queues:{2}.q;events:e");
     let environment = [("ROUTING_ENABLE", "true"), ("ROUTING_FILE_PATH", file.path().to_str().unwrap())];
     let (_server, client) = start(Options { errors_expected: true, ..options(&json!([]), &environment) }).await;

@@ -106,7 +106,7 @@ async fn send(stage: &Stage, client: Client, observed: &Mutex<Observed>) {
 }
 
 async fn send_batch(stage: Stage, session: Session, messages: Vec<Message>) -> Vec<Published> {
-    for routed in messages.iter().filter(|message| message.channel == ROUTE) {
+    for routed in &messages {
         if stage.has_bug(EARLY_EVENT) {
             session.send_event(message(EVENTS, &routed.id)).ok();
         } else if stage.has_bug(ONE_BY_ONE) {

@@ -149,7 +149,7 @@ impl Filters {
             session.caller.connection = Connection::with_explicit_confirmation();
             let subscriber = Subscriber { client: CLIENT.into(), channel: STORED.into(), group: group.into() };
             let mut subscription = session.subscribe_stored(&subscriber, Position::First).await.ok()?;
-            let (clock, deadline, mut confirmed) = (&session.runtime().clock, session.after(lifetime), 0);
+            let (clock, deadline, mut confirmed) = (&session.runtime().clock, session.after(lifetime), 0_u64);
             if group == NOTHING && filters.stage.has_bug(OFFSET_STUCK) {
                 clock.sleep_until(deadline).await;
                 return None;
@@ -167,7 +167,8 @@ impl Filters {
                     clock.timeout_at(deadline, clock.sleep(Duration::from_millis(rng.below(30)))).await.ok()?;
                     filters.processed.lock().entry(event.sequence).or_insert(filters.now());
                     confirmed += step;
-                    subscription.write_progress().record_written(confirmed.min(subscription.write_progress().taken().0));
+                    let progress = subscription.write_progress();
+                    progress.record_written(confirmed.min(progress.taken().0));
                 }
             }
             Some(())
@@ -191,7 +192,8 @@ impl Filters {
 
     /// Lets both groups read until their offsets are at the `last` event, which matches neither.
     async fn read_to_the_end(&self, client: &Client, last: u64) -> Result<(), String> {
-        let read_offsets = || self.stage.scenario.read_each_state(|state| [WARM, NOTHING].map(|it| offset_of(state, it)));
+        let read_offsets =
+            || self.stage.scenario.read_each_state(|state| [WARM, NOTHING].map(|it| offset_of(state, it)));
         for _ in 0..MAX_FINAL_ROUNDS {
             join_all([WARM, NOTHING].map(|group| self.read(client, group, Duration::from_secs(3)))).await;
             self.record_offset();

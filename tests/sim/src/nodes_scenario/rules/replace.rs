@@ -86,7 +86,8 @@ async fn watch(client: Client) {
 
 /// Only a replacement removes an input, so each one that is gone has one output.
 fn check_counts(state: &State) -> Result<(), String> {
-    let gone = stored_count(state, Kind::Queue, INPUTS) - state.channel(Kind::Queue, INPUTS).map_or(0, Channel::waiting);
+    let gone =
+        stored_count(state, Kind::Queue, INPUTS) - state.channel(Kind::Queue, INPUTS).map_or(0, Channel::waiting);
     let outputs = stored_count(state, Kind::Queue, OUTPUTS);
     let problem = if gone < outputs { "both exist" } else { "neither exists" };
     if gone == outputs { Ok(()) } else { Err(format!("{gone} inputs became {outputs} outputs: for some, {problem}")) }
@@ -125,7 +126,8 @@ impl Worker {
                 Err(_) => return None,
             }
             if !held.holds(sequence) {
-                let exists = |state: &State| state.channel(Kind::Queue, INPUTS).is_some_and(|it| it.is_unsettled(sequence));
+                let exists =
+                    |state: &State| state.channel(Kind::Queue, INPUTS).is_some_and(|it| it.is_unsettled(sequence));
                 if context.running.node.replica().dispatcher().read(exists) {
                     context.fail(format!("input {} is no longer held after its output was rejected", input.id));
                 }
@@ -137,7 +139,13 @@ impl Worker {
     }
 
     /// Does what the planted bug does instead.
-    async fn replace_wrongly(&self, context: &ClientContext, session: &Session, mut held: Held, id: &str) -> Option<()> {
+    async fn replace_wrongly(
+        &self,
+        context: &ClientContext,
+        session: &Session,
+        mut held: Held,
+        id: &str,
+    ) -> Option<()> {
         if self.stage.has_bug(SEND_THEN_ACK) {
             session.send(message(OUTPUTS, id).into()).await.result.ok()?;
             return held.ack_all().await.ok().map(drop);
