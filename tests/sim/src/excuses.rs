@@ -58,10 +58,16 @@ pub enum Excuse {
     /// A stored event went to a group again: its first member stopped reading for a second, before the group's
     /// offset had to cover the event.
     GroupDuplicateAfterPause,
+    /// A full queue dropped a message that a client holds at a node which was partitioned or stalled.
+    DroppedWhileCutOff,
+    /// A dropped message was not matched with a count: it was dropped around a leader change.
+    DropUncheckedAtFailover,
+    /// A lower priority came first: the leader could not reach a node, for which it may have kept the higher one.
+    PriorityOvertakenDuringOutage,
 }
 
 impl Excuse {
-    const ALL: [Self; 22] = [
+    const ALL: [Self; 25] = [
         Self::DuplicateAtFailover,
         Self::DuplicateAtFailoverAfterReset,
         Self::DuplicateAfterLinkLoss,
@@ -84,6 +90,9 @@ impl Excuse {
         Self::GroupDuplicateDuringOutage,
         Self::GroupDuplicateAfterReset,
         Self::GroupDuplicateAfterPause,
+        Self::DroppedWhileCutOff,
+        Self::DropUncheckedAtFailover,
+        Self::PriorityOvertakenDuringOutage,
     ];
 }
 

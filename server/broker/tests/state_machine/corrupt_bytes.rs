@@ -300,8 +300,8 @@ fn version_4_delayed_messages_are_restored() {
 fn an_unknown_version_is_reported() {
     let mut bytes = snapshot_bytes(&State::default());
     // The version follows the length, the tag and the four-byte magic.
-    bytes[6] = 8;
-    assert_eq!(State::restore([bytes.into()]).err(), Some(RestoreError::UnknownVersion(8)));
+    bytes[6] = 9;
+    assert_eq!(State::restore([bytes.into()]).err(), Some(RestoreError::UnknownVersion(9)));
     assert_eq!(State::restore([Bytes::from_static(b"\x05hello")]).err(), Some(RestoreError::NotASnapshot));
 }
 

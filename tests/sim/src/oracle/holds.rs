@@ -39,6 +39,11 @@ pub struct Hold {
 }
 
 impl Hold {
+    /// Returns a delivery from a channel that the oracle does not track.
+    pub(crate) fn new(id: Id, sequence: u64, count: u32, recipient: Recipient, received: u64) -> Self {
+        Self { id, sequence, channel: 0, count, recipient, received, number: 0 }
+    }
+
     /// Returns whether both are deliveries of the same stored copy. A nack or a requeue stores a new one.
     pub(super) fn is_same_copy(&self, other: &Self) -> bool {
         (self.channel, self.sequence) == (other.channel, other.sequence)
@@ -54,16 +59,16 @@ impl Hold {
 /// When each leader first delivered a message, by term. By then it has stopped waiting for the other nodes to report
 /// what their consumers hold.
 #[derive(Default)]
-pub(super) struct Takeovers(BTreeMap<u64, u64>);
+pub(crate) struct Takeovers(BTreeMap<u64, u64>);
 
 impl Takeovers {
     /// Records a delivery under `leadership`.
-    pub(super) fn record(&mut self, leadership: Leadership, now: u64) {
+    pub(crate) fn record(&mut self, leadership: Leadership, now: u64) {
         self.0.entry(leadership.term).or_insert(now);
     }
 
     /// Checks that `leadership` was not replaced, or only a moment ago.
-    pub(super) fn check_current(&self, leadership: Leadership, now: u64) -> Result<Option<Excuse>, String> {
+    pub(crate) fn check_current(&self, leadership: Leadership, now: u64) -> Result<Option<Excuse>, String> {
         let Leadership { node, term } = leadership;
         match self.0.range(term + 1..).map(|(_, since)| now - since).max() {
             None => Ok(None),
@@ -76,7 +81,7 @@ impl Takeovers {
 
     /// Returns why two consumers may hold the same copy. Either may have received it first: a response can be on its
     /// way at a node while that node is cut off.
-    pub(super) fn excuse_duplicate(&self, first: &Hold, second: &Hold, outages: &Outages) -> Option<Excuse> {
+    pub(crate) fn excuse_duplicate(&self, first: &Hold, second: &Hold, outages: &Outages) -> Option<Excuse> {
         self.excuse_unreported(first, second, outages).or_else(|| self.excuse_unreported(second, first, outages))
     }
 

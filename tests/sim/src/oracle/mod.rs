@@ -17,7 +17,7 @@ mod timing;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::deliveries::Observation;
-use self::holds::Takeovers;
+pub(crate) use self::holds::Takeovers;
 pub use self::holds::{Hold, Recipient};
 use self::losses::LostResponse;
 use self::message::Message;

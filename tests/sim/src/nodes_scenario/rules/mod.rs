@@ -3,9 +3,17 @@
 //! It consists of independent [`Workload`]s, each with its own channels, clients, checks and planted bugs. A seed runs
 //! a few of them, which keeps a run short.
 
+mod backoff;
+mod bounds;
+mod cancel;
+mod channel;
 mod contents;
+mod dedup;
 mod fan_out;
 mod filters;
+mod history;
+mod order;
+mod priority;
 mod replace;
 mod stage;
 
@@ -15,11 +23,11 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, try_join, try_join_all};
 use kubemq_broker::{Name, Operation};
 use kubemq_node::types::rules::Rule;
-use kubemq_runtime::Random;
+use kubemq_runtime::{OnFailure, Random};
 use parking_lot::Mutex;
 
-use self::stage::Stage;
-use super::{NODES, Nodes, Scenario, Sizes};
+use self::stage::{ColdStarts, Stage};
+use super::{NODES, Nodes, Scenario, Sizes, wall_clock_error};
 use crate::cluster::{CONVERGENCE_TIMEOUT, Cluster};
 use crate::faults::{FaultKind, FaultPlan, end_faults, inject_faults};
 use crate::run::{PlantedBug, RunConfig, RunReport};
@@ -28,6 +36,13 @@ use crate::world::Simulation;
 /// All workloads. To add one, write a module with a `WORKLOAD` and list it here.
 const WORKLOADS: &[Workload] = &[
     // One per line.
+    bounds::REJECT,
+    bounds::DROP_OLDEST,
+    backoff::WORKLOAD,
+    dedup::WORKLOAD,
+    order::WORKLOAD,
+    priority::WORKLOAD,
+    cancel::WORKLOAD,
     fan_out::WORKLOAD,
     filters::WORKLOAD,
     replace::WORKLOAD,
@@ -84,14 +99,22 @@ pub fn run(config: &RunConfig) -> RunReport {
     let file_rules = rules.iter().flatten().filter(|_| are_in_files).cloned().collect();
     let nodes = Nodes { rules: file_rules, ..Nodes::new(sizes) };
     let scenario = Scenario::new(Cluster::new(&simulation, NODES, nodes), config.planted_bug);
-    let inspected = scenario.clone();
-    simulation.at_each_instant(move || inspected.check_instant());
+    let cold_starts = ColdStarts::default();
+    let (cluster, recorded) = (scenario.cluster.clone(), Arc::clone(&cold_starts));
+    simulation.at_each_instant(move || {
+        cluster.check_instant()?;
+        if cluster.take_cold_start() {
+            recorded.lock().push((cluster.world().now(), wall_clock_error(cluster.world())));
+        }
+        Ok(())
+    });
     let summary = Arc::new(Mutex::new(String::new()));
     let (root, written) = (scenario.clone(), Arc::clone(&summary));
     let result = simulation.run(async move {
         let stored_rules = rules?.into_iter().filter(|_| !are_in_files).collect();
         Box::pin(start(&root, stored_rules)).await?;
-        Box::pin(operate(root, plan, workloads)).await.map(|text| *written.lock() = text)
+        let stage = Stage::new(&root, plan.seconds, cold_starts);
+        Box::pin(operate(stage, plan, workloads)).await.map(|text| *written.lock() = text)
     });
     let stats = format!("{}, {}, {sizes:?}", summary.lock(), scenario.cluster.summary());
     let excuses = scenario.oracle.lock().excuses.clone();
@@ -140,18 +163,20 @@ async fn start(scenario: &Scenario, rules: Vec<Rule>) -> Result<(), String> {
 }
 
 /// Runs the workloads under faults. Returns a summary of the work done.
-async fn operate(scenario: Scenario, plan: FaultPlan, workloads: Vec<Workload>) -> Result<String, String> {
-    let cluster = &scenario.cluster;
-    let stage = Stage::new(&scenario, plan.seconds);
+async fn operate(stage: Stage, plan: FaultPlan, workloads: Vec<Workload>) -> Result<String, String> {
+    let (scenario, cluster) = (&stage.scenario, &stage.scenario.cluster);
+    let tasks = cluster.world().runtime(cluster.harness()).tasks;
     let runs = workloads.into_iter().map(|Workload { name, run, .. }| {
-        let running = run(stage.clone());
-        async move { running.await.map(|done| format!("{name}: {done}")).map_err(|reason| format!("{name}: {reason}")) }
+        let running = tasks.spawn("workload", OnFailure::StopNode, run(stage.clone()));
+        async move {
+            let result = running.await.map_err(|_| format!("{name} did not finish"))?;
+            result.map(|done| format!("{name}: {done}")).map_err(|reason| format!("{name}: {reason}"))
+        }
     });
     let faults = async {
         inject_faults(cluster.clone(), plan).await;
         end_faults(cluster);
-        stage.faults_ended();
-        Ok::<(), String>(())
+        stage.converge().await
     };
     let (summaries, ()) = try_join(try_join_all(runs.collect::<Vec<_>>()), Box::pin(faults)).await?;
     cluster.wait_until_converged().await?;
