@@ -83,6 +83,15 @@ groups:
         annotations:
           summary: The message index is near its memory limit, at which sends are rejected
           description: "The index of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of `limits.index`."
+      - alert: KubeMQKeysNearlyFull
+        expr: |
+          kubemq_buffer_used{job=~".+", buffer="key_bytes"} / kubemq_buffer_limit{job=~".+", buffer="key_bytes"}
+          > 0.9
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The keys of channel rules are near their memory limit, at which sends with a key are rejected
+          description: "Keys on {{ $labels.instance }} use {{ $value | humanizePercentage }} of `limits.keys`."
       - alert: KubeMQCorruption
         expr: |
           kubemq_damaged{job=~".+"} > 0

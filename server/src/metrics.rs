@@ -61,6 +61,7 @@ struct ChannelStats {
     totals: Totals,
     waiting: u64,
     waiting_bytes: u64,
+    backing_off: u64,
     subscribers: u64,
     /// The age of the oldest message, if known.
     oldest: Option<Duration>,
@@ -109,6 +110,8 @@ struct NodeStats {
     prefetched_events: u64,
     /// Rejected messages and requests, by pattern and direction.
     rejected: Vec<(TrafficKind, Side, u64)>,
+    /// Sends that stored nothing because of their de-duplication key, by pattern.
+    duplicates: Vec<(Kind, u64)>,
     /// The number and bytes of stream requests that are waiting for a response.
     pending_requests: (usize, usize),
     /// Open connections.
@@ -248,9 +251,9 @@ impl Metrics {
 impl MetricSources {
     async fn read(&self) -> NodeStats {
         let Self { gateway, raft, log, index, ingest, .. } = self;
-        let mut stats = NodeStats::default();
+        let (mut stats, now) = (NodeStats::default(), gateway.replica().time().0);
         gateway.replica().dispatcher().view(|view| {
-            stats.read_state(view.state(), &mut self.counters.lock(), |channel| view.subscriber_count(channel));
+            stats.read_state(view.state(), now, &mut self.counters.lock(), |channel| view.subscriber_count(channel));
             stats.drops = view.drops().map(|(queue, reason, count)| (queue.to_owned(), reason, count)).collect();
             stats.in_flight = as_u64(view.in_flight().0);
             stats.polls = as_u64(view.polls());
@@ -273,6 +276,8 @@ impl MetricSources {
         }
         stats.pubsub = PubSubStats::read(gateway.pubsub(), &mut self.counters.lock().pubsub);
         stats.rejected = gateway.counters().rejected();
+        stats.duplicates =
+            [Kind::Queue, Kind::EventsStore].map(|kind| (kind, gateway.counters().duplicates(kind))).into();
         stats.pending_requests = gateway.counters().pending();
         stats.connections = self.connections.open();
         stats.auth_failures = self.auth_failures.count();
@@ -334,7 +339,7 @@ impl MetricSources {
 }
 
 impl NodeStats {
-    fn read_state(&mut self, state: &State, counters: &mut Counters, subscribers: impl Fn(&str) -> usize) {
+    fn read_state(&mut self, state: &State, now: u64, counters: &mut Counters, subscribers: impl Fn(&str) -> usize) {
         let kinds = [
             (Kind::Queue, &mut self.queues, &mut counters.queues),
             (Kind::EventsStore, &mut self.events_store, &mut counters.events_store),
@@ -354,6 +359,7 @@ impl NodeStats {
                     None => all.entry(name.to_owned()).or_default(),
                 };
                 stats.add(channel.totals(), channel.waiting(), channel.waiting_bytes());
+                stats.backing_off += channel.backing_off(now);
                 if kind == Kind::EventsStore {
                     stats.subscribers += as_u64(subscribers(channel.name()));
                     add_lags(&mut self.lags, name, lags(channel));
@@ -375,7 +381,7 @@ impl NodeStats {
         self.pubsub.add_to(&mut families, host);
         self.add_rejected(&mut families, host);
         families.extend(self.queue_families(host));
-        families.push(self.drop_family(host));
+        families.extend([self.drop_family(host), self.duplicate_family(host)]);
         let flushes = self.log.fdatasync_latency;
         let version = [("version", env!("CARGO_PKG_VERSION"))];
         families.push(gauge("kubemq_build_info", "version of the program", &version, 1));
@@ -566,6 +572,15 @@ impl NodeStats {
         family("kubemq_messages_dropped_total", help, MetricType::COUNTER, metrics.collect())
     }
 
+    fn duplicate_family(&self, host: &str) -> MetricFamily {
+        let metrics = self
+            .duplicates
+            .iter()
+            .map(|(kind, count)| metric(MetricType::COUNTER, &pubsub::labels(host, kind.name(), "send", ""), *count));
+        let help = "sends that stored nothing because a message with their de-duplication key was stored before";
+        family("kubemq_messages_duplicate_total", help, MetricType::COUNTER, metrics.collect())
+    }
+
     fn lag_family(&self) -> MetricFamily {
         let metrics = self
             .follower_lags
@@ -586,7 +601,7 @@ impl NodeStats {
 
     fn message_families(&self, host: &str) -> Vec<MetricFamily> {
         type Read = fn(&ChannelStats) -> u64;
-        let rows: [(&str, &str, MetricType, &str, Read); 6] = [
+        let rows: [(&str, &str, MetricType, &str, Read); 7] = [
             (
                 "kubemq_messages_expired",
                 "expired messages, by node, type, side and channel",
@@ -600,6 +615,13 @@ impl NodeStats {
                 MetricType::GAUGE,
                 "send",
                 |stats| stats.totals.delayed,
+            ),
+            (
+                "kubemq_messages_backing_off",
+                "messages that wait for their next delivery after a failed one, by node, type, side and channel",
+                MetricType::GAUGE,
+                "send",
+                |stats| stats.backing_off,
             ),
             (
                 "kubemq_messages_pending",

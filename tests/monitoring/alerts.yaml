@@ -116,6 +116,8 @@ tests:
       - {series: 'kubemq_store_bytes{job="k", instance="b"}', values: 79x20}
       - {series: 'kubemq_buffer_used{job="k", instance="b", buffer="index_bytes"}', values: 89x5 91x15}
       - {series: 'kubemq_buffer_limit{job="k", instance="b", buffer="index_bytes"}', values: 100x20}
+      - {series: 'kubemq_buffer_used{job="k", instance="a", buffer="key_bytes"}', values: 89x5 91x15}
+      - {series: 'kubemq_buffer_limit{job="k", instance="a", buffer="key_bytes"}', values: 100x20}
       - {series: 'kubemq_buffer_used{job="k", instance="b", buffer="tail_cache_bytes"}', values: 100x20}
       - {series: 'kubemq_buffer_limit{job="k", instance="b", buffer="tail_cache_bytes"}', values: 100x20}
     promql_expr_test:
@@ -127,6 +129,7 @@ tests:
           - {value: 1, labels: '{alertname="KubeMQDiskFull", job="k", instance="a"}'}
           - {value: 1, labels: '{alertname="KubeMQDiskLow", job="k", instance="a"}'}
           - {value: 1, labels: '{alertname="KubeMQIndexNearlyFull", job="k", instance="b", buffer="index_bytes"}'}
+          - {value: 1, labels: '{alertname="KubeMQKeysNearlyFull", job="k", instance="a", buffer="key_bytes"}'}
 
   - name: each sign of corruption, and failing snapshots
     interval: 1m

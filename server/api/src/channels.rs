@@ -131,6 +131,16 @@ pub struct ChannelSetting {
     pub pattern: Option<String>,
 }
 
+/// The settings that apply to a channel.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ChannelSettings {
+    /// Those from rules, the most specific rule first, and then those from configuration keys.
+    pub items: Vec<ChannelSetting>,
+    /// Whether the node had no leader and responded from its own state, which may be outdated.
+    pub stale: bool,
+}
+
 /// A client that consumes from a channel.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]

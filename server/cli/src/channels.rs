@@ -99,6 +99,9 @@ struct ListedChannel {
     /// The subscribers of an events-store channel. Other servers do not report them.
     #[serde(default)]
     readers: Vec<ListedSubscriber>,
+    /// The messages of a queue that are backing off. This broker reports them on request.
+    #[serde(default)]
+    backing_off: i64,
 }
 
 /// A client or consumer group that subscribes to stored events.
@@ -221,14 +224,27 @@ pub(super) async fn names(
     Ok(channels.into_iter().map(|channel| channel.name).collect())
 }
 
-/// Returns the number of delayed messages in each queue.
-pub(super) async fn delayed(
+/// The messages of a queue that cannot be received yet.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Postponed {
+    pub(super) delayed: i64,
+    pub(super) backing_off: i64,
+}
+
+/// Returns the postponed messages of each queue.
+pub(super) async fn postponed(
     client: &mut Client,
     runtime: &Runtime,
     client_id: &str,
-) -> Result<BTreeMap<String, i64>, Failure> {
-    let queues = listed(client, runtime, client_id, Kind::Queue, "").await?;
-    Ok(queues.into_iter().map(|queue| (queue.name, queue.incoming.delayed.max(queue.outgoing.delayed))).collect())
+) -> Result<BTreeMap<String, Postponed>, Failure> {
+    let tags = [("channel_type", Kind::Queue.name()), ("backing_off", "true")];
+    let body = manage(client, runtime, client_id, "list-channels", &tags).await?;
+    let queues: Vec<ListedChannel> = serde_json::from_slice(&body).map_err(|error| unreadable(&error))?;
+    let entry = |queue: ListedChannel| {
+        let delayed = queue.incoming.delayed.max(queue.outgoing.delayed);
+        (queue.name, Postponed { delayed, backing_off: queue.backing_off })
+    };
+    Ok(queues.into_iter().map(entry).collect())
 }
 
 async fn listed(

@@ -25,6 +25,7 @@ pub mod queues;
 mod reconnect;
 mod request_json;
 pub mod requests;
+pub mod rules;
 mod selection;
 mod session;
 pub mod subscribers;

@@ -278,39 +278,43 @@ impl List {
         let info = await_response(&session.runtime, Duration::ZERO, call).await?.info.unwrap_or_default();
         let mut queues: Vec<_> = info.queues.into_iter().filter(|queue| queue.name.contains(&self.filter)).collect();
         queues.sort_by(|a, b| a.name.cmp(&b.name));
-        // The delayed counts are unavailable if the broker cannot list channels.
+        // These counts are unavailable if the broker cannot list channels.
         let Session { client, connection, runtime } = &mut session;
-        let delayed = channels::delayed(client, runtime, &connection.client_id()).await.ok();
-        let delayed = |queue: &str| delayed.as_ref().map(|delayed| delayed.get(queue).copied().unwrap_or(0));
+        let postponed = channels::postponed(client, runtime, &connection.client_id()).await.ok();
+        let postponed = |queue: &str| postponed.as_ref().map(|all| all.get(queue).copied().unwrap_or_default());
         if session.is_table_output() {
             let cells = |queue: &proto::QueueInfo| {
                 let numbers =
                     [queue.subscribers, queue.messages, queue.bytes, queue.first_sequence, queue.last_sequence];
-                let delayed = delayed(&queue.name).map_or_else(|| "-".to_owned(), |delayed| delayed.to_string());
+                let postponed = match postponed(&queue.name) {
+                    Some(postponed) => [postponed.delayed, postponed.backing_off].map(|count| count.to_string()),
+                    None => ["-", "-"].map(str::to_owned),
+                };
                 let numbers = numbers.iter().map(i64::to_string);
-                std::iter::once(queue.name.clone()).chain(numbers).chain([delayed]).collect()
+                std::iter::once(queue.name.clone()).chain(numbers).chain(postponed).collect()
             };
             output::line("CHANNELS:")?;
             output::table(
-                &["NAME", "CLIENTS", "MESSAGES", "BYTES", "FIRST_SEQUENCE", "LAST_SEQUENCE", "DELAYED"],
+                &["NAME", "CLIENTS", "MESSAGES", "BYTES", "FIRST_SEQUENCE", "LAST_SEQUENCE", "DELAYED", "BACKING_OFF"],
                 &queues.iter().map(cells).collect::<Vec<_>>(),
             )?;
             output::line(format_args!("\nTOTAL CHANNELS: {}", queues.len()))?;
             return Ok(CommandOutcome::Done);
         }
         for queue in &queues {
-            output::json(&queue_stats(queue, delayed(&queue.name)))?;
+            output::json(&queue_stats(queue, postponed(&queue.name)))?;
         }
         Ok(CommandOutcome::Done)
     }
 }
 
 /// Returns a queue's statistics for JSON output.
-fn queue_stats(queue: &proto::QueueInfo, delayed: Option<i64>) -> serde_json::Value {
+fn queue_stats(queue: &proto::QueueInfo, postponed: Option<channels::Postponed>) -> serde_json::Value {
     serde_json::json!({
         "name": queue.name, "clients": queue.subscribers, "messages": queue.messages, "bytes": queue.bytes,
         "first_sequence": queue.first_sequence, "last_sequence": queue.last_sequence, "sent": queue.sent,
-        "delivered": queue.delivered, "waiting": queue.waiting, "delayed": delayed,
+        "delivered": queue.delivered, "waiting": queue.waiting, "delayed": postponed.map(|it| it.delayed),
+        "backing_off": postponed.map(|it| it.backing_off),
     })
 }
 

@@ -7,6 +7,7 @@
 //! | `jobs/…` | Running and ended jobs, see [`jobs`](crate::session::jobs) |
 //! | `members/ID/KIND` | What a member publishes about itself. The leader removes those of former members |
 //! | `bindings/NAME` | A binding that was defined through the API |
+//! | `rules/KIND/PATTERN` | A channel rule that was defined through the API |
 //! | `paused/BINDING` | Exists while the binding is paused |
 
 use std::collections::BTreeMap;

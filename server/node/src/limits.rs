@@ -99,6 +99,13 @@ pub mod routing {
     pub use crate::types::routing::{MAX_COPY_BYTES, MAX_DESTINATIONS};
 }
 
+pub mod rules {
+    pub use crate::session::rules::MAX_STORED_RULES;
+    pub use crate::types::rules::{
+        MAX_BACKOFF, MAX_CACHED_CHANNELS, MAX_DEDUP_WINDOW, MAX_DELAY, MAX_FILE_RULES_BYTES, MAX_PATTERN_BYTES,
+    };
+}
+
 pub mod scrub {
     pub use crate::maintenance::scrub::MAX_KNOWN_CORRUPTIONS;
 }

@@ -38,7 +38,7 @@ enum ConfigCommand {
         #[arg(long, value_enum, default_value_t)]
         output: Format,
     },
-    /// Validate a configuration with its certificates, keys, policy and bindings, and list all errors
+    /// Validate a configuration with its certificates, keys, policy, rules and bindings, and list all errors
     #[command(visible_alias = "c")]
     Check {
         /// Configuration file; defaults to the one that the server would read

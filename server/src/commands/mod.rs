@@ -19,7 +19,7 @@ use std::process::ExitCode;
 
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_cli::{
-    audit, bench, channels, contexts, events, events_store, jobs, ping, queues, requests, subscribers, top,
+    audit, bench, channels, contexts, events, events_store, jobs, ping, queues, requests, rules, subscribers, top,
 };
 
 /// A message broker with durable queues, events, commands and queries in one binary
@@ -65,6 +65,8 @@ enum Command {
     Queries(requests::Queries),
     #[command(visible_aliases = ["channel", "ch"])]
     Channels(channels::Channels),
+    #[command(visible_alias = "rule")]
+    Rules(rules::Rules),
     #[command(visible_alias = "subscriber")]
     Subscribers(subscribers::Subscribers),
     #[command(visible_alias = "job")]
@@ -101,6 +103,7 @@ impl Cli {
             Command::Commands(commands) => commands.run(),
             Command::Queries(queries) => queries.run(),
             Command::Channels(channels) => channels.run(),
+            Command::Rules(rules) => rules.run(),
             Command::Subscribers(subscribers) => subscribers.run(),
             Command::Jobs(jobs) => jobs.run(),
             Command::Top(top) => top.run(),
@@ -163,6 +166,7 @@ mod tests {
             "kubemq queues redrive a --sequence 1,2 --yes",
             "kubemq queues mv a b --limit 5 --detach",
             "kubemq subscribers reset a --group g --to first",
+            "kubemq rules set queues a.* orderBy=tags.k backoff.first=1s --dry-run",
             "kubemq jobs --output json",
             "kubemq bindings apply - --dry-run",
             "kubemq ctx set prod --address a,b --token @file",

@@ -550,6 +550,63 @@ pub static LIMITS: &[Limit] = &[
         "kubemq_log_entries_total",
         "large_operations_make_smaller_entries",
     ),
+    // Channel rules.
+    Limit::configured(
+        &keys::KEYS,
+        "memory for de-duplication keys, named delayed messages, and messages with a key, a priority or a backoff",
+        "sends that would add to it are rejected; other sends and settlements are not",
+        "kubemq_buffer_used{buffer=\"key_bytes\"}",
+        "at_the_limit_of_keys_only_keyed_sends_are_rejected",
+    ),
+    Limit::fixed(
+        Count(node::rules::MAX_STORED_RULES as u64),
+        "channel rules that are created through the API",
+        "creating another fails with status 409; rules in files do not count",
+        "none: the operator gets an error",
+        "the_number_and_size_of_stored_rules_are_limited",
+    ),
+    Limit::fixed(
+        Bytes(node::rules::MAX_FILE_RULES_BYTES as u64),
+        "size of all channel rules in a configuration file, as JSON",
+        "the file is rejected",
+        "none: the operator gets an error",
+        "the_rules_of_a_file_are_distinct_and_bounded",
+    ),
+    Limit::fixed(
+        Bytes(node::rules::MAX_PATTERN_BYTES as u64),
+        "length of a rule's pattern",
+        "the rule is rejected",
+        "none: the operator gets an error",
+        "an_error_names_the_key_and_the_allowed_values",
+    ),
+    Limit::fixed(
+        Time(node::rules::MAX_BACKOFF),
+        "a rule's `backoff.first` and `backoff.max`",
+        "the rule is rejected",
+        "none: the operator gets an error",
+        "an_error_names_the_key_and_the_allowed_values",
+    ),
+    Limit::fixed(
+        Time(node::rules::MAX_DEDUP_WINDOW),
+        "a rule's `dedupWindow`",
+        "the rule is rejected",
+        "none: the operator gets an error",
+        "an_error_names_the_key_and_the_allowed_values",
+    ),
+    Limit::fixed(
+        Time(node::rules::MAX_DELAY),
+        "a rule's `maxDelay`",
+        "the rule is rejected",
+        "none: the operator gets an error",
+        "an_error_names_the_key_and_the_allowed_values",
+    ),
+    Limit::fixed(
+        Count(node::rules::MAX_CACHED_CHANNELS as u64),
+        "channels of one kind whose merged rules a node caches",
+        "the cache starts over",
+        "none: it only saves time",
+        "more_channels_than_the_cache_holds_are_resolved",
+    ),
     // The broker core.
     Limit::configured(
         &keys::INDEX,

@@ -44,6 +44,7 @@ pub(super) fn usage(
         .replica()
         .dispatcher()
         .view(|view| (view.state().index_bytes(), view.state().channel_count(), *view.state().limits()));
+    let key_bytes = gateway.replica().dispatcher().view(|view| view.state().key_bytes());
     let (in_flight, max_in_flight) = gateway.replica().dispatcher().view(|view| view.in_flight());
     vec![
         Buffer::new("outbox_operations", outbox_operations.0, outbox_operations.1),
@@ -64,6 +65,7 @@ pub(super) fn usage(
         Buffer::new("log_lines_bytes", lines.0, lines.1),
         Buffer::new("in_flight", in_flight, max_in_flight),
         Buffer { name: "index_bytes", used: index, limit: gateway.replica().index_memory().max_bytes() },
+        Buffer { name: "key_bytes", used: key_bytes, limit: gateway.replica().index_memory().max_key_bytes() },
         Buffer { name: "channels", used: channels, limit: state.channels },
     ]
 }

@@ -6,4 +6,5 @@ mod browse;
 mod channels;
 mod jobs;
 mod one_view;
+mod rules;
 mod subscribers;

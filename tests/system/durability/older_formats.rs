@@ -53,7 +53,7 @@ async fn assert_contents(server: &Server, is_restart: bool) {
 
 #[tokio::test]
 async fn data_in_older_formats_is_served() {
-    for name in ["format-1", "format-2"] {
+    for name in ["format-1", "format-2", "format-3"] {
         let directory = unpack(name);
         let mut server = Server::start_with(options(directory.path())).await;
         assert_contents(&server, false).await;

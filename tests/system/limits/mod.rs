@@ -8,6 +8,7 @@ mod fairness;
 mod footprint;
 mod idle_cpu;
 mod index_memory;
+mod key_memory;
 mod large_uploads;
 mod open_files;
 mod ports;

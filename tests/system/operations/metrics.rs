@@ -21,7 +21,10 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, wait_until};
 
 /// Metrics that a short single-node test cannot change, so only their presence is checked.
-const UNCHANGED_METRICS: [&str; 30] = [
+const UNCHANGED_METRICS: [&str; 32] = [
+    // There are no channel rules here; see `api/rules.rs`.
+    "kubemq_messages_backing_off",
+    "kubemq_messages_duplicate_total",
     // Tested in `cluster/runbooks.rs` and `cluster/membership.rs`.
     "kubemq_backup_last_success_timestamp_seconds",
     "kubemq_cluster_tolerated_failures",
@@ -416,6 +419,7 @@ async fn every_documented_metric_exists_and_changes() {
             "page_cache_bytes",
             "tail_cache_bytes",
             "index_bytes",
+            "key_bytes",
             "channels",
         ])
     {

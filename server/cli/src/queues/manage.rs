@@ -54,11 +54,11 @@ pub(super) struct Delete {
 impl Info {
     pub(super) async fn run(&self, session: &Session) -> Result<CommandOutcome, Failure> {
         let Some(queue) = session.queue(&self.channel).await? else { return Ok(CommandOutcome::NothingReceived) };
-        // The delayed count is unavailable if the broker cannot list channels.
+        // These counts are unavailable if the broker cannot list channels.
         let (mut client, client_id) = (session.client.clone(), &session.connection.client_id());
-        let delayed = channels::delayed(&mut client, &session.runtime, client_id).await.ok();
-        let delayed = delayed.map(|delayed| delayed.get(&queue.name).copied().unwrap_or(0));
-        output::show(session.connection.output, &queue_stats(&queue, delayed))?;
+        let postponed = channels::postponed(&mut client, &session.runtime, client_id).await.ok();
+        let postponed = postponed.map(|all| all.get(&queue.name).copied().unwrap_or_default());
+        output::show(session.connection.output, &queue_stats(&queue, postponed))?;
         Ok(CommandOutcome::Done)
     }
 }

@@ -16,7 +16,8 @@ const MAX_PROBLEM_LINES: usize = 2;
 /// The width below which names are not shortened to make room for more columns.
 const MIN_NAME_WIDTH: usize = 20;
 /// The columns after the name. On a narrow screen the last ones are left out.
-const COLUMNS: [&str; 9] = ["KIND", "READY", "IN/S", "OUT/S", "OLDEST", "CONSUMERS", "IN FLIGHT", "DELAYED", "SIZE"];
+const COLUMNS: [&str; 10] =
+    ["KIND", "READY", "IN/S", "OUT/S", "OLDEST", "CONSUMERS", "IN FLIGHT", "DELAYED", "SIZE", "BACKING OFF"];
 
 /// The order of the channels.
 #[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
@@ -157,14 +158,17 @@ impl<'a> Frame<'a> {
         let (sent, delivered) = (rate(rates.sent_per_second), rate(rates.delivered_per_second));
         let (channels, consumers) =
             (units::count(totals.channels, "channel"), units::count(totals.consumers, "consumer"));
-        let OverviewTotals { ready, in_flight, delayed, dead_letters, bytes, .. } = totals;
+        let OverviewTotals { ready, in_flight, backing_off, delayed, dead_letters, bytes, .. } = totals;
+        let backing_off = if *backing_off > 0 { format!(" {backing_off} backing off,") } else { String::new() };
         let (dead_letters, bytes) = (units::count(*dead_letters, "dead letter"), units::size(*bytes));
         let mut lines = vec![
             line(Style::Title, format!("kubemq on {node} ({cluster})   {}", units::time(time))),
             line(Style::Plain, format!("Traffic: {sent}/s in, {delivered}/s out, {channels}, {consumers}")),
             line(
                 Style::Plain,
-                format!("Backlog: {ready} ready, {in_flight} in flight, {delayed} delayed, {dead_letters}, {bytes}"),
+                format!(
+                    "Backlog: {ready} ready, {in_flight} in flight,{backing_off} {delayed} delayed, {dead_letters}, {bytes}"
+                ),
             ),
             line(Style::Plain, String::new()),
         ];
@@ -230,6 +234,7 @@ impl<'a> Frame<'a> {
             channel.in_flight.to_string(),
             channel.delayed.to_string(),
             units::size(channel.bytes),
+            channel.backing_off.to_string(),
         ]
     }
 }

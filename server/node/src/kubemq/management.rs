@@ -55,7 +55,7 @@ impl Api<'_> {
             }
             "list-channels" => {
                 let filter = if tag("channel_search").is_empty() { tag("search") } else { tag("channel_search") };
-                match self.list(&request.client, kind, filter).await {
+                match self.list(&request.client, kind, filter, tag("backing_off") == "true").await {
                     // Clients recognize this error string and retry.
                     Err(Error::Unavailable(Unavailable::NotLeader)) => return Ok(Err(Rejection::SnapshotNotReady)),
                     listed => listed,
@@ -70,11 +70,15 @@ impl Api<'_> {
     }
 
     /// Returns the channels of a kind that match the filter and are visible to `client`, as a JSON array. If they do not
-    /// fit into one response, the list starts with the channel that the filter names exactly, and is cut.
-    async fn list(self, client: &str, kind: Kind, filter: &str) -> Result<Bytes, Error> {
+    /// fit into one response, the list starts with the channel that the filter names exactly, and is cut. The messages
+    /// in backoff are counted only on request, because an SDK may reject a field that it does not know.
+    async fn list(self, client: &str, kind: Kind, filter: &str, with_backoffs: bool) -> Result<Bytes, Error> {
         let filter = Filter::new(filter);
         let channels = self.0.channels(client, kind, |name| filter.matches(name)).await?;
-        let stored = channels.stored.iter().map(|channel| ListedChannel::stored(kind, channel));
+        let stored = channels.stored.iter().map(|channel| ListedChannel {
+            backing_off: with_backoffs.then(|| self.0.backing_off(channel)),
+            ..ListedChannel::stored(kind, channel)
+        });
         let mut listed: Vec<_> =
             stored.chain(channels.pubsub.iter().map(|channel| ListedChannel::pubsub(kind, channel))).collect();
         // Serializing strings and numbers cannot fail.
@@ -158,6 +162,8 @@ struct ListedChannel<'a> {
     outgoing: Counters,
     #[serde(skip_serializing_if = "<[Lag]>::is_empty")]
     readers: &'a [Lag],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backing_off: Option<u64>,
 }
 
 impl<'a> ListedChannel<'a> {
@@ -178,6 +184,7 @@ impl<'a> ListedChannel<'a> {
             incoming: counters(channel.totals.sent, channel.totals.sent_bytes),
             outgoing: counters(channel.totals.settled, channel.totals.settled_bytes),
             readers: &channel.subscriber_lags,
+            backing_off: None,
         }
     }
 
@@ -198,6 +205,7 @@ impl<'a> ListedChannel<'a> {
             incoming: counters(counted.sent, counted.sent_bytes, 0),
             outgoing: counters(counted.delivered, counted.delivered_bytes, counted.responses),
             readers: &[],
+            backing_off: None,
         }
     }
 }

@@ -51,8 +51,8 @@ pub fn members_with_other_rules(replica: &Replica) -> Vec<u64> {
     other_files(replica, &replica.rules().current()).map(|(member, _)| member).collect()
 }
 
-/// Returns the rules that are in force on this node, and on each member whose file differs.
-pub(super) fn rules_of_members(replica: &Replica) -> Vec<Arc<RuleSet>> {
+/// Returns the rules that are in force on this node, and then those on each member whose file differs.
+pub(crate) fn rules_of_members(replica: &Replica) -> Vec<Arc<RuleSet>> {
     let own = replica.rules().current();
     let others = other_files(replica, &own).map(|(_, file)| Arc::new(own.with_file_rules(file)));
     [Arc::clone(&own)].into_iter().chain(others).collect()

@@ -1,4 +1,4 @@
-//! The gateway's counters of rejections and pending requests.
+//! The gateway's counters of rejections, duplicates and pending requests.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -11,6 +11,8 @@ use crate::types::traffic::{Side, TrafficKind};
 pub struct GatewayCounters {
     /// By pattern and direction.
     rejected: [[AtomicU64; Side::ALL.len()]; TrafficKind::COUNT],
+    /// By pattern.
+    duplicates: [AtomicU64; TrafficKind::COUNT],
     pending_requests: AtomicUsize,
     pending_bytes: AtomicUsize,
 }
@@ -29,6 +31,16 @@ impl GatewayCounters {
         let load =
             |kind: TrafficKind, side| (kind, side, self.rejected[kind.index()][side as usize].load(Ordering::Relaxed));
         TrafficKind::all().flat_map(|kind| Side::ALL.map(|side| load(kind, side))).collect()
+    }
+
+    /// Counts a send that stored nothing because of its de-duplication key.
+    pub(super) fn count_duplicate(&self, kind: Kind) {
+        self.duplicates[TrafficKind::from(kind).index()].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of such sends to channels of a kind.
+    pub fn duplicates(&self, kind: Kind) -> u64 {
+        self.duplicates[TrafficKind::from(kind).index()].load(Ordering::Relaxed)
     }
 
     /// Adds stream requests that wait for a response.

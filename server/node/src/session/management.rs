@@ -169,6 +169,12 @@ impl Session {
         Ok(Channels { stored, pubsub: pubsub.collect() })
     }
 
+    /// Returns how many messages of a listed queue are backing off.
+    pub(crate) fn backing_off(&self, queue: &ChannelView) -> u64 {
+        let (replica, now) = (self.gateway.replica(), self.gateway.replica().time().0);
+        replica.dispatcher().read(|state| state.channel_by_id(queue.id).map_or(0, |queue| queue.backing_off(now)))
+    }
+
     /// Given the encoded sizes of the items of a list, returns how many of them fit into one response to the caller.
     pub fn fitting_items(&self, sizes: impl ExactSizeIterator<Item = usize>) -> usize {
         let max_message_bytes = self.limits().max_message_bytes as u64;

@@ -55,6 +55,7 @@ impl Notices {
             Error::ReceiveCount => Some("queue.maxReceiveCount"),
             Error::MessageTooLarge => Some("grpc.bodyLimit"),
             Error::TooManyChannels => Some("store.maxQueues"),
+            Error::TooManyKeys => Some("limits.keys"),
             _ => None,
         };
         let Some(count) = self.count_to_log(Subject::RejectedSend(discriminant(error))) else { return };

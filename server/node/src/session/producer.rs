@@ -325,6 +325,9 @@ impl Batch {
                 Some(outcome) => receipt(outcome, waiting.expiration, offset),
                 None => Err(without_outcome.clone()),
             };
+            if published.result.as_ref().is_ok_and(|receipt| receipt.is_duplicate) {
+                gateway.counters().count_duplicate(waiting.kind);
+            }
             if let Err(error) = &published.result {
                 let rejected = Rejected { id: &published.id, ..Rejected::default() };
                 gateway.0.notices.rejected_send(waiting.kind, &rejected, error);

@@ -19,6 +19,8 @@ pub struct NodeReport {
     pub is_disk_full: bool,
     /// Whether the index is so large that sends are rejected.
     pub is_index_full: bool,
+    /// Whether keys use so much memory that sends with a key are rejected.
+    pub is_full_of_keys: bool,
     /// The channels that have consumers or pub/sub traffic on the node.
     pub channels: Vec<ChannelReport>,
     /// The node's clients, if they were asked for.

@@ -8,6 +8,7 @@ use futures_util::{StreamExt as _, stream};
 use kubemq_api::{Channel, ChannelKind, ChannelOrder, ChannelQuery, ChannelTotals, Page};
 use kubemq_broker::Kind;
 use kubemq_node::session::inventory::{ChannelFigures, Inventory};
+use kubemq_node::types::rules::DeadLetterQueues;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -70,23 +71,28 @@ async fn list_channels(call: Call, Query(query): Query<ChannelQuery>) -> Result<
     Ok(Json(Page { items, next, total, stale: inventory.is_stale, missing }))
 }
 
-/// The caller's inventory, with what the bindings add to it.
+/// The caller's inventory, with what bindings and rules add to it.
 pub(super) struct ChannelsView {
     pub(super) inventory: Inventory,
     /// The dead-letter queues of the bindings. The broker itself cannot tell them from other queues.
     binding_queues: BTreeSet<String>,
+    rule_queues: DeadLetterQueues,
 }
 
 impl ChannelsView {
     pub(super) async fn new(call: &Call) -> Self {
         let binding_queues = call.shared.handles.bindings.get().map(LocalBindings::dead_letter_queues);
-        Self { inventory: call.session.inventory().await, binding_queues: binding_queues.unwrap_or_default() }
+        let inventory = call.session.inventory().await;
+        let rule_queues = DeadLetterQueues::new(call.gateway.replica().rules().current());
+        Self { inventory, binding_queues: binding_queues.unwrap_or_default(), rule_queues }
     }
 
     pub(super) fn holds_dead_letters(&self, channel: &ChannelFigures) -> bool {
         channel.kind == Kind::Queue
             && channel.waiting > 0
-            && (channel.has_dead_letters || self.binding_queues.contains(&*channel.name))
+            && (channel.has_dead_letters
+                || self.binding_queues.contains(&*channel.name)
+                || self.rule_queues.contains(&channel.name))
     }
 
     async fn describe_all(&self, call: &Call, channels: Vec<ChannelFigures>) -> Vec<Channel> {
@@ -107,9 +113,9 @@ impl ChannelsView {
         Channel {
             kind: api_kind(channel.kind),
             name: channel.name.as_ref().to_owned(),
-            ready: channel.waiting - channel.in_flight(),
+            ready: channel.ready(),
             in_flight: channel.in_flight(),
-            backing_off: 0,
+            backing_off: channel.backing_off,
             delayed: channel.totals.delayed,
             bytes: channel.bytes,
             oldest_at: oldest_at.map(time::format),

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use kubemq_api::{Backlog, BacklogQuery, ChannelClient, ChannelDetails, ChannelKind, ChannelSetting, Count};
+use kubemq_api::{
+    Backlog, BacklogQuery, ChannelClient, ChannelDetails, ChannelKind, ChannelSetting, ChannelSettings, Count,
+};
 use kubemq_broker::Kind;
 use kubemq_node::maintenance::retention::RetentionLimits;
 use kubemq_node::session::Error;
@@ -24,6 +26,7 @@ const MAX_CHANNEL_CLIENTS: usize = 100;
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
         .routes(routes!(get_channel, create_channel, delete_channel))
+        .routes(routes!(get_settings))
         .routes(routes!(get_backlog))
         .routes(routes!(purge_queue))
 }
@@ -82,8 +85,40 @@ async fn consumers(call: &Call, kind: Kind, name: &str) -> Vec<ChannelClient> {
     consumers
 }
 
-/// Returns the limits of a channel, each with the key that sets it on this node.
+/// Returns the settings of a channel, each with the rule or key that sets it on this node. The channel need not exist.
+#[utoipa::path(
+    get,
+    path = "/channels/{kind}/{name}/settings",
+    tag = "channels",
+    params(ChannelPath),
+    security(("token" = ["view"])),
+    responses((status = OK, body = ChannelSettings)),
+)]
+async fn get_settings(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<ChannelSettings>, Problem> {
+    let kind = broker_kind(path.kind);
+    if !call.session.may_see(kind, &path.name) {
+        return Err(Error::AccessDenied.into());
+    }
+    let stale = !call.gateway.catch_up().await;
+    Ok(Json(ChannelSettings { items: settings(&call, kind, &path.name), stale }))
+}
+
 fn settings(call: &Call, kind: Kind, name: &str) -> Vec<ChannelSetting> {
+    let rules = call.gateway.replica().rules().current();
+    let from_rules = rules.explain(kind, name).into_iter().map(|(name, value, rule)| ChannelSetting {
+        name: name.to_owned(),
+        value: value.as_str().map_or_else(|| value.to_string(), str::to_owned),
+        rule: format!("rule {}", rule.pattern()),
+        pattern: Some(rule.pattern().to_owned()),
+    });
+    let (mut settings, mut limits): (Vec<_>, _) = (from_rules.collect(), limits(call, kind, name));
+    limits.retain(|limit| settings.iter().all(|setting| setting.name != limit.name));
+    settings.append(&mut limits);
+    settings
+}
+
+/// Returns the limits that apply to a channel without rules, each with its configuration key.
+fn limits(call: &Call, kind: Kind, name: &str) -> Vec<ChannelSetting> {
     let setting = |name: &str, value: String, rule: &str| ChannelSetting {
         name: name.to_owned(),
         value,

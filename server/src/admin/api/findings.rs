@@ -55,6 +55,11 @@ pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames
                 format!("Node {name} rejects sends: its index has reached the memory limit."),
                 "Raise `limits.index`, or consume or purge the longest queues.",
             ),
+            _ if report.is_full_of_keys => (
+                Severity::Error,
+                format!("Node {name} rejects sends with a key or a priority: keys have reached their memory limit."),
+                "Raise `limits.keys`, shorten `dedupWindow`, or consume the queues that have such messages.",
+            ),
             Some(free) if free < LOW_DISK_BYTES => {
                 let free = format_size(free >> 20 << 20);
                 (Severity::Warning, format!("Node {name} has only {free} of disk space left."), free_space)

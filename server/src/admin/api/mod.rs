@@ -26,6 +26,7 @@ mod overview;
 mod page;
 mod problem;
 mod revision;
+mod rules;
 mod send;
 mod session;
 mod subscribers;
@@ -67,6 +68,7 @@ fn described_routes() -> OpenApiRouter<Shared> {
         .merge(cluster::routes())
         .merge(jobs::routes())
         .merge(overview::routes())
+        .merge(rules::routes())
         .merge(send::routes())
         .merge(session::routes())
         .merge(subscribers::routes())

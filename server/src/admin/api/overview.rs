@@ -63,8 +63,9 @@ fn add(totals: &mut OverviewTotals, channel: &ChannelFigures, holds_dead_letters
     totals.sent += channel.sent();
     totals.delivered += channel.delivered();
     if channel.kind == Kind::Queue {
-        let ready = channel.waiting - channel.in_flight();
+        let ready = channel.ready();
         totals.ready += ready;
+        totals.backing_off += channel.backing_off;
         totals.in_flight += channel.in_flight();
         totals.dead_letters += if holds_dead_letters { ready } else { 0 };
     }

@@ -142,7 +142,7 @@ impl From<Error> for Problem {
             Error::AnotherClient(_) => Self::new(StatusCode::FORBIDDEN, text),
             Error::CredentialsExpired => Self::new(StatusCode::UNAUTHORIZED, text),
             Error::Unconfirmed | Error::Interrupted => Self::new(StatusCode::GATEWAY_TIMEOUT, text),
-            Error::ShuttingDown => Self::unavailable(text),
+            Error::ShuttingDown | Error::RulesNotSupported => Self::unavailable(text),
             Error::NoSpace | Error::TooManyChannels | Error::QueueFull | Error::TooManyKeys => {
                 Self::new(StatusCode::INSUFFICIENT_STORAGE, text)
             }
@@ -156,6 +156,7 @@ impl From<Error> for Problem {
             | Error::Destination => Self::invalid("name", format!("{text}: {NAME_RULES}")),
             Error::GroupName => Self::invalid("group", text),
             Error::EmptyMessage | Error::MessageTooLarge => Self::invalid("/body", text),
+            Error::InvalidTag(_) => Self::invalid("/tags", text),
             Error::Expiration => Self::invalid("/policy/expirationSeconds", text),
             Error::Delay => Self::invalid("/policy/delaySeconds", text),
             Error::ReceiveCount => Self::invalid("/policy/maxReceiveCount", text),

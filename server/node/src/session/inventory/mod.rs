@@ -41,7 +41,9 @@ pub struct ChannelFigures {
     pub name: Arc<str>,
     /// The number of stored messages, including those in flight.
     pub waiting: u64,
-    /// Their size.
+    /// How many of them wait for their next delivery after a failed one.
+    pub backing_off: u64,
+    /// The size of the stored messages.
     pub bytes: u64,
     /// The counters of stored messages.
     pub totals: Totals,
@@ -147,7 +149,8 @@ impl Inventory {
     #[must_use]
     pub fn channel(&self, kind: Kind, name: &str) -> Option<ChannelFigures> {
         let dispatcher = self.session.gateway.replica().dispatcher();
-        let stored = dispatcher.read(|state| state.channel(kind, name).map(ChannelFigures::stored));
+        let now = self.session.gateway.replica().time().0;
+        let stored = dispatcher.read(|state| state.channel(kind, name).map(|it| ChannelFigures::stored(it, now)));
         let activity = self.activity_of(kind, name);
         let figures = stored.or_else(|| activity.map(|_| ChannelFigures::unstored(kind, name.into())))?;
         self.session.may_see(kind, name).then(|| ChannelFigures { activity: activity.unwrap_or_default(), ..figures })
@@ -163,9 +166,11 @@ impl Inventory {
             }
         };
         loop {
+            let now = self.session.gateway.replica().time().0;
             let batch: Vec<ChannelFigures> = dispatcher.read(|state| {
                 let channels = state.channels_from(from).take(CHANNELS_PER_LOCK);
-                channels.inspect(|channel| from = ChannelId(channel.id().0 + 1)).map(ChannelFigures::stored).collect()
+                let channels = channels.inspect(|channel| from = ChannelId(channel.id().0 + 1));
+                channels.map(|channel| ChannelFigures::stored(channel, now)).collect()
             });
             let is_last = batch.len() < CHANNELS_PER_LOCK;
             for mut figures in batch {
@@ -224,6 +229,7 @@ impl ChannelFigures {
             kind,
             name,
             waiting: 0,
+            backing_off: 0,
             bytes: 0,
             totals: Totals::default(),
             activity: ChannelActivity::default(),
@@ -233,7 +239,8 @@ impl ChannelFigures {
         }
     }
 
-    fn stored(channel: &Channel) -> Self {
+    /// `now` is the cluster time.
+    fn stored(channel: &Channel, now: u64) -> Self {
         let (first, last) = (channel.first_sequence(), channel.last_sequence());
         let copy = |sequence: u64| channel.locate(sequence).found()?.copy;
         let oldest = first.map(|sequence| {
@@ -247,6 +254,7 @@ impl ChannelFigures {
         });
         Self {
             waiting: channel.waiting(),
+            backing_off: channel.backing_off(now),
             bytes: channel.waiting_bytes(),
             totals: *channel.totals(),
             oldest,
@@ -268,9 +276,16 @@ impl ChannelFigures {
         self.totals.settled + self.activity.delivered
     }
 
-    /// Returns the number of messages in flight. Reports may be a second old, so they count only up to what is stored.
+    /// Returns the number of messages in flight. Reports may be a second old, so they count only up to the stored messages
+    /// that are not backing off.
     #[must_use]
     pub fn in_flight(&self) -> u64 {
-        self.activity.in_flight.min(self.waiting)
+        self.activity.in_flight.min(self.waiting.saturating_sub(self.backing_off))
+    }
+
+    /// Returns the number of stored messages that are neither in flight nor backing off.
+    #[must_use]
+    pub fn ready(&self) -> u64 {
+        self.waiting.saturating_sub(self.backing_off) - self.in_flight()
     }
 }

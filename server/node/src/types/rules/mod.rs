@@ -3,6 +3,7 @@
 //! Rules come from this node's configuration file and from the catalog. Each node resolves them for the messages of its
 //! own clients, and puts what the state machine needs into each operation.
 
+mod dead_letter_queues;
 mod rule;
 mod set;
 mod settings;
@@ -16,6 +17,7 @@ use kubemq_broker::{Documents, Kind, RULES_LEVEL};
 use kubemq_runtime::sync::Notify;
 use parking_lot::RwLock;
 
+pub use self::dead_letter_queues::DeadLetterQueues;
 pub use self::rule::{KINDS, MAX_PATTERN_BYTES, Rule, RuleError, Spec, kind_named};
 pub use self::set::{MAX_CACHED_CHANNELS, MAX_FILE_RULES_BYTES, RuleSet, check_file_rules};
 pub use self::settings::{

@@ -28,7 +28,7 @@ const DEFAULT_DEDUP_WINDOW: Duration = Duration::from_secs(120);
 const DEFAULT_BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), factor: 2.0, max: Duration::from_secs(300) };
 
 /// Stands for the channel's own name in `deadLetterQueue`.
-const CHANNEL_PLACEHOLDER: &str = "{channel}";
+pub(super) const CHANNEL_PLACEHOLDER: &str = "{channel}";
 
 const QUEUES: &[Kind] = &[Kind::Queue];
 const STORED: &[Kind] = &[Kind::Queue, Kind::EventsStore];

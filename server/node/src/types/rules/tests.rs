@@ -52,6 +52,9 @@ fn an_error_names_the_key_and_the_allowed_values() {
         ("queues", "a", json!({"maxAge": null}), "maxAge: the value is missing"),
         ("queues", "a", json!({"maxMessages": 0}), "maxMessages: \"0\" is not a whole number from 1"),
         ("queues", "a", json!({"dedupWindow": "25h"}), "dedupWindow: 25h is not between 1ms and 1d"),
+        ("queues", "a", json!({"maxDelay": "367d"}), "maxDelay: 367d is not between 0ns and 366d"),
+        ("queues", "a", json!({"backoff": {"max": "25h"}}), "backoff: max: 25h is not between 1ms and 1d"),
+        ("queues", "a".repeat(MAX_PATTERN_BYTES + 1).as_str(), json!({"maxAge": "1s"}), "pattern: a pattern has 1 to"),
         ("events_store", "a", json!({"dedupBy": "message_id"}), "dedupBy: stored events need a tag"),
         ("queues", "a", json!({"overflow": "drop"}), "overflow: \"drop\" is not one of reject, drop_oldest"),
         ("queues", "a", json!({"onExpiry": "dead_letter"}), "onExpiry: dead_letter needs a deadLetterQueue"),
@@ -80,6 +83,17 @@ fn a_dead_letter_queue_is_named_after_its_channel_and_fits_the_name_limit() {
     let queue = |channel: &str| rules.resolve(Kind::Queue, channel).unwrap().dead_letter_queue.clone().unwrap();
     assert_eq!(&*queue("a.b"), "a.b.dead");
     assert_eq!(&*queue(&"é".repeat(128)), "é".repeat(125) + ".dead");
+}
+
+#[test]
+fn a_queue_is_a_dead_letter_queue_if_a_rule_sends_there() {
+    let rules = queues(&[
+        ("a.*", json!({"deadLetterQueue": "{channel}.dead"})),
+        ("a.special", json!({"deadLetterQueue": "parked"})),
+    ]);
+    let named = DeadLetterQueues::new(rules.current());
+    let queues = ["a.b.dead", "parked", "a.b", "b.dead", "a.special.dead", ".dead"];
+    assert_eq!(queues.map(|queue| named.contains(queue)), [true, true, false, false, false, false]);
 }
 
 #[test]
