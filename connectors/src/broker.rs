@@ -189,6 +189,22 @@ pub trait Broker: Send + Sync + 'static {
     /// [`Failure`] if this client lacks permission, or the channel cannot be read now.
     async fn open(&self, pattern: Pattern, subscription: &Subscription) -> Result<Box<dyn StoredConsumer>, Failure>;
 
+    /// Like [`send`](Broker::send), with the `Idempotency-Key` of the HTTP request that became the message, or an
+    /// empty key. Returns whether the channel's `dedupBy` rule took it for a duplicate, which only the local broker reports.
+    ///
+    /// # Errors
+    ///
+    /// The same.
+    async fn send_keyed(
+        &self,
+        pattern: Pattern,
+        message: Message,
+        policy: &Policy,
+        _key: &str,
+    ) -> Result<bool, Failure> {
+        self.send(pattern, message, policy).await.map(|()| false)
+    }
+
     /// Subscribes to events, commands or queries. Messages sent after this returns are received.
     ///
     /// # Errors

@@ -13,6 +13,9 @@ use crate::{Failure, Response};
 /// are not copied to the message.
 pub const POLICY_TAG_PREFIX: &str = "x-kubemq-policy-";
 
+/// The tag with which the `http` source passes an `Idempotency-Key` to a local channel. It is not stored either.
+pub(crate) const IDEMPOTENCY_KEY_TAG: &str = "x-kubemq-policy-idempotency_key";
+
 /// An item received from an external system.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Item {

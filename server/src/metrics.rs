@@ -10,6 +10,7 @@ mod buffers;
 mod families;
 mod process;
 mod pubsub;
+mod schedules;
 mod spans;
 mod sums;
 mod traffic;
@@ -236,6 +237,7 @@ impl Metrics {
                 let mut families = stats.families(&self.host);
                 families.extend(buffers::families(&sources.buffers()));
                 families.extend(sources.histograms());
+                families.extend(schedules::families(&sources.gateway));
                 families.extend(spans::families(&sources.spans));
                 families
             }

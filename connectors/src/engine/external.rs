@@ -21,7 +21,7 @@ use crate::binding::{Binding, OnError, Order};
 use crate::broker::{Broker, Pattern, Policy};
 use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
-use crate::source::{Item, ItemRules, POLICY_TAG_PREFIX, Sink};
+use crate::source::{IDEMPOTENCY_KEY_TAG, Item, ItemRules, POLICY_TAG_PREFIX, Sink};
 use crate::targets::channel::CHANNEL_SUFFIX_KEY;
 use crate::{Failure, FailureClass, Message, Request, Response, Source, SourceKind};
 
@@ -101,7 +101,11 @@ pub(super) async fn forward(mut source: Box<dyn Source>, intake: Intake) -> Resu
 }
 
 impl Intake {
-    async fn execute(self: Arc<Self>, request: Request) -> Result<Response, Failure> {
+    async fn execute(self: Arc<Self>, mut request: Request) -> Result<Response, Failure> {
+        if !self.is_target_local {
+            // Other targets would take it for a field of the request.
+            request.metadata.remove(IDEMPOTENCY_KEY_TAG);
+        }
         let result = self.chain.execute(request).await;
         self.state.record_response(&result);
         result

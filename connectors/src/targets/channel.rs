@@ -9,13 +9,15 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
 use crate::broker::{Broker, Pattern, Policy};
-use crate::source::POLICY_TAG_PREFIX;
+use crate::source::{IDEMPOTENCY_KEY_TAG, POLICY_TAG_PREFIX};
 use crate::target::{DEFAULT_MAX_DURATION, InputFormat};
 use crate::template::Template;
 use crate::{Failure, Field, Message, Progress, Request, Response, Target, Values, path};
 
 /// The key under which a query response's metadata is stored in the metadata of a [`Response`].
 pub(crate) const RESPONSE_METADATA_KEY: &str = "metadata";
+/// The key in the metadata of a [`Response`] that is set if every channel already had the message.
+pub(crate) const DUPLICATE_KEY: &str = "duplicate";
 
 /// The binding `properties` that control what a message keeps when it moves between channels.
 pub(crate) const FIELDS: &[Field] = &[
@@ -136,7 +138,9 @@ impl Channel {
     }
 
     /// Sends a one-way message to the channels that do not have it yet.
-    async fn send(&self, request: Request, progress: &mut Progress) -> Result<Response, Failure> {
+    async fn send(&self, mut request: Request, progress: &mut Progress) -> Result<Response, Failure> {
+        let key = request.metadata.remove(IDEMPOTENCY_KEY_TAG).unwrap_or_default();
+        let mut duplicates = 0;
         let policy = self.policy(&request)?;
         let mut response = Response::done();
         let is_external = request.message.channel.is_empty();
@@ -151,9 +155,13 @@ impl Channel {
                 response = response.with_metadata("channel", &message.channel);
             }
             if !self.has_looped(&message) {
-                self.broker.send(self.pattern, message, &policy).await.map_err(|failure| blame(failure, is_fixed))?;
+                let sent = self.broker.send_keyed(self.pattern, message, &policy, &key).await;
+                duplicates += usize::from(sent.map_err(|failure| blame(failure, is_fixed))?);
             }
             progress.steps += 1;
+        }
+        if is_external && duplicates == self.names.len() {
+            response = response.with_metadata(DUPLICATE_KEY, true);
         }
         if policy.expiration_seconds > 0 || policy.delay_seconds > 0 {
             response = response.with_metadata("expiration_seconds", policy.expiration_seconds);

@@ -26,6 +26,7 @@ mod reconnect;
 mod request_json;
 pub mod requests;
 pub mod rules;
+pub mod schedules;
 mod selection;
 mod session;
 pub mod subscribers;

@@ -19,7 +19,7 @@ use kubemq_proto::kubemq as proto;
 
 use self::bulk::{Move, Redrive, Remove};
 use self::consumer::Consumer;
-use self::manage::{Delete, Info, Purge};
+use self::manage::{Cancel, Delete, Info, Purge};
 use self::receive::Receive;
 use super::attach::Attach;
 use super::body::{BodyFlags, parse_tag};
@@ -76,6 +76,7 @@ enum GrpcCommand {
     /// The old name of purge; never asks for confirmation
     #[command(visible_alias = "ac")]
     Ack(Purge),
+    Cancel(Cancel),
     Info(Info),
     Delete(Delete),
     #[command(visible_alias = "l")]
@@ -184,6 +185,7 @@ impl GrpcCommand {
                 purge.yes = true;
                 purge.run(&session).await
             }
+            Self::Cancel(cancel) => cancel.run(&session).await,
             Self::Info(info) => info.run(&session).await,
             Self::Delete(delete) => delete.run(&session).await,
             Self::List(list) => list.run(session).await,

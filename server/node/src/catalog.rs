@@ -9,6 +9,8 @@
 //! | `bindings/NAME` | A binding that was defined through the API |
 //! | `rules/KIND/PATTERN` | A channel rule that was defined through the API |
 //! | `paused/BINDING` | Exists while the binding is paused |
+//! | `schedules/NAME` | A [schedule](crate::session::schedules) that was defined through the API |
+//! | `schedule-pauses/NAME`, `schedule-progress/NAME` | That a schedule is paused, and its last tick |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -129,8 +131,8 @@ impl Catalog {
         decode(&self.documents(), CLUSTER_ID)
     }
 
-    /// Returns whether the cluster was restored from a backup and has not been resumed. Bindings, jobs, retention and
-    /// the removal of expired messages and idle channels are suspended until then.
+    /// Returns whether the cluster was restored from a backup and has not been resumed. Bindings, schedules, jobs,
+    /// retention and the removal of expired messages and idle channels are suspended until then.
     #[must_use]
     pub fn is_on_hold(&self) -> bool {
         self.documents().get(HOLD).is_some()

@@ -106,6 +106,10 @@ pub mod rules {
     };
 }
 
+pub mod schedules {
+    pub use crate::session::schedules::{MAX_SCHEDULE_BYTES, MAX_SCHEDULES};
+}
+
 pub mod scrub {
     pub use crate::maintenance::scrub::MAX_KNOWN_CORRUPTIONS;
 }

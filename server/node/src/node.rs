@@ -56,6 +56,7 @@ use crate::replication::machine::Machine;
 use crate::replication::outbox::Outbox;
 use crate::replication::replica::{Replica, ReplicaParts};
 use crate::session::jobs::run_jobs;
+use crate::session::schedules::{Schedule, publish_file_schedules, run_schedules};
 use crate::session::{Caller, Gateway, Session, Settings};
 use crate::types::access::Access;
 use crate::types::routing::Routing;
@@ -110,6 +111,8 @@ pub struct Options {
     pub key_bytes: u64,
     /// The channel rules of the configuration file at start-up. See [`Rules::set_file_rules`] for later changes.
     pub rules: Vec<Rule>,
+    /// The schedules of the configuration file at start-up. See [`Gateway::set_file_schedules`] for later changes.
+    pub schedules: Vec<Schedule>,
     /// Whether clients can send one message to several channels, and the routing table.
     pub routing: Routing,
     /// The rate and frequency of scrubbing.
@@ -141,6 +144,7 @@ impl Options {
             index_goal_bytes: 128 << 20,
             key_bytes: 256 << 20,
             rules: Vec::new(),
+            schedules: Vec::new(),
             routing: Routing::default(),
             scrub: ScrubOptions::default(),
             access: Access::default(),
@@ -384,6 +388,7 @@ impl Node {
             compatibility: options.compatibility,
         };
         let gateway = Gateway::new(replica.clone(), pubsub, settings);
+        gateway.set_file_schedules(options.schedules);
         let server = Server { gateway: gateway.clone(), leader: local, followers };
         let scrubber = Arc::new(Scrubber::default());
         let follow_leadership = {
@@ -418,6 +423,7 @@ impl Node {
             own("retention", Box::pin(enforce_retention(replica.clone(), retention.clone()))),
             own("idle", Box::pin(delete_idle_channels(replica.clone(), retention.clone()))),
             own("jobs", Box::pin(run_jobs(gateway.clone(), options.access))),
+            own("schedules", Box::pin(run_schedules(gateway.clone()))),
             own("level", Box::pin(level::raise_level(replica.clone(), peers, options.protocol))),
             own("identity", Box::pin(level::track_identity(replica.clone(), identity))),
             spawn_optional(
@@ -433,6 +439,7 @@ impl Node {
                 spawn_optional("repair", Box::pin(repair_from_peers(replica.clone()))),
                 own("profile", Box::pin(profile::publish_and_compare(replica.clone(), options.profile))),
                 own("shared-rules", Box::pin(shared_rules::publish_and_compare(replica.clone()))),
+                own("shared-schedules", Box::pin(publish_file_schedules(gateway.clone()))),
                 own("shared-retention", Box::pin(retention.publish(replica))),
                 own("former-members", Box::pin(catalog.clone().remove_former_members())),
             ]);

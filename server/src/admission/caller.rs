@@ -74,6 +74,7 @@ impl Admission {
             deadline: deadline.unwrap_or_default(),
             response_limit: ResponseLimit::default(),
             reports_writes: false,
+            idempotency_key: None,
             stop: stop.clone(),
         })
     }

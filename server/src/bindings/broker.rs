@@ -1,5 +1,6 @@
 //! The in-process implementation of the broker interface that bindings use.
 
+use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -14,7 +15,8 @@ use kubemq_connectors::broker::{
 use kubemq_connectors::middleware::trace::RequestTracer;
 use kubemq_connectors::{Failure, Message};
 use kubemq_node::session::{
-    self, Caller, Enqueue, Gateway, Identity, Position, Relay, Request, RequestKind, Response, Session, Subscriber,
+    self, Caller, Enqueue, Gateway, IdempotencyKey, Identity, Position, Relay, Request, RequestKind, Response, Session,
+    Subscriber,
 };
 use kubemq_node::types::access::Access;
 use kubemq_node::types::connection::Connection;
@@ -132,20 +134,30 @@ fn position(start: Start) -> Position {
 #[async_trait]
 impl Broker for Client {
     async fn send(&self, pattern: Pattern, message: Message, policy: &Policy) -> Result<(), Failure> {
+        self.send_keyed(pattern, message, policy, "").await.map(drop)
+    }
+
+    async fn send_keyed(
+        &self,
+        pattern: Pattern,
+        message: Message,
+        policy: &Policy,
+        key: &str,
+    ) -> Result<bool, Failure> {
+        let mut session = Cow::Borrowed(&self.session);
+        if let Some(key) = IdempotencyKey::new(key) {
+            session.to_mut().caller.idempotency_key = Some(key.with_generated_ids());
+        }
         let is_relayed = !message.client.is_empty();
         let message = self.outgoing(message);
         let published = match pattern {
             Pattern::Queue => {
                 let policy = (*policy != Policy::default()).then(|| session_policy(policy));
                 let message = Enqueue { policy, ..message.into() };
-                if is_relayed {
-                    self.relay.send(message).await.map_err(classify)?
-                } else {
-                    self.session.send(message).await
-                }
+                if is_relayed { self.relay.send(message).await.map_err(classify)? } else { session.send(message).await }
             }
             Pattern::EventsStore if is_relayed => self.relay.store_event(message).await.map_err(classify)?,
-            Pattern::EventsStore => self.session.store_event(message).await.map_err(classify)?,
+            Pattern::EventsStore => session.store_event(message).await.map_err(classify)?,
             Pattern::Events if is_relayed => self.relay.send_event(message).map_err(classify)?,
             Pattern::Events => self.session.send_event(message).map_err(classify)?,
             Pattern::Commands | Pattern::Queries => {
@@ -154,7 +166,7 @@ impl Broker for Client {
                 ));
             }
         };
-        published.result.map(drop).map_err(classify_stored)
+        published.result.map(|receipt| receipt.is_duplicate).map_err(classify_stored)
     }
 
     async fn request(&self, pattern: Pattern, message: Message, timeout: Duration) -> Result<RpcResponse, Failure> {

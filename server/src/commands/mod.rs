@@ -19,7 +19,8 @@ use std::process::ExitCode;
 
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_cli::{
-    audit, bench, channels, contexts, events, events_store, jobs, ping, queues, requests, rules, subscribers, top,
+    audit, bench, channels, contexts, events, events_store, jobs, ping, queues, requests, rules, schedules,
+    subscribers, top,
 };
 
 /// A message broker with durable queues, events, commands and queries in one binary
@@ -71,6 +72,8 @@ enum Command {
     Subscribers(subscribers::Subscribers),
     #[command(visible_alias = "job")]
     Jobs(jobs::Jobs),
+    #[command(visible_alias = "schedule")]
+    Schedules(schedules::Schedules),
     Top(top::Top),
     Audit(audit::Audit),
     #[command(visible_aliases = ["binding", "b"])]
@@ -106,6 +109,7 @@ impl Cli {
             Command::Rules(rules) => rules.run(),
             Command::Subscribers(subscribers) => subscribers.run(),
             Command::Jobs(jobs) => jobs.run(),
+            Command::Schedules(schedules) => schedules.run(),
             Command::Top(top) => top.run(),
             Command::Audit(audit) => audit.run(),
             Command::Context(context) => context.run(),
@@ -168,6 +172,8 @@ mod tests {
             "kubemq subscribers reset a --group g --to first",
             "kubemq rules set queues a.* orderBy=tags.k backoff.first=1s --dry-run",
             "kubemq jobs --output json",
+            "kubemq schedules set a @daily q x --zone UTC --kind events_store --dry-run",
+            "kubemq queues cancel q key",
             "kubemq bindings apply - --dry-run",
             "kubemq ctx set prod --address a,b --token @file",
             "kubemq ch l",

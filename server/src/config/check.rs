@@ -138,6 +138,7 @@ impl Checked {
             },
             bindings: Bindings::default(),
             rules: FileList::default(),
+            schedules: FileList::default(),
             grace: Duration::from_secs(self.number(&keys::GRACE)),
             warnings,
             file,

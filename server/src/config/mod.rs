@@ -14,6 +14,7 @@ use std::time::Duration;
 use kubemq_node::maintenance::retention::Retention;
 use kubemq_node::maintenance::scrub::ScrubOptions;
 use kubemq_node::pubsub;
+use kubemq_node::session::schedules::Schedule;
 use kubemq_node::types::rules::Rule;
 use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
@@ -41,6 +42,7 @@ mod near_miss;
 pub(crate) mod retention;
 mod routing;
 mod rules;
+mod schedules;
 mod security;
 mod show;
 mod traces;
@@ -97,6 +99,8 @@ pub struct Config {
     pub bindings: Bindings,
     /// The channel rules.
     pub rules: FileList<Rule>,
+    /// The schedules.
+    pub schedules: FileList<Schedule>,
     /// The total time allowed for shutdown.
     pub grace: Duration,
     /// Warnings about settings that have no effect, or that protect less than they seem to.
@@ -222,9 +226,9 @@ impl Config {
     /// All errors found in the configuration.
     pub fn load(sources: &Sources) -> Result<Self, InvalidConfig> {
         let raw = load::load(sources);
-        let rules = FileList::read(sources, &raw);
+        let (rules, schedules) = (FileList::read(sources, &raw), FileList::read(sources, &raw));
         let mut config = check::check(raw, &host_name(sources))?;
-        config.rules = rules?;
+        (config.rules, config.schedules) = (rules?, schedules?);
         config.bindings = Bindings::read(&config, &sources.environment)?;
         config.warnings.extend(config.bindings.warnings.iter().cloned());
         Ok(config)

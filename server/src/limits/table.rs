@@ -1188,6 +1188,20 @@ pub static LIMITS: &[Limit] = &[
         "the_number_and_size_of_bindings_are_limited",
     ),
     Limit::fixed(
+        Count(kubemq_node::limits::schedules::MAX_SCHEDULES as u64),
+        "schedules in a configuration file, and also those that are created through the API",
+        "the file is rejected, or creating another fails with status 409",
+        "none: the request fails",
+        "the_number_and_size_of_schedules_are_limited",
+    ),
+    Limit::fixed(
+        Bytes(kubemq_node::limits::schedules::MAX_SCHEDULE_BYTES as u64),
+        "size of a schedule's definition as JSON, including its message",
+        "the schedule is rejected",
+        "none: the request fails",
+        "the_number_and_size_of_schedules_are_limited",
+    ),
+    Limit::fixed(
         Count(broker::MAX_DOCUMENTS as u64),
         "documents in the replicated catalog: one for each paused binding and each from the API, and a few for each node",
         "creating or pausing another binding is rejected",

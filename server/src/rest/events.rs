@@ -3,13 +3,15 @@
 use axum::extract::{OriginalUri, State};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
+use kubemq_node::kubemq::Sent;
 use kubemq_node::session::Session;
 use kubemq_node::types::connection::Connection;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{Event, EventReceive, Result as EventResult};
 
 use super::Rest;
-use super::envelope::{RestError, RestResult, ok};
+use super::envelope::{RestError, RestResult};
+use super::idempotency::{Idempotent, ok_sent};
 use super::middleware::Admitted;
 use super::request::{JsonToStore, Query};
 use super::socket::{CloseCode, Disconnected, Socket};
@@ -23,18 +25,18 @@ const MAX_IN_FLIGHT: usize = 256;
 const INVALID_EVENT_ERROR: &str = "Error 202: marshal object error";
 
 pub(super) async fn send(
-    Traced(session, trace): Traced,
+    Idempotent(Traced(session, trace)): Idempotent,
     JsonToStore(mut event, _memory): JsonToStore<Event>,
 ) -> RestResult {
     trace.copy_to(&mut event.tags);
-    Ok(ok(publish(&session, event).await?))
+    Ok(ok_sent(publish(&session, event).await?))
 }
 
 /// Publishes or stores an event.
-async fn publish(session: &Session, event: Event) -> Result<EventResult, RestError> {
+async fn publish(session: &Session, event: Event) -> Result<Sent<EventResult>, RestError> {
     let is_stored = event.store;
-    let result = session.kubemq().send_event(event).await?;
-    if is_stored && !result.sent { Err(RestError::Other(result.error)) } else { Ok(result) }
+    let sent = session.kubemq().send_event_detailed(event).await?;
+    if is_stored && !sent.response.sent { Err(RestError::Other(sent.response.error)) } else { Ok(sent) }
 }
 
 pub(super) async fn open(Admitted(session): Admitted, upgrade: Upgrade) -> RestResult {
@@ -63,7 +65,7 @@ async fn publish_all(socket: &mut Socket, session: &Session) -> Result<(), Disco
                 match event? {
                     Some(text) => in_flight.push_back(async move {
                         match text.parse() {
-                            Ok((event, _memory)) => publish(session, event).await.map_err(|error| error.to_string()),
+                            Ok((event, _memory)) => publish(session, event).await.map(|sent| sent.response).map_err(|error| error.to_string()),
                             Err(RestError::TooManyElements(error)) => Err(error.to_string()),
                             Err(_) => Err(INVALID_EVENT_ERROR.to_owned()),
                         }

@@ -10,6 +10,7 @@ mod envelope;
 mod events;
 mod flushes;
 mod fragments;
+mod idempotency;
 mod middleware;
 pub(crate) mod queues;
 mod request;

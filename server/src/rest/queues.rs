@@ -17,6 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::Rest;
 use super::envelope::{RestResult, ok, ok_settling, ok_with_reservation};
 use super::flushes::FlushCounter;
+use super::idempotency::{Idempotent, ok_sent};
 use super::middleware::Admitted;
 use super::request::{Json, JsonToStore, Query};
 use super::settling::SettlingBody;
@@ -28,24 +29,24 @@ use super::upgrade::Upgrade;
 pub(crate) const MAX_BUFFERED_RESPONSES: usize = 4;
 
 pub(super) async fn send(
-    Traced(session, trace): Traced,
+    Idempotent(Traced(session, trace)): Idempotent,
     JsonToStore(mut message, _memory): JsonToStore<QueueMessage>,
 ) -> RestResult {
     trace.copy_to(&mut message.tags);
-    Ok(ok(session.kubemq().send(message).await?))
+    Ok(ok_sent(session.kubemq().send_detailed(message).await?))
 }
 
 pub(super) async fn send_batch(
-    Traced(session, trace): Traced,
+    Idempotent(Traced(session, trace)): Idempotent,
     JsonToStore(mut batch, _memory): JsonToStore<QueueMessagesBatchRequest>,
 ) -> RestResult {
     batch.messages.iter_mut().for_each(|message| trace.copy_to(&mut message.tags));
-    let response = session.kubemq().send_batch(batch).await?.map_err(|rejection| match rejection {
+    let response = session.kubemq().send_batch_detailed(batch).await?.map_err(|rejection| match rejection {
         // KubeMQ's REST interface has its own text for this.
         Rejection::EmptyBatch => Rejection::NoMessages,
         other => other,
     });
-    Ok(ok(response?))
+    Ok(ok_sent(response?))
 }
 
 pub(super) async fn receive(

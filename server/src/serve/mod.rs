@@ -189,6 +189,8 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
         .with_ports(&security, grpc_options.ingest.clone());
     let rules = node.replica().rules().clone();
     std::mem::take(&mut config.rules).watch(node.replica(), move |reloaded| rules.set_file_rules(reloaded));
+    let gateway = node.gateway().clone();
+    std::mem::take(&mut config.schedules).watch(node.replica(), move |reloaded| gateway.set_file_schedules(reloaded));
     let bindings = std::mem::take(&mut config.bindings);
     let members = process.handles.members.get().cloned();
     let bindings = bindings::start(broker, bindings, node.replica(), members.clone());
@@ -487,6 +489,7 @@ fn options(config: &Config, data: PathBuf) -> Options {
         max_channels: Some(config.memory.max_channels.unwrap_or_else(|| memory::default_max_channels(index_bytes))),
         key_bytes: config.memory.key_bytes.unwrap_or(index_bytes),
         rules: config.rules.items.clone(),
+        schedules: config.schedules.items.clone(),
         index_goal_bytes: index_bytes / 2,
         scrub: config.scrub,
         ..Options::new(data)

@@ -33,6 +33,10 @@ pub enum PlantedBug {
     LateCommit,
     /// A reset is committed without its audit record.
     UnrecordedReset,
+    /// The tick of a schedule is stored without its progress.
+    UnsavedTick,
+    /// The progress of a schedule covers a tick that was not stored.
+    SkippedTick,
     /// One of the [bugs](rules::planted_bugs) that the workloads of the `rules` scenario plant.
     Named(&'static str),
 }
@@ -53,6 +57,8 @@ impl PlantedBug {
             Self::UncountedStep,
             Self::LateCommit,
             Self::UnrecordedReset,
+            Self::UnsavedTick,
+            Self::SkippedTick,
         ];
         let named = rules::planted_bugs().map(|(name, _)| Self::Named(name));
         all.into_iter().chain(named).find(|planted_bug| planted_bug.to_string() == name)
@@ -73,6 +79,8 @@ impl fmt::Display for PlantedBug {
             Self::UncountedStep => "uncounted-step",
             Self::LateCommit => "late-commit",
             Self::UnrecordedReset => "unrecorded-reset",
+            Self::UnsavedTick => "unsaved-tick",
+            Self::SkippedTick => "skipped-tick",
             Self::Named(name) => name,
         })
     }
@@ -88,7 +96,7 @@ pub enum Scenario {
     Nodes,
     /// Whole nodes that find their cluster through their peers, and an operator who makes mistakes.
     Operators,
-    /// Whole nodes, and an operator who runs jobs and resets offsets.
+    /// Whole nodes, and an operator who runs jobs and schedules, and resets offsets.
     Management,
     /// Whole nodes, and clients that use channel rules.
     Rules,

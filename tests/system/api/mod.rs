@@ -7,4 +7,5 @@ mod channels;
 mod jobs;
 mod one_view;
 mod rules;
+mod schedules;
 mod subscribers;

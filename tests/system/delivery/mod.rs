@@ -1,7 +1,9 @@
 //! Delivery guarantees of one node, beyond the rules of the API.
 
+mod cancellation;
 mod dead_clients;
 mod dead_letters;
+mod idempotency;
 mod lost_responses;
 mod mixed_load;
 mod retention;

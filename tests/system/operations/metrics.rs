@@ -66,8 +66,9 @@ const UNCHANGED_METRICS: [&str; 32] = [
     "kubemq_stream_unanswered_bytes",
     "kubemq_readers_waiting_events",
 ];
-/// Only clusters have these.
-const CLUSTER_METRICS: [&str; 1] = ["kubemq_raft_follower_lag_entries"];
+/// Only clusters and brokers with schedules have these. See `api/schedules.rs`.
+const OPTIONAL_METRICS: [&str; 3] =
+    ["kubemq_raft_follower_lag_entries", "kubemq_schedule_waiting", "kubemq_schedule_last_tick_timestamp_seconds"];
 
 /// One scrape of `/metrics`: a value for each name and label set.
 struct Scrape(BTreeMap<String, f64>);
@@ -433,7 +434,7 @@ async fn every_documented_metric_exists_and_changes() {
     let undocumented: Vec<_> = shown.difference(&documented).collect();
     assert!(undocumented.is_empty(), "deploy/manual/monitoring.md does not document {undocumented:?}");
     let missing: Vec<_> =
-        documented.iter().filter(|name| !shown.contains(*name) && !CLUSTER_METRICS.contains(&name.as_str())).collect();
+        documented.iter().filter(|name| !shown.contains(*name) && !OPTIONAL_METRICS.contains(&name.as_str())).collect();
     assert!(missing.is_empty(), "/metrics lacks {missing:?}");
     let moved = |name: &String| watcher.changed.contains(name) || watcher.changed.contains(&format!("{name}_count"));
     let untouched: Vec<_> =

@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::Response as HttpResponse;
 use ipnet::IpNet;
 use kubemq_listener::body::{self, BodyError, BodyLimits};
@@ -24,6 +24,8 @@ use super::rate::{Key, RateDecision, RateLimiter};
 use super::record::Recorder;
 use super::response;
 use crate::broker::PortSettings;
+use crate::source::IDEMPOTENCY_KEY_TAG;
+use crate::targets::channel::DUPLICATE_KEY;
 use crate::{Response, Sink};
 
 /// The settings and limits for a binding's requests.
@@ -152,7 +154,9 @@ impl RouteHandler {
         config.auth.check_signature(&head.headers, &body).map_err(|caller| response::unauthorized(&caller))?;
         access.id = kubemq_proto::id::nuid(&config.runtime.random);
         let item = config.record.item(head, &caller.to_string(), body, access.id.clone());
-        let item = item.map_err(|failure| response::from_failure(&failure))?;
+        let mut item = item.map_err(|failure| response::from_failure(&failure))?;
+        let key = head.headers.get("idempotency-key").map(|key| String::from_utf8_lossy(key.as_bytes()));
+        item.tags.extend(key.map(|key| (IDEMPOTENCY_KEY_TAG.to_owned(), key.into_owned())));
         let response = self.sink.deliver(item).await.map_err(|failure| response::from_failure(&failure))?;
         let mut http_response = if config.gives_receipts && response.data.is_none() {
             let receipt = self.receipt(&access.id, &response);
@@ -160,6 +164,9 @@ impl RouteHandler {
         } else {
             response::success(response.data)
         };
+        if response.metadata.contains_key(DUPLICATE_KEY) {
+            http_response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));
+        }
         if let (Some(rate), Some(decision)) = (&config.rate, decision) {
             response::add_rate_limit_headers(http_response.headers_mut(), &decision, rate.per_second);
         }

@@ -1,7 +1,8 @@
-//! `kubemq queues info|purge|delete`: commands that act on a whole queue.
+//! `kubemq queues info|purge|cancel|delete`: commands that manage a queue.
 
 use std::time::Duration;
 
+use kubemq_api::Cancellation;
 use kubemq_broker::Kind;
 use kubemq_proto::kubemq as proto;
 
@@ -36,6 +37,20 @@ pub(super) struct Purge {
     /// Do not ask for confirmation, even on a terminal
     #[arg(long)]
     pub(super) yes: bool,
+}
+
+/// Cancel a delayed message by its key
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:
+  kubemq queues cancel reminders order-17
+
+The queue needs a rule with delayKey. Exits with code 3 if no delayed message
+has this key: it was already released, or never sent.")]
+pub(super) struct Cancel {
+    /// The queue
+    channel: String,
+    /// The value of the tag that the queue's delayKey rule names
+    key: String,
 }
 
 /// Delete a queue and all its messages
@@ -86,6 +101,20 @@ impl Purge {
             Format::Json => output::json(&serde_json::json!({ "acked": removed }))?,
         }
         Ok(CommandOutcome::Done)
+    }
+}
+
+impl Cancel {
+    pub(super) async fn run(&self, session: &Session) -> Result<CommandOutcome, Failure> {
+        let (mut client, client_id) = (session.client.clone(), session.connection.client_id());
+        let tags =
+            [("channel_type", Kind::Queue.name()), ("channel", self.channel.as_str()), ("key", self.key.as_str())];
+        let body = channels::manage(&mut client, &session.runtime, &client_id, "cancel-delayed", &tags).await?;
+        let result: Cancellation = serde_json::from_slice(&body)
+            .map_err(|error| Failure::Failed(format!("the broker's response is not as expected: {error}")))?;
+        let text = if result.cancelled { "The message is canceled" } else { "No delayed message has this key" };
+        output::result(session.connection.output, &result, text)?;
+        Ok(if result.cancelled { CommandOutcome::Done } else { CommandOutcome::NothingReceived })
     }
 }
 

@@ -12,7 +12,7 @@ use kubemq_runtime::latency::Latency;
 use kubemq_runtime::sync::mpsc;
 
 use super::queues::require_leader;
-use super::{Api, error_text, validate};
+use super::{Api, Sent, error_text, is_duplicate, validate};
 use crate::session::publishing::{self, Publishing};
 use crate::session::stream::Ended;
 use crate::session::subscription::StoredSubscription;
@@ -26,6 +26,15 @@ impl Api<'_> {
     ///
     /// If the event is invalid or not allowed, or there is no leader to store it. Other failures are in the result.
     pub async fn send_event(self, event: Event) -> Result<EventResult, Rejection> {
+        Ok(self.send_event_detailed(event).await?.response)
+    }
+
+    /// Like [`Api::send_event`], and tells whether the event is a duplicate.
+    ///
+    /// # Errors
+    ///
+    /// The same.
+    pub async fn send_event_detailed(self, event: Event) -> Result<Sent<EventResult>, Rejection> {
         let published = if self.0.routing().is_route(&event.channel) {
             // Boxed, so that the future of every other event stays small.
             Box::pin(self.0.route_event(kind_of(&event), event.into())).await?
@@ -35,7 +44,7 @@ impl Api<'_> {
             self.0.send_event(event.into())?
         };
         require_leader(&published)?;
-        Ok(event_result(published))
+        Ok(Sent { is_duplicate: is_duplicate(std::slice::from_ref(&published)), response: event_result(published) })
     }
 
     /// Subscribes to events that are not stored.

@@ -61,6 +61,14 @@ impl Api<'_> {
                     listed => listed,
                 }
             }
+            "cancel-delayed" if kind != Kind::Queue => return Ok(Err(Rejection::UnknownChannelType)),
+            "cancel-delayed" if tag("key").is_empty() => {
+                Err(Error::InvalidTag("cancel-delayed needs the tag key, with the message's delayKey".to_owned()))
+            }
+            "cancel-delayed" => {
+                let canceled = self.0.cancel_delayed(&request.client, tag("channel"), tag("key")).await;
+                canceled.map(|is_canceled| serde_json::json!({"cancelled": is_canceled}).to_string().into())
+            }
             _ => return Ok(Err(Rejection::UnknownOperation)),
         };
         match result {

@@ -23,7 +23,7 @@ mod validate;
 pub use error::error_text;
 pub use validate::wants_stored_events;
 
-use crate::session::Session;
+use crate::session::{Published, Session};
 
 /// KubeMQ's unary calls, made with the permissions of one session.
 ///
@@ -31,6 +31,21 @@ use crate::session::Session;
 /// as `Err`.
 #[derive(Clone, Copy)]
 pub struct Api<'a>(&'a Session);
+
+/// The response to a send, with what KubeMQ's messages have no field for.
+#[derive(Clone, Debug)]
+pub struct Sent<T> {
+    /// The response.
+    pub response: T,
+    /// Whether the send stored nothing new, because it repeats one that a `dedupBy` rule remembers.
+    pub is_duplicate: bool,
+}
+
+/// Returns whether a call's only accepted messages are duplicates.
+fn is_duplicate(results: &[Published]) -> bool {
+    let mut receipts = results.iter().filter_map(|published| published.result.as_ref().ok()).peekable();
+    receipts.peek().is_some() && receipts.all(|receipt| receipt.is_duplicate)
+}
 
 impl Session {
     /// Returns KubeMQ's calls for this session.

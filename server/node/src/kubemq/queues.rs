@@ -10,7 +10,7 @@ use kubemq_proto::kubemq::{
 use kubemq_proto::strings::Rejection;
 use kubemq_proto::{id, stored};
 
-use super::{Api, error_text, validate};
+use super::{Api, Sent, error_text, is_duplicate, validate};
 use crate::session::{
     Consumer, DeferredAck, Enqueue, Error, MemoryReservation, Published, Received, Session, Unavailable,
 };
@@ -28,9 +28,18 @@ impl Api<'_> {
     /// [`Unavailable::NotLeader`] if the message was definitely not stored. An invalid message or an unknown outcome is
     /// reported in the result.
     pub async fn send(self, message: QueueMessage) -> Result<SendQueueMessageResult, Unavailable> {
+        Ok(self.send_detailed(message).await?.response)
+    }
+
+    /// Like [`Api::send`], and tells whether the message is a duplicate.
+    ///
+    /// # Errors
+    ///
+    /// The same.
+    pub async fn send_detailed(self, message: QueueMessage) -> Result<Sent<SendQueueMessageResult>, Unavailable> {
         let published = Published::only(self.0.send_all_routed([Enqueue::from(message)]).await);
         require_leader(&published)?;
-        Ok(send_result(published))
+        Ok(Sent { is_duplicate: is_duplicate(std::slice::from_ref(&published)), response: send_result(published) })
     }
 
     /// Stores the messages of a batch independently of each other. An empty batch is rejected.
@@ -42,6 +51,18 @@ impl Api<'_> {
         self,
         batch: QueueMessagesBatchRequest,
     ) -> Result<Result<QueueMessagesBatchResponse, Rejection>, Unavailable> {
+        Ok(self.send_batch_detailed(batch).await?.map(|sent| sent.response))
+    }
+
+    /// Like [`Api::send_batch`], and tells whether the batch is a duplicate.
+    ///
+    /// # Errors
+    ///
+    /// The same.
+    pub async fn send_batch_detailed(
+        self,
+        batch: QueueMessagesBatchRequest,
+    ) -> Result<Result<Sent<QueueMessagesBatchResponse>, Rejection>, Unavailable> {
         if batch.messages.is_empty() {
             self.0.count_rejected(Kind::Queue, Side::Send);
             return Ok(Err(Rejection::EmptyBatch));
@@ -49,8 +70,10 @@ impl Api<'_> {
         let published = self.0.send_all_routed(batch.messages.into_iter().map(Enqueue::from)).await;
         published.iter().try_for_each(require_leader)?;
         let have_errors = published.iter().any(|published| published.result.is_err());
+        let is_duplicate = is_duplicate(&published);
         let results = published.into_iter().map(send_result).collect();
-        Ok(Ok(QueueMessagesBatchResponse { batch_id: batch.batch_id, results, have_errors }))
+        let response = QueueMessagesBatchResponse { batch_id: batch.batch_id, results, have_errors };
+        Ok(Ok(Sent { response, is_duplicate }))
     }
 
     /// Receives or peeks. An invalid request is reported in the response. Also returns the memory reservation, to be

@@ -45,7 +45,7 @@ use kubemq_proto::validate::QueueLimits;
 use kubemq_runtime::{Instant, Runtime};
 
 use super::stream::Stop;
-use super::{Deadline, Error, Gateway, ResponseLimit};
+use super::{Deadline, Error, Gateway, IdempotencyKey, ResponseLimit};
 use crate::types::access::{Access, Action};
 use crate::types::clients::{Activity, ChannelUse, Subject};
 use crate::types::connection::Connection;
@@ -105,6 +105,8 @@ pub struct Caller {
     pub response_limit: ResponseLimit,
     /// Whether the transport reports when a response is written. If so, a receive acknowledges its messages only then.
     pub reports_writes: bool,
+    /// The de-duplication key of the call, for messages without one.
+    pub idempotency_key: Option<IdempotencyKey>,
     /// Raised at shutdown, to end all waits.
     pub stop: Stop,
 }

@@ -16,6 +16,7 @@ mod delayed;
 mod error;
 mod events;
 mod held;
+mod idempotency;
 pub mod inventory;
 pub mod jobs;
 pub mod lag;
@@ -37,6 +38,7 @@ pub(crate) mod response_budget;
 pub(crate) mod response_limit;
 pub(crate) mod rules;
 pub mod scan;
+pub mod schedules;
 mod send;
 mod send_rules;
 pub(crate) mod stored_message;
@@ -52,6 +54,7 @@ pub mod validate;
 
 use std::sync::{Arc, OnceLock};
 
+use kubemq_broker::Documents;
 use kubemq_proto::subscribe::CompatibilityMode;
 pub use kubemq_proto::subscribe::Position;
 use kubemq_proto::validate::QueueLimits;
@@ -82,6 +85,7 @@ pub use deadline::Deadline;
 pub use error::Error;
 pub use events::Subscription;
 pub use held::{Delivery, Destination, Held};
+pub use idempotency::IdempotencyKey;
 use inventory::reports::ReportCache;
 pub use management::{ChannelView, Channels, PubSubChannel};
 pub use management_error::ManagementError;
@@ -115,6 +119,7 @@ struct GatewayInner {
     transactions: Transactions,
     recent_reads: audit::RecentReads,
     scan_slots: scan::ScanSlots,
+    schedules: schedules::Registry,
     tracer: OnceLock<traces::Tracer>,
     routing: Routing,
     /// Has a permit for each byte that copies of routed messages may use before they are submitted.
@@ -151,6 +156,7 @@ impl Gateway {
             transactions: Transactions::default(),
             recent_reads: audit::RecentReads::default(),
             scan_slots: scan::ScanSlots::default(),
+            schedules: schedules::Registry::default(),
             tracer: OnceLock::new(),
             routing,
             copy_memory: Arc::new(Semaphore::new(producer::fan_out::MAX_STAGED_COPY_BYTES)),
@@ -229,5 +235,15 @@ impl Gateway {
     #[must_use]
     pub fn counters(&self) -> &GatewayCounters {
         &self.0.counters
+    }
+
+    /// Returns the documents as of the last applied entry.
+    fn documents(&self) -> Documents {
+        self.replica().dispatcher().read(|state| state.documents().clone())
+    }
+
+    /// Returns the time that clients see, in nanoseconds since the Unix epoch.
+    fn wall_time(&self) -> u64 {
+        self.replica().offset().to_wall_time(self.replica().time().0)
     }
 }

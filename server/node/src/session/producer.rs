@@ -16,7 +16,7 @@ use self::fan_out::FanOut;
 use super::notices::Rejected;
 use super::send_rules::{PublishPlan, limits_under, millis};
 use super::traces::ActiveSpan;
-use super::{Enqueue, Error, Gateway, Message, Session, Unavailable, validate};
+use super::{Enqueue, Error, Gateway, IdempotencyKey, Message, Session, Unavailable, validate};
 use crate::pubsub::Publisher;
 use crate::types::codec::{EventRecord, QueueRecord};
 use crate::types::rules::Settings;
@@ -73,6 +73,8 @@ pub struct Producer<'a> {
     batch: Batch,
     /// The id for queue messages without one, if they are the copies of a routed message.
     generated_id: Option<String>,
+    /// The index in its call of the routed message whose copies these are.
+    routed_index: Option<usize>,
     /// The memory that the copies of routed messages use until the batch is submitted.
     copy_memory: Vec<OwnedSemaphorePermit>,
 }
@@ -111,6 +113,7 @@ impl<'a> Producer<'a> {
             bytes: 0,
             batch,
             generated_id,
+            routed_index: None,
             copy_memory,
         }
     }
@@ -169,6 +172,7 @@ impl<'a> Producer<'a> {
     /// Validates a queue message, and applies its queue's rules.
     fn plan_enqueue(&mut self, enqueue: &Enqueue) -> Result<PublishPlan, Error> {
         let (session, Enqueue { message, policy, .. }) = (self.session, enqueue);
+        let call_key = self.call_key();
         let settings = self.settings(Kind::Queue, &message.channel);
         let limits = settings.and_then(|settings| limits_under(settings, session.limits()));
         validate::queue_message(enqueue, limits.as_ref().unwrap_or(session.limits()))?;
@@ -178,7 +182,15 @@ impl<'a> Producer<'a> {
             expiration: seconds(policy.expiration_seconds),
             options: None,
         });
-        settings.map_or(Ok(plan), |settings| session.gateway.apply_rules(settings, Kind::Queue, message, plan))
+        settings
+            .map_or(Ok(plan), |settings| session.gateway.apply_rules(settings, Kind::Queue, message, call_key, plan))
+    }
+
+    /// Returns the key that the call gives to the message that gets the next result.
+    #[inline]
+    fn call_key(&self) -> Option<IdempotencyKey> {
+        let key = self.session.caller.idempotency_key?;
+        Some(key.of_message(self.routed_index.unwrap_or(self.batch.results.len())))
     }
 
     /// Returns what the rules say about a channel. Consecutive messages to one channel share the lookup.
@@ -204,9 +216,9 @@ impl<'a> Producer<'a> {
 
     pub(super) fn store_checked_event(&mut self, event: Message) {
         self.trace(Kind::EventsStore, &event);
-        let gateway = &self.session.gateway;
+        let (gateway, call_key) = (&self.session.gateway, self.call_key());
         let plan = self.settings(Kind::EventsStore, &event.channel).map_or(Ok(PublishPlan::default()), |settings| {
-            gateway.apply_rules(settings, Kind::EventsStore, &event, PublishPlan::default())
+            gateway.apply_rules(settings, Kind::EventsStore, &event, call_key, PublishPlan::default())
         });
         let record = EventRecord { store: true, ..self.session.event_record(event) };
         let bytes = record.encoded_len();

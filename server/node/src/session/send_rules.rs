@@ -7,7 +7,7 @@ use kubemq_broker::{Dedup, DeliveryOrder, KeyHash, Kind, PublishOptions};
 use kubemq_proto::validate::QueueLimits;
 use ring::digest::{SHA256, digest};
 
-use super::{Error, Gateway, Message};
+use super::{Error, Gateway, IdempotencyKey, Message};
 use crate::types::rules::{DedupSource, OrderSource, Settings, Tag};
 
 /// How many characters of a malformed value an error repeats.
@@ -42,15 +42,16 @@ pub(super) fn millis(duration: Duration) -> u64 {
 
 impl Gateway {
     /// Applies a channel's rules to `plan`, which has the delay and the TTL that the sender asked for. The message's id
-    /// must be the sender's own, or empty.
+    /// must be the sender's own, or empty. `call_key` is what its call gives it as a de-duplication key.
     pub(super) fn apply_rules(
         &self,
         settings: &Settings,
         kind: Kind,
         message: &Message,
+        call_key: Option<IdempotencyKey>,
         mut plan: PublishPlan,
     ) -> Result<PublishPlan, Error> {
-        let mut options = PublishOptions { dedup: dedup(settings, message), ..PublishOptions::default() };
+        let mut options = PublishOptions { dedup: dedup(settings, message, call_key), ..PublishOptions::default() };
         if kind == Kind::Queue {
             let until_due = self.time_until_due(settings, message)?;
             plan.delay = plan.delay.max(until_due.unwrap_or_default());
@@ -97,12 +98,14 @@ impl Gateway {
     }
 }
 
-fn dedup(settings: &Settings, message: &Message) -> Option<Dedup> {
+fn dedup(settings: &Settings, message: &Message, call_key: Option<IdempotencyKey>) -> Option<Dedup> {
     let key = match settings.dedup_by.as_ref()? {
         DedupSource::Tag(tag) => tag.value(&message.tags),
+        DedupSource::MessageId if call_key.is_some_and(|key| key.has_generated_ids) => None,
         DedupSource::MessageId => Some(message.id.as_str()).filter(|id| !id.is_empty()),
     };
-    Some(Dedup { key: key_hash(key?), window_ms: millis(settings.dedup_window()) })
+    let key = key.map(key_hash).or(call_key.map(IdempotencyKey::hash))?;
+    Some(Dedup { key, window_ms: millis(settings.dedup_window()) })
 }
 
 fn order(settings: &Settings, message: &Message) -> Result<DeliveryOrder, Error> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::Kind;
+use serde::{Deserialize, Serialize};
 
 /// What all messaging patterns have in common.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,7 +25,8 @@ pub struct Message {
 }
 
 /// When a queue message is delivered, and how many times.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
 pub struct Policy {
     /// The time to live; 0 means no expiration.
     pub expiration_seconds: u32,

@@ -69,7 +69,8 @@ pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames
         findings.push(Finding { subject: Some(name), ..finding(FindingCode::DiskFull, severity, summary, advice) });
     }
     if cluster.on_hold {
-        let summary = "The data was restored from a backup, so bindings, jobs, retention and expiry are suspended.";
+        let summary =
+            "The data was restored from a backup, so bindings, schedules, jobs, retention and expiry are suspended.";
         let advice = "Run `kubemq cluster resume` unless this is a drill.";
         findings.push(finding(FindingCode::OnHold, Severity::Warning, summary.to_owned(), advice));
     }
@@ -80,7 +81,8 @@ pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames
     findings
 }
 
-/// Reports configuration files that could not be reloaded, and members whose files have other rules than this node's.
+/// Reports configuration files that could not be reloaded, and members whose files have other rules or schedules
+/// than this node's.
 pub(super) fn of_files(call: &Call, names: &NodeNames) -> Vec<Finding> {
     let (replica, mut findings) = (call.gateway.replica(), Vec::new());
     for ((node, list), error) in reload_errors(&Catalog::new(replica)).into_iter().take(MAX_SUBJECTS) {
@@ -96,6 +98,13 @@ pub(super) fn of_files(call: &Call, names: &NodeNames) -> Vec<Finding> {
         let (own, others) = (names.of(replica.node()), others.join(", "));
         let summary = format!("The `channels` rules in the file of node {own} differ from those of {others}.");
         let advice = "Give all nodes the same rules: until then, a message's treatment depends on the node.";
+        findings.push(finding(FindingCode::SettingsDiffer, Severity::Warning, summary, advice));
+    }
+    let others = names.of_all(&call.gateway.members_with_other_schedules());
+    if !others.is_empty() {
+        let (own, others) = (names.of(replica.node()), others.join(", "));
+        let summary = format!("The `schedules` in the file of node {own} differ from those of {others}.");
+        let advice = "Give all nodes the same schedules: until then, only those in the leader's file fire.";
         findings.push(finding(FindingCode::SettingsDiffer, Severity::Warning, summary, advice));
     }
     findings

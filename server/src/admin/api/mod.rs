@@ -17,6 +17,7 @@ mod channel_list;
 mod channels;
 mod clients;
 mod cluster;
+mod delayed;
 mod extract;
 mod findings;
 pub(super) mod history;
@@ -27,6 +28,7 @@ mod page;
 mod problem;
 mod revision;
 mod rules;
+mod schedules;
 mod send;
 mod session;
 mod subscribers;
@@ -66,9 +68,11 @@ fn described_routes() -> OpenApiRouter<Shared> {
         .merge(channels::routes())
         .merge(clients::routes())
         .merge(cluster::routes())
+        .merge(delayed::routes())
         .merge(jobs::routes())
         .merge(overview::routes())
         .merge(rules::routes())
+        .merge(schedules::routes())
         .merge(send::routes())
         .merge(session::routes())
         .merge(subscribers::routes())

@@ -79,7 +79,7 @@ async fn send_message(
     Ok(Json(SentMessage { id: published.id }))
 }
 
-fn policy(policy: MessagePolicy) -> Policy {
+pub(super) fn policy(policy: MessagePolicy) -> Policy {
     let MessagePolicy { expiration_seconds, delay_seconds, max_receive_count, dead_letter_queue } = policy;
     Policy { expiration_seconds, delay_seconds, max_receive_count, dead_letter_queue }
 }

@@ -1,4 +1,4 @@
-//! Keys for channel rules, for bindings and for shutdown.
+//! Keys for channel rules, schedules, bindings and shutdown.
 
 use crate::config::key::Kind;
 
@@ -14,6 +14,19 @@ keys! {
              deadLetterQueue, maxAge, onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff, dedupBy, \
              dedupWindow, orderBy, priorityBy, deliverAt, delayKey or filters. They are reloaded when the file \
              changes. Give all nodes the same rules, or set them once with `kubemq rules set`.",
+        since: "0.3",
+    }
+
+    SCHEDULES {
+        name: "schedules",
+        aliases: &[],
+        env: &["KUBEMQ_SCHEDULES"],
+        kind: Kind::Sections,
+        default: "",
+        doc: "Messages to send at fixed times, such as `[{name: nightly, cron: '30 2 * * *', zone: Europe/Berlin, \
+             channel: reports, message: {body: run}}]`. Each may also have a `kind` (queues or events_store) and \
+             `paused`. They are reloaded when the file changes. Give all nodes the same schedules, or set them once \
+             with `kubemq schedules set`.",
         since: "0.3",
     }
 

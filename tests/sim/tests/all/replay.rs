@@ -114,11 +114,13 @@ fn management_replays() {
 }
 
 #[test]
-fn miscounted_jobs_undone_resets_and_missing_records_are_detected() {
+fn miscounted_jobs_undone_resets_missing_records_and_wrong_ticks_are_detected() {
     for (planted_bug, words) in [
         (PlantedBug::UncountedStep, &["is lost", "the count is wrong"][..]),
         (PlantedBug::LateCommit, &["was not delivered again"]),
         (PlantedBug::UnrecordedReset, &["has 0 audit records"]),
+        (PlantedBug::UnsavedTick, &["stored twice"]),
+        (PlantedBug::SkippedTick, &["the ticks after the faults"]),
     ] {
         let (seed, reason) = first_failure(planted_bug, Scenario::Management, 5, 5).unwrap();
         assert!(words.iter().any(|word| reason.contains(word)), "{planted_bug}, {seed}: {reason}");

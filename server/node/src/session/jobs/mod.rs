@@ -12,7 +12,7 @@ mod tests;
 
 use std::cmp::Reverse;
 
-use kubemq_broker::{Documents, Kind, Operation, OperationError};
+use kubemq_broker::{Kind, Operation, OperationError};
 
 pub use self::document::{Job, JobAction, JobSpec, JobState, MAX_ENDED_JOBS};
 use self::plan::{Planner, Verdict};
@@ -199,15 +199,6 @@ impl Session {
 }
 
 impl Gateway {
-    /// Returns the documents as of the last applied entry.
-    fn documents(&self) -> Documents {
-        self.replica().dispatcher().read(|state| state.documents().clone())
-    }
-
-    fn wall_time(&self) -> u64 {
-        self.replica().offset().to_wall_time(self.replica().time().0)
-    }
-
     fn ended(&self, job: &Job, state: JobState) -> Job {
         Job { state, finished_at: Some(self.wall_time()), ..job.clone() }
     }

@@ -111,10 +111,11 @@ impl Producer<'_> {
     pub fn fan_out(&mut self, kind: Kind, message: Enqueue) {
         let session = self.session;
         let id = id::or_nuid(message.message.id.clone(), &session.runtime().random);
-        let Accepted { operations, copies, events, memory } = match session.accept_route(kind, message, &id) {
-            Ok(accepted) => accepted,
-            Err(error) => return self.reject(id, error),
-        };
+        let Accepted { operations, copies, events, memory } =
+            match session.accept_route(kind, message, &id, self.batch.results.len()) {
+                Ok(accepted) => accepted,
+                Err(error) => return self.reject(id, error),
+            };
         if operations.is_empty() {
             let gateway = &session.gateway;
             events.send(gateway, self.publisher.get_or_insert_with(|| gateway.pubsub().publisher()));
@@ -131,8 +132,8 @@ impl Producer<'_> {
 }
 
 impl Session {
-    /// Checks and encodes the copies of a routed message, which all get the id `id`. Counts and logs a rejection.
-    fn accept_route(&self, kind: Kind, mut original: Enqueue, id: &str) -> Result<Accepted, Error> {
+    /// Checks and encodes the copies of a routed message, which has this id and index in its batch. Counts and logs a rejection.
+    fn accept_route(&self, kind: Kind, mut original: Enqueue, id: &str, index: usize) -> Result<Accepted, Error> {
         let route = std::mem::take(&mut original.message.channel);
         original.message.tags.insert(ROUTED_TAG.to_owned(), "true".to_owned());
         let (targets, memory) = self.plan_route(kind, &route, &original).inspect_err(|error| {
@@ -140,7 +141,8 @@ impl Session {
             self.gateway.0.notices.rejected_send(kind, &rejected, &Error::Route(error.clone()));
             self.count_rejected(kind, Side::Send);
         })?;
-        let mut copies = Producer { generated_id: Some(id.to_owned()), ..Producer::new(self) };
+        let mut copies =
+            Producer { generated_id: Some(id.to_owned()), routed_index: Some(index), ..Producer::new(self) };
         let mut channels = Vec::new();
         for Target { kind, channel } in targets {
             let mut copy = original.clone();

@@ -1,14 +1,15 @@
 //! The scenario in which an operator runs jobs and resets offsets while the leader keeps changing.
 //!
 //! Both work in rounds. Each round has its own queues or subscriber, so a request with an unknown outcome cannot affect
-//! the next one. In the end the audit trail must match what happened.
+//! the next one. In the end the audit trail must match what happened. Meanwhile, [`schedules`] fire.
 
 mod jobs;
 mod resets;
+mod schedules;
 
 use std::time::Duration;
 
-use futures_util::future::join3;
+use futures_util::future::join5;
 use kubemq_node::session::{AuditRecord, Caller, ManagementError, Role, Session};
 use kubemq_runtime::OnFailure;
 
@@ -53,17 +54,21 @@ async fn operate(scenario: Scenario, plan: FaultPlan) -> Result<String, String> 
     let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
     cluster.nodes().into_iter().for_each(|node| cluster.start(node));
     resets::fill(&scenario).await?;
+    Box::pin(schedules::define(&scenario)).await?;
     let until = world.now() + plan.seconds * 1_000_000_000;
     let client = |role, number| Client::new(&scenario, role, number, until);
-    let rounds = join3(
+    let rounds = join5(
         Box::pin(jobs::run_rounds(client("jobs", 1))),
         Box::pin(jobs::run_rounds(client("jobs", 2))),
         Box::pin(resets::run_rounds(client("resets", 1))),
+        Box::pin(schedules::step_clocks(client("clocks", 1))),
+        Box::pin(schedules::edit(client("schedules", 1))),
     );
     let rounds = world.runtime(cluster.harness()).tasks.spawn("operators", OnFailure::StopNode, rounds);
     inject_faults(cluster.clone(), plan).await;
     end_faults(cluster);
-    let (mut job_rounds, more, reset_rounds) = rounds.await.map_err(|_| "the operators did not finish")?;
+    let (mut job_rounds, more, reset_rounds, latest_wall_time, ()) =
+        rounds.await.map_err(|_| "the operators did not finish")?;
     job_rounds.extend(more);
     // By then every request with an unknown outcome has been applied, or never will be.
     cluster.wait_until_converged().await?;
@@ -76,10 +81,11 @@ async fn operate(scenario: Scenario, plan: FaultPlan) -> Result<String, String> 
         round.check(&scenario, &jobs, &trail).await?;
     }
     reset_rounds.iter().try_for_each(|round| round.check_records(&trail))?;
+    let ticks = Box::pin(schedules::check(&scenario, latest_wall_time)).await?;
     cluster.wait_until_converged().await?;
     scenario.check_equal()?;
     let (done, resets) = (jobs.iter().map(|job| job.done).sum::<u64>(), reset_rounds.iter().filter(|it| it.is_checked));
-    Ok(format!("{} jobs took {done} messages, {} resets were checked", jobs.len(), resets.count()))
+    Ok(format!("{} jobs took {done} messages, {} resets were checked, {ticks} ticks", jobs.len(), resets.count()))
 }
 
 impl Scenario {

@@ -1,0 +1,228 @@
+//! Schedules: listing them, defining them at run time, and pausing them.
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use kubemq_api::{
+    BindingOrigin, DryRunQuery, MessagePolicy, NewMessage, NewSchedule, Page, PageQuery, Schedule, ScheduleSpec,
+    ScheduleState, ScheduleStatus,
+};
+use kubemq_node::session::Policy;
+use kubemq_node::session::schedules::{self as node, ScheduleError, ScheduleView, ScheduledMessage, format_tick};
+use kubemq_node::types::access::Action;
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::{Json, Path, Query, api_kind};
+use super::page::Pager;
+use super::revision::{expected_revision, with_revision};
+use super::{Call, Problem, send};
+use crate::admin::Shared;
+
+pub(super) fn routes() -> OpenApiRouter<Shared> {
+    OpenApiRouter::new()
+        .routes(routes!(list_schedules))
+        .routes(routes!(get_schedule, put_schedule, delete_schedule))
+        .routes(routes!(pause_schedule))
+        .routes(routes!(resume_schedule))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+struct SchedulePath {
+    /// The name of the schedule.
+    name: String,
+}
+
+/// Lists the schedules by name. A message is shown only to a caller that may read its channel.
+#[utoipa::path(
+    get,
+    path = "/schedules",
+    tag = "schedules",
+    params(PageQuery),
+    security(("token" = ["view"])),
+    responses((status = OK, body = Page<Schedule>)),
+)]
+async fn list_schedules(call: Call, Query(query): Query<PageQuery>) -> Result<Json<Page<Schedule>>, Problem> {
+    let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
+    let (all, stale) = call.session.schedules().await;
+    all.into_iter().for_each(|view| pager.offer(view.schedule.name().to_owned(), describe(&call, view)));
+    Ok(Json(Page { stale, ..pager.finish() }))
+}
+
+/// Returns a schedule.
+#[utoipa::path(
+    get,
+    path = "/schedules/{name}",
+    tag = "schedules",
+    params(SchedulePath),
+    security(("token" = ["view"])),
+    responses((status = OK, body = Schedule, headers(("ETag" = String, description = "The revision, if it has one.")))),
+)]
+async fn get_schedule(call: Call, Path(SchedulePath { name }): Path<SchedulePath>) -> Result<Response, Problem> {
+    let schedule = find(&call, &name).await?;
+    Ok(with_revision(StatusCode::OK, schedule.revision, schedule))
+}
+
+/// Creates or replaces a schedule. It never fires for the past. One that a file defines is not changed: 409.
+#[utoipa::path(
+    put,
+    path = "/schedules/{name}",
+    tag = "schedules",
+    params(
+        SchedulePath,
+        DryRunQuery,
+        ("If-Match" = Option<String>, Header, description = "The revision that the schedule must have, or `*` for any."),
+        ("If-None-Match" = Option<String>, Header, description = "`*` if the schedule must not exist yet."),
+    ),
+    request_body(content = NewSchedule, example = json!({"spec": {
+        "cron": "30 2 * * *", "zone": "Europe/Berlin", "channel": "reports", "message": {"body": "nightly"},
+    }})),
+    security(("token" = ["admin"])),
+    responses(
+        (status = OK, body = Schedule, description = "It was replaced, was unchanged, or passed the dry run."),
+        (status = CREATED, body = Schedule, description = "It was created."),
+    ),
+)]
+async fn put_schedule(
+    call: Call,
+    Path(SchedulePath { name }): Path<SchedulePath>,
+    Query(DryRunQuery { dry_run }): Query<DryRunQuery>,
+    Json(NewSchedule { spec }): Json<NewSchedule>,
+) -> Result<Response, Problem> {
+    begin_change(&call).await?;
+    let schedule = validate(&name, spec)?;
+    let preview = call.session.check_schedule(&schedule)?;
+    let (expected, is_new) =
+        (expected_revision(&call, "schedule", preview.stored_revision)?, preview.stored_revision == 0);
+    if dry_run {
+        let preview = describe(&call, preview);
+        return Ok(with_revision(StatusCode::OK, preview.revision, preview));
+    }
+    if !call.gateway.schedules().iter().any(|current| current.schedule == schedule) {
+        call.session.put_schedule(&schedule, expected).await?;
+    }
+    let stored = find(&call, &name).await?;
+    Ok(with_revision(if is_new { StatusCode::CREATED } else { StatusCode::OK }, stored.revision, stored))
+}
+
+/// Deletes a schedule that the API has defined, also if a file shadows it. The messages that it has sent stay.
+#[utoipa::path(
+    delete,
+    path = "/schedules/{name}",
+    tag = "schedules",
+    params(
+        SchedulePath,
+        DryRunQuery,
+        ("If-Match" = Option<String>, Header, description = "The revision that the schedule must have."),
+    ),
+    security(("token" = ["admin"])),
+    responses((status = OK, body = Schedule, description = "The schedule as it was.")),
+)]
+async fn delete_schedule(
+    call: Call,
+    Path(SchedulePath { name }): Path<SchedulePath>,
+    Query(DryRunQuery { dry_run }): Query<DryRunQuery>,
+) -> Result<Json<Schedule>, Problem> {
+    begin_change(&call).await?;
+    let view = call.session.schedule(&name).await?;
+    if view.stored_revision == 0 {
+        return Err(node::defined_in_a_file(&name).into());
+    }
+    let expected = expected_revision(&call, "schedule", view.stored_revision)?;
+    if !dry_run {
+        call.session.delete_schedule(&name, expected).await?;
+    }
+    Ok(Json(describe(&call, view)))
+}
+
+/// Pauses a schedule, also across restarts. The ticks during the pause are not sent later.
+#[utoipa::path(
+    post,
+    path = "/schedules/{name}/pause",
+    tag = "schedules",
+    params(SchedulePath),
+    security(("token" = ["admin"])),
+    responses((status = OK, body = Schedule)),
+)]
+async fn pause_schedule(
+    call: Call,
+    Path(SchedulePath { name }): Path<SchedulePath>,
+) -> Result<Json<Schedule>, Problem> {
+    call.session.pause_schedule(&name, true).await?;
+    find(&call, &name).await.map(Json)
+}
+
+/// Resumes a paused schedule. If its definition says `paused`: 409.
+#[utoipa::path(
+    post,
+    path = "/schedules/{name}/resume",
+    tag = "schedules",
+    params(SchedulePath),
+    security(("token" = ["admin"])),
+    responses((status = OK, body = Schedule)),
+)]
+async fn resume_schedule(
+    call: Call,
+    Path(SchedulePath { name }): Path<SchedulePath>,
+) -> Result<Json<Schedule>, Problem> {
+    call.session.pause_schedule(&name, false).await?;
+    find(&call, &name).await.map(Json)
+}
+
+/// Checks that the caller may define schedules, and that this node knows the current ones.
+async fn begin_change(call: &Call) -> Result<(), Problem> {
+    call.session.require_admin()?;
+    Ok(call.gateway.replica().read(|_| ()).await?)
+}
+
+async fn find(call: &Call, name: &str) -> Result<Schedule, Problem> {
+    Ok(describe(call, call.session.schedule(name).await?))
+}
+
+fn validate(name: &str, spec: ScheduleSpec) -> Result<node::Schedule, Problem> {
+    let ScheduleSpec { cron, zone, kind, channel, message, paused } = spec;
+    let NewMessage { id, metadata, tags, body, body_base64, policy } = message;
+    if id.is_some() {
+        return Err(Problem::invalid("/spec/message/id", "must be left out: the id of a tick is NAME@DUE"));
+    }
+    let message = ScheduledMessage { metadata, tags, body, body_base64, policy: policy.map(send::policy) };
+    let spec = node::ScheduleSpec { cron, zone, kind: Some(kind.name().to_owned()), channel, message, paused };
+    node::Schedule::new(name, spec).map_err(|ScheduleError { key, problem }| match key {
+        "name" => Problem::invalid(key, problem),
+        _ => Problem::invalid(format!("/spec/{}", key.replace('.', "/")), problem),
+    })
+}
+
+fn describe(call: &Call, view: ScheduleView) -> Schedule {
+    let ScheduleView { schedule, is_from_file, stored_revision, state, last_tick, next_tick } = view;
+    let node::ScheduleSpec { cron, zone, channel, message, paused, .. } = schedule.spec().clone();
+    let may_read = call.session.may(schedule.kind(), &channel, Action::Read);
+    let message = if may_read { describe_message(message) } else { NewMessage::default() };
+    let (state, error) = match state {
+        node::ScheduleState::Active => (ScheduleState::Active, None),
+        node::ScheduleState::Paused => (ScheduleState::Paused, None),
+        node::ScheduleState::Waiting(reason) => (ScheduleState::Waiting, Some(reason)),
+    };
+    Schedule {
+        name: schedule.name().to_owned(),
+        spec: ScheduleSpec { cron, zone, kind: api_kind(schedule.kind()), channel, message, paused },
+        source: if is_from_file { BindingOrigin::File } else { BindingOrigin::Api },
+        revision: Some(stored_revision).filter(|revision| *revision > 0 && !is_from_file),
+        shadowed: is_from_file && stored_revision > 0,
+        status: ScheduleStatus {
+            state,
+            last_tick: last_tick.map(format_tick),
+            next_tick: next_tick.map(format_tick),
+            error,
+        },
+    }
+}
+
+fn describe_message(ScheduledMessage { metadata, tags, body, body_base64, policy }: ScheduledMessage) -> NewMessage {
+    let policy = policy.map(|Policy { expiration_seconds, delay_seconds, max_receive_count, dead_letter_queue }| {
+        MessagePolicy { expiration_seconds, delay_seconds, max_receive_count, dead_letter_queue }
+    });
+    NewMessage { id: None, metadata, tags, body, body_base64, policy }
+}
