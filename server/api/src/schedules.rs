@@ -32,7 +32,7 @@ pub struct ScheduleSpec {
 pub struct Schedule {
     /// The name.
     pub name: String,
-    /// The definition.
+    /// The definition. Its message is empty for a caller that may not read the channel.
     pub spec: ScheduleSpec,
     /// Where it is defined.
     pub source: BindingOrigin,
@@ -65,7 +65,7 @@ pub struct ScheduleStatus {
     pub state: ScheduleState,
     /// When the last tick that was sent was due, in RFC 3339.
     pub last_tick: Option<String>,
-    /// When the next tick is due, in RFC 3339. Null while the schedule is paused.
+    /// When the next tick is due, in RFC 3339. In the past while a tick is overdue, and null during a pause.
     pub next_tick: Option<String>,
     /// Why the schedule waits.
     pub error: Option<String>,

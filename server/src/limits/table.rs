@@ -1203,7 +1203,7 @@ pub static LIMITS: &[Limit] = &[
     ),
     Limit::fixed(
         Count(broker::MAX_DOCUMENTS as u64),
-        "documents in the replicated catalog: one for each paused binding and each from the API, and a few for each node",
+        "documents in the replicated catalog: one for each pause and each definition from the API, one more for each schedule, and a few for each node",
         "creating or pausing another binding is rejected",
         "none: the command fails",
         "the_catalog_is_bounded_and_survives_a_snapshot_when_full",

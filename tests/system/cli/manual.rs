@@ -26,7 +26,11 @@ async fn run(server: &Server, directory: &Path, block: &str) -> String {
 async fn commands_in_the_pages_work() {
     let server = Server::start().await;
     let directory = tempfile::tempdir().unwrap();
-    let pages = [README, include_str!("../../../deploy/manual/command-line.md")];
+    let pages = [
+        README,
+        include_str!("../../../deploy/manual/schedules.md"),
+        include_str!("../../../deploy/manual/command-line.md"),
+    ];
     let blocks = pages.into_iter().flat_map(|page| examples(page, "sh"));
     // Installation commands and the server command, which never exits, are tested elsewhere.
     let blocks: Vec<&str> =

@@ -44,7 +44,8 @@ pub const KIND: SourceKind = SourceKind {
         tested_with: "the test suite's HTTP clients",
         notes: "A 2xx status means that the message is stored. Retry after 408, 429, 502, 503 and 504. After a 408 or a \
              503 the message is not stored. After a 504 or a broken connection it may be stored, and a retry then \
-             creates a second message. `Authorization`, `Cookie` and similar headers are never stored.",
+             creates a second message, unless the channel has a `dedupBy` rule and both requests have the same \
+             `Idempotency-Key`; the response then has `Idempotent-Replayed: true`. `Authorization`, `Cookie` and similar headers are never stored.",
         example: "methods: post\npath: /orders\nlisten: 127.0.0.1:8083",
     },
     on_error: &[],
