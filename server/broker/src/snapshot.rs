@@ -19,7 +19,6 @@ use crate::copies::MessageCopy;
 use crate::cursors::{Cursor, put_cursor, put_key};
 use crate::effect::{BlockKey, OperationError, Outcome};
 use crate::expiries::ExpiryKey;
-use crate::keys::SHARDS;
 use crate::limits::{MAX_SNAPSHOT_CHUNK_BYTES, MAX_SNAPSHOT_RECORD_BYTES};
 use crate::name::ChannelId;
 use crate::options::DeliveryOrder;
@@ -391,11 +390,9 @@ impl SnapshotChunks {
         }
     }
 
-    /// Writes one shard of the tables of keys, and returns the next stage.
-    fn keys(&mut self, shard: u16) -> Stage {
-        if shard == SHARDS || self.state.keys.bytes() == 0 {
-            return Stage::End;
-        }
+    /// Writes the next shard of the tables of keys, and returns the next stage.
+    fn keys(&mut self, from: u16) -> Stage {
+        let Some(shard) = self.state.keys.next_shard(from) else { return Stage::End };
         for content in self.state.keys.dedup.encode(shard) {
             self.record(DEDUP_KEYS, |out| out.put_slice(&content));
         }

@@ -1,5 +1,5 @@
-//! Checks the memory budgets against the allocator: bytes per channel, per run, per copy and per delayed message. Also
-//! checks that the state's own accounting, which the limits rely on, is close to the real usage.
+//! Checks the memory budgets against the allocator: bytes per channel, per run, per copy, per delayed message and per key.
+//! Also checks that the state's own accounting, which the limits rely on, is close to the real usage.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 #![expect(clippy::print_stdout, reason = "prints its measurements for manual runs")]
@@ -8,7 +8,7 @@ mod counting;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    BatchView, EvictionCursor, Kind, MoveItem, MoveMode, Name, Operation, Run, Sequences, Start, State, SubscriberKey,
+    BatchView, Dedup, Deferral, DeliveryOrder, KeyHash, PublishOptions, RULES_LEVEL, EvictionCursor, Kind, MoveItem, MoveMode, Name, Operation, Run, Sequences, Start, State, SubscriberKey,
 };
 
 const SECOND: u64 = 1_000_000_000;
@@ -21,6 +21,10 @@ struct Broker {
 impl Broker {
     fn new() -> Self {
         Self { state: State::default(), time: 1_700_000_000 * SECOND }
+    }
+
+    fn counted(&self) -> u64 {
+        self.state.index_bytes() + self.state.key_bytes()
     }
 
     fn apply(&mut self, operations: impl IntoIterator<Item = Operation>) {
@@ -52,11 +56,11 @@ fn measure(broker: &mut Broker, count: usize, grow: impl FnOnce(&mut Broker)) ->
     // Push out the saved results of earlier batches, so that they do not affect the measurement.
     let flush_results = |broker: &mut Broker| (0..8).for_each(|_| broker.apply([Operation::Tick]));
     flush_results(broker);
-    let (before, counted) = (counting::allocated(), broker.state.index_bytes());
+    let (before, counted) = (counting::allocated(), broker.counted());
     grow(broker);
     flush_results(broker);
     let after = counting::allocated();
-    Size { real: (after - before) / count, counted: (broker.state.index_bytes() - counted) as usize / count }
+    Size { real: (after - before) / count, counted: (broker.counted() - counted) as usize / count }
 }
 
 /// The state's accounting may be somewhat above or below the allocator's figure.
@@ -188,4 +192,69 @@ fn memory_stays_within_its_budgets() {
     let evicted = measure(&mut broker, 100_000, evicted);
     assert!(evicted.real <= 4, "an evicted delayed message takes {} bytes", evicted.real);
     assert_near("evicted delayed message", evicted);
+
+    check_keys();
+}
+
+/// Measures the state that rules add, with a usual number of keys and with ten times as many.
+fn check_keys() {
+    let none = PublishOptions::default();
+    let mut sizes = Vec::new();
+    for count in [30_000, 300_000] {
+        let dedup = sends(count, 0, |key| PublishOptions { dedup: Some(Dedup { key, window_ms: 120_000 }), ..none });
+        let keyed = sends(count, 0, |key| PublishOptions { order: DeliveryOrder::Key(key.0[0] as u32), ..none });
+        let named = sends(count, 3_600_000, |key| PublishOptions { delay_key: Some(key), ..none });
+        sizes.extend([
+            ("de-duplication key", count, dedup, 76),
+            ("message with a key", count, keyed, 72),
+            ("named delayed message", count, named, 230),
+            ("backoff", count, backoffs(count), 68),
+        ]);
+    }
+    sizes.iter().for_each(|(label, count, size, _)| println!("{count} x {label}: {size:?}"));
+    for (label, count, size, budget) in sizes {
+        assert!(size.real <= budget, "a {label} takes {} bytes", size.real);
+        assert_near(&format!("{label}, one of {count}"), size);
+    }
+}
+
+fn broker_with_rules() -> Broker {
+    let mut broker = Broker::new();
+    broker.apply([Operation::Raise { level: RULES_LEVEL }]);
+    broker
+}
+
+/// Measures `count` messages whose options have different keys.
+fn sends(count: u64, delay_ms: u64, options: impl Fn(KeyHash) -> PublishOptions) -> Size {
+    let scramble = |word: u64| {
+        let word = (word ^ word >> 31).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        (word ^ word >> 29).wrapping_mul(0x94d0_49bb_1331_11eb).rotate_left(23)
+    };
+    let send = |number: u64| Operation::Publish {
+        kind: Kind::Queue,
+        channel: Name::new("q").unwrap(),
+        delay_ms,
+        expiration_ms: 0,
+        options: Some(Box::new(options(KeyHash([scramble(2 * number), scramble(2 * number + 1)])))),
+        message: Bytes::from_static(b"message"),
+    };
+    let mut broker = broker_with_rules();
+    let size = measure(&mut broker, count as usize, |broker| {
+        (0..count).step_by(1_000).for_each(|first| broker.apply((first..first + 1_000).map(send)));
+    });
+    assert!(delay_ms > 0 || broker.state.index_bytes() < count, "keys do not count toward the index's limit");
+    size
+}
+
+/// Measures the failed delivery and the backoff of `count` messages.
+fn backoffs(count: u64) -> Size {
+    let mut broker = broker_with_rules();
+    (0..count / 1_000).for_each(|_| broker.apply((0..1_000).map(|_| publish("q", 0))));
+    let channel = broker.state.channel(Kind::Queue, "q").unwrap().id();
+    measure(&mut broker, count as usize, |broker| {
+        for first in (1..=count).step_by(1_000) {
+            let items = (first..first + 1_000).map(|sequence| Deferral { sequence, deliveries: 1, delay_ms: 60_000 });
+            broker.apply([Operation::Defer { channel, items: items.collect() }]);
+        }
+    })
 }

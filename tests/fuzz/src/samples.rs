@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    BatchView, DropReason, Kind, Limits, MoveItem, MoveMode, Name, Operation, Scheduled, Sequences, Start, State,
+    BatchView, Dedup, Deferral, DeliveryOrder, KeyHash, PublishOptions, RULES_LEVEL, DropReason, Kind, Limits, MoveItem, MoveMode, Name, Operation, Scheduled, Sequences, Start, State,
     Stored, SubscriberKey, TimerRef,
 };
 use kubemq_raft::ClockOffset;
@@ -20,21 +20,37 @@ fn below(random: &Random, bound: usize) -> usize {
     usize::try_from(random.below(bound as u64)).expect("the number fits in a usize")
 }
 
+fn key(random: &Random) -> KeyHash {
+    KeyHash([random.below(3), random.below(3)])
+}
+
+fn options(random: &Random) -> PublishOptions {
+    let is_set = || random.below(2) == 0;
+    PublishOptions {
+        max_messages: is_set().then(|| random.below(40)),
+        max_bytes: is_set().then(|| random.below(900)),
+        dedup: is_set().then(|| Dedup { key: key(random), window_ms: random.below(5_000) }),
+        order: [DeliveryOrder::Arrival, DeliveryOrder::Key(70_000), DeliveryOrder::Priority(9)][below(random, 3)],
+        delay_key: is_set().then(|| key(random)),
+    }
+}
+
 /// Returns a random operation that is likely to have an effect on a [`state`].
 pub(crate) fn operation(random: &Random) -> Operation {
     let name = || Name::new(NAMES[below(random, NAMES.len())]).expect("the name is valid");
     let (channel, to) = (name(), name());
     let kind = KINDS[usize::from(random.below(3) == 0)];
-    let id = kubemq_broker::ChannelId(random.below(6));
+    // An id is the entry and the part that created the channel.
+    let id = kubemq_broker::ChannelId((1 + random.below(2)) << 16 | (1 + random.below(3)));
     let sequences = Sequences::range(random.below(20), random.below(40));
     let subscriber = SubscriberKey::client(&channel);
-    match random.below(14) {
+    match random.below(19) {
         0..4 => Operation::Publish {
             kind,
             channel,
             delay_ms: random.below(3) * 1_000,
             expiration_ms: random.below(3) * 5_000,
-            options: None,
+            options: (random.below(2) == 0).then(|| Box::new(options(random))),
             message: Bytes::from(vec![7; below(random, 40)]),
         },
         4 => Operation::Ack { channel: id, sequences },
@@ -43,10 +59,10 @@ pub(crate) fn operation(random: &Random) -> Operation {
                 let stored = Stored { entry: 1 + sequence, part: 1, bytes: 9 };
                 MoveItem { sequence, receive_count: 1, expires_at: random.below(2) * 1_000_000, stored: Some(stored) }
             };
-            let mode = [MoveMode::Return, MoveMode::DeadLetter, MoveMode::Requeue][below(random, 3)];
+            let mode = [MoveMode::Return, MoveMode::DeadLetter, MoveMode::Requeue, MoveMode::Expired][below(random, 4)];
             Operation::Move { from: id, to: (kind, to), mode, items: (0..random.below(9)).map(item).collect() }
         }
-        6 => Operation::Drop { channel: id, sequences, reason: DropReason::ALL[below(random, 4)] },
+        6 => Operation::Drop { channel: id, sequences, reason: DropReason::ALL[below(random, DropReason::ALL.len())] },
         7 => {
             let timer = |part| {
                 let scheduled = (part > 1).then(|| Scheduled::new(id, random.below(9_000), 7));
@@ -59,6 +75,14 @@ pub(crate) fn operation(random: &Random) -> Operation {
         10 => Operation::Trim { channel: id, upto: random.below(30) },
         11 => Operation::OpenCursor { channel, subscriber, start: Start::At(random.below(30)) },
         12 => Operation::FailDelivery { channel: id, sequences },
+        13 => Operation::Raise { level: RULES_LEVEL },
+        14 => {
+            let item = |sequence| Deferral { sequence, deliveries: 2, delay_ms: random.below(2) * 3_000 };
+            Operation::Defer { channel: id, items: (0..random.below(9)).map(item).collect() }
+        }
+        15 => Operation::Cancel { channel, key: key(random) },
+        16 => Operation::ForgetKeys,
+        17 => Operation::AllOrNone { count: 2 },
         _ => Operation::MoveCursor {
             channel: id,
             subscriber,

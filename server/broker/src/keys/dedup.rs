@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-use super::table::{ChannelKey, SHARDS, Sharded as _, Table};
+use super::table::{ChannelKey, Sharded as _, Table};
 use crate::codec::{put_number, take_number};
 use crate::name::ChannelId;
 use crate::options::KeyHash;
@@ -87,7 +87,8 @@ impl DedupKeys {
     /// Removes the keys of a deleted channel.
     pub(crate) fn forget_channel(&mut self, deleted: ChannelId) {
         if self.has_keys(deleted) {
-            (0..SHARDS).for_each(|shard| self.retain(shard, |channel, _| channel != deleted));
+            let shards: Vec<u16> = self.earliest.keys().copied().collect();
+            shards.into_iter().for_each(|shard| self.retain(shard, |channel, _| channel != deleted));
         }
     }
 
@@ -99,6 +100,10 @@ impl DedupKeys {
     /// Returns when the first window ends.
     pub(crate) fn first_expiry(&self) -> Option<u64> {
         self.earliest.values().min().copied()
+    }
+
+    pub(super) fn next_shard(&self, from: u16) -> Option<u16> {
+        self.windows.next_shard(from)
     }
 
     pub(super) fn bytes(&self) -> u64 {

@@ -49,6 +49,10 @@ impl DelayedOptions {
         order
     }
 
+    pub(super) fn next_shard(&self, from: u16) -> Option<u16> {
+        self.by_body.next_shard(from).into_iter().chain(self.by_key.next_shard(from)).min()
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.by_body.bytes() + self.by_key.bytes()
     }

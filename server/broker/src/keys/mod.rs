@@ -10,7 +10,6 @@ use bytes::BytesMut;
 
 pub(crate) use self::dedup::DedupKeys;
 pub(crate) use self::delayed::DelayedOptions;
-pub(crate) use self::table::SHARDS;
 use crate::codec::Checksum;
 
 /// See the module documentation.
@@ -26,12 +25,14 @@ impl Keys {
         self.dedup.bytes() + self.delayed.bytes()
     }
 
+    /// Returns the first shard from `from` on in which any table has entries.
+    pub(crate) fn next_shard(&self, from: u16) -> Option<u16> {
+        self.dedup.next_shard(from).into_iter().chain(self.delayed.next_shard(from)).min()
+    }
+
     /// Adds all content to a digest. Empty tables add nothing.
     pub(crate) fn add_to(&self, sum: &mut Checksum) {
-        if self.bytes() == 0 {
-            return;
-        }
-        for shard in 0..SHARDS {
+        for shard in std::iter::successors(self.next_shard(0), |shard| self.next_shard(shard + 1)) {
             let records: Vec<BytesMut> = [self.dedup.encode(shard), self.delayed.encode(shard)].concat();
             records.iter().for_each(|record| sum.slice(record));
         }

@@ -10,7 +10,7 @@ use crate::options::KeyHash;
 use crate::reference::Reference;
 
 /// The number of shards. Snapshots and `ForgetKeys` depend on it.
-pub(crate) const SHARDS: u16 = 1024;
+const SHARDS: u16 = 1024;
 
 /// Memory used by a shard, excluding its entries: mostly the unused part of its first node.
 const SHARD_BYTES: u64 = 256;
@@ -60,6 +60,11 @@ impl<K, V> Default for Table<K, V> {
 impl<K: Sharded, V: Copy> Table<K, V> {
     pub(super) fn get(&self, key: &K) -> Option<V> {
         self.shards.get(&key.shard())?.get(key).copied()
+    }
+
+    /// Returns the first shard from `from` on that has entries.
+    pub(super) fn next_shard(&self, from: u16) -> Option<u16> {
+        self.shards.range(from..).next().map(|(number, _)| *number)
     }
 
     /// Inserts an entry, and returns the value that it replaced.

@@ -1,10 +1,11 @@
 //! Decoding arbitrary bytes as an operation or a snapshot never panics, and corrupt snapshots are rejected.
 
 use crate::common::Random;
+use crate::keys::publish_with;
 use bytes::{BufMut, Bytes, BytesMut};
 use kubemq_broker::limits::MAX_SNAPSHOT_RECORD_BYTES;
 use kubemq_broker::{
-    BatchView, ChannelId, DropReason, EvictionCursor, Kind, MoveItem, MoveMode, Name, Operation, RestoreError,
+    BatchView, ChannelId, Dedup, Deferral, DeliveryOrder, DropReason, EvictionCursor, KeyHash, PublishOptions, RULES_LEVEL, Kind, MoveItem, MoveMode, Name, Operation, RestoreError,
     Sequences, Start, State, SubscriberKey, TimerRef,
 };
 
@@ -17,6 +18,20 @@ fn name(text: &str) -> Name {
 fn publish(channel: &str, delay_ms: u64) -> Operation {
     let message = Bytes::from_static(b"message");
     Operation::Publish { kind: Kind::Queue, channel: name(channel), delay_ms, expiration_ms: 5, options: None, message }
+}
+
+/// Returns a publish with every option. Its keys and its order depend on `number`.
+fn keyed(number: u8, delay_ms: u64) -> Operation {
+    let key = KeyHash([7, number.into()]);
+    let order = if number.is_multiple_of(2) { DeliveryOrder::Key(number.into()) } else { DeliveryOrder::Priority(9) };
+    let (max_messages, max_bytes, dedup) = (Some(1 << 20), Some(1 << 30), Some(Dedup { key, window_ms: 5_000 }));
+    let delay_key = Some(key).filter(|_| !number.is_multiple_of(3));
+    publish_with(delay_ms, PublishOptions { max_messages, max_bytes, dedup, order, delay_key })
+}
+
+fn defer(channel: ChannelId, sequences: std::ops::Range<u64>) -> Operation {
+    let items = sequences.map(|sequence| Deferral { sequence, deliveries: 2, delay_ms: 900 }).collect();
+    Operation::Defer { channel, items }
 }
 
 fn operations() -> Vec<Operation> {
@@ -54,6 +69,13 @@ fn operations() -> Vec<Operation> {
             to: Some(Start::At(3)),
         },
         Operation::FailDelivery { channel: ChannelId(65_537), sequences: Sequences::range(10, 12) },
+        Operation::Raise { level: RULES_LEVEL },
+        Operation::AllOrNone { count: 1 },
+        keyed(1, 0),
+        keyed(2, 900),
+        defer(ChannelId(65_537), 10..14),
+        Operation::Cancel { channel: name("q"), key: KeyHash([7, 2]) },
+        Operation::ForgetKeys,
     ]
 }
 
@@ -95,7 +117,7 @@ fn random_bytes_as_operations() {
         for _ in 0..20 {
             let bytes: Bytes = if random.once_in(4) {
                 // A valid code and version, followed by random bytes.
-                let mut bytes = BytesMut::from(&[1 + random.below(13) as u8, 1][..]);
+                let mut bytes = BytesMut::from(&[1 + random.below(24) as u8, 1 + u8::from(random.once_in(4))][..]);
                 (0..random.below(40)).for_each(|_| bytes.put_u8(random.next() as u8));
                 bytes.freeze()
             } else {
@@ -125,8 +147,8 @@ fn random_bytes_as_operations() {
     );
 }
 
-/// Builds a state that uses every structure: blocks, bitmaps, full ranges, copies, timers due soon and much later, and
-/// origins.
+/// Builds a state that uses every structure: blocks, bitmaps, full ranges, copies, timers due soon and much later,
+/// origins, and keys of every kind.
 fn rich_state() -> State {
     let mut state = State::default();
     for entry in 0..80 {
@@ -173,6 +195,10 @@ fn rich_state() -> State {
     });
     let trim = [Operation::Trim { channel: e, upto: 30 }];
     apply(&mut state, &read.chain(trim).map(|operation| operation.to_bytes()).collect::<Vec<_>>());
+    let sends = (0..24).map(|number| keyed(number, if number < 16 { 100_000 } else { 0 }));
+    let rules = [Operation::Raise { level: RULES_LEVEL }, defer(q, 4_400..4_420)].into_iter().chain(sends);
+    apply(&mut state, &rules.map(|operation| operation.to_bytes()).collect::<Vec<_>>());
+    assert!(state.key_bytes() > 0);
     state
 }
 

@@ -6,6 +6,7 @@ mod catalog;
 mod common;
 mod corrupt_bytes;
 mod digests;
+mod keys;
 mod management;
 mod model;
 mod operations;

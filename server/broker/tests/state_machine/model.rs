@@ -1,10 +1,12 @@
 //! A naive reference model of the broker: plain lists of messages with linear search. It implements the meaning of each
 //! operation independently of the core's data structures.
 
+mod rules;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use kubemq_broker::{
-    BatchOutcome, ChannelId, DropReason, Kind, Limits, MoveMode, Operation, OperationError, Outcome, Scheduled, Start,
+    BatchOutcome, CATALOG_LEVEL, ChannelId, DeliveryOrder, DropReason, FIRST_LEVEL, KeyHash, Kind, Limits, MoveMode, Operation, OperationError, Outcome, RULES_LEVEL, Scheduled, Start,
     SubscriberKey, TimerRef,
 };
 
@@ -16,6 +18,7 @@ pub(crate) struct ModelCopy {
     pub(crate) rerouted_from: Option<String>,
     pub(crate) cleared_policy: bool,
     pub(crate) fresh: bool,
+    pub(crate) has_expired: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -24,8 +27,12 @@ pub(crate) struct Message {
     pub(crate) body: (u64, u16),
     pub(crate) size: u64,
     pub(crate) copy: Option<ModelCopy>,
-    /// Deliveries that failed because the consumer's connection broke.
+    /// The order that it was sent with.
+    pub(crate) order: DeliveryOrder,
+    /// Deliveries that failed while it kept its position.
     pub(crate) failed_deliveries: u32,
+    /// The end of its latest backoff, or 0.
+    pub(crate) not_before: u64,
     /// When the background sweep should remove it; 0 means never.
     pub(crate) sweep_at: u64,
 }
@@ -55,6 +62,8 @@ pub(crate) struct Timer {
     pub(crate) channel: ChannelId,
     pub(crate) expiration_ms: u64,
     pub(crate) size: u64,
+    order: DeliveryOrder,
+    key: Option<KeyHash>,
 }
 
 #[derive(Clone, Debug)]
@@ -90,8 +99,17 @@ pub(crate) struct Model {
     pub(crate) time: u64,
     pub(crate) channels: Vec<Channel>,
     pub(crate) timers: Vec<Timer>,
+    pub(crate) keys: Vec<rules::Key>,
+    pub(crate) level: u32,
     origins: BTreeMap<u64, Origin>,
     changes: Changes,
+}
+
+impl Message {
+    /// Returns its delivery order. That of a dead letter is dormant.
+    pub(crate) fn order_in_force(&self) -> DeliveryOrder {
+        if self.copy.as_ref().is_some_and(|copy| copy.cleared_policy) { DeliveryOrder::Arrival } else { self.order }
+    }
 }
 
 impl Channel {
@@ -108,6 +126,8 @@ impl Model {
             time: 0,
             channels: Vec::new(),
             timers: Vec::new(),
+            keys: Vec::new(),
+            level: FIRST_LEVEL,
             origins: BTreeMap::new(),
             changes: Changes::default(),
         }
@@ -141,9 +161,21 @@ impl Model {
             return BatchOutcome::Gap { expected: last + 1 };
         }
         let mut results = Vec::new();
+        // The members of an `AllOrNone` end before this index, and share its rejection.
+        let (mut group_end, mut rejection) = (0, None);
         for (index, operation) in batch.operations.iter().enumerate() {
+            let at = (entry, batch.first_part + index as u16);
             results.push(match operation {
-                Some(operation) => self.operation((entry, batch.first_part + index as u16), operation),
+                member if index < group_end => match rejection {
+                    Some(error) => Outcome::Rejected(error),
+                    None => self.publish(at, member.as_ref().unwrap()).expect("all members succeed"),
+                },
+                Some(Operation::AllOrNone { count }) => {
+                    (group_end, rejection) =
+                        (index + 1 + usize::from(*count), self.try_all(*count, &batch.operations[index + 1..]).err());
+                    rejection.map_or(Outcome::Recorded, Outcome::Rejected)
+                }
+                Some(operation) => self.operation(at, operation),
                 None => Outcome::Rejected(OperationError::Malformed),
             });
         }
@@ -154,30 +186,23 @@ impl Model {
 
     fn operation(&mut self, at: (u64, u16), operation: &Operation) -> Outcome {
         let time = self.time;
+        let level = match operation {
+            Operation::Defer { .. }
+            | Operation::Cancel { .. }
+            | Operation::ForgetKeys
+            | Operation::Drop { reason: DropReason::Overflow | DropReason::Canceled, .. } => RULES_LEVEL,
+            Operation::Move { to: (Kind::Queue | Kind::EventsStore, _), mode, .. } => match mode {
+                MoveMode::Return | MoveMode::DeadLetter | MoveMode::Requeue => FIRST_LEVEL,
+                MoveMode::Redrive | MoveMode::Transfer => CATALOG_LEVEL,
+                MoveMode::Expired => RULES_LEVEL,
+            },
+            _ => FIRST_LEVEL,
+        };
+        if let Err(error) = self.require(level) {
+            return Outcome::Rejected(error);
+        }
         match operation {
-            Operation::Publish { kind, channel, delay_ms, expiration_ms, options: None, message } => {
-                if !matches!(kind, Kind::Queue | Kind::EventsStore) {
-                    return Outcome::Rejected(OperationError::NotStored);
-                }
-                let Some(id) = self.find_or_create(at, *kind, channel.as_str()) else {
-                    return Outcome::Rejected(OperationError::TooManyChannels);
-                };
-                let size = message.len() as u64;
-                self.channel(id).last_activity = time;
-                if *delay_ms > 0 {
-                    let due = time + delay_ms * 1_000_000;
-                    self.timers.push(Timer { due, body: at, channel: id, expiration_ms: *expiration_ms, size });
-                    return Outcome::Scheduled { time, due };
-                }
-                self.channel(id).sent.0 += 1;
-                self.channel(id).sent.1 += size;
-                let sequence = self.store(id, at, size, None);
-                if *expiration_ms > 0 && *kind == Kind::Queue {
-                    let message = self.channel(id).messages.last_mut().unwrap();
-                    message.sweep_at = time + expiration_ms * 1_000_000;
-                }
-                Outcome::Stored { sequence, time }
-            }
+            Operation::Publish { .. } => self.publish(at, operation).unwrap_or_else(Outcome::Rejected),
             Operation::Ack { channel, sequences } => {
                 let removed = self.remove(*channel, |sequence| sequences.contains(sequence));
                 self.count_settled(*channel, &removed);
@@ -245,6 +270,10 @@ impl Model {
                         MoveMode::DeadLetter | MoveMode::Expired => (Some(source.name.clone()), true, false),
                         MoveMode::Requeue => (None, was_cleared, true),
                     };
+                    let has_expired = match mode {
+                        MoveMode::Return | MoveMode::Transfer => old.is_some_and(|copy| copy.has_expired),
+                        _ => *mode == MoveMode::Expired,
+                    };
                     let copy = ModelCopy {
                         receive_count: item.receive_count,
                         time,
@@ -252,12 +281,13 @@ impl Model {
                         rerouted_from,
                         cleared_policy,
                         fresh,
+                        has_expired,
                     };
                     if !returns_to_source {
                         self.channel(to).sent.0 += 1;
                         self.channel(to).sent.1 += message.size;
                     }
-                    self.store(to, message.body, message.size, Some(copy));
+                    self.store(to, message.body, message.size, Some(copy), message.order);
                     self.channel(to).last_activity = time;
                 }
                 Outcome::Moved { count: named.len() as u64 }
@@ -288,7 +318,8 @@ impl Model {
                 let delayed = self.timers.iter().any(|timer| timer.channel == *channel);
                 let used = found.last_activity != *last_activity;
                 let kept = !found.messages.is_empty() || !found.cursors.is_empty();
-                if found.explicit || used || delayed || kept {
+                let has_keys = self.keys.iter().any(|key| key.channel == *channel);
+                if found.explicit || used || delayed || kept || has_keys {
                     return Outcome::Kept;
                 }
                 self.delete(*channel);
@@ -357,13 +388,24 @@ impl Model {
                 }
                 Outcome::Recorded
             }
-            Operation::Raise { .. }
-            | Operation::Publish { .. }
-            | Operation::Defer { .. }
-            | Operation::Cancel { .. }
-            | Operation::ForgetKeys
-            | Operation::AllOrNone { .. }
-            | Operation::Put { .. }
+            Operation::Defer { channel, items } => {
+                self.defer(*channel, items);
+                Outcome::Recorded
+            }
+            Operation::Cancel { channel, key } => {
+                let id = self.find(Kind::Queue, channel.as_str());
+                Outcome::Settled { count: id.map_or(0, |id| self.cancel(id, *key)) }
+            }
+            Operation::ForgetKeys => {
+                self.keys.retain(|key| time < key.end);
+                Outcome::Recorded
+            }
+            Operation::Raise { level } => {
+                self.level = self.level.max(*level);
+                Outcome::Recorded
+            }
+            Operation::AllOrNone { .. } => unreachable!("it applies to a batch"),
+            Operation::Put { .. }
             | Operation::Chain { .. }
             | Operation::ResetCursor { .. }
             | Operation::LimitChannels { .. } => {
@@ -386,20 +428,12 @@ impl Model {
             }
             count += 1;
             let time = self.time;
-            let expires_at = if timer.expiration_ms == 0 { 0 } else { time + timer.expiration_ms * 1_000_000 };
-            let copy = ModelCopy {
-                receive_count: 0,
-                time,
-                expires_at,
-                rerouted_from: None,
-                cleared_policy: false,
-                fresh: true,
-            };
+            let copy = ModelCopy::fresh(time, timer.expiration_ms);
             let channel = self.channel(timer.channel);
             channel.sent.0 += 1;
             channel.sent.1 += timer.size;
             channel.last_activity = time;
-            self.store(timer.channel, timer.body, timer.size, Some(copy));
+            self.store(timer.channel, timer.body, timer.size, Some(copy), timer.order);
         }
         count
     }
@@ -443,14 +477,14 @@ impl Model {
         self.channels.iter_mut().find(|channel| channel.id == id).unwrap()
     }
 
-    fn store(&mut self, id: ChannelId, body: (u64, u16), size: u64, copy: Option<ModelCopy>) -> u64 {
+    fn store(&mut self, id: ChannelId, body: (u64, u16), size: u64, copy: Option<ModelCopy>, order: DeliveryOrder) -> u64 {
         self.changes.ready.insert(id);
         let channel = self.channel(id);
         channel.stored += 1;
         let sequence = channel.stored;
         let sweepable = copy.as_ref().filter(|copy| !copy.cleared_policy && channel.kind == Kind::Queue);
         let sweep_at = sweepable.map_or(0, |copy| copy.expires_at);
-        channel.messages.push(Message { sequence, body, size, copy, failed_deliveries: 0, sweep_at });
+        channel.messages.push(Message { sequence, body, size, copy, order, failed_deliveries: 0, not_before: 0, sweep_at });
         sequence
     }
 
@@ -488,6 +522,7 @@ impl Model {
         let stored = self.channel(id).messages.len();
         self.record_lost(id, DropReason::Deleted, stored + delayed);
         self.channels.retain(|channel| channel.id != id);
+        self.keys.retain(|key| key.channel != id);
         self.changes.deleted.push(id);
     }
 

@@ -5,6 +5,8 @@
 //! `KUBEMQ_LISTS` sets the number of lists (default 10,000), `KUBEMQ_FIRST` sets the first seed (default 0), and
 //! `KUBEMQ_SEED` runs a single seed.
 
+mod rules;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -13,7 +15,7 @@ use crate::model::{self, Batch, Model};
 use bytes::{Bytes, BytesMut};
 use kubemq_broker::limits::DUE_WINDOW_TIMERS;
 use kubemq_broker::{
-    Applied, BatchOutcome, BatchView, BlockKey, ChannelId, DropReason, Effect, EvictionCursor, ExpiryKey, Kind, Limits,
+    Applied, BatchOutcome, BatchView, BlockKey, ChannelId, DeliveryOrder, DropReason, Effect, EvictionCursor, ExpiryKey, Kind, Limits,
     Lookup, MoveItem, MoveMode, Name, Operation, ReferencedRange, Sequences, Snapshot, SnapshotBlocks, SnapshotLoader,
     Start, State, Stored, SubscriberKey, TimerRef, WalkStep, decode_run_block,
 };
@@ -38,6 +40,8 @@ struct Shape {
     spread: u64,
     max_delay_ms: u64,
     max_step_ms: u64,
+    /// Whether the level is raised, and the operations of channel rules are used.
+    has_rules: bool,
 }
 
 impl Shape {
@@ -72,6 +76,7 @@ impl Shape {
             spread: 1 + random.below(3),
             max_delay_ms: [10, 5_000, 3_600_000][random.below(3) as usize],
             max_step_ms: [2, 3_000, 2_000_000][random.below(3) as usize],
+            has_rules: random.once_in(2),
         }
     }
 }
@@ -143,7 +148,9 @@ impl Generator<'_> {
         let expiration_ms = if self.random.once_in(3) { self.random.below(100_000) } else { 0 };
         // All messages of a channel have the same size, so the equal shares of a run or block are exact.
         let message = Bytes::from(vec![b'm'; name.as_str().len() * 7 + usize::from(kind == Kind::Queue)]);
-        Operation::Publish { kind, channel: name, delay_ms, expiration_ms, options: None, message }
+        let has_options = self.shape.has_rules && self.random.once_in(2);
+        let options = has_options.then(|| Box::new(self.options(kind, &name, message.len() as u64)));
+        Operation::Publish { kind, channel: name, delay_ms, expiration_ms, options, message }
     }
 
     /// Returns a message's location, as the proposer of a move would look it up.
@@ -171,7 +178,9 @@ impl Generator<'_> {
             let next = self.sequences_of(from).last().map_or(1, |last| last + 1);
             items.push(MoveItem { sequence: next, receive_count: 9, expires_at: 9, stored: None });
         }
-        let mode = *self.random.pick(&[MoveMode::Return, MoveMode::DeadLetter, MoveMode::Requeue]);
+        use MoveMode::{DeadLetter, Expired, Redrive, Requeue, Return, Transfer};
+        let modes = [Return, DeadLetter, Requeue, Redrive, Transfer, Expired];
+        let mode = *self.random.pick(if self.shape.has_rules { &modes[..] } else { &modes[..3] });
         let own = self.model.channels.iter().find(|channel| channel.id == from);
         let own = own.map(|channel| (channel.kind, Name::new(&channel.name).unwrap()));
         let to = match own {
@@ -198,6 +207,9 @@ impl Generator<'_> {
 
     /// Generates one operation, or a burst of them.
     fn generate(&mut self, time: u64, into: &mut Vec<Option<Operation>>) {
+        if self.shape.has_rules && self.random.once_in(3) {
+            return self.generate_for_rules(into);
+        }
         let sum: u64 = self.shape.weights.iter().sum();
         let mut drawn = self.random.below(sum);
         let mut choice = 0;
@@ -224,7 +236,7 @@ impl Generator<'_> {
             2 => self.random_move(),
             3 => {
                 let channel = self.channel();
-                let reason = *self.random.pick(&DropReason::ALL);
+                let reason = *self.random.pick(&DropReason::ALL[..if self.shape.has_rules { 6 } else { 4 }]);
                 Operation::Drop { channel, sequences: self.sequences(channel), reason }
             }
             4 => {
@@ -318,6 +330,7 @@ impl Replica {
             rechunk(random, &written).into_iter().try_for_each(|chunk| loader.push(chunk)).unwrap();
             let restored = loader.finish().unwrap();
             assert_eq!(restored.digest(), digest, "digest after a restore");
+            assert_eq!(restored.key_bytes(), self.state.key_bytes(), "memory of keys after a restore");
             if !self.evicts {
                 assert_eq!(
                     restored.index_bytes(),
@@ -521,6 +534,8 @@ fn check_applied(applied: &Applied, outcomes: &[BatchOutcome], changes: &model::
 fn check_state(state: &mut State, model: &Model) {
     assert_eq!(state.channel_count(), model.channels.len() as u64);
     assert_eq!(state.timer_count(), model.timers.len() as u64);
+    assert_eq!(state.first_key_expiry(), model.keys.iter().map(|key| key.end).min());
+    assert_eq!(state.key_bytes() > 0, model.has_keyed_state(), "keys take memory only while there are any");
     for kind in Kind::ALL {
         let listed: Vec<&str> = state.channels(kind).map(|channel| &**channel.name()).collect();
         let expected: Vec<&str> =
@@ -570,6 +585,14 @@ fn check_channel(state: &State, expected: &model::Channel, model: &Model) {
         assert_eq!(channel.cursor(&subscriber), cursor, "the cursor of {subscriber:?}");
     }
     check_reading(channel, expected);
+    let is_ordered = |message: &model::Message| message.order_in_force() != DeliveryOrder::Arrival;
+    assert_eq!(channel.has_ordered(), expected.messages.iter().any(is_ordered));
+    assert_eq!(channel.has_backoffs(), expected.messages.iter().any(|message| message.not_before > 0));
+    let backing_off = expected.messages.iter().filter(|message| message.not_before > model.time);
+    assert_eq!(channel.backing_off(model.time), backing_off.count() as u64);
+    let middle = expected.stored / 2;
+    let copies = expected.messages.iter().filter(|message| message.copy.is_some() && message.sequence >= middle);
+    assert!(channel.copies_from(middle).map(|copy| copy.sequence).eq(copies.map(|message| message.sequence)));
 
     let mut from = 0;
     for message in &expected.messages {
@@ -594,8 +617,11 @@ fn check_channel(state: &State, expected: &model::Channel, model: &Model) {
             rerouted_from: copy.rerouted_from.as_deref().map(str::to_owned),
             cleared_policy: copy.cleared_policy,
             fresh: copy.fresh,
+            has_expired: copy.has_expired,
         });
         assert_eq!(copy, message.copy, "copy {}", message.sequence);
+        assert_eq!(channel.order(message.sequence), message.order_in_force(), "order of {}", message.sequence);
+        assert_eq!(channel.not_before(message.sequence), message.not_before, "backoff of {}", message.sequence);
         from = message.sequence + 1;
     }
     assert_eq!(channel.next_unsettled(from), None);

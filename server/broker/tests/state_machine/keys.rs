@@ -1,0 +1,86 @@
+//! The tables of keys at sizes that the random operations do not reach, and the formats that they need.
+
+use kubemq_broker::{
+    CATALOG_LEVEL, Dedup, EvictionCursor, KeyHash, Kind, Operation, Outcome, PublishOptions, RULES_LEVEL, State,
+};
+
+use crate::operations::{Broker, name, publish};
+
+/// Returns a publish to `q` with options.
+pub(crate) fn publish_with(delay_ms: u64, options: PublishOptions) -> Operation {
+    let (channel, message, options) = (name("q"), "message".into(), Some(Box::new(options)));
+    Operation::Publish { kind: Kind::Queue, channel, delay_ms, expiration_ms: 0, options, message }
+}
+
+fn broker() -> Broker {
+    let mut broker = Broker::new();
+    broker.apply(Operation::Raise { level: RULES_LEVEL });
+    broker
+}
+
+fn snapshot(state: &State) -> Vec<u8> {
+    state.snapshot().chunks().all().unwrap().concat()
+}
+
+#[test]
+fn expired_keys_are_forgotten_in_bounded_steps_that_a_restored_replica_repeats() {
+    let send = |number: u64| {
+        let window_ms = if number.is_multiple_of(3) { 3_600_000 } else { 1 + number % 900 };
+        let dedup = Some(Dedup { key: KeyHash([number, number]), window_ms });
+        publish_with(0, PublishOptions { dedup, ..PublishOptions::default() })
+    };
+    let (mut original, mut restored) = (broker(), broker());
+    let sends: Vec<Operation> = (0..600).map(send).collect();
+    original.apply_all(&sends);
+    restored.apply_all(&sends);
+    let mut steps = 0;
+    while steps == 0 || original.state.first_key_expiry().unwrap() <= original.state.time() {
+        restored.state = State::restore([snapshot(&restored.state).into()]).unwrap();
+        let before = original.state.key_bytes();
+        original.apply(Operation::ForgetKeys);
+        restored.apply(Operation::ForgetKeys);
+        assert!(original.state.key_bytes() < before);
+        assert_eq!(restored.state.digest(), original.state.digest());
+        steps += 1;
+    }
+    assert_eq!(steps, 13, "400 shards have an expired key, and a step sweeps 32");
+    let (outcomes, _) = original.apply_all(&sends);
+    for (number, outcome) in outcomes.iter().enumerate() {
+        assert_eq!(matches!(outcome, Outcome::Duplicate { .. }), number.is_multiple_of(3), "key {number}");
+    }
+}
+
+#[test]
+fn a_named_message_is_canceled_while_its_block_is_evicted() {
+    let named = |number| PublishOptions { delay_key: Some(KeyHash([number, number])), ..PublishOptions::default() };
+    let sends: Vec<Operation> = (0..200).map(|number| publish_with(3_600_000, named(number))).collect();
+    let (mut resident, mut evicting) = (broker(), broker());
+    resident.apply_all(&sends);
+    evicting.apply_all(&sends);
+    let (entry, mut next) = (evicting.state.entry(), Some(EvictionCursor::default()));
+    while let Some(from) = next {
+        next = evicting.state.evict(entry, 0, 0, from, 100);
+    }
+    assert_eq!((resident.state.sealed_blocks(), evicting.state.sealed_blocks()), (3, 0));
+    for number in 0..200 {
+        let cancels = [0, 1].map(|_| Operation::Cancel { channel: name("q"), key: KeyHash([number, number]) });
+        let applied = evicting.apply_all(&cancels);
+        assert_eq!(applied.0, [Outcome::Settled { count: 1 }, Outcome::Settled { count: 0 }]);
+        assert_eq!((resident.apply_all(&cancels), resident.state.digest()), (applied, evicting.state.digest()));
+    }
+    assert_eq!((evicting.state.timer_count(), evicting.state.key_bytes()), (0, 0));
+}
+
+#[test]
+fn without_rules_the_log_and_the_snapshot_keep_their_bytes() {
+    assert_eq!(publish("q", 2, 3, 2).to_bytes()[..], [1, 1, Kind::Queue as u8, 1, b'q', 2, 3, b'm', b'm']);
+    let [before, after] = [CATALOG_LEVEL, RULES_LEVEL].map(|level| {
+        let mut broker = Broker::new();
+        broker.apply_all(&[Operation::Raise { level }, publish("q", 0, 5, 9), publish("q", 5_000, 0, 9)]);
+        assert_eq!(broker.state.key_bytes(), 0);
+        (snapshot(&broker.state), broker.state.index_bytes())
+    });
+    // The version follows the length, the tag and the four-byte magic. Members of the previous release read version 7.
+    assert_eq!((before.0[6], after.0[6]), (7, 8));
+    assert_eq!((before.0.len(), before.1), (after.0.len(), after.1));
+}

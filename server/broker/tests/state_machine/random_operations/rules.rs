@@ -1,0 +1,65 @@
+//! Generates the operations that channel rules use.
+
+use kubemq_broker::{
+    CATALOG_LEVEL, Dedup, Deferral, DeliveryOrder, KeyHash, Kind, Name, Operation, PublishOptions, RULES_LEVEL,
+};
+
+use super::Generator;
+
+impl Generator<'_> {
+    /// Returns one of a few keys. They are in so few shards that one `ForgetKeys` sweeps all of them.
+    fn key(&mut self) -> KeyHash {
+        let number = self.random.below(24);
+        KeyHash([number, number % 8])
+    }
+
+    /// Returns options for a message of `size` bytes, with bounds that are close to what its channel holds.
+    pub(super) fn options(&mut self, kind: Kind, name: &Name, size: u64) -> PublishOptions {
+        let id = self.model.find(kind, name.as_str());
+        let stored = self.model.channels.iter().filter(|it| Some(it.id) == id).flat_map(|it| &it.messages);
+        let delayed = self.model.timers.iter().filter(|timer| Some(timer.channel) == id);
+        let window_ms = self.random.below(3 * self.shape.max_step_ms);
+        PublishOptions {
+            max_messages: self.random.once_in(5).then(|| (stored.clone().count() + delayed.count()) as u64 + self.random.below(4)),
+            max_bytes: self.random.once_in(5).then(|| stored.map(|it| it.size).sum::<u64>() + size * self.random.below(4)),
+            dedup: self.random.once_in(3).then(|| Dedup { key: self.key(), window_ms }),
+            order: match self.random.below(4) {
+                0 => DeliveryOrder::Key(self.random.next() as u32),
+                1 => DeliveryOrder::Priority(1 + self.random.below(9) as u8),
+                _ => DeliveryOrder::Arrival,
+            },
+            delay_key: self.random.once_in(6).then(|| self.key()),
+        }
+    }
+
+    /// Generates one operation, or an `AllOrNone` with its members.
+    pub(super) fn generate_for_rules(&mut self, into: &mut Vec<Option<Operation>>) {
+        let operation = match self.random.below(8) {
+            _ if self.model.level < RULES_LEVEL && !self.random.once_in(3) => {
+                Operation::Raise { level: if self.random.once_in(4) { CATALOG_LEVEL } else { RULES_LEVEL } }
+            }
+            0..3 => {
+                let channel = self.channel();
+                let sequences = self.sequences(channel);
+                let deferral = |sequence| {
+                    let delay_ms = self.random.below(2) * self.random.below(self.shape.max_delay_ms);
+                    Deferral { sequence, deliveries: self.random.below(7) as u32, delay_ms }
+                };
+                Operation::Defer { channel, items: sequences.iter().take(40).map(deferral).collect() }
+            }
+            3..5 => Operation::Cancel { channel: self.name(), key: self.key() },
+            5 => Operation::ForgetKeys,
+            _ => {
+                let count = self.random.below(4) as u16;
+                // Sometimes it takes in the next operation, whatever that is.
+                into.push(Some(Operation::AllOrNone { count: count + u16::from(self.random.once_in(8)) }));
+                for _ in 0..count {
+                    let (kind, name) = (self.kind(), self.name());
+                    into.push(Some(self.publish(kind, name)));
+                }
+                return;
+            }
+        };
+        into.push(Some(operation));
+    }
+}
