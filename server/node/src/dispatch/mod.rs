@@ -20,6 +20,8 @@ mod overflow;
 mod polls;
 pub(crate) mod queue;
 pub(crate) mod subscriptions;
+#[cfg(test)]
+mod tests;
 mod view;
 mod waiting_lists;
 mod wakeups;
@@ -253,6 +255,7 @@ impl Core {
     /// Starts delivering. Every message is ready, except those that are in flight or being settled.
     fn start_delivering(&mut self) {
         self.dispatch.channels.values_mut().for_each(ChannelDispatch::rewind);
+        self.dispatch.wakeups.forget_time();
         self.dispatch.in_flight = self
             .dispatch
             .in_flight

@@ -26,11 +26,20 @@ pub(crate) struct Poll {
     /// Its id in the dispatcher, assigned when it first has to wait.
     id: Option<u64>,
     notify: Arc<Notify>,
+    /// The cluster time at which it was opened, or 0.
+    opened_at: u64,
 }
 
 impl Poll {
     pub(super) fn new(core: Arc<Mutex<Core>>, request: PollRequest) -> Self {
-        Self { core, request, id: None, notify: Arc::new(Notify::new()) }
+        Self { core, request, id: None, notify: Arc::new(Notify::new()), opened_at: 0 }
+    }
+
+    /// Sets the current cluster time. While the log is idle, the dispatcher would not know that a backoff has ended, and
+    /// a poll without a wait would get nothing.
+    pub(crate) fn opened_at(mut self, now: u64) -> Self {
+        self.opened_at = now;
+        self
     }
 
     /// Reserves and returns up to `want` messages. If there are none, the poll joins the channel's wait queue.
@@ -51,8 +60,8 @@ impl Poll {
             if dispatch.queue.is_empty() || !dispatch.oversized.is_empty() {
                 let allowed = core.dispatch.in_flight.allowance(want);
                 let PollRequest { gateway, max_bytes, .. } = self.request;
-                let demand =
-                    Demand { gateway, want: allowed, max_bytes, now: core.dispatch.wakeups.now(core.state.time()) };
+                let now = core.dispatch.wakeups.now(core.state.time()).max(self.opened_at);
+                let demand = Demand { gateway, want: allowed, max_bytes, now };
                 let evicted = dispatch.reserve(channel, demand, &mut reserved);
                 core.dispatch.evicted.request(channel.id(), evicted);
                 core.dispatch.wakeups.schedule(channel.id(), dispatch);

@@ -25,6 +25,11 @@ impl Wakeups {
         self.now.max(applied)
     }
 
+    /// Forgets the time of the last turn. Before a node leads, its estimate of the cluster time may be ahead.
+    pub(super) fn forget_time(&mut self) {
+        self.now = 0;
+    }
+
     /// Lists a queue for its next turn, unless it is listed for an earlier time.
     pub(super) fn schedule(&mut self, id: ChannelId, queue: &mut ChannelDispatch) {
         let Some(time) = queue.next_turn().filter(|time| queue.wake_at.is_none_or(|listed| *time < listed)) else {

@@ -43,7 +43,7 @@ impl Leader for Local {
     }
 
     fn open_poll(&self, request: PollRequest) -> Box<dyn LeaderPoll> {
-        Box::new(self.dispatcher.queues().poll(request))
+        Box::new(self.dispatcher.queues().poll(request).opened_at(self.raft.time().now()))
     }
 
     fn release(&self, gateway: u64, channel: ChannelId, sequences: Ascending<'_>) {
