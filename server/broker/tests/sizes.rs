@@ -8,7 +8,8 @@ mod counting;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    BatchView, Dedup, Deferral, DeliveryOrder, KeyHash, PublishOptions, RULES_LEVEL, EvictionCursor, Kind, MoveItem, MoveMode, Name, Operation, Run, Sequences, Start, State, SubscriberKey,
+    BatchView, Dedup, Deferral, DeliveryOrder, EvictionCursor, KeyHash, Kind, MoveItem, MoveMode, Name, Operation,
+    PublishOptions, RULES_LEVEL, Run, Sequences, Start, State, SubscriberKey,
 };
 
 const SECOND: u64 = 1_000_000_000;

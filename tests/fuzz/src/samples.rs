@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    BatchView, Dedup, Deferral, DeliveryOrder, KeyHash, PublishOptions, RULES_LEVEL, DropReason, Kind, Limits, MoveItem, MoveMode, Name, Operation, Scheduled, Sequences, Start, State,
-    Stored, SubscriberKey, TimerRef,
+    BatchView, Dedup, Deferral, DeliveryOrder, DropReason, KeyHash, Kind, Limits, MoveItem, MoveMode, Name, Operation,
+    PublishOptions, RULES_LEVEL, Scheduled, Sequences, Start, State, Stored, SubscriberKey, TimerRef,
 };
 use kubemq_raft::ClockOffset;
 use kubemq_raft::batch::{Envelope, Header, Origin};

@@ -5,8 +5,9 @@ use crate::keys::publish_with;
 use bytes::{BufMut, Bytes, BytesMut};
 use kubemq_broker::limits::MAX_SNAPSHOT_RECORD_BYTES;
 use kubemq_broker::{
-    BatchView, ChannelId, Dedup, Deferral, DeliveryOrder, DropReason, EvictionCursor, KeyHash, PublishOptions, RULES_LEVEL, Kind, MoveItem, MoveMode, Name, Operation, RestoreError,
-    Sequences, Start, State, SubscriberKey, TimerRef,
+    BatchView, ChannelId, Dedup, Deferral, DeliveryOrder, DropReason, EvictionCursor, KeyHash, Kind, MoveItem,
+    MoveMode, Name, Operation, PublishOptions, RULES_LEVEL, RestoreError, Sequences, Start, State, SubscriberKey,
+    TimerRef,
 };
 
 const SECOND: u64 = 1_000_000_000;

@@ -6,8 +6,8 @@ mod rules;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kubemq_broker::{
-    BatchOutcome, CATALOG_LEVEL, ChannelId, DeliveryOrder, DropReason, FIRST_LEVEL, KeyHash, Kind, Limits, MoveMode, Operation, OperationError, Outcome, RULES_LEVEL, Scheduled, Start,
-    SubscriberKey, TimerRef,
+    BatchOutcome, CATALOG_LEVEL, ChannelId, DeliveryOrder, DropReason, FIRST_LEVEL, KeyHash, Kind, Limits, MoveMode,
+    Operation, OperationError, Outcome, RULES_LEVEL, Scheduled, Start, SubscriberKey, TimerRef,
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -477,14 +477,30 @@ impl Model {
         self.channels.iter_mut().find(|channel| channel.id == id).unwrap()
     }
 
-    fn store(&mut self, id: ChannelId, body: (u64, u16), size: u64, copy: Option<ModelCopy>, order: DeliveryOrder) -> u64 {
+    fn store(
+        &mut self,
+        id: ChannelId,
+        body: (u64, u16),
+        size: u64,
+        copy: Option<ModelCopy>,
+        order: DeliveryOrder,
+    ) -> u64 {
         self.changes.ready.insert(id);
         let channel = self.channel(id);
         channel.stored += 1;
         let sequence = channel.stored;
         let sweepable = copy.as_ref().filter(|copy| !copy.cleared_policy && channel.kind == Kind::Queue);
         let sweep_at = sweepable.map_or(0, |copy| copy.expires_at);
-        channel.messages.push(Message { sequence, body, size, copy, order, failed_deliveries: 0, not_before: 0, sweep_at });
+        channel.messages.push(Message {
+            sequence,
+            body,
+            size,
+            copy,
+            order,
+            failed_deliveries: 0,
+            not_before: 0,
+            sweep_at,
+        });
         sequence
     }
 

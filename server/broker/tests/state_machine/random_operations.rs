@@ -15,9 +15,9 @@ use crate::model::{self, Batch, Model};
 use bytes::{Bytes, BytesMut};
 use kubemq_broker::limits::DUE_WINDOW_TIMERS;
 use kubemq_broker::{
-    Applied, BatchOutcome, BatchView, BlockKey, ChannelId, DeliveryOrder, DropReason, Effect, EvictionCursor, ExpiryKey, Kind, Limits,
-    Lookup, MoveItem, MoveMode, Name, Operation, ReferencedRange, Sequences, Snapshot, SnapshotBlocks, SnapshotLoader,
-    Start, State, Stored, SubscriberKey, TimerRef, WalkStep, decode_run_block,
+    Applied, BatchOutcome, BatchView, BlockKey, ChannelId, DeliveryOrder, DropReason, Effect, EvictionCursor,
+    ExpiryKey, Kind, Limits, Lookup, MoveItem, MoveMode, Name, Operation, ReferencedRange, Sequences, Snapshot,
+    SnapshotBlocks, SnapshotLoader, Start, State, Stored, SubscriberKey, TimerRef, WalkStep, decode_run_block,
 };
 
 const MILLISECOND: u64 = 1_000_000;

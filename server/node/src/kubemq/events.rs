@@ -114,6 +114,10 @@ impl Publishing for EventStream {
 
     const REQUESTS_PER_YIELD: usize = 256;
 
+    fn stores(event: &Event) -> bool {
+        event.store
+    }
+
     fn stage(event: Event, producer: &mut Producer<'_>, pending: &mut PendingEvents) -> bool {
         if producer.is_route(&event.channel) {
             pending.silent.extend((!event.store).then_some(pending.results));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -36,6 +36,8 @@ pub struct Leadership {
     leading: watch::Sender<bool>,
     /// Whether this node is connected to a leader, and can therefore serve calls.
     serving: watch::Sender<bool>,
+    /// Whether this node has caught up with a leader since it started.
+    has_caught_up: AtomicBool,
     /// How many times this node became the leader.
     leaderships: AtomicU64,
     /// How many times the leader connection was lost.
@@ -74,6 +76,7 @@ impl Leadership {
             outbox,
             leading: watch::channel(false).0,
             serving: watch::channel(false).0,
+            has_caught_up: AtomicBool::new(false),
             leaderships: AtomicU64::new(0),
             losses: AtomicU64::new(0),
             lost: Notify::new(),
@@ -130,6 +133,11 @@ impl Leadership {
     /// Returns whether this node can serve calls now.
     pub(crate) fn is_serving(&self) -> bool {
         *self.serving.borrow()
+    }
+
+    /// Returns whether this node has applied everything that was committed before it started.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.has_caught_up.load(Ordering::Acquire)
     }
 
     /// Waits until this node can serve calls, without a timeout.
@@ -278,6 +286,7 @@ impl Leadership {
             tracing::debug!(%error, "no leader is confirmed yet");
             self.clock.sleep(LEADER_RETRY_BACKOFF).await;
         }
+        self.has_caught_up.store(true, Ordering::Release);
     }
 
     /// Lets the outbox send, continuing after this node's last applied batch.

@@ -48,6 +48,7 @@ impl Session {
     /// If the event is invalid or not allowed. That it could not be stored is reported in the result.
     pub async fn store_event(&self, event: Message) -> Result<Published, Error> {
         self.check_event(&event, Kind::EventsStore)?;
+        self.gateway.wait_for_rules().await;
         let mut producer = Producer::new(self);
         producer.store_checked_event(event);
         let (operations, batch) = producer.take_batch();

@@ -176,6 +176,7 @@ impl<'a> Producer<'a> {
         let settings = self.settings(Kind::Queue, &message.channel);
         let limits = settings.and_then(|settings| limits_under(settings, session.limits()));
         validate::queue_message(enqueue, limits.as_ref().unwrap_or(session.limits()))?;
+        session.gateway.require_rules()?;
         let seconds = |seconds: u32| Duration::from_secs(seconds.into());
         let plan = policy.as_ref().map_or_else(PublishPlan::default, |policy| PublishPlan {
             delay: seconds(policy.delay_seconds),
@@ -223,6 +224,7 @@ impl<'a> Producer<'a> {
         let record = EventRecord { store: true, ..self.session.event_record(event) };
         let bytes = record.encoded_len();
         let name = validate::storable_event(&record.channel, bytes, gateway.limits())
+            .and_then(|()| gateway.require_rules())
             .and_then(|()| gateway.no_space_error().map_or(Ok(()), Err))
             .and_then(|()| Name::new(&record.channel).map_err(|_| Error::Destination));
         let (name, plan) = match name.and_then(|name| Ok((name, plan?))) {

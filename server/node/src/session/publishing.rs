@@ -43,6 +43,11 @@ pub trait Publishing {
     /// How many requests a stream processes before it yields to other tasks.
     const REQUESTS_PER_YIELD: usize;
 
+    /// Returns whether a request may store a message, and so depends on the channel rules.
+    fn stores(_request: &Self::Request) -> bool {
+        true
+    }
+
     /// Passes the messages of a request to `producer`. Returns whether the request will get a response.
     fn stage(request: Self::Request, producer: &mut Producer<'_>, pending: &mut Self::Pending) -> bool;
 
@@ -114,6 +119,14 @@ where
                 continue;
             }
             request = requests.next(), if end.is_none() && pipeline.may_read() => {
+                let stores = matches!(&request, Some(Ok(request)) if P::stores(request));
+                if stores && gateway.require_rules().is_err() {
+                    tokio::select! {
+                        biased;
+                        () = gateway.wait_for_rules() => {}
+                        () = session.caller.stop.raised() => {}
+                    }
+                }
                 let (ended, more) = pipeline.stage_available(request, &mut requests);
                 end = ended;
                 if more {

@@ -15,6 +15,7 @@ impl Session {
 
     /// Stores messages in their queues and returns one result for each, in order. They succeed or fail independently.
     pub async fn send_all(&self, messages: impl IntoIterator<Item = Enqueue>) -> Vec<Published> {
+        self.gateway.wait_for_rules().await;
         let mut producer = Producer::new(self);
         producer.enqueue(messages);
         producer.commit().await

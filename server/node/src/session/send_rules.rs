@@ -7,7 +7,7 @@ use kubemq_broker::{Dedup, DeliveryOrder, KeyHash, Kind, PublishOptions};
 use kubemq_proto::validate::QueueLimits;
 use ring::digest::{SHA256, digest};
 
-use super::{Error, Gateway, IdempotencyKey, Message};
+use super::{Error, Gateway, IdempotencyKey, Message, Unavailable};
 use crate::types::rules::{DedupSource, OrderSource, Settings, Tag};
 
 /// How many characters of a malformed value an error repeats.
@@ -41,6 +41,22 @@ pub(super) fn millis(duration: Duration) -> u64 {
 }
 
 impl Gateway {
+    /// Checks that this node knows the stored rules and the protocol level. A member that has restarted learns them only
+    /// when it catches up with a leader, and would until then store messages without their guarantees.
+    #[inline]
+    pub(super) fn require_rules(&self) -> Result<(), Error> {
+        let is_known = self.replica().leadership().has_caught_up() || !self.pubsub().is_clustered();
+        if is_known { Ok(()) } else { Err(Unavailable::NotLeader.into()) }
+    }
+
+    /// Waits until [`Gateway::require_rules`] passes, for as long as a call waits for a leader. Cancel safe.
+    pub(super) async fn wait_for_rules(&self) {
+        if self.require_rules().is_err() {
+            // After a timeout, each message is rejected when it is checked.
+            Box::pin(self.replica().leadership().available()).await.ok();
+        }
+    }
+
     /// Applies a channel's rules to `plan`, which has the delay and the TTL that the sender asked for. The message's id
     /// must be the sender's own, or empty. `call_key` is what its call gives it as a de-duplication key.
     pub(super) fn apply_rules(

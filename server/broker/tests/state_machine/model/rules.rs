@@ -56,7 +56,8 @@ impl Model {
         let (order, key) = if is_queue { (options.order, options.delay_key) } else { (DeliveryOrder::Arrival, None) };
         let stored = self.channels.iter().filter(|it| Some(it.id) == existing).flat_map(|it| &it.messages);
         let delayed = self.timers.iter().filter(|it| Some(it.channel) == existing && (key.is_none() || it.key != key));
-        let is_too_many = options.max_messages.is_some_and(|max| (stored.clone().count() + delayed.count()) as u64 >= max);
+        let is_too_many =
+            options.max_messages.is_some_and(|max| (stored.clone().count() + delayed.count()) as u64 >= max);
         let is_too_large = options.max_bytes.is_some_and(|max| stored.map(|it| it.size).sum::<u64>() + size > max);
         if is_queue && (is_too_many || is_too_large) {
             return Err(OperationError::QueueFull);

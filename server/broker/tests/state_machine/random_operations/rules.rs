@@ -20,8 +20,14 @@ impl Generator<'_> {
         let delayed = self.model.timers.iter().filter(|timer| Some(timer.channel) == id);
         let window_ms = self.random.below(3 * self.shape.max_step_ms);
         PublishOptions {
-            max_messages: self.random.once_in(5).then(|| (stored.clone().count() + delayed.count()) as u64 + self.random.below(4)),
-            max_bytes: self.random.once_in(5).then(|| stored.map(|it| it.size).sum::<u64>() + size * self.random.below(4)),
+            max_messages: self
+                .random
+                .once_in(5)
+                .then(|| (stored.clone().count() + delayed.count()) as u64 + self.random.below(4)),
+            max_bytes: self
+                .random
+                .once_in(5)
+                .then(|| stored.map(|it| it.size).sum::<u64>() + size * self.random.below(4)),
             dedup: self.random.once_in(3).then(|| Dedup { key: self.key(), window_ms }),
             order: match self.random.below(4) {
                 0 => DeliveryOrder::Key(self.random.next() as u32),

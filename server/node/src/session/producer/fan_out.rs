@@ -61,6 +61,7 @@ impl Session {
 
     /// Like [`Session::send_all`], but expands the channels that are routes.
     pub async fn send_all_routed(&self, messages: impl IntoIterator<Item = Enqueue>) -> Vec<Published> {
+        self.gateway.wait_for_rules().await;
         let mut producer = Producer::new(self);
         producer.enqueue_routed(messages);
         producer.commit().await
@@ -73,6 +74,7 @@ impl Session {
     /// If the route or one of the copies is invalid or not allowed. That the copies could not be stored is reported in
     /// the result.
     pub async fn route_event(&self, kind: Kind, event: Message) -> Result<Published, Error> {
+        self.gateway.wait_for_rules().await;
         let mut producer = Producer::new(self);
         producer.fan_out(kind, event.into());
         producer.flush_events();

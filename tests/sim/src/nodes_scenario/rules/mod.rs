@@ -15,6 +15,8 @@ mod history;
 mod order;
 mod priority;
 mod replace;
+#[cfg(test)]
+mod scripted;
 mod stage;
 
 use std::sync::Arc;
@@ -146,20 +148,30 @@ fn rules_of(workloads: &[Workload], planted_bug: PlantedBug) -> Result<Vec<Rule>
 async fn start(scenario: &Scenario, rules: Vec<Rule>) -> Result<(), String> {
     let cluster = &scenario.cluster;
     cluster.nodes().into_iter().for_each(|node| cluster.start(node));
+    wait_for_level(scenario).await;
+    store_rules(scenario, scenario.leader().await?, &rules).await?;
+    cluster.wait_until_converged().await
+}
+
+/// Waits until all nodes support rules.
+async fn wait_for_level(scenario: &Scenario) {
+    let cluster = &scenario.cluster;
     let supports_rules = |node| cluster.running(node).is_some_and(|it| it.node.replica().rules().are_supported());
     while !cluster.nodes().into_iter().all(supports_rules) {
         cluster.world().sleep(Duration::from_millis(20)).await;
     }
+}
+
+async fn store_rules(scenario: &Scenario, leader: usize, rules: &[Rule]) -> Result<(), String> {
     let put = |rule: &Rule| {
         let name = Name::new(&Rule::document_name(rule.kind(), rule.pattern())).ok()?;
         Some(Operation::Put { name, revision: None, value: serde_json::to_vec(rule.spec()).ok()?.into() }.to_bytes())
     };
     let puts: Vec<_> = rules.iter().map(put).collect::<Option<_>>().ok_or("a rule cannot be stored")?;
-    let stored = cluster.call(scenario.leader().await?, CONVERGENCE_TIMEOUT, |running| async move {
-        running.node.replica().submit(puts).await.ok()
-    });
-    stored.await.flatten().ok_or("the rules were not stored")?;
-    cluster.wait_until_converged().await
+    let stored = scenario
+        .cluster
+        .call(leader, CONVERGENCE_TIMEOUT, |running| async move { running.node.replica().submit(puts).await.ok() });
+    stored.await.flatten().map(drop).ok_or_else(|| "the rules were not stored".to_owned())
 }
 
 /// Runs the workloads under faults. Returns a summary of the work done.
