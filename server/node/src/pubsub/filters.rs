@@ -1,4 +1,4 @@
-//! Applies the filters of a channel's groups to a batch of events, at the node where they were sent.
+//! Applies the filters of a channel's groups to a batch of events.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ impl Filters {
     #[inline]
     pub(super) fn for_batch(rules: &Rules, channel: &str, frames: &[Frame]) -> Option<Self> {
         let settings = rules.resolve(Kind::Events, channel).filter(|settings| settings.has_filters())?;
-        // Decoding cannot fail, because this node has just encoded the frames.
+        // Decoding cannot fail, because a node has encoded the frames.
         let decode = |frame: &Frame| Encoded(frame.clone()).into_event().unwrap_or_default().message;
         Some(Self { settings, events: frames.iter().map(decode).collect() })
     }

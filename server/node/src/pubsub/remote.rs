@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_proto::frame::Frame;
 
+use super::filters::Filters;
 use super::routes::Recipients;
 use super::{ChannelCounters, Pattern, PubSub};
 use crate::cluster::message::{Interest, Notification, PubSubBatch};
@@ -29,7 +30,10 @@ impl LinkObserver for PubSub {
         let mut payloads = payloads.into_iter();
         let pair = || Some([payloads.next()?, payloads.next()?]);
         let mut frames: Vec<Frame> = std::iter::from_fn(pair).map(Frame::from_parts).collect();
-        let to = Recipients { each: batch.for_each, groups: Some(&batch.groups), filters: None };
+        // The sender's node has applied the filters already, unless it is older or has not caught up after a start.
+        let may_have_filters = pattern == Pattern::Events && !batch.groups.is_empty();
+        let filters = may_have_filters.then(|| Filters::for_batch(&self.0.rules, &batch.subject, &frames)).flatten();
+        let to = Recipients { each: batch.for_each, groups: Some(&batch.groups), filters: filters.as_ref() };
         self.routes(pattern).route(&batch.subject).deliver_locally(&mut frames, to, self.0.runtime.clock.wall());
     }
 }

@@ -305,7 +305,7 @@ pub(super) struct Recipients<'a> {
     pub(super) each: bool,
     /// The groups in which one member is included. `None` means all groups.
     pub(super) groups: Option<&'a [String]>,
-    /// The filters of the groups. Events from another node have passed them there.
+    /// The filters of the groups, if any has one.
     pub(super) filters: Option<&'a Filters>,
 }
 

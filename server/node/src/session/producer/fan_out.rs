@@ -134,15 +134,19 @@ impl Producer<'_> {
 }
 
 impl Session {
-    /// Checks and encodes the copies of a routed message, which has this id and index in its batch. Counts and logs a rejection.
+    /// Checks and encodes the copies of a routed message, which has this id and index in its batch. Counts and logs a
+    /// rejection.
     fn accept_route(&self, kind: Kind, mut original: Enqueue, id: &str, index: usize) -> Result<Accepted, Error> {
         let route = std::mem::take(&mut original.message.channel);
         original.message.tags.insert(ROUTED_TAG.to_owned(), "true".to_owned());
-        let (targets, memory) = self.plan_route(kind, &route, &original).inspect_err(|error| {
-            let rejected = Rejected { channel: &route, client: &original.message.client, id };
-            self.gateway.0.notices.rejected_send(kind, &rejected, &Error::Route(error.clone()));
+        let reject = |error: RouteError| {
+            let (rejected, error) =
+                (Rejected { channel: &route, client: &original.message.client, id }, Error::Route(error));
+            self.gateway.0.notices.rejected_send(kind, &rejected, &error);
             self.count_rejected(kind, Side::Send);
-        })?;
+            error
+        };
+        let (targets, memory) = self.plan_route(kind, &route, &original).map_err(reject)?;
         let mut copies =
             Producer { generated_id: Some(id.to_owned()), routed_index: Some(index), ..Producer::new(self) };
         let mut channels = Vec::new();
@@ -162,6 +166,10 @@ impl Session {
         }
         let (mut operations, copies) = copies.take_batch();
         if let Ok(count @ 2..) = u16::try_from(operations.len()) {
+            // Checked last, because the copies have passed only if this node knows the current protocol level.
+            if !self.gateway.replica().rules().are_supported() {
+                return Err(reject(RouteError::NotSupported));
+            }
             operations.insert(0, Operation::AllOrNone { count }.to_bytes());
         }
         let event =
@@ -178,9 +186,6 @@ impl Session {
     ) -> Result<(Vec<Target>, OwnedSemaphorePermit), RouteError> {
         let targets = self.routing().expand(kind, route)?;
         let stored = targets.iter().filter(|target| target.kind.is_stored()).count();
-        if stored > 1 && !self.gateway.replica().rules().are_supported() {
-            return Err(RouteError::NotSupported);
-        }
         let overhead: usize = targets.iter().skip(1).map(|target| target.channel.len() + COPY_OVERHEAD_BYTES).sum();
         let bytes = QueueRecord::from(message.clone()).encoded_len().saturating_mul(stored.saturating_sub(1));
         let bytes = Some(bytes.saturating_add(overhead)).filter(|bytes| *bytes <= MAX_COPY_BYTES);

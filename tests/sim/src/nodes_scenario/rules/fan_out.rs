@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures_util::future::{join_all, join4};
 use kubemq_broker::{Kind, State};
 use kubemq_node::session::{Enqueue, Error, Message, Published, Session, Subscriber};
-use kubemq_node::types::routing::RouteError;
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -93,10 +92,6 @@ async fn send(stage: &Stage, client: Client, observed: &Mutex<Observed>) {
                 Err(Error::Unconfirmed) => {}
                 Ok(_) | Err(Error::QueueFull | Error::Unavailable(_) | Error::NoSpace) => {
                     observed.lock().results.insert(id, result.is_ok());
-                }
-                // A node that has just started has not applied the protocol level yet.
-                Err(Error::Route(RouteError::NotSupported) | Error::RulesNotSupported) => {
-                    observed.lock().results.insert(id, false);
                 }
                 Err(error) => client.scenario.cluster.world().fail(format!("{id} was rejected: {error}")),
             }
