@@ -8,4 +8,5 @@ mod lost_responses;
 mod mixed_load;
 mod retention;
 mod routing;
+mod rules;
 mod subscribers;

@@ -1,4 +1,5 @@
 //! Unmodified official SDKs against the server. `tests/run sdk` runs these.
 
+mod recipes;
 mod scenarios;
 mod tls_and_tokens;
