@@ -54,7 +54,7 @@ async fn rest_takes_the_key_from_the_header() {
 #[tokio::test]
 async fn the_http_source_takes_the_key_from_the_header() {
     let hooks = WithHttpSource::start(Options::default(), &[]).await;
-    let (source, api, body) = (Rest::new(hooks.source.clone()), Api::of(&hooks.server), json!({}));
+    let (source, api, body) = (Rest::new(&hooks.source), Api::of(&hooks.server), json!({}));
     for _ in 0..2 {
         assert!(!post(&source, "/hook", "a", &body).await);
     }
