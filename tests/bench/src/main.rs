@@ -18,6 +18,7 @@ mod process;
 mod profile;
 mod rest;
 mod results;
+mod rules;
 mod stress;
 mod table;
 mod workload;
@@ -44,6 +45,7 @@ use workload::{Times, WORKLOADS};
   tests/bench/peers/install && target/dist/kubemq-bench peers --write
   target/dist/kubemq-bench cluster --write
   target/dist/kubemq-bench api --write
+  target/dist/kubemq-bench rules --write
   tests/bench/bindings target/dist/kubemq-bench --seconds 1 --write
   target/dist/kubemq-bench push --list
   target/dist/kubemq-bench push backlog-in-batches --scale 0.1
@@ -95,6 +97,8 @@ enum Command {
     Cluster(Selection),
     /// Measure the management API: long lists, a redrive, and the cost of an open dashboard
     Api(Selection),
+    /// Compare queues that have channel rules with queues that have none
+    Rules(Selection),
     /// Compare bindings with their drivers alone; the external systems must be running
     Bindings {
         #[command(flatten)]
@@ -200,6 +204,11 @@ async fn command(arguments: &Arguments, runtime: Runtime) -> anyhow::Result<()> 
             let broker = broker.clone().map_or_else(default_broker_path, Ok)?;
             let plan = table::Plan { broker: &broker, directory, rounds, times, only };
             show(&api::run(&plan).await?, *write)
+        }
+        Command::Rules(Selection { broker, only, write }) => {
+            let broker = broker.clone().map_or_else(default_broker_path, Ok)?;
+            let plan = table::Plan { broker: &broker, directory, rounds, times, only };
+            show(&rules::run(&plan).await, *write)
         }
         Command::Bindings { systems, broker, write } => {
             let broker = broker.clone().map_or_else(default_broker_path, Ok)?;
