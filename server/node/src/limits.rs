@@ -100,6 +100,7 @@ pub mod routing {
 }
 
 pub mod rules {
+    pub use crate::dispatch::queue::MAX_SKIPPED_PER_TURN;
     pub use crate::session::rules::MAX_STORED_RULES;
     pub use crate::types::rules::{
         MAX_BACKOFF, MAX_CACHED_CHANNELS, MAX_DEDUP_WINDOW, MAX_DELAY, MAX_FILE_RULES_BYTES, MAX_PATTERN_BYTES,

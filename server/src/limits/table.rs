@@ -607,6 +607,13 @@ pub static LIMITS: &[Limit] = &[
         "none: it only saves time",
         "more_channels_than_the_cache_holds_are_resolved",
     ),
+    Limit::fixed(
+        Count(node::rules::MAX_SKIPPED_PER_TURN as u64),
+        "messages behind a key or in backoff that the leader skips in one step",
+        "it serves other queues, and then continues",
+        "none: nothing is rejected",
+        "a_poll_without_a_wait_gets_past_a_blocked_key_with_a_backlog_of_several_turns",
+    ),
     // The broker core.
     Limit::configured(
         &keys::INDEX,
