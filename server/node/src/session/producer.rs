@@ -237,8 +237,9 @@ impl<'a> Producer<'a> {
         };
         let id = record.event_id.clone();
         self.batch.sent.add(gateway.traffic(), Kind::EventsStore, &record.channel, &record.client_id, bytes);
-        let operation =
-            self.buffer.encode_publish(Kind::EventsStore, &name, &plan, bytes, |out| frame::store_event(record, out));
+        let operation = self
+            .buffer
+            .encode_publish(Kind::EventsStore, &name, &plan, bytes, |out| drop(frame::store_event(record, out)));
         self.accept(id, operation, Kind::EventsStore, Duration::ZERO);
     }
 
