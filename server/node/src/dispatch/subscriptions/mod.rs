@@ -78,8 +78,8 @@ impl SubscriptionKey {
 #[derive(Default)]
 pub(super) struct SubscriptionTable {
     channels: BTreeMap<Arc<str>, BTreeMap<(SubscriberKey, u32), ActiveSubscription>>,
-    /// The events that members on any node had received when this node became the leader, for groups that it has not
-    /// served since. Each entry starts with the generation of the group's cursor.
+    /// The claimed events of groups that this leader is not serving at the moment, which go into the position of the
+    /// next member that joins. Each entry starts with the generation of the group's cursor.
     received: BTreeMap<(ChannelId, SubscriberKey), (u64, Spans)>,
     /// Set when this node is about to lead and another leader may have moved the offsets of groups.
     is_new: bool,
@@ -197,8 +197,14 @@ impl SubscriptionTable {
     fn remove_if_empty(&mut self, key: &SubscriptionKey) {
         let Some(subscriptions) = self.channels.get_mut(&key.channel) else { return };
         if subscriptions.get(&key.channel_key()).is_some_and(|active| active.joining == 0 && active.members.is_empty())
+            && let Some(ActiveSubscription { position: Some(mut position), generation, .. }) =
+                subscriptions.remove(&key.channel_key())
+            && !position.claimed.is_empty()
         {
-            subscriptions.remove(&key.channel_key());
+            // The members that have these events are still subscribed, and have only not rejoined yet.
+            let (known, received) = self.received.entry((position.channel, key.subscriber.clone())).or_default();
+            *known = generation;
+            received.append(&mut position.claimed);
         }
         if subscriptions.is_empty() {
             self.channels.remove(&key.channel);
