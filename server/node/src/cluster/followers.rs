@@ -15,9 +15,10 @@ pub const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a new leader waits for members that have no link to it. It is short because the previous leader is usually
 /// dead.
 const UNCONNECTED_TIMEOUT: Duration = Duration::from_millis(50);
-/// How long a new leader waits for connected members that have not responded since it was elected. They may be
-/// unreachable.
+/// How long a new leader waits for connected members that seem to be cut off. It may have been cut off itself.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_millis(200);
+/// How often a new leader checks whether a member that it is waiting for has become unresponsive.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// See the module documentation. Clones share the registry.
 #[derive(Clone, Default)]
@@ -106,7 +107,7 @@ impl FollowerRegistry {
     }
 
     /// Waits until all `others` have claimed in `term` or have timed out. At least half of them are alive, because they
-    /// elected this node; `is_responsive` reports which. Cancel safe.
+    /// elected this node. The wait for a connected node ends early once it is not `is_responsive`. Cancel safe.
     pub(crate) async fn all_claimed(
         &self,
         term: u64,
@@ -132,7 +133,7 @@ impl FollowerRegistry {
             if clock.timeout(UNCONNECTED_TIMEOUT, at_least(others, &any_node)).await.is_err()
                 && clock.timeout(UNRESPONSIVE_TIMEOUT, at_least(others / 2, &any_node)).await.is_err()
             {
-                at_least(others / 2, &is_responsive).await;
+                while clock.timeout(RECHECK_INTERVAL, at_least(others / 2, &is_responsive)).await.is_err() {}
             }
         };
         if clock.timeout(CLAIM_TIMEOUT, all).await.is_err() {

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use kubemq_runtime::FixedHashMap;
 use kubemq_runtime::sync::{Notify, mpsc, oneshot, watch};
+use kubemq_runtime::{FixedHashMap, Instant};
 use parking_lot::Mutex;
 
 use super::message::{EventHeader, LinkMessage, Messages, Notification, PollResponse, Reply, ServerMessage};
@@ -33,6 +33,7 @@ struct LinkInner {
     /// Called when the peer rejects a batch or the link ends.
     on_error: Mutex<Option<OnSubmitError>>,
     has_ended: watch::Sender<bool>,
+    last_received: Mutex<Instant>,
 }
 
 #[derive(Default)]
@@ -59,6 +60,7 @@ impl Link {
             waiting: Mutex::new(Some(WaitingCalls::default())),
             on_error: Mutex::default(),
             has_ended: watch::channel(false).0,
+            last_received: Mutex::default(),
         }))
     }
 
@@ -153,6 +155,16 @@ impl Link {
     pub(crate) async fn ended(&self) {
         // The link owns the sender, so this cannot fail.
         self.0.has_ended.subscribe().wait_for(|ended| *ended).await.ok();
+    }
+
+    /// Records that a frame arrived from the other node.
+    pub(super) fn record_received(&self, now: Instant) {
+        *self.0.last_received.lock() = now;
+    }
+
+    /// Returns when the last frame arrived from the other node.
+    pub(super) fn last_received(&self) -> Instant {
+        *self.0.last_received.lock()
     }
 
     /// Handles a message that concerns only this link.

@@ -29,15 +29,15 @@ use kubemq_raft::{Node as Raft, PeerError, Status};
 use kubemq_runtime::Backoff;
 use kubemq_runtime::sync::watch;
 use kubemq_runtime::task::AbortOnDrop;
-use kubemq_runtime::{OnFailure, Runtime};
+use kubemq_runtime::{Clock, OnFailure, Runtime};
 use kubemq_storage::log::PartRead;
 
 pub(crate) use self::followers::FollowerRegistry;
 pub(crate) use self::link::{Link, OnSubmitError, PollInbox};
 use self::message::{Hello, LinkMessage, Notification, PubSubBatch, ServerMessage};
 pub(crate) use self::outgoing::Outgoing;
-use self::request::{Broadcast, Request, RequestError};
-use self::requests::ReadPart;
+use self::request::{Broadcast, Request, RequestError, Transport as _};
+use self::requests::{Flush, ReadPart};
 
 /// How long opening a link may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,6 +45,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
 /// A link that stayed open this long resets the backoff.
 const STABLE_LINK_AGE: Duration = Duration::from_secs(1);
+/// The time between the response to a ping and the next ping on a link.
+const PING_INTERVAL: Duration = Duration::from_millis(200);
 /// How long other nodes may take to return a part that this node cannot read.
 const READ_PART_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -105,6 +107,13 @@ impl Links {
     /// Returns whether a link to `node` is open.
     pub(crate) fn is_open(&self, node: u64) -> bool {
         self.0.open.borrow().contains_key(&node)
+    }
+
+    /// Returns whether a link to `node` is open and received anything within the last `window`. Links are pinged, and
+    /// the response needs no disk, so this tells a slow node from one that is cut off.
+    pub(crate) fn received_within(&self, node: u64, window: Duration) -> bool {
+        let now = self.0.runtime.clock.now();
+        self.0.open.borrow().get(&node).is_some_and(|link| now.since(link.last_received()) < window)
     }
 
     /// Waits for a link to `node`. Cancel safe.
@@ -251,6 +260,7 @@ impl Links {
             self.on_peer_exit(peer);
         }
         let link = Link::new(peer.id, sender);
+        link.record_received(runtime.clock.now());
         let observer = observer.as_ref();
         let _guard = LinkGuard { link: &link, observer, open };
         observer.opened(&link);
@@ -262,12 +272,13 @@ impl Links {
         let is_later = |incarnation: &u64| *incarnation != found && Some(*incarnation) != known_before;
         tokio::select! {
             biased;
-            failure = receive_loop(&link, observer, replies) => if let Some(error) = failure {
+            failure = receive_loop(&link, observer, replies, &runtime.clock) => if let Some(error) = failure {
                 tracing::debug!(node = peer.id, %error, "link failed");
             },
             _ = incarnations.wait_for(|incarnations| incarnations.get(&peer.id).is_some_and(is_later)) => {
                 tracing::debug!(node = peer.id, "closing a link to a peer that has restarted");
             }
+            () = ping_loop(&link, &runtime.clock) => {}
         }
         Ok(())
     }
@@ -288,8 +299,22 @@ impl Drop for LinkGuard<'_> {
     }
 }
 
+/// Keeps responses arriving on an idle link; see [`Links::received_within`]. Never completes.
+async fn ping_loop(link: &Link, clock: &Clock) {
+    loop {
+        clock.sleep(PING_INTERVAL).await;
+        // `receive_loop` records the response, and notices a broken link.
+        link.call(Flush).await.ok();
+    }
+}
+
 /// Receives the peer's messages until the link ends.
-async fn receive_loop(link: &Link, observer: &dyn LinkObserver, mut replies: Replies) -> Option<PeerError> {
+async fn receive_loop(
+    link: &Link,
+    observer: &dyn LinkObserver,
+    mut replies: Replies,
+    clock: &Clock,
+) -> Option<PeerError> {
     loop {
         let messages = match replies.next().await {
             Some(Ok(frame)) => outgoing::read::<ServerMessage>(frame),
@@ -297,6 +322,7 @@ async fn receive_loop(link: &Link, observer: &dyn LinkObserver, mut replies: Rep
             None => return None,
         };
         let Some(messages) = messages else { return Some(PeerError::Malformed) };
+        link.record_received(clock.now());
         for (message, payloads) in messages {
             match message {
                 ServerMessage::PubSub(sent) => observer.received(&sent, payloads),

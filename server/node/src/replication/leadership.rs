@@ -1,11 +1,9 @@
 //! This node's role in the cluster: it tracks the leader, and takes the node through each leader change.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use kubemq_raft::{Node, Status};
 use kubemq_runtime::Clock;
 use kubemq_runtime::sync::{Notify, watch};
@@ -14,8 +12,9 @@ use parking_lot::Mutex;
 use super::leader::{Leader, LeaderConnection, Local, Remote};
 use super::outbox::Outbox;
 use super::replica::Unavailable;
+use crate::cluster::followers::CLAIM_TIMEOUT;
 use crate::cluster::request::Transport as _;
-use crate::cluster::requests::{Flush, Register};
+use crate::cluster::requests::Register;
 use crate::cluster::{FollowerRegistry, Link, Links};
 use crate::dispatch::Dispatcher;
 
@@ -220,24 +219,12 @@ impl Leadership {
     async fn wait_for_claims(&self, term: u64) {
         let status = self.raft.status();
         let others = (status.voters.len() + status.learners.len()).saturating_sub(1);
-        // A node takes part in a new term only after it has synced its vote, so to Raft a slow disk looks like a
-        // partition. A request on the link needs no disk, and tells the two apart.
-        let reachable = Mutex::new(BTreeSet::new());
-        let probe = async {
-            let mut responses = self.routing.links.broadcast(&Flush).into_stream();
-            while let Some((node, response)) = responses.next().await {
-                reachable.lock().extend(response.is_ok().then_some(node));
-            }
-            std::future::pending().await
-        };
+        // A node's silence counts from its last response, not from the election. A leader that was replaced because it
+        // fell silent has used up most of its time, while one that handed over has all of it.
         let is_responsive = |node| {
-            reachable.lock().contains(&node) || self.raft.status().matched.get(&node).is_some_and(Option::is_some)
+            self.routing.links.received_within(node, CLAIM_TIMEOUT) || self.raft.responded_within(node, CLAIM_TIMEOUT)
         };
-        tokio::select! {
-            biased;
-            () = self.routing.followers.all_claimed(term, others, is_responsive, &self.clock) => {}
-            () = probe => {}
-        }
+        self.routing.followers.all_claimed(term, others, is_responsive, &self.clock).await;
     }
 
     /// Follows `leader` until the link to it ends or this process stalls.

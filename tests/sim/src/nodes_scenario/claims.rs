@@ -1,10 +1,12 @@
 //! Scripted tests of who holds a message while a node is disconnected from its leader, and after it reconnects.
 
+use std::future::poll_fn;
 use std::time::Duration;
 
 use futures_util::join;
-use kubemq_node::session::Take;
+use kubemq_node::session::{Message, Position, Subscriber, Take};
 
+use super::clients::CLIENT;
 use super::scripted::{get_after_ack, next_leader, scripted, send, take};
 use super::{CHANNELS, Running, Scenario};
 use crate::cluster::KillMode;
@@ -21,6 +23,22 @@ impl Scenario {
         let transfer =
             move |running: Running| async move { running.node.raft().step_down(Some(to as u64)).await.is_ok() };
         assert_eq!(self.cluster.call(from, MINUTE, transfer).await, Some(true));
+    }
+
+    /// Transfers leadership, while `slow` neither sends nor receives for `time` from the start of the election.
+    async fn transfer_with_slow_node(&self, from: usize, to: usize, slow: usize, time: Duration) {
+        let world = self.cluster.world();
+        let term = || self.cluster.statuses()[&to].term;
+        let old_term = term();
+        let delay = async {
+            while term() == old_term {
+                world.sleep(Duration::from_micros(20)).await;
+            }
+            world.freeze(slow);
+            world.sleep(time).await;
+            world.thaw(slow);
+        };
+        join!(self.transfer_leader(from, to), delay);
     }
 
     fn followers(&self, leader: usize) -> [usize; 2] {
@@ -225,6 +243,136 @@ fn new_leader_waits_for_the_claims_of_a_node_with_a_slow_disk() {
                 let first = cluster.call(slow, MINUTE, |running| hold(running, Duration::from_secs(6)));
                 assert_eq!(join!(first, meanwhile), (Some(1), Some(0)), "node {slow} stalled for {millis} ms");
                 assert_eq!(cluster.leader(), Some(new));
+                Ok(())
+            })
+        });
+        assert_eq!(failure, None);
+    }
+}
+
+/// Whether the slow node is the old leader, and for how many milliseconds it does not respond.
+const SLOW_NODES: [(bool, u64); 4] = [(true, 300), (true, 700), (false, 300), (false, 700)];
+
+#[test]
+fn new_leader_waits_for_the_claims_of_a_node_that_responds_late() {
+    for (is_old_leader, millis) in SLOW_NODES {
+        let failure = scripted(move |scenario, old| {
+            Box::pin(async move {
+                let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+                let [follower, new] = scenario.followers(old);
+                let slow = if is_old_leader { old } else { follower };
+                send(&scenario, old).await?;
+                let meanwhile = async {
+                    // The link between two followers has been idle for longer than a new leader waits.
+                    world.sleep(Duration::from_secs(3)).await;
+                    let second = cluster.call(new, MINUTE, |running| take(running, Duration::from_secs(3)));
+                    join!(scenario.transfer_with_slow_node(old, new, slow, Duration::from_millis(millis)), second).1
+                };
+                let first = cluster.call(slow, MINUTE, |running| hold(running, Duration::from_secs(8)));
+                assert_eq!(join!(first, meanwhile), (Some(1), Some(0)), "node {slow} was {millis} ms late");
+                assert_eq!(cluster.leader(), Some(new));
+                Ok(())
+            })
+        });
+        assert_eq!(failure, None);
+    }
+}
+
+const EVENTS_CHANNEL: &str = "events";
+
+/// Stores an event. A waiting member has it when this returns, but its group's offset is not saved yet.
+async fn store_event(scenario: &Scenario, node: usize) {
+    let event =
+        Message { client: CLIENT.into(), channel: EVENTS_CHANNEL.into(), body: "x".into(), ..Message::default() };
+    let store = |running: Running| async move { running.node.session().store_event(event).await };
+    scenario.cluster.call(node, MINUTE, store).await.unwrap().unwrap().result.unwrap();
+    scenario.cluster.world().sleep(Duration::from_millis(20)).await;
+}
+
+/// Reads stored events as a member of a group for `time`. Returns how many it received.
+async fn read_as_member(running: Running, client: &str, time: Duration) -> usize {
+    let session = running.node.session();
+    let subscriber = Subscriber { client: client.to_owned(), channel: EVENTS_CHANNEL.into(), group: "group".into() };
+    let mut subscription = session.subscribe_stored(&subscriber, Position::First).await.unwrap();
+    let (deadline, mut received) = (session.after(time), 0);
+    while let Ok(event) = running.runtime.clock.timeout_at(deadline, poll_fn(|cx| subscription.poll_next(cx))).await {
+        event.unwrap();
+        received += 1;
+    }
+    received
+}
+
+#[test]
+fn group_does_not_receive_again_what_a_member_has_at_a_node_that_responds_late() {
+    for (is_old_leader, millis) in SLOW_NODES {
+        let failure = scripted(move |scenario, old| {
+            Box::pin(async move {
+                let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+                let [follower, new] = scenario.followers(old);
+                let slow = if is_old_leader { old } else { follower };
+                let meanwhile = async {
+                    world.sleep(Duration::from_secs(3)).await;
+                    store_event(&scenario, old).await;
+                    let second =
+                        cluster.call(new, MINUTE, |running| read_as_member(running, "b", Duration::from_secs(3)));
+                    join!(scenario.transfer_with_slow_node(old, new, slow, Duration::from_millis(millis)), second).1
+                };
+                let first = cluster.call(slow, MINUTE, |running| read_as_member(running, "a", Duration::from_secs(8)));
+                assert_eq!(join!(first, meanwhile), (Some(1), Some(0)), "node {slow} was {millis} ms late");
+                Ok(())
+            })
+        });
+        assert_eq!(failure, None);
+    }
+}
+
+/// A node claims first, and its members rejoin only once it has caught up with the new leader.
+#[test]
+fn claimed_events_stay_reserved_when_the_only_other_member_leaves() {
+    let failure = scripted(|scenario, old| {
+        Box::pin(async move {
+            let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+            let [_, new] = scenario.followers(old);
+            let read_briefly = |client: &'static str| {
+                cluster.call(new, MINUTE, move |running| read_as_member(running, client, Duration::from_millis(50)))
+            };
+            let others = async {
+                let mut leading = cluster.running(new).unwrap().node.replica().leadership().leading();
+                leading.wait_for(|leading| *leading).await.unwrap();
+                // The old leader was the last to claim.
+                world.freeze(old);
+                let received = (read_briefly("b").await, read_briefly("c").await);
+                world.thaw(old);
+                received
+            };
+            let meanwhile = async {
+                world.sleep(Duration::from_secs(3)).await;
+                store_event(&scenario, old).await;
+                join!(scenario.transfer_with_slow_node(old, new, old, Duration::from_millis(100)), others).1
+            };
+            let first = cluster.call(old, MINUTE, |running| read_as_member(running, "a", Duration::from_secs(6)));
+            assert_eq!(join!(first, meanwhile), (Some(1), (Some(0), Some(0))));
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
+
+/// The links of a machine that lost power stay open, but its silence began an election timeout ago.
+#[test]
+fn new_leader_does_not_wait_long_for_the_claims_of_a_leader_that_lost_power() {
+    for millis in (2_000..2_200).step_by(40) {
+        let failure = scripted(move |scenario, old| {
+            Box::pin(async move {
+                let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+                world.sleep(Duration::from_millis(millis)).await;
+                assert!(cluster.kill(old, None, KillMode::PowerLoss, true));
+                let new = next_leader(&scenario, old).await;
+                let mut leading = cluster.running(new).unwrap().node.replica().leadership().leading();
+                let elected = world.now();
+                leading.wait_for(|leading| *leading).await.unwrap();
+                let waited = Duration::from_nanos(world.now() - elected);
+                assert!(waited < Duration::from_millis(320), "{waited:?}");
                 Ok(())
             })
         });
