@@ -10,6 +10,7 @@ use std::time::Duration;
 use kubemq_runtime::sync::{mpsc, oneshot};
 use kubemq_runtime::{Backoff, Instant, chain};
 use kubemq_storage::log::Log;
+use kubemq_storage::snapshot::Reserve;
 
 use crate::batcher::Batcher;
 use crate::core::{Engine, Progress};
@@ -92,9 +93,9 @@ impl Default for EarlySnapshotSchedule {
 }
 
 impl EarlySnapshotSchedule {
-    /// Records a snapshot and whether it freed any disk space.
-    fn record(&mut self, started: Instant, now: Instant, freed_space: bool) {
-        if freed_space {
+    /// Records a snapshot. `is_unproductive` says that it freed no disk space although some is needed.
+    fn record(&mut self, started: Instant, now: Instant, is_unproductive: bool) {
+        if !is_unproductive {
             self.backoff.reset();
         }
         self.next_attempt = now + self.backoff.next_delay().max(now.since(started) * BACKOFF_FACTOR);
@@ -160,12 +161,11 @@ impl Maintenance {
                 freed_space = reclaimed.unwrap_or(false);
             }
             if is_due {
-                self.early_snapshots.record(started, clock.now(), freed_space);
+                let needs_disk_space = self.shared.log.is_nearly_full() || self.reclaim_plan.needs_another_round();
+                self.early_snapshots.record(started, clock.now(), needs_disk_space && !freed_space);
             }
             // Do this after reclaiming, which can use whatever the snapshot left of its reserved space.
-            if let Err(error) = self.shared.snapshots.reserve_space().await {
-                tracing::debug!(error = %chain(&error), "cannot reserve disk space for the next snapshot");
-            }
+            reserve_space(&self.shared, Reserve::Normal).await;
             if let Some(request) = request {
                 // The requester may have stopped waiting.
                 request.send(result).ok();
@@ -251,7 +251,18 @@ impl Maintenance {
         if self.reclaim_plan.is_empty() || !self.shared.tracker.lock().leases.is_empty() {
             return Ok(false);
         }
-        self.reclaim_plan.reclaim(&self.shared.log, purged.index).await
+        let Shared { log, snapshots, .. } = &*self.shared;
+        let removed = self.reclaim_plan.remove_unreferenced(log, purged.index).await?;
+        // Compaction may use up all free space and still not finish.
+        reserve_space(&self.shared, Reserve::LastResort).await;
+        let compacted = match self.reclaim_plan.compact(log, purged.index).await {
+            Err(error) if error.is_disk_full() => {
+                snapshots.release(Reserve::Compaction).await?;
+                self.reclaim_plan.compact(log, purged.index).await
+            }
+            compacted => compacted,
+        };
+        Ok(compacted? || removed)
     }
 
     /// Returns the index up to which the log may be purged.
@@ -265,6 +276,13 @@ impl Maintenance {
             upto = upto.min(slowest.max(retention_start(&self.shared.log, self.options.retention_bytes)));
         }
         (upto > 0).then_some(upto)
+    }
+}
+
+/// Refills the reserves of disk space from `min` on. A failure is only logged, because this is repeated every second.
+pub(crate) async fn reserve_space(shared: &Shared, min: Reserve) {
+    if let Err(error) = shared.snapshots.reserve_space(min).await {
+        tracing::debug!(error = %chain(&error), "cannot reserve disk space for the next snapshot");
     }
 }
 
@@ -294,10 +312,10 @@ mod tests {
     fn early_snapshots_back_off_while_they_free_no_space() {
         let mut early_snapshots = EarlySnapshotSchedule::default();
         let mut now = Instant::default();
-        let mut backoff_after = |duration: Duration, freed_space| {
+        let mut backoff_after = |duration: Duration, freed_space: bool| {
             let started = now;
             now = started + duration;
-            early_snapshots.record(started, now, freed_space);
+            early_snapshots.record(started, now, !freed_space);
             early_snapshots.next_attempt.since(now)
         };
         let short = Duration::from_millis(10);

@@ -14,7 +14,7 @@ use kubemq_runtime::task::AbortOnDrop;
 use kubemq_runtime::{Instant, OnFailure, Runtime, chain};
 use kubemq_storage::LogId;
 use kubemq_storage::log::Log;
-use kubemq_storage::snapshot::{OpenSnapshot, Snapshots};
+use kubemq_storage::snapshot::{OpenSnapshot, Reserve, Snapshots};
 use openraft::{AsyncRuntime, Raft};
 use parking_lot::Mutex;
 
@@ -27,7 +27,7 @@ use crate::error::{Error, PeerError, ProposeError, Unavailable};
 use crate::leader_check::Mismatch;
 use crate::log_store::LogStore;
 use crate::machine::{Export, MachineAdapter, Shared};
-use crate::maintenance::{EarlySnapshotSchedule, Maintenance, RetryState, SnapshotRequest};
+use crate::maintenance::{EarlySnapshotSchedule, Maintenance, RetryState, SnapshotRequest, reserve_space};
 use crate::membership::MembershipChanges;
 use crate::network::client::ClientFactory;
 use crate::network::{Addresses, Call, Frame, LogEnd, Peer, Peers, Replies, StreamKind, frame};
@@ -124,6 +124,8 @@ pub async fn start<R: AsyncRuntime>(
     check_node_id(&log, options.node).await?;
     let mut machine = MachineAdapter::<R, _>::new(machine, log.clone(), snapshots.clone(), runtime.clone(), &options);
     let reclaim_plan = restore(&machine).await?;
+    // Do this before the first message is stored, or a disk that fills up right away could never be reclaimed.
+    reserve_space(&machine.shared, Reserve::Normal).await;
     let restored = machine.state.lock().meta.last;
     let last = last_stamp(&log).await?.filter(|last| last.time > restored.time).unwrap_or(restored);
     let time = ClusterTime::new(runtime.clock.clone(), last, time_file.read(&runtime).await.as_ref());

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use kubemq_runtime::OnFailure;
 use kubemq_storage::log::{Body, Log, SegmentInfo};
+use kubemq_storage::snapshot::Reserve;
 
 use crate::error::Error;
 use crate::machine::Shared;
@@ -152,22 +153,41 @@ impl ReclaimPlan {
         self.has_more && self.is_empty()
     }
 
-    /// Reclaims the planned segments up to the purge point; the rest stay in the plan. Returns whether there were any.
+    /// Returns the last reserve that the snapshot with this plan may use.
+    pub(crate) fn max_reserve(&self) -> Reserve {
+        match (self.unreferenced.is_empty(), self.sparse.is_empty()) {
+            (false, _) => Reserve::LastResort,
+            (true, false) => Reserve::Compaction,
+            (true, true) => Reserve::Normal,
+        }
+    }
+
+    /// Removes the unreferenced segments up to the purge point; the rest stay in the plan. Returns whether there were
+    /// any.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error.
+    pub(crate) async fn remove_unreferenced(&mut self, log: &Log, purged: u64) -> Result<bool, Error> {
+        let removable: Vec<SegmentInfo> =
+            self.unreferenced.extract_if(.., |segment| is_purged(segment, purged)).collect();
+        if removable.is_empty() {
+            return Ok(false);
+        }
+        log.remove_segments(removable).await?;
+        Ok(true)
+    }
+
+    /// Compacts the sparse segments up to the purge point; the rest stay in the plan. Returns whether there were any.
     ///
     /// # Errors
     ///
     /// Fails on an I/O error, or on corruption if a referenced part cannot be read. The affected segment is kept, and
-    /// the others are still reclaimed. A segment that failed only because the disk is full stays in the plan.
-    pub(crate) async fn reclaim(&mut self, log: &Log, purged: u64) -> Result<bool, Error> {
-        let removable: Vec<SegmentInfo> =
-            self.unreferenced.extract_if(.., |segment| is_purged(segment, purged)).collect();
+    /// the others are still compacted. A segment that failed only because the disk is full stays in the plan.
+    pub(crate) async fn compact(&mut self, log: &Log, purged: u64) -> Result<bool, Error> {
         let ready: Vec<SparseSegment> =
             self.sparse.extract_if(.., |sparse| is_purged(&sparse.segment, purged)).collect();
-        let found = !removable.is_empty() || !ready.is_empty();
-        if !removable.is_empty() {
-            log.remove_segments(removable).await?;
-        }
-        let mut first_failure = Ok(found);
+        let mut first_failure = Ok(!ready.is_empty());
         for sparse in ready {
             if let Err(error) = sparse.compact(log).await {
                 if error.is_disk_full() {
@@ -191,7 +211,7 @@ impl SparseSegment {
 
     async fn compact(&self, log: &Log) -> Result<(), Error> {
         let Self { segment, referenced, is_partial, .. } = self;
-        copy(log, referenced).await?;
+        copy(log, segment.number, referenced).await?;
         if !is_partial {
             log.remove_segments(vec![*segment]).await?;
         }
@@ -224,11 +244,15 @@ fn split_by_segment(log: &Log, referenced: Vec<PartRange>) -> impl Iterator<Item
     })
 }
 
-/// Copies parts into body files.
-async fn copy(log: &Log, referenced: &[PartRange]) -> Result<(), Error> {
+/// Copies parts of `segment` into body files.
+async fn copy(log: &Log, segment: u64, referenced: &[PartRange]) -> Result<(), Error> {
     let (mut bodies, mut bytes) = (Vec::new(), 0);
     for PartRange { entry, first, count, .. } in referenced.iter().copied() {
         for part in first..first.saturating_add(count) {
+            // An attempt that ran out of disk space may have copied it already.
+            if log.locate_parts(entry, part, 1).0.is_some_and(|holder| holder != segment) {
+                continue;
+            }
             let read = log.read_part(entry, part).await?;
             bytes += read.bytes.len();
             bodies.push(Body { entry, part, time: read.time, bytes: read.bytes });

@@ -48,11 +48,7 @@ async fn write_all(shared: &Shared, view: StateView) -> Result<(DurableSnapshot,
     let meta = view.meta;
     // Drop the source, so that state that the walk has already passed can be freed.
     drop(view.source);
-    let mut writer = if plan.is_empty() {
-        shared.snapshots.begin(meta.encode()).await?
-    } else {
-        shared.snapshots.begin_reclaiming(meta.encode()).await?
-    };
+    let mut writer = shared.snapshots.begin_using(plan.max_reserve(), meta.encode()).await?;
     let bytes = match copy(chunks, &mut writer).await {
         Ok(bytes) => bytes,
         Err(error) => {

@@ -20,6 +20,7 @@ use kubemq_runtime::sync::{mpsc, oneshot};
 use kubemq_runtime::{OnFailure, Runtime};
 
 use self::files::{Files, Reader, SnapshotFileHandle, Writer};
+pub use self::reserve::Reserve;
 use crate::Error;
 use crate::fs::Disk;
 
@@ -94,16 +95,26 @@ impl Snapshots {
         self.files().into_iter().find(|file| file.name == name)
     }
 
-    /// Reserves disk space for the next snapshot, so that one can be written even when the disk is full. That snapshot
-    /// is what allows other space to be reclaimed. Call this about once a second. It reserves as much as is available,
-    /// and does nothing if enough is already reserved.
+    /// Refills the reserves from `min` on, so that a snapshot can be written even when the disk is full. That snapshot
+    /// is what allows other space to be reclaimed. Call this at startup and about once a second. It reserves as much as
+    /// is available, and does nothing if enough is already reserved.
     ///
     /// # Errors
     ///
     /// Fails on any I/O error other than a full disk.
-    pub async fn reserve_space(&self) -> Result<(), Error> {
+    pub async fn reserve_space(&self, min: Reserve) -> Result<(), Error> {
         let files = self.files.clone();
-        self.thread.run(async move { files.reserve_space().await }).await?
+        self.thread.run(async move { files.reserve_space(min).await }).await?
+    }
+
+    /// Frees the space of the reserves up to `max` until they are [refilled](Self::reserve_space).
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error.
+    pub async fn release(&self, max: Reserve) -> Result<(), Error> {
+        let files = self.files.clone();
+        self.thread.run(async move { files.release(max).await }).await?
     }
 
     /// Starts writing a snapshot chunk by chunk. If the writer is dropped unfinished, it leaves a temporary file that
@@ -113,20 +124,17 @@ impl Snapshots {
     ///
     /// Fails on an I/O error, or with [`Error::Rejected`] if the metadata is too large.
     pub async fn begin(&self, meta: Bytes) -> Result<SnapshotWriter, Error> {
-        let files = self.files.clone();
-        let writer = self.thread.run(async move { files.begin(meta).await }).await??;
-        Ok(SnapshotWriter { writer: Some(writer), thread: self.thread.clone() })
+        self.begin_using(Reserve::Normal, meta).await
     }
 
-    /// Like [`Self::begin`], for a snapshot that allows log segments to be reclaimed. Only such a snapshot may use the
-    /// last of the reserved space, because the segments' space replaces it.
+    /// Like [`Self::begin`], but may use any reserve up to `max`.
     ///
     /// # Errors
     ///
     /// As for [`Self::begin`].
-    pub async fn begin_reclaiming(&self, meta: Bytes) -> Result<SnapshotWriter, Error> {
+    pub async fn begin_using(&self, max: Reserve, meta: Bytes) -> Result<SnapshotWriter, Error> {
         let files = self.files.clone();
-        let writer = self.thread.run(async move { files.begin_reclaiming(meta).await }).await??;
+        let writer = self.thread.run(async move { files.begin(max, meta).await }).await??;
         Ok(SnapshotWriter { writer: Some(writer), thread: self.thread.clone() })
     }
 

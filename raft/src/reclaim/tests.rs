@@ -65,7 +65,7 @@ async fn bodies_inserted_after_planning_are_kept() {
     insert_body(3).await;
     let mut plan = make_plan(&log, 9, &[], usize::MAX).await;
     insert_body(12).await;
-    plan.reclaim(&log, 20).await.unwrap();
+    execute(&mut plan, &log, 20).await.unwrap();
     assert_readable(&log, &[part_range(12, 1, 1)]).await;
     reclaim(&log, 20, &[]).await;
     assert!(log.segments().iter().all(|segment| !segment.bodies_only), "{:?}", log.segments());
@@ -126,10 +126,14 @@ async fn make_plan(log: &Log, upto: u64, referenced: &[PartRange], max_ranges: u
     ReclaimPlan::compute(log, upto, [walk(), walk()], max_ranges).await.unwrap()
 }
 
+async fn execute(plan: &mut ReclaimPlan, log: &Log, purged: u64) -> Result<bool, Error> {
+    Ok(plan.remove_unreferenced(log, purged).await? | plan.compact(log, purged).await?)
+}
+
 async fn reclaim(log: &Log, upto: u64, referenced: &[PartRange]) {
     log.purge(LogId { term: 1, node: 1, index: upto }).await.unwrap();
     let mut plan = make_plan(log, upto, referenced, usize::MAX).await;
-    plan.reclaim(log, upto).await.unwrap();
+    execute(&mut plan, log, upto).await.unwrap();
     assert!(!plan.needs_another_round());
     assert!(plan.is_empty());
 }
@@ -204,12 +208,28 @@ async fn a_segment_with_an_unreadable_part_is_kept() {
     for bit in (4000..40_000).step_by(8) {
         assert!(disk.flip_bit(&PathBuf::from(format!("log/{:012}.seg", first.number)), bit));
     }
-    assert!(plan.reclaim(&log, 90).await.is_err());
+    assert!(execute(&mut plan, &log, 90).await.is_err());
     let left = log.segments();
     assert_eq!(left[0], first);
     let entries = |segment: &&SegmentInfo| !segment.bodies_only && segment.last.is_some_and(|last| last < 90);
     assert_eq!(left.iter().filter(entries).count(), 1, "the other segments are reclaimed: {left:?}");
     assert_readable(&log, &referenced[60..]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compaction_does_not_copy_again_what_an_interrupted_attempt_copied() {
+    let log = open(&MemoryDisk::new()).await;
+    append(&log, 1..100).await;
+    log.purge(LogId { term: 1, node: 1, index: 90 }).await.unwrap();
+    let referenced: Vec<PartRange> = (1..90).map(|entry| part_range(entry, 1, 1)).collect();
+    let mut plan = make_plan(&log, 90, &referenced, usize::MAX).await;
+    let planned: usize = plan.sparse.iter().map(|sparse| sparse.referenced.len()).sum();
+    let first = &plan.sparse[0];
+    copy(&log, first.segment.number, &first.referenced[..1]).await.unwrap();
+    execute(&mut plan, &log, 90).await.unwrap();
+    let copied: u64 = log.segments().iter().filter(|segment| segment.bodies_only).map(|segment| segment.parts).sum();
+    assert_eq!(copied, planned as u64);
+    assert_readable(&log, &referenced).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -244,7 +264,7 @@ async fn compaction_completes_with_a_small_limit_per_round() {
         let mut plan = make_plan(&log, 90, &referenced, MAX_RANGES).await;
         let planned: usize = plan.sparse.iter().map(|sparse| sparse.referenced.len()).sum();
         assert!(planned <= MAX_RANGES, "{planned}");
-        assert!(plan.reclaim(&log, 90).await.unwrap());
+        assert!(execute(&mut plan, &log, 90).await.unwrap());
         rounds += 1;
         if !plan.needs_another_round() {
             break;

@@ -620,7 +620,8 @@ pub(crate) mod tests {
         let node = start_with(options, &disk).await;
         assert!(send_until(&node, false).await);
         let other = kubemq_storage::fs::Disk::create(&disk, std::path::Path::new("other")).await.unwrap();
-        other.allocate(58 << 20).await.unwrap();
+        // The node's segments and reserves take 14 MiB, so this leaves less than the 4 MiB that it keeps free.
+        other.allocate(47 << 20).await.unwrap();
         assert!(send_until(&node, true).await, "the disk is nearly full");
         let mut held = take(&node, "q", 1, Duration::from_secs(5)).await;
         let sequences: Vec<u64> = held.unsettled().collect();

@@ -116,16 +116,7 @@ impl Files {
 
     /// Starts writing a snapshot chunk by chunk. If the writer is dropped unfinished, it leaves a temporary file that
     /// the next open removes; [`Writer::abandon`] removes it immediately.
-    pub(super) async fn begin(&self, meta: Bytes) -> Result<Writer, Error> {
-        self.begin_in(Reserve::Normal, meta).await
-    }
-
-    /// Like [`Self::begin`], but uses the last-resort reserve if the normal one is missing or smaller.
-    pub(super) async fn begin_reclaiming(&self, meta: Bytes) -> Result<Writer, Error> {
-        self.begin_in(self.0.reserves.largest(), meta).await
-    }
-
-    async fn begin_in(&self, reserve: Reserve, meta: Bytes) -> Result<Writer, Error> {
+    pub(super) async fn begin(&self, max: Reserve, meta: Bytes) -> Result<Writer, Error> {
         if meta.len() > MAX_META_BYTES {
             return Err(Error::Rejected { reason: "the snapshot's metadata exceeds the size limit" });
         }
@@ -135,7 +126,7 @@ impl Files {
             state.next_temporary - 1
         };
         let path = self.0.dir.join(format!("{number}{TEMPORARY_SUFFIX}"));
-        let (file, reserve) = self.0.reserves.take(reserve, &path).await?;
+        let (file, reserve) = self.0.reserves.take(self.0.reserves.largest(max), &path).await?;
         let mut header = BytesMut::with_capacity(HEADER_BYTES);
         header.put_slice(&MAGIC);
         header.put_u32_le(FORMAT_VERSION);
@@ -159,10 +150,15 @@ impl Files {
         Ok(writer)
     }
 
-    /// Reserves space for the next snapshot, or as much of it as the disk has.
-    pub(super) async fn reserve_space(&self) -> Result<(), Error> {
+    /// Refills the reserves from `min` on, as far as the disk allows.
+    pub(super) async fn reserve_space(&self, min: Reserve) -> Result<(), Error> {
         let newest_bytes = self.0.state.lock().newest_bytes;
-        self.0.reserves.refill(newest_bytes).await
+        self.0.reserves.refill(min, newest_bytes).await
+    }
+
+    /// Frees the space of the reserves up to `max`.
+    pub(super) async fn release(&self, max: Reserve) -> Result<(), Error> {
+        self.0.reserves.release(max).await
     }
 
     /// Opens a snapshot so that it can be read now or later, even after newer ones have replaced it.

@@ -1,41 +1,44 @@
-//! Disk space that is set aside for snapshots.
+//! Disk space that is set aside for reclaiming a full disk.
 //!
-//! Space on a full disk can be reclaimed only after a snapshot. Space for the next snapshot is therefore reserved in a
-//! file, which that snapshot overwrites. The snapshot releases what it does not need, and another process may take that
-//! before it is reserved again. So there is a second reserve, only for snapshots that allow segments to be reclaimed:
-//! the space of those segments refills both.
+//! Space can be reclaimed only after a snapshot. Space for the next snapshot is therefore reserved in a file, which
+//! that snapshot overwrites. The snapshot releases what it does not need, and another process or log compaction may
+//! take that before it is reserved again. So there are three reserves. The more certain a step is to free space, the
+//! more of them it may use, and the space that it frees refills them.
 //!
 //! The functions here do blocking disk I/O, so they may be called only on a dedicated thread.
 
+use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::Error;
-use crate::fs::{Disk, File};
+use crate::fs::{Disk, File, small};
 
 /// The name of a reserve while it is being created.
 const TEMPORARY_FILE: &str = "room.temporary";
-/// Bytes that are reserved in addition to the size of the last snapshot. Whatever the next snapshot does not use is
-/// available for log compaction until space is reserved again.
+/// Bytes that are reserved in addition to the size of the last snapshot, for its growth and for log compaction.
 const EXTRA_BYTES: u64 = 4 << 20;
 
-/// One of the two reserves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reserve {
+/// A file that reserves disk space. The variants are in the order in which they are used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reserve {
     /// For any snapshot.
     Normal,
-    /// For a snapshot that allows segments to be reclaimed.
+    /// For log compaction, which needs space before it frees any, and for the snapshot that allows it.
+    Compaction,
+    /// For a snapshot that allows whole segments to be removed.
     LastResort,
 }
 
 impl Reserve {
     /// In the order in which they are filled.
-    const ALL: [Self; 2] = [Self::LastResort, Self::Normal];
+    const ALL: [Self; 3] = [Self::LastResort, Self::Compaction, Self::Normal];
 
     const fn file_name(self) -> &'static str {
         match self {
             Self::Normal => "room.free",
+            Self::Compaction => "compaction.free",
             Self::LastResort => "last-resort.free",
         }
     }
@@ -52,13 +55,13 @@ pub(super) struct TakenReserve {
 pub(super) struct Reserves {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    normal_bytes: AtomicU64,
-    last_resort_bytes: AtomicU64,
+    /// The size of each reserve, in the order of the variants.
+    sizes: [AtomicU64; Reserve::ALL.len()],
 }
 
 impl Reserves {
     pub(super) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
-        Self { disk, dir, normal_bytes: AtomicU64::new(0), last_resort_bytes: AtomicU64::new(0) }
+        Self { disk, dir, sizes: Default::default() }
     }
 
     /// Reads the sizes of the reserves among the directory's files.
@@ -72,10 +75,19 @@ impl Reserves {
         Ok(())
     }
 
-    /// Returns the larger reserve, or the normal one if they are equal.
-    pub(super) fn largest(&self) -> Reserve {
-        let bytes = |reserve| self.size(reserve).load(Ordering::Relaxed);
-        if bytes(Reserve::LastResort) > bytes(Reserve::Normal) { Reserve::LastResort } else { Reserve::Normal }
+    /// Returns the largest reserve up to `max`, or the first in the order of use among equals.
+    pub(super) fn largest(&self, max: Reserve) -> Reserve {
+        let allowed = Reserve::ALL.into_iter().filter(|reserve| *reserve <= max);
+        allowed.max_by_key(|reserve| (self.size(*reserve).load(Ordering::Relaxed), Reverse(*reserve))).unwrap_or(max)
+    }
+
+    /// Frees the space of the reserves up to `max` until the next refill.
+    pub(super) async fn release(&self, max: Reserve) -> Result<(), Error> {
+        for reserve in Reserve::ALL.into_iter().filter(|reserve| *reserve <= max) {
+            small::remove(&*self.disk, &self.path(reserve)).await?;
+            self.size(reserve).store(0, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Creates the file at `path`, from the reserve if it exists.
@@ -92,7 +104,11 @@ impl Reserves {
                 Ok((self.disk.open(path).await?, Some(TakenReserve { reserve, bytes })))
             }
             Err(error) if error.is_missing() => Ok((self.disk.create(path).await?, None)),
-            Err(error) => Err(error),
+            Err(error) => {
+                // The reserve still exists. A rename can fail on a full disk if the directory has to grow.
+                self.size(reserve).fetch_max(bytes, Ordering::Relaxed);
+                Err(error)
+            }
         }
     }
 
@@ -109,9 +125,10 @@ impl Reserves {
         Ok(true)
     }
 
-    /// Makes both reserves large enough for the successor of a snapshot of this size, as far as the disk allows.
-    pub(super) async fn refill(&self, snapshot_bytes: u64) -> Result<(), Error> {
-        for reserve in Reserve::ALL {
+    /// Makes the reserves from `min` on large enough for the successor of a snapshot of this size, as far as the disk
+    /// allows.
+    pub(super) async fn refill(&self, min: Reserve, snapshot_bytes: u64) -> Result<(), Error> {
+        for reserve in Reserve::ALL.into_iter().filter(|reserve| *reserve >= min) {
             self.grow(reserve, EXTRA_BYTES + snapshot_bytes + snapshot_bytes / 4).await?;
         }
         Ok(())
@@ -125,7 +142,8 @@ impl Reserves {
             let reserving = async {
                 self.disk.create(&temporary).await?.allocate(wanted).await?;
                 self.size(reserve).store(wanted, Ordering::Relaxed);
-                self.disk.rename(&temporary, &self.path(reserve)).await
+                let renamed = self.disk.rename(&temporary, &self.path(reserve)).await;
+                renamed.inspect_err(|_| self.size(reserve).store(reserved, Ordering::Relaxed))
             };
             let Err(error) = reserving.await else { return Ok(()) };
             // The file may not exist.
@@ -143,9 +161,6 @@ impl Reserves {
     }
 
     const fn size(&self, reserve: Reserve) -> &AtomicU64 {
-        match reserve {
-            Reserve::Normal => &self.normal_bytes,
-            Reserve::LastResort => &self.last_resort_bytes,
-        }
+        &self.sizes[reserve as usize]
     }
 }

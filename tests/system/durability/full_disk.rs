@@ -69,8 +69,6 @@ async fn assert_consuming_frees_space(pin_segments: bool) {
         }
         client.fill("goes", (0..16).map(|_| vec![7; 60_000])).await;
     }
-    let reserve_file = disk.path().join("data/snapshots/room.free");
-    wait_until("space to be reserved for a snapshot", WAIT_TIMEOUT, async || reserve_file.exists().then_some(())).await;
     disk.leave_free(0).unwrap();
     let is_rejected = async || client.send(message("goes", "x")).await.is_error.then_some(());
     wait_until("a rejected send", WAIT_TIMEOUT, is_rejected).await;

@@ -14,9 +14,9 @@ const MIB: u64 = 1 << 20;
 /// The segment size in bytes, set to the minimum.
 const SEGMENT_BYTES: u64 = MIB;
 
-/// Allowed disk use besides the segments: eight recycled segment files with space for a footer each, two reserves of
+/// Allowed disk use besides the segments: eight recycled segment files with space for a footer each, three reserves of
 /// 4 MiB for snapshots, and the last snapshot with the index.
-const OVERHEAD_BYTES: u64 = 8 * (SEGMENT_BYTES + (64 << 10)) + 2 * 4 * MIB + MIB;
+const OVERHEAD_BYTES: u64 = 8 * (SEGMENT_BYTES + (64 << 10)) + 3 * 4 * MIB + MIB;
 
 /// Timeout for reclaiming space. A snapshot is written one second after the last write, and the segments that it frees
 /// are then deleted.

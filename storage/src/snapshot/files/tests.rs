@@ -22,7 +22,7 @@ fn open(disk: &MemoryDisk) -> Files {
 
 /// Writes a complete snapshot.
 async fn write(files: &Files, meta: Bytes, chunks: impl IntoIterator<Item = Bytes>) -> Result<SnapshotFile, Error> {
-    let mut writer = files.begin(meta).await?;
+    let mut writer = files.begin(Reserve::Normal, meta).await?;
     for chunk in chunks {
         if let Err(error) = writer.push(chunk).await {
             writer.abandon().await;
@@ -111,20 +111,20 @@ fn reserved_space_allows_repeated_snapshots_on_a_full_disk() {
     let full = run_now(write(&snapshots, meta(2), chunks(2))).unwrap_err();
     assert!(full.is_disk_full(), "no space was reserved: {full}");
     disk.set_capacity(u64::MAX);
-    run_now(snapshots.reserve_space()).unwrap();
+    run_now(snapshots.reserve_space(Reserve::Normal)).unwrap();
     fill(&disk);
     for (number, snapshots) in [(3, snapshots), (4, open(&disk)), (5, open(&disk))] {
         run_now(write(&snapshots, meta(number), chunks(number))).unwrap();
         assert_eq!(run_now(newest(&snapshots)).unwrap().unwrap().chunks, chunks(number));
         // Reserve the space that this snapshot did not use and that an older one freed.
-        run_now(snapshots.reserve_space()).unwrap();
+        run_now(snapshots.reserve_space(Reserve::Normal)).unwrap();
         fill(&disk);
     }
 }
 
-/// Writes a snapshot that allows segments to be reclaimed.
-async fn write_reclaiming(files: &Files, number: u64) -> Result<SnapshotFile, Error> {
-    let mut writer = files.begin_reclaiming(meta(number)).await?;
+/// Writes a snapshot that may use the reserves up to `max`.
+async fn write_using(files: &Files, max: Reserve, number: u64) -> Result<SnapshotFile, Error> {
+    let mut writer = files.begin(max, meta(number)).await?;
     for chunk in chunks(number) {
         writer.push(chunk).await?;
     }
@@ -136,30 +136,32 @@ fn reserve_files(disk: &MemoryDisk) -> Vec<String> {
 }
 
 #[test]
-fn the_last_resort_reserve_is_kept_for_reclaiming_and_refilled_first() {
+fn each_reserve_is_kept_for_its_purpose_and_the_last_is_refilled_first() {
     let disk = MemoryDisk::new();
     let snapshots = open(&disk);
-    run_now(snapshots.reserve_space()).unwrap();
-    run_now(write_reclaiming(&snapshots, 1)).unwrap();
-    assert_eq!(reserve_files(&disk), ["last-resort.free"], "the normal reserve is used first");
-    // Another process takes what the snapshot released.
+    run_now(snapshots.reserve_space(Reserve::Normal)).unwrap();
+    run_now(write_using(&snapshots, Reserve::LastResort, 1)).unwrap();
+    assert_eq!(reserve_files(&disk), ["compaction.free", "last-resort.free"], "the normal reserve is used first");
+    // Another process takes what each snapshot releases.
     fill(&disk);
-    run_now(snapshots.reserve_space()).unwrap();
+    run_now(snapshots.reserve_space(Reserve::Normal)).unwrap();
     assert!(run_now(write(&snapshots, meta(2), chunks(2))).unwrap_err().is_disk_full());
+    run_now(write_using(&snapshots, Reserve::Compaction, 2)).unwrap();
+    fill(&disk);
+    assert!(run_now(write_using(&snapshots, Reserve::Compaction, 3)).unwrap_err().is_disk_full());
 
     let snapshots = open(&disk);
-    run_now(write_reclaiming(&snapshots, 3)).unwrap();
+    run_now(write_using(&snapshots, Reserve::LastResort, 3)).unwrap();
     assert_eq!(run_now(newest(&snapshots)).unwrap().unwrap().chunks, chunks(3));
-    run_now(snapshots.reserve_space()).unwrap();
-    fill(&disk);
-    assert_eq!(snapshots.0.reserves.largest(), Reserve::LastResort);
+    run_now(snapshots.reserve_space(Reserve::Normal)).unwrap();
+    assert_eq!(snapshots.0.reserves.largest(Reserve::LastResort), Reserve::LastResort);
 }
 
 #[test]
 fn a_snapshot_that_does_not_fit_leaves_the_space_reserved() {
     let disk = MemoryDisk::new();
     let snapshots = open(&disk);
-    run_now(snapshots.reserve_space()).unwrap();
+    run_now(snapshots.reserve_space(Reserve::Normal)).unwrap();
     fill(&disk);
     assert!(run_now(write(&snapshots, meta(1), (1..=4).flat_map(chunks))).unwrap_err().is_disk_full());
     fill(&disk);
@@ -179,11 +181,11 @@ fn an_empty_snapshot_is_valid() {
 fn abandoned_snapshots_are_removed_immediately_and_dropped_ones_at_the_next_open() {
     let disk = MemoryDisk::new();
     let snapshots = open(&disk);
-    let mut writer = run_now(snapshots.begin(meta(1))).unwrap();
+    let mut writer = run_now(snapshots.begin(Reserve::Normal, meta(1))).unwrap();
     run_now(writer.push(Bytes::from_static(b"a chunk"))).unwrap();
     run_now(writer.abandon());
     assert!(run_now(disk.list(&dir())).unwrap().is_empty());
-    drop(run_now(snapshots.begin(meta(2))).unwrap());
+    drop(run_now(snapshots.begin(Reserve::Normal, meta(2))).unwrap());
     assert_eq!(run_now(disk.list(&dir())).unwrap().len(), 1);
     open(&disk);
     assert!(run_now(disk.list(&dir())).unwrap().is_empty());

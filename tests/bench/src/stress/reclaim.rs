@@ -12,8 +12,8 @@ use super::traffic;
 /// The default segment size.
 const SEGMENT_BYTES: u64 = 64 * MIB;
 
-/// Disk space that the index and two snapshots may use in addition to the log.
-const OVERHEAD_BYTES: u64 = 4 * MIB;
+/// Disk space that the index, two snapshots and three reserves of 4 MiB may use in addition to the log.
+const OVERHEAD_BYTES: u64 = 16 * MIB;
 
 /// Timeout for reclaiming disk space. A snapshot is written a minute after the last write, referenced messages in
 /// sparse segments are copied, and freed files are kept for reuse for another minute.
@@ -73,8 +73,10 @@ async fn check_remaining(fixture: &mut Fixture, channel: &str, kept: u64, size: 
     let bound = 4 * kept * size + 2 * SEGMENT_BYTES + OVERHEAD_BYTES;
     fixture.wait_until(RECLAIM_TIMEOUT, |fixture| Ok(fixture.disk() <= bound)).await?;
     let disk = fixture.disk();
-    let requirement =
-        format!("disk ≤ 4 × unconsumed data + 2 segments + 4 MiB of index and snapshots = {}", mebibytes(bound));
+    let requirement = format!(
+        "disk ≤ 4 × unconsumed data + 2 segments + 16 MiB of index, snapshots and reserves = {}",
+        mebibytes(bound)
+    );
     fixture.require(requirement, mebibytes(disk), disk <= bound);
     fixture.kill_and_restart(Some(channel)).await?;
     let received = traffic::drain(fixture.address()?, channel, kept - 1, |_| Ok(())).await?;

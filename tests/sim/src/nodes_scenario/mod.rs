@@ -11,6 +11,8 @@ mod clients;
 mod consumers;
 mod events;
 mod final_checks;
+#[cfg(test)]
+mod full_disk;
 mod holders;
 pub mod management;
 pub mod operators;
