@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::{join_all, poll_fn};
-use kubemq_broker::Outcome;
 use kubemq_connectors::Failure;
 use kubemq_connectors::broker::{Delivery, Policy, StoredConsumer};
 use kubemq_node::session::subscription::{StoredSubscription, WriteProgress};
@@ -83,16 +82,13 @@ impl StoredConsumer for QueueConsumer {
     async fn nack(&self, sequence: u64) -> Result<(), Failure> {
         let abandoned = {
             let mut held = self.held.lock();
-            held.iter_mut().find(|held| held.holds(sequence)).map(|held| held.abandon(&[sequence]))
+            let holder = held.iter_mut().find(|held| held.holds(sequence));
+            let abandoned = holder.map(|held| held.abandon_and_release(&[sequence]));
+            held.retain(|held| !held.is_settled());
+            abandoned
         };
         let Some(abandoned) = abandoned else { return Ok(()) };
-        let outcomes = abandoned.await.map_err(Failure::unavailable)?;
-        let mut held = self.held.lock();
-        if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Rejected(_))) {
-            held.iter_mut().for_each(|held| held.restore(&[sequence]));
-        }
-        held.retain(|held| !held.is_settled());
-        Ok(())
+        abandoned.await.map_err(Failure::unavailable)
     }
 }
 

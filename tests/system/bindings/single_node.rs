@@ -4,11 +4,13 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use kubemq_proto::kubemq::Response;
 use kubemq_proto::kubemq::request::RequestType;
+use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_tests::client::{bodies, message};
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::{Options, binary, free_port};
-use kubemq_tests::pubsub::request;
+use kubemq_tests::pubsub::{executed, request};
 use kubemq_tests::rest::Rest;
 use kubemq_tests::secured::SecurityFiles;
 use kubemq_tests::shell;
@@ -300,4 +302,24 @@ bindings:
         let (_, list) = http_get(&server.http(), "/bindings").unwrap();
         assert!(list.contains(state) && list.contains("access denied") == (status == 503), "{list}");
     }
+}
+
+#[tokio::test]
+async fn a_message_that_a_binding_returns_is_delivered_again() {
+    let file = BindingsFile::new(
+        "
+bindings:
+  - name: fails
+    on_error: requeue
+    source: {kind: kubemq.queue, properties: {channel: jobs}}
+    target: {kind: kubemq.command, properties: {channel: work}}
+",
+    );
+    let server = Server::start_with(file.options()).await;
+    let client = Client::connect(&server.grpc()).await;
+    let mut commands = client.requests(SubscribeType::Commands, "work", "").await;
+    client.fill("jobs", ["job"]).await;
+    let failed = Response { executed: false, error: "try again".to_owned(), ..executed(&commands.next().await) };
+    client.send_response(failed).await.unwrap();
+    assert_eq!(commands.next().await.body, "job");
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_MOVE_ITEMS;
 use kubemq_broker::{ChannelId, DropReason, Kind, MoveItem, MoveMode, Name, Operation, Sequences, Stored};
-use kubemq_runtime::UnixNanos;
+use kubemq_runtime::{OnFailure, UnixNanos};
 
 use super::caller::Identity;
 use super::traces::HeldSpans;
@@ -307,6 +307,24 @@ impl Held {
         self.gateway.replica().submit(operations)
     }
 
+    /// Like [`Held::abandon`], for a consumer that stays: once the failure is counted, the messages are released, even if
+    /// the future or this transaction is dropped first.
+    pub fn abandon_and_release(&mut self, sequences: &[u64]) -> impl Future<Output = Result<(), Unavailable>> + use<> {
+        let submitted = self.abandon(sequences);
+        let abandoned: Vec<u64> = self.moving.take(sequences).iter().map(|message| message.sequence).collect();
+        let (gateway, channel) = (self.gateway.clone(), self.channel_id);
+        let release = async move {
+            // If the outcome is unknown, the outbox releases the messages under the next leader.
+            submitted.await?;
+            if let Some(channel) = channel {
+                gateway.release_remaining(channel, &abandoned);
+            }
+            Ok(())
+        };
+        let released = self.gateway.runtime().tasks.spawn("release-abandoned", OnFailure::Log, release);
+        async move { released.await.unwrap_or(Err(Unavailable::Unknown)) }
+    }
+
     /// Returns the messages that may be delivered again, and the operations that dead-letter or drop the others.
     fn apply_policies(&mut self, channel: ChannelId, settled: Vec<Unsettled>) -> (Vec<Unsettled>, Vec<Bytes>) {
         let now = self.gateway.replica().time().0;
@@ -404,8 +422,8 @@ impl Drop for Held {
 }
 
 impl Gateway {
-    /// Releases messages whose move the state machine rejected after their transaction was closed.
-    pub(super) fn release_rejected(&self, channel: ChannelId, sequences: &[u64]) {
+    /// Releases messages that no transaction holds any more, as far as their settlement left them in their queue.
+    pub(super) fn release_remaining(&self, channel: ChannelId, sequences: &[u64]) {
         self.replica().leadership().leader().release(self.replica().node(), channel, &mut sequences.iter().copied());
     }
 }

@@ -218,7 +218,7 @@ impl Settling {
         if let (Ok(Some(_)), Some(channel)) = (&rejection, self.channel) {
             match &mut transaction.held {
                 Some(held) => held.restore(&self.sequences),
-                None => session.gateway.release_rejected(channel, &self.sequences),
+                None => session.gateway.release_remaining(channel, &self.sequences),
             }
         }
         let spent = if transaction.is_closed() { transaction.held.take() } else { None };
