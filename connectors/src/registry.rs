@@ -44,6 +44,8 @@ pub static TARGETS: &[&TargetKind] = &[
     &targets::nats::KIND,
     #[cfg(feature = "amqp")]
     &targets::rabbitmq::KIND,
+    #[cfg(feature = "amqp1")]
+    &targets::amqp::KIND,
     #[cfg(feature = "aws")]
     &targets::aws::sqs::KIND,
     #[cfg(feature = "aws")]
@@ -75,7 +77,11 @@ pub static TARGETS: &[&TargetKind] = &[
     #[cfg(feature = "sql")]
     &targets::sql::REDSHIFT,
     #[cfg(feature = "gcp")]
+    &targets::gcp::bigquery::KIND,
+    #[cfg(feature = "gcp")]
     &targets::gcp::bigtable::KIND,
+    #[cfg(feature = "gcp")]
+    &targets::gcp::functions::KIND,
     #[cfg(feature = "gcp")]
     &targets::gcp::pubsub::KIND,
     #[cfg(feature = "gcp")]
@@ -91,6 +97,10 @@ pub static TARGETS: &[&TargetKind] = &[
     &targets::azure::blob::KIND,
     #[cfg(feature = "azure")]
     &targets::azure::queue::KIND,
+    #[cfg(feature = "amqp1")]
+    &targets::azure::eventhubs::KIND,
+    #[cfg(feature = "amqp1")]
+    &targets::azure::servicebus::KIND,
     #[cfg(feature = "sql")]
     &targets::sql::AZURE_MYSQL,
     #[cfg(feature = "sql")]
@@ -125,4 +135,10 @@ pub static SOURCES: &[&SourceKind] = &[
     &crate::sources::sqs::KIND,
     #[cfg(feature = "gcp")]
     &crate::sources::pubsub::KIND,
+    #[cfg(feature = "amqp1")]
+    &crate::sources::amqp::KIND,
+    #[cfg(feature = "amqp1")]
+    &crate::sources::eventhubs::KIND,
+    #[cfg(feature = "amqp1")]
+    &crate::sources::servicebus::KIND,
 ];

@@ -28,6 +28,14 @@ pub struct Item {
     pub id: Option<String>,
 }
 
+impl Item {
+    /// Returns the value of a tag.
+    #[must_use]
+    pub fn tag(&self, name: &str) -> Option<String> {
+        self.tags.iter().find(|(other, _)| other == name).map(|(_, value)| value.clone())
+    }
+}
+
 /// What the engine needs to know about a source's items if the target is not a channel of the local broker.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ItemRules {

@@ -1,4 +1,9 @@
-//! A thin client for Azure Storage.
+//! A thin client for Azure Storage, and the credentials for the messaging services.
+
+#[cfg(feature = "amqp1")]
+pub(crate) mod claims;
+#[cfg(feature = "amqp1")]
+pub(crate) mod namespace;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -166,6 +171,24 @@ mod tests {
             let requests = issuer.requests.lock();
             assert!(requests.len() == expected_requests && requests[0].contains("=pod-token"), "{requests:?}");
         }
+    }
+
+    /// Microsoft publishes the string to sign for this request, but not the key of its signature.
+    #[tokio::test]
+    async fn shared_key_signs_the_published_string() {
+        let values = Values::check(&[FIELDS], [("storage_account", "myaccount"), ("storage_access_key", "a2V5")]);
+        let client = Client::new("blob", &values.unwrap(), Issuer::default().context(&[], "")).unwrap();
+        let query = [("restype", "container"), ("comp", "metadata"), ("timeout", "20")];
+        let url = crate::cloud::join(&client.endpoint, &["mycontainer"], &query).unwrap();
+        let mut request = reqwest::Request::new(Method::GET, url);
+        client.sign(&mut request).await.unwrap();
+        let text = format!(
+            "GET\n\n\n\n\n\n\n\n\n\n\n\nx-ms-date:{}\nx-ms-version:{API_VERSION}\n\
+             /myaccount/mycontainer\ncomp:metadata\nrestype:container\ntimeout:20",
+            request.headers()["x-ms-date"].to_str().unwrap()
+        );
+        let signature = reqsign::hash::base64_hmac_sha256(b"key", text.as_bytes());
+        assert_eq!(request.headers()["authorization"], format!("SharedKey myaccount:{signature}"));
     }
 
     #[test]

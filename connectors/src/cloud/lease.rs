@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
 
 use crate::binding::OnError;
-use crate::{Failure, Field, Item, Sink, Source, Values};
+use crate::{Failure, Field, Item, ItemRules, Sink, Source, Values};
 
 /// How long after a rejection a message is delivered again.
 const REDELIVERY_DELAY: Duration = Duration::from_secs(5);
@@ -33,6 +33,9 @@ pub(crate) trait LeasedQueue: Send + Sync + 'static {
     /// Waits for messages, and returns each with its receipt. They are leased for `lease` if the service lets the
     /// caller choose.
     async fn receive(&self, lease: Duration) -> Result<Vec<(Item, String)>, Failure>;
+
+    /// Returns the function that finds the key within which the service orders a message.
+    fn ordering_key(&self) -> fn(&Item) -> Option<String>;
 
     async fn acknowledge(&self, receipts: &[String]) -> Result<(), Failure>;
 
@@ -92,6 +95,10 @@ impl LeaseSource {
 
 #[async_trait]
 impl Source for LeaseSource {
+    fn item_rules(&self) -> ItemRules {
+        ItemRules { ordering_key: Some(self.queue.ordering_key()), ..ItemRules::default() }
+    }
+
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         // If one receiver fails, the others finish their batches first.
         let (this, stop) = (&*self, stop.child_token());

@@ -16,13 +16,14 @@ pub(crate) mod xml;
 
 use axum::http::request::Parts;
 use bytes::Bytes;
+use reqsign::hash::hex_sha256;
 use reqwest::header::HeaderMap;
 use reqwest::{Client, Method, Request, StatusCode, Url};
 
-use crate::{Failure, FailureClass, Field, http};
+use crate::{Failure, FailureClass, Field, Message, http};
 
 /// Maximum size of a response, which is the maximum size of a message.
-const MAX_RESPONSE_BYTES: usize = 100 << 20;
+pub(crate) const MAX_RESPONSE_BYTES: usize = 100 << 20;
 /// How many characters of a service's error text a failure includes.
 const MAX_ERROR_CHARACTERS: usize = 500;
 
@@ -123,6 +124,25 @@ pub(crate) fn unknown_error(status: StatusCode, text: String) -> Failure {
 /// Converts the result of a harmless call to that of a probe. The credentials need not permit that call.
 pub(crate) fn probed<T>(result: Result<T, Failure>) -> Result<(), Failure> {
     result.err().filter(|failure| failure.class() == FailureClass::Unavailable).map_or(Ok(()), Err)
+}
+
+/// Returns 64 random hexadecimal digits.
+pub(crate) fn random_id() -> Result<String, Failure> {
+    let random = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new());
+    Ok(hex_sha256(&random.map_err(|_| Failure::unavailable("the system provides no random numbers"))?.expose()))
+}
+
+/// Returns 64 hexadecimal digits by which a service can drop duplicates. They are the same for each delivery of a
+/// stored message or of an item with an id, and otherwise random. `purpose` separates several uses of one message.
+pub(crate) fn stable_id(message: &Message, purpose: &str) -> Result<String, Failure> {
+    let Message { channel, sequence, sent_at, id, body, .. } = message;
+    // Only an item from an external source has no channel. The sender of a query may reuse its id for a new one.
+    if *sequence == 0 && (id.is_empty() || !channel.is_empty()) {
+        return random_id();
+    }
+    // Senders to another broker may reuse ids too.
+    let content = if *sequence == 0 { hex_sha256(body) } else { String::new() };
+    Ok(hex_sha256(format!("{channel} {sequence} {sent_at} {content} {id} {purpose}").as_bytes()))
 }
 
 /// Shortens a service's error text.

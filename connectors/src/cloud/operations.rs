@@ -50,6 +50,8 @@ pub(crate) struct Call {
     pub(crate) data: Bytes,
     /// The message, if the binding names the operation.
     pub(crate) message: Option<Arc<Message>>,
+    /// The message, whichever names the operation.
+    pub(crate) carrier: Arc<Message>,
     pub(crate) chosen_by: ChosenBy,
     /// Whether the sender reads the response, and so learns of failures that are reported in it.
     pub(crate) sender_is_waiting: bool,
@@ -75,6 +77,11 @@ impl Call {
     /// Parses data that is empty or a JSON object of strings.
     pub(crate) fn string_map(&self) -> Result<BTreeMap<String, String>, Failure> {
         self.json::<Option<_>>("a JSON object of strings").map(Option::unwrap_or_default)
+    }
+
+    /// Returns the [id](super::stable_id) of this use of the message.
+    pub(crate) fn stable_id(&self) -> Result<String, Failure> {
+        super::stable_id(&self.carrier, &format!("{} {:?}", self.method, self.values))
     }
 
     pub(crate) fn utf8(&self) -> Result<&str, Failure> {
@@ -181,6 +188,7 @@ impl Mapping {
             values: Values::check(&[self.operation.fields], pairs)?,
             data: request.data.clone(),
             message: Some(Arc::clone(&request.message)),
+            carrier: Arc::clone(&request.message),
             chosen_by: self.chosen_by,
             // An item from an external source has no sequence either, but is acknowledged after any response.
             sender_is_waiting: false,
@@ -209,7 +217,8 @@ impl Target for OperationTarget {
             None => {
                 let (method, values) = request.operation(self.operations, &[])?;
                 let (chosen_by, sender_is_waiting) = (ChosenBy::Message, sender_is_waiting(&request));
-                Call { method, values, data: request.data, message: None, chosen_by, sender_is_waiting }
+                let Request { data, message: carrier, .. } = request;
+                Call { method, values, data, message: None, carrier, chosen_by, sender_is_waiting }
             }
         };
         let mut response = self.service.call(&call).await?;

@@ -340,7 +340,7 @@ impl Worker {
 
 /// Returns whether a kind is another message broker.
 fn is_messaging(kind: &str) -> bool {
-    kind.starts_with("messaging.")
+    kind.starts_with("messaging.") || matches!(kind, "azure.eventhubs" | "azure.servicebus" | "gcp.pubsub")
 }
 
 /// Returns a binding's default client id. Subscribers to stored events may not have other characters in their ids.

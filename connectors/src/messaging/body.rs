@@ -21,12 +21,15 @@ pub(crate) const MODE: Field = Field::choice(
 /// For each kind of broker, a tag that its source adds to every message. Tags stay with a message in a channel.
 const SOURCE_TAGS: &[&str] = &[
     "activemq.destination",
+    "amqp.address",
+    "eventhubs.address",
     "kafka.offset",
     "mqtt.topic",
     "nats.subject",
     "postgres.id",
     "pubsub.message_id",
     "rabbitmq.routing_key",
+    "servicebus.address",
     "sqs.message_id",
 ];
 

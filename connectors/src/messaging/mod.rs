@@ -9,6 +9,8 @@ pub(crate) mod feed;
 pub(crate) mod tags;
 pub(crate) mod tls;
 
+#[cfg(feature = "amqp1")]
+pub(crate) mod amqp;
 #[cfg(feature = "kafka")]
 pub(crate) mod kafka;
 #[cfg(feature = "mqtt")]
@@ -27,7 +29,7 @@ use crate::Field;
 pub(crate) const DISCONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// How long after a nack a message is redelivered.
-#[cfg(any(feature = "amqp", feature = "nats"))]
+#[cfg(any(feature = "amqp", feature = "amqp1", feature = "nats"))]
 pub(crate) const REDELIVERY_DELAY: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The setting for how long a target waits for the other broker's confirmation.

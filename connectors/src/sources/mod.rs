@@ -2,6 +2,10 @@
 
 #[cfg(feature = "stomp")]
 pub mod activemq;
+#[cfg(feature = "amqp1")]
+pub mod amqp;
+#[cfg(feature = "amqp1")]
+pub mod eventhubs;
 #[cfg(any(feature = "filesystem", feature = "s3"))]
 mod file;
 #[cfg(feature = "filesystem")]
@@ -22,5 +26,7 @@ pub mod pubsub;
 pub mod rabbitmq;
 #[cfg(feature = "s3")]
 pub mod s3;
+#[cfg(feature = "amqp1")]
+pub mod servicebus;
 #[cfg(feature = "aws")]
 pub mod sqs;

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::binding::OnError;
 use crate::describe::KindInfo;
 use crate::targets::sql::{POSTGRES, describe_error, postgres_options};
-use crate::{Failure, Field, Item, Sink, Source, SourceKind, Values, check};
+use crate::{Failure, Field, Item, ItemRules, Sink, Source, SourceKind, Values, check};
 
 /// The `stores.postgres` source.
 pub const KIND: SourceKind = SourceKind {
@@ -240,6 +240,11 @@ async fn listen(listener: &mut PgListener, notified: &Notify, timeout: Duration)
 
 #[async_trait]
 impl Source for Outbox {
+    fn item_rules(&self) -> ItemRules {
+        // All rows of the table are in one order.
+        ItemRules { ordering_key: Some(|_| Some(String::new())), ..ItemRules::default() }
+    }
+
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         // Each of the two ends the other, and the rows in flight are settled first.
         let (notified, stop, timeout) = (Notify::new(), stop.child_token(), self.table.timeout);

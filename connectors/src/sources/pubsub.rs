@@ -46,8 +46,9 @@ pub const KIND: SourceKind = SourceKind {
         ignored: &[],
         tested_with: pubsub::TESTED_WITH,
         notes: "A message is acknowledged once it is durable here, and until then its deadline is extended. A \
-             duplicate has the same id, `pubsub:MESSAGE_ID`. Attributes become the tags `pubsub.h.NAME`. A \
-             rejected message returns after five seconds, so later ones overtake it.",
+             duplicate has the same id, `pubsub:MESSAGE_ID`. Attributes become the tags `pubsub.h.NAME`. Messages \
+             with the same ordering key reach the target in order. With `on_error: requeue`, a rejected one returns \
+             after five seconds, so later ones overtake it; `dead_letter` retries it in its position.",
         example: "project_id: shop\nendpoint: http://localhost:8085\nsubscriber_id: orders\nbody_format: raw",
     },
     on_error: lease::ON_ERROR,
@@ -131,6 +132,10 @@ impl LeasedQueue for Subscription {
         let response: PullResponse =
             pulled.map_err(Failure::unavailable)?.and_then(|mut all| all.pop()).unwrap_or_default();
         Ok(response.received_messages.into_iter().map(|received| self.item(received)).collect())
+    }
+
+    fn ordering_key(&self) -> fn(&Item) -> Option<String> {
+        |item| item.tag(&format!("{TAG_PREFIX}.ordering_key"))
     }
 
     async fn acknowledge(&self, receipts: &[String]) -> Result<(), Failure> {

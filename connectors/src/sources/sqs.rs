@@ -46,8 +46,9 @@ pub const KIND: SourceKind = SourceKind {
         ignored: &["pull_delay", "pullDelay", "retries"],
         tested_with: aws::MOTO,
         notes: "A message is deleted from SQS once it is durable here, and until then its visibility timeout is \
-             extended. A duplicate has the same id, `sqs:MESSAGE_ID`. Attributes become the tags `sqs.h.NAME`. A \
-             rejected message returns after five seconds, so later ones overtake it, also in a FIFO queue. The \
+             extended. A duplicate has the same id, `sqs:MESSAGE_ID`. Attributes become the tags `sqs.h.NAME`. The \
+             messages of a FIFO group reach the target in order. With `on_error: requeue`, a rejected one returns \
+             after five seconds, so later ones overtake it; `dead_letter` retries it in its position. The \
              credentials need `sqs:ReceiveMessage`, `sqs:DeleteMessage` and `sqs:ChangeMessageVisibility`.",
         example: "region: eu-west-1\naws_key: AKIAEXAMPLE\naws_secret_key: secret\n\
              queue: https://sqs.eu-west-1.amazonaws.com/123456789012/orders\nbody_format: raw",
@@ -136,6 +137,10 @@ impl LeasedQueue for SqsQueue {
         let output = self.call("ReceiveMessage", input).await?;
         let messages = output["Messages"].as_array().into_iter().flatten();
         Ok(messages.map(|message| (self.item(message), text(&message["ReceiptHandle"]).to_owned())).collect())
+    }
+
+    fn ordering_key(&self) -> fn(&Item) -> Option<String> {
+        |item| item.tag(&format!("{TAG_PREFIX}.message_group_id"))
     }
 
     async fn acknowledge(&self, receipts: &[String]) -> Result<(), Failure> {

@@ -2,6 +2,8 @@
 
 #[cfg(feature = "stomp")]
 pub mod activemq;
+#[cfg(feature = "amqp1")]
+pub mod amqp;
 #[cfg(feature = "aws")]
 pub mod aws;
 #[cfg(feature = "azure")]

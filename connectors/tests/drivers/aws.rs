@@ -4,7 +4,7 @@ use kubemq_connectors::targets::aws::{athena, dynamodb, events, kinesis, lambda,
 use kubemq_connectors::{FailureClass, sources};
 use serde_json::{Value, json};
 
-use crate::brokers::{Broker, tagged};
+use crate::brokers::{self, Broker, RunningSource, tagged};
 use crate::clouds::{self, call, mapped, respond, run, send_batch, subject};
 use crate::compliance::binding::{self, RunningBinding, Store};
 use crate::compliance::{self, Properties, connected, extended};
@@ -87,6 +87,15 @@ async fn sqs_target() {
     let target = connected(&sqs::KIND, &properties).await;
     assert_eq!([send_batch(&*target, &["again"]).await, send_batch(&*target, &["again"]).await], [1, 1]);
     assert_eq!(column(&receive(port, &url).await.into(), "Body"), json!(["a", "b", "a", "again"]));
+
+    let other_group = extended(properties.clone(), &[("message_group_id", "g")]);
+    let other_group = connected(&sqs::KIND, &extended(other_group, &[("message_deduplication_id", "d")])).await;
+    other_group.execute(tagged(b"x", &[])).await.unwrap();
+    let from = extended(aws(port), &[("queue", &url), ("wait_time_seconds", "1")]);
+    let mut source = RunningSource::open(&sources::sqs::KIND, &from).await;
+    let key = brokers::ordering_key(&sources::sqs::KIND, &from, &source.next().await).await;
+    assert_eq!(key.as_deref(), Some("g"));
+    source.stop().await;
 
     let missing = connected(&sqs::KIND, &extended(aws(port), &[("queue", &format!("{QUEUE}-missing"))])).await;
     assert_eq!(missing.execute(tagged(b"x", &[])).await.unwrap_err().class(), FailureClass::Unavailable);

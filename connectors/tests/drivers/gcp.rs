@@ -2,10 +2,10 @@
 
 use kubemq_connectors::targets::gcp::{bigtable, pubsub, storage};
 use kubemq_connectors::template::escape_path_segment;
-use kubemq_connectors::{FailureClass, sources};
+use kubemq_connectors::{FailureClass, Item, sources};
 use serde_json::{Value, json};
 
-use crate::brokers::{Broker, RunningSource, tagged};
+use crate::brokers::{self, Broker, RunningSource, tagged};
 use crate::clouds::{self, call, mapped, respond, run, subject};
 use crate::compliance::binding::{self, Store};
 use crate::compliance::{self, Properties, Subject, connected, extended, request, retry_while_unavailable};
@@ -41,6 +41,10 @@ async fn pubsub_works_in_both_directions() {
     let sent = retry_while_unavailable(async || target.execute(tagged(&bytes, &[])).await).await;
     let item = source.next().await;
     assert!(item.data == bytes && item.id == Some(format!("pubsub:{}", sent.metadata["event_id"])));
+    let keyed = connected(&pubsub::KIND, &extended(broker.target_properties.clone(), &[("ordering_key", "k")])).await;
+    keyed.execute(tagged(b"x", &[])).await.unwrap();
+    let key = async |item: &Item| brokers::ordering_key(broker.source, &raw, item).await;
+    assert_eq!([key(&item).await, key(&source.next().await).await], [None, Some("k".into())]);
     source.stop().await;
     clouds::leased_source(&broker, &proxy, "pubsub").await;
     let write = |bytes: &[u8]| call("topic_id=orders tags={\"a\":\"b\"}", bytes);

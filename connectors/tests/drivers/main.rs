@@ -20,12 +20,16 @@ use kubemq_connectors::{Failure, Message, broker};
 
 #[cfg(feature = "stomp")]
 mod activemq;
+#[cfg(feature = "amqp1")]
+mod amqp;
 #[cfg(feature = "aws")]
 mod aws;
 #[cfg(feature = "aws")]
 mod aws_signed;
 #[cfg(feature = "azure")]
 mod azure;
+#[cfg(feature = "amqp1")]
+mod azure_amqp;
 #[cfg(feature = "consul")]
 mod consul;
 #[cfg(feature = "http")]
@@ -36,6 +40,8 @@ mod examples;
 mod filesystem;
 #[cfg(feature = "gcp")]
 mod gcp;
+#[cfg(feature = "gcp")]
+mod gcp_rest;
 #[cfg(feature = "http")]
 mod http_source;
 #[cfg(feature = "http")]

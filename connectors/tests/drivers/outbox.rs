@@ -6,7 +6,7 @@ use kubemq_connectors::FailureClass;
 use kubemq_connectors::sources::postgres::KIND;
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
-use crate::brokers::RunningSource;
+use crate::brokers::{self, RunningSource};
 use crate::compliance::{Properties, extended};
 use crate::kinds;
 use crate::servers::line::FaultProxy;
@@ -52,6 +52,7 @@ async fn rows_arrive_as_they_are_and_are_marked() {
         (&[0, 255][..], "eu", Some("postgres:outbox:1"))
     );
     assert_eq!(item.tags[..2], [("a".to_owned(), "b".to_owned()), ("n".to_owned(), "1.50".to_owned())]);
+    assert!(brokers::ordering_key(&KIND, &outbox(port, &[]), &item).await.is_some());
     wait_for(&server, "SELECT count(sent_at) FROM outbox", "1").await;
     source.assert_no_item().await;
     source.stop().await;

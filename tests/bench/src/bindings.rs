@@ -3,6 +3,7 @@
 //! The external systems must already be running; `tests/services` installs them. Rows for systems that are not given
 //! are skipped. The baseline uses the same target driver, called directly by this program with the same concurrency.
 
+mod clouds;
 mod kafka_connect;
 mod postgres;
 mod sources;
@@ -47,6 +48,8 @@ pub(crate) struct Systems {
     /// Java class path with Kafka Connect, PostgreSQL's JDBC driver and tests/bench/TableSink.java
     #[arg(long, value_name = "CLASS_PATH")]
     kafka_connect: Option<String>,
+    #[command(flatten)]
+    clouds: clouds::Clouds,
     /// Number of messages to fill each queue with; the slow rows use a fraction of it
     #[arg(long, default_value_t = 100_000)]
     messages: usize,
@@ -73,8 +76,12 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
         text.push_str(&format!("- {name}: {value}\n"));
     }
     text.push_str("\n| Workload | With the binding | Without | Ratio |\n|---|---|---|---|\n");
-    let Systems { redis, postgres, kafka, kafka_connect, messages } = plan.systems;
+    let Systems { redis, postgres, kafka, kafka_connect, clouds, messages } = plan.systems;
     let messages = *messages;
+    text.push_str(&Box::pin(clouds::rows(plan, clouds, runtime)).await?);
+    if clouds.only_clouds {
+        return Ok(text);
+    }
     if let Some(url) = redis {
         let properties = [("url", url.as_str()), ("key", "kubemq-bench/{sequence}")];
         let drain = async || measure_drain(plan, "cache.redis", &properties, 64, messages, runtime).await;

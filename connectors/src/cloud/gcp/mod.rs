@@ -1,7 +1,9 @@
 //! Endpoints and access tokens for Google Cloud.
 
 pub(crate) mod grpc;
+pub(crate) mod identity;
 pub(crate) mod pubsub;
+pub(crate) mod rest;
 
 use reqsign::google::{Credential, DefaultCredentialProvider, RequestSigner, StaticCredentialProvider};
 use reqsign::{Context, Signer};

@@ -12,8 +12,8 @@ pub const KIND: TargetKind = TargetKind {
     about: about(
         "aws.athena",
         "Runs queries in Amazon Athena.",
-        "`query` is confirmed once Athena has started it. A repeated request runs the query again. In a binding's \
-         `metadata`, `query` takes no placeholders. The emulator runs no SQL and returns canned results.",
+        "`query` is confirmed once Athena has started it. A redelivered message does not start it again. In a \
+         binding's `metadata`, `query` takes no placeholders. The emulator runs no SQL and returns canned results.",
         "region: eu-west-1\naws_key: AKIAEXAMPLE\naws_secret_key: secret",
     ),
     operations: OPERATIONS,
@@ -62,11 +62,8 @@ fn action(call: &Call) -> Result<Action, Failure> {
         "list_data_catalogs" => ("ListDataCatalogs", json!({})),
         "list_databases" => ("ListDatabases", json!({"CatalogName": call.text("catalog")})),
         "query" => {
-            // Athena requires this token, which its SDKs generate.
-            let random = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new());
-            let random = random.map_err(|_| Failure::unavailable("the system provides no random numbers"))?;
             let input = json!({
-                "ClientRequestToken": reqsign::hash::hex_sha256(&random.expose()),
+                "ClientRequestToken": call.stable_id()?,
                 "QueryString": call.text("query"),
                 "QueryExecutionContext": {"Catalog": call.text("catalog"), "Database": call.text("db")},
                 "ResultConfiguration": {"OutputLocation": call.text("output_location")},

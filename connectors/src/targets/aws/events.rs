@@ -14,8 +14,7 @@ pub const KIND: TargetKind = TargetKind {
         "Sends events to Amazon EventBridge.",
         "With `method: send_event` in the binding, each body is the `detail` of one event and must be a JSON object. \
          Messages that are waiting are sent ten at a time. EventBridge confirms and drops events for a bus that does \
-         not exist. A repeated request sends a duplicate, and so do the messages behind one that is rejected within a \
-         batch.",
+         not exist. A repeated request sends a duplicate.",
         "region: eu-west-1\naws_key: AKIAEXAMPLE\naws_secret_key: secret\nmethod: send_event\n\
          metadata: {source: shop, detail_type: \"{channel}\"}",
     ),
@@ -93,7 +92,7 @@ fn entry(call: &Call) -> Result<Value, Failure> {
         None => ("{}", call.json::<Option<Vec<String>>>("a JSON array of ARNs")?),
     };
     let detail = call.given("detail").unwrap_or(detail);
-    // Checked here, so that the messages behind this one are not sent twice.
+    // Checked here, so that the messages behind this one do not overtake it.
     if !detail.trim_start().starts_with('{') || serde_json::from_str::<serde::de::IgnoredAny>(detail).is_err() {
         return Err(Failure::permanent("the event's `detail` is not a JSON object"));
     }

@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 
 use super::valid_prefix;
 use crate::cloud::aws::{self, Client, Protocol, credentials};
-use crate::cloud::batch::{self, Results};
+use crate::cloud::batch::{self, Batches, Results};
 use crate::cloud::operations::{self, Call, NEXT_TOKEN, Service};
 use crate::describe::KindInfo;
 use crate::messaging::destination::ChosenBy;
@@ -81,13 +81,14 @@ struct Batch {
 
 fn connect(table: &'static Table, settings: &Settings) -> BoxFuture<'static, Result<Box<dyn Target>, Failure>> {
     let client = Client::new(table.service, &settings.values, Duration::ZERO);
-    let service = client.map(|client| TableService { client, table });
+    let service = client.map(|client| TableService { client, table, batches: Batches::default() });
     ready(service.and_then(|service| operations::target(service, table.operations, &settings.values))).boxed()
 }
 
 struct TableService {
     client: Client,
     table: &'static Table,
+    batches: Batches,
 }
 
 #[async_trait]
@@ -121,12 +122,14 @@ impl Service for TableService {
             Err(failure) => return BatchOutcome::first_failed(failure),
         };
         let count = batch::fitting(&entries, rules.max_bytes, |entry| entry.to_string().len());
-        batch::send(&entries[..count], |entries| async move {
-            let (action, input) = (rules.action)(first, entries.iter().copied().cloned().collect());
-            let output = self.client.call(self.table.protocol, action, input, first.chosen_by).await?;
-            Ok((rules.results)(&output, &entries, first.chosen_by))
-        })
-        .await
+        let messages: Vec<_> = calls.iter().map(|call| &call.carrier).collect();
+        self.batches
+            .send(&entries[..count], &messages, |entries| async move {
+                let (action, input) = (rules.action)(first, entries.iter().copied().cloned().collect());
+                let output = self.client.call(self.table.protocol, action, input, first.chosen_by).await?;
+                Ok((rules.results)(&output, &entries, first.chosen_by))
+            })
+            .await
     }
 
     async fn probe(&self) -> Result<(), Failure> {

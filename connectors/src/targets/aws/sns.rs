@@ -14,8 +14,7 @@ pub const KIND: TargetKind = TargetKind {
         "aws.sns",
         "Publishes to Amazon SNS, and manages its topics.",
         "With `method: send_message` in the binding, messages that are waiting are published to `topic` ten at a time \
-         with `PublishBatch`. A repeated request publishes a duplicate, and so do the messages behind one that SNS \
-         rejects within a batch; a FIFO topic drops those duplicates.",
+         with `PublishBatch`. A repeated request publishes a duplicate, which a FIFO topic drops.",
         "region: eu-west-1\naws_key: AKIAEXAMPLE\naws_secret_key: secret\nmethod: send_message\n\
          metadata: {topic: \"arn:aws:sns:eu-west-1:123456789012:orders\"}",
     ),

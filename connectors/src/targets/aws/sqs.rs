@@ -49,8 +49,8 @@ pub const KIND: TargetKind = TargetKind {
         ignored: &["retries", "max_receive", "dead_letter"],
         tested_with: aws::MOTO,
         notes: "Messages that are waiting are sent ten at a time with `SendMessageBatch`. A body must be text and not \
-             empty. `queue` and the two FIFO ids may have placeholders. A repeated request sends a duplicate, and so \
-             do the messages behind one that SQS rejects within a batch; a FIFO queue drops those duplicates.",
+             empty. `queue` and the two FIFO ids may have placeholders. A repeated request sends a duplicate, which a \
+             FIFO queue drops.",
         example: "region: eu-west-1\naws_key: AKIAEXAMPLE\naws_secret_key: secret\n\
              queue: https://sqs.eu-west-1.amazonaws.com/123456789012/orders",
     },
@@ -78,6 +78,7 @@ const MAX_BATCH_BYTES: usize = 256 << 10;
 
 struct Sqs {
     client: Client,
+    batches: batch::Batches,
     values: Values,
     chosen_by: ChosenBy,
     /// The settings with placeholders, which have the names of the request's fields.
@@ -94,7 +95,7 @@ impl Sqs {
             return Err(Failure::permanent("a FIFO queue needs `message_group_id`, such as `{channel}`"));
         }
         let (client, chosen_by) = (Client::new("sqs", &values, Duration::ZERO)?, ChosenBy::of(&values, &["queue"]));
-        Ok(Self { client, values, chosen_by, templates })
+        Ok(Self { client, batches: Default::default(), values, chosen_by, templates })
     }
 
     /// Returns the queue's URL and the entry for a request.
@@ -159,13 +160,15 @@ impl Target for Sqs {
             aws::text(&entry["MessageBody"]).len() + entry["MessageAttributes"].to_string().len()
         };
         let count = batch::fitting(&entries[..together], MAX_BATCH_BYTES, size);
-        batch::send(&entries[..count], |entries| async move {
-            let numbered = aws::numbered(entries.iter().map(|(_, entry)| entry.clone()).collect::<Vec<_>>());
-            let input = json!({"QueueUrl": queue, "Entries": numbered});
-            let output = self.client.call(SQS, "SendMessageBatch", input, self.chosen_by).await?;
-            Ok(aws::results_by_number(&output, entries.len(), self.chosen_by))
-        })
-        .await
+        let messages: Vec<_> = requests.iter().map(|request| &request.message).collect();
+        self.batches
+            .send(&entries[..count], &messages, |entries| async move {
+                let numbered = aws::numbered(entries.iter().map(|(_, entry)| entry.clone()).collect::<Vec<_>>());
+                let input = json!({"QueueUrl": queue, "Entries": numbered});
+                let output = self.client.call(SQS, "SendMessageBatch", input, self.chosen_by).await?;
+                Ok(aws::results_by_number(&output, entries.len(), self.chosen_by))
+            })
+            .await
     }
 
     async fn probe(&self) -> Result<(), Failure> {

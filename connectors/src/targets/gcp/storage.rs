@@ -5,11 +5,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use reqwest::header::AUTHORIZATION;
-use reqwest::{Client, Method, StatusCode};
+use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::cloud::gcp::{self, Access};
+use crate::cloud::gcp;
+use crate::cloud::gcp::rest::{Client, MAX_PAGES};
 use crate::cloud::operations::{self, Call, Service, operation, required};
 use crate::cloud::{self, Reply};
 use crate::describe::KindInfo;
@@ -35,8 +35,7 @@ pub const KIND: TargetKind = TargetKind {
     connect: |settings| {
         async move {
             let values = &settings.values;
-            let client = http::build(http::client(values.seconds(cloud::TIMEOUT.name)))?;
-            operations::target(Storage { client, access: Access::read("storage", values)? }, OPERATIONS, values)
+            operations::target(Storage(Client::new("storage", values)?), OPERATIONS, values)
         }
         .boxed()
     },
@@ -76,26 +75,15 @@ const OPERATIONS: &[Operation] = &[
 ];
 
 const MAX_LISTED_OBJECTS: usize = 100_000;
-/// Maximum number of calls for one listing or one copy.
-const MAX_PAGES: usize = 1000;
 
-struct Storage {
-    client: Client,
-    access: Access,
-}
+struct Storage(Client);
 
 impl Storage {
-    async fn send(&self, mut request: reqwest::Request, chosen_by: ChosenBy) -> Result<Reply, Failure> {
-        request.headers_mut().extend(self.access.authorization().await?.map(|value| (AUTHORIZATION, value)));
-        let reply = cloud::send(&self.client, request).await?;
-        if reply.status.is_success() { Ok(reply) } else { Err(failure(&reply, chosen_by)) }
-    }
-
     /// Makes a call without a body. `path` starts with the bucket.
     async fn api(&self, method: Method, path: &[&str], query: &[(&str, &str)]) -> Result<Reply, Failure> {
-        let url = cloud::join(&self.access.endpoint, &[&["storage", "v1", "b"], path].concat(), query)?;
+        let url = cloud::join(&self.0.access.endpoint, &[&["storage", "v1", "b"], path].concat(), query)?;
         // The status does not say whether the bucket or the object is missing.
-        self.send(cloud::request(method, url, &[], Bytes::new())?, ChosenBy::Message).await
+        self.0.send(cloud::request(method, url, &[], Bytes::new())?, ChosenBy::Message).await
     }
 
     async fn list(&self, bucket: &str, prefix: &str) -> Result<Response, Failure> {
@@ -140,24 +128,12 @@ fn attributes(object: &Value) -> Value {
     })
 }
 
-fn failure(reply: &Reply, chosen_by: ChosenBy) -> Failure {
-    let (document, body) = (reply.json().unwrap_or_default(), String::from_utf8_lossy(&reply.body));
-    let reason = cloud::excerpt(document["error"]["message"].as_str().unwrap_or(&body));
-    let text = format!("Cloud Storage responded with {}: {reason}", reply.status);
-    let failure = match reply.status {
-        StatusCode::BAD_REQUEST if document["error"]["errors"][0]["reason"] == "invalid" => Failure::permanent(text),
-        StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => chosen_by.failure(text),
-        status => cloud::unknown_error(status, text),
-    };
-    http::with_retry_after(failure, &reply.headers)
-}
-
 #[async_trait]
 impl Service for Storage {
     async fn call(&self, call: &Call) -> Result<Response, Failure> {
         let (bucket, object) = (call.text(BUCKET.name), call.given(OBJECT.name).unwrap_or_default());
         let post = |path: &[&str], query: &[(&str, &str)], body: Bytes| {
-            let url = cloud::join(&self.access.endpoint, path, query)?;
+            let url = cloud::join(&self.0.access.endpoint, path, query)?;
             cloud::request(Method::POST, url, &[("content-type", http::content_type(&body))], body)
         };
         match call.method {
@@ -165,7 +141,7 @@ impl Service for Storage {
                 let (class, location) = (call.given("storage_class"), call.given("location"));
                 let body = json!({"name": bucket, "storageClass": class, "location": location}).to_string();
                 let request = post(&["storage", "v1", "b"], &[("project", call.text("project_id"))], body.into())?;
-                self.send(request, ChosenBy::Message).await?;
+                self.0.send(request, ChosenBy::Message).await?;
             }
             "upload" if call.data.is_empty() && call.values.has("path") => {
                 return Err(Failure::permanent("`path` is not read; send the content of the file in `data`"));
@@ -173,7 +149,7 @@ impl Service for Storage {
             "upload" => {
                 let query = [("uploadType", "media"), ("name", object)];
                 let request = post(&["upload", "storage", "v1", "b", bucket, "o"], &query, call.data.clone())?;
-                self.send(request, call.chosen_by).await?;
+                self.0.send(request, call.chosen_by).await?;
             }
             "download" => {
                 let reply = self.api(Method::GET, &[bucket, "o", object], &[("alt", "media")]).await?;
@@ -196,32 +172,5 @@ impl Service for Storage {
     async fn probe(&self) -> Result<(), Failure> {
         // Without a project this call is invalid, which the service says only after it has checked the token.
         cloud::probed(self.api(Method::GET, &[], &[]).await)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::FailureClass::{Permanent, Retryable, Unavailable};
-
-    #[test]
-    fn errors_are_classified() {
-        for (status, reason, expected) in [
-            (400, "invalid", [Permanent, Permanent]),
-            (400, "userProjectMissing", [Retryable, Retryable]),
-            (401, "authError", [Unavailable, Unavailable]),
-            (403, "forbidden", [Retryable, Unavailable]),
-            (404, "notFound", [Retryable, Unavailable]),
-            (429, "rateLimitExceeded", [Unavailable, Unavailable]),
-            (503, "backendError", [Unavailable, Unavailable]),
-        ] {
-            let body = json!({"error": {"errors": [{"reason": reason}]}}).to_string().into();
-            let reply = Reply { status: StatusCode::from_u16(status).unwrap(), headers: Default::default(), body };
-            assert_eq!(
-                [ChosenBy::Message, ChosenBy::Binding].map(|by| failure(&reply, by).class()),
-                expected,
-                "{reason}"
-            );
-        }
     }
 }

@@ -101,7 +101,7 @@ async fn bodies_and_headers_are_preserved(route: &Route<'_>, source: &mut Runnin
 }
 
 fn prefix(route: &Route<'_>) -> &'static str {
-    route.target.about.name.trim_start_matches("messaging.")
+    route.target.about.name.rsplit('.').next().unwrap_or_default()
 }
 
 async fn only_the_bad_message_fails(route: &Route<'_>, source: &mut RunningSource) {

@@ -119,7 +119,7 @@ impl RunningSource {
     pub async fn receive_until(&mut self, last: &str) -> Vec<String> {
         let mut bodies = Vec::new();
         while bodies.last().is_none_or(|body| body != last) {
-            bodies.push(String::from_utf8(self.next().await.data.to_vec()).expect("the body is UTF-8"));
+            bodies.push(String::from_utf8_lossy(&self.next().await.data).into_owned());
         }
         bodies
     }
@@ -147,6 +147,13 @@ impl RunningSource {
 pub fn values(kind: &SourceKind, properties: &Properties) -> Values {
     let pairs = properties.iter().map(|(name, value)| (*name, value.as_str()));
     Values::check(&[kind.about.fields], pairs).expect("the properties are valid")
+}
+
+/// Returns the key within which a source keeps an item in order.
+pub async fn ordering_key(kind: &SourceKind, properties: &Properties, item: &Item) -> Option<String> {
+    let pairs: Vec<(&str, &str)> = properties.iter().map(|(name, value)| (*name, value.as_str())).collect();
+    let source = crate::kinds::source(kind.about.name, &pairs).await.expect("the source opens");
+    source.item_rules().ordering_key?(item)
 }
 
 /// Converts an item to a request, as if it had passed through a channel.

@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests run outside the simulation")]
 
 pub mod activemq;
+pub mod artemis;
 pub mod certificates;
 pub mod clouds;
 pub mod kafka;

@@ -46,3 +46,24 @@ bindings:
     target:
       kind: kubemq.queue
       properties: { address: "localhost:50000", channel: deliveries }
+  - name: from-service-bus
+    source:
+      kind: azure.servicebus
+      properties: { end_point: "sb://localhost/", shared_access_key_name: listen, shared_access_key: c2VjcmV0, queue_name: deliveries }
+    target:
+      kind: kubemq.queue
+      properties: { address: "localhost:50000", channel: deliveries }
+  - name: from-event-hubs
+    source:
+      kind: azure.eventhubs
+      properties:
+        end_point: "sb://localhost/"
+        shared_access_key_name: listen
+        shared_access_key: c2VjcmV0
+        entity_path: deliveries
+        partition_id: "0"
+        receive_type: with_prefetch_count
+        prefetch_count: "100"
+    target:
+      kind: kubemq.queue
+      properties: { address: "localhost:50000", channel: deliveries }

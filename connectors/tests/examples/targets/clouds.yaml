@@ -33,3 +33,28 @@ bindings:
     target:
       kind: stores.consulkv
       properties: {address: "localhost:8500", wait_time: "36000", insecure_skip_verify: "false", tls: "false"}
+  - name: amqp
+    source: *requests
+    target:
+      kind: messaging.amqp
+      properties: {url: "amqp://localhost:5672/", username: clerk, password: a-long-secret, skip_insecure: "false"}
+  - name: service-bus
+    source: *requests
+    target:
+      kind: azure.servicebus
+      properties: {end_point: "sb://localhost/", shared_access_key_name: send, shared_access_key: c2VjcmV0, queue_name: orders}
+  - name: event-hubs
+    source: *requests
+    target:
+      kind: azure.eventhubs
+      properties: {end_point: "sb://localhost/", shared_access_key_name: send, shared_access_key: c2VjcmV0, entity_path: clicks}
+  - name: big-query
+    source: *requests
+    target:
+      kind: gcp.bigquery
+      properties: {project_id: shop, credentials: '{"type": "service_account"}'}
+  - name: functions
+    source: *requests
+    target:
+      kind: gcp.cloudfunctions
+      properties: {project_id: shop, credentials: '{"type": "service_account"}', location_match: "true"}

@@ -16,7 +16,7 @@ use self::messages::{
     MutateRowsRequest, MutateRowsResponse, Mutation, ReadRowsRequest, ReadRowsResponse, RowEntry, RowFilter, RowSet,
     SetCell,
 };
-use crate::cloud::batch::{self, Results};
+use crate::cloud::batch::{self, Batches, Results};
 use crate::cloud::gcp::grpc::{self, Client, Route};
 use crate::cloud::operations::{self, Call, Service, operation, required};
 use crate::cloud::{self, gcp};
@@ -91,12 +91,18 @@ struct Bigtable {
     data: Client,
     admin: Client,
     instance: String,
+    batches: Batches,
 }
 
 impl Bigtable {
     fn new(values: &Values) -> Result<Self, Failure> {
         let instance = format!("projects/{}/instances/{}", values.text(gcp::PROJECT.name), values.text("instance"));
-        Ok(Self { data: Client::new("bigtable", values)?, admin: Client::new("bigtableadmin", values)?, instance })
+        Ok(Self {
+            data: Client::new("bigtable", values)?,
+            admin: Client::new("bigtableadmin", values)?,
+            instance,
+            batches: Batches::default(),
+        })
     }
 
     /// Returns the full name of a call's table.
@@ -256,7 +262,10 @@ impl Service for Bigtable {
         let mut keys = BTreeSet::new();
         let distinct = entries.iter().take_while(|entry| keys.insert(entry.row_key.clone())).count();
         entries.truncate(batch::fitting(&entries[..distinct], MAX_MUTATIONS, |entry| entry.mutations.len()));
-        batch::send(&entries, |entries| self.write(first, entries.into_iter().cloned().collect())).await
+        let messages: Vec<_> = calls.iter().map(|call| &call.carrier).collect();
+        self.batches
+            .send(&entries, &messages, |entries| self.write(first, entries.into_iter().cloned().collect()))
+            .await
     }
 
     async fn probe(&self) -> Result<(), Failure> {
