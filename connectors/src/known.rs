@@ -6,7 +6,7 @@ use kubemq_schema::spelling::did_you_mean;
 pub(crate) const TARGETS: &[(&str, Option<&str>)] = &[
     ("http", Some("http")),
     ("cache.redis", Some("redis")),
-    ("cache.hazelcast", None),
+    ("cache.hazelcast", Some("hazelcast")),
     ("stores.postgres", Some("sql")),
     ("stores.mysql", Some("sql")),
     ("stores.cockroachdb", Some("sql")),
@@ -16,8 +16,11 @@ pub(crate) const TARGETS: &[(&str, Option<&str>)] = &[
     ("stores.mongodb", Some("mongodb")),
     ("stores.elasticsearch", Some("http")),
     ("stores.elastic-search", Some("http")),
-    ("stores.mssql", None),
-    ("stores.cassandra", None),
+    ("stores.mssql", Some("mssql")),
+    ("aws.rds.mssql", Some("mssql")),
+    ("azure.stores.azuresql", Some("mssql")),
+    ("stores.cassandra", Some("cassandra")),
+    ("aws.keyspaces", Some("cassandra")),
     ("stores.couchbase", None),
     ("stores.aerospike", None),
     ("stores.rethinkdb", None),
@@ -30,7 +33,7 @@ pub(crate) const TARGETS: &[(&str, Option<&str>)] = &[
     ("messaging.ibmmq", None),
     ("storage.minio", Some("s3")),
     ("storage.filesystem", Some("filesystem")),
-    ("storage.hdfs", None),
+    ("storage.hdfs", Some("hdfs")),
     ("serverless.openfaas", Some("http")),
     ("aws.s3", Some("s3")),
     ("aws.amazonmq", Some("stomp")),
@@ -60,8 +63,6 @@ pub(crate) const TARGETS: &[(&str, Option<&str>)] = &[
     ("azure.stores.mysql", Some("sql")),
     ("azure.stores.postgres", Some("sql")),
     ("messaging.amqp", None),
-    ("aws.keyspaces", None),
-    ("aws.rds.mssql", None),
     ("gcp.bigquery", None),
     ("gcp.bigtable", Some("gcp")),
     ("gcp.cloudfunctions", None),
@@ -71,7 +72,6 @@ pub(crate) const TARGETS: &[(&str, Option<&str>)] = &[
     ("azure.eventhubs", None),
     ("azure.servicebus", None),
     ("azure.storage.files", None),
-    ("azure.stores.azuresql", None),
 ];
 
 /// Sources, in the same format.

@@ -15,9 +15,23 @@ pub static TARGETS: &[&TargetKind] = &[
     &targets::s3::MINIO,
     #[cfg(feature = "s3")]
     &targets::s3::AWS,
+    #[cfg(feature = "hdfs")]
+    &targets::hdfs::KIND,
+    #[cfg(feature = "hazelcast")]
+    &targets::hazelcast::KIND,
     &targets::memcached::KIND,
     #[cfg(feature = "redis")]
     &targets::redis::KIND,
+    #[cfg(feature = "cassandra")]
+    &targets::cassandra::KIND,
+    #[cfg(feature = "cassandra")]
+    &targets::cassandra::KEYSPACES,
+    #[cfg(feature = "mssql")]
+    &targets::sql::MSSQL,
+    #[cfg(feature = "mssql")]
+    &targets::sql::RDS_MSSQL,
+    #[cfg(feature = "mssql")]
+    &targets::sql::AZURE_SQL,
     #[cfg(feature = "sql")]
     &targets::sql::COCKROACHDB,
     #[cfg(feature = "sql")]

@@ -77,6 +77,12 @@ impl MessagePart {
         })
     }
 
+    /// Returns whether this is a field that the message sets to `null`, as opposed to one that it lacks.
+    #[must_use]
+    pub fn is_null(&self, message: &Message) -> bool {
+        matches!(self, Self::Field(path) if matches!(field(&message.body, path), Ok(Some("null"))))
+    }
+
     /// Returns this part of a message. A body that is not UTF-8 is an error, so callers that accept bytes should
     /// use [`Message::body`] for [`MessagePart::Body`].
     ///

@@ -65,6 +65,9 @@ fn filter(level: &str) -> Targets {
     targets
         // It warns about the acks of our own pings (see `grpc/connection.rs`).
         .with_target("h2::proto::ping_pong", LevelFilter::ERROR)
+        // They log each rejected statement or failed connection as an error, and the binding reports those.
+        .with_target("scylla", LevelFilter::OFF)
+        .with_target("tiberius", LevelFilter::OFF)
         // Its only errors are for calls made during shutdown, and the caller receives those.
         .with_target("openraft::raft", LevelFilter::OFF)
 }

@@ -8,6 +8,8 @@ pub(crate) mod aws;
 pub(crate) mod azure;
 pub(crate) mod batch;
 mod context;
+#[cfg(feature = "azure")]
+pub(crate) mod entra;
 #[cfg(feature = "gcp")]
 pub(crate) mod gcp;
 pub(crate) mod lease;

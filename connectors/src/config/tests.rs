@@ -56,7 +56,7 @@ fn each_error_is_reported_with_its_line() {
         ("channel: orders", "group: a", "`channel` is missing"),
         ("kind: echo", "kind: ecko", "target kind `ecko` does not exist, did you mean `echo`?"),
         ("kind: echo", "kind: gcp.spanner", "kind `gcp.spanner` is not supported in this version"),
-        ("kind: echo", "kind: stores.cassandra", "kind `stores.cassandra` is not supported in this version"),
+        ("kind: echo", "kind: stores.couchbase", "kind `stores.couchbase` is not supported in this version"),
         ("kind: echo", "name: echo", "binding target error, kind cannot be empty"),
         ("name: one", "name: ''", "binding must have name"),
         ("name: one", "name: one\n  order: random", "`order: random` is not one of: strict, key:TAG, none"),

@@ -6,6 +6,8 @@ pub mod activemq;
 pub mod aws;
 #[cfg(feature = "azure")]
 pub mod azure;
+#[cfg(feature = "cassandra")]
+pub mod cassandra;
 pub(crate) mod channel;
 #[cfg(feature = "consul")]
 pub mod consul;
@@ -16,12 +18,16 @@ pub mod elasticsearch;
 pub mod filesystem;
 #[cfg(feature = "gcp")]
 pub mod gcp;
+#[cfg(feature = "hazelcast")]
+pub mod hazelcast;
+#[cfg(feature = "hdfs")]
+pub mod hdfs;
 #[cfg(feature = "http")]
 pub mod http;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 mod keys;
-#[cfg(any(feature = "filesystem", feature = "s3"))]
+#[cfg(any(feature = "filesystem", feature = "hdfs", feature = "s3"))]
 mod lines;
 pub mod memcached;
 pub mod memorystore;

@@ -26,6 +26,8 @@ mod aws;
 mod aws_signed;
 #[cfg(feature = "azure")]
 mod azure;
+#[cfg(feature = "cassandra")]
+mod cassandra;
 #[cfg(feature = "consul")]
 mod consul;
 #[cfg(feature = "http")]
@@ -36,6 +38,10 @@ mod examples;
 mod filesystem;
 #[cfg(feature = "gcp")]
 mod gcp;
+#[cfg(all(feature = "cloud", feature = "hazelcast"))]
+mod hazelcast;
+#[cfg(feature = "hdfs")]
+mod hdfs;
 #[cfg(feature = "http")]
 mod http_source;
 #[cfg(feature = "http")]
@@ -47,6 +53,8 @@ mod memcached;
 mod mongodb;
 #[cfg(feature = "mqtt")]
 mod mqtt;
+#[cfg(feature = "mssql")]
+mod mssql;
 #[cfg(feature = "sql")]
 mod mysql;
 #[cfg(feature = "nats")]

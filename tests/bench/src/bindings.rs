@@ -3,6 +3,8 @@
 //! The external systems must already be running; `tests/services` installs them. Rows for systems that are not given
 //! are skipped. The baseline uses the same target driver, called directly by this program with the same concurrency.
 
+#[cfg(feature = "cassandra")]
+mod cassandra;
 mod kafka_connect;
 mod postgres;
 mod sources;
@@ -47,6 +49,13 @@ pub(crate) struct Systems {
     /// Java class path with Kafka Connect, PostgreSQL's JDBC driver and tests/bench/TableSink.java
     #[arg(long, value_name = "CLASS_PATH")]
     kafka_connect: Option<String>,
+    /// Cassandra address, such as 127.0.0.1:9042; creates the keyspace `kubemq_bench`
+    #[cfg(feature = "cassandra")]
+    #[arg(long)]
+    cassandra: Option<String>,
+    /// Skip the rows that need no external system
+    #[arg(long)]
+    external_only: bool,
     /// Number of messages to fill each queue with; the slow rows use a fraction of it
     #[arg(long, default_value_t = 100_000)]
     messages: usize,
@@ -73,7 +82,7 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
         text.push_str(&format!("- {name}: {value}\n"));
     }
     text.push_str("\n| Workload | With the binding | Without | Ratio |\n|---|---|---|---|\n");
-    let Systems { redis, postgres, kafka, kafka_connect, messages } = plan.systems;
+    let Systems { redis, postgres, kafka, kafka_connect, messages, .. } = plan.systems;
     let messages = *messages;
     if let Some(url) = redis {
         let properties = [("url", url.as_str()), ("key", "kubemq-bench/{sequence}")];
@@ -101,6 +110,13 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
     }
     if let (Some(brokers), Some(url), Some(class_path)) = (kafka, postgres, kafka_connect) {
         text.push_str(&Box::pin(kafka_connect::compare(plan, brokers, url, class_path, runtime)).await?);
+    }
+    #[cfg(feature = "cassandra")]
+    if let Some(address) = &plan.systems.cassandra {
+        text.push_str(&Box::pin(cassandra::row(plan, address, runtime)).await?);
+    }
+    if plan.systems.external_only {
+        return Ok(text);
     }
     text.push_str(&median_round(plan, async || sources::from_http(plan, runtime).await).await?);
     text.push_str(&idle(plan, runtime).await?);

@@ -38,7 +38,7 @@ use workload::{Times, WORKLOADS};
 /// Benchmark the broker against the baselines of this machine
 #[derive(clap::Parser)]
 #[command(after_help = "Examples (nothing else should run on the machine):
-  cargo build --profile dist -p kubemq-server -p kubemq-bench --features kubemq-server/full
+  cargo build --profile dist -p kubemq-server -p kubemq-bench --features kubemq-server/full,kubemq-bench/cassandra
   target/dist/kubemq-bench table --write
   target/dist/kubemq-bench table --only 'upstream stream, 64' --rounds 1
   tests/bench/peers/install && target/dist/kubemq-bench peers --write

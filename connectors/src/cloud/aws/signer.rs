@@ -79,15 +79,39 @@ impl Signer {
         format!("{host}/?{query}&X-Amz-Signature={}", self.signature(credential, &canonical, now))
     }
 
+    /// Returns the response to the login challenge of Amazon Keyspaces.
+    pub(crate) async fn keyspaces_login(&self, nonce: &str) -> Result<String, Failure> {
+        Ok(self.keyspaces_login_at(&self.credentials.get().await?, nonce, Timestamp::now()))
+    }
+
+    fn keyspaces_login_at(&self, credential: &Credential, nonce: &str, now: Timestamp) -> String {
+        let (key, date) = (&credential.access_key_id, format!("{}.000Z", &now.format_rfc3339_zulu()[..19]));
+        let canonical = format!(
+            "PUT\n/authenticate\nX-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={key}%2F{}&X-Amz-Date={}&\
+             X-Amz-Expires=900\nhost:cassandra\n\nhost\n{}",
+            percent_encode(&self.scope(now)),
+            percent_encode(&date),
+            hex_sha256(nonce.as_bytes())
+        );
+        let signature = self.signature_dated(credential, &canonical, now, &date);
+        let token = credential.session_token.as_ref().map(|token| format!(",session_token={token}"));
+        format!("signature={signature},access_key={key},amzdate={date}{}", token.unwrap_or_default())
+    }
+
     fn scope(&self, now: Timestamp) -> String {
         format!("{}/{}/{}/aws4_request", now.format_date(), self.region, self.service)
     }
 
     fn signature(&self, credential: &Credential, canonical_request: &str, now: Timestamp) -> String {
+        self.signature_dated(credential, canonical_request, now, &now.format_iso8601())
+    }
+
+    /// `date` is `now` as the service wants it written.
+    fn signature_dated(&self, credential: &Credential, canonical_request: &str, now: Timestamp, date: &str) -> String {
         let (scope, secret) = (self.scope(now), format!("AWS4{}", credential.secret_access_key));
         let key = scope.split('/').fold(secret.into_bytes(), |key, part| hmac_sha256(&key, part.as_bytes()));
         let hash = hex_sha256(canonical_request.as_bytes());
-        hex_hmac_sha256(&key, format!("AWS4-HMAC-SHA256\n{}\n{scope}\n{hash}", now.format_iso8601()).as_bytes())
+        hex_hmac_sha256(&key, format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{hash}").as_bytes())
     }
 }
 
@@ -108,6 +132,19 @@ mod tests {
         let token = signer.token_at(&credential, host, &[("Action", "connect"), ("DBUser", "peccy")], now);
         assert!(token.starts_with(&format!("{host}/?Action=connect&DBUser=peccy&X-Amz-Algorithm=")), "{token}");
         assert!(token.ends_with("=dd0cba843009474347af724090233265628ace491ea17ce3eb3da098b983ad89"), "{token}");
+    }
+
+    /// The test vector of Amazon's plugins for Cassandra drivers.
+    #[tokio::test]
+    async fn keyspaces_login_matches_the_published_vector() {
+        let credentials = Credentials::fixed("UserID-1", "UserSecretKey-1", Some("t"));
+        let (credential, now) = (credentials.get().await.unwrap(), "2020-06-09T22:41:51Z".parse().unwrap());
+        let signer = Signer::new(credentials, "cassandra", "us-west-2").unwrap();
+        assert_eq!(
+            signer.keyspaces_login_at(&credential, "91703fdc2ef562e19fbdab0f58e42fe5", now),
+            "signature=7f3691c18a81b8ce7457699effbfae5b09b4e0714ab38c1292dbdf082c9ddd87,access_key=UserID-1,\
+             amzdate=2020-06-09T22:41:51.000Z,session_token=t"
+        );
     }
 
     /// The library's clock cannot be set. So `signature` is checked against the case `post-vanilla` of Amazon's test

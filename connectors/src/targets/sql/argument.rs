@@ -11,7 +11,7 @@ use crate::{Failure, Message};
 
 /// A value for a placeholder in a statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Argument {
+pub(in crate::targets) enum Argument {
     Null,
     /// Arbitrary bytes: the body of a message.
     Bytes(Bytes),
@@ -25,7 +25,7 @@ pub(super) enum Argument {
 
 /// The type that the database needs for a parameter, as far as it affects how a value is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ParameterForm {
+pub(in crate::targets) enum ParameterForm {
     Scalar,
     Bytes,
     Json,
@@ -35,11 +35,17 @@ pub(super) enum ParameterForm {
     UtcTime,
     /// A date in such a database.
     Date,
+    /// An integer or a bit, in a database that reads an empty string as 0.
+    #[cfg(feature = "mssql")]
+    Integer,
+    /// Any other type that such a database parses from text.
+    #[cfg(feature = "mssql")]
+    NonEmpty,
 }
 
 impl Argument {
     /// Returns a part of a message.
-    pub(super) fn of(part: &MessagePart, message: &Message) -> Result<Self, Failure> {
+    pub(in crate::targets) fn of(part: &MessagePart, message: &Message) -> Result<Self, Failure> {
         if *part == MessagePart::Body {
             return Ok(Self::Bytes(message.body.clone()));
         }
@@ -60,17 +66,17 @@ impl Argument {
         }
     }
 
-    pub(super) fn from_json(json: &str) -> Self {
+    pub(in crate::targets) fn from_json(json: &str) -> Self {
         if json == "null" { Self::Null } else { Self::Json(json.to_owned()) }
     }
 
     /// Converts one of a request's parameters. Its sender may pass a JSON document as a string.
-    pub(super) fn from_parameter(json: &str) -> Self {
+    pub(in crate::targets) fn from_parameter(json: &str) -> Self {
         serde_json::from_str(json).map_or_else(|_| Self::from_json(json), Self::Text)
     }
 
     /// Returns the value as bytes, or `None` for `null`.
-    pub(super) fn bytes(&self) -> Result<Option<Vec<u8>>, sqlx::Error> {
+    pub(in crate::targets) fn bytes(&self) -> Result<Option<Vec<u8>>, sqlx::Error> {
         match self {
             Self::Bytes(bytes) => Ok(Some(bytes.to_vec())),
             other => Ok(other.text(ParameterForm::Scalar)?.map(|text| text.into_owned().into_bytes())),
@@ -78,7 +84,7 @@ impl Argument {
     }
 
     /// Returns the value as text for the database to parse, or `None` for `null`.
-    pub(super) fn text(&self, form: ParameterForm) -> Result<Option<Cow<'_, str>>, sqlx::Error> {
+    pub(in crate::targets) fn text(&self, form: ParameterForm) -> Result<Option<Cow<'_, str>>, sqlx::Error> {
         Ok(Some(match self {
             Self::Null => return Ok(None),
             Self::Bytes(bytes) => std::str::from_utf8(bytes)
@@ -94,7 +100,7 @@ impl Argument {
 }
 
 /// Returns the members of a JSON object, or why the text is not one.
-pub(super) fn members(json: &[u8]) -> Result<BTreeMap<String, &RawValue>, String> {
+pub(in crate::targets) fn members(json: &[u8]) -> Result<BTreeMap<String, &RawValue>, String> {
     serde_json::from_slice(json).map_err(|error| match json.trim_ascii_start().first() {
         Some(b'[') if error.is_data() => "it is an array".to_owned(),
         None => "it is empty".to_owned(),

@@ -29,6 +29,11 @@ pub(super) trait Database: Send + Sync + 'static {
     /// Returns the statements that begin a transaction.
     fn begin(&self, isolation_level: Option<&str>) -> Vec<String>;
 
+    /// Returns the maximum number of values in one statement. The default is MySQL's limit for placeholders.
+    fn max_values(&self) -> usize {
+        65_535
+    }
+
     /// Builds the statement that writes several rows.
     fn insert(&self, insert: Insert<'_>) -> (Prepared, Vec<Argument>);
 

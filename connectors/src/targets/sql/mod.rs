@@ -1,24 +1,28 @@
 //! SQL databases: their settings and operations. `target.rs` serves all of them, and `driver.rs` hides how they differ.
 
-mod argument;
+pub(super) mod argument;
 mod driver;
 mod managed;
+#[cfg(feature = "mssql")]
+mod mssql;
 mod mysql;
 mod pool;
 mod postgres;
 #[cfg(feature = "aws")]
 mod rds;
-mod rows;
+pub(super) mod rows;
 mod script;
 mod session;
 mod table;
 mod target;
-mod text;
+pub(super) mod text;
 
 use crate::{Field, Operation};
 
 pub(crate) use self::driver::describe_error;
 pub use self::managed::{AZURE_MYSQL, AZURE_POSTGRES, CLOUD_SQL_MYSQL, CLOUD_SQL_POSTGRES, RDS_MARIADB, REDSHIFT};
+#[cfg(feature = "mssql")]
+pub use self::mssql::{AZURE_SQL, MSSQL, RDS_MSSQL};
 pub use self::mysql::{MYSQL, PERCONA, SINGLESTORE};
 pub(crate) use self::postgres::postgres_options;
 pub use self::postgres::{COCKROACHDB, CRATE, POSTGRES};
@@ -64,7 +68,7 @@ const TIMEOUT: Field =
 
 const IGNORED: &[&str] = &["max_idle_connections"];
 
-const PARAMETERS: Field = Field::text(
+pub(super) const PARAMETERS: Field = Field::text(
     "parameters",
     "values for the `:NAME` placeholders in the statements, as a JSON object; they are never interpreted as SQL. If \
      this is omitted, a colon has no special meaning",

@@ -9,11 +9,11 @@ use crate::targets::MAX_RESPONSE_BYTES;
 
 /// Rows as JSON text. Values are copied verbatim, so numbers are never rounded.
 #[derive(Debug, Default)]
-pub(super) struct Rows(String);
+pub(in crate::targets) struct Rows(String);
 
 impl Rows {
     /// Adds a row of column names and JSON values. If a name is repeated, the last value wins.
-    pub(super) fn add<'a>(
+    pub(in crate::targets) fn add<'a>(
         &mut self,
         cells: impl Iterator<Item = Result<(&'a str, String), sqlx::Error>>,
     ) -> Result<(), sqlx::Error> {
@@ -33,7 +33,7 @@ impl Rows {
     }
 
     /// Returns the JSON array, or `None` if there are no rows.
-    pub(super) fn finish(mut self) -> Option<Bytes> {
+    pub(in crate::targets) fn finish(mut self) -> Option<Bytes> {
         if self.0.is_empty() {
             return None;
         }
@@ -43,12 +43,12 @@ impl Rows {
 }
 
 /// Encodes a string as JSON.
-pub(super) fn text(text: &str) -> String {
+pub(in crate::targets) fn text(text: &str) -> String {
     Value::from(text).to_string()
 }
 
 /// Encodes a float as JSON. Infinity and NaN, which JSON lacks, become strings.
-pub(super) fn float(number: impl Into<f64> + ToString + Copy) -> String {
+pub(in crate::targets) fn float(number: impl Into<f64> + ToString + Copy) -> String {
     let digits = number.to_string();
     if number.into().is_finite() { digits } else { text(&digits) }
 }

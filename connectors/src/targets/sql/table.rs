@@ -9,8 +9,6 @@ use super::driver::{Column, Insert, TableSchema, UniqueIndex};
 use crate::template::MessagePart;
 use crate::{Failure, Field, Message, Settings};
 
-/// Maximum number of values in one statement, which is MySQL's limit for placeholders.
-const MAX_VALUES: usize = 65_535;
 /// No database allows a longer name for a column.
 const MAX_COLUMN_NAME_BYTES: usize = 256;
 
@@ -121,7 +119,12 @@ impl Table {
     /// # Errors
     ///
     /// A permanent failure if the first row cannot be written, and an outage if the settings do not fit the table.
-    pub(super) fn insert<'a>(&'a self, schema: &'a TableSchema, rows: &[Row]) -> Result<Insert<'a>, Failure> {
+    pub(super) fn insert<'a>(
+        &'a self,
+        schema: &'a TableSchema,
+        rows: &[Row],
+        max_values: usize,
+    ) -> Result<Insert<'a>, Failure> {
         let all = schema.columns.as_slice();
         let find = |name: &String| {
             column_index(all, name)
@@ -152,7 +155,7 @@ impl Table {
             }
             // PostgreSQL does not let one statement update a row twice.
             let is_repeated = self.overwrites && !key.is_empty() && !seen_keys.insert(row_key);
-            if is_repeated || !cells.keys().eq(&present) || (values.len() + 1) * present.len() > MAX_VALUES {
+            if is_repeated || !cells.keys().eq(&present) || (values.len() + 1) * present.len() > max_values {
                 break;
             }
             values.push(cells.into_values().cloned().collect::<Vec<_>>());

@@ -246,7 +246,7 @@ impl Sql {
         let mut is_cached = session.expire_descriptions().await?;
         loop {
             let schema = session.schema(&table.name).await?;
-            let result = match table.insert(&schema, rows) {
+            let result = match table.insert(&schema, rows, self.pool.database.max_values()) {
                 Ok(insert) => {
                     let count = insert.rows.len();
                     let (prepared, arguments) = self.pool.database.insert(insert);

@@ -2,14 +2,28 @@
 
 /// A dialect's syntax for literals, quoted names and comments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Quotes {
+pub(in crate::targets) enum Quotes {
     /// `$$…$$`, `E'\''`, nested comments.
     Postgres,
     /// `` `name` ``, `'\''`, `"text"`, `# comment`.
     Mysql,
+    /// `[name]`, nested comments.
+    Mssql,
+    /// Cassandra's language: `$$…$$`, `// comment`.
+    Cql,
 }
 
 impl Quotes {
+    /// Returns the characters that [`words`] reports as well.
+    fn symbols(self) -> &'static [u8] {
+        match self {
+            Self::Postgres => b"",
+            Self::Mysql => b"@",
+            Self::Mssql => b"@#",
+            Self::Cql => b"+-[",
+        }
+    }
+
     /// Returns the end of the literal, quoted name or comment that starts at `at`, or `at` itself if none starts there.
     fn end(self, text: &str, at: usize) -> usize {
         let rest = &text[at..];
@@ -22,10 +36,13 @@ impl Quotes {
             }
             (b'\'' | b'"', Self::Mysql) => quoted(rest, rest.as_bytes()[0], true),
             (b'"', Self::Postgres) | (b'`', Self::Mysql) => quoted(rest, rest.as_bytes()[0], false),
+            (b'\'' | b'"', Self::Mssql | Self::Cql) => quoted(rest, rest.as_bytes()[0], false),
+            (b'[', Self::Mssql) => quoted(rest, b']', false),
             (b'#', Self::Mysql) => line(rest),
+            (b'/', _) if self == Self::Cql && rest.starts_with("//") => line(rest),
             (b'-', _) if rest.starts_with("--") => line(rest),
-            (b'/', _) if rest.starts_with("/*") => comment(rest, self == Self::Postgres),
-            (b'$', Self::Postgres) if !after_word(0) => {
+            (b'/', _) if rest.starts_with("/*") => comment(rest, matches!(self, Self::Postgres | Self::Mssql)),
+            (b'$', Self::Postgres | Self::Cql) if !after_word(0) => {
                 let tag = rest[1..].find('$').map(|end| &rest[..end + 2]).unwrap_or_default();
                 let is_tag = tag.bytes().skip(1).rev().skip(1).all(is_word)
                     && !tag[tag.len().min(1)..].starts_with(|first: char| first.is_ascii_digit());
@@ -89,6 +106,9 @@ pub(super) fn statements(text: &str, quotes: Quotes) -> Vec<&str> {
             continue;
         }
         if text.as_bytes()[at] == b';' {
+            if quotes == Quotes::Mssql && starts_block(&text[from..at]) {
+                break;
+            }
             found.push(&text[from..at]);
             from = at + 1;
         }
@@ -98,8 +118,19 @@ pub(super) fn statements(text: &str, quotes: Quotes) -> Vec<&str> {
     found.into_iter().map(str::trim).filter(|statement| !statement.is_empty()).collect()
 }
 
-/// Returns a statement's keywords and unquoted names, and in MySQL the `@` before a variable.
-pub(super) fn words(statement: &str, quotes: Quotes) -> impl Iterator<Item = &str> {
+/// Returns whether a statement of SQL Server must be sent together with those that follow: it declares a variable,
+/// controls the flow, or defines a routine.
+fn starts_block(statement: &str) -> bool {
+    let mut words = words(statement, Quotes::Mssql);
+    let first = words.next();
+    if is_one_of(first, &["create", "alter"]) {
+        return words.take(3).any(|word| is_one_of(Some(word), &["function", "proc", "procedure", "trigger"]));
+    }
+    is_one_of(first, &["begin", "declare", "if", "while"]) && transaction_control(statement, Quotes::Mssql).is_none()
+}
+
+/// Returns a statement's keywords and unquoted names, and the dialect's symbols, such as the `@` before a variable.
+pub(in crate::targets) fn words(statement: &str, quotes: Quotes) -> impl Iterator<Item = &str> {
     let (bytes, mut at) = (statement.as_bytes(), 0);
     std::iter::from_fn(move || {
         while at < bytes.len() {
@@ -111,8 +142,8 @@ pub(super) fn words(statement: &str, quotes: Quotes) -> impl Iterator<Item = &st
                 return Some(&statement[start..at]);
             } else {
                 at += 1;
-                if bytes[start] == b'@' && quotes == Quotes::Mysql {
-                    return Some("@");
+                if quotes.symbols().contains(&bytes[start]) {
+                    return Some(&statement[start..at]);
                 }
             }
         }
@@ -130,6 +161,11 @@ const STATELESS_KEYWORDS: [&str; 18] = [
 pub(super) fn is_stateless(statement: &str, quotes: Quotes) -> bool {
     let mut words = words(statement, quotes);
     let first = words.next();
+    if quotes == Quotes::Mssql {
+        // Any other statement runs in `sp_executesql`, whose settings and temporary tables end with it.
+        return !is_one_of(first, &["commit", "rollback", "set", "use"])
+            && !words.any(|word| is_one_of(Some(word), &["#", "tran", "transaction"]));
+    }
     let is_temporary =
         is_one_of(first, &["create"]) && is_one_of(words.next(), &["temp", "temporary", "local", "global"]);
     is_one_of(first, &STATELESS_KEYWORDS) && !is_temporary
@@ -147,7 +183,9 @@ pub(super) fn transaction_control(statement: &str, quotes: Quotes) -> Option<Tra
     let mut words = words(statement, quotes);
     let first = words.next();
     if is_one_of(first, &["begin", "start"]) {
-        Some(TransactionControl::Begin)
+        // In SQL Server, `BEGIN` alone starts a block.
+        let is_block = quotes == Quotes::Mssql && !is_one_of(words.next(), &["distributed", "tran", "transaction"]);
+        (!is_block).then_some(TransactionControl::Begin)
     } else if is_one_of(first, &["commit", "end"]) {
         Some(TransactionControl::Commit)
     } else {
@@ -158,24 +196,24 @@ pub(super) fn transaction_control(statement: &str, quotes: Quotes) -> Option<Tra
     }
 }
 
-fn is_one_of(word: Option<&str>, keywords: &[&str]) -> bool {
+pub(in crate::targets) fn is_one_of(word: Option<&str>, keywords: &[&str]) -> bool {
     word.is_some_and(|word| keywords.iter().any(|keyword| keyword.eq_ignore_ascii_case(word)))
 }
 
 /// A statement with placeholders, such as `INSERT INTO t VALUES (:id)`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Placeholders {
+pub(in crate::targets) struct Placeholders {
     /// The SQL before each placeholder, and after the last one.
     between: Vec<String>,
     /// The name of each placeholder. A repeated name appears repeatedly, because its occurrences may have different
     /// types.
-    pub(super) names: Vec<String>,
+    pub(in crate::targets) names: Vec<String>,
 }
 
 impl Placeholders {
     /// Finds a statement's placeholders: a colon followed by a name, outside literals and comments. `::` is not a
     /// placeholder.
-    pub(super) fn parse(statement: &str, quotes: Quotes) -> Self {
+    pub(in crate::targets) fn parse(statement: &str, quotes: Quotes) -> Self {
         let (mut between, mut names, mut from, mut at) = (Vec::new(), Vec::new(), 0, 0);
         let bytes = statement.as_bytes();
         while at < bytes.len() {
@@ -203,7 +241,7 @@ impl Placeholders {
     }
 
     /// Renders the statement, calling the closure with the zero-based index of each placeholder.
-    pub(super) fn render(&self, placeholder: impl Fn(usize) -> String) -> String {
+    pub(in crate::targets) fn render(&self, placeholder: impl Fn(usize) -> String) -> String {
         let mut statement = self.between[0].clone();
         for (at, text) in self.between[1..].iter().enumerate() {
             statement.push_str(&placeholder(at));
@@ -219,7 +257,7 @@ fn next(text: &str, at: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::Quotes::{Mysql, Postgres};
+    use super::Quotes::{Cql, Mssql, Mysql, Postgres};
     use super::*;
 
     #[test]
@@ -238,6 +276,25 @@ mod tests {
         }
         assert_eq!(statements("select 'a\\';b', \"c;\", `d;` # e;", Mysql), ["select 'a\\';b', \"c;\", `d;` # e;"]);
         assert_eq!(statements("select '\\'; select $1; select $2", Postgres).len(), 3);
+    }
+
+    #[test]
+    fn blocks_of_sql_server_stay_together() {
+        assert_eq!(statements("BEGIN TRAN; select [a;]]b], '\\'; COMMIT", Mssql).len(), 3);
+        for block in
+            ["DECLARE @a int; SELECT @a", "IF 1 = 1 a; ELSE b", "CREATE OR ALTER PROC p AS a; b", "BEGIN a; END"]
+        {
+            assert_eq!(statements(&format!("SET NOCOUNT ON; {block}"), Mssql), ["SET NOCOUNT ON", block]);
+        }
+        assert!(is_stateless("EXEC note @a = 1", Mssql));
+        for stateful in ["SELECT 1 a INTO #t", "IF 1 = 1 BEGIN TRAN", "SET NOCOUNT ON"] {
+            assert!(!is_stateless(stateful, Mssql), "{stateful}");
+        }
+    }
+
+    #[test]
+    fn cql_has_its_own_literals() {
+        assert_eq!(Placeholders::parse("f('\\', :a, $$:no$$) // :no\n:b", Cql).names, ["a", "b"]);
     }
 
     #[test]

@@ -5,8 +5,11 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests run outside the simulation")]
 
 pub mod activemq;
+pub mod cassandra;
 pub mod certificates;
 pub mod clouds;
+pub mod hazelcast;
+pub mod hdfs;
 pub mod kafka;
 pub mod line;
 pub mod memcached;
@@ -135,6 +138,13 @@ pub fn unprivileged(program: &Path) -> Command {
     }
     let mut command = Command::new("setpriv");
     command.args(["--reuid=nobody", "--regid=nogroup", "--clear-groups", "--"]).arg(program);
+    command
+}
+
+/// Returns a command for a Java program, with a small heap and the options that let it start quickly.
+pub fn java(max_heap: &str) -> Command {
+    let mut command = unprivileged("java".as_ref());
+    command.args(["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]).arg(format!("-Xmx{max_heap}"));
     command
 }
 

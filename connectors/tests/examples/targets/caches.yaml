@@ -1,4 +1,4 @@
-# A web shop keeps its sessions in Redis and its short-lived baskets in Memcached.
+# A web shop keeps its sessions in Redis, its short-lived baskets in Memcached and its prices in Hazelcast.
 apiPort: 8080
 bindings:
   - name: sessions
@@ -31,3 +31,14 @@ bindings:
         hosts: "localhost:11211"
         max_idle_connections: "2"
         default_timeout_seconds: "10"
+  - name: prices
+    source:
+      kind: kubemq.query
+      properties: { address: "localhost:50000", channel: prices }
+    target:
+      kind: cache.hazelcast
+      properties:
+        address: "localhost:5701"
+        connection_attempt_limit: "1"
+        connection_timeout: "36000"
+        ssl: "false"

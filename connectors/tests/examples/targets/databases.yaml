@@ -1,4 +1,4 @@
-# A shop keeps its accounts in PostgreSQL, stock in MySQL, catalog in MongoDB and search index in Elasticsearch.
+# A shop keeps its data in several kinds of database.
 bindings:
   - name: books
     source:
@@ -61,3 +61,47 @@ bindings:
         username: "clerk"
         password: "a-long-secret"
         sniff: "false"
+  - name: visits
+    source: &requests
+      kind: kubemq.query
+      properties: { address: "localhost:50000", channel: requests }
+    target:
+      kind: stores.cassandra
+      properties:
+        hosts: "localhost"
+        port: "9042"
+        username: "clerk"
+        password: "a-long-secret"
+        proto_version: "4"
+        replication_factor: "1"
+        consistency: "All"
+        default_table: "visits"
+        default_keyspace: "shop"
+  - name: clicks
+    source: *requests
+    target:
+      kind: aws.keyspaces
+      properties:
+        hosts: "cassandra.us-east-2.amazonaws.com"
+        port: "9142"
+        username: "clerk-at-123456789012"
+        password: "a-long-secret"
+        proto_version: "4"
+        replication_factor: "1"
+        consistency: "LocalQuorum"
+        default_table: "clicks"
+        default_keyspace: "shop"
+        tls: "https://certificates.example/root.pem"
+  - name: invoices
+    source: *requests
+    target:
+      kind: stores.mssql
+      properties:
+        connection: "sqlserver://clerk:a-long-secret@localhost:1433?database=invoices"
+        max_idle_connections: "5"
+  - name: payments
+    source: *requests
+    target:
+      kind: azure.stores.azuresql
+      properties:
+        connection: "server=shop.database.windows.net;user id=clerk;password=a-long-secret;port=1433;database=payments;"

@@ -1,4 +1,4 @@
-# Stores files in a local folder, in MinIO and in S3.
+# Stores files in a local folder, in MinIO, in S3 and in HDFS.
 bindings:
   - name: reports
     source:
@@ -30,3 +30,10 @@ bindings:
         aws_secret_key: "a-long-secret"
         region: "eu-central-1"
         token: ""
+  - name: archive
+    source:
+      kind: kubemq.query
+      properties: { address: "localhost:50000", channel: archive }
+    target:
+      kind: storage.hdfs
+      properties: { address: "localhost:9000", user: "archivist" }
