@@ -30,6 +30,8 @@ mod aws_signed;
 mod azure;
 #[cfg(feature = "amqp1")]
 mod azure_amqp;
+#[cfg(feature = "cassandra")]
+mod cassandra;
 #[cfg(feature = "consul")]
 mod consul;
 #[cfg(feature = "http")]
@@ -42,6 +44,10 @@ mod filesystem;
 mod gcp;
 #[cfg(feature = "gcp")]
 mod gcp_rest;
+#[cfg(all(feature = "cloud", feature = "hazelcast"))]
+mod hazelcast;
+#[cfg(feature = "hdfs")]
+mod hdfs;
 #[cfg(feature = "http")]
 mod http_source;
 #[cfg(feature = "http")]
@@ -53,6 +59,8 @@ mod memcached;
 mod mongodb;
 #[cfg(feature = "mqtt")]
 mod mqtt;
+#[cfg(feature = "mssql")]
+mod mssql;
 #[cfg(feature = "sql")]
 mod mysql;
 #[cfg(feature = "nats")]

@@ -4,6 +4,8 @@
 //! are skipped. The baseline uses the same target driver, called directly by this program with the same concurrency.
 
 mod clouds;
+#[cfg(feature = "cassandra")]
+mod cassandra;
 mod kafka_connect;
 mod postgres;
 mod sources;
@@ -50,6 +52,13 @@ pub(crate) struct Systems {
     kafka_connect: Option<String>,
     #[command(flatten)]
     clouds: clouds::Clouds,
+    /// Cassandra address, such as 127.0.0.1:9042; creates the keyspace `kubemq_bench`
+    #[cfg(feature = "cassandra")]
+    #[arg(long)]
+    cassandra: Option<String>,
+    /// Skip the rows that need no external system
+    #[arg(long)]
+    external_only: bool,
     /// Number of messages to fill each queue with; the slow rows use a fraction of it
     #[arg(long, default_value_t = 100_000)]
     messages: usize,
@@ -108,6 +117,13 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
     }
     if let (Some(brokers), Some(url), Some(class_path)) = (kafka, postgres, kafka_connect) {
         text.push_str(&Box::pin(kafka_connect::compare(plan, brokers, url, class_path, runtime)).await?);
+    }
+    #[cfg(feature = "cassandra")]
+    if let Some(address) = &plan.systems.cassandra {
+        text.push_str(&Box::pin(cassandra::row(plan, address, runtime)).await?);
+    }
+    if plan.systems.external_only {
+        return Ok(text);
     }
     text.push_str(&median_round(plan, async || sources::from_http(plan, runtime).await).await?);
     text.push_str(&idle(plan, runtime).await?);
