@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 
 use crate::binding::OnError;
 use crate::broker::LocalBroker;
@@ -179,6 +179,18 @@ pub trait Target: Send + Sync + 'static {
     /// they may take effect only if repeating them is harmless.
     async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
         BatchOutcome::one_by_one(self, requests).await
+    }
+
+    /// Returns how many requests [`execute_unordered`](Target::execute_unordered) should get. This never changes. It is
+    /// for a target that cannot keep a request from overtaking a failed one, and so has no [`batching`](Self::batching).
+    fn unordered_batching(&self) -> Batching {
+        Batching::NONE
+    }
+
+    /// Starts requests in order, and returns the result of each. They succeed or fail independently, so only bindings
+    /// without an order call this. A request that is rejected is sent again alone before that counts against it.
+    async fn execute_unordered(&self, requests: &[Request]) -> Vec<Result<Response, Failure>> {
+        join_all(requests.iter().map(|request| self.execute(request.clone())).collect::<Vec<_>>()).await
     }
 
     /// Returns how long one call may take before the engine abandons it. It must exceed the target's own timeouts if

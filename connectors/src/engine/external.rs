@@ -123,7 +123,7 @@ impl Intake {
         };
         let concurrency = if order == Order::Strict { 1 } else { binding.concurrency.unwrap_or(usize::MAX) };
         let resumes_in_order = concurrency == 1 || binding.order.is_none() && binding.concurrency.is_none();
-        let schedule = Schedule { order, concurrency, batching: self.chain.batching(), resumes_in_order };
+        let schedule = Schedule { batching: self.chain.batching(&order), order, concurrency, resumes_in_order };
         let mut scheduler = Scheduler::new(&binding.name, &self.chain, &self.state, schedule);
         let (mut arrived, mut is_stopping) = (Vec::<PendingItem>::new(), false);
         let mut stopped = std::pin::pin!(self.stop.cancelled());

@@ -107,23 +107,26 @@ impl<P: Payload> Scheduler<P> {
         self.in_flight.len() < self.breaker.capacity(self.concurrency)
     }
 
-    /// Starts as many requests as the order, the concurrency and the circuit breaker allow.
-    pub(super) fn start_requests(&mut self) {
+    /// Starts as many requests as the order, the concurrency and the circuit breaker allow. Returns whether a batch is
+    /// among them. They are sent once [`advance`](Self::advance) is called.
+    pub(super) fn start_requests(&mut self) -> bool {
         self.wake_at = None;
-        let now = Instant::now();
+        let (now, mut has_batch) = (Instant::now(), false);
         while self.has_capacity() {
             let Some(mut jobs) = self.next_batch(now) else {
                 self.wake_at = self.backlog.next_deadline(now);
-                return;
+                break;
             };
             for withdrawn in jobs.extract_if(.., |job| job.payload.is_withdrawn()) {
                 self.backlog.release(&withdrawn);
             }
+            has_batch |= jobs.len() > 1;
             if !jobs.is_empty() {
                 self.in_flight.push(attempt(Arc::clone(&self.chain), self.next_request, jobs).boxed());
                 self.next_request += 1;
             }
         }
+        has_batch
     }
 
     /// Takes the messages that are not in flight, because the binding is stopping.
@@ -207,7 +210,7 @@ impl<P: Payload> Scheduler<P> {
     /// Sends the messages of a failed batch again in two halves.
     fn split(&mut self, mut jobs: Vec<Job<P>>) {
         let half = jobs.len().div_ceil(2);
-        jobs.iter_mut().for_each(|job| job.max_batch = half);
+        jobs.iter_mut().for_each(|job| job.max_batch = job.max_batch.min(half));
         self.backlog.put_back(jobs);
     }
 
@@ -268,9 +271,36 @@ async fn attempt<P: Payload>(chain: Arc<Chain>, number: u64, mut jobs: Vec<Job<P
     } else {
         let requests: Result<Vec<_>, _> = jobs.iter().map(|job| job.payload.request()).collect();
         match requests {
+            Ok(requests) if chain.has_unordered_batches() => {
+                confirmed_first(&mut jobs, chain.execute_unordered(requests).await)
+            }
             Ok(requests) => chain.execute_batch(requests).await,
             Err(failure) => BatchOutcome::failed(failure),
         }
     };
     Attempt { number, jobs, outcome }
+}
+
+/// Moves the failed messages of an unordered batch to its end, so that no confirmed one is sent again.
+fn confirmed_first<P>(jobs: &mut Vec<Job<P>>, results: Vec<Result<Response, Failure>>) -> BatchOutcome {
+    let (mut outcome, mut results) = (BatchOutcome::confirmed(Vec::with_capacity(jobs.len())), results.into_iter());
+    let has_failed = |job: &mut Job<P>| match results.next() {
+        Some(Ok(response)) => {
+            outcome.confirmed.push(response);
+            false
+        }
+        Some(Err(failure)) if failure.class() == FailureClass::Unavailable => {
+            outcome.failure = Some(failure);
+            true
+        }
+        Some(Err(failure)) => {
+            job.max_batch = 1;
+            outcome.failure.get_or_insert(failure);
+            true
+        }
+        None => true,
+    };
+    let failed: Vec<Job<P>> = jobs.extract_if(.., has_failed).collect();
+    jobs.extend(failed);
+    outcome
 }

@@ -3,7 +3,7 @@
 //!
 //! Messages are prefetched while others are in flight. The [`Scheduler`] sends them, and the [`Settler`] settles them.
 
-use std::future::pending;
+use std::future::{pending, ready};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +50,7 @@ pub(super) async fn forward(
     fetching: Fetching,
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
-    let mut batching = context.chain.batching();
+    let mut batching = context.chain.batching(&context.order);
     if fetching.is_explicit && batching.max_age.is_zero() {
         batching.max_messages = batching.max_messages.min(fetching.batch_size);
     }
@@ -67,20 +67,18 @@ pub(super) async fn forward(
     let mut stopped = pin!(stop.cancelled());
     let mut is_stopping = false;
     loop {
+        let has_advanced = !is_stopping && pipeline.send_requests().await;
         pipeline.settle_verdicts();
         if is_stopping {
             pipeline.release_unstarted();
             if pipeline.scheduler.is_idle() && pipeline.settler.len() == 0 {
                 return Ok(());
             }
-        } else {
-            pipeline.scheduler.start_requests();
-            if fetch.is_none()
-                && let Some(max_messages) = pipeline.messages_to_fetch()
-            {
-                let consumer = Arc::clone(&consumer);
-                fetch = Some(async move { consumer.receive(max_messages, fetching.wait).await }.boxed());
-            }
+        } else if fetch.is_none()
+            && let Some(max_messages) = pipeline.messages_to_fetch()
+        {
+            let consumer = Arc::clone(&consumer);
+            fetch = Some(async move { consumer.receive(max_messages, fetching.wait).await }.boxed());
         }
         pipeline.settler.flush();
         tokio::select! {
@@ -99,6 +97,7 @@ pub(super) async fn forward(
                 }
             }
             () = pipeline.scheduler.advance() => {}
+            () = ready(()), if has_advanced => {}
         }
     }
 }
@@ -121,6 +120,20 @@ struct Pipeline {
 }
 
 impl Pipeline {
+    /// Starts the next requests. A batch is sent right away, so that the target works on it while this task settles the
+    /// previous one and fetches the next. Returns whether the scheduler has advanced meanwhile, and may start more.
+    async fn send_requests(&mut self) -> bool {
+        if !self.scheduler.start_requests() {
+            return false;
+        }
+        tokio::select! {
+            biased;
+            () = self.scheduler.advance() => true,
+            // Some drivers write to their socket from a task of their own.
+            () = tokio::task::yield_now() => false,
+        }
+    }
+
     /// Returns how many messages to fetch now, if any.
     fn messages_to_fetch(&self) -> Option<usize> {
         let waiting = self.scheduler.backlog.waiting();

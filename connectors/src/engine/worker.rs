@@ -175,6 +175,7 @@ impl Worker {
         match endpoint.kind {
             TargetType::Channel(pattern) => {
                 let channel = Channel::new(self.broker(&endpoint.values)?, pattern, &endpoint.values)?;
+                let channel = if self.is_local(&endpoint.values) { channel.in_local_broker() } else { channel };
                 Ok(Arc::new(channel.with_options(
                     self.path_broker(&endpoint.values),
                     self.binding.properties.flag("preserve_client_id"),

@@ -2,6 +2,7 @@
 //! after they are durable here.
 
 use std::future::Future;
+use std::pin::pin;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
@@ -51,7 +52,7 @@ pub(crate) async fn run<F: Feed>(
 ) -> Result<(), Failure> {
     let mut in_flight = FuturesOrdered::<BoxFuture<'_, (F::Receipt, usize, Result<(), Failure>)>>::new();
     let (mut bytes, mut window) = (0, 1);
-    let mut end = None;
+    let (mut end, mut stopped) = (None, pin!(stop.cancelled()));
     loop {
         if in_flight.is_empty()
             && let Some(end) = end
@@ -61,7 +62,7 @@ pub(crate) async fn run<F: Feed>(
         let has_capacity = in_flight.len() < window && (bytes < MAX_IN_FLIGHT_BYTES || in_flight.is_empty());
         tokio::select! {
             biased;
-            () = stop.cancelled(), if end.is_none() => end = Some(Ok(())),
+            () = &mut stopped, if end.is_none() => end = Some(Ok(())),
             Some((receipt, size, delivered)) = in_flight.next(), if !in_flight.is_empty() => {
                 bytes -= size;
                 match feed.settle(receipt, delivered).await {

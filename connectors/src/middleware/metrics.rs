@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use kubemq_runtime::latency::{Latency, LatencySnapshot};
 use tokio::time::Instant;
 
-use crate::{BatchOutcome, Failure, FailureClass, Request, Response};
+use crate::{Failure, FailureClass, Request, Response};
 
 /// The metrics of one binding.
 #[derive(Debug, Default)]
@@ -110,15 +110,25 @@ impl InFlightRequest {
         metrics.latency.observe(self.started_at.elapsed());
     }
 
-    pub(super) fn end_batch(self, requests: &[Request], outcome: &BatchOutcome) {
-        let (metrics, elapsed) = (&self.metrics, self.started_at.elapsed());
-        for (request, response) in requests.iter().zip(&outcome.confirmed) {
-            metrics.count_request(request.data.len());
-            metrics.count_response(response);
-            metrics.latency.observe(elapsed);
+    pub(super) fn end_batch<'a>(
+        self,
+        requests: &[Request],
+        results: impl Iterator<Item = Result<&'a Response, &'a Failure>>,
+    ) {
+        let (metrics, mut confirmed, mut is_outage) = (&self.metrics, 0, false);
+        for (request, result) in requests.iter().zip(results) {
+            match result {
+                Ok(response) => {
+                    metrics.count_request(request.data.len());
+                    metrics.count_response(response);
+                    confirmed += 1;
+                }
+                Err(failure) => is_outage |= failure.class() == FailureClass::Unavailable,
+            }
         }
+        metrics.latency.observe_all(self.started_at.elapsed(), confirmed);
         // A rejection is counted when its message stands alone. An outage would otherwise not show at all.
-        if outcome.failure.as_ref().is_some_and(|failure| failure.class() == FailureClass::Unavailable) {
+        if is_outage {
             metrics.count_request(0);
             metrics.errors.fetch_add(1, Ordering::Relaxed);
         }

@@ -18,10 +18,11 @@ use futures_util::FutureExt as _;
 
 use self::log::Log;
 use self::metadata::Metadata;
-use self::metrics::Metrics;
+use self::metrics::{InFlightRequest, Metrics};
 use self::rate_limit::RateLimit;
 use self::retry::Retry;
 use self::trace::{RequestSpan, RequestTracer};
+use crate::binding::Order;
 use crate::engine::multi_target;
 use crate::targets::channel;
 use crate::{BatchOutcome, Batching, Failure, Field, Progress, Request, Response, Target, Values};
@@ -96,41 +97,75 @@ impl Chain {
     }
 
     /// Returns the batches to form. A rate limit spaces messages evenly, so it rules out those that only save time.
-    pub(crate) fn batching(&self) -> Batching {
-        let batching = self.target.batching();
+    pub(crate) fn batching(&self, order: &Order) -> Batching {
+        let is_unordered = *order == Order::Unordered && self.has_unordered_batches();
+        let batching = if is_unordered { self.target.unordered_batching() } else { self.target.batching() };
         if self.rate.is_limited() && batching.max_age.is_zero() { Batching::NONE } else { batching }
+    }
+
+    /// Returns whether batches go to [`execute_unordered`](Self::execute_unordered).
+    pub(crate) fn has_unordered_batches(&self) -> bool {
+        self.target.unordered_batching() != Batching::NONE
     }
 
     /// Executes several requests in one call of the target.
     pub(crate) async fn execute_batch(&self, mut requests: Vec<Request>) -> BatchOutcome {
-        requests.iter_mut().for_each(|request| self.metadata.apply(&mut request.metadata));
-        let spans: Vec<Option<Box<dyn RequestSpan>>> = match &self.tracer {
-            Some(tracer) => requests.iter().map(|request| tracer.begin(&request.message)).collect(),
-            None => Vec::new(),
-        };
-        let in_flight = self.metrics.begin_batch(requests.len());
-        self.rate.acquire().await;
+        let batch = self.begin_batch(&mut requests).await;
         let called = guarded(&*self.target, self.target.execute_batch(&requests)).await;
         let mut outcome = called.unwrap_or_else(BatchOutcome::failed);
         if outcome.confirmed.is_empty() && outcome.failure.is_none() {
             outcome.failure = Some(Failure::retryable("the target confirmed no message of the batch"));
         }
-        in_flight.end_batch(&requests, &outcome);
-        for (position, span) in spans.into_iter().enumerate() {
-            let failure = outcome.failure.as_ref();
-            match span {
-                Some(span) if position < outcome.confirmed.len() => span.end(None),
-                Some(span) if failure.is_some() => span.end(failure),
-                // It is not traced, or the target did not try it.
-                _ => {}
-            }
-        }
-        for (request, response) in requests.iter().zip(&outcome.confirmed) {
-            let Some(summary) = self.log.summarize(request) else { break };
-            self.log.write(&summary, Ok(response));
-        }
+        let results = outcome.confirmed.iter().map(Ok).chain(outcome.failure.iter().map(Err).cycle());
+        self.end_batch(batch, &requests, results);
         outcome
     }
+
+    /// Executes requests that succeed or fail independently in one call of the target. Returns one result for each.
+    pub(crate) async fn execute_unordered(&self, mut requests: Vec<Request>) -> Vec<Result<Response, Failure>> {
+        let batch = self.begin_batch(&mut requests).await;
+        let called = guarded(&*self.target, self.target.execute_unordered(&requests)).await;
+        let mut results = called.unwrap_or_else(|failure| vec![Err(failure); requests.len()]);
+        results.resize_with(requests.len(), || Err(Failure::retryable("the target did not confirm the message")));
+        self.end_batch(batch, &requests, results.iter().map(Result::as_ref));
+        results
+    }
+
+    async fn begin_batch(&self, requests: &mut [Request]) -> StartedBatch {
+        requests.iter_mut().for_each(|request| self.metadata.apply(&mut request.metadata));
+        let spans = match &self.tracer {
+            Some(tracer) => requests.iter().map(|request| tracer.begin(&request.message)).collect(),
+            None => Vec::new(),
+        };
+        let batch = StartedBatch { spans, in_flight: self.metrics.begin_batch(requests.len()) };
+        self.rate.acquire().await;
+        batch
+    }
+
+    /// Records the results of a batch. They end where the target stopped trying.
+    fn end_batch<'a>(
+        &self,
+        batch: StartedBatch,
+        requests: &[Request],
+        results: impl Iterator<Item = Result<&'a Response, &'a Failure>> + Clone,
+    ) {
+        batch.in_flight.end_batch(requests, results.clone());
+        for (span, result) in batch.spans.into_iter().zip(results.clone()) {
+            if let Some(span) = span {
+                span.end(result.err());
+            }
+        }
+        for (request, result) in requests.iter().zip(results).filter(|(_, result)| result.is_ok()) {
+            let Some(summary) = self.log.summarize(request) else { break };
+            self.log.write(&summary, result);
+        }
+    }
+}
+
+struct StartedBatch {
+    /// The span of each request, if the broker records spans.
+    spans: Vec<Option<Box<dyn RequestSpan>>>,
+    in_flight: InFlightRequest,
 }
 
 /// Awaits a call of the target. A panic or a hang in it must not affect the binding's other messages.

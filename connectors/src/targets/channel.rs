@@ -12,7 +12,7 @@ use crate::broker::{Broker, Pattern, Policy};
 use crate::source::POLICY_TAG_PREFIX;
 use crate::target::{DEFAULT_MAX_DURATION, InputFormat};
 use crate::template::Template;
-use crate::{Failure, Field, Message, Progress, Request, Response, Target, Values, path};
+use crate::{Batching, Failure, Field, Message, Progress, Request, Response, Target, Values, path};
 
 /// The key under which a query response's metadata is stored in the metadata of a [`Response`].
 pub(crate) const RESPONSE_METADATA_KEY: &str = "metadata";
@@ -45,6 +45,7 @@ pub(crate) struct Channel {
     /// The broker's name in a message's path.
     path_broker: String,
     keeps_client_id: bool,
+    is_local: bool,
 }
 
 impl Channel {
@@ -70,12 +71,24 @@ impl Channel {
             timeout: if is_rpc { values.seconds("timeout_seconds") } else { Duration::ZERO },
             path_broker: String::new(),
             keeps_client_id: false,
+            is_local: false,
         })
     }
 
     /// Sets the broker's name in a message's path, and whether messages keep their client id.
     pub(crate) fn with_options(self, path_broker: String, keeps_client_id: bool) -> Self {
         Self { path_broker, keeps_client_id, ..self }
+    }
+
+    /// Marks the channel as one of the local broker, which stores a batch of queue messages with one commit.
+    pub(crate) fn in_local_broker(self) -> Self {
+        Self { is_local: true, ..self }
+    }
+
+    /// Returns the name of the one queue that takes batches, if there is one.
+    fn batched_queue(&self) -> Option<&Template> {
+        let takes_batches = self.is_local && self.pattern == Pattern::Queue && !self.keeps_client_id;
+        self.names.first().filter(|_| takes_batches && self.names.len() == 1)
     }
 
     /// Returns whether a message would loop if it were sent to its channel, and so must be dropped.
@@ -87,6 +100,9 @@ impl Channel {
     /// Returns a queue message's policy. The policy of its first sender overrides the binding's settings.
     fn policy(&self, request: &Request) -> Result<Cow<'_, Policy>, Failure> {
         let mut policy = Cow::Borrowed(&self.policy);
+        if request.metadata.is_empty() {
+            return Ok(policy);
+        }
         for (name, value) in request.metadata.range(POLICY_TAG_PREFIX.to_owned()..) {
             let Some(name) = name.strip_prefix(POLICY_TAG_PREFIX).filter(|_| self.pattern == Pattern::Queue) else {
                 break;
@@ -135,31 +151,64 @@ impl Channel {
             && !self.keeps_client_id
     }
 
+    /// Builds the one-way message for one channel, and names that channel in the response if the sender needs it.
+    fn outgoing(
+        &self,
+        name: &Template,
+        request: Request,
+        policy: &Policy,
+        response: &mut Response,
+    ) -> Result<Outgoing, Failure> {
+        // The policy also covers a dead-letter queue that the message names.
+        let is_fixed = self.is_fixed(name, &request) && policy.dead_letter_queue == self.policy.dead_letter_queue;
+        let is_external = request.message.channel.is_empty();
+        let message = self.message(name, request)?;
+        if is_external {
+            // An external sender does not know which channel the message went to.
+            response.metadata.insert("channel".to_owned(), message.channel.clone());
+        }
+        Ok(Outgoing { message: Some(message).filter(|message| !self.has_looped(message)), is_fixed })
+    }
+
     /// Sends a one-way message to the channels that do not have it yet.
     async fn send(&self, request: Request, progress: &mut Progress) -> Result<Response, Failure> {
         let policy = self.policy(&request)?;
-        let mut response = Response::done();
-        let is_external = request.message.channel.is_empty();
+        let mut response = response_for(&policy);
         let names = self.names.get(progress.steps..).unwrap_or_default();
         // The last channel, usually the only one, gets the request itself instead of a clone.
         for (name, request) in names.iter().zip(std::iter::repeat_n(request, names.len())) {
-            // The policy also covers a dead-letter queue that the message names.
-            let is_fixed = self.is_fixed(name, &request) && policy.dead_letter_queue == self.policy.dead_letter_queue;
-            let message = self.message(name, request)?;
-            if is_external {
-                // An external sender does not know which channel the message went to.
-                response = response.with_metadata("channel", &message.channel);
-            }
-            if !self.has_looped(&message) {
+            if let Outgoing { message: Some(message), is_fixed } =
+                self.outgoing(name, request, &policy, &mut response)?
+            {
                 self.broker.send(self.pattern, message, &policy).await.map_err(|failure| blame(failure, is_fixed))?;
             }
             progress.steps += 1;
         }
-        if policy.expiration_seconds > 0 || policy.delay_seconds > 0 {
-            response = response.with_metadata("expiration_seconds", policy.expiration_seconds);
-            response = response.with_metadata("delay_seconds", policy.delay_seconds);
-        }
         Ok(response)
+    }
+
+    /// Sends messages to a queue of the local broker with one commit.
+    async fn enqueue_all(&self, name: &Template, requests: &[Request]) -> Vec<Result<Response, Failure>> {
+        let (mut messages, mut sent) = (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
+        let prepare = |(index, request): (usize, &Request)| {
+            let policy = self.policy(request)?.into_owned();
+            let mut response = response_for(&policy);
+            let Outgoing { message, is_fixed } = self.outgoing(name, request.clone(), &policy, &mut response)?;
+            if let Some(message) = message {
+                messages.push((message, policy));
+                sent.push((index, is_fixed));
+            }
+            Ok(response)
+        };
+        let mut results: Vec<Result<Response, Failure>> = requests.iter().enumerate().map(prepare).collect();
+        let mut stored = self.broker.enqueue_all(messages).await.into_iter();
+        for (index, is_fixed) in sent {
+            let unconfirmed = || Err(Failure::unavailable("the broker did not confirm the message"));
+            if let Err(failure) = stored.next().unwrap_or_else(unconfirmed) {
+                results[index] = Err(blame(failure, is_fixed));
+            }
+        }
+        results
     }
 
     /// Sends a command or a query, and waits for the response.
@@ -182,6 +231,22 @@ impl Channel {
         }
         Ok(Response::with_data(rpc_response.body).with_metadata(RESPONSE_METADATA_KEY, rpc_response.metadata))
     }
+}
+
+/// A one-way message for one channel.
+struct Outgoing {
+    /// `None` if it has looped, and is dropped.
+    message: Option<Message>,
+    /// Whether the message had no part in choosing its channels.
+    is_fixed: bool,
+}
+
+fn response_for(policy: &Policy) -> Response {
+    if policy.expiration_seconds == 0 && policy.delay_seconds == 0 {
+        return Response::done();
+    }
+    let response = Response::done().with_metadata("expiration_seconds", policy.expiration_seconds);
+    response.with_metadata("delay_seconds", policy.delay_seconds)
 }
 
 /// A denial is an outage if the message had no part in it, because every other message would fail too.
@@ -209,6 +274,17 @@ impl Target for Channel {
         }
     }
 
+    fn unordered_batching(&self) -> Batching {
+        if self.batched_queue().is_some() { Batching::WAITING } else { Batching::NONE }
+    }
+
+    async fn execute_unordered(&self, requests: &[Request]) -> Vec<Result<Response, Failure>> {
+        match self.batched_queue() {
+            Some(name) => self.enqueue_all(name, requests).await,
+            None => vec![Err(Failure::permanent("this channel takes no batches")); requests.len()],
+        }
+    }
+
     fn max_duration(&self) -> Duration {
         self.timeout + DEFAULT_MAX_DURATION
     }
@@ -231,6 +307,7 @@ fn names(values: &Values, is_rpc: bool) -> Result<Vec<Template>, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::FailureClass::{Permanent, Unavailable};
     use crate::channels;
     use crate::testing::{MemoryBroker, bodies};
 
@@ -248,6 +325,29 @@ mod tests {
         }
         assert_eq!(bodies(&memory.stored("orders")), ["from elsewhere", "new"]);
         assert_eq!(bodies(&memory.stored("others")), ["from orders", "from elsewhere", "new"]);
+    }
+
+    #[tokio::test]
+    async fn each_message_of_a_batch_has_its_own_result() {
+        let memory = MemoryBroker::default();
+        let values = Values::check(&[channels::target(Pattern::Queue).fields], [("channel", "{tags.to}")]).unwrap();
+        let remote = Channel::new(Arc::new(memory.clone()), Pattern::Queue, &values).unwrap();
+        assert_eq!(remote.unordered_batching(), Batching::NONE);
+        let queue = remote.in_local_broker().with_options("here".to_owned(), false);
+        assert_eq!(queue.unordered_batching(), Batching::WAITING);
+        let request = |body: &'static str, tags: &[(&str, &str)]| {
+            let tags = tags.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+            Request::raw(Message { body: body.into(), tags, ..Message::default() })
+        };
+        let (to, looped) = (("to", "orders"), (path::TAG, "here/orders"));
+        let batch = [request("a", &[to]), request("b", &[]), request("c", &[to, looped]), request("d", &[to])];
+        let classes = async || -> Vec<_> {
+            queue.execute_unordered(&batch).await.into_iter().map(|result| Some(result.err()?.class())).collect()
+        };
+        assert_eq!(classes().await, [None, Some(Permanent), None, None]);
+        memory.set_full(true);
+        assert_eq!(classes().await, [Some(Unavailable), Some(Permanent), None, Some(Unavailable)]);
+        assert_eq!(bodies(&memory.stored("orders")), ["a", "d"]);
     }
 
     #[test]

@@ -10,11 +10,11 @@ use tokio::sync::Mutex;
 use crate::describe::KindInfo;
 use crate::messaging::body::{self, Form};
 use crate::messaging::destination::ChosenBy;
-use crate::messaging::kafka::producer::Producer;
+use crate::messaging::kafka::producer::{Position, Producer};
 use crate::messaging::kafka::record::{self, Header, Record};
 use crate::messaging::{CONFIRM_TIMEOUT_FIELD, kafka, tags, tls};
 use crate::template::Template;
-use crate::{Failure, Field, InputFormat, Operation, Request, Response, Settings, Target, TargetKind};
+use crate::{Batching, Failure, Field, InputFormat, Operation, Request, Response, Settings, Target, TargetKind};
 
 /// The `messaging.kafka` target.
 pub const KIND: TargetKind = TargetKind {
@@ -85,6 +85,9 @@ const REQUEST: &[Field] = &[
     Field::text("headers", "the record headers, as [{\"Key\": \"<base64>\", \"Value\": \"<base64>\"}]"),
 ];
 
+/// Small, because the records of all batches in flight wait in the library, where their timeout is already running.
+const BATCHING: Batching = Batching { max_messages: 64, max_bytes: 64 << 10, ..Batching::WAITING };
+
 struct Kafka {
     settings: Settings,
     producer: Mutex<Arc<Producer>>,
@@ -108,6 +111,13 @@ impl Kafka {
             *producer = Arc::new(Box::pin(Producer::connect(&self.settings)).await?);
         }
         Ok(Arc::clone(&producer))
+    }
+
+    /// Returns the topic and the record for a request.
+    fn prepare(&self, request: Request) -> Result<(String, Record), Failure> {
+        let topic = self.topic.render(&request.message, str::to_owned)?;
+        kafka::validate_topic(&topic)?;
+        Ok((topic, self.record(request)?))
     }
 
     fn record(&self, request: Request) -> Result<Record, Failure> {
@@ -134,6 +144,10 @@ impl Kafka {
     }
 }
 
+fn response(position: Position) -> Response {
+    Response::done().with_metadata("partition", position.partition).with_metadata("offset", position.offset)
+}
+
 fn read_headers(text: &str) -> Result<Vec<Header>, Failure> {
     let invalid =
         || Failure::permanent("`headers` must have the form [{\"Key\": \"<base64>\", \"Value\": \"<base64>\"}]");
@@ -156,11 +170,24 @@ impl Target for Kafka {
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
-        let topic = self.topic.render(&request.message, str::to_owned)?;
-        kafka::validate_topic(&topic)?;
-        let record = self.record(request)?;
-        let position = self.producer().await?.send(&topic, &record, self.chosen_by).await?;
-        Ok(Response::done().with_metadata("partition", position.partition).with_metadata("offset", position.offset))
+        let (topic, record) = self.prepare(request)?;
+        self.producer().await?.send(&topic, &record, self.chosen_by).await.map(response)
+    }
+
+    fn unordered_batching(&self) -> Batching {
+        BATCHING
+    }
+
+    async fn execute_unordered(&self, requests: &[Request]) -> Vec<Result<Response, Failure>> {
+        let prepared: Vec<_> = requests.iter().map(|request| self.prepare(request.clone())).collect();
+        let records: Vec<&(String, Record)> = prepared.iter().flatten().collect();
+        let mut sent = match async { self.producer().await?.send_all(&records, self.chosen_by).await }.await {
+            Ok(sent) => sent.into_iter(),
+            Err(failure) => return vec![Err(failure); requests.len()],
+        };
+        // Only the valid requests were sent.
+        let outcome = |prepared: Result<_, _>| prepared.err().map(Err).or_else(|| sent.next());
+        prepared.into_iter().map_while(outcome).map(|outcome| outcome.map(response)).collect()
     }
 
     async fn probe(&self) -> Result<(), Failure> {

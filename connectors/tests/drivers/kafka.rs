@@ -185,6 +185,17 @@ async fn bad_record_fails_alone(port: u16) {
         assert_eq!(sent.as_ref().err().map(Failure::class), is_bad.then_some(FailureClass::Permanent), "{sent:?}");
     });
     join_all(sending).await;
+
+    // In a batch, an invalid request shifts no result, and the others are stored in order.
+    let valid = tagged(b"x", &[("kafka.key", "k")]);
+    let results = target.execute_unordered(&[valid.clone(), tagged(b"x", &[("kafka.key_b64", "?")]), valid]).await;
+    let offsets: Vec<_> = results.iter().map(|result| result.as_ref().map(|done| &*done.metadata["offset"])).collect();
+    assert!(
+        matches!(offsets[..], [Ok("38"), Err(failure), Ok("39")] if failure.class() == FailureClass::Permanent),
+        "{offsets:?}"
+    );
+    let results = target.execute_unordered(&[tagged(b"x", &[]), tagged(b"y", &[])]).await;
+    assert!(matches!(results[..], [Err(_), Err(_)]), "{results:?}");
 }
 
 /// Changes topics, and writes to a chosen partition.

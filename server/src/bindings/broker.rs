@@ -136,8 +136,7 @@ impl Broker for Client {
         let message = self.outgoing(message);
         let published = match pattern {
             Pattern::Queue => {
-                let policy = (*policy != Policy::default()).then(|| session_policy(policy));
-                let message = Enqueue { policy, ..message.into() };
+                let message = queue_message(message, policy);
                 if is_relayed {
                     self.relay.send(message).await.map_err(classify)?
                 } else {
@@ -155,6 +154,13 @@ impl Broker for Client {
             }
         };
         published.result.map(drop).map_err(classify_stored)
+    }
+
+    async fn enqueue_all(&self, messages: Vec<(Message, Policy)>) -> Vec<Result<(), Failure>> {
+        let messages: Vec<Enqueue> =
+            messages.into_iter().map(|(message, policy)| queue_message(self.outgoing(message), &policy)).collect();
+        let all = self.session.send_all(messages).await;
+        all.into_iter().map(|published| published.result.map(drop).map_err(classify_stored)).collect()
     }
 
     async fn request(&self, pattern: Pattern, message: Message, timeout: Duration) -> Result<RpcResponse, Failure> {
@@ -250,6 +256,10 @@ pub(super) fn to_message(message: session::Message, sequence: u64, sent_at: i64)
 fn request_arrival(Request { message, reply_to, timeout, .. }: Request) -> IncomingMessage {
     let pending = ReplyTo { id: message.id.clone(), reply_channel: reply_to, timeout };
     IncomingMessage { message: to_message(message, 0, 0), reply_to: Some(pending) }
+}
+
+fn queue_message(message: session::Message, policy: &Policy) -> Enqueue {
+    Enqueue { policy: (*policy != Policy::default()).then(|| session_policy(policy)), ..message.into() }
 }
 
 fn session_policy(policy: &Policy) -> session::Policy {

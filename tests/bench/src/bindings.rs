@@ -3,6 +3,7 @@
 //! The external systems must already be running; `tests/services` installs them. Rows for systems that are not given
 //! are skipped. The baseline uses the same target driver, called directly by this program with the same concurrency.
 
+mod kafka;
 mod kafka_connect;
 mod postgres;
 mod sources;
@@ -58,6 +59,36 @@ pub(crate) struct Plan<'a> {
     pub(crate) rounds: usize,
     pub(crate) duration: Duration,
     pub(crate) systems: &'a Systems,
+    /// The rows to measure; empty for all.
+    pub(crate) only: &'a [RowName],
+}
+
+/// A row of the results, or a few that belong together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum RowName {
+    Redis,
+    RedisInOrder,
+    RedisQueries,
+    Postgres,
+    PostgresStatement,
+    PostgresTable,
+    ToKafka,
+    ToKafkaBatches,
+    FromKafka,
+    KafkaConnect,
+    Http,
+    Idle,
+}
+
+impl Plan<'_> {
+    fn includes(&self, name: RowName) -> bool {
+        self.only.is_empty() || self.only.contains(&name)
+    }
+
+    /// Returns the text of a row, which is empty if the row is not to be measured.
+    async fn row(&self, name: RowName, measure: impl AsyncFn() -> anyhow::Result<Row>) -> anyhow::Result<String> {
+        if self.includes(name) { Box::pin(median_round(self, measure)).await } else { Ok(String::new()) }
+    }
 }
 
 /// Runs the benchmarks and returns their section of the results.
@@ -78,32 +109,29 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
     if let Some(url) = redis {
         let properties = [("url", url.as_str()), ("key", "kubemq-bench/{sequence}")];
         let drain = async || measure_drain(plan, "cache.redis", &properties, 64, messages, runtime).await;
-        text.push_str(&median_round(plan, drain).await?);
-        text.push_str(
-            &median_round(plan, async || measure_in_order(plan, "cache.redis", &properties, runtime).await).await?,
-        );
+        text.push_str(&plan.row(RowName::Redis, drain).await?);
+        let in_order = async || measure_in_order(plan, "cache.redis", &properties, runtime).await;
+        text.push_str(&plan.row(RowName::RedisInOrder, in_order).await?);
         for concurrency in [1, 64] {
-            text.push_str(&median_round(plan, async || measure_queries(plan, url, concurrency, runtime).await).await?);
+            let queries = async || measure_queries(plan, url, concurrency, runtime).await;
+            text.push_str(&plan.row(RowName::RedisQueries, queries).await?);
         }
     }
     if let Some(url) = postgres {
         text.push_str(&postgres::rows(plan, url, runtime).await?);
     }
     if let Some(brokers) = kafka {
-        let properties = [("brokers", brokers.as_str()), ("topic", "kubemq_bench")];
-        text.push_str(
-            &median_round(plan, async || {
-                measure_drain(plan, "messaging.kafka", &properties, 64, messages, runtime).await
-            })
-            .await?,
-        );
-        text.push_str(&median_round(plan, async || sources::from_kafka(plan, brokers, runtime).await).await?);
+        text.push_str(&kafka::rows(plan, brokers, runtime).await?);
     }
-    if let (Some(brokers), Some(url), Some(class_path)) = (kafka, postgres, kafka_connect) {
+    if let (Some(brokers), Some(url), Some(class_path)) = (kafka, postgres, kafka_connect)
+        && plan.includes(RowName::KafkaConnect)
+    {
         text.push_str(&Box::pin(kafka_connect::compare(plan, brokers, url, class_path, runtime)).await?);
     }
-    text.push_str(&median_round(plan, async || sources::from_http(plan, runtime).await).await?);
-    text.push_str(&idle(plan, runtime).await?);
+    text.push_str(&plan.row(RowName::Http, async || sources::from_http(plan, runtime).await).await?);
+    if plan.includes(RowName::Idle) {
+        text.push_str(&idle(plan, runtime).await?);
+    }
     Ok(text)
 }
 

@@ -102,8 +102,11 @@ enum Command {
         /// Path of a broker binary with all features [default: `kubemq` next to this program]
         #[arg(long)]
         broker: Option<PathBuf>,
+        /// Measure only these rows [default: all]
+        #[arg(long, value_delimiter = ',', value_name = "ROWS")]
+        only: Vec<bindings::RowName>,
         /// Also write the table to its section of tests/bench/RESULTS.md
-        #[arg(long)]
+        #[arg(long, conflicts_with = "only")]
         write: bool,
     },
     /// Run stress tests: push a broker far beyond normal load under a memory limit
@@ -201,9 +204,9 @@ async fn command(arguments: &Arguments, runtime: Runtime) -> anyhow::Result<()> 
             let plan = table::Plan { broker: &broker, directory, rounds, times, only };
             show(&api::run(&plan).await?, *write)
         }
-        Command::Bindings { systems, broker, write } => {
+        Command::Bindings { systems, broker, only, write } => {
             let broker = broker.clone().map_or_else(default_broker_path, Ok)?;
-            let plan = bindings::Plan { broker: &broker, directory, rounds, duration: times.duration, systems };
+            let plan = bindings::Plan { broker: &broker, directory, rounds, duration: times.duration, systems, only };
             show(&bindings::run(&plan, &runtime).await?, *write)
         }
         Command::Push { list: true, .. } => stress::list(),

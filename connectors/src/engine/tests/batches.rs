@@ -79,3 +79,22 @@ async fn collecting_target_gets_a_batch_when_it_is_full_or_old() {
     assert_eq!(batches(&harness), [2000, 10]);
     harness.shutdown().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn target_that_responds_at_once_gets_full_batches_in_order() {
+    let harness = Harness::batching(filled(&numbers(3000)), "queue", &[], NO_LATENCY, always_ok, Batching::WAITING);
+    harness.memory.wait_for_count("in", 0).await;
+    assert_eq!((batches(&harness), harness.done()), (vec![500; 6], numbers(3000)));
+    harness.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn stop_settles_the_batch_in_flight_and_leaves_the_prefetched_messages() {
+    let harness = start(&numbers(1600), &[], always_ok, Batching::WAITING);
+    while batches(&harness).len() < 2 {
+        tokio::time::sleep(SECOND / 1000).await;
+    }
+    let memory = harness.memory.clone();
+    harness.shutdown().await;
+    assert_eq!(bodies(&memory.stored("in")), numbers(1600)[1000..]);
+}

@@ -1,7 +1,5 @@
 //! Items from external sources.
 
-use futures_util::future::join_all;
-
 use super::*;
 use crate::describe::KindInfo;
 use crate::engine::external::{Intake, forward};
@@ -136,6 +134,21 @@ async fn items_keep_the_order_of_their_key_by_default() {
         let harness = Harness::start("queue", settings, SECOND, always_ok);
         assert_eq!(deliver_with(&harness, OnError::Block, &bodies, KEYED, is_target_local).await, [None; 5]);
         assert_eq!(harness.received().join(" "), expected, "{settings:?}");
+        harness.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn items_form_unordered_batches_only_if_they_have_no_order() {
+    let script: ResponseScript =
+        |body, _| if body == "a2" { Err(Failure::permanent("no")) } else { Ok(Response::done()) };
+    let (memory, bodies) = (MemoryBroker::default, ["a1", "a2", "b1", "a3"]);
+    for (is_target_local, batches, expected) in [(true, &[4][..], "a1 a2 b1 a3 a2"), (false, &[], "a1 b1 a2 a3")] {
+        let harness = Harness::batching(memory(), "queue", &[], SECOND, script, Batching::WAITING);
+        harness.target.is_unordered.store(true, Ordering::Relaxed);
+        assert_eq!(deliver_with(&harness, OnError::DeadLetter, &bodies, KEYED, is_target_local).await, [None; 4]);
+        assert_eq!(*harness.target.batches.lock().unwrap(), batches);
+        assert_eq!((harness.received().join(" "), harness.dead_letters()), (expected.to_owned(), vec!["a2".into()]));
         harness.shutdown().await;
     }
 }

@@ -1,6 +1,7 @@
 mod batches;
 mod external;
 mod outages;
+mod unordered;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::join_all;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -29,6 +31,8 @@ struct ScriptedTarget {
     latency: Duration,
     is_available: AtomicBool,
     batching: Batching,
+    /// Whether the requests of a batch succeed or fail independently.
+    is_unordered: AtomicBool,
     /// The size of each batch that it received.
     batches: Mutex<Vec<usize>>,
     /// The bodies of the requests that it received, and of those that it finished.
@@ -55,7 +59,16 @@ impl Target for ScriptedTarget {
     }
 
     fn batching(&self) -> Batching {
-        self.batching
+        if self.is_unordered.load(Ordering::Relaxed) { Batching::NONE } else { self.batching }
+    }
+
+    fn unordered_batching(&self) -> Batching {
+        if self.is_unordered.load(Ordering::Relaxed) { self.batching } else { Batching::NONE }
+    }
+
+    async fn execute_unordered(&self, requests: &[Request]) -> Vec<Result<Response, Failure>> {
+        self.batches.lock().unwrap().push(requests.len());
+        join_all(requests.iter().map(|request| self.execute(request.clone())).collect::<Vec<_>>()).await
     }
 
     /// Like a statement, a batch succeeds or fails as a whole.
@@ -136,6 +149,7 @@ impl Harness {
             latency,
             is_available: AtomicBool::new(true),
             batching,
+            is_unordered: AtomicBool::new(false),
             batches: Mutex::default(),
             received: Mutex::default(),
             done: Mutex::default(),

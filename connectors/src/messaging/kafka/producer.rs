@@ -9,6 +9,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{DeliveryResult, Header, Message as _, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer as _, ProducerContext, ThreadedProducer};
 use tokio::sync::{RwLock, oneshot};
+use tokio::time::Instant;
 
 use super::context::Context;
 use super::record::Record;
@@ -136,18 +137,53 @@ impl Producer {
             let _alone = self.batching.write().await;
             report = self.produce(client, topic, record).await;
         }
-        report.map_err(|code| match errors::of_record(code, topic, chosen_by) {
-            failure if failure.class() == FailureClass::Unavailable => client.context().explain(failure),
-            failure => failure,
-        })
+        report.map_err(|code| failure(client, code, topic, chosen_by))
+    }
+
+    /// Produces records, each with its topic, and returns the outcome of each. Kafka may reject a record because of
+    /// another one, so a rejection is final only from [`send`](Self::send).
+    pub(crate) async fn send_all(
+        &self,
+        records: &[&(String, Record)],
+        chosen_by: ChosenBy,
+    ) -> Result<Vec<Result<Position, Failure>>, Failure> {
+        let client = self.client()?;
+        if chosen_by == ChosenBy::Message {
+            self.topics.lock().extend(records.iter().map(|(topic, _)| topic.clone()));
+        }
+        let _shared = self.batching.read().await;
+        let pending: Vec<_> = records.iter().map(|(topic, record)| enqueue(client, topic, record)).collect();
+        let (deadline, mut outcomes) = (self.deadline(), Vec::with_capacity(records.len()));
+        // The last report usually comes last, so waiting for it first saves a wake-up for each of the others.
+        for (index, enqueued) in pending.into_iter().enumerate().rev() {
+            let report = report_by(deadline, enqueued).await;
+            outcomes.push(report.map_err(|code| failure(client, code, &records[index].0, chosen_by)));
+        }
+        outcomes.reverse();
+        Ok(outcomes)
     }
 
     async fn produce(&self, client: &Client, topic: &str, record: &Record) -> Report {
-        let report = enqueue(client, topic, record)?;
-        match tokio::time::timeout(self.timeout + REPORT_GRACE, report).await {
-            Ok(Ok(report)) => report,
-            _ => Err(Code::MessageTimedOut),
-        }
+        report_by(self.deadline(), enqueue(client, topic, record)).await
+    }
+
+    /// Returns until when to wait for the report of a record that is produced now.
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.timeout + REPORT_GRACE
+    }
+}
+
+fn failure(client: &Client, code: Code, topic: &str, chosen_by: ChosenBy) -> Failure {
+    match errors::of_record(code, topic, chosen_by) {
+        failure if failure.class() == FailureClass::Unavailable => client.context().explain(failure),
+        failure => failure,
+    }
+}
+
+async fn report_by(deadline: Instant, enqueued: Result<oneshot::Receiver<Report>, Code>) -> Report {
+    match tokio::time::timeout_at(deadline, enqueued?).await {
+        Ok(Ok(report)) => report,
+        _ => Err(Code::MessageTimedOut),
     }
 }
 

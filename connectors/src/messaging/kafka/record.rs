@@ -70,14 +70,23 @@ impl Record {
 /// Converts a record to an item.
 pub(crate) fn item(topic: &str, partition: i32, record: &Record, is_mapped: bool) -> Item {
     let time = tags::go_time(record.timestamp);
-    let (quoted, offset) = (Value::from(topic), record.offset);
-    let metadata = format!(
-        r#"{{"timestamp":"{time}","block_timestamp":"{time}","topic":{quoted},"partition":"{partition}","offset":"{offset}"}}"#
-    );
+    let (quoted, partition, offset) =
+        (Value::from(topic).to_string(), partition.to_string(), record.offset.to_string());
+    // Joining allocates once, whereas `format!` grows its string several times.
+    let id = ["kafka", topic, &partition, &offset].join(":");
+    let metadata = [
+        [r#"{"timestamp":""#, &time],
+        [r#"","block_timestamp":""#, &time],
+        [r#"","topic":"#, &quoted],
+        [r#","partition":""#, &partition],
+        [r#"","offset":""#, &offset],
+        [r#"""#, "}"],
+    ];
+    let metadata = metadata.as_flattened().concat();
     let mut message_tags = vec![
         ("kafka.topic".to_owned(), topic.to_owned()),
-        ("kafka.partition".to_owned(), partition.to_string()),
-        ("kafka.offset".to_owned(), record.offset.to_string()),
+        ("kafka.partition".to_owned(), partition),
+        ("kafka.offset".to_owned(), offset),
         ("kafka.timestamp_ms".to_owned(), record.timestamp.to_string()),
     ];
     if let Some(key) = &record.key {
@@ -104,7 +113,7 @@ pub(crate) fn item(topic: &str, partition: i32, record: &Record, is_mapped: bool
         data: record.value.clone().unwrap_or_default(),
         channel: if is_mapped { topic.to_owned() } else { String::new() },
         tags: message_tags,
-        id: Some(format!("kafka:{topic}:{partition}:{}", record.offset)),
+        id: Some(id),
     }
 }
 

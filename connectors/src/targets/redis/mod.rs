@@ -202,7 +202,9 @@ fn write_command(key: &str, action: Action) -> Option<Cmd> {
         Action::Get => None,
         Action::Delete => Some(Cmd::del(key)),
         Action::Set { value, ttl } => {
-            let mut set = Cmd::set(key, value.as_ref());
+            // Without a capacity, the buffer grows for each argument.
+            let mut set = Cmd::with_capacity(5, key.len() + value.len() + 16);
+            set.arg("SET").arg(key).arg(value.as_ref());
             if ttl > 0 {
                 set.arg("EX").arg(ttl);
             }

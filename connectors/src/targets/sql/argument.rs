@@ -69,6 +69,16 @@ impl Argument {
         serde_json::from_str(json).map_or_else(|_| Self::from_json(json), Self::Text)
     }
 
+    /// Returns about how many bytes are sent for the value.
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::Null => 0,
+            Self::Bytes(bytes) => bytes.len(),
+            Self::Text(text) | Self::Json(text) => text.len(),
+            Self::Column(values) => values.iter().map(Self::size).sum(),
+        }
+    }
+
     /// Returns the value as bytes, or `None` for `null`.
     pub(super) fn bytes(&self) -> Result<Option<Vec<u8>>, sqlx::Error> {
         match self {
@@ -108,8 +118,9 @@ pub(super) const MAX_ARRAY_DIMENSIONS: usize = 6;
 
 /// Returns the text of a JSON string, and any other JSON value as it is.
 fn unquote(json: &str) -> Result<Cow<'_, str>, sqlx::Error> {
-    if !json.starts_with('"') {
-        return Ok(json.into());
+    let Some(escaped) = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else { return Ok(json.into()) };
+    if !escaped.contains('\\') {
+        return Ok(escaped.into());
     }
     serde_json::from_str::<String>(json).map(Cow::Owned).map_err(|error| sqlx::Error::Encode(error.into()))
 }
@@ -139,6 +150,8 @@ mod tests {
         for (json, form, expected) in [
             ("1.234567890123456789", ParameterForm::Scalar, "1.234567890123456789"),
             (r#""a\"b""#, ParameterForm::Scalar, "a\"b"),
+            (r#""é {a}""#, ParameterForm::Scalar, "é {a}"),
+            (r#""""#, ParameterForm::Scalar, ""),
             (r#""5""#, ParameterForm::Json, r#""5""#),
             (r#"[[1.10, null], ["a\"", "NULL"]]"#, ParameterForm::Array, r#"{{"1.10",NULL},{"a\"","NULL"}}"#),
         ] {

@@ -7,7 +7,7 @@ use kubemq_connectors::Batching;
 use kubemq_runtime::{Clock, Runtime};
 use sqlx::{Connection as _, PgConnection, QueryBuilder};
 
-use super::{BODY_BYTES, Plan, drain_rate, measure_drain, median_round, rate_row};
+use super::{BODY_BYTES, Plan, RowName, drain_rate, measure_drain, rate_row};
 
 const KIND: &str = "stores.postgres";
 
@@ -94,8 +94,8 @@ pub(super) async fn rows(plan: &Plan<'_>, url: &str, runtime: &Runtime) -> anyho
             without,
         ))
     };
-    let mut text = Box::pin(median_round(plan, concurrent)).await?;
-    text.push_str(&Box::pin(median_round(plan, against_statement)).await?);
-    text.push_str(&Box::pin(median_round(plan, against_library)).await?);
+    let mut text = plan.row(RowName::Postgres, concurrent).await?;
+    text.push_str(&plan.row(RowName::PostgresStatement, against_statement).await?);
+    text.push_str(&plan.row(RowName::PostgresTable, against_library).await?);
     Ok(text)
 }

@@ -29,14 +29,14 @@ const TRANSACTIONAL_KEYWORDS: [&str; 6] = ["delete", "insert", "merge", "select"
 pub(super) struct Connector {
     pub(super) options: Options,
     pub(super) passwords: Option<PasswordSource>,
-    /// Whether the server reports where a setting came from, as PostgreSQL itself does.
-    reports_setting_sources: bool,
+    /// Whether the server is PostgreSQL itself. Others with its protocol do not report where a setting came from.
+    pub(super) is_postgres: bool,
     is_behind_pooler: AtomicBool,
 }
 
 impl Connector {
-    pub(super) fn new(options: Options, reports_setting_sources: bool) -> Self {
-        Self { options, passwords: None, reports_setting_sources, is_behind_pooler: AtomicBool::new(false) }
+    pub(super) fn new(options: Options, is_postgres: bool) -> Self {
+        Self { options, passwords: None, is_postgres, is_behind_pooler: AtomicBool::new(false) }
     }
 
     pub(super) async fn connect(&self, timeout: Duration) -> Result<Box<dyn Connection>, sqlx::Error> {
@@ -49,7 +49,7 @@ impl Connector {
                     "SELECT set_config(name, '{milliseconds}', false) FROM pg_settings \
                      WHERE name = 'statement_timeout' AND setting::bigint NOT BETWEEN 1 AND {milliseconds}"
                 );
-                if !self.reports_setting_sources || ask(&mut connection, limit).await?.is_none() {
+                if !self.is_postgres || ask(&mut connection, limit).await?.is_none() {
                     ask(&mut connection, format!("SET statement_timeout = {milliseconds}")).await?;
                 }
                 (connection, None)
@@ -85,9 +85,7 @@ impl Connector {
             result => result?,
         };
         let source = "SELECT source FROM pg_settings WHERE name = 'extra_float_digits'";
-        if self.reports_setting_sources
-            && ask(&mut connection, source.to_owned()).await?.is_some_and(|source| source != "client")
-        {
+        if self.is_postgres && ask(&mut connection, source.to_owned()).await?.is_some_and(|source| source != "client") {
             connection.close().await?;
             return Ok(None);
         }

@@ -29,6 +29,12 @@ const CONNECTION: Field = Field::text(
 .secret()
 .example("postgres://postgres:secret@localhost:5432/postgres");
 
+/// The size of the values in one slice of a batch. The server maps fresh memory for larger arrays in every statement, and
+/// the page faults cost it a third of its time.
+const SLICE_BYTES: usize = 64 << 10;
+/// Maximum number of arrays in a statement with several slices.
+const MAX_ARRAYS: usize = 256;
+
 /// PostgreSQL.
 pub const POSTGRES: TargetKind = TargetKind {
     about: KindInfo {
@@ -128,15 +134,15 @@ impl Database for Postgres {
         }]
     }
 
-    /// Each column is one array, so that the statement is the same for any number of rows.
+    /// Each column is sent as one array or a few, so that there are few different statements to prepare.
     fn insert(&self, Insert { table, columns, key, updated, rows, .. }: Insert<'_>) -> (Prepared, Vec<Argument>) {
         let name = |_: usize, column: &Column| format!("\"{}\"", column.name.replace('"', "\"\""));
-        let array = |column: &Column| if column.form == ParameterForm::Bytes { "bytea[]" } else { "text[]" };
+        let slices = if self.0.is_postgres { slices(&rows, columns.len()) } else { 1 };
         let mut sql = format!(
-            "INSERT INTO {table} ({}) SELECT {} FROM unnest({}) AS batch ({})",
+            "INSERT INTO {table} ({}) SELECT {} FROM {} AS batch ({})",
             list(&columns, name),
             list(&columns, |index, column| format!("c{index}::{}", column.cast)),
-            list(&columns, |index, column| format!("${}::{}", index + 1, array(column))),
+            unnest(&columns, slices),
             list(&columns, |index, _| format!("c{index}")),
         );
         if !key.is_empty() {
@@ -144,11 +150,14 @@ impl Database for Postgres {
             let action = if updated.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {assignments}") };
             sql.push_str(&format!(" ON CONFLICT ({}) DO {action}", list(&key, name)));
         }
-        let mut arrays: Vec<Vec<Argument>> = columns.iter().map(|_| Vec::with_capacity(rows.len())).collect();
-        for row in rows {
-            arrays.iter_mut().zip(row).for_each(|(array, value)| array.push(value));
+        let slice_rows = rows.len().div_ceil(slices);
+        let mut arrays: Vec<Vec<Argument>> =
+            (0..slices * columns.len()).map(|_| Vec::with_capacity(slice_rows)).collect();
+        for (index, row) in rows.into_iter().enumerate() {
+            let slice = arrays.iter_mut().skip(index / slice_rows * columns.len());
+            slice.zip(row).for_each(|(array, value)| array.push(value));
         }
-        let parameter_forms = columns.iter().map(|column| column.form).collect();
+        let parameter_forms = columns.iter().map(|column| column.form).cycle().take(arrays.len()).collect();
         let prepared = Prepared { sql: sql.into(), parameter_forms, is_persistent: true };
         (prepared, arrays.into_iter().map(Argument::Column).collect())
     }
@@ -157,6 +166,30 @@ impl Database for Postgres {
         let routine = error.try_downcast_ref::<PgDatabaseError>().and_then(PgDatabaseError::routine);
         cause(error.code().as_deref().unwrap_or_default(), routine.unwrap_or_default())
     }
+}
+
+/// Returns into how many slices to divide rows. It is a power of two, to limit the number of different statements.
+fn slices(rows: &[Vec<Argument>], columns: usize) -> usize {
+    let bytes: usize = rows.iter().flatten().map(Argument::size).sum();
+    let wanted = bytes.div_ceil(SLICE_BYTES).next_power_of_two();
+    let slices = wanted.min(MAX_ARRAYS / columns.max(1)).min(rows.len()).max(1);
+    1 << slices.ilog2()
+}
+
+/// Returns the expression that turns the arrays of all slices into rows, in order.
+fn unnest(columns: &[&Column], slices: usize) -> String {
+    let array = |index: usize, column: &Column| {
+        format!("${}::{}", index + 1, if column.form == ParameterForm::Bytes { "bytea[]" } else { "text[]" })
+    };
+    if slices == 1 {
+        return format!("unnest({})", list(columns, array));
+    }
+    // Unlike in `FROM`, the server does not copy the rows into a temporary store here.
+    let select = |slice: usize| {
+        let values = list(columns, |index, column| format!("unnest({})", array(slice * columns.len() + index, column)));
+        format!("SELECT {values}")
+    };
+    format!("({})", (0..slices).map(select).collect::<Vec<_>>().join(" UNION ALL "))
 }
 
 /// Classifies a server error by its SQLSTATE (PostgreSQL manual, appendix A).
