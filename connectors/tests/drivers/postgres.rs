@@ -289,6 +289,31 @@ async fn table_maps_fields_to_columns() {
     assert_eq!(query(&*requests, "select * from mapped").await, json!([{"id": "m1", "body": [1], "region": "eu"}]));
 }
 
+/// A large batch is sent in slices.
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn table_writes_a_large_batch_in_order_and_as_a_whole() {
+    let (server, requests) = prepared("create table t (n serial, id int primary key, raw bytea, doc jsonb)").await;
+    let settings = extended(properties(server.process.port), &[("table", "t"), ("key", "id")]);
+    let target = connected(&POSTGRES, &settings).await;
+    let row = |id: Value, bytes: usize| {
+        message("m", json!({"id": id, "raw": "x".repeat(bytes), "doc": {"id": id}}).to_string().as_bytes())
+    };
+    let check = "select count(*) as rows, count(distinct xmin::text) as transactions, sum(length(raw)) as bytes \
+                 from t where n = id and doc->>'id' = id::text";
+    // The second batch leaves its last slice empty.
+    for (ids, bytes) in [(1..=499, 1000), (500..=504, 50_000)] {
+        let batch: Vec<_> = ids.map(|id| row(id.into(), bytes)).collect();
+        assert_eq!(target.execute_batch(&batch).await.confirmed.len(), batch.len());
+    }
+    let expected = json!([{"rows": 504, "transactions": 2, "bytes": 749_000}]);
+    assert_eq!(query(&*requests, check).await, expected);
+    let bad_at_end: Vec<_> = (1..400).map(Value::from).chain(["text".into()]).map(|id| row(id, 999)).collect();
+    let outcome = target.execute_batch(&bad_at_end).await;
+    assert!(outcome.confirmed.is_empty() && outcome.failure.is_some(), "{outcome:?}");
+    assert_eq!(query(&*requests, check).await, expected);
+}
+
 #[tokio::test]
 #[ignore = "needs a real server: tests/services"]
 async fn table_fills_a_new_column_at_once_and_skips_a_generated_one() {
