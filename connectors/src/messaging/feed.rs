@@ -4,9 +4,8 @@
 use std::future::Future;
 use std::pin::pin;
 
-use futures_util::future::BoxFuture;
+use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
-use futures_util::{FutureExt as _, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 
 use crate::{Failure, Item, Sink};
@@ -50,8 +49,12 @@ pub(crate) async fn run<F: Feed>(
     sink: &Sink,
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
-    let mut in_flight = FuturesOrdered::<BoxFuture<'_, (F::Receipt, usize, Result<(), Failure>)>>::new();
-    let (mut bytes, mut window) = (0, 1);
+    let mut in_flight = FuturesOrdered::new();
+    let deliver = |item: Item, receipt: F::Receipt| async move {
+        let size = item.data.len();
+        (receipt, size, sink.deliver(item).await.map(drop))
+    };
+    let (mut bytes, mut window) = (0_usize, 1);
     let (mut end, mut stopped) = (None, pin!(stop.cancelled()));
     loop {
         if in_flight.is_empty()
@@ -73,9 +76,8 @@ pub(crate) async fn run<F: Feed>(
             }
             next = feed.next(), if end.is_none() && has_capacity => match next {
                 Ok((item, receipt)) => {
-                    let (sink, size) = (sink.clone(), item.data.len());
-                    bytes += size;
-                    in_flight.push_back(async move { (receipt, size, sink.deliver(item).await.map(drop)) }.boxed());
+                    bytes += item.data.len();
+                    in_flight.push_back(deliver(item, receipt));
                 }
                 Err(failure) => end = Some(Err(failure)),
             },
@@ -86,6 +88,8 @@ pub(crate) async fn run<F: Feed>(
 #[cfg(test)]
 mod tests {
     use std::sync::{Arc, Mutex};
+
+    use futures_util::FutureExt as _;
 
     use super::*;
     use crate::Response;

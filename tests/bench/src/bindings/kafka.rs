@@ -30,12 +30,12 @@ pub(super) async fn rows(plan: &Plan<'_>, brokers: &str, runtime: &Runtime) -> a
 async fn direct_batch_rate(properties: &[(&str, &str)], messages: usize, clock: &Clock) -> anyhow::Result<f64> {
     let (target, body) = (connect(KIND, properties).await?, Bytes::from("x".repeat(BODY_BYTES)));
     let size = target.unordered_batching().max_messages;
-    let send = async |_| {
+    let send = async || {
         let request = |_| Request::raw(Message { body: body.clone(), ..Message::default() });
         let batch: Vec<Request> = (0..size).map(request).collect();
         target.execute_unordered(&batch).await.into_iter().try_for_each(|result| result.map(drop))
     };
     let (begin, batches) = (clock.now(), messages.div_ceil(size));
-    stream::iter(0..batches).map(|number| send(number)).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+    stream::iter(0..batches).map(|_| send()).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
     Ok((batches * size) as f64 / clock.now().since(begin).as_secs_f64())
 }
