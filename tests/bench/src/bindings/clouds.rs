@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use kubemq_connectors::Batching;
 use kubemq_runtime::Runtime;
 
-use super::{BODY_BYTES, Plan, drain_rate, median_round, rate_row};
+use super::{BODY_BYTES, Plan, RowName, drain_rate, median_round, rate_row};
 
 /// The emulators and the clients.
 #[derive(Clone, Debug, clap::Args)]
@@ -22,9 +22,6 @@ pub(super) struct Clouds {
     /// Python interpreter with boto3 and google-cloud-pubsub
     #[arg(long, value_name = "PYTHON")]
     cloud_clients: Option<PathBuf>,
-    /// Skip the rows for other systems
-    #[arg(long)]
-    pub(super) only_clouds: bool,
 }
 
 /// One emulated service, and the provider's client for it.
@@ -51,7 +48,7 @@ impl Service<'_> {
 pub(super) async fn rows(plan: &Plan<'_>, clouds: &Clouds, runtime: &Runtime) -> anyhow::Result<String> {
     let (mut text, unique) = (String::new(), || format!("bench{}", runtime.clock.wall().0));
     let Some(python) = &clouds.cloud_clients else { return Ok(text) };
-    if let Some(endpoint) = &clouds.sqs {
+    if let Some(endpoint) = clouds.sqs.as_ref().filter(|_| plan.includes(RowName::Sqs)) {
         let service = Service { python, name: "sqs", endpoint, batch: 10 };
         // moto takes longer for each message that its queue holds. `drain_rate` fills a queue by the thousand.
         let messages = plan.systems.messages.div_ceil(100).next_multiple_of(1000);
@@ -67,7 +64,7 @@ pub(super) async fn rows(plan: &Plan<'_>, clouds: &Clouds, runtime: &Runtime) ->
         };
         text.push_str(&Box::pin(median_round(plan, round)).await?);
     }
-    if let Some(endpoint) = &clouds.pubsub {
+    if let Some(endpoint) = clouds.pubsub.as_ref().filter(|_| plan.includes(RowName::Pubsub)) {
         let service = Service { python, name: "pubsub", endpoint, batch: Batching::WAITING.max_messages };
         // The emulator keeps every message in memory.
         let messages = plan.systems.messages.div_ceil(2);
