@@ -23,8 +23,7 @@ impl Tokens {
     }
 
     fn with_context(resource: &'static str, context: Context) -> Self {
-        let scoped = Scoped { inner: context.clone(), resource };
-        let context = context.with_http_send(scoped.clone()).with_command_execute(scoped);
+        let context = for_resource(context, resource);
         // A pod must not fall back to the identity of its node.
         Self(if context.env_var("AZURE_FEDERATED_TOKEN_FILE").is_some() {
             Signer::new(context, WorkloadIdentityCredentialProvider::new(), RequestSigner::new())
@@ -41,6 +40,12 @@ impl Tokens {
         let token = parts.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
         token.map(str::to_owned).ok_or_else(|| Failure::unavailable("the credentials for Azure are not a token"))
     }
+}
+
+/// Returns a context in which the library's providers ask for tokens for the service at the host `resource`.
+pub(super) fn for_resource(context: Context, resource: &'static str) -> Context {
+    let scoped = Scoped { inner: context.clone(), resource };
+    context.with_http_send(scoped.clone()).with_command_execute(scoped)
 }
 
 /// Changes the resource in the providers' requests and commands.

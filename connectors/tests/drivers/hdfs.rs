@@ -29,11 +29,27 @@ async fn list(port: u16, folder: &str) -> Vec<Value> {
         .clone()
 }
 
+/// Waits until the DataNode has registered. The NameNode opens its port long before that.
+async fn wait_for_data_node(port: u16) {
+    let url = format!("http://127.0.0.1:{port}/jmx?qry=Hadoop:service=NameNode,name=FSNamesystemState");
+    let is_live = async || {
+        let state = crate::clouds::client().get(&url).send().await.ok()?.text().await.ok()?;
+        state.contains("\"NumLiveDataNodes\" : 1").then_some(())
+    };
+    let registered = async {
+        while is_live().await.is_none() {
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(180), registered).await.expect("a live DataNode");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a real server: tests/services"]
 async fn passes_the_compliance_suite() {
     let server = Hdfs::start().await;
     let port = server.name_node.port;
+    wait_for_data_node(port).await;
     // As in KubeMQ, the address names the RPC port.
     let target = connected(
         &KIND,

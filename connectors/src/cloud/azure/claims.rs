@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use axum::http::{Request, Response};
-use bytes::Bytes;
 use reqsign::azure::{Credential, DefaultCredentialProvider, WorkloadIdentityCredentialProvider};
 use reqsign::hash::base64_hmac_sha256;
 use reqsign::time::Timestamp;
-use reqsign::{CommandExecute, CommandOutput, Context, Error, HttpSend, ProvideCredential as _};
+use reqsign::{Context, ProvideCredential as _};
 
 use crate::Failure;
-use crate::cloud::context;
+use crate::cloud::{context, entra};
 use crate::http::percent_encode;
 
 const SIGNATURE: &str = "servicebus.windows.net:sastoken";
@@ -48,8 +46,7 @@ impl Token {
 impl Secret {
     /// Uses the identity of the process, with tokens for the service at this host.
     pub(super) fn entra(context: Context, resource: &'static str) -> Self {
-        let rescoped = Rescoped { context: context.clone(), resource };
-        Self::Entra(context.with_http_send(rescoped.clone()).with_command_execute(rescoped))
+        Self::Entra(entra::for_resource(context, resource))
     }
 }
 
@@ -95,36 +92,6 @@ fn sign(audience: &str, name: &str, key: &str, expires_at: i64) -> String {
     let resource = percent_encode(audience).to_ascii_lowercase();
     let signature = percent_encode(&base64_hmac_sha256(key.as_bytes(), format!("{resource}\n{expires_at}").as_bytes()));
     format!("SharedAccessSignature sr={resource}&sig={signature}&se={expires_at}&skn={}", percent_encode(name))
-}
-
-/// Changes the service in the requests of the library's providers, which always ask for a token for Azure Storage.
-#[derive(Clone, Debug)]
-struct Rescoped {
-    context: Context,
-    resource: &'static str,
-}
-
-impl Rescoped {
-    fn rewrite(&self, text: &str) -> String {
-        text.replace("storage.azure.com", self.resource)
-    }
-}
-
-impl HttpSend for Rescoped {
-    async fn http_send(&self, request: Request<Bytes>) -> reqsign::Result<Response<Bytes>> {
-        let mut request = request.map(|body| Bytes::from(self.rewrite(&String::from_utf8_lossy(&body))));
-        let uri = self.rewrite(&request.uri().to_string()).parse();
-        *request.uri_mut() = uri.map_err(|_| Error::unexpected("the token endpoint's URL is invalid"))?;
-        self.context.http_send(request).await
-    }
-}
-
-impl CommandExecute for Rescoped {
-    async fn command_execute<'a>(&'a self, program: &'a str, args: &'a [&'a str]) -> reqsign::Result<CommandOutput> {
-        let args: Vec<String> = args.iter().map(|argument| self.rewrite(argument)).collect();
-        let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        self.context.command_execute(program, &args).await
-    }
 }
 
 #[cfg(test)]
