@@ -175,6 +175,7 @@ impl Worker {
         match endpoint.kind {
             TargetType::Channel(pattern) => {
                 let channel = Channel::new(self.broker(&endpoint.values)?, pattern, &endpoint.values)?;
+                let channel = if self.is_local(&endpoint.values) { channel.in_local_broker() } else { channel };
                 Ok(Arc::new(channel.with_options(
                     self.path_broker(&endpoint.values),
                     self.binding.properties.flag("preserve_client_id"),
@@ -340,7 +341,7 @@ impl Worker {
 
 /// Returns whether a kind is another message broker.
 fn is_messaging(kind: &str) -> bool {
-    kind.starts_with("messaging.")
+    kind.starts_with("messaging.") || matches!(kind, "azure.eventhubs" | "azure.servicebus" | "gcp.pubsub")
 }
 
 /// Returns a binding's default client id. Subscribers to stored events may not have other characters in their ids.

@@ -38,7 +38,7 @@ use workload::{Times, WORKLOADS};
 /// Benchmark the broker against the baselines of this machine
 #[derive(clap::Parser)]
 #[command(after_help = "Examples (nothing else should run on the machine):
-  cargo build --profile dist -p kubemq-server -p kubemq-bench --features kubemq-server/full
+  cargo build --profile dist -p kubemq-server -p kubemq-bench --features kubemq-server/full,kubemq-bench/cassandra
   target/dist/kubemq-bench table --write
   target/dist/kubemq-bench table --only 'upstream stream, 64' --rounds 1
   tests/bench/peers/install && target/dist/kubemq-bench peers --write
@@ -102,8 +102,11 @@ enum Command {
         /// Path of a broker binary with all features [default: `kubemq` next to this program]
         #[arg(long)]
         broker: Option<PathBuf>,
+        /// Measure only these rows [default: all]
+        #[arg(long, value_delimiter = ',', value_name = "ROWS")]
+        only: Vec<bindings::RowName>,
         /// Also write the table to its section of tests/bench/RESULTS.md
-        #[arg(long)]
+        #[arg(long, conflicts_with = "only")]
         write: bool,
     },
     /// Run stress tests: push a broker far beyond normal load under a memory limit
@@ -201,9 +204,9 @@ async fn command(arguments: &Arguments, runtime: Runtime) -> anyhow::Result<()> 
             let plan = table::Plan { broker: &broker, directory, rounds, times, only };
             show(&api::run(&plan).await?, *write)
         }
-        Command::Bindings { systems, broker, write } => {
+        Command::Bindings { systems, broker, only, write } => {
             let broker = broker.clone().map_or_else(default_broker_path, Ok)?;
-            let plan = bindings::Plan { broker: &broker, directory, rounds, duration: times.duration, systems };
+            let plan = bindings::Plan { broker: &broker, directory, rounds, duration: times.duration, systems, only };
             show(&bindings::run(&plan, &runtime).await?, *write)
         }
         Command::Push { list: true, .. } => stress::list(),
