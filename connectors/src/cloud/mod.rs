@@ -137,14 +137,19 @@ pub(crate) fn random_id() -> Result<String, Failure> {
 /// Returns 64 hexadecimal digits by which a service can drop duplicates. They are the same for each delivery of a
 /// stored message or of an item with an id, and otherwise random. `purpose` separates several uses of one message.
 pub(crate) fn stable_id(message: &Message, purpose: &str) -> Result<String, Failure> {
+    identity(message, purpose).map_or_else(random_id, Ok)
+}
+
+/// Like [`stable_id`], but returns `None` instead of a random id.
+pub(crate) fn identity(message: &Message, purpose: &str) -> Option<String> {
     let Message { channel, sequence, sent_at, id, body, .. } = message;
     // Only an item from an external source has no channel. The sender of a query may reuse its id for a new one.
     if *sequence == 0 && (id.is_empty() || !channel.is_empty()) {
-        return random_id();
+        return None;
     }
     // Senders to another broker may reuse ids too.
     let content = if *sequence == 0 { hex_sha256(body) } else { String::new() };
-    Ok(hex_sha256(format!("{channel} {sequence} {sent_at} {content} {id} {purpose}").as_bytes()))
+    Some(hex_sha256(format!("{channel} {sequence} {sent_at} {content} {id} {purpose}").as_bytes()))
 }
 
 /// Shortens a service's error text.

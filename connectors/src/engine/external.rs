@@ -195,7 +195,11 @@ impl Intake {
     }
 
     /// Stores a dead letter, and waits while the local broker is unavailable.
-    async fn store(&self, dead_letter: Message) -> Result<(), Failure> {
+    async fn store(&self, mut dead_letter: Message) -> Result<(), Failure> {
+        if dead_letter.body.is_empty() && dead_letter.metadata.is_empty() {
+            // The broker stores no empty message, and the source would wait for this one forever.
+            "{}".clone_into(&mut dead_letter.metadata);
+        }
         let mut backoff = reconnect_backoff(Duration::from_millis(200));
         loop {
             let failure = match self.broker.send(Pattern::Queue, dead_letter.clone(), &Policy::default()).await {

@@ -29,8 +29,14 @@ pub const KIND: SourceKind = SourceKind {
         about: "Turns the rows of an outbox table in PostgreSQL into messages.",
         fields: &[
             POSTGRES.about.fields[0],
-            Field::text("table", "the table, written as in SQL, like the columns below").required().example("outbox"),
-            Field::text("id_column", "a unique, indexed column; rows are sent in its order").default("id"),
+            Field::text("table", "the table; quote this name and those of the columns as in SQL")
+                .required()
+                .example("outbox"),
+            Field::text(
+                "id_column",
+                "a unique, indexed column; rows are sent in its order, so prefer a `bigserial` to a random UUID",
+            )
+            .default("id"),
             Field::text("body_column", "the column with the body; defaults to the whole row as JSON"),
             Field::text("tags_column", "a column with the tags, as a JSON object"),
             Field::text("channel_column", "a column whose value is appended to the target's channel name"),
@@ -47,9 +53,11 @@ pub const KIND: SourceKind = SourceKind {
         ],
         ignored: &[],
         tested_with: "PostgreSQL 15",
-        notes: "A row is deleted or marked only once its message is durable here. After a failure between the two it \
-             is sent again with the same id, `postgres:TABLE:ID`, and so is a row that is updated meanwhile. A row \
-             whose transaction commits late is sent then, behind rows with higher ids. The user needs the privileges \
+        notes: "A row is deleted or marked only once its message is durable here. It is sent again, with the same id `postgres:TABLE:ID`, \
+             if the broker fails between the two, if the row is updated while in flight, or for as long as it cannot be \
+             deleted. No row is skipped: one that commits late is sent after rows with higher ids. Into a queue or events \
+             of this broker, rows of the same batch can overtake a rejected one unless the binding sets `order: strict`. \
+             A row with a null or empty body gets the metadata `{}`, because a message cannot be empty. The user needs the privileges \
              SELECT and DELETE, or UPDATE with `sent_column`. Connect directly, not through a transaction pooler.",
         example: "connection: postgres://postgres:secret@localhost:5432/postgres\ntable: outbox\n\
              body_column: body\nnotify_channel: outbox",
@@ -184,7 +192,11 @@ impl Table {
                 continue;
             }
             limit = self.batch_size.min(2 * items.len());
-            let outcomes = join_all(items.into_iter().map(|item| sink.deliver(item))).await;
+            let deliver = |item: Item| async move {
+                let id = item.id.clone().unwrap_or_default();
+                sink.deliver(item).await.map_err(|failure| failure.with_context(id))
+            };
+            let outcomes = join_all(items.into_iter().map(deliver)).await;
             let stored = receipts.into_iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
             let stored: Vec<Receipt> = stored.map(|(receipt, _)| receipt).collect();
             if !stored.is_empty() && self.settle(stored).await? == 0 {
@@ -207,11 +219,11 @@ fn item(table: &str, row: &PgRow) -> Result<Item, sqlx::Error> {
     let mut tags = tags(&text(4)?);
     tags.extend([("postgres.table".to_owned(), table.to_owned()), ("postgres.id".to_owned(), id.clone())]);
     Ok(Item {
+        metadata: if body.is_empty() { "{}".to_owned() } else { String::new() },
         data: body.into(),
         channel: text(5)?,
         tags,
         id: Some(format!("postgres:{table}:{id}")),
-        ..Item::default()
     })
 }
 

@@ -25,8 +25,8 @@ pub const KIND: TargetKind = TargetKind {
             amqp::PASSWORD,
             Field::text(
                 "address",
-                "the address for all messages; if unset, each request names one. A placeholder may add letters, \
-                 digits, `-`, `_` and `.`",
+                "the address for all messages; if unset, each request names one. A placeholder's value may contain \
+                 only letters, digits, `-`, `_` and `.`",
             ),
             amqp::ADDRESS_TYPE,
             amqp::VIRTUAL_HOST,

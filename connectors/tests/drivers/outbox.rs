@@ -110,3 +110,14 @@ async fn no_row_is_missed_or_deleted_before_it_is_stored() {
     wait_for(&server, "SELECT count(*) FROM outbox", "0").await;
     source.stop().await;
 }
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn a_row_without_a_body_is_not_an_empty_message() {
+    let server = start("body text").await;
+    server.query("INSERT INTO outbox (body) VALUES (NULL)");
+    let mut source = RunningSource::open(&KIND, &outbox(server.process.port, &[("body_column", "body")])).await;
+    let item = source.next().await;
+    assert_eq!((item.metadata.as_str(), item.data.len()), ("{}", 0));
+    source.stop().await;
+}

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use reqsign::hash::hex_sha256;
 use serde_json::{Map, Value, json};
 
 use crate::messaging::tags;
@@ -14,14 +13,15 @@ const MAX_ATTRIBUTES: usize = 10;
 
 pub(crate) const SEND_TAGS: Field = Field::flag(
     "send_tags",
-    "whether a message's tags become its attributes, of which there may be ten; tags without a value are omitted",
+    "whether a message's tags become its attributes, and are then limited to ten with valid names; tags \
+     without a value are omitted",
 )
 .default("true");
 pub(crate) const GROUP_ID: Field = Field::text("message_group_id", "for FIFO: the group within which order is kept");
 pub(crate) const DEDUPLICATION_ID: Field = Field::text(
     "message_deduplication_id",
-    "for FIFO: the id by which duplicates are dropped for five minutes; a message from a queue or from stored events \
-     gets one by default",
+    "for FIFO: the id by which duplicates are dropped for five minutes; a message from a queue, from stored events \
+     or from a source with stable ids gets one by default",
 );
 
 /// The prefix of the tags that the SQS source writes.
@@ -63,9 +63,8 @@ fn is_valid_name(name: &str) -> bool {
     name.len() <= 256 && !is_reserved && name.split('.').all(is_word)
 }
 
-/// Returns an id that is the same for each delivery of a stored message, and differs between messages even if their
-/// senders reuse ids.
+/// Returns an id that is the same for each delivery of a message, if it has an identity. Without one, a FIFO queue may
+/// compare the bodies instead.
 pub(crate) fn deduplication_id(message: &Message) -> Option<String> {
-    let Message { channel, sequence, sent_at, id, .. } = message;
-    (*sequence > 0).then(|| hex_sha256(format!("{channel} {sequence} {sent_at} {id}").as_bytes()))
+    crate::cloud::identity(message, "")
 }

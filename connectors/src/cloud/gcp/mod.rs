@@ -5,7 +5,10 @@ pub(crate) mod identity;
 pub(crate) mod pubsub;
 pub(crate) mod rest;
 
-use reqsign::google::{Credential, DefaultCredentialProvider, RequestSigner, StaticCredentialProvider};
+use reqsign::google::{
+    Credential, DefaultCredentialProvider, RequestSigner, ServiceAccountTokenCredentialProvider,
+    StaticCredentialProvider,
+};
 use reqsign::{Context, Signer};
 use reqwest::Url;
 use reqwest::header::{AUTHORIZATION, HeaderValue};
@@ -22,8 +25,8 @@ pub(crate) const CREDENTIALS: Field = Field::text(
 .secret();
 pub(crate) const ENDPOINT: Field = Field::text(
     "endpoint",
-    "the service's URL; defaults to the variable for its emulator, and then to Google's. A host outside \
-     googleapis.com gets a token only if `credentials` is set",
+    "the service's URL; defaults to the variable for its emulator, such as `PUBSUB_EMULATOR_HOST`, and then to \
+     Google's. A host outside googleapis.com gets a token only if `credentials` is set",
 );
 
 const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
@@ -57,10 +60,21 @@ impl Access {
         let signer = match values.optional(CREDENTIALS.name) {
             _ if emulator.is_some() => None,
             Some(json) => {
-                if !json.parse::<serde_json::Value>().is_ok_and(|key| key["type"].is_string()) {
+                let Some(key) = json.parse::<serde_json::Value>().ok().filter(|key| key["type"].is_string()) else {
                     return Err(Failure::permanent("`credentials` is not the JSON of a Google credentials file"));
-                }
-                Some(Signer::new(context, StaticCredentialProvider::new(json), requests))
+                };
+                let provider = StaticCredentialProvider::new(json);
+                Some(match key["token_uri"].as_str().filter(|_| key["type"] == "service_account") {
+                    // On its own, the library sends the key's assertion to Google's public endpoint.
+                    Some(url) => {
+                        let exchange = ServiceAccountTokenCredentialProvider::from_provider(provider).with_scope(SCOPE);
+                        let exchange = exchange.with_token_uri(url).map_err(|error| {
+                            Failure::permanent(format_args!("`token_uri` in `credentials` is invalid: {error}"))
+                        })?;
+                        Signer::new(context, exchange, requests)
+                    }
+                    None => Signer::new(context, provider, requests),
+                })
             }
             None if is_google => {
                 // A key file that cannot be read must not be replaced by another identity.
@@ -116,6 +130,18 @@ mod tests {
         let (headers, requests) = log_in(&[("credentials", &file.to_string())], 3600).await;
         assert_eq!(headers[1], Some(HeaderValue::from_static("Bearer t")));
         assert!(requests.len() == 1 && requests[0].contains("&assertion="), "{requests:?}");
+    }
+
+    #[tokio::test]
+    async fn a_key_is_exchanged_at_its_own_token_endpoint() {
+        let key = include_str!("../../../../server/src/auth/fixtures/rsa.key.pem");
+        let url = "https://127.0.0.1:1/own";
+        let file = serde_json::json!({
+            "type": "service_account", "client_email": "a@example.com", "private_key": key, "token_uri": url,
+        });
+        let (headers, requests) = log_in(&[("credentials", &file.to_string())], 3600).await;
+        assert_eq!(headers[1], Some(HeaderValue::from_static("Bearer t")));
+        assert!(requests.len() == 1 && requests[0].contains(url), "{requests:?}");
     }
 
     #[tokio::test]

@@ -50,7 +50,7 @@ pub const KIND: TargetKind = TargetKind {
         tested_with: aws::MOTO,
         notes: "Messages that are waiting are sent ten at a time with `SendMessageBatch`. A body must be text and not \
              empty. `queue` and the two FIFO ids may have placeholders. A repeated request sends a duplicate, which a \
-             FIFO queue drops.",
+             FIFO queue drops if it has the same deduplication id and arrives within five minutes.",
         example: "region: eu-west-1\naws_key: AKIAEXAMPLE\naws_secret_key: secret\n\
              queue: https://sqs.eu-west-1.amazonaws.com/123456789012/orders",
     },

@@ -98,7 +98,8 @@ const STATEMENT: Field = Field::text(
     "statement",
     "the CQL statement to run for each message, with the placeholders `:message_id`, `:channel`, `:sequence`, \
      `:client_id`, `:metadata`, `:body`, `:body.FIELD` or `:tags.NAME` as values. Write tables as `KEYSPACE.TABLE`. \
-     `INSERT INTO shop.orders JSON :body DEFAULT UNSET` maps all fields to columns",
+     `INSERT INTO shop.orders JSON :body DEFAULT UNSET` maps all fields to columns, but rounds a decimal to about 17 \
+     digits unless it is a string",
 );
 const DEFAULT_KEYSPACE: Field = Field::text("default_keyspace", "the keyspace of `default_table`");
 const DEFAULT_TABLE: Field = Field::text(

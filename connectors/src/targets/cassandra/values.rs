@@ -51,6 +51,8 @@ fn convert(argument: &Argument, typ: &ColumnType<'_>) -> Result<Option<CqlValue>
         |typ: &ColumnType<'_>| items()?.into_iter().map(|item| element(item, typ)).collect::<Result<Vec<_>, _>>();
     Ok(Some(match typ {
         ColumnType::Native(NativeType::Text) => CqlValue::Text(text.into_owned()),
+        ColumnType::Native(native @ NativeType::Timestamp) => scalar(&text, native)
+            .ok_or("it does not fit the type timestamp: use RFC 3339 with an offset, or milliseconds since 1970")?,
         ColumnType::Native(native) => scalar(&text, native)
             .ok_or_else(|| format!("it does not fit the type {}", format!("{native:?}").to_lowercase()))?,
         ColumnType::Collection { typ: CollectionType::List(typ), .. } => CqlValue::List(elements(typ)?),
