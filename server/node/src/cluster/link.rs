@@ -1,5 +1,6 @@
 //! The client side of a link: the node that opened it sends requests and receives the peer's messages.
 
+use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,8 +14,8 @@ use parking_lot::Mutex;
 
 use super::message::{EventHeader, LinkMessage, Messages, Notification, PollResponse, Reply, ServerMessage};
 use super::outgoing::Outgoing;
-use super::request::{RequestError, Transport};
-use super::requests::EncodedRequest;
+use super::request::{Request as _, RequestError, Transport};
+use super::requests::{EncodedRequest, Flush};
 use crate::dispatch::StoredEvent;
 
 /// Called when a batch was rejected or its outcome is unknown.
@@ -41,6 +42,8 @@ struct WaitingCalls {
     replies: FixedHashMap<u64, oneshot::Sender<Reply>>,
     polls: FixedHashMap<u64, Arc<PollInbox>>,
     members: FixedHashMap<u64, mpsc::UnboundedSender<Vec<StoredEvent>>>,
+    /// The ids of the unanswered flushes that followed canceled polls, oldest first.
+    flushes: VecDeque<u64>,
 }
 
 /// The messages that the leader has reserved for one remote poll.
@@ -142,6 +145,24 @@ impl Link {
         self.notify(Notification::ClosePoll(poll_id));
     }
 
+    /// Makes later polls wait until the messages that are in transit for a canceled poll have been released.
+    pub(crate) fn flush_canceled_poll(&self) {
+        let EncodedRequest { mut head, payloads } = Flush.encode();
+        let mut waiting = self.0.waiting.lock();
+        let Some(waiting) = &mut *waiting else { return };
+        // Ids are taken and sent under the lock, so that the responses arrive in their order.
+        let call = self.next_id();
+        waiting.flushes.push_back(call);
+        head.set_call(call);
+        self.0.outgoing.send_with(LinkMessage::Request(head), payloads);
+    }
+
+    /// Returns whether a poll that was canceled before `poll_id` was opened may still have messages in transit.
+    pub(crate) fn is_behind_canceled_poll(&self, poll_id: u64) -> bool {
+        let waiting = self.0.waiting.lock();
+        waiting.as_ref().and_then(|waiting| waiting.flushes.front()).is_some_and(|call| *call < poll_id)
+    }
+
     fn next_id(&self) -> u64 {
         self.0.last_id.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -179,6 +200,8 @@ impl Link {
                 if let Some(waiting) = waiting {
                     // The caller may have stopped waiting.
                     waiting.send(reply).ok();
+                } else {
+                    self.end_flush(reply.call);
                 }
             }
             ServerMessage::Polled(served) => self.serve(served),
@@ -201,6 +224,16 @@ impl Link {
                 }
             }
             ServerMessage::Hello(_) | ServerMessage::PubSub(_) => {}
+        }
+    }
+
+    /// Wakes the polls that waited for `call`, if it was the flush after a canceled poll.
+    fn end_flush(&self, call: u64) {
+        if let Some(waiting) = &mut *self.0.waiting.lock()
+            && waiting.flushes.pop_front_if(|oldest| *oldest == call).is_some()
+        {
+            let later = waiting.polls.iter().filter(|(poll_id, _)| **poll_id > call);
+            later.for_each(|(_, inbox)| inbox.notify.notify_one());
         }
     }
 
@@ -305,7 +338,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::message::WireReserved;
-    use crate::cluster::requests::{Flush, PeekQueue};
+    use crate::cluster::requests::PeekQueue;
 
     #[tokio::test]
     async fn pending_calls_fail_when_the_link_ends() {
@@ -324,6 +357,20 @@ mod tests {
         assert_eq!(on_error.await, Ok(kubemq_raft::ProposeError::Unknown));
         assert!(matches!(link.call(Flush).await, Err(RequestError::Failed(_))));
         assert!(link.has_ended() && link.ended().now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_poll_waits_only_for_the_polls_that_were_canceled_before_it_opened() {
+        let link = Link::new(2, Outgoing::new());
+        let (earlier, _) = link.open_poll();
+        link.flush_canceled_poll();
+        let (later, inbox) = link.open_poll();
+        link.flush_canceled_poll();
+        assert!(!link.is_behind_canceled_poll(earlier));
+        assert!(link.is_behind_canceled_poll(later));
+        link.handle(ServerMessage::Reply(Reply { call: earlier + 1, ..Reply::default() }), Vec::new());
+        assert!(!link.is_behind_canceled_poll(later));
+        assert!(inbox.notify.notified().now_or_never().is_some());
     }
 
     #[tokio::test]

@@ -211,7 +211,12 @@ impl LeaderPoll for RemotePoll {
         self.drain_inbox();
         if self.reserved.is_empty() {
             if self.credit == 0 && want > 0 && !self.is_closed && !self.link.has_ended() {
-                (self.credit, self.has_response) = (want, false);
+                self.has_response = false;
+                // Messages that are in transit for a canceled poll must be released first, or later ones overtake them.
+                if self.link.is_behind_canceled_poll(self.number) {
+                    return Vec::new();
+                }
+                self.credit = want;
                 let messages = u64::try_from(want).unwrap_or(u64::MAX);
                 self.link.notify(Notification::PollCredit(PollCredit { poll_id: self.number, messages }));
             }
@@ -251,6 +256,7 @@ impl LeaderPoll for RemotePoll {
             // The response to the flush arrives after all earlier reservations.
             self.link.call(Flush).await.ok();
             self.drain_inbox();
+            self.credit = 0;
             if !self.reserved.is_empty() {
                 self.dispatcher.wait_until_applied(self.applied).await;
             }
@@ -263,5 +269,8 @@ impl Drop for RemotePoll {
         self.link.close_poll(self.number);
         self.drain_inbox();
         self.link.release(self.reserved.iter().map(|message| (message.channel.0, message.sequence)));
+        if self.credit > 0 {
+            self.link.flush_canceled_poll();
+        }
     }
 }
