@@ -140,7 +140,7 @@ async fn requested_number_of_large_messages_is_received() {
     let (server, client) = connected().await;
     client.fill("cli.large", vec!["x".repeat(100_000); 100]).await;
     // On a busy machine the transfer can take longer than the commands' default wait.
-    let [peek, receive] = [["peek", "--wait", "60"], ["receive", "--wait-timeout", "60"]];
+    let [peek, receive] = [["peek", "--wait", "300"], ["receive", "--wait-timeout", "300"]];
     for command in [peek, receive] {
         let output = run(&server, &[&["queues"], &command[..], &["cli.large", "--messages", "100"]].concat(), "").await;
         assert_eq!(column(&output, "sequence").len(), 100, "{command:?}");
