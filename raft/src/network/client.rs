@@ -39,6 +39,8 @@ use crate::types::{self, LeaderId, Types, Vote};
 
 /// The backoff after a replication stream could not be opened.
 const OPEN_BACKOFF: Duration = Duration::from_millis(50);
+/// An id that no node has. A vote for it only raises the term.
+const NO_NODE: u64 = 0;
 
 /// Creates a [`Client`] for each peer.
 pub(crate) struct ClientFactory<R> {
@@ -133,7 +135,7 @@ impl<R: AsyncRuntime> Client<R> {
         while let Some(request) = input.next().await {
             let sent = SentAt { term: request.vote.leader_id.term, at: self.clock.now() };
             let reply = self.call(Call::Heartbeat, frame::encode_append(request), timeout).await?;
-            let result = frame::decode_append_response(reply)?;
+            let result = self.decode_append_response(reply)?;
             self.record_response(&result, sent)?;
             results.push(result);
         }
@@ -151,9 +153,27 @@ impl<R: AsyncRuntime> Client<R> {
             if !self.candidacy.is_eligible(request.last_log_id.as_ref().map(types::stored_id)) {
                 return Err(PeerError::Rejected("this node is not eligible to become leader".to_owned()));
             }
-            Ok(frame::decode_vote_response(self.call(call, frame::vote(request), timeout).await?)?)
+            let mut response = frame::decode_vote_response::<R>(self.call(call, frame::vote(request), timeout).await?)?;
+            if !response.vote_granted {
+                response.vote = self.vote_to_adopt(response.vote);
+            }
+            Ok(response)
         };
         response.await.map_err(|error| self.rpc_error(error, RPCTypes::Vote, timeout))
+    }
+
+    fn decode_append_response(&self, reply: Frame) -> Result<StreamAppendResult<Types<R>>, PeerError> {
+        Ok(match frame::decode_append_response::<R>(reply)? {
+            Err(StreamAppendError::HigherVote(vote)) => Err(StreamAppendError::HigherVote(self.vote_to_adopt(vote))),
+            result => result,
+        })
+    }
+
+    /// Returns the vote to adopt from a peer's rejection. It never names this node: openraft would then raise its term
+    /// but remain a leader or candidate of the old one. A peer can hold such a vote if this node was restored from a
+    /// copy.
+    fn vote_to_adopt(&self, vote: Vote) -> Vote {
+        if vote.leader_id.node_id == self.node { Vote::new(vote.leader_id.term, NO_NODE) } else { vote }
     }
 
     /// Records the response to the request sent at `sent`, unless the peer has seen a higher vote.
@@ -213,7 +233,7 @@ impl<R: AsyncRuntime> NetStreamAppend<Types<R>> for Client<R> {
                 let (mut replies, window) = state?;
                 let next = next_reply(&mut replies, &window, stall_timeout, &this.clock).await?;
                 let recorded = next.and_then(|reply| {
-                    let result = frame::decode_append_response(reply)?;
+                    let result = this.decode_append_response(reply)?;
                     if let Some(sent) = window.acknowledge(&this.clock) {
                         this.record_response(&result, sent)?;
                     }
@@ -265,7 +285,7 @@ impl<R: AsyncRuntime> NetVote<Types<R>> for Client<R> {
     ) -> Result<VoteResponse<Types<R>>, RPCError<Types<R>>> {
         if let Some(term) = self.term_skip.instead_of(request.vote.leader_id.term) {
             // openraft adopts the term of a rejection.
-            return Ok(VoteResponse::new(Vote::new(term, self.peer.id), None, false));
+            return Ok(VoteResponse::new(Vote::new(term, NO_NODE), None, false));
         }
         self.request_vote(Call::Vote, &request, option.soft_ttl()).await
     }
@@ -317,7 +337,8 @@ impl<R: AsyncRuntime> NetSnapshot<Types<R>> for Client<R> {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sender.send(&vote, *outgoing) => match sent {
-                Ok(vote) => Ok(SnapshotResponse::new(vote)),
+                Ok(other) if other > vote => Ok(SnapshotResponse::new(self.vote_to_adopt(other))),
+                Ok(own) => Ok(SnapshotResponse::new(own)),
                 Err(error) => Err(self.rpc_error(error, RPCTypes::InstallSnapshot, self.options.snapshot_stall_timeout).into()),
             },
         }

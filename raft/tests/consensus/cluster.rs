@@ -319,6 +319,27 @@ async fn all_nodes_restart_with_the_same_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_steps_down_if_a_peer_voted_for_it_in_a_later_term() {
+    const LATER_TERM: u64 = 1_000_000;
+    let mut cluster = Cluster::form(3, default_options).await;
+    cluster.write(0..3).await;
+    let leader = cluster.leader().await;
+    let peer = leader % 3 + 1;
+    cluster.network.leave(peer);
+    let stopped = cluster.running.remove(&peer).unwrap();
+    stopped.node.stop().await;
+    stopped.log.save_vote(kubemq_storage::Vote { term: LATER_TERM, node: leader, committed: false }).await.unwrap();
+    stopped.log.close().await.unwrap();
+    cluster.open(peer).await;
+
+    let has_moved_on = || cluster.running.values().all(|voter| voter.node.status().term > LATER_TERM).then_some(());
+    cluster.until("an election after the later term", has_moved_on).await;
+    cluster.write(3..6).await;
+    cluster.wait_until_converged().await;
+    assert_eq!(cluster.running[&peer].recorder.0.lock().keys().len(), 6);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_is_written_after_an_idle_period() {
     let cluster = Cluster::start(1, |options| options.snapshot_idle = std::time::Duration::from_millis(300)).await;
     let node = cluster.running[&1].node.clone();
