@@ -284,7 +284,10 @@ impl Server {
                 return;
             }
             if let Some(status) = self.child.as_mut().and_then(|child| child.try_wait().expect("a status")) {
-                panic!("the server exited ({status}) before it was ready:\n{}", self.log());
+                // A summary of failures shows only the first line.
+                let log = self.log();
+                let cause: Vec<&str> = log.lines().filter(|line| !line.starts_with('{')).collect();
+                panic!("the server exited ({status}) before it was ready: {}\n{log}", cause.join(" "));
             }
             assert!(
                 now().since(started) < WAIT_TIMEOUT,
