@@ -1,5 +1,6 @@
 //! A connection to an AMQP 1.0 server, and the renewal of its token.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use tokio::io::{DuplexStream, copy, duplex, split};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::{Endpoint, errors};
+use super::{BUFFER_BYTES, Endpoint, MAX_FRAME_BYTES, errors, nesting};
 use crate::cloud::azure::claims::{Claims, Token};
 use crate::messaging::DISCONNECT_TIMEOUT;
 use crate::messaging::stream::{self, Stream};
@@ -23,7 +24,6 @@ use crate::{Failure, cloud};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this long without a frame, the connection counts as dead. The server is asked for heartbeats at half of it.
 const IDLE_TIMEOUT_MILLISECONDS: u32 = 60_000;
-const BUFFER_BYTES: usize = 64 << 10;
 /// The bounds for the time until a token is replaced, which is otherwise half of its remaining lifetime.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(1200);
@@ -55,6 +55,7 @@ impl Connection {
         let builder = fe2o3_amqp::Connection::builder()
             .container_id(id.clone())
             .hostname(endpoint.virtual_host.as_deref().unwrap_or(&endpoint.host))
+            .max_frame_size(MAX_FRAME_BYTES)
             .idle_time_out(IDLE_TIMEOUT_MILLISECONDS)
             .sasl_profile(endpoint.login.clone());
         let handle = builder.open_with_stream(stream).await.map_err(|error| match error {
@@ -112,16 +113,20 @@ impl Drop for Connection {
 }
 
 /// Puts a pipe in front of a socket. The library's task would otherwise keep the socket, and poll without pause, for as
-/// long as a silent server does not confirm the close.
+/// long as a silent server does not confirm the close. The pipe also checks the nesting of what arrives.
 fn closable(socket: Box<dyn Stream>, closed: CancellationToken) -> DuplexStream {
     let (outer, inner) = duplex(BUFFER_BYTES);
     tokio::spawn(async move {
-        let ((mut from_server, mut to_server), (mut from_client, mut to_client)) = (split(socket), split(inner));
+        let ((from_server, mut to_server), (mut from_client, to_client)) = (split(socket), split(inner));
         tokio::select! {
             biased;
             () = closed.cancelled() => {}
             _ = copy(&mut from_client, &mut to_server) => {}
-            _ = copy(&mut from_server, &mut to_client) => {}
+            result = nesting::copy_checked(from_server, to_client) => {
+                if let Some(error) = result.err().filter(|error| error.kind() == ErrorKind::InvalidData) {
+                    tracing::error!(%error, "closing an AMQP connection because of what the server sent");
+                }
+            }
         }
         closed.cancel();
     });

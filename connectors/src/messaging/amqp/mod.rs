@@ -6,6 +6,7 @@ mod errors;
 mod locks;
 pub(crate) mod management;
 pub(crate) mod message;
+mod nesting;
 pub(crate) mod publisher;
 
 use std::sync::Arc;
@@ -18,6 +19,10 @@ use reqwest::Url;
 use super::tls;
 use crate::cloud::azure::claims::Claims;
 use crate::{Failure, Field, Values};
+
+/// Maximum size of a frame from the server.
+const MAX_FRAME_BYTES: u32 = 256 << 10;
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// What the catalog says about the server.
 pub(crate) const ARTEMIS: &str = "ActiveMQ Artemis 2.40";
