@@ -12,14 +12,17 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 use crate::encryption::provider;
 use crate::{Failure, Field, Values};
 
-/// The TLS settings.
-pub(crate) const FIELDS: &[Field] = &[
-    Field::text("ca_cert", "trusted CA certificates, in PEM; defaults to the system's"),
-    Field::text("client_certificate", "the client certificate, in PEM").aliases(&["cert_file"]),
-    Field::text("client_key", "private key of `client_certificate`, in PEM").secret().aliases(&["cert_key"]),
+pub(crate) const CA_CERT: Field = Field::text("ca_cert", "trusted CA certificates, in PEM; defaults to the system's");
+pub(crate) const CLIENT_CERTIFICATE: Field =
+    Field::text("client_certificate", "the client certificate, in PEM").aliases(&["cert_file"]);
+pub(crate) const CLIENT_KEY: Field =
+    Field::text("client_key", "private key of `client_certificate`, in PEM").secret().aliases(&["cert_key"]);
+pub(crate) const INSECURE: Field =
     Field::flag("insecure", "whether to skip verification of the server's certificate; for testing only")
-        .aliases(&["skip_insecure"]),
-];
+        .aliases(&["skip_insecure"]);
+
+/// The TLS settings.
+pub(crate) const FIELDS: &[Field] = &[CA_CERT, CLIENT_CERTIFICATE, CLIENT_KEY, INSECURE];
 
 /// Returns whether any TLS setting is set.
 pub(crate) fn is_configured(values: &Values) -> bool {

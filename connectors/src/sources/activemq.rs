@@ -38,7 +38,7 @@ pub const KIND: SourceKind = SourceKind {
 };
 
 const FIELDS: &[Field] = &[
-    stomp::FIELDS[0],
+    stomp::HOST,
     Field::text("destination", "the destination to consume, as /queue/NAME or /topic/NAME")
         .required()
         .example("/queue/orders"),
@@ -59,12 +59,12 @@ const FIELDS: &[Field] = &[
     )
     .default("accept"),
     MAX_INFLIGHT,
-    stomp::FIELDS[1],
-    stomp::FIELDS[2],
-    tls::FIELDS[0],
-    tls::FIELDS[1],
-    tls::FIELDS[2],
-    tls::FIELDS[3],
+    stomp::USERNAME,
+    stomp::PASSWORD,
+    tls::CA_CERT,
+    tls::CLIENT_CERTIFICATE,
+    tls::CLIENT_KEY,
+    tls::INSECURE,
 ];
 
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(10);

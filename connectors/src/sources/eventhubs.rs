@@ -18,7 +18,7 @@ use serde_json::{Value as Json, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::binding::OnError;
-use crate::cloud::azure::namespace::{EVENT_HUBS, FIELDS};
+use crate::cloud::azure::namespace::{self, EVENT_HUBS};
 use crate::describe::KindInfo;
 use crate::messaging::amqp::Endpoint;
 use crate::messaging::amqp::connection::Connection;
@@ -27,6 +27,7 @@ use crate::messaging::amqp::management::Management;
 use crate::messaging::amqp::message;
 use crate::messaging::checkpoint::Checkpoint;
 use crate::messaging::feed::{self, Feed};
+use crate::messaging::tls;
 use crate::{Failure, Field, Item, ItemRules, Settings, Sink, Source, SourceKind, Values, cloud};
 
 /// The `azure.eventhubs` source.
@@ -36,10 +37,10 @@ pub const KIND: SourceKind = SourceKind {
         aliases: &[],
         about: "Consumes events from Azure Event Hubs.",
         fields: &[
-            FIELDS[0],
-            FIELDS[1],
-            FIELDS[2],
-            FIELDS[3],
+            namespace::CONNECTION_STRING,
+            namespace::END_POINT,
+            namespace::KEY_NAME,
+            namespace::KEY,
             EVENT_HUBS.entity,
             Field::list("partition_id", "the partitions to read; defaults to all, including those added later"),
             Field::text("consumer_group", "the consumer group").default("$Default"),
@@ -61,9 +62,9 @@ pub const KIND: SourceKind = SourceKind {
             Field::text("time_stamp", "a time in RFC 3339"),
             Field::number("epoch", 0, i64::MAX, "disconnects the group's other consumers, unless theirs is higher"),
             MAX_INFLIGHT,
-            FIELDS[4],
-            FIELDS[6],
-            FIELDS[5],
+            namespace::TOKEN_LIFETIME,
+            tls::CA_CERT,
+            namespace::SASL_PLAIN,
         ],
         ignored: &[],
         tested_with: "a stand-in: a test server for tokens, partitions and offsets",

@@ -11,6 +11,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use crate::binding::OnError;
+use crate::cloud::aws::credentials;
 use crate::describe::KindInfo;
 use crate::messaging::kafka::assignment::Assignment;
 use crate::messaging::kafka::consumer::{Consumer, Event, Events, Interruption, TopicPartition};
@@ -44,7 +45,7 @@ pub const KIND: SourceKind = SourceKind {
 };
 
 const FIELDS: &[Field] = &[
-    kafka::FIELDS[0],
+    kafka::config::BROKERS,
     Field::text("consumer_group", "the consumer group").required().example("kubemq"),
     Field::list("topics", "the topics to consume").example("orders"),
     Field::text(
@@ -86,21 +87,21 @@ const FIELDS: &[Field] = &[
     )
     .default("15000"),
     Field::number("commit_interval_ms", 10, 60_000, "interval between offset commits").default("1000"),
-    kafka::FIELDS[1],
-    kafka::FIELDS[2],
-    kafka::FIELDS[3],
-    kafka::FIELDS[4],
-    kafka::FIELDS[5],
-    kafka::FIELDS[6],
-    kafka::FIELDS[7],
-    kafka::FIELDS[8],
-    kafka::FIELDS[9],
-    kafka::FIELDS[10],
-    kafka::FIELDS[11],
-    tls::FIELDS[0],
-    tls::FIELDS[1],
-    tls::FIELDS[2],
-    tls::FIELDS[3],
+    kafka::config::SECURITY_PROTOCOL,
+    kafka::config::SASL_MECHANISM,
+    kafka::config::SASL_USERNAME,
+    kafka::config::SASL_PASSWORD,
+    kafka::config::OAUTH_TOKEN_URL,
+    kafka::config::OAUTH_SCOPE,
+    kafka::config::REGION,
+    credentials::KEY,
+    credentials::SECRET,
+    credentials::TOKEN,
+    credentials::PROFILE,
+    tls::CA_CERT,
+    tls::CLIENT_CERTIFICATE,
+    tls::CLIENT_KEY,
+    tls::INSECURE,
 ];
 
 /// How often the source looks for new topics, which also shows whether Kafka is reachable.

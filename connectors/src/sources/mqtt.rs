@@ -41,21 +41,21 @@ pub const KIND: SourceKind = SourceKind {
 };
 
 const FIELDS: &[Field] = &[
-    mqtt::FIELDS[0],
+    mqtt::HOST,
     Field::text("topic", "the topic filter; `+` matches one level and `#` matches the rest")
         .required()
         .example("devices/+/orders"),
     DYNAMIC_MAPPING,
     Field::number("qos", 0, 2, "the quality of service; with 0, messages are not acknowledged").default("1"),
     MAX_INFLIGHT,
-    mqtt::FIELDS[1],
-    mqtt::FIELDS[2],
-    mqtt::FIELDS[3],
-    mqtt::FIELDS[4],
-    tls::FIELDS[0],
-    tls::FIELDS[1],
-    tls::FIELDS[2],
-    tls::FIELDS[3],
+    mqtt::USERNAME,
+    mqtt::PASSWORD,
+    mqtt::CLIENT_ID,
+    mqtt::VERSION,
+    tls::CA_CERT,
+    tls::CLIENT_CERTIFICATE,
+    tls::CLIENT_KEY,
+    tls::INSECURE,
 ];
 
 const RETAINED_TAG: &str = "mqtt.retained";

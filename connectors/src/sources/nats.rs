@@ -44,7 +44,7 @@ pub const KIND: SourceKind = SourceKind {
 };
 
 const FIELDS: &[Field] = &[
-    nats::FIELDS[0],
+    nats::URL,
     Field::text("subject", "the subject; `*` matches one token and `>` matches the rest")
         .required()
         .example("orders.>"),
@@ -58,15 +58,15 @@ const FIELDS: &[Field] = &[
     Field::choice("deliver", &["new", "all"], "where a new JetStream consumer starts").default("new"),
     Field::text("group", "the queue group to join if no stream stores the subject"),
     MAX_INFLIGHT,
-    nats::FIELDS[1],
-    nats::FIELDS[2],
-    nats::FIELDS[3],
-    nats::FIELDS[4],
-    tls::FIELDS[0],
-    tls::FIELDS[1],
-    tls::FIELDS[2],
-    tls::FIELDS[3],
-    nats::FIELDS[5],
+    nats::USERNAME,
+    nats::PASSWORD,
+    nats::TOKEN,
+    nats::TLS,
+    tls::CA_CERT,
+    tls::CLIENT_CERTIFICATE,
+    tls::CLIENT_KEY,
+    tls::INSECURE,
+    nats::TIMEOUT,
 ];
 
 /// The timeout for requests to the server.

@@ -55,10 +55,10 @@ const FIELDS: &[Field] = &[
     Field::choice("stream_start", &["next", "first"], "where to start in a stream queue if no offset is saved")
         .default("next"),
     MAX_INFLIGHT,
-    tls::FIELDS[0],
-    tls::FIELDS[1],
-    tls::FIELDS[2],
-    tls::FIELDS[3],
+    tls::CA_CERT,
+    tls::CLIENT_CERTIFICATE,
+    tls::CLIENT_KEY,
+    tls::INSECURE,
 ];
 
 /// How often the offset in a stream queue is saved while messages arrive.

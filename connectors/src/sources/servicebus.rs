@@ -3,12 +3,13 @@
 use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 
-use crate::cloud::azure::namespace::{FIELDS, SERVICE_BUS};
+use crate::cloud::azure::namespace::{self, SERVICE_BUS};
 use crate::cloud::lease;
 use crate::describe::KindInfo;
 use crate::messaging::MAX_INFLIGHT;
 use crate::messaging::amqp::consumer::QueueSource;
 use crate::messaging::amqp::message::{self, AmqpMessage};
+use crate::messaging::tls;
 use crate::{Failure, Field, Item, Settings, Source, SourceKind};
 
 /// The `azure.servicebus` source.
@@ -18,16 +19,16 @@ pub const KIND: SourceKind = SourceKind {
         aliases: &[],
         about: "Consumes messages from a queue or subscription of Azure Service Bus.",
         fields: &[
-            FIELDS[0],
-            FIELDS[1],
-            FIELDS[2],
-            FIELDS[3],
+            namespace::CONNECTION_STRING,
+            namespace::END_POINT,
+            namespace::KEY_NAME,
+            namespace::KEY,
             SERVICE_BUS.entity,
             Field::text("subscription", "for a topic: the subscription"),
             MAX_INFLIGHT,
-            FIELDS[4],
-            FIELDS[5],
-            FIELDS[6],
+            namespace::TOKEN_LIFETIME,
+            namespace::SASL_PLAIN,
+            tls::CA_CERT,
         ],
         ignored: &[],
         tested_with: "stand-ins: ActiveMQ Artemis 2.40, and a test server for tokens and locks",

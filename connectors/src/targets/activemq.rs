@@ -33,7 +33,7 @@ pub const KIND: TargetKind = TargetKind {
 };
 
 const FIELDS: &[Field] = &[
-    stomp::FIELDS[0],
+    stomp::HOST,
     Field::text(
         "destination",
         "the destination for all messages, with placeholders such as {channel}; if unset, each request names its \
@@ -43,12 +43,12 @@ const FIELDS: &[Field] = &[
     .example("/queue/orders"),
     Field::flag("persistent", "whether messages survive a restart of ActiveMQ").default("true"),
     body::MODE,
-    stomp::FIELDS[1],
-    stomp::FIELDS[2],
-    tls::FIELDS[0],
-    tls::FIELDS[1],
-    tls::FIELDS[2],
-    tls::FIELDS[3],
+    stomp::USERNAME,
+    stomp::PASSWORD,
+    tls::CA_CERT,
+    tls::CLIENT_CERTIFICATE,
+    tls::CLIENT_KEY,
+    tls::INSECURE,
     CONFIRM_TIMEOUT_FIELD,
 ];
 

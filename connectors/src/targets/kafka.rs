@@ -7,6 +7,7 @@ use futures_util::FutureExt as _;
 use serde_json::Value;
 use tokio::sync::Mutex;
 
+use crate::cloud::aws::credentials;
 use crate::describe::KindInfo;
 use crate::messaging::body::{self, Form};
 use crate::messaging::destination::ChosenBy;
@@ -40,7 +41,7 @@ pub const KIND: TargetKind = TargetKind {
 };
 
 const FIELDS: &[Field] = &[
-    kafka::FIELDS[0],
+    kafka::config::BROKERS,
     Field::text("topic", "the topic, with placeholders such as {channel}").required().example("orders"),
     Field::text(
         "key",
@@ -61,21 +62,21 @@ const FIELDS: &[Field] = &[
     )
     .default("true"),
     body::MODE,
-    kafka::FIELDS[1],
-    kafka::FIELDS[2],
-    kafka::FIELDS[3],
-    kafka::FIELDS[4],
-    kafka::FIELDS[5],
-    kafka::FIELDS[6],
-    kafka::FIELDS[7],
-    kafka::FIELDS[8],
-    kafka::FIELDS[9],
-    kafka::FIELDS[10],
-    kafka::FIELDS[11],
-    tls::FIELDS[0],
-    tls::FIELDS[1],
-    tls::FIELDS[2],
-    tls::FIELDS[3],
+    kafka::config::SECURITY_PROTOCOL,
+    kafka::config::SASL_MECHANISM,
+    kafka::config::SASL_USERNAME,
+    kafka::config::SASL_PASSWORD,
+    kafka::config::OAUTH_TOKEN_URL,
+    kafka::config::OAUTH_SCOPE,
+    kafka::config::REGION,
+    credentials::KEY,
+    credentials::SECRET,
+    credentials::TOKEN,
+    credentials::PROFILE,
+    tls::CA_CERT,
+    tls::CLIENT_CERTIFICATE,
+    tls::CLIENT_KEY,
+    tls::INSECURE,
     CONFIRM_TIMEOUT_FIELD,
 ];
 

@@ -47,13 +47,13 @@ pub const KIND: TargetKind = TargetKind {
             #[cfg(feature = "messaging")]
             Field::flag("tls", "whether to use TLS; any of the following settings also enables it"),
             #[cfg(feature = "messaging")]
-            tls::FIELDS[0],
+            tls::CA_CERT,
             #[cfg(feature = "messaging")]
-            tls::FIELDS[1],
+            tls::CLIENT_CERTIFICATE,
             #[cfg(feature = "messaging")]
-            tls::FIELDS[2],
+            tls::CLIENT_KEY,
             #[cfg(feature = "messaging")]
-            tls::FIELDS[3],
+            tls::INSECURE,
         ],
         ignored: &[],
         tested_with: "Memcached 1.6",

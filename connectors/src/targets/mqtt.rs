@@ -34,7 +34,7 @@ pub const KIND: TargetKind = TargetKind {
 };
 
 const FIELDS: &[Field] = &[
-    mqtt::FIELDS[0],
+    mqtt::HOST,
     Field::text(
         "topic",
         "the topic for all messages, with placeholders such as {channel}; if unset, each request names its topic",
@@ -53,14 +53,14 @@ const FIELDS: &[Field] = &[
     )
     .default("20"),
     body::MODE,
-    mqtt::FIELDS[1],
-    mqtt::FIELDS[2],
-    mqtt::FIELDS[3],
-    mqtt::FIELDS[4],
-    tls::FIELDS[0],
-    tls::FIELDS[1],
-    tls::FIELDS[2],
-    tls::FIELDS[3],
+    mqtt::USERNAME,
+    mqtt::PASSWORD,
+    mqtt::CLIENT_ID,
+    mqtt::VERSION,
+    tls::CA_CERT,
+    tls::CLIENT_CERTIFICATE,
+    tls::CLIENT_KEY,
+    tls::INSECURE,
     CONFIRM_TIMEOUT_FIELD,
 ];
 

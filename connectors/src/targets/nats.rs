@@ -42,7 +42,7 @@ pub const KIND: TargetKind = TargetKind {
 };
 
 const FIELDS: &[Field] = &[
-    nats::FIELDS[0],
+    nats::URL,
     Field::text(
         "subject",
         "the subject for all messages, with placeholders such as {channel}; if unset, each request names its subject",
@@ -52,15 +52,15 @@ const FIELDS: &[Field] = &[
     Field::text("deduplicate_by", "the id by which a stream detects duplicate messages, such as {message_id}"),
     jetstream::FIELD,
     body::MODE,
-    nats::FIELDS[1],
-    nats::FIELDS[2],
-    nats::FIELDS[3],
-    nats::FIELDS[4],
-    tls::FIELDS[0],
-    tls::FIELDS[1],
-    tls::FIELDS[2],
-    tls::FIELDS[3],
-    nats::FIELDS[5],
+    nats::USERNAME,
+    nats::PASSWORD,
+    nats::TOKEN,
+    nats::TLS,
+    tls::CA_CERT,
+    tls::CLIENT_CERTIFICATE,
+    tls::CLIENT_KEY,
+    tls::INSECURE,
+    nats::TIMEOUT,
     CONFIRM_TIMEOUT_FIELD,
 ];
 

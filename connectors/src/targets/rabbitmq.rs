@@ -52,10 +52,10 @@ const FIELDS: &[Field] = &[
         .default("true"),
     MANDATORY,
     body::MODE,
-    tls::FIELDS[0],
-    tls::FIELDS[1],
-    tls::FIELDS[2],
-    tls::FIELDS[3],
+    tls::CA_CERT,
+    tls::CLIENT_CERTIFICATE,
+    tls::CLIENT_KEY,
+    tls::INSECURE,
     CONFIRM_TIMEOUT_FIELD,
 ];
 

@@ -11,16 +11,18 @@ use crate::messaging::amqp::Endpoint;
 use crate::messaging::tls;
 use crate::{Failure, Field, Values};
 
-pub(crate) const FIELDS: &[Field] = &[
-    Field::text("connection_string", "the connection string from the Azure portal, instead of the next three").secret(),
-    Field::text("end_point", "the namespace, as sb://NAME.servicebus.windows.net; amqp://HOST:PORT has no TLS"),
-    Field::text("shared_access_key_name", "the name of the shared access policy"),
-    Field::text("shared_access_key", "its key; if unset, the identity of the pod or machine is used").secret(),
+pub(crate) const CONNECTION_STRING: Field =
+    Field::text("connection_string", "the connection string from the Azure portal, instead of the next three").secret();
+pub(crate) const END_POINT: Field =
+    Field::text("end_point", "the namespace, as sb://NAME.servicebus.windows.net; amqp://HOST:PORT has no TLS");
+pub(crate) const KEY_NAME: Field = Field::text("shared_access_key_name", "the name of the shared access policy");
+pub(crate) const KEY: Field =
+    Field::text("shared_access_key", "its key; if unset, the identity of the pod or machine is used").secret();
+pub(crate) const TOKEN_LIFETIME: Field =
     Field::seconds("token_lifetime_seconds", 4, 86_400, "how long a token that is signed with the key lasts")
-        .default("3600"),
-    Field::flag("sasl_plain", "whether to log in with the key itself, for a server that takes no tokens"),
-    Field::text("ca_cert", "trusted CA certificates, in PEM; defaults to the system's"),
-];
+        .default("3600");
+pub(crate) const SASL_PLAIN: Field =
+    Field::flag("sasl_plain", "whether to log in with the key itself, for a server that takes no tokens");
 
 /// How the host names of namespaces end.
 const DOMAINS: &[&str] = &[".servicebus.windows.net", ".servicebus.chinacloudapi.cn", ".servicebus.usgovcloudapi.net"];
@@ -105,7 +107,7 @@ mod tests {
     use super::*;
 
     fn read(settings: &[(&str, &str)]) -> Result<(Endpoint, String), String> {
-        let values = Values::check(&[FIELDS, &[SERVICE_BUS.entity]], settings.iter().copied()).unwrap();
+        let values = Values::check(&[crate::sources::servicebus::KIND.about.fields], settings.iter().copied()).unwrap();
         SERVICE_BUS.read(&values, "").map_err(|failure| failure.to_string())
     }
 

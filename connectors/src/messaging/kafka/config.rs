@@ -12,32 +12,30 @@ use crate::cloud::aws::credentials;
 use crate::messaging::{stream, tls};
 use crate::{Failure, Field, Settings, Values};
 
-/// The connection and authentication settings. Use them together with [`tls::FIELDS`].
-pub(crate) const FIELDS: &[Field] = &[
-    Field::list("brokers", "bootstrap brokers, as HOST:PORT").required().example("localhost:9092"),
-    Field::choice(
-        "security_protocol",
-        &["plaintext", "ssl", "sasl_plaintext", "sasl_ssl", "sasl-plaintext", "sasl-ssl"],
-        "whether to use TLS (ssl) and authentication (sasl); defaults to both if `sasl_username` is set",
-    ),
-    Field::choice(
-        "sasl_mechanism",
-        &["plain", "scram-sha-256", "scram-sha-512", "oauthbearer", MSK_IAM],
-        "the SASL mechanism; `aws_msk_iam` logs in to Amazon MSK with AWS credentials",
-    )
-    .default("plain"),
-    Field::text("sasl_username", "the SASL user name, or the OAuth client id").aliases(&["saslUsername"]),
-    Field::text("sasl_password", "the SASL password, or the OAuth client secret").secret().aliases(&["saslPassword"]),
+pub(crate) const BROKERS: Field =
+    Field::list("brokers", "bootstrap brokers, as HOST:PORT").required().example("localhost:9092");
+pub(crate) const SECURITY_PROTOCOL: Field = Field::choice(
+    "security_protocol",
+    &["plaintext", "ssl", "sasl_plaintext", "sasl_ssl", "sasl-plaintext", "sasl-ssl"],
+    "whether to use TLS (ssl) and authentication (sasl); defaults to both if `sasl_username` is set",
+);
+pub(crate) const SASL_MECHANISM: Field = Field::choice(
+    "sasl_mechanism",
+    &["plain", "scram-sha-256", "scram-sha-512", "oauthbearer", MSK_IAM],
+    "the SASL mechanism; `aws_msk_iam` logs in to Amazon MSK with AWS credentials",
+)
+.default("plain");
+pub(crate) const SASL_USERNAME: Field =
+    Field::text("sasl_username", "the SASL user name, or the OAuth client id").aliases(&["saslUsername"]);
+pub(crate) const SASL_PASSWORD: Field =
+    Field::text("sasl_password", "the SASL password, or the OAuth client secret").secret().aliases(&["saslPassword"]);
+pub(crate) const OAUTH_TOKEN_URL: Field =
     Field::text("oauth_token_url", "with `oauthbearer`: the endpoint that issues tokens for client credentials")
         .secret()
-        .example("https://login.example.com/oauth2/token"),
-    Field::text("oauth_scope", "with `oauthbearer`: the scopes to request, separated by spaces"),
-    Field::text("region", "with `aws_msk_iam`: the cluster's region"),
-    credentials::KEY,
-    credentials::SECRET,
-    credentials::TOKEN,
-    credentials::PROFILE,
-];
+        .example("https://login.example.com/oauth2/token");
+pub(crate) const OAUTH_SCOPE: Field =
+    Field::text("oauth_scope", "with `oauthbearer`: the scopes to request, separated by spaces");
+pub(crate) const REGION: Field = Field::text("region", "with `aws_msk_iam`: the cluster's region");
 
 /// The name that Amazon's Java library gives this login. On the wire it is OAUTHBEARER.
 pub(super) const MSK_IAM: &str = "aws_msk_iam";
@@ -142,7 +140,7 @@ mod tests {
     #[test]
     fn security_follows_the_settings_and_defaults_to_safe() {
         let security = |settings: &[(&str, &str)]| {
-            let fields = [FIELDS, tls::FIELDS];
+            let fields = [&[BROKERS, SECURITY_PROTOCOL, SASL_MECHANISM, SASL_USERNAME], tls::FIELDS];
             let settings = settings.iter().copied().chain([("brokers", "b")]);
             security(&Values::check(&fields, settings).unwrap())
         };

@@ -3,7 +3,7 @@
 //! The library has its own threads, and many of its calls block. Those calls never run on the async runtime.
 
 pub(crate) mod assignment;
-mod config;
+pub(crate) mod config;
 pub(crate) mod consumer;
 mod context;
 mod errors;
@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-pub(crate) use self::config::FIELDS;
 use crate::Failure;
 
 /// Timeout for a request for metadata or offsets.

@@ -13,21 +13,20 @@ use self::connection::Options;
 use crate::messaging::{fingerprint, stream, tls};
 use crate::{Failure, Field, Settings, Values};
 
-/// The connection and authentication settings. Use them together with [`tls::FIELDS`].
-pub(crate) const FIELDS: &[Field] = &[
+pub(crate) const HOST: Field =
     Field::text("host", "the broker's address, as HOST:PORT; prefix it with mqtts:// for TLS")
         .required()
-        .example("localhost:1883"),
-    Field::text("username", "the user name"),
-    Field::text("password", "the password").secret(),
-    Field::text(
-        "client_id",
-        "the MQTT client id; by default it is derived from the binding's name; a suffix is added if an earlier \
+        .example("localhost:1883");
+pub(crate) const USERNAME: Field = Field::text("username", "the user name");
+pub(crate) const PASSWORD: Field = Field::text("password", "the password").secret();
+pub(crate) const CLIENT_ID: Field = Field::text(
+    "client_id",
+    "the MQTT client id; by default it is derived from the binding's name; a suffix is added if an earlier \
          connection of the binding has the same id and `host`",
-    ),
+);
+pub(crate) const VERSION: Field =
     Field::choice("version", &["3.1.1", "5"], "the protocol version; only version 5 has properties, which carry tags")
-        .default("3.1.1"),
-];
+        .default("3.1.1");
 
 /// Detects a broker that disappeared without closing the connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);

@@ -16,15 +16,15 @@ use tokio::sync::Notify;
 use crate::messaging::tls;
 use crate::{Failure, Field, Settings};
 
-/// The connection and authentication settings. Use them together with [`tls::FIELDS`].
-pub(crate) const FIELDS: &[Field] = &[
-    Field::text("url", "comma-separated server URLs").required().secret().example("nats://localhost:4222"),
-    Field::text("username", "the user name"),
-    Field::text("password", "the password").secret(),
-    Field::text("token", "an authentication token, instead of a user name and password").secret(),
-    Field::flag("tls", "whether to use TLS; a `tls://` URL or a certificate also enables it"),
-    Field::seconds("timeout", 0, 86_400, "connect timeout in seconds; 0 means 2").default("10"),
-];
+pub(crate) const URL: Field =
+    Field::text("url", "comma-separated server URLs").required().secret().example("nats://localhost:4222");
+pub(crate) const USERNAME: Field = Field::text("username", "the user name");
+pub(crate) const PASSWORD: Field = Field::text("password", "the password").secret();
+pub(crate) const TOKEN: Field =
+    Field::text("token", "an authentication token, instead of a user name and password").secret();
+pub(crate) const TLS: Field = Field::flag("tls", "whether to use TLS; a `tls://` URL or a certificate also enables it");
+pub(crate) const TIMEOUT: Field =
+    Field::seconds("timeout", 0, 86_400, "connect timeout in seconds; 0 means 2").default("10");
 
 /// Detects a server that disappeared without closing the connection.
 const PING_INTERVAL: Duration = Duration::from_secs(20);

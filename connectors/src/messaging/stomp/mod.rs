@@ -20,14 +20,12 @@ use crate::messaging::destination::ChosenBy;
 use crate::messaging::{DISCONNECT_TIMEOUT, stream, tls};
 use crate::{Failure, Field, Settings};
 
-/// The connection and authentication settings. Use them together with [`tls::FIELDS`].
-pub(crate) const FIELDS: &[Field] = &[
+pub(crate) const HOST: Field =
     Field::text("host", "the broker's STOMP address, as HOST:PORT; prefix it with ssl:// for TLS")
         .required()
-        .example("localhost:61613"),
-    Field::text("username", "the user name"),
-    Field::text("password", "the password").secret(),
-];
+        .example("localhost:61613");
+pub(crate) const USERNAME: Field = Field::text("username", "the user name");
+pub(crate) const PASSWORD: Field = Field::text("password", "the password").secret();
 
 /// The heartbeat interval that we promise, and the one that we ask of the broker.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(20);

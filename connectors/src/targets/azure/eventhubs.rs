@@ -3,9 +3,10 @@
 use futures_util::FutureExt as _;
 
 use super::entity::{self, METHOD, PARTITION_KEY, PROPERTIES};
-use crate::cloud::azure::namespace::{EVENT_HUBS, FIELDS};
+use crate::cloud::azure::namespace::{self, EVENT_HUBS};
 use crate::describe::KindInfo;
 use crate::messaging::body;
+use crate::messaging::tls;
 use crate::{Failure, Field, Operation, Target, TargetKind, Values, cloud};
 
 /// The `azure.eventhubs` target.
@@ -15,17 +16,17 @@ pub const KIND: TargetKind = TargetKind {
         aliases: &[],
         about: "Sends events to Azure Event Hubs.",
         fields: &[
-            FIELDS[0],
-            FIELDS[1],
-            FIELDS[2],
-            FIELDS[3],
+            namespace::CONNECTION_STRING,
+            namespace::END_POINT,
+            namespace::KEY_NAME,
+            namespace::KEY,
             EVENT_HUBS.entity,
             PARTITION_KEY,
             Field::text("partition_id", "instead of a key: the partition for all events"),
             body::MODE,
-            FIELDS[4],
-            FIELDS[5],
-            FIELDS[6],
+            namespace::TOKEN_LIFETIME,
+            namespace::SASL_PLAIN,
+            tls::CA_CERT,
             cloud::TIMEOUT,
         ],
         ignored: &[],

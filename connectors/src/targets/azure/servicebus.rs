@@ -3,9 +3,10 @@
 use futures_util::FutureExt as _;
 
 use super::entity::{self, METHOD, PARTITION_KEY, PROPERTIES};
-use crate::cloud::azure::namespace::{FIELDS, SERVICE_BUS};
+use crate::cloud::azure::namespace::{self, SERVICE_BUS};
 use crate::describe::KindInfo;
 use crate::messaging::body;
+use crate::messaging::tls;
 use crate::{Field, Operation, TargetKind, cloud};
 
 /// The `azure.servicebus` target.
@@ -15,10 +16,10 @@ pub const KIND: TargetKind = TargetKind {
         aliases: &[],
         about: "Sends messages to a queue or topic of Azure Service Bus.",
         fields: &[
-            FIELDS[0],
-            FIELDS[1],
-            FIELDS[2],
-            FIELDS[3],
+            namespace::CONNECTION_STRING,
+            namespace::END_POINT,
+            namespace::KEY_NAME,
+            namespace::KEY,
             SERVICE_BUS.entity,
             LABEL,
             CONTENT_TYPE,
@@ -28,9 +29,9 @@ pub const KIND: TargetKind = TargetKind {
             PARTITION_KEY,
             TIME_TO_LIVE,
             body::MODE,
-            FIELDS[4],
-            FIELDS[5],
-            FIELDS[6],
+            namespace::TOKEN_LIFETIME,
+            namespace::SASL_PLAIN,
+            tls::CA_CERT,
             cloud::TIMEOUT,
         ],
         ignored: &[],

@@ -10,7 +10,8 @@ use scylla::authentication::{AuthError, AuthenticatorProvider, AuthenticatorSess
 use super::cluster::{self, Cluster, Service};
 use super::target::Cassandra;
 use super::{
-    CONNECT_TIMEOUT, DEFAULT_KEYSPACE, DEFAULT_TABLE, HOSTS, OPERATIONS, PASSWORD, PORT, STATEMENT, TIMEOUT, TLS, tls,
+    CA_CERT, CONNECT_TIMEOUT, DEFAULT_KEYSPACE, DEFAULT_TABLE, HOSTS, OPERATIONS, PASSWORD, PORT, STATEMENT, TIMEOUT,
+    tls,
 };
 use crate::cloud::aws::{Credentials, Signer, credentials};
 use crate::describe::KindInfo;
@@ -50,7 +51,7 @@ pub const KEYSPACES: TargetKind = TargetKind {
             keys::METHOD,
             keys::VALUE,
             keys::TTL,
-            TLS[0],
+            CA_CERT,
             Field::text("server_name", "the name in the service's certificate; defaults to the first of `hosts`"),
             CONNECT_TIMEOUT,
             TIMEOUT,

@@ -18,7 +18,7 @@ use self::target::Cassandra;
 pub use self::target::MAX_WRITES_IN_FLIGHT;
 use crate::cloud::operations::{NEXT_TOKEN, operation};
 use crate::describe::KindInfo;
-use crate::messaging::tls::{FIELDS as TLS, is_configured};
+use crate::messaging::tls::{CA_CERT, CLIENT_CERTIFICATE, CLIENT_KEY, INSECURE, is_configured};
 use crate::targets::keys;
 use crate::targets::sql::PARAMETERS;
 use crate::{Failure, Field, Operation, Target, TargetKind, Values};
@@ -51,10 +51,10 @@ pub const KIND: TargetKind = TargetKind {
             keys::VALUE,
             keys::TTL,
             Field::flag("tls", "whether to use TLS; any of the following five settings also enables it"),
-            TLS[0],
-            TLS[1],
-            TLS[2],
-            TLS[3],
+            CA_CERT,
+            CLIENT_CERTIFICATE,
+            CLIENT_KEY,
+            INSECURE,
             Field::text(
                 "server_name",
                 "the name in every node's certificate; by default it must have the node's IP address",

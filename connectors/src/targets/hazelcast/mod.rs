@@ -47,10 +47,10 @@ pub const KIND: TargetKind = TargetKind {
             .default("bytes"),
             Field::flag("ssl", "whether to use TLS; any of the following four settings also enables it")
                 .aliases(&["tls"]),
-            tls::FIELDS[0],
-            tls::FIELDS[1],
-            tls::FIELDS[2],
-            tls::FIELDS[3],
+            tls::CA_CERT,
+            tls::CLIENT_CERTIFICATE,
+            tls::CLIENT_KEY,
+            tls::INSECURE,
             Field::number("timeout_seconds", 1, 120, "timeout for a request, and for connecting to one member")
                 .default("10"),
         ],
