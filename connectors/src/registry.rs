@@ -15,9 +15,23 @@ pub static TARGETS: &[&TargetKind] = &[
     &targets::s3::MINIO,
     #[cfg(feature = "s3")]
     &targets::s3::AWS,
+    #[cfg(feature = "hdfs")]
+    &targets::hdfs::KIND,
+    #[cfg(feature = "hazelcast")]
+    &targets::hazelcast::KIND,
     &targets::memcached::KIND,
     #[cfg(feature = "redis")]
     &targets::redis::KIND,
+    #[cfg(feature = "cassandra")]
+    &targets::cassandra::KIND,
+    #[cfg(feature = "cassandra")]
+    &targets::cassandra::KEYSPACES,
+    #[cfg(feature = "mssql")]
+    &targets::sql::MSSQL,
+    #[cfg(feature = "mssql")]
+    &targets::sql::RDS_MSSQL,
+    #[cfg(feature = "mssql")]
+    &targets::sql::AZURE_SQL,
     #[cfg(feature = "sql")]
     &targets::sql::COCKROACHDB,
     #[cfg(feature = "sql")]
@@ -44,6 +58,8 @@ pub static TARGETS: &[&TargetKind] = &[
     &targets::nats::KIND,
     #[cfg(feature = "amqp")]
     &targets::rabbitmq::KIND,
+    #[cfg(feature = "amqp1")]
+    &targets::amqp::KIND,
     #[cfg(feature = "aws")]
     &targets::aws::sqs::KIND,
     #[cfg(feature = "aws")]
@@ -75,7 +91,11 @@ pub static TARGETS: &[&TargetKind] = &[
     #[cfg(feature = "sql")]
     &targets::sql::REDSHIFT,
     #[cfg(feature = "gcp")]
+    &targets::gcp::bigquery::KIND,
+    #[cfg(feature = "gcp")]
     &targets::gcp::bigtable::KIND,
+    #[cfg(feature = "gcp")]
+    &targets::gcp::functions::KIND,
     #[cfg(feature = "gcp")]
     &targets::gcp::pubsub::KIND,
     #[cfg(feature = "gcp")]
@@ -91,6 +111,10 @@ pub static TARGETS: &[&TargetKind] = &[
     &targets::azure::blob::KIND,
     #[cfg(feature = "azure")]
     &targets::azure::queue::KIND,
+    #[cfg(feature = "amqp1")]
+    &targets::azure::eventhubs::KIND,
+    #[cfg(feature = "amqp1")]
+    &targets::azure::servicebus::KIND,
     #[cfg(feature = "sql")]
     &targets::sql::AZURE_MYSQL,
     #[cfg(feature = "sql")]
@@ -125,4 +149,10 @@ pub static SOURCES: &[&SourceKind] = &[
     &crate::sources::sqs::KIND,
     #[cfg(feature = "gcp")]
     &crate::sources::pubsub::KIND,
+    #[cfg(feature = "amqp1")]
+    &crate::sources::amqp::KIND,
+    #[cfg(feature = "amqp1")]
+    &crate::sources::eventhubs::KIND,
+    #[cfg(feature = "amqp1")]
+    &crate::sources::servicebus::KIND,
 ];

@@ -127,7 +127,7 @@ impl Intake {
         };
         let concurrency = if order == Order::Strict { 1 } else { binding.concurrency.unwrap_or(usize::MAX) };
         let resumes_in_order = concurrency == 1 || binding.order.is_none() && binding.concurrency.is_none();
-        let schedule = Schedule { order, concurrency, batching: self.chain.batching(), resumes_in_order };
+        let schedule = Schedule { batching: self.chain.batching(&order), order, concurrency, resumes_in_order };
         let mut scheduler = Scheduler::new(&binding.name, &self.chain, &self.state, schedule);
         let (mut arrived, mut is_stopping) = (Vec::<PendingItem>::new(), false);
         let mut stopped = std::pin::pin!(self.stop.cancelled());
@@ -199,7 +199,11 @@ impl Intake {
     }
 
     /// Stores a dead letter, and waits while the local broker is unavailable.
-    async fn store(&self, dead_letter: Message) -> Result<(), Failure> {
+    async fn store(&self, mut dead_letter: Message) -> Result<(), Failure> {
+        if dead_letter.body.is_empty() && dead_letter.metadata.is_empty() {
+            // The broker stores no empty message, and the source would wait for this one forever.
+            "{}".clone_into(&mut dead_letter.metadata);
+        }
         let mut backoff = reconnect_backoff(Duration::from_millis(200));
         loop {
             let failure = match self.broker.send(Pattern::Queue, dead_letter.clone(), &Policy::default()).await {

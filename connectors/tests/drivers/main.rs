@@ -20,12 +20,18 @@ use kubemq_connectors::{Failure, Message, broker};
 
 #[cfg(feature = "stomp")]
 mod activemq;
+#[cfg(feature = "amqp1")]
+mod amqp;
 #[cfg(feature = "aws")]
 mod aws;
 #[cfg(feature = "aws")]
 mod aws_signed;
 #[cfg(feature = "azure")]
 mod azure;
+#[cfg(feature = "amqp1")]
+mod azure_amqp;
+#[cfg(feature = "cassandra")]
+mod cassandra;
 #[cfg(feature = "consul")]
 mod consul;
 #[cfg(feature = "http")]
@@ -36,6 +42,12 @@ mod examples;
 mod filesystem;
 #[cfg(feature = "gcp")]
 mod gcp;
+#[cfg(feature = "gcp")]
+mod gcp_rest;
+#[cfg(all(feature = "cloud", feature = "hazelcast"))]
+mod hazelcast;
+#[cfg(feature = "hdfs")]
+mod hdfs;
 #[cfg(feature = "http")]
 mod http_source;
 #[cfg(feature = "http")]
@@ -47,6 +59,8 @@ mod memcached;
 mod mongodb;
 #[cfg(feature = "mqtt")]
 mod mqtt;
+#[cfg(feature = "mssql")]
+mod mssql;
 #[cfg(feature = "sql")]
 mod mysql;
 #[cfg(feature = "nats")]

@@ -6,7 +6,7 @@ use kubemq_connectors::FailureClass;
 use kubemq_connectors::sources::postgres::KIND;
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
-use crate::brokers::RunningSource;
+use crate::brokers::{self, RunningSource};
 use crate::compliance::{Properties, extended};
 use crate::kinds;
 use crate::servers::line::FaultProxy;
@@ -52,6 +52,7 @@ async fn rows_arrive_as_they_are_and_are_marked() {
         (&[0, 255][..], "eu", Some("postgres:outbox:1"))
     );
     assert_eq!(item.tags[..2], [("a".to_owned(), "b".to_owned()), ("n".to_owned(), "1.50".to_owned())]);
+    assert!(brokers::ordering_key(&KIND, &outbox(port, &[]), &item).await.is_some());
     wait_for(&server, "SELECT count(sent_at) FROM outbox", "1").await;
     source.assert_no_item().await;
     source.stop().await;
@@ -107,5 +108,16 @@ async fn no_row_is_missed_or_deleted_before_it_is_stored() {
         source.receive_until(body).await;
     }
     wait_for(&server, "SELECT count(*) FROM outbox", "0").await;
+    source.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn a_row_without_a_body_is_not_an_empty_message() {
+    let server = start("body text").await;
+    server.query("INSERT INTO outbox (body) VALUES (NULL)");
+    let mut source = RunningSource::open(&KIND, &outbox(server.process.port, &[("body_column", "body")])).await;
+    let item = source.next().await;
+    assert_eq!((item.metadata.as_str(), item.data.len()), ("{}", 0));
     source.stop().await;
 }

@@ -11,7 +11,7 @@ use crate::{Failure, Message};
 
 /// A value for a placeholder in a statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Argument {
+pub(in crate::targets) enum Argument {
     Null,
     /// Arbitrary bytes: the body of a message.
     Bytes(Bytes),
@@ -25,7 +25,7 @@ pub(super) enum Argument {
 
 /// The type that the database needs for a parameter, as far as it affects how a value is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ParameterForm {
+pub(in crate::targets) enum ParameterForm {
     Scalar,
     Bytes,
     Json,
@@ -35,11 +35,17 @@ pub(super) enum ParameterForm {
     UtcTime,
     /// A date in such a database.
     Date,
+    /// An integer or a bit, in a database that reads an empty string as 0.
+    #[cfg(feature = "mssql")]
+    Integer,
+    /// Any other type that such a database parses from text.
+    #[cfg(feature = "mssql")]
+    NonEmpty,
 }
 
 impl Argument {
     /// Returns a part of a message.
-    pub(super) fn of(part: &MessagePart, message: &Message) -> Result<Self, Failure> {
+    pub(in crate::targets) fn of(part: &MessagePart, message: &Message) -> Result<Self, Failure> {
         if *part == MessagePart::Body {
             return Ok(Self::Bytes(message.body.clone()));
         }
@@ -60,17 +66,27 @@ impl Argument {
         }
     }
 
-    pub(super) fn from_json(json: &str) -> Self {
+    pub(in crate::targets) fn from_json(json: &str) -> Self {
         if json == "null" { Self::Null } else { Self::Json(json.to_owned()) }
     }
 
     /// Converts one of a request's parameters. Its sender may pass a JSON document as a string.
-    pub(super) fn from_parameter(json: &str) -> Self {
+    pub(in crate::targets) fn from_parameter(json: &str) -> Self {
         serde_json::from_str(json).map_or_else(|_| Self::from_json(json), Self::Text)
     }
 
+    /// Returns about how many bytes are sent for the value.
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::Null => 0,
+            Self::Bytes(bytes) => bytes.len(),
+            Self::Text(text) | Self::Json(text) => text.len(),
+            Self::Column(values) => values.iter().map(Self::size).sum(),
+        }
+    }
+
     /// Returns the value as bytes, or `None` for `null`.
-    pub(super) fn bytes(&self) -> Result<Option<Vec<u8>>, sqlx::Error> {
+    pub(in crate::targets) fn bytes(&self) -> Result<Option<Vec<u8>>, sqlx::Error> {
         match self {
             Self::Bytes(bytes) => Ok(Some(bytes.to_vec())),
             other => Ok(other.text(ParameterForm::Scalar)?.map(|text| text.into_owned().into_bytes())),
@@ -78,7 +94,7 @@ impl Argument {
     }
 
     /// Returns the value as text for the database to parse, or `None` for `null`.
-    pub(super) fn text(&self, form: ParameterForm) -> Result<Option<Cow<'_, str>>, sqlx::Error> {
+    pub(in crate::targets) fn text(&self, form: ParameterForm) -> Result<Option<Cow<'_, str>>, sqlx::Error> {
         Ok(Some(match self {
             Self::Null => return Ok(None),
             Self::Bytes(bytes) => std::str::from_utf8(bytes)
@@ -94,7 +110,7 @@ impl Argument {
 }
 
 /// Returns the members of a JSON object, or why the text is not one.
-pub(super) fn members(json: &[u8]) -> Result<BTreeMap<String, &RawValue>, String> {
+pub(in crate::targets) fn members(json: &[u8]) -> Result<BTreeMap<String, &RawValue>, String> {
     serde_json::from_slice(json).map_err(|error| match json.trim_ascii_start().first() {
         Some(b'[') if error.is_data() => "it is an array".to_owned(),
         None => "it is empty".to_owned(),
@@ -108,8 +124,9 @@ pub(super) const MAX_ARRAY_DIMENSIONS: usize = 6;
 
 /// Returns the text of a JSON string, and any other JSON value as it is.
 fn unquote(json: &str) -> Result<Cow<'_, str>, sqlx::Error> {
-    if !json.starts_with('"') {
-        return Ok(json.into());
+    let Some(escaped) = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else { return Ok(json.into()) };
+    if !escaped.contains('\\') {
+        return Ok(escaped.into());
     }
     serde_json::from_str::<String>(json).map(Cow::Owned).map_err(|error| sqlx::Error::Encode(error.into()))
 }
@@ -139,6 +156,8 @@ mod tests {
         for (json, form, expected) in [
             ("1.234567890123456789", ParameterForm::Scalar, "1.234567890123456789"),
             (r#""a\"b""#, ParameterForm::Scalar, "a\"b"),
+            (r#""é {a}""#, ParameterForm::Scalar, "é {a}"),
+            (r#""""#, ParameterForm::Scalar, ""),
             (r#""5""#, ParameterForm::Json, r#""5""#),
             (r#"[[1.10, null], ["a\"", "NULL"]]"#, ParameterForm::Array, r#"{{"1.10",NULL},{"a\"","NULL"}}"#),
         ] {

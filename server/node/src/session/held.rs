@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_MOVE_ITEMS;
 use kubemq_broker::{
-    ChannelId, Deferral, DeliveryOrder, DropReason, Kind, MoveItem, MoveMode, Operation, Sequences, Step, Stored,
+    ChannelId, Deferral, DeliveryOrder, DropReason, Kind, MoveItem, MoveMode, Name, Operation, Sequences, Step, Stored,
 };
 use kubemq_runtime::UnixNanos;
 
@@ -326,7 +326,7 @@ impl Held {
         self.gateway.submit_failures(channel, self.deferrals(channel, &deferred, backoff), operations)
     }
 
-    /// Counts a failed delivery because the consumer's connection broke. The messages keep their positions and are
+    /// Counts a failed delivery, as when the consumer's connection broke. The messages keep their positions and are
     /// released after the commit, unless their policy dead-letters or discards them.
     pub fn abandon(&mut self, sequences: &[u64]) -> Submitted {
         let (Some(channel), settled) = (self.channel_id, self.settle(sequences)) else {
@@ -493,8 +493,8 @@ impl Drop for Held {
 }
 
 impl Gateway {
-    /// Releases messages whose move the state machine rejected after their transaction was closed.
-    pub(super) fn release_rejected(&self, channel: ChannelId, sequences: &[u64]) {
+    /// Releases messages that no transaction holds any more, as far as their settlement left them in their queue.
+    pub(super) fn release_remaining(&self, channel: ChannelId, sequences: &[u64]) {
         self.replica().leadership().leader().release(self.replica().node(), channel, &mut sequences.iter().copied());
     }
 }
