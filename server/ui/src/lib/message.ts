@@ -1,0 +1,65 @@
+// Converts between a message to send and the fields of its form.
+import type { NewMessage } from "../api/types";
+
+export interface MessageForm {
+  body: string;
+  /** `text` or `base64`. */
+  encoding: string;
+  tags: string;
+  metadata: string;
+  id: string;
+  delay: string;
+  expiration: string;
+  maxReceives: string;
+  deadLetterQueue: string;
+}
+
+/** The message that a form starts from. Its id is never reused. */
+export type Template = Omit<NewMessage, "id">;
+
+const tagsText = (tags: Record<string, string> = {}) =>
+  Object.entries(tags)
+    .map(([name, value]) => `${name}=${value}`)
+    .join("\n");
+
+function parseTags(text: string): Record<string, string> {
+  const lines = text.split("\n").filter((line) => line.trim());
+  return Object.fromEntries(
+    lines.map((line) => {
+      const equals = line.indexOf("=");
+      if (equals < 1) throw new Error(`Write the tag “${line}” as name=value.`);
+      return [line.slice(0, equals).trim(), line.slice(equals + 1)];
+    }),
+  );
+}
+
+export function messageForm({ body, bodyBase64, tags, metadata, policy }: Template): MessageForm {
+  return {
+    body: bodyBase64 ?? body ?? "",
+    encoding: bodyBase64 == null ? "text" : "base64",
+    tags: tagsText(tags),
+    metadata: metadata ?? "",
+    id: "",
+    delay: String(policy?.delaySeconds || ""),
+    expiration: String(policy?.expirationSeconds || ""),
+    maxReceives: String(policy?.maxReceiveCount || ""),
+    deadLetterQueue: policy?.deadLetterQueue ?? "",
+  };
+}
+
+export function messageOf(form: MessageForm, template: Template, isQueue: boolean): NewMessage {
+  const policy = {
+    delaySeconds: Number(form.delay),
+    expirationSeconds: Number(form.expiration),
+    maxReceiveCount: Number(form.maxReceives),
+    deadLetterQueue: form.deadLetterQueue.trim(),
+  };
+  return {
+    id: form.id || undefined,
+    metadata: form.metadata,
+    // Unedited tags are passed on as they are, because a value may contain a line break.
+    tags: form.tags === tagsText(template.tags) ? template.tags : parseTags(form.tags),
+    [form.encoding === "text" ? "body" : "bodyBase64"]: form.body,
+    policy: isQueue && Object.values(policy).some(Boolean) ? policy : undefined,
+  };
+}

@@ -1,0 +1,26 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { messageForm, messageOf } from "../../src/lib/message";
+
+test("a message that is saved without an edit stays the same", () => {
+  const message = {
+    bodyBase64: "AP8=",
+    metadata: "report",
+    tags: { note: "two\nlines" },
+    policy: { delaySeconds: 0, expirationSeconds: 3600, maxReceiveCount: 3, deadLetterQueue: "dead" },
+  };
+  assert.deepEqual(messageOf(messageForm(message), message, true), { id: undefined, ...message });
+});
+
+test("a policy is sent only to a queue, and only if a field of it is set", () => {
+  const form = { ...messageForm({}), body: "tick" };
+  assert.equal(messageOf(form, {}, true).policy, undefined);
+  assert.equal(messageOf({ ...form, delay: "5" }, {}, true).policy?.delaySeconds, 5);
+  assert.equal(messageOf({ ...form, delay: "5" }, {}, false).policy, undefined);
+});
+
+test("a tag is a name and a value on one line", () => {
+  const tagsOf = (tags: string) => messageOf({ ...messageForm({}), tags }, {}, true).tags;
+  assert.deepEqual(tagsOf("region=eu\n\nquery=a=b"), { region: "eu", query: "a=b" });
+  assert.throws(() => tagsOf("region"), /name=value/);
+});
