@@ -71,6 +71,11 @@ export function FormDialog({
   const action = useAction();
   const [typed, setTyped] = useState("");
   const isBlocked = disabled || action.busy || (confirmName !== undefined && typed.trim() !== confirmName.trim());
+  const body = useRef<HTMLDivElement>(null);
+  useLayoutEffect(() => {
+    // The error is below the fields, which in a long form is out of view.
+    if (action.error) body.current?.lastElementChild?.scrollIntoView({ block: "nearest" });
+  }, [action.error]);
   function submit(event: Event) {
     event.preventDefault();
     if (isBlocked) return;
@@ -82,7 +87,7 @@ export function FormDialog({
   return (
     <Dialog {...dialog}>
       <form onSubmit={submit}>
-        <div class="dialog-body">
+        <div class="dialog-body" ref={body}>
           {children}
           {confirmName !== undefined && (
             <Field
