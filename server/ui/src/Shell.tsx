@@ -26,6 +26,10 @@ import { ChannelScreen } from "./screens/channel/Channel";
 import { DeadLetterQueueScreen, DeadLettersScreen } from "./screens/DeadLetters";
 import { JobsScreen } from "./screens/Jobs";
 import { OverviewScreen } from "./screens/Overview";
+import { RuleScreen } from "./screens/rules/Rule";
+import { RulesScreen } from "./screens/rules/Rules";
+import { ScheduleScreen } from "./screens/schedules/Schedule";
+import { SchedulesScreen } from "./screens/schedules/Schedules";
 
 function screenOf([section, first, second]: string[], overview: Resource<Overview>) {
   const kind = asKind(first);
@@ -38,6 +42,10 @@ function screenOf([section, first, second]: string[], overview: Resource<Overvie
       return first ? <DeadLetterQueueScreen name={first} /> : <DeadLettersScreen />;
     case "jobs":
       return <JobsScreen />;
+    case "rules":
+      return kind && second ? <RuleScreen id={{ kind, pattern: second }} /> : <RulesScreen />;
+    case "schedules":
+      return first ? <ScheduleScreen name={first} /> : <SchedulesScreen />;
     case "bindings":
       return first ? <BindingScreen name={first} /> : <BindingsScreen />;
     case "cluster":

@@ -16,6 +16,8 @@ const SECTIONS: { section?: string; title: string; icon: IconName }[] = [
   { section: "channels", title: "Channels", icon: "channels" },
   { section: "dead-letters", title: "Dead letters", icon: "deadLetters" },
   { section: "jobs", title: "Jobs", icon: "jobs" },
+  { section: "rules", title: "Rules", icon: "rules" },
+  { section: "schedules", title: "Schedules", icon: "schedules" },
   { section: "bindings", title: "Bindings", icon: "bindings" },
   { section: "cluster", title: "Cluster", icon: "cluster" },
   { section: "clients", title: "Clients", icon: "clients" },

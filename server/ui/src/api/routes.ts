@@ -8,9 +8,13 @@ const encode = encodeURIComponent;
 const channelPath = ({ kind, name }: T.ChannelId) => `channels/${kind}/${encode(name)}`;
 const subscriberPath = (channel: T.ChannelId, { type, name }: T.Subscriber) =>
   `${channelPath(channel)}/subscribers/${type}/${encode(name)}`;
+const rulePath = ({ kind, pattern }: T.RuleId) => `rules/${kind}/${encode(pattern)}`;
+const schedulePath = (name: string) => `schedules/${encode(name)}`;
 /** Applies a change only to the revision that the user saw. Without one, only if nothing has the name yet. */
 const precondition = (revision?: number | null): Record<string, string> =>
   revision == null ? { "if-none-match": "*" } : { "if-match": `"${revision}"` };
+/** The API gives no revision for a definition that a file shadows, so deleting that one has no condition. */
+const deletePrecondition = (revision?: number | null) => (revision == null ? undefined : precondition(revision));
 
 type Query = Call<unknown>["query"];
 const get = <R>(path: string, query?: Query): Call<R> => ({ method: "GET", path, query });
@@ -42,6 +46,8 @@ export const api = {
   browse: (channel: T.ChannelId, search: T.Browse) =>
     post<T.BrowsePage>(`${channelPath(channel)}/browse`, { limit: PAGE_ITEMS, ...search }),
   message: (channel: T.ChannelId, sequence: number) => get<T.Message>(`${channelPath(channel)}/messages/${sequence}`),
+  cancelDelayed: (channel: T.ChannelId, key: string) =>
+    remove<T.Cancellation>(`${channelPath(channel)}/delayed/${encode(key)}`),
 
   subscribers: (channel: T.ChannelId) => list<T.Subscriber>(`${channelPath(channel)}/subscribers`),
   resetSubscriber: (channel: T.ChannelId, subscriber: T.Subscriber, to: T.ResetTarget, dryRun: boolean) =>
@@ -66,6 +72,26 @@ export const api = {
   }),
   controlBinding: (name: string, action: "pause" | "resume") => post(`bindings/${encode(name)}/${action}`),
   tryBinding: (name: string, payload: unknown) => post(`bindings/${encode(name)}/try`, { payload }),
+
+  rules: (kind?: T.ChannelKind) => list<T.Rule>("rules", { kind }),
+  rule: (rule: T.RuleId) => get<T.Rule>(rulePath(rule)),
+  saveRule: (rule: T.RuleId, spec: T.Rule["spec"], revision?: number | null) => ({
+    ...put<T.Rule>(rulePath(rule), { spec }),
+    headers: precondition(revision),
+  }),
+  deleteRule: (rule: T.Rule) => ({ ...remove(rulePath(rule)), headers: deletePrecondition(rule.revision) }),
+
+  schedules: () => list<T.Schedule>("schedules"),
+  schedule: (name: string) => get<T.Schedule>(schedulePath(name)),
+  saveSchedule: (name: string, spec: T.ScheduleSpec, revision: number | null | undefined, dryRun: boolean) => ({
+    ...put<T.Schedule>(schedulePath(name), { spec }, { dryRun }),
+    headers: precondition(revision),
+  }),
+  deleteSchedule: ({ name, revision }: T.Schedule) => ({
+    ...remove(schedulePath(name)),
+    headers: deletePrecondition(revision),
+  }),
+  controlSchedule: (name: string, action: "pause" | "resume") => post(`${schedulePath(name)}/${action}`),
 
   cluster: () => get<T.Cluster>("cluster"),
   changeCluster: (change: "transfer" | "add" | "remove" | "resume", details: T.ClusterChange) =>

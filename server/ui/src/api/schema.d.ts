@@ -605,6 +605,8 @@ export interface components {
             ready: number;
             /** @description Counters since the channel was created. */
             totals: components["schemas"]["ChannelTotals"];
+            /** Format: int64 */
+            backingOff?: number;
         };
         /** @description A client that consumes from a channel. */
         ChannelClient: {
@@ -660,6 +662,7 @@ export interface components {
             rule: string;
             /** @description The limit, as it is written in a configuration file. */
             value: string;
+            pattern?: string | null;
         };
         /** @description The counters of a channel. Those of events, commands and queries start over when a node restarts. */
         ChannelTotals: {
@@ -1127,6 +1130,8 @@ export interface components {
              * @description Messages sent so far. The difference between two responses gives a live rate.
              */
             sent: number;
+            /** Format: int64 */
+            backingOff?: number;
         };
         /** @description One page of a list. */
         Page_AuditRecord: {
@@ -1513,6 +1518,50 @@ export interface components {
          * @enum {string}
          */
         SubscriberType: "client" | "group";
+        Cancellation: {
+            cancelled: boolean;
+        };
+        RuleStatus: {
+            error?: string | null;
+            state: string;
+        };
+        Rule: {
+            kind: components["schemas"]["ChannelKind"];
+            pattern: string;
+            /** Format: int64 */
+            revision?: number | null;
+            shadowed: boolean;
+            source: components["schemas"]["BindingOrigin"];
+            spec: {
+                [key: string]: unknown;
+            };
+            status: components["schemas"]["RuleStatus"];
+        };
+        /** @enum {string} */
+        ScheduleState: "active" | "paused" | "waiting";
+        ScheduleStatus: {
+            error?: string | null;
+            lastTick?: string | null;
+            nextTick?: string | null;
+            state: components["schemas"]["ScheduleState"];
+        };
+        ScheduleSpec: {
+            channel: string;
+            cron: string;
+            kind?: components["schemas"]["ChannelKind"];
+            message?: components["schemas"]["NewMessage"];
+            paused?: boolean;
+            zone?: string | null;
+        };
+        Schedule: {
+            name: string;
+            /** Format: int64 */
+            revision?: number | null;
+            shadowed: boolean;
+            source: components["schemas"]["BindingOrigin"];
+            spec: components["schemas"]["ScheduleSpec"];
+            status: components["schemas"]["ScheduleStatus"];
+        };
     };
     responses: never;
     parameters: never;

@@ -5,6 +5,8 @@ const PATHS = {
   channels: "M4 6h16M4 12h11M4 18h6",
   deadLetters: "M12 19H4V5h16v7M4 6l8 6 8-6M16 16l5 5M21 16l-5 5",
   jobs: "M4 12a8 8 0 0 1 14-5l2 2M20 4v5h-5M20 13a8 8 0 0 1-14 4l-2-2M4 20v-5h5",
+  rules: "M3 7l2 2 4-4M3 17l2 2 4-4M13 7h8M13 17h8",
+  schedules: `${CIRCLE}M12 7v5l3 2`,
   bindings: "M9 3v5M15 3v5M6 8h12v4a6 6 0 0 1-12 0zM12 18v3",
   cluster: "M9 3h6v6H9zM3 15h6v6H3zM15 15h6v6h-6zM12 9v3M6 15v-3h12v3",
   clients: "M4 5h16v11H4zM9 20h6M12 16v4",

@@ -1,5 +1,5 @@
 // Routes are in the address's fragment, so that every view is a link and no proxy needs to know them.
-import type { ChannelId } from "../api/types";
+import type { ChannelId, RuleId } from "../api/types";
 import { createStore, useStore } from "./store";
 
 export interface Route {
@@ -40,6 +40,8 @@ export function link(segments: string[], parameters: Parameters = {}): string {
 
 export const channelLink = ({ kind, name }: ChannelId, parameters?: Parameters) =>
   link(["channels", kind, name], parameters);
+
+export const ruleLink = ({ kind, pattern }: RuleId) => link(["rules", kind, pattern]);
 
 /** Returns the link to the current view with some parameters changed. */
 export function linkWith(parameters: Parameters): string {

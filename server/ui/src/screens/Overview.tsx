@@ -82,7 +82,7 @@ function Activity({ overview: { totals, history, now, missing } }: { overview: O
     time: Date.parse(now) / 1000,
     sent: totals.sent,
     delivered: totals.delivered,
-    backlog: totals.ready + totals.inFlight,
+    backlog: totals.ready + totals.inFlight + (totals.backingOff ?? 0),
     missing: missing.join(),
   });
   return (
@@ -95,6 +95,7 @@ function Activity({ overview: { totals, history, now, missing } }: { overview: O
             href: link(["channels"], { kind: "queues", sort: "messages" }),
           },
           { label: "In flight", value: count(totals.inFlight) },
+          ...(totals.backingOff ? [{ label: "Backing off", value: count(totals.backingOff) }] : []),
           { label: "Delayed", value: count(totals.delayed) },
           {
             label: "Dead letters",

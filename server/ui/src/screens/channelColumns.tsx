@@ -2,7 +2,7 @@ import type { Resource } from "../api/resource";
 import type { Channel, Page } from "../api/types";
 import type { Column } from "../components/Table";
 import { Age, Badge, Figure } from "../components/Text";
-import { bytes, rate } from "../lib/format";
+import { bytes, compact, rate } from "../lib/format";
 import { KINDS } from "../lib/kinds";
 import { type Reading, useRates } from "../lib/rates";
 import { channelLink } from "../lib/router";
@@ -34,6 +34,7 @@ export function useChannelColumns(list: Resource<Page<Channel>>, showsKind: bool
           ) : (
             isQueue(channel) && channel.ready > 0 && channel.consumers === 0 && <Badge>no consumer</Badge>
           )}
+          {channel.backingOff ? <Badge tone="info">{compact(channel.backingOff)} backing off</Badge> : null}
         </>
       ),
     },

@@ -12,6 +12,7 @@ import { KINDS } from "../../lib/kinds";
 import { useSeries } from "../../lib/rates";
 import { channelLink, link, useRoute } from "../../lib/router";
 import { Messages } from "../messages/Messages";
+import { CancelDialog } from "./CancelDialog";
 import { Consumers, Details } from "./Details";
 import { diagnose } from "./diagnose";
 import { DeleteDialog, PurgeDialog } from "./RemoveDialogs";
@@ -20,12 +21,13 @@ import { Subscribers } from "./Subscribers";
 
 export function ChannelScreen({ id }: { id: ChannelId }) {
   const resource = useResource(api.channel(id));
-  const [dialog, setDialog] = useState<"send" | "purge" | "delete">();
+  const [dialog, setDialog] = useState<"send" | "cancel" | "purge" | "delete">();
   // Counts this screen's own changes, after which the list of messages is loaded again.
   const [changes, setChanges] = useState(0);
   const channel = resource.data;
   const close = () => setDialog(undefined);
   const changed = () => setChanges(changes + 1);
+  const delayKey = channel?.settings.find((setting) => setting.name === "delayKey")?.value;
   const actions = channel?.canWrite && (
     <>
       {KINDS[id.kind].canSend && (
@@ -33,6 +35,7 @@ export function ChannelScreen({ id }: { id: ChannelId }) {
           Send a message
         </Button>
       )}
+      {delayKey && <Button onClick={() => setDialog("cancel")}>Cancel a delayed message</Button>}
       {id.kind === "queues" && <Button onClick={() => setDialog("purge")}>Purge</Button>}
       {KINDS[id.kind].isStored && <Button onClick={() => setDialog("delete")}>Delete channel</Button>}
     </>
@@ -53,6 +56,9 @@ export function ChannelScreen({ id }: { id: ChannelId }) {
         )}
       </Loaded>
       {dialog === "send" && <SendDialog channel={id} onSent={changed} onClose={close} />}
+      {dialog === "cancel" && delayKey && (
+        <CancelDialog channel={id} delayKey={delayKey} onCanceled={changed} onClose={close} />
+      )}
       {dialog === "purge" && channel && <PurgeDialog channel={channel} onPurged={changed} onClose={close} />}
       {dialog === "delete" && channel && <DeleteDialog channel={channel} onClose={close} />}
     </Screen>
@@ -69,9 +75,12 @@ function statsOf(channel: ChannelDetails): Stat[] {
     const { sent, delivered } = channel.totals;
     return [{ label: "Sent", value: count(sent) }, { label: "Delivered", value: count(delivered) }, receivers];
   }
+  const backingOff = channel.backingOff ?? 0;
+  const showsBackoff = backingOff > 0 || channel.settings.some((setting) => setting.name === "backoff");
   return [
     { label: "Waiting", value: count(channel.ready) },
     { label: "In flight", value: count(channel.inFlight) },
+    ...(showsBackoff ? [{ label: "Backing off", value: count(backingOff) }] : []),
     { label: "Delayed", value: count(channel.delayed) },
     oldest,
     receivers,
@@ -84,7 +93,7 @@ function Activity({ channel }: { channel: ChannelDetails }) {
     time: Date.parse(channel.now) / 1000,
     sent: channel.totals.sent,
     delivered: channel.totals.delivered,
-    backlog: channel.ready + channel.inFlight,
+    backlog: channel.ready + channel.inFlight + (channel.backingOff ?? 0),
     missing: channel.missing.join(),
   });
   const isQueue = channel.kind === "queues";

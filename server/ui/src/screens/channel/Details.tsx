@@ -1,12 +1,16 @@
-import type { ChannelDetails } from "../../api/types";
+import { useState } from "preact/hooks";
+import type { ChannelDetails, ChannelSetting } from "../../api/types";
 import { useSession } from "../../auth/session";
+import { Button } from "../../components/Button";
 import { Card } from "../../components/Screen";
 import { Empty } from "../../components/States";
 import { Table } from "../../components/Table";
 import { Facts, Figure } from "../../components/Text";
 import { count } from "../../lib/format";
 import { KINDS } from "../../lib/kinds";
-import { link } from "../../lib/router";
+import { link, ruleLink } from "../../lib/router";
+import { RULE_KINDS } from "../../lib/rules";
+import { RuleDialog } from "../rules/RuleDialog";
 
 export function Consumers({ channel }: { channel: ChannelDetails }) {
   const { admin } = useSession();
@@ -62,20 +66,40 @@ export function Details({ channel }: { channel: ChannelDetails }) {
           />
         </div>
       </Card>
-      {settings.length > 0 && (
-        <Card title="Limits">
-          <Table
-            label="Limits"
-            rows={settings}
-            rowKey={(setting) => setting.name}
-            columns={[
-              { title: "Limit", type: "name", cell: (setting) => setting.name },
-              { title: "Value", cell: (setting) => setting.value },
-              { title: "Set by", type: "text", cell: (setting) => <code>{setting.rule}</code> },
-            ]}
-          />
-        </Card>
-      )}
+      {(settings.length > 0 || RULE_KINDS.includes(kind)) && <Settings channel={channel} />}
     </div>
+  );
+}
+
+/** The settings in force, each with the rule or the configuration key that it comes from. */
+function Settings({ channel: { kind, name, settings } }: { channel: ChannelDetails }) {
+  const { admin } = useSession();
+  const [isAdding, setAdding] = useState(false);
+  const canAdd = admin && RULE_KINDS.includes(kind) && !settings.some((setting) => setting.pattern === name);
+  const add = (
+    <Button icon="plus" onClick={() => setAdding(true)}>
+      New rule
+    </Button>
+  );
+  const originOf = ({ pattern, rule }: ChannelSetting) =>
+    pattern ? <a href={ruleLink({ kind, pattern })}>rule {pattern}</a> : <code>{rule}</code>;
+  return (
+    <Card title="Settings" actions={canAdd && add}>
+      {settings.length === 0 ? (
+        <p class="card-body muted">No rule applies to this channel.</p>
+      ) : (
+        <Table
+          label="Settings"
+          rows={settings}
+          rowKey={(setting) => setting.name}
+          columns={[
+            { title: "Setting", type: "name", cell: (setting) => setting.name },
+            { title: "Value", type: "text", cell: (setting) => setting.value },
+            { title: "Set by", type: "text", cell: originOf },
+          ]}
+        />
+      )}
+      {isAdding && <RuleDialog initial={{ kind, pattern: name }} onClose={() => setAdding(false)} />}
+    </Card>
   );
 }

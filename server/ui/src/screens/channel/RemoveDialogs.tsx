@@ -4,7 +4,7 @@ import { api } from "../../api/routes";
 import type { Channel } from "../../api/types";
 import { FormDialog } from "../../components/Dialog";
 import { toast } from "../../components/Toast";
-import { plural } from "../../lib/format";
+import { count, plural } from "../../lib/format";
 import { link, navigate } from "../../lib/router";
 
 interface Props {
@@ -13,9 +13,10 @@ interface Props {
 }
 
 export function PurgeDialog({ channel, onPurged, onClose }: Props & { onPurged: () => void }) {
+  const backingOff = channel.backingOff ?? 0;
   async function purge() {
-    const { count } = await send(api.purge(channel));
-    toast(`Purged ${plural(count, "message")} from ${channel.name}.`);
+    const purged = await send(api.purge(channel));
+    toast(`Purged ${plural(purged.count, "message")} from ${channel.name}.`);
     onPurged();
   }
   return (
@@ -27,8 +28,9 @@ export function PurgeDialog({ channel, onPurged, onClose }: Props & { onPurged: 
       onClose={onClose}
     >
       <p>
-        This deletes <b>{plural(channel.ready, "waiting message")}</b> and cannot be undone. Messages that are in flight
-        or delayed stay.
+        This deletes <b>{plural(channel.ready + backingOff, "waiting message")}</b>
+        {backingOff > 0 && `, including ${count(backingOff)} in backoff,`} and cannot be undone. Messages that are in
+        flight or delayed stay.
       </p>
     </FormDialog>
   );
@@ -40,7 +42,7 @@ export function DeleteDialog({ channel, onClose }: Props) {
     toast(`Deleted ${channel.name}.`);
     navigate(link(["channels"]));
   }
-  const messages = plural(channel.ready + channel.inFlight + channel.delayed, "message");
+  const messages = plural(channel.ready + channel.inFlight + (channel.backingOff ?? 0) + channel.delayed, "message");
   return (
     <FormDialog
       title="Delete the channel"

@@ -6,13 +6,17 @@ import type { Point } from "../../lib/rates";
 /** A smaller relative difference between the two rates is noise. */
 const TOLERANCE = 0.1;
 
-type Figures = Pick<Channel, "ready" | "inFlight" | "consumers" | "deadLetters">;
+type Figures = Pick<Channel, "ready" | "inFlight" | "backingOff" | "consumers" | "deadLetters">;
 
 /** Says in one sentence whether too much is coming into a queue or too little is going out. */
 export function diagnose(queue: Figures, rates?: Pick<Point, "sent" | "delivered">): { tone: Tone; text: string } {
-  const { ready, inFlight, consumers } = queue;
+  const { ready, inFlight, backingOff, consumers } = queue;
   if (queue.deadLetters)
     return { tone: "warning", text: "This queue holds dead letters. Fix the cause, then redrive them." };
+  if (ready === 0 && backingOff) {
+    const subject = `${plural(backingOff, "message")} ${backingOff === 1 ? "is" : "are"}`;
+    return { tone: "info", text: `${subject} backing off after a failed delivery.` };
+  }
   if (ready === 0) return { tone: "ok", text: "No message is waiting." };
   const waiting = `${plural(ready, "message")} ${ready === 1 ? "is" : "are"} waiting`;
   if (consumers === 0 && inFlight === 0) {

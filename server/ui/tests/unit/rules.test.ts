@@ -1,0 +1,40 @@
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { test } from "node:test";
+import { fieldsOf, RULE_KINDS, ruleForm, specOf } from "../../src/lib/rules";
+import { diagnose } from "../../src/screens/channel/diagnose";
+
+test("the form has a field for every setting of the broker, or saving a rule would drop that setting", () => {
+  const source = readFileSync("../node/src/types/rules/settings.rs", "utf8");
+  const table = source.match(/pub const SETTINGS\b.*?\n\];/s)?.[0] ?? "";
+  const inBroker = [...table.matchAll(/\("(\w+)",/g)].map(([, name]) => name);
+  const inForm = RULE_KINDS.flatMap(fieldsOf).map(({ name }) => name.split(".")[0]);
+  assert.deepEqual(new Set(inForm), new Set(inBroker));
+});
+
+test("a rule that is saved without an edit stays the same", () => {
+  const queues = { maxReceiveCount: 5, backoff: { first: "1s", factor: 1.5 }, overflow: "reject", maxBytes: "1GiB" };
+  assert.deepEqual(specOf("queues", ruleForm(queues)), queues);
+  const events = { filters: { "eu.*": { "tags.region": ["de", "fr"], "tags.test": { exists: false } } } };
+  assert.deepEqual(specOf("events", ruleForm(events)), events);
+});
+
+test("a backoff with only defaults survives an edit", () => {
+  assert.deepEqual(specOf("queues", ruleForm({ backoff: {} })), { backoff: { first: "1s" } });
+});
+
+test("empty fields and those of another kind are left out", () => {
+  const form = { maxAge: " 1h ", dedupBy: " ", orderBy: "tags.customer", "backoff.max": "", filters: "{" };
+  assert.deepEqual(specOf("queues", form), { maxAge: "1h", orderBy: "tags.customer" });
+  assert.throws(() => specOf("events_store", form), /`filters` is not valid JSON/);
+});
+
+test("text that is not exactly a number reaches the broker as it was typed", () => {
+  for (const maxMessages of ["many", "0x10", "1e3", "NaN", "Infinity", "9223372036854775807"])
+    assert.deepEqual(specOf("queues", { maxMessages }), { maxMessages });
+});
+
+test("a queue whose messages all back off is not reported as empty", () => {
+  const { text } = diagnose({ ready: 0, inFlight: 0, backingOff: 2, consumers: 1, deadLetters: false });
+  assert.equal(text, "2 messages are backing off after a failed delivery.");
+});
