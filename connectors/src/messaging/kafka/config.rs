@@ -8,7 +8,6 @@ use rdkafka::ClientConfig;
 use rdkafka::config::RDKafkaLogLevel;
 
 use super::gate::Gate;
-use crate::cloud::aws::credentials;
 use crate::messaging::{stream, tls};
 use crate::{Failure, Field, Settings, Values};
 
