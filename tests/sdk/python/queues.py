@@ -130,10 +130,11 @@ async def batch_in_parts(w):
         for _ in range(4):  # the SDK sends 4 MB at most
             await w.fill(client, w.channel, *[body] * 25)
         received = 0
-        while messages := await w.take(client, w.channel, 100, 1):
+        while received < 100 and (messages := await w.take(client, w.channel, 100 - received)):
             check(all(message.body == body.encode() for message in messages), "a body changed")
             received += len(messages)
         check(received == 100, f"{received} messages")
+        await w.empty(client, w.channel)
 
 
 async def upstream_send(w):
