@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_MOVE_ITEMS;
 use kubemq_broker::{
-    ChannelId, Deferral, DeliveryOrder, DropReason, Kind, MoveItem, MoveMode, Name, Operation, Sequences, Step, Stored,
+    ChannelId, Deferral, DeliveryOrder, DropReason, Kind, MoveItem, MoveMode, Operation, Sequences, Step, Stored,
 };
 use kubemq_runtime::UnixNanos;
 

@@ -89,7 +89,7 @@ impl Gateway {
             completion.complete(result);
             if is_rejected && are_held {
                 gateway.runtime().clock.sleep(REJECTED_MOVE_BACKOFF).await;
-                gateway.release_rejected(channel, &sequences.iter().collect::<Vec<u64>>());
+                gateway.release_remaining(channel, &sequences.iter().collect::<Vec<u64>>());
             }
         };
         drop(self.runtime().tasks.spawn("dead-letter-expired", OnFailure::Log, release_if_rejected));
