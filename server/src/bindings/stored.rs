@@ -88,7 +88,7 @@ impl StoredConsumer for QueueConsumer {
             abandoned
         };
         let Some(abandoned) = abandoned else { return Ok(()) };
-        abandoned.await.map_err(Failure::unavailable)
+        abandoned.await.map(drop).map_err(Failure::unavailable)
     }
 }
 
