@@ -167,3 +167,23 @@ impl Authorizer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_library_gets_only_checked_frames() {
+        let ((mut server, socket), closed) = (duplex(BUFFER_BYTES), CancellationToken::new());
+        let mut library = closable(Box::new(socket), closed.clone());
+        let (heartbeat, too_large) = ([0, 0, 0, 8, 2, 0, 0, 0], [0x7f, 0, 0, 0, 2, 0, 0, 0]);
+        server.write_all(&[heartbeat, too_large].concat()).await.unwrap();
+        server.shutdown().await.unwrap();
+        let mut received = Vec::new();
+        library.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received, heartbeat);
+        closed.cancelled().await;
+    }
+}

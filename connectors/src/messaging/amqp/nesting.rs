@@ -214,6 +214,17 @@ mod tests {
         assert_eq!(output, transfer(true, start));
     }
 
+    #[test]
+    fn a_length_beyond_the_end_is_not_read() {
+        for (length, is_valid) in [(1, true), (u32::MAX, false)] {
+            let symbol = [&[0xb3][..], &length.to_be_bytes(), b"a"].concat();
+            let mut reader =
+                StackLimited { rest: &symbol, base: stack_position(), is_exceeded: false, expects_length: false };
+            io::Read::read_exact(&mut reader, &mut [0; 1]).unwrap();
+            assert_eq!(io::Read::read_exact(&mut reader, &mut [0; 4]).is_ok(), is_valid);
+        }
+    }
+
     #[tokio::test]
     async fn a_deep_frame_ends_the_connection() {
         // A `close` whose error has the deep value in its `info` map.
