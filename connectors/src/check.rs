@@ -84,11 +84,16 @@ pub(crate) fn route_conflicts(_: &Binding, _: &[&Binding]) -> Vec<EndpointProble
     Vec::new()
 }
 
+/// Returns whether the current task only checks settings.
+pub(crate) fn is_checking() -> bool {
+    IS_CHECKING.try_with(|()| ()).is_ok()
+}
+
 /// Ends a check. A driver that connects when it is created calls this after reading its settings, just before it
 /// resolves a name or opens a socket.
 #[cfg(any(feature = "messaging", feature = "mongodb", feature = "sql"))]
 pub(crate) fn before_connecting() -> Result<(), crate::Failure> {
-    IS_CHECKING.try_with(|()| crate::Failure::unavailable("a check does not connect")).map_or(Ok(()), Err)
+    if is_checking() { Err(crate::Failure::unavailable("a check does not connect")) } else { Ok(()) }
 }
 
 /// Returns warnings about settings that protect less than they seem to.

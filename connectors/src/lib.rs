@@ -31,6 +31,7 @@ mod folder;
 pub mod fuzzing;
 #[cfg(feature = "http")]
 mod http;
+pub mod isolation;
 mod known;
 #[cfg(feature = "messaging")]
 mod messaging;

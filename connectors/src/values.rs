@@ -47,6 +47,17 @@ impl Values {
         Ok(Self { explicit: values, fields })
     }
 
+    /// Returns the values that were set explicitly, for [`import`](Self::import) in another process.
+    pub(crate) fn export(&self) -> BTreeMap<String, String> {
+        self.explicit.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect()
+    }
+
+    /// Restores exported values, which are already validated and normalized.
+    pub(crate) fn import(fields: &[Field], mut exported: BTreeMap<String, String>) -> Self {
+        let explicit = fields.iter().filter_map(|field| Some((field.name, exported.remove(field.name)?))).collect();
+        Self { explicit, fields: fields.into() }
+    }
+
     /// Returns whether a value was set explicitly.
     #[must_use]
     pub fn has(&self, name: &str) -> bool {

@@ -19,12 +19,12 @@ use crate::messaging::kafka::offsets::Start;
 use crate::messaging::kafka::partition::DeliveryOptions;
 use crate::messaging::kafka::record;
 use crate::messaging::{DYNAMIC_MAPPING, MAX_INFLIGHT, kafka, tls};
-use crate::{Failure, Field, ItemRules, Settings, Sink, Source, SourceKind};
+use crate::{Failure, Field, ItemRules, Settings, Sink, Source, SourceKind, isolation};
 
 /// The `messaging.kafka` source.
 pub const KIND: SourceKind = SourceKind {
     about: KindInfo {
-        name: "messaging.kafka",
+        name: kafka::KIND_NAME,
         aliases: &["aws.msk"],
         about: "Consumes records from Kafka topics as a member of a consumer group.",
         fields: FIELDS,
@@ -41,8 +41,15 @@ pub const KIND: SourceKind = SourceKind {
         example: "brokers: localhost:9092\nconsumer_group: kubemq\ntopics: orders\ninitial_offset: oldest\n",
     },
     on_error: &[OnError::Block, OnError::Skip, OnError::DeadLetter],
-    open: |settings| async move { Ok(Box::new(KafkaSource::open(settings).await?) as Box<dyn Source>) }.boxed(),
+    open: |settings| open(settings).boxed(),
 };
+
+async fn open(settings: Settings) -> Result<Box<dyn Source>, Failure> {
+    if isolation::is_required() {
+        return isolation::open(kafka::KIND_NAME, settings, record::ITEM_RULES).await;
+    }
+    Ok(Box::new(KafkaSource::open(settings).await?))
+}
 
 const FIELDS: &[Field] = &[
     kafka::config::BROKERS,

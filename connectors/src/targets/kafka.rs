@@ -15,12 +15,14 @@ use crate::messaging::kafka::producer::{Position, Producer};
 use crate::messaging::kafka::record::{self, Header, Record};
 use crate::messaging::{CONFIRM_TIMEOUT_FIELD, kafka, tags, tls};
 use crate::template::Template;
-use crate::{Batching, Failure, Field, InputFormat, Operation, Request, Response, Settings, Target, TargetKind};
+use crate::{
+    Batching, Failure, Field, InputFormat, Operation, Request, Response, Settings, Target, TargetKind, isolation,
+};
 
 /// The `messaging.kafka` target.
 pub const KIND: TargetKind = TargetKind {
     about: KindInfo {
-        name: "messaging.kafka",
+        name: kafka::KIND_NAME,
         aliases: &["aws.msk"],
         about: "Produces records to Kafka topics.",
         fields: FIELDS,
@@ -37,8 +39,15 @@ pub const KIND: TargetKind = TargetKind {
         about: "produces `data` as one record, and returns its `partition` and `offset`",
         fields: REQUEST,
     }],
-    connect: |settings| async move { Ok(Box::new(Kafka::connect(&settings).await?) as Box<dyn Target>) }.boxed(),
+    connect: |settings| connect(settings).boxed(),
 };
+
+async fn connect(settings: Settings) -> Result<Box<dyn Target>, Failure> {
+    if isolation::is_required() {
+        return isolation::connect(kafka::KIND_NAME, settings, BATCHING).await;
+    }
+    Ok(Box::new(Kafka::connect(&settings).await?))
+}
 
 const FIELDS: &[Field] = &[
     kafka::config::BROKERS,

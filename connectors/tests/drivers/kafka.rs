@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::join_all;
-use kubemq_connectors::{Failure, FailureClass, Item, sources, targets};
+use kubemq_connectors::{Failure, FailureClass, Item, isolation, sources, targets};
 use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, NewPartitions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
@@ -23,7 +23,20 @@ use crate::compliance::{Properties, Subject, TlsProperties, connect, connected, 
 use crate::servers::kafka::Kafka;
 use crate::servers::line::FaultProxy;
 
+/// A filter that matches no test, and marks this program as a driver's process.
+const DRIVER_MARK: &str = "driver process";
+
+#[tokio::test]
+#[ignore = "not a test: the main function of the processes in which the other tests run their drivers"]
+async fn driver_process() {
+    if std::env::args().any(|argument| argument == DRIVER_MARK) {
+        isolation::serve().await.unwrap();
+    }
+}
+
 fn properties(port: u16, more: &[(&'static str, &str)]) -> Properties {
+    // As in the broker, each source and target gets a process of its own.
+    isolation::enable(["--ignored", "--exact", "kafka::driver_process", DRIVER_MARK]);
     let more = more.iter().map(|(name, value)| (*name, (*value).to_owned()));
     [("brokers", format!("127.0.0.1:{port}"))].into_iter().chain(more).collect()
 }

@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod completion;
 pub mod config;
 pub mod doctor;
+mod driver;
 mod local_cluster;
 pub mod man;
 mod offline;
@@ -90,6 +91,8 @@ enum Command {
     Token(token::Token),
     Completion(completion::Completion),
     Man(man::Man),
+    #[command(hide = true)]
+    Driver(driver::Driver),
     /// Print the version
     Version,
 }
@@ -124,6 +127,7 @@ impl Cli {
             Command::Token(token) => token.run(),
             Command::Completion(completion) => completion.run(),
             Command::Man(man) => man.run(),
+            Command::Driver(driver) => driver.run(),
             Command::Version => {
                 let version = <Self as clap::CommandFactory>::command().render_version();
                 output::finish(

@@ -7,6 +7,7 @@ use std::process::{Command, ExitCode};
 use kubemq_cli::output;
 use kubemq_runtime::{Runtime, chain};
 
+use super::driver::Driver;
 use super::settings::Settings;
 use crate::serve::{self, Ended, ServerError};
 use crate::telemetry::lines::{LogBuffer, LogWriterThread};
@@ -85,6 +86,7 @@ impl Server {
             }
         };
         telemetry::start(&config.log, lines);
+        Driver::enable(&config.log);
         kubemq_listener::open_files::raise_limit();
         permissions::restrict_umask(&config.data);
         let stopped = match serve::run(config, runtime.clone(), lines).await {

@@ -1,16 +1,34 @@
-//! Guarantee: messages do not loop, even through another kind of broker. A queue is written to a Kafka topic, and the
-//! same topic is read back into the queue.
+//! Guarantees: messages do not loop, even through another kind of broker; and a crash of the Kafka driver loses no
+//! message and leaves the broker running.
 
+use std::collections::BTreeSet;
+use std::process::Command;
 use std::time::Duration;
 
 use crate::servers::kafka::Kafka;
-use kubemq_tests::client::message;
+use futures_util::future::join;
+use kubemq_tests::api::Api;
+use kubemq_tests::client::{bodies, message};
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::Options;
 use kubemq_tests::{Client, Server, sleep, wait_until};
 use serde_json::Value;
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
 
-fn bindings(port: u16) -> String {
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Starts a server that writes the queue `orders` to a topic, and reads that topic into the queue `back`.
+async fn start(port: u16, back: &str) -> (Server, TempDir) {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let file = folder.path().join("bindings.yaml");
+    std::fs::write(&file, bindings(port, back)).expect("to write the file");
+    let arguments = vec!["--bindings".to_owned(), file.display().to_string()];
+    (Server::start_with(Options { arguments, errors_expected: true, ..Options::default() }).await, folder)
+}
+
+fn bindings(port: u16, back: &str) -> String {
     format!(
         "bindings:
   - name: out
@@ -19,8 +37,9 @@ fn bindings(port: u16) -> String {
   - name: in
     source:
       kind: messaging.kafka
-      properties: {{brokers: '127.0.0.1:{port}', topics: orders, consumer_group: g, initial_offset: oldest}}
-    target: {{kind: kubemq.queue, properties: {{channel: orders}}}}
+      properties:
+        {{brokers: '127.0.0.1:{port}', topics: orders, consumer_group: g, initial_offset: oldest, session_timeout_ms: 6000}}
+    target: {{kind: kubemq.queue, properties: {{channel: {back}}}}}
 "
     )
 }
@@ -36,11 +55,7 @@ fn forwarded(server: &Server) -> [u64; 2] {
 #[ignore = "needs a real server: tests/services"]
 async fn message_returning_from_kafka_does_not_loop() {
     let kafka = Kafka::start().await;
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let file = folder.path().join("bindings.yaml");
-    std::fs::write(&file, bindings(kafka.process.port)).expect("to write the file");
-    let arguments = vec!["--bindings".to_owned(), file.display().to_string()];
-    let server = Server::start_with(Options { arguments, errors_expected: true, ..Options::default() }).await;
+    let (server, _folder) = start(kafka.process.port, "orders").await;
     let client = Client::connect(&server.grpc()).await;
     let wait_for_counts = async |expected: [u64; 2]| {
         let what = format!("{expected:?}");
@@ -54,4 +69,73 @@ async fn message_returning_from_kafka_does_not_loop() {
     kafka.write("orders", "none", "a:b\tkey\tfrom there");
     wait_for_counts([3, 2]).await;
     client.assert_empty("orders").await;
+}
+
+/// Returns the ids of a server's child processes.
+fn children(server: &Server) -> Vec<String> {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", server.id())).expect("the server's threads");
+    let lists = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("children")).ok());
+    lists.collect::<String>().split_whitespace().map(str::to_owned).collect()
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn killed_drivers_lose_nothing_and_none_outlives_the_broker() {
+    let kafka = Kafka::start().await;
+    let (mut server, _folder) = start(kafka.process.port, "back").await;
+    let client = Client::connect(&server.grpc()).await;
+    let (mut missing, mut killed) = (BTreeSet::new(), Vec::new());
+    for round in 0..3 {
+        let sent: Vec<String> = (0..2_000).map(|number| format!("{round}-{number}")).collect();
+        client.fill("orders", sent.clone()).await;
+        missing.extend(sent);
+        let drivers = wait_until("two new drivers", TIMEOUT, async || {
+            let drivers = children(&server);
+            (drivers.len() == 2 && !drivers.iter().any(|id| killed.contains(id))).then_some(drivers)
+        });
+        let drivers = drivers.await;
+        // The kill comes after this round's first message has returned, and usually before its last one.
+        let goal = if round < 2 { missing.len() - 1 } else { 0 };
+        wait_until("the messages to return", TIMEOUT, async || {
+            for body in bodies(&client.receive("back", if goal == 0 { 1_000 } else { 100 }, 1).await.messages) {
+                missing.remove(&body);
+            }
+            (missing.len() <= goal).then_some(())
+        })
+        .await;
+        if round < 2 {
+            assert!(Command::new("kill").arg("-KILL").args(&drivers).status().expect("kill").success());
+        }
+        killed = drivers;
+    }
+    server.kill();
+    let is_running = |id: &String| std::fs::read_link(format!("/proc/{id}/exe")).is_ok();
+    wait_until("the drivers to exit", TIMEOUT, async || (!killed.iter().any(is_running)).then_some(())).await;
+}
+
+/// Passes the connection check, and then sends a response at which librdkafka aborts.
+async fn crash_clients(listener: TcpListener) {
+    while let Ok((mut client, _)) = listener.accept().await {
+        let Ok(size) = client.read_u32().await else { continue };
+        let mut request = vec![0; size as usize];
+        client.read_exact(&mut request).await.ok();
+        let is_check = request.ends_with(&[0xff, 0xff]);
+        let body = if is_check { [0, 0, 0, 0, 0, 1, 0, 18, 0, 0, 0, 3] } else { [0; 12] };
+        client.write_all(&[&[0, 0, 0, 16], &request[4..8], &body].concat()).await.ok();
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs the Kafka driver: tests/services"]
+async fn response_that_crashes_the_driver_is_an_outage() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let (server, _folder) = start(listener.local_addr().expect("an address").port(), "back").await;
+    let (client, api) = (Client::connect(&server.grpc()).await, Api::of(&server));
+    client.send(message("orders", "kept")).await;
+    let has_crashed = |it: &Value| it["status"]["error"].to_string().contains("driver ended (signal");
+    tokio::select! {
+        () = crash_clients(listener) => panic!("the listener failed"),
+        _ = join(api.get_when("/bindings/in", has_crashed), api.get_when("/bindings/out", has_crashed)) => {}
+    }
+    assert_eq!(bodies(&client.take("orders", 1).await), ["kept"]);
 }

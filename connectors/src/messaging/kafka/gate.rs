@@ -1,8 +1,9 @@
 //! Keeps librdkafka from connecting to a service that is not Kafka.
 //!
-//! librdkafka 2.16 aborts the whole process if the first response on a connection has a null list of API versions. A
-//! few zero bytes from another service are enough for that. So before each of the library's connections, to a bootstrap
-//! address or to one that Kafka advertises, a connection of our own asks for that list.
+//! librdkafka 2.16 aborts its process if the first response on a connection has a null list of API versions. A few
+//! zero bytes from another service are enough for that, so one wrong address would stop the partitions of all brokers,
+//! without an error that names it. Before each of the library's connections, to a bootstrap address or to one that Kafka
+//! advertises, a connection of our own therefore asks for that list.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};

@@ -1,6 +1,7 @@
 //! Kafka clients, built on librdkafka.
 //!
-//! The library has its own threads, and many of its calls block. Those calls never run on the async runtime.
+//! The library has its own threads, and many of its calls block. Those calls never run on the async runtime. Some
+//! malformed responses crash it, so the broker runs each client in a [child process](crate::isolation).
 
 pub(crate) mod assignment;
 pub(crate) mod config;
@@ -19,6 +20,9 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::Failure;
+
+/// The name of both the source and the target.
+pub(crate) const KIND_NAME: &str = "messaging.kafka";
 
 /// Timeout for a request for metadata or offsets.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,0 +1,120 @@
+//! The driver's process, which runs one source or target for the broker.
+
+use std::io;
+use std::os::fd::AsFd as _;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use tokio::net::UnixStream;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use super::link::Link;
+use super::proxy::unexpected_call;
+use super::wire::{Body, Endpoint, Reply};
+use crate::describe::KindInfo;
+use crate::{Failure, OnError, Request, Settings, Siblings, Sink, Source, Target, Values, registry};
+
+/// How long a source may take to save its progress and disconnect after the broker has gone.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Serves the broker on standard input until it closes. The process must then exit, so that a target sends nothing late.
+///
+/// # Errors
+///
+/// Fails if standard input is not a socket from the broker.
+pub async fn serve() -> io::Result<()> {
+    let socket = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    socket.local_addr()?;
+    socket.set_nonblocking(true)?;
+    // A terminal or systemd signals all of the broker's processes. The broker needs this one until its bindings stop.
+    for kind in [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::quit(), SignalKind::hangup()] {
+        drop(signal(kind)?);
+    }
+    // If memory runs out, Linux should kill this process rather than the broker. Other systems lack these files.
+    std::fs::write("/proc/self/oom_score_adj", "1000").ok();
+    std::fs::write("/proc/self/comm", "kubemq-driver").ok();
+
+    let driver = Arc::new(Driver::default());
+    let handle = |call| Arc::clone(&driver).handle(call).boxed();
+    if let Err(error) = driver.link.run(UnixStream::from_std(socket)?, handle).await {
+        tracing::debug!(%error, "the link to the broker failed");
+    }
+    driver.stop.cancel();
+    driver.link.close(&Failure::unavailable("the broker has stopped"));
+    tokio::time::timeout(STOP_TIMEOUT, driver.source.lock()).await.ok();
+    Ok(())
+}
+
+#[derive(Default)]
+struct Driver {
+    link: Arc<Link>,
+    target: OnceLock<Box<dyn Target>>,
+    /// Locked while it runs.
+    source: tokio::sync::Mutex<Option<Box<dyn Source>>>,
+    stop: CancellationToken,
+}
+
+impl Driver {
+    async fn handle(self: Arc<Self>, call: Body) -> Reply {
+        match (call, self.target.get()) {
+            (Body::OpenSource(endpoint), _) => self.open_source(endpoint).await.into(),
+            (Body::Run(()), _) => {
+                // In a task of its own, the source can still stop in an orderly way if the call is canceled.
+                let running = tokio::spawn(Arc::clone(&self).run_source());
+                running.await.unwrap_or_else(|error| Err(Failure::unavailable(error))).into()
+            }
+            (Body::Stop(()), _) => {
+                self.stop.cancel();
+                Ok(()).into()
+            }
+            (Body::ConnectTarget(endpoint), _) => self.connect_target(endpoint).await.into(),
+            (Body::Execute(request), Some(target)) => target.execute(request.into()).await.into(),
+            (Body::ExecuteUnordered(batch), Some(target)) => {
+                let requests: Vec<Request> = batch.requests.into_iter().map(Into::into).collect();
+                target.execute_unordered(&requests).await.into_iter().collect()
+            }
+            (Body::Probe(()), Some(target)) => target.probe().await.into(),
+            _ => unexpected_call(),
+        }
+    }
+
+    async fn open_source(&self, endpoint: Endpoint) -> Result<(), Failure> {
+        let kind = registry::SOURCES.iter().find(|kind| kind.about.name == endpoint.kind).ok_or_else(unknown_kind)?;
+        let source = (kind.open)(settings(&kind.about, endpoint)).await?;
+        *self.source.lock().await = Some(source);
+        Ok(())
+    }
+
+    async fn run_source(self: Arc<Self>) -> Result<(), Failure> {
+        let link = Arc::clone(&self.link);
+        let sink = Sink::new(move |item| {
+            let link = Arc::clone(&link);
+            async move { link.call(Body::Deliver(item.into())).await?.into_single() }.boxed()
+        });
+        let mut source = self.source.lock().await;
+        source.as_mut().ok_or_else(unknown_kind)?.run(sink, self.stop.clone()).await
+    }
+
+    async fn connect_target(&self, endpoint: Endpoint) -> Result<(), Failure> {
+        let kind = registry::TARGETS.iter().find(|kind| kind.about.name == endpoint.kind).ok_or_else(unknown_kind)?;
+        let target = (kind.connect)(settings(&kind.about, endpoint)).await?;
+        self.target.get_or_init(|| target);
+        Ok(())
+    }
+}
+
+fn settings(kind: &KindInfo, endpoint: Endpoint) -> Settings {
+    Settings {
+        binding: endpoint.binding.into(),
+        values: Values::import(kind.fields, endpoint.values),
+        on_error: OnError::default(),
+        local_broker: None,
+        siblings: Siblings::default(),
+    }
+}
+
+fn unknown_kind() -> Failure {
+    Failure::unavailable("the program file has changed and lacks this driver; restart the broker")
+}

@@ -1,0 +1,116 @@
+//! The source and the target that the engine sees, which forward its calls to a driver's process.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures_util::FutureExt as _;
+use futures_util::future::ready;
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use super::process::Process;
+use super::wire::{Body, Reply, Requests};
+use crate::{Batching, Failure, InputFormat, ItemRules, Request, Response, Settings, Sink, Source, Target};
+
+/// A source in a child process. After a crash `run` fails, and the engine opens a new source.
+pub(super) struct SourceProxy {
+    process: Process,
+    rules: ItemRules,
+    /// Set while the source runs.
+    sink: Arc<Mutex<Option<Sink>>>,
+}
+
+impl SourceProxy {
+    pub(super) async fn open(kind: &'static str, settings: &Settings, rules: ItemRules) -> Result<Self, Failure> {
+        let sink = Arc::new(Mutex::new(None::<Sink>));
+        let current = Arc::clone(&sink);
+        let deliver = move |call| match (call, current.lock().clone()) {
+            (Body::Deliver(item), Some(sink)) => async move { sink.deliver(item.into()).await.into() }.boxed(),
+            _ => ready(unexpected_call()).boxed(),
+        };
+        Ok(Self { process: Process::start(kind, settings, Body::OpenSource, deliver).await?, rules, sink })
+    }
+}
+
+#[async_trait]
+impl Source for SourceProxy {
+    fn item_rules(&self) -> ItemRules {
+        self.rules
+    }
+
+    async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
+        *self.sink.lock() = Some(sink);
+        let link = &self.process.link;
+        let mut running = pin!(link.call(Body::Run(())));
+        let reply = tokio::select! {
+            biased;
+            reply = &mut running => reply,
+            () = stop.cancelled() => link.call(Body::Stop(())).then(|_| running).await,
+        };
+        *self.sink.lock() = None;
+        reply?.into_single().map(drop)
+    }
+}
+
+/// A target in a child process. After a crash the next call starts a new process.
+pub(super) struct TargetProxy {
+    kind: &'static str,
+    settings: Settings,
+    unordered: Batching,
+    process: tokio::sync::Mutex<Process>,
+}
+
+impl TargetProxy {
+    pub(super) async fn connect(kind: &'static str, settings: Settings, unordered: Batching) -> Result<Self, Failure> {
+        let process = Self::start(kind, &settings).await?.into();
+        Ok(Self { kind, settings, unordered, process })
+    }
+
+    async fn start(kind: &'static str, settings: &Settings) -> Result<Process, Failure> {
+        Process::start(kind, settings, Body::ConnectTarget, |_| ready(unexpected_call()).boxed()).await
+    }
+
+    async fn call(&self, call: Body) -> Result<Reply, Failure> {
+        let link = {
+            let mut process = self.process.lock().await;
+            if process.link.is_closed() {
+                *process = Box::pin(Self::start(self.kind, &self.settings)).await?;
+            }
+            Arc::clone(&process.link)
+        };
+        link.call(call).await
+    }
+}
+
+#[async_trait]
+impl Target for TargetProxy {
+    fn input_format(&self) -> InputFormat {
+        InputFormat::Messages
+    }
+
+    async fn execute(&self, request: Request) -> Result<Response, Failure> {
+        self.call(Body::Execute(request.into())).await?.into_single()
+    }
+
+    fn unordered_batching(&self) -> Batching {
+        self.unordered
+    }
+
+    async fn execute_unordered(&self, requests: &[Request]) -> Vec<Result<Response, Failure>> {
+        let batch = Requests { requests: requests.iter().cloned().map(Into::into).collect() };
+        match self.call(Body::ExecuteUnordered(batch)).await {
+            Ok(reply) => reply.into_results().collect(),
+            Err(failure) => vec![Err(failure); requests.len()],
+        }
+    }
+
+    async fn probe(&self) -> Result<(), Failure> {
+        self.call(Body::Probe(())).await?.into_single().map(drop)
+    }
+}
+
+/// The reply to a call that does not fit the endpoint's kind or state.
+pub(super) fn unexpected_call() -> Reply {
+    Err::<(), _>(Failure::unavailable("the endpoint is not running")).into()
+}
