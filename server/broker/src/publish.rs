@@ -59,7 +59,7 @@ impl State {
         }
         let id = self.find_or_create(at, kind, name, context)?;
         if let Some(dedup) = message.options.and_then(|options| options.dedup) {
-            self.keys.dedup.record(id, dedup.key, time, after(time, dedup.window_ms));
+            self.keys.dedup.record(id, dedup.key, time, dedup.window_ms);
         }
         let options = message.options.filter(|_| kind == Kind::Queue);
         let (order, delay_key) = options.map(|options| (options.order, options.delay_key)).unwrap_or_default();

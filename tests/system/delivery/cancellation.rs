@@ -23,7 +23,7 @@ async fn a_delayed_message_is_canceled_by_its_key() {
         let tags = [("channel_type", "queues"), ("channel", "later"), ("key", "sdk")];
         let response = client.manage("cancel-delayed", &tags).await.unwrap();
         assert_eq!(serde_json::from_slice::<Value>(&response.body).unwrap(), expected);
-        assert_eq!(api.ok("DELETE", "/channels/queues/later/delayed/a%2Fp%20i", &Value::Null).await, expected);
+        assert_eq!(api.ok("DELETE", "/channels/queues/later/delayed?key=a%2Fp%20i", &Value::Null).await, expected);
         let output = shell::run(&server, &["queues", "cancel", "later", "shell"], "").await;
         assert_eq!(
             (output.status.code(), shell::lines(&output)),

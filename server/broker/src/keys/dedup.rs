@@ -6,18 +6,27 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::table::{ChannelKey, Sharded as _, Table};
-use crate::codec::{put_number, take_number};
+use crate::codec::{put_number, take_number, take_number_u32};
 use crate::name::ChannelId;
 use crate::options::KeyHash;
+use crate::publish::after;
 
 /// The max number of shards that one `ForgetKeys` sweeps, which bounds how long it takes.
 const SHARDS_PER_SWEEP: usize = 32;
 
-/// When a key was first stored and when its window ends, in nanoseconds.
+/// How long a key counts. Padding would add a tenth to the memory of each key.
 #[derive(Clone, Copy, Debug)]
+#[repr(Rust, packed(4))]
 struct Window {
+    /// When the key was first stored, in nanoseconds.
     start: u64,
-    end: u64,
+    length_ms: u32,
+}
+
+impl Window {
+    fn end(self) -> u64 {
+        after(self.start, self.length_ms.into())
+    }
 }
 
 /// See the module documentation.
@@ -34,22 +43,22 @@ pub(crate) struct DedupKeys {
 impl DedupKeys {
     /// Returns when the key was first stored, if its window includes `time`.
     pub(crate) fn stored_at(&self, channel: ChannelId, key: KeyHash, time: u64) -> Option<u64> {
-        self.windows.get(&(key, channel)).filter(|window| time < window.end).map(|window| window.start)
+        self.windows.get(&(key, channel)).filter(|window| time < window.end()).map(|window| window.start)
     }
 
     /// Starts the window of a key that is new or has expired.
-    pub(crate) fn record(&mut self, channel: ChannelId, key: KeyHash, start: u64, end: u64) {
-        let key = (key, channel);
-        if self.insert(key, Window { start, end }) {
+    pub(crate) fn record(&mut self, channel: ChannelId, key: KeyHash, start: u64, window_ms: u64) {
+        let (key, length_ms) = ((key, channel), u32::try_from(window_ms).unwrap_or(u32::MAX));
+        if self.insert(key, Window { start, length_ms }) {
             // The replaced window may have been the shard's earliest.
-            self.retain(key.shard(), |_, window| start < window.end);
+            self.retain(key.shard(), |_, window| start < window.end());
         }
     }
 
     /// Returns whether the key was there before.
     fn insert(&mut self, key: ChannelKey, window: Window) -> bool {
-        let earliest = self.earliest.entry(key.shard()).or_insert(window.end);
-        *earliest = window.end.min(*earliest);
+        let earliest = self.earliest.entry(key.shard()).or_insert(window.end());
+        *earliest = window.end().min(*earliest);
         let existed = self.windows.insert(key, window).is_some();
         *Arc::make_mut(&mut self.counts).entry(key.1).or_default() += u64::from(!existed);
         existed
@@ -60,7 +69,7 @@ impl DedupKeys {
         self.windows.retain(shard, |(_, channel), window| {
             let is_kept = keep(*channel, *window);
             if is_kept {
-                earliest = Some(earliest.map_or(window.end, |earliest| earliest.min(window.end)));
+                earliest = Some(earliest.map_or(window.end(), |earliest| earliest.min(window.end())));
             } else if let Some(count) = counts.get_mut(channel).filter(|count| **count > 1) {
                 *count -= 1;
             } else {
@@ -80,7 +89,7 @@ impl DedupKeys {
         let mut shards: Vec<(u64, u16)> = expired.map(|(shard, end)| (*end, *shard)).collect();
         shards.sort_unstable();
         for (_, shard) in shards.into_iter().take(SHARDS_PER_SWEEP) {
-            self.retain(shard, |_, window| time < window.end);
+            self.retain(shard, |_, window| time < window.end());
         }
     }
 
@@ -114,7 +123,7 @@ impl DedupKeys {
     pub(crate) fn encode(&self, shard: u16) -> Vec<BytesMut> {
         self.windows.encode(shard, |out, (key, channel), window| {
             key.encode(out);
-            for number in [channel.0, window.start, window.end - window.start] {
+            for number in [channel.0, window.start, window.length_ms.into()] {
                 put_number(out, number);
             }
         })
@@ -124,9 +133,8 @@ impl DedupKeys {
     pub(crate) fn restore(&mut self, record: &mut Bytes) -> Option<()> {
         while !record.is_empty() {
             let key = (KeyHash::decode(record).ok()?, ChannelId(take_number(record).ok()?));
-            let start = take_number(record).ok()?;
-            let end = start.checked_add(take_number(record).ok()?)?;
-            if self.insert(key, Window { start, end }) {
+            let window = Window { start: take_number(record).ok()?, length_ms: take_number_u32(record).ok()? };
+            if self.insert(key, window) {
                 return None;
             }
         }

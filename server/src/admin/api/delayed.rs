@@ -6,7 +6,7 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::extract::{Json, Path};
+use super::extract::{Json, Path, Query};
 use super::{Call, Problem};
 use crate::admin::Shared;
 
@@ -22,22 +22,33 @@ struct DelayedPath {
     kind: ChannelKind,
     /// The name of the queue, percent-encoded.
     name: String,
-    /// The value of the tag that the queue's `delayKey` rule names, percent-encoded.
+}
+
+/// The key is not in the path, because clients remove the segments `.` and `..` from it.
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct DelayedQuery {
+    /// The value of the tag that the queue's `delayKey` rule names.
     key: String,
 }
 
 /// Cancels the delayed message that has this key.
 #[utoipa::path(
     delete,
-    path = "/channels/{kind}/{name}/delayed/{key}",
+    path = "/channels/{kind}/{name}/delayed",
     tag = "messages",
-    params(DelayedPath),
+    params(DelayedPath, DelayedQuery),
     security(("token" = ["write"])),
     responses((status = OK, body = Cancellation)),
 )]
-async fn cancel_delayed(call: Call, Path(path): Path<DelayedPath>) -> Result<Json<Cancellation>, Problem> {
+async fn cancel_delayed(
+    call: Call,
+    Path(path): Path<DelayedPath>,
+    Query(DelayedQuery { key }): Query<DelayedQuery>,
+) -> Result<Json<Cancellation>, Problem> {
     if path.kind != ChannelKind::Queues {
         return Err(Problem::invalid("kind", "only a queue has delayed messages"));
     }
-    Ok(Json(Cancellation { cancelled: call.session.cancel_delayed_audited(&path.name, &path.key).await? }))
+    Ok(Json(Cancellation { cancelled: call.session.cancel_delayed_audited(&path.name, &key).await? }))
 }

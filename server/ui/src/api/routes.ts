@@ -21,7 +21,7 @@ const get = <R>(path: string, query?: Query): Call<R> => ({ method: "GET", path,
 const list = <R>(path: string, query?: Query) => get<T.Page<R>>(path, { limit: PAGE_ITEMS, ...query });
 const post = <R>(path: string, body?: unknown, query?: Query): Call<R> => ({ method: "POST", path, body, query });
 const put = <R>(path: string, body?: unknown, query?: Query): Call<R> => ({ method: "PUT", path, body, query });
-const remove = <R>(path: string): Call<R> => ({ method: "DELETE", path });
+const remove = <R>(path: string, query?: Query): Call<R> => ({ method: "DELETE", path, query });
 
 interface ChannelQuery extends NonNullable<Query> {
   kind?: T.ChannelKind;
@@ -47,7 +47,7 @@ export const api = {
     post<T.BrowsePage>(`${channelPath(channel)}/browse`, { limit: PAGE_ITEMS, ...search }),
   message: (channel: T.ChannelId, sequence: number) => get<T.Message>(`${channelPath(channel)}/messages/${sequence}`),
   cancelDelayed: (channel: T.ChannelId, key: string) =>
-    remove<T.Cancellation>(`${channelPath(channel)}/delayed/${encode(key)}`),
+    remove<T.Cancellation>(`${channelPath(channel)}/delayed`, { key }),
 
   subscribers: (channel: T.ChannelId) => list<T.Subscriber>(`${channelPath(channel)}/subscribers`),
   resetSubscriber: (channel: T.ChannelId, subscriber: T.Subscriber, to: T.ResetTarget, dryRun: boolean) =>
