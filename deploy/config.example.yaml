@@ -20,6 +20,20 @@ durability: group
 # strict. Environment: KUBEMQ_COMPATIBILITY. Since 0.2.
 compatibility: lenient
 
+# Channel rules, such as `[{kind: queues, pattern: orders.*, maxReceiveCount: 5, orderBy: tags.customer}]`. Each
+# has a `kind` (queues, events_store or events), a `pattern` and its settings: maxReceiveCount, deadLetterQueue,
+# maxAge, onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff, dedupBy, dedupWindow, orderBy,
+# priorityBy, deliverAt, delayKey or filters. They are reloaded when the file changes. Give all nodes the same
+# rules, or set them once with `kubemq rules set`. Values: a list of sections. Environment: KUBEMQ_CHANNELS.
+# Since 0.3.
+# channels:
+
+# Messages to send at fixed times, such as `[{name: nightly, cron: '30 2 * * *', zone: Europe/Berlin, channel:
+# reports, message: {body: run}}]`. Each may also have a `kind` (queues or events_store) and `paused`. They are
+# reloaded when the file changes. Give all nodes the same schedules, or set them once with `kubemq schedules
+# set`. Values: a list of sections. Environment: KUBEMQ_SCHEDULES. Since 0.3.
+# schedules:
+
 # The bindings that connect channels to databases, caches, other brokers and services. Each has a name, a source
 # and a target. `kubemq bindings kinds` lists the available sources and targets. Bindings can be changed while
 # the server runs. Values: a list of sections. Environment: KUBEMQ_BINDINGS. Since 0.3.
@@ -328,6 +342,30 @@ authorization:
   # AUTHORIZATION_LEGACY_REGEX. Since 0.3.
   legacyRegex: false
 
+routing:
+
+  # Whether a message that a client sends to a name with `;` or `:`, such as `a;events:b;route:c`, goes to several
+  # channels. If false, those characters are part of the channel's name. Values: true or false. Environment:
+  # ROUTING_ENABLE. Since 0.3.
+  enable: false
+
+  # The routing table for `route:NAME`: a JSON list of entries with `Key` and `Routes`, optionally base64-encoded.
+  # It takes precedence over the file, which takes precedence over the URL. Values: text. Environment:
+  # ROUTING_DATA. Since 0.3.
+  # data:
+
+  # A file with the routing table. It is reloaded when it changes; if the new version is invalid, the previous one
+  # stays in effect. Values: a file. Environment: ROUTING_FILE_PATH. Since 0.3.
+  # filePath:
+
+  # The URL to fetch the routing table from. Values: an http:// or https:// URL. Environment: ROUTING_URL. Since
+  # 0.3.
+  # url:
+
+  # How often the routing table is refetched from its URL; 0 means only at startup. Values: 0 to 86400 seconds.
+  # Environment: ROUTING_AUTO_RELOAD. Since 0.3.
+  autoReload: 0
+
 cluster:
 
   # All nodes of the cluster, including this one, as a comma-separated list of name=host:port. It must be the same
@@ -407,9 +445,9 @@ cluster:
   insecure: false
 
   # The highest version of the peer protocol that this node uses. A version's features are enabled only once all
-  # members support it, so a lower value on one node holds back the whole cluster. Values: 1 to 3 (a version).
+  # members support it, so a lower value on one node holds back the whole cluster. Values: 1 to 4 (a version).
   # Environment: CLUSTER_PROTOCOL. Since 0.3.
-  protocol: 3
+  protocol: 4
 
 metrics:
 
@@ -526,6 +564,12 @@ limits:
   # never are. Delayed messages are delivered late while earlier ones that became due leave no space for them.
   # Values: auto, or 1MiB to 1024GiB. Environment: LIMITS_INDEX. Since 0.1.
   index: auto
+
+  # Memory for what channel rules add: de-duplication keys, named delayed messages, and messages with an ordering
+  # key, a priority or a backoff. `auto` means as much as `limits.index`, in addition to it. It is used only by
+  # channels with such rules. At the limit, only sends that would add to it are rejected. Values: auto, or 1MiB to
+  # 1024GiB. Environment: LIMITS_KEYS. Since 0.3.
+  keys: auto
 
   # Sends are rejected while free disk space is below this value, or below 5% of the disk if that is smaller.
   # Settlements are never rejected. At least four segments' worth of space is always kept free. Values: 64MiB to

@@ -227,6 +227,9 @@ pub enum Rejection {
     /// The queue has reached a bound of its rule.
     #[error("queue is full")]
     QueueFull,
+    /// The message alone exceeds the `maxBytes` of its queue's rule.
+    #[error("message is larger than the {0} bytes that its queue may hold (maxBytes in the queue's rule)")]
+    LargerThanQueue(u64),
     /// The memory for keys is used up, and the message would add one.
     #[error("no memory left for messages with a key or a priority; consume the backlog or raise limits.keys")]
     TooManyKeys,

@@ -202,6 +202,9 @@ mod tests {
         let text = format!("a: &a {}\nb: [{}]\n", "x".repeat(500_000), "*a,".repeat(1_000));
         let rows = [
             ("a: 1\n b: 2\n", "line 2"),
+            ("a: */5\n", "quote values that start with *, @, { or %"),
+            ("a: @daily\n", "quote values that start with *, @, { or %"),
+            ("a: {channel}.dead\n", "quote values that start with *, @, { or %"),
             ("a:\n  b: ::\n", "line 2 column 7; check the line's indentation, and quote values that contain a colon"),
             ("a: 1\n---\nb: 1\n", "more than one document"),
             ("? [a]\n: 1\n", "expected a string"),

@@ -48,6 +48,7 @@ mod tests {
             (Error::AccessDenied, FailureClass::Retryable),
             (Error::RequestTimedOut, FailureClass::Retryable),
             (Error::NoSpace, FailureClass::Unavailable),
+            (Error::LargerThanQueue(1), FailureClass::Permanent),
             (Error::QueueFull, FailureClass::Unavailable),
             (Error::InvalidTag("t".to_owned()), FailureClass::Permanent),
             (Error::Unconfirmed, FailureClass::Unavailable),

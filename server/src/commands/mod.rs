@@ -148,6 +148,19 @@ mod tests {
         Cli::command().debug_assert();
     }
 
+    /// Clap would give the value of such an argument to the global flag too.
+    #[test]
+    fn no_positional_argument_has_the_id_of_a_global_flag() {
+        fn check(command: &clap::Command, mut globals: Vec<clap::Id>) {
+            for argument in command.get_positionals() {
+                assert!(!globals.contains(argument.get_id()), "{}: {}", command.get_name(), argument.get_id());
+            }
+            globals.extend(command.get_arguments().filter(|it| it.is_global_set()).map(|it| it.get_id().clone()));
+            command.get_subcommands().for_each(|command| check(command, globals.clone()));
+        }
+        check(&Cli::command(), Vec::new());
+    }
+
     #[test]
     fn examples_fit_into_eighty_columns() {
         fn check(command: &mut clap::Command) {

@@ -143,6 +143,12 @@ pub(crate) fn as_three_nodes(plan: &Plan<'_>) -> anyhow::Result<String> {
     Ok(text)
 }
 
+/// Returns the rate at which a RabbitMQ quorum queue publishes, delivers and acknowledges with 1024 messages in flight.
+pub(crate) fn quorum_queue_rate(plan: &Plan<'_>) -> anyhow::Result<f64> {
+    let peer = PEERS.iter().find(|peer| peer.system == "rabbitmq").context("RabbitMQ is not listed")?;
+    Ok(measure(peer, &install_directory()?, "end-to-end", 1024, 1, plan)?.rate)
+}
+
 /// Measures this broker for the planned number of rounds, each in a new process, and returns the medians.
 async fn broker(workload: &Workload, durability: &str, plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<Sample> {
     let mut samples = Vec::new();

@@ -129,7 +129,7 @@ async fn kubemqctl_statistics_and_the_configuration_are_served() {
     let listed = api.get("/config").await.to_string();
     assert!([config.text, listed].iter().all(|text| text.contains("policies.example") && !text.contains("hush")));
     let limit = &api.get("/channels/events_store/log").await["settings"][1];
-    assert_eq!(limit, &json!({"name": "maxMessages", "value": "7", "rule": "store.maxMessages"}));
+    assert_eq!(limit, &json!({"name": "maxMessages", "value": "7", "rule": "store.maxMessages", "pattern": null}));
 }
 
 #[tokio::test]

@@ -12,6 +12,8 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, get, now, settle, wait_until};
 use serde_json::{Value, json};
 
+const TOO_LARGE: &str = "message is larger than the 1024 bytes that its queue may hold (maxBytes in the queue's rule)";
+
 fn options(rules: &Value) -> Options {
     Options { environment: [("KUBEMQ_CHANNELS".to_owned(), rules.to_string())].into(), ..Options::default() }
 }
@@ -67,7 +69,9 @@ async fn expired_messages_become_dead_letters_with_or_without_a_consumer() {
     client.fill("q", ["late"]).await;
     kubemq_tests::sleep(Duration::from_millis(1_100)).await;
     assert_eq!(client.receive("q", 1, 1).await.messages_expired, 1);
-    let page = Api::of(&server).get_when("/channels/queues/dead/messages", |page| page["items"][1].is_object()).await;
+    let api = Api::of(&server);
+    api.get_when("/channels/queues/dead", |queue| queue["ready"] == 2).await;
+    let page = api.ok("POST", "/channels/queues/dead/browse", &json!({})).await;
     assert!(page["items"].as_array().unwrap().iter().all(|letter| letter["reason"] == "expired"), "{page}");
     let mut letters = bodies(&client.take("dead", 2).await);
     letters.sort();
@@ -79,15 +83,16 @@ async fn a_full_queue_rejects_sends_until_there_is_room() {
     let (_server, client) = start(json!({"maxMessages": 2, "maxBytes": "1KiB"})).await;
     let batch = [message("q", vec![0; 2000]), message("q", "1"), delayed(3600, message("q", "2")), message("q", "3")];
     let errors: Vec<String> = client.batch(batch).await.results.into_iter().map(|result| result.error).collect();
-    assert_eq!(errors, ["nats: maximum payload exceeded", "", "", "queue is full"]);
+    assert_eq!(errors, [TOO_LARGE, "", "", "queue is full"]);
     assert_eq!(bodies(&client.take("q", 1).await), ["1"]);
     wait_until("room", WAIT_TIMEOUT, async || (!client.send(message("q", "3")).await.is_error).then_some(())).await;
 }
 
 #[tokio::test]
 async fn drop_oldest_spares_messages_in_flight() {
-    let (_server, client) = start(json!({"maxMessages": 3, "overflow": "drop_oldest"})).await;
+    let (_server, client) = start(json!({"maxMessages": 3, "maxBytes": "1KiB", "overflow": "drop_oldest"})).await;
     client.fill("q", ["1"]).await;
+    assert_eq!(client.send(message("q", vec![0; 2000])).await.error, TOO_LARGE, "it would push out all others");
     let mut stream = client.downstream().await;
     let (transaction, _) = stream.hold("q", 1).await;
     client.fill("q", ["2", "3", "4", "5"]).await;
@@ -136,6 +141,7 @@ async fn a_key_outlives_its_message_and_a_restart_but_not_its_channel() {
     let client = Client::connect(&server.grpc()).await;
     let first = client.send(tagged("first", "k")).await;
     assert_eq!(client.ack_all("q", 1).await.affected_messages, 1);
+    server.kill();
     server.restart().await;
     let client = Client::connect(&server.grpc()).await;
     let again = client.send(tagged("again", "k")).await;
@@ -156,6 +162,48 @@ async fn a_key_outlives_its_message_and_a_restart_but_not_its_channel() {
     }
     let mut events = client.read(from_first("q", "reader")).await;
     assert_eq!([events.next().await.body, events.next().await.body], ["1", "3"]);
+}
+
+#[tokio::test]
+async fn equal_values_of_different_tags_are_not_duplicates() {
+    let server = Server::start().await;
+    let (client, api) = (Client::connect(&server.grpc()).await, Api::of(&server));
+    for tag in ["order", "invoice"] {
+        api.ok("PUT", "/rules/queues/q", &json!({"spec": {"dedupBy": format!("tags.{tag}")}})).await;
+        let message = QueueMessage { tags: [(tag.to_owned(), "17".to_owned())].into(), ..message("q", tag) };
+        client.fill_with([message.clone(), message]).await;
+    }
+    assert_eq!(bodies(&client.take("q", 2).await), ["order", "invoice"]);
+    client.assert_empty("q").await;
+}
+
+#[tokio::test]
+async fn a_rule_raises_the_global_receive_limit() {
+    let rules = for_queues(json!({"maxReceiveCount": 3, "deadLetterQueue": "dead"}));
+    let arguments = ["--set", "queue.maxReceiveCount=2"].map(str::to_owned).into();
+    let server = Server::start_with(Options { arguments, ..options(&rules) }).await;
+    let client = Client::connect(&server.grpc()).await;
+    client.fill("q", ["poison"]).await;
+    let mut stream = client.downstream().await;
+    for count in 1..=3 {
+        let (transaction, messages) = poll(&mut stream, 1).await;
+        assert_eq!(receive_counts(&messages), [count]);
+        stream.send(settle(NAckAll, &transaction)).await;
+    }
+    assert_eq!(bodies(&client.take("dead", 1).await), ["poison"]);
+}
+
+#[tokio::test]
+async fn a_message_that_expires_in_backoff_is_removed_by_the_waiting_poll() {
+    let (_server, client) = start(json!({"orderBy": "tags.t", "backoff": {"first": "1h"}})).await;
+    let policy = Some(QueueMessagePolicy { expiration_seconds: 5, ..Default::default() });
+    client.fill_with([QueueMessage { policy, ..tagged("head", "k") }, tagged("next", "k")]).await;
+    let mut stream = client.downstream().await;
+    let (transaction, _) = poll(&mut stream, 1).await;
+    stream.send(settle(NAckAll, &transaction)).await;
+    // The periodic scan for expired messages would not count for this call.
+    let response = client.receive("q", 1, 50).await;
+    assert_eq!((bodies(&response.messages), response.messages_expired), (vec!["next".to_owned()], 1));
 }
 
 #[tokio::test]

@@ -50,7 +50,8 @@ pub(super) struct Cancel {
     /// The queue
     channel: String,
     /// The value of the tag that the queue's delayKey rule names
-    key: String,
+    #[arg(value_name = "KEY")]
+    delay_key: String,
 }
 
 /// Delete a queue and all its messages
@@ -107,8 +108,11 @@ impl Purge {
 impl Cancel {
     pub(super) async fn run(&self, session: &Session) -> Result<CommandOutcome, Failure> {
         let (mut client, client_id) = (session.client.clone(), session.connection.client_id());
-        let tags =
-            [("channel_type", Kind::Queue.name()), ("channel", self.channel.as_str()), ("key", self.key.as_str())];
+        let tags = [
+            ("channel_type", Kind::Queue.name()),
+            ("channel", self.channel.as_str()),
+            ("key", self.delay_key.as_str()),
+        ];
         let body = channels::manage(&mut client, &session.runtime, &client_id, "cancel-delayed", &tags).await?;
         let result: Cancellation = serde_json::from_slice(&body)
             .map_err(|error| Failure::Failed(format!("the broker's response is not as expected: {error}")))?;

@@ -39,6 +39,7 @@ impl From<Error> for Rejection {
             Error::TooManyRequests => Self::TooManyRequests,
             Error::NoSpace => Self::NoSpace,
             Error::QueueFull => Self::QueueFull,
+            Error::LargerThanQueue(max) => Self::LargerThanQueue(max),
             Error::TooManyKeys => Self::TooManyKeys,
             Error::RulesNotSupported => Self::RulesNotSupported,
             Error::InvalidTag(problem) => Self::InvalidTag(problem),

@@ -391,6 +391,7 @@ impl QueueStream {
 fn send_failure(error: Error) -> Rejection {
     match error {
         Error::QueueFull
+        | Error::LargerThanQueue(_)
         | Error::TooManyKeys
         | Error::RulesNotSupported
         | Error::InvalidTag(_)

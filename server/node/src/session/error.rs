@@ -110,6 +110,9 @@ pub enum Error {
     /// The queue has reached a bound of its rule.
     #[error("the queue is full")]
     QueueFull,
+    /// The message alone exceeds this `maxBytes` of its queue's rule.
+    #[error("the message is larger than the {0} bytes that its queue may hold (maxBytes in the queue's rule)")]
+    LargerThanQueue(u64),
     /// The node has reached its memory limit for keys, and the message would add one.
     #[error("the node has reached its memory limit for keys")]
     TooManyKeys,

@@ -24,6 +24,10 @@ use crate::types::access::Action;
 use crate::types::clients::{ChannelUse, InFlightGauge};
 use crate::types::rules::{Backoff, Settings};
 
+/// A backoff ends this long after its message has expired, so that a waiting poll removes the message and its key can go
+/// on. By then the message has expired on every node's clock.
+const EXPIRED_BACKOFF: Duration = Duration::from_secs(1);
+
 /// The size of a message's attributes in a response. It excludes the stored bytes and the channel names.
 pub(super) const ENVELOPE_BYTES: u64 = 96;
 
@@ -365,12 +369,17 @@ impl Held {
         messages: &[Unsettled],
         backoff: Option<Backoff>,
     ) -> Vec<(Operation, Sequences)> {
+        let now = self.gateway.replica().time().0;
         let deferral = |message: &Unsettled| {
             let delay_ms = backoff.map_or(0, |backoff| {
                 // The random part keeps messages that failed together from being retried together.
                 let delay_ms = millis(backoff.after(message.receive_count));
                 delay_ms + self.gateway.runtime().random.below(delay_ms / 5 + 1)
             });
+            let delay_ms = match message.expires_at {
+                0 => delay_ms,
+                at => delay_ms.min(millis(Duration::from_nanos(at.saturating_sub(now)) + EXPIRED_BACKOFF)),
+            };
             Deferral { sequence: message.sequence, deliveries: message.receive_count, delay_ms }
         };
         let piece = |messages: &[Unsettled]| {

@@ -134,7 +134,7 @@ impl<'a> Producer<'a> {
     fn try_enqueue(&mut self, mut message: Enqueue, no_space: Option<&Error>) -> Result<(), (String, Error)> {
         let session = self.session;
         let limits = session.limits();
-        let plan = session.may_send(&message).and_then(|()| self.plan_enqueue(&message));
+        let plan = session.may_send(&message).and_then(|()| self.plan_enqueue(&mut message));
         if message.message.id.is_empty() {
             message.message.id = self.generated_id.clone().unwrap_or_else(|| id::nuid(&session.runtime().random));
         }
@@ -148,12 +148,7 @@ impl<'a> Producer<'a> {
         };
         let ignored_bytes = message.ignored_bytes;
         let mut record = QueueRecord::from(message);
-        let size = record.encoded_len();
-        let storable = validate::storable_message(&record.channel, size + ignored_bytes, limits).and_then(|()| {
-            // Such a message would never fit, so its sender must not wait for room as it does for a full queue.
-            let max_bytes = plan.options.and_then(|options| options.max_bytes);
-            if max_bytes.is_some_and(|max| size as u64 > max) { Err(Error::MessageTooLarge) } else { Ok(()) }
-        });
+        let storable = validate::storable_message(&record.channel, record.encoded_len() + ignored_bytes, limits);
         if let Some(error) = storable.err().or_else(|| no_space.cloned()) {
             let rejected = Rejected { channel: &record.channel, client: &record.client_id, id: &record.message_id };
             session.gateway.0.notices.rejected_send(Kind::Queue, &rejected, &error);
@@ -163,6 +158,12 @@ impl<'a> Producer<'a> {
             return Err((record.message_id, Error::QueueName));
         };
         let bytes = record.encoded_len();
+        // Such a message never fits. Its sender must not wait for free space, nor may it push out all other messages.
+        if let Some(error) = plan.max_bytes.filter(|max| bytes as u64 > *max).map(Error::LargerThanQueue) {
+            let rejected = Rejected { channel: name.as_str(), client: &record.client_id, id: &record.message_id };
+            session.gateway.0.notices.rejected_send(Kind::Queue, &rejected, &error);
+            return Err((record.message_id, error));
+        }
         self.batch.sent.add(session.gateway.traffic(), Kind::Queue, name.as_str(), &record.client_id, bytes);
         let operation = self.buffer.encode_publish(Kind::Queue, &name, &plan, bytes, |out| record.encode_raw(out));
         self.accept(record.message_id, operation, Kind::Queue, plan.expiration);
@@ -170,18 +171,23 @@ impl<'a> Producer<'a> {
     }
 
     /// Validates a queue message, and applies its queue's rules.
-    fn plan_enqueue(&mut self, enqueue: &Enqueue) -> Result<PublishPlan, Error> {
-        let (session, Enqueue { message, policy, .. }) = (self.session, enqueue);
-        let call_key = self.call_key();
-        let settings = self.settings(Kind::Queue, &message.channel);
+    fn plan_enqueue(&mut self, enqueue: &mut Enqueue) -> Result<PublishPlan, Error> {
+        let (session, call_key) = (self.session, self.call_key());
+        let settings = self.settings(Kind::Queue, &enqueue.message.channel);
         let limits = settings.and_then(|settings| limits_under(settings, session.limits()));
         validate::queue_message(enqueue, limits.as_ref().unwrap_or(session.limits()))?;
         session.gateway.require_rules()?;
+        let Enqueue { message, policy, .. } = enqueue;
+        if let Some(limits) = limits
+            && let count @ 0 = &mut policy.get_or_insert_default().max_receive_count
+        {
+            *count = limits.max_receive_count.unsigned_abs();
+        }
         let seconds = |seconds: u32| Duration::from_secs(seconds.into());
         let plan = policy.as_ref().map_or_else(PublishPlan::default, |policy| PublishPlan {
             delay: seconds(policy.delay_seconds),
             expiration: seconds(policy.expiration_seconds),
-            options: None,
+            ..PublishPlan::default()
         });
         settings
             .map_or(Ok(plan), |settings| session.gateway.apply_rules(settings, Kind::Queue, message, call_key, plan))

@@ -171,8 +171,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::node::Options;
     use crate::node::tests::{options, start, start_with};
+    use crate::node::{Node, Options};
+    use crate::session::{Caller, Role};
+
+    fn admin(node: &Node) -> Session {
+        node.gateway().session(Caller { role: Role::Admin, ..Caller::default() })
+    }
 
     fn rule(pattern: &str, tag: &str) -> Rule {
         let spec = json!({"orderBy": format!("tags.{tag}")});
@@ -182,7 +187,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn the_number_and_size_of_stored_rules_are_limited() {
         let node = start(&MemoryDisk::default()).await;
-        let (session, catalog, first) = (node.session(), Catalog::new(node.replica()), rule("0", "k"));
+        let (session, catalog, first) = (admin(&node), Catalog::new(node.replica()), rule("0", "k"));
         let names: Vec<String> =
             (1..MAX_STORED_RULES).map(|n| Rule::document_name(Kind::Queue, &n.to_string())).collect();
         try_join_all(names.iter().map(|name| catalog.put(name, None, Some(first.spec())))).await.unwrap();
@@ -198,7 +203,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn rules_cannot_be_stored_before_the_upgrade() {
         let node = start_with(Options { protocol: CATALOG_LEVEL, ..options() }, &MemoryDisk::default()).await;
-        let error = node.session().change_rule(Kind::Queue, "q").await.err();
+        let error = admin(&node).change_rule(Kind::Queue, "q").await.err();
         assert_eq!(error, Some(Error::RulesNotSupported.into()));
         node.stop().await;
     }

@@ -13,13 +13,15 @@ use crate::types::rules::{DedupSource, OrderSource, Settings, Tag};
 /// How many characters of a malformed value an error repeats.
 const MAX_QUOTED_CHARS: usize = 64;
 
-/// The fields of a publish operation other than its channel and its message.
+/// How a message is to be published.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PublishPlan {
     pub(super) delay: Duration,
     /// Zero means that the message never expires.
     pub(super) expiration: Duration,
     pub(super) options: Option<PublishOptions>,
+    /// The queue's `maxBytes`, whatever it does on overflow.
+    pub(super) max_bytes: Option<u64>,
 }
 
 /// Returns the hash by which the state machine knows a key.
@@ -31,8 +33,15 @@ pub(super) fn key_hash(key: &str) -> KeyHash {
 
 /// Returns the limits for the policies of a queue's messages, if its rules change them.
 pub(super) fn limits_under(settings: &Settings, limits: &QueueLimits) -> Option<QueueLimits> {
-    let max_delay_seconds = i32::try_from(settings.max_delay?.as_secs()).ok()?;
-    Some(QueueLimits { max_delay_seconds, ..limits.clone() })
+    let max_delay = settings.max_delay.and_then(|max| i32::try_from(max.as_secs()).ok());
+    // A lower receive limit is not stored with the message. It is read when a delivery fails.
+    let max_receive_count = settings.max_receive_count.and_then(|max| i32::try_from(max).ok());
+    let max_receive_count = max_receive_count.filter(|max| *max > limits.max_receive_count);
+    max_delay.or(max_receive_count).map(|_| QueueLimits {
+        max_delay_seconds: max_delay.unwrap_or(limits.max_delay_seconds),
+        max_receive_count: max_receive_count.unwrap_or(limits.max_receive_count),
+        ..limits.clone()
+    })
 }
 
 /// Returns a duration in milliseconds, rounded up so that nothing happens early.
@@ -72,6 +81,7 @@ impl Gateway {
             let until_due = self.time_until_due(settings, message)?;
             plan.delay = plan.delay.max(until_due.unwrap_or_default());
             plan.expiration = settings.cap_expiration(plan.expiration);
+            plan.max_bytes = settings.max_bytes;
             options.order = order(settings, message)?;
             // A message that is rescheduled to a past time must still replace its predecessor.
             let delay_key = settings.delay_key.as_ref().filter(|_| until_due.is_some() || !plan.delay.is_zero());
@@ -108,20 +118,22 @@ impl Gateway {
         let delay = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
         let max = settings.max_delay.map_or(self.limits().max_delay_seconds.unsigned_abs().into(), |max| max.as_secs());
         if delay > Duration::from_secs(max) {
-            return Err(invalid(&format!("is more than {max} seconds from now; raise the rule's maxDelay")));
+            return Err(invalid(&format!("is more than {max} seconds from now; the rule's maxDelay can allow 366d")));
         }
         Ok(Some(delay))
     }
 }
 
 fn dedup(settings: &Settings, message: &Message, call_key: Option<IdempotencyKey>) -> Option<Dedup> {
-    let key = match settings.dedup_by.as_ref()? {
-        DedupSource::Tag(tag) => tag.value(&message.tags),
-        DedupSource::MessageId if call_key.is_some_and(|key| key.has_generated_ids) => None,
-        DedupSource::MessageId => Some(message.id.as_str()).filter(|id| !id.is_empty()),
+    let (source, key) = match settings.dedup_by.as_ref()? {
+        DedupSource::Tag(tag) => (tag.name.as_str(), tag.value(&message.tags)),
+        DedupSource::MessageId if call_key.is_some_and(|key| key.has_generated_ids) => ("", None),
+        DedupSource::MessageId => ("", Some(message.id.as_str()).filter(|id| !id.is_empty())),
     };
-    let key = key.map(key_hash).or(call_key.map(IdempotencyKey::hash))?;
-    Some(Dedup { key, window_ms: millis(settings.dedup_window()) })
+    let KeyHash([low, high]) = key.map(key_hash).or(call_key.map(IdempotencyKey::hash))?;
+    // After a change of `dedupBy`, invoice 17 must not count as a duplicate of order 17. Stored keys depend on this sum.
+    let salt = source.bytes().fold(0_u64, |sum, byte| sum.wrapping_mul(257).wrapping_add(byte.into()));
+    Some(Dedup { key: KeyHash([low ^ salt, high]), window_ms: millis(settings.dedup_window()) })
 }
 
 fn order(settings: &Settings, message: &Message) -> Result<DeliveryOrder, Error> {

@@ -29,6 +29,9 @@ pub(crate) fn value(text: &str) -> Result<Tree, String> {
         let message = error.to_string();
         let hint = if message.contains("mapping values") {
             "; check the line's indentation, and quote values that contain a colon"
+        } else if ["scanning an alias", "cannot start any token", "expected key"].iter().any(|it| message.contains(it))
+        {
+            "; indent with spaces, and quote values that start with *, @, { or %"
         } else {
             ""
         };

@@ -155,7 +155,7 @@ impl From<Error> for Problem {
             | Error::StoredChannel
             | Error::Destination => Self::invalid("name", format!("{text}: {NAME_RULES}")),
             Error::GroupName => Self::invalid("group", text),
-            Error::EmptyMessage | Error::MessageTooLarge => Self::invalid("/body", text),
+            Error::EmptyMessage | Error::MessageTooLarge | Error::LargerThanQueue(_) => Self::invalid("/body", text),
             Error::InvalidTag(_) => Self::invalid("/tags", text),
             Error::Expiration => Self::invalid("/policy/expirationSeconds", text),
             Error::Delay => Self::invalid("/policy/delaySeconds", text),

@@ -46,9 +46,12 @@ fn operations() -> Vec<Operation> {
                 serde_json::from_value(operation["security"][0]["token"].clone()).unwrap_or_default();
             assert!(!needs.is_empty() || template == "/session", "{method} {template} does not say what it needs");
             let example = &operation["requestBody"]["content"]["application/json"]["example"];
+            let mut parameters = operation["parameters"].as_array().into_iter().flatten();
+            let required = parameters.find(|parameter| parameter["in"] == "query" && parameter["required"] == true);
+            let query = required.map_or_else(String::new, |it| format!("?{}=a", it["name"].as_str().unwrap()));
             operations.push(Operation {
                 method: method.to_uppercase(),
-                path: PREFIX.to_owned() + &template.split('/').map(argument).collect::<Vec<_>>().join("/"),
+                path: PREFIX.to_owned() + &template.split('/').map(argument).collect::<Vec<_>>().join("/") + &query,
                 body: if example.is_null() { String::new() } else { example.to_string() },
                 needs,
             });
@@ -197,7 +200,8 @@ async fn an_id_token_counts_only_on_this_port_and_grants_nothing_by_itself() {
 async fn no_route_ignores_an_argument() {
     let port = Port::start(&auth::Options::default()).await;
     for operation in operations() {
-        let with_parameter = Operation { path: format!("{}?unknown=1", operation.path), ..operation.clone() };
+        let separator = if operation.path.contains('?') { '&' } else { '?' };
+        let with_parameter = Operation { path: format!("{}{separator}unknown=1", operation.path), ..operation.clone() };
         let with_field = Operation { body: r#"{"unknown": 1}"#.to_owned(), ..operation };
         // The body of a request that needs no credentials is not read.
         for request in [with_parameter, with_field].iter().filter(|request| request.path != SESSION_PATH) {

@@ -191,6 +191,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/channels/{kind}/{name}/delayed": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /** Cancels the delayed message that has this key. */
+        delete: operations["cancel_delayed"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/channels/{kind}/{name}/messages": {
         parameters: {
             query?: never;
@@ -236,6 +253,23 @@ export interface paths {
         put?: never;
         /** Removes the messages that wait in a queue. Those that are in flight or delayed stay. */
         post: operations["purge_queue"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/channels/{kind}/{name}/settings": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns the settings of a channel, each with the rule or key that sets it on this node. The channel need not exist. */
+        get: operations["get_settings"];
+        put?: never;
+        post?: never;
         delete?: never;
         options?: never;
         head?: never;
@@ -398,6 +432,112 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/rules": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the rules of all nodes, by kind and pattern. */
+        get: operations["list_rules"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/rules/{kind}/{pattern}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a rule. */
+        get: operations["get_rule"];
+        /** Creates or replaces a rule. All reachable nodes apply it before the response. One from a file is not changed: 409. */
+        put: operations["put_rule"];
+        post?: never;
+        /** Deletes a rule that the API has defined, also if a file shadows it. Stored messages keep their keys and priorities. */
+        delete: operations["delete_rule"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/schedules": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the schedules by name. A message is shown only to a caller that may read its channel. */
+        get: operations["list_schedules"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/schedules/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a schedule. */
+        get: operations["get_schedule"];
+        /** Creates or replaces a schedule. It never fires for the past. One that a file defines is not changed: 409. */
+        put: operations["put_schedule"];
+        post?: never;
+        /** Deletes a schedule that the API has defined, also if a file shadows it. The messages that it has sent stay. */
+        delete: operations["delete_schedule"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/schedules/{name}/pause": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Pauses a schedule, also across restarts. The ticks during the pause are not sent later. */
+        post: operations["pause_schedule"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/schedules/{name}/resume": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Resumes a paused schedule. If its definition says `paused`: 409. */
+        post: operations["resume_schedule"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/session": {
         parameters: {
             query?: never;
@@ -470,7 +610,7 @@ export interface components {
             status: components["schemas"]["BindingStatus"];
         };
         /**
-         * @description Where a binding is defined.
+         * @description Where a binding, a rule or a schedule is defined.
          * @enum {string}
          */
         BindingOrigin: "file" | "api";
@@ -568,8 +708,18 @@ export interface components {
          * @enum {string}
          */
         BrowseState: "stored" | "delayed";
+        /** @description The result of canceling a delayed message. */
+        Cancellation: {
+            /** @description True if the message will never be delivered. False if it was already released, or the key is unknown. */
+            cancelled: boolean;
+        };
         /** @description A channel and its current figures. */
         Channel: {
+            /**
+             * Format: int64
+             * @description Queue messages that wait for their next delivery after a failed one. They do not count as `ready`.
+             */
+            backingOff?: number;
             /**
              * Format: int64
              * @description The size of the stored messages.
@@ -605,8 +755,6 @@ export interface components {
             ready: number;
             /** @description Counters since the channel was created. */
             totals: components["schemas"]["ChannelTotals"];
-            /** Format: int64 */
-            backingOff?: number;
         };
         /** @description A client that consumes from a channel. */
         ChannelClient: {
@@ -644,7 +792,7 @@ export interface components {
             missing: string[];
             /** @description The broker's clock, in RFC 3339. Compute ages from this. */
             now: string;
-            /** @description The limits that apply to the channel. */
+            /** @description The limits and rule settings that apply to the channel. */
             settings: components["schemas"]["ChannelSetting"][];
             /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
             stale: boolean;
@@ -654,15 +802,23 @@ export interface components {
          * @enum {string}
          */
         ChannelKind: "queues" | "events_store" | "events" | "commands" | "queries";
-        /** @description A limit that applies to a channel. */
+        /** @description A limit or a rule's setting that applies to a channel. */
         ChannelSetting: {
-            /** @description What is limited, such as `maxAge`. */
+            /** @description The name of the setting, such as `maxAge`. */
             name: string;
-            /** @description The key or rule that sets it. */
-            rule: string;
-            /** @description The limit, as it is written in a configuration file. */
-            value: string;
+            /** @description The pattern of the channel rule that sets it, or null if a configuration key does. */
             pattern?: string | null;
+            /** @description The configuration key that sets it, or `rule PATTERN` for a channel rule. */
+            rule: string;
+            /** @description The value, as it is written in a configuration file. One with several parts, such as `backoff`, is JSON. */
+            value: string;
+        };
+        /** @description The settings that apply to a channel. */
+        ChannelSettings: {
+            /** @description Those from rules, the most specific rule first, and then those from configuration keys. */
+            items: components["schemas"]["ChannelSetting"][];
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
         };
         /** @description The counters of a channel. Those of events, commands and queries start over when a node restarts. */
         ChannelTotals: {
@@ -809,7 +965,7 @@ export interface components {
          * @description The kinds of problem.
          * @enum {string}
          */
-        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "on_hold" | "settings_differ" | "binding_waiting" | "dead_letters" | "no_consumers";
+        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "on_hold" | "settings_differ" | "reload_failed" | "binding_waiting" | "dead_letters" | "no_consumers";
         /** @description A job and its progress. */
         Job: {
             /** @description When it was started, in RFC 3339. */
@@ -1037,6 +1193,18 @@ export interface components {
                 [key: string]: string;
             };
         };
+        /** @description Creates or replaces a rule. */
+        NewRule: {
+            /** @description The settings by name, as in a configuration file, without `kind` and `pattern`. */
+            spec: {
+                [key: string]: unknown;
+            };
+        };
+        /** @description Creates or replaces a schedule. */
+        NewSchedule: {
+            /** @description The definition. */
+            spec: components["schemas"]["ScheduleSpec"];
+        };
         /** @description The progress of a subscriber. */
         Offset: {
             /**
@@ -1087,6 +1255,11 @@ export interface components {
         OverviewTotals: {
             /**
              * Format: int64
+             * @description Queue messages that wait for their next delivery after a failed one. They do not count as `ready`.
+             */
+            backingOff?: number;
+            /**
+             * Format: int64
              * @description The size of the stored messages.
              */
             bytes: number;
@@ -1130,8 +1303,6 @@ export interface components {
              * @description Messages sent so far. The difference between two responses gives a live rate.
              */
             sent: number;
-            /** Format: int64 */
-            backingOff?: number;
         };
         /** @description One page of a list. */
         Page_AuditRecord: {
@@ -1207,6 +1378,11 @@ export interface components {
         Page_Channel: {
             /** @description The items of this page. */
             items: {
+                /**
+                 * Format: int64
+                 * @description Queue messages that wait for their next delivery after a failed one. They do not count as `ready`.
+                 */
+                backingOff?: number;
                 /**
                  * Format: int64
                  * @description The size of the stored messages.
@@ -1337,6 +1513,74 @@ export interface components {
             total?: number | null;
         };
         /** @description One page of a list. */
+        Page_Rule: {
+            /** @description The items of this page. */
+            items: {
+                /** @description The kind of its channels: `queues`, `events_store` or `events`. */
+                kind: components["schemas"]["ChannelKind"];
+                /** @description A channel's name, in which `*` stands for one segment and a final `>` for all remaining ones. */
+                pattern: string;
+                /**
+                 * Format: int64
+                 * @description The value for `If-Match`. Null for a rule from a file.
+                 */
+                revision?: number | null;
+                /** @description Whether a definition by the API exists and is ignored, because a file has a rule of this kind and pattern. */
+                shadowed: boolean;
+                /** @description Where it is defined. */
+                source: components["schemas"]["BindingOrigin"];
+                /** @description The settings by name, as in a configuration file. */
+                spec: {
+                    [key: string]: unknown;
+                };
+                /** @description Whether it is in force. */
+                status: components["schemas"]["RuleStatus"];
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
+        /** @description One page of a list. */
+        Page_Schedule: {
+            /** @description The items of this page. */
+            items: {
+                /** @description The name. */
+                name: string;
+                /**
+                 * Format: int64
+                 * @description The value for `If-Match`. Null for a schedule from a file.
+                 */
+                revision?: number | null;
+                /** @description Whether a definition by the API exists and is ignored, because a file has a schedule of this name. */
+                shadowed: boolean;
+                /** @description Where it is defined. */
+                source: components["schemas"]["BindingOrigin"];
+                /** @description The definition. Its message is empty for a caller that may not read the channel. */
+                spec: components["schemas"]["ScheduleSpec"];
+                /** @description What it is doing. */
+                status: components["schemas"]["ScheduleStatus"];
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
+        /** @description One page of a list. */
         Page_Setting: {
             /** @description The items of this page. */
             items: {
@@ -1427,6 +1671,35 @@ export interface components {
         };
         /** @description The next event that a subscriber receives. */
         ResetTarget: number | string;
+        /** @description Settings for all channels of one kind whose names match a pattern. */
+        Rule: {
+            /** @description The kind of its channels: `queues`, `events_store` or `events`. */
+            kind: components["schemas"]["ChannelKind"];
+            /** @description A channel's name, in which `*` stands for one segment and a final `>` for all remaining ones. */
+            pattern: string;
+            /**
+             * Format: int64
+             * @description The value for `If-Match`. Null for a rule from a file.
+             */
+            revision?: number | null;
+            /** @description Whether a definition by the API exists and is ignored, because a file has a rule of this kind and pattern. */
+            shadowed: boolean;
+            /** @description Where it is defined. */
+            source: components["schemas"]["BindingOrigin"];
+            /** @description The settings by name, as in a configuration file. */
+            spec: {
+                [key: string]: unknown;
+            };
+            /** @description Whether it is in force. */
+            status: components["schemas"]["RuleStatus"];
+        };
+        /** @description Whether a rule is in force. */
+        RuleStatus: {
+            /** @description Why it is not `active`. */
+            error?: string | null;
+            /** @description `active`; `waiting` until all nodes are upgraded; or `differs` if the nodes' files disagree about it. */
+            state: string;
+        };
         /** @description Rates and backlog during ten seconds. */
         Sample: {
             /**
@@ -1446,6 +1719,55 @@ export interface components {
             sent: number;
             /** @description The end of the interval, in RFC 3339. */
             time: string;
+        };
+        /** @description A schedule and its state. */
+        Schedule: {
+            /** @description The name. */
+            name: string;
+            /**
+             * Format: int64
+             * @description The value for `If-Match`. Null for a schedule from a file.
+             */
+            revision?: number | null;
+            /** @description Whether a definition by the API exists and is ignored, because a file has a schedule of this name. */
+            shadowed: boolean;
+            /** @description Where it is defined. */
+            source: components["schemas"]["BindingOrigin"];
+            /** @description The definition. Its message is empty for a caller that may not read the channel. */
+            spec: components["schemas"]["ScheduleSpec"];
+            /** @description What it is doing. */
+            status: components["schemas"]["ScheduleStatus"];
+        };
+        /** @description What a schedule sends, where to, and when. */
+        ScheduleSpec: {
+            /** @description The channel. */
+            channel: string;
+            /** @description Five fields: minute, hour, day of the month, month and day of the week. */
+            cron: string;
+            /** @description `queues` (the default) or `events_store`. */
+            kind?: components["schemas"]["ChannelKind"];
+            /** @description The message of each tick. It must have no `id`: that is `NAME@DUE`. */
+            message?: components["schemas"]["NewMessage"];
+            /** @description Whether the definition itself turns the schedule off. `resume` does not override this. */
+            paused?: boolean;
+            /** @description The IANA time zone of `cron`, such as `Europe/Berlin`. UTC by default. */
+            zone?: string | null;
+        };
+        /**
+         * @description The state of a schedule.
+         * @enum {string}
+         */
+        ScheduleState: "active" | "paused" | "waiting";
+        /** @description What a schedule is doing. */
+        ScheduleStatus: {
+            /** @description Why the schedule waits. */
+            error?: string | null;
+            /** @description When the last tick that was sent was due, in RFC 3339. */
+            lastTick?: string | null;
+            /** @description When the next tick is due, in RFC 3339. In the past while a tick is overdue, and null during a pause. */
+            nextTick?: string | null;
+            /** @description The state. */
+            state: components["schemas"]["ScheduleState"];
         };
         /** @description The result of a send. */
         SentMessage: {
@@ -1518,50 +1840,6 @@ export interface components {
          * @enum {string}
          */
         SubscriberType: "client" | "group";
-        Cancellation: {
-            cancelled: boolean;
-        };
-        RuleStatus: {
-            error?: string | null;
-            state: string;
-        };
-        Rule: {
-            kind: components["schemas"]["ChannelKind"];
-            pattern: string;
-            /** Format: int64 */
-            revision?: number | null;
-            shadowed: boolean;
-            source: components["schemas"]["BindingOrigin"];
-            spec: {
-                [key: string]: unknown;
-            };
-            status: components["schemas"]["RuleStatus"];
-        };
-        /** @enum {string} */
-        ScheduleState: "active" | "paused" | "waiting";
-        ScheduleStatus: {
-            error?: string | null;
-            lastTick?: string | null;
-            nextTick?: string | null;
-            state: components["schemas"]["ScheduleState"];
-        };
-        ScheduleSpec: {
-            channel: string;
-            cron: string;
-            kind?: components["schemas"]["ChannelKind"];
-            message?: components["schemas"]["NewMessage"];
-            paused?: boolean;
-            zone?: string | null;
-        };
-        Schedule: {
-            name: string;
-            /** Format: int64 */
-            revision?: number | null;
-            shadowed: boolean;
-            source: components["schemas"]["BindingOrigin"];
-            spec: components["schemas"]["ScheduleSpec"];
-            status: components["schemas"]["ScheduleStatus"];
-        };
     };
     responses: never;
     parameters: never;
@@ -2142,6 +2420,42 @@ export interface operations {
             };
         };
     };
+    cancel_delayed: {
+        parameters: {
+            query: {
+                /** @description The value of the tag that the queue's `delayKey` rule names. */
+                key: string;
+            };
+            header?: never;
+            path: {
+                /** @description The kind of the channel, which must be `queues`. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the queue, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Cancellation"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     send_message: {
         parameters: {
             query?: never;
@@ -2242,6 +2556,39 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Count"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_settings: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The kind of the channel. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the channel, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ChannelSettings"];
                 };
             };
             /** @description The request failed. */
@@ -2667,6 +3014,412 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Overview"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_rules: {
+        parameters: {
+            query?: {
+                /** @description Only rules for channels of this kind. */
+                kind?: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The max number of items: 100 by default, at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Rule"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_rule: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The kind of the rule's channels: `queues`, `events_store` or `events`. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The rule's pattern, percent-encoded. */
+                pattern: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    /** @description The revision, if it has one. */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rule"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    put_rule: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: {
+                /** @description The revision that the rule must have, or `*` for any. */
+                "If-Match"?: string | null;
+                /** @description `*` if the rule must not exist yet. */
+                "If-None-Match"?: string | null;
+            };
+            path: {
+                /** @description The kind of the rule's channels: `queues`, `events_store` or `events`. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The rule's pattern, percent-encoded. */
+                pattern: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "spec": {
+                 *         "backoff": {
+                 *           "first": "1s"
+                 *         },
+                 *         "maxReceiveCount": 5
+                 *       }
+                 *     }
+                 */
+                "application/json": components["schemas"]["NewRule"];
+            };
+        };
+        responses: {
+            /** @description It was replaced, was unchanged, or passed the dry run. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rule"];
+                };
+            };
+            /** @description It was created. */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rule"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_rule: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: {
+                /** @description The revision that the rule must have. */
+                "If-Match"?: string | null;
+            };
+            path: {
+                /** @description The kind of the rule's channels: `queues`, `events_store` or `events`. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The rule's pattern, percent-encoded. */
+                pattern: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The rule as it was. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rule"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_schedules: {
+        parameters: {
+            query?: {
+                /** @description The max number of items: 100 by default, at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Schedule"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_schedule: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The name of the schedule. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    /** @description The revision, if it has one. */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Schedule"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    put_schedule: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: {
+                /** @description The revision that the schedule must have, or `*` for any. */
+                "If-Match"?: string | null;
+                /** @description `*` if the schedule must not exist yet. */
+                "If-None-Match"?: string | null;
+            };
+            path: {
+                /** @description The name of the schedule. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "spec": {
+                 *         "channel": "reports",
+                 *         "cron": "30 2 * * *",
+                 *         "message": {
+                 *           "body": "nightly"
+                 *         },
+                 *         "zone": "Europe/Berlin"
+                 *       }
+                 *     }
+                 */
+                "application/json": components["schemas"]["NewSchedule"];
+            };
+        };
+        responses: {
+            /** @description It was replaced, was unchanged, or passed the dry run. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Schedule"];
+                };
+            };
+            /** @description It was created. */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Schedule"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_schedule: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: {
+                /** @description The revision that the schedule must have. */
+                "If-Match"?: string | null;
+            };
+            path: {
+                /** @description The name of the schedule. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The schedule as it was. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Schedule"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    pause_schedule: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The name of the schedule. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Schedule"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    resume_schedule: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The name of the schedule. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Schedule"];
                 };
             };
             /** @description The request failed. */

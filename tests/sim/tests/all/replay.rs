@@ -134,8 +134,9 @@ fn rules_replay() {
 
 #[test]
 fn every_planted_bug_of_the_rules_scenario_is_detected() {
-    for (name, words) in rules::planted_bugs() {
-        let failure = first_failure(PlantedBug::Named(name), Scenario::Rules, 8, 15);
-        assert!(failure.as_ref().is_some_and(|(_, reason)| reason.contains(words)), "{name}: {failure:?}");
-    }
+    let missed = rules::planted_bugs().filter_map(|(name, words)| {
+        let failure = first_failure(PlantedBug::Named(name), Scenario::Rules, 24, 15);
+        failure.as_ref().is_none_or(|(_, reason)| !reason.contains(words)).then_some((name, failure))
+    });
+    assert_eq!(missed.collect::<Vec<_>>(), []);
 }

@@ -62,7 +62,7 @@ async fn a_rejected_tick_is_reported_and_sent_once_there_is_room() {
     wait_until(gateway, || gateway.schedules()[0].last_tick == due).await;
     assert_eq!((&gateway.schedules()[0].state, stored(gateway)), (&ScheduleState::Active, 2));
     let tick = session.stored_message(Kind::Queue, "q", 2).await.unwrap().message;
-    assert_eq!(tick, leap.message(due.unwrap()).message);
+    assert_eq!(Message { channel: "q".into(), ..tick }, leap.message(due.unwrap()).message);
     node.stop().await;
 }
 

@@ -29,7 +29,8 @@ impl Timing {
         // minute or hour is a list, and `0 2,14 * * *` would fire twice or not at all.
         let rule = if is_every_hour { FixedTimeRule::SingleValue } else { FixedTimeRule::All };
         let cron = CronParser::builder().fixed_time_rule(rule).build().parse(cron);
-        let cron = cron.map_err(|error| invalid(error.to_string().trim_end_matches('.')))?;
+        let hint = if fields.iter().any(|it| it.contains('-')) { "; a range must ascend, as in 22-23,0-2" } else { "" };
+        let cron = cron.map_err(|error| invalid(&format!("{}{hint}", error.to_string().trim_end_matches('.'))))?;
         // The bundled zones are the same on all nodes of one version, and exist in an image without system files.
         let zone = zone.map_or(Ok(TimeZone::UTC), |name| TimeZoneDatabase::bundled().get(name));
         let zone = zone.ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {

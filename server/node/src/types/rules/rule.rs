@@ -73,6 +73,9 @@ impl Rule {
     pub fn new(kind: &str, pattern: &str, spec: Spec) -> Result<Self, RuleError> {
         let kind = kind_named(kind)?;
         check_pattern(pattern).map_err(|problem| RuleError::new("pattern", problem))?;
+        if pattern.split('.').any(|segment| matches!(segment, "#" | "+")) {
+            return Err(RuleError::new("pattern", "# and + are not wildcards: use * for one segment, or a final >"));
+        }
         let rule = Self { kind, pattern: pattern.into(), spec: Arc::new(spec) };
         let mut settings = Settings::default();
         rule.apply_to(&mut settings)?;
@@ -87,6 +90,9 @@ impl Rule {
         }
         if settings.dead_letters_expired && settings.dead_letter_queue.is_none() {
             return Err(RuleError::new("onExpiry", "dead_letter needs a deadLetterQueue in the same rule"));
+        }
+        if settings.dead_letter_queue.as_deref() == Some(pattern) {
+            return Err(RuleError::new("deadLetterQueue", "is the queue itself; name another, such as {channel}.dead"));
         }
         Ok(rule)
     }

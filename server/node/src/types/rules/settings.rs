@@ -252,8 +252,9 @@ fn duration(value: &Value, allowed: RangeInclusive<Duration>) -> Result<Duration
     if text != "0" && text.parse::<f64>().is_ok() {
         return Err(format!("{text} needs a unit: ms, s, m, h or d"));
     }
-    let duration = quantities::duration(&text, "seconds")?;
     let (min, days) = (allowed.start(), allowed.end().as_secs() / DAY.as_secs());
+    let duration = quantities::duration(&text, "seconds")
+        .map_err(|_| format!("{text:?} is not a duration of up to {days}d, such as 90s, 15m, 12h or 1h30m"))?;
     if allowed.contains(&duration) { Ok(duration) } else { Err(format!("{text} is not between {min:?} and {days}d")) }
 }
 
@@ -313,6 +314,9 @@ fn filters(value: &Value) -> Result<Vec<(String, Arc<Filter>)>, String> {
         let Value::Object(conditions) = conditions else {
             return Err(format!("{group}: {conditions} is not of the form {{tags.NAME: VALUE}}"));
         };
+        if let Some(field) = ["origin", "reason"].into_iter().find(|field| conditions.contains_key(*field)) {
+            return Err(format!("{group}: only dead letters have `{field}`: use `tags.NAME`, `id` or `metadata`"));
+        }
         let conditions: BTreeMap<String, Value> = conditions.clone().into_iter().collect();
         let filter = Filter::try_from(conditions).map_err(|error| format!("{group}: {error}"))?;
         filters.push((group.clone(), Arc::new(filter)));

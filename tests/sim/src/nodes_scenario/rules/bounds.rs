@@ -178,8 +178,12 @@ async fn plant_bugs(queue: &Channel, client: Client) {
     while client.is_running() && (is_oldest || is_newest) {
         client.sleep_up_to(400).await;
         let node = client.node();
-        let ends = queue.inspect(node, |it| (it.next_unsettled(0).unwrap_or(0), it.next_sequence() - 1));
-        let (oldest, newest) = ends.unwrap_or_default();
+        let ends = queue.inspect(node, |it| (it.next_unsettled(0).unwrap_or(0), it.next_sequence() - 1, it.waiting()));
+        let (oldest, newest, waiting) = ends.unwrap_or_default();
+        // In a shorter queue the newest message may be in flight, which another check would report first.
+        if is_newest && waiting < MAX_MESSAGES {
+            continue;
+        }
         let sequences = Sequences::one(if is_oldest { oldest } else { newest });
         let remove = |channel| {
             if is_oldest {

@@ -144,16 +144,16 @@ impl Filters {
 
     /// Joins a group at some node for a while.
     async fn read(&self, client: &Client, group: &'static str, lifetime: Duration) {
+        if group == NOTHING && self.stage.has_bug(OFFSET_STUCK) {
+            // Any subscription would advance the offset, even one that takes nothing.
+            return client.scenario.cluster.world().sleep(lifetime).await;
+        }
         let (filters, rng) = (self.clone(), client.rng.clone());
         let reading = client.scenario.manage(client.node(), move |mut session| async move {
             session.caller.connection = Connection::with_explicit_confirmation();
             let subscriber = Subscriber { client: CLIENT.into(), channel: STORED.into(), group: group.into() };
             let mut subscription = session.subscribe_stored(&subscriber, Position::First).await.ok()?;
             let (clock, deadline, mut confirmed) = (&session.runtime().clock, session.after(lifetime), 0_u64);
-            if group == NOTHING && filters.stage.has_bug(OFFSET_STUCK) {
-                clock.sleep_until(deadline).await;
-                return None;
-            }
             while clock.now() < deadline {
                 let first = clock.timeout_at(deadline, poll_fn(|cx| subscription.poll_next(cx))).await.ok()?;
                 let more = std::iter::from_fn(|| poll_fn(|cx| subscription.poll_next(cx)).now_or_never()).take(7);
