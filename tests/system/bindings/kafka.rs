@@ -25,7 +25,9 @@ async fn start(port: u16, back: &str) -> (Server, TempDir) {
     let file = folder.path().join("bindings.yaml");
     std::fs::write(&file, bindings(port, back)).expect("to write the file");
     let arguments = vec!["--bindings".to_owned(), file.display().to_string()];
-    (Server::start_with(Options { arguments, errors_expected: true, ..Options::default() }).await, folder)
+    let rule = r#"[{"kind": "queues", "pattern": "back", "dedupBy": "message_id", "dedupWindow": "1h"}]"#;
+    let environment = [("KUBEMQ_CHANNELS".to_owned(), rule.to_owned())].into();
+    (Server::start_with(Options { arguments, environment, errors_expected: true, ..Options::default() }).await, folder)
 }
 
 fn bindings(port: u16, back: &str) -> String {
@@ -84,7 +86,7 @@ async fn killed_drivers_lose_nothing_and_none_outlives_the_broker() {
     let kafka = Kafka::start().await;
     let (mut server, _folder) = start(kafka.process.port, "back").await;
     let client = Client::connect(&server.grpc()).await;
-    let (mut missing, mut killed) = (BTreeSet::new(), Vec::new());
+    let (mut missing, mut records, mut killed) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
     for round in 0..3 {
         let sent: Vec<String> = (0..2_000).map(|number| format!("{round}-{number}")).collect();
         client.fill("orders", sent.clone()).await;
@@ -97,8 +99,9 @@ async fn killed_drivers_lose_nothing_and_none_outlives_the_broker() {
         // The kill comes after this round's first message has returned, and usually before its last one.
         let goal = if round < 2 { missing.len() - 1 } else { 0 };
         wait_until("the messages to return", TIMEOUT, async || {
-            for body in bodies(&client.receive("back", if goal == 0 { 1_000 } else { 100 }, 1).await.messages) {
-                missing.remove(&body);
+            for message in client.receive("back", if goal == 0 { 1_000 } else { 100 }, 1).await.messages {
+                missing.remove(&*String::from_utf8_lossy(&message.body));
+                assert!(records.insert(message.message_id), "`dedupBy` must store each record once");
             }
             (missing.len() <= goal).then_some(())
         })
