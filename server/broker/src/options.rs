@@ -15,7 +15,7 @@ const ORDER: u8 = 8;
 const DELAY_KEY: u8 = 16;
 
 /// 128 bits of a cryptographic hash of a key.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyHash(pub [u64; 2]);
 
 impl KeyHash {

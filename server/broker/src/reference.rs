@@ -14,7 +14,7 @@ pub struct Stored {
 }
 
 /// An entry index (48 bits) and a part of that entry (16 bits). References sort in log order.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Reference(u64);
 
 impl Reference {

@@ -206,7 +206,7 @@ fn check_keys() {
         let keyed = sends(count, 0, |key| PublishOptions { order: DeliveryOrder::Key(key.0[0] as u32), ..none });
         let named = sends(count, 3_600_000, |key| PublishOptions { delay_key: Some(key), ..none });
         sizes.extend([
-            ("de-duplication key", count, dedup, 76),
+            ("de-duplication key", count, dedup, 68),
             ("message with a key", count, keyed, 72),
             ("named delayed message", count, named, 230),
             ("backoff", count, backoffs(count), 68),

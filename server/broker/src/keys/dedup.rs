@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-use super::table::{ChannelKey, Sharded as _, Table};
+use super::table::{ChannelKey, SHARDS, Sharded as _, Table};
 use crate::codec::{put_number, take_number, take_number_u32};
 use crate::name::ChannelId;
 use crate::options::KeyHash;
@@ -34,8 +34,8 @@ impl Window {
 pub(crate) struct DedupKeys {
     windows: Table<ChannelKey, Window>,
     /// The earliest end of a window in each shard. It must be exact, because it decides what a sweep removes, and a
-    /// restored replica computes it from the keys.
-    earliest: BTreeMap<u16, u64>,
+    /// restored replica computes it from the keys. Empty until the first key arrives.
+    earliest: Vec<Option<u64>>,
     /// The number of keys of each channel that has any.
     counts: Arc<BTreeMap<ChannelId, u64>>,
 }
@@ -57,8 +57,10 @@ impl DedupKeys {
 
     /// Returns whether the key was there before.
     fn insert(&mut self, key: ChannelKey, window: Window) -> bool {
-        let earliest = self.earliest.entry(key.shard()).or_insert(window.end());
-        *earliest = window.end().min(*earliest);
+        self.earliest.resize(SHARDS.into(), None);
+        if let Some(earliest) = self.earliest.get_mut(usize::from(key.shard())) {
+            *earliest = Some(earliest.map_or(window.end(), |earliest| earliest.min(window.end())));
+        }
         let existed = self.windows.insert(key, window).is_some();
         *Arc::make_mut(&mut self.counts).entry(key.1).or_default() += u64::from(!existed);
         existed
@@ -77,16 +79,15 @@ impl DedupKeys {
             }
             is_kept
         });
-        match earliest {
-            Some(earliest) => self.earliest.insert(shard, earliest),
-            None => self.earliest.remove(&shard),
-        };
+        if let Some(slot) = self.earliest.get_mut(usize::from(shard)) {
+            *slot = earliest;
+        }
     }
 
     /// Removes the keys that have expired at `time` from the shards where the first one expired longest ago.
     pub(crate) fn forget_expired(&mut self, time: u64) {
-        let expired = self.earliest.iter().filter(|(_, end)| **end <= time);
-        let mut shards: Vec<(u64, u16)> = expired.map(|(shard, end)| (*end, *shard)).collect();
+        let ends = (0..SHARDS).zip(&self.earliest).filter_map(|(shard, end)| Some(((*end)?, shard)));
+        let mut shards: Vec<(u64, u16)> = ends.filter(|(end, _)| *end <= time).collect();
         shards.sort_unstable();
         for (_, shard) in shards.into_iter().take(SHARDS_PER_SWEEP) {
             self.retain(shard, |_, window| time < window.end());
@@ -96,8 +97,7 @@ impl DedupKeys {
     /// Removes the keys of a deleted channel.
     pub(crate) fn forget_channel(&mut self, deleted: ChannelId) {
         if self.has_keys(deleted) {
-            let shards: Vec<u16> = self.earliest.keys().copied().collect();
-            shards.into_iter().for_each(|shard| self.retain(shard, |channel, _| channel != deleted));
+            (0..SHARDS).for_each(|shard| self.retain(shard, |channel, _| channel != deleted));
         }
     }
 
@@ -108,7 +108,7 @@ impl DedupKeys {
 
     /// Returns when the first window ends.
     pub(crate) fn first_expiry(&self) -> Option<u64> {
-        self.earliest.values().min().copied()
+        self.earliest.iter().flatten().min().copied()
     }
 
     pub(super) fn next_shard(&self, from: u16) -> Option<u16> {
