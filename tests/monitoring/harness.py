@@ -4,6 +4,7 @@ import contextlib
 import logging
 import os
 import pathlib
+import shlex
 import socket
 import subprocess
 import tempfile
@@ -68,7 +69,7 @@ class Test(unittest.TestCase):
     def kubemq(self, line):
         """Runs a kubemq command and returns its output."""
         done = subprocess.run(
-            [KUBEMQ, *line.split()], capture_output=True, text=True, timeout=WAIT_TIMEOUT, cwd=self.directory,
+            [KUBEMQ, *shlex.split(line)], capture_output=True, text=True, timeout=WAIT_TIMEOUT, cwd=self.directory,
             env=ENVIRONMENT,
         )
         self.assertEqual(done.returncode, 0, f"kubemq {line}: {done.stdout}{done.stderr}")

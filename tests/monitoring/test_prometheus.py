@@ -52,6 +52,7 @@ class Cluster(Test):
         self.make_traffic(hook)
         wait_until(self.check_panels)
         wait_until(self.check_totals)
+        self.nodes[0].run("schedules set tick '* * * * *' ticks x --kind events_store")
         wait_until(self.check_replicated_metrics)
         self.check_variables()
         self.check_metric_names_in_rules()

@@ -22,7 +22,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{ChannelId, Operation, Outcome, Sequences, Step};
+use kubemq_broker::{ChannelId, DropReason, Operation, Outcome, Sequences, Step};
 use kubemq_raft::batch::{MAX_BYTES, MAX_OPERATION_BYTES, MAX_OPERATIONS, exceeds_limits};
 use kubemq_raft::{Batch, Origin};
 use kubemq_runtime::latency::Latency;
@@ -230,6 +230,7 @@ impl Outbox {
             let mut inner = self.inner.lock();
             inner.is_open = false;
             inner.unconfirmed.iter_mut().for_each(|batch| batch.deadline = batch.deadline.or(Some(deadline)));
+            inner.withdraw_overflow_drops();
             inner.take_pending(|waiting| {
                 waiting.deadline = waiting.deadline.or(Some(deadline));
                 waiting.scope == LeaderScope::Current
@@ -590,6 +591,21 @@ impl OutboxInner {
         let abandoned = std::mem::take(&mut self.unconfirmed);
         abandoned.iter().for_each(|batch| self.record_unsettled(&batch.batch.operations));
         abandoned
+    }
+
+    /// Empties the drops for overflow in the unconfirmed batches, because the next leader may deliver those messages
+    /// before it gets the batch. If the batch is in the log already, its number makes the leader ignore this version.
+    fn withdraw_overflow_drops(&mut self) {
+        for Unconfirmed { batch, .. } in &mut self.unconfirmed {
+            for operation in Arc::make_mut(&mut batch.operations) {
+                if let Ok(Operation::Drop { channel, sequences, reason: reason @ DropReason::Overflow }) =
+                    Operation::decode(operation)
+                {
+                    *operation = Operation::Drop { channel, sequences: Sequences::default(), reason }.to_bytes();
+                    self.unsettled.extend((!sequences.is_empty()).then_some((channel, sequences)));
+                }
+            }
+        }
     }
 
     fn record_unsettled(&mut self, operations: &[Bytes]) {
