@@ -187,7 +187,8 @@ async fn plant_bugs(queue: &Channel, client: Client) {
         let sequences = Sequences::one(if is_oldest { oldest } else { newest });
         let remove = |channel| {
             if is_oldest {
-                Operation::Drop { channel, sequences, reason: DropReason::Overflow }
+                // A leader change would withdraw a drop for overflow, and release the message that a client holds.
+                Operation::Drop { channel, sequences, reason: DropReason::Expired }
             } else {
                 Operation::Ack { channel, sequences }
             }
