@@ -10,7 +10,7 @@ pub(crate) fn conditions(directory: &Path, broker: &Path) -> Vec<(&'static str, 
         ("memory", memory()),
         ("kernel", first_line("/proc/sys/kernel/osrelease")),
         ("file system", file_system(directory)),
-        ("broker", version_of(broker)),
+        ("broker", format!("{}, `{}` build", version_of(broker), profile_of(broker))),
         ("load average before the run", first_line("/proc/loadavg")),
     ]
 }
@@ -46,6 +46,11 @@ fn file_system(directory: &Path) -> String {
 fn version_of(broker: &Path) -> String {
     let output = Command::new(broker).arg("--version").output();
     output.map_or_else(|_| unknown(), |output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+/// Returns the name of the program's directory, which Cargo names after the profile.
+fn profile_of(broker: &Path) -> String {
+    broker.parent().and_then(Path::file_name).map_or_else(unknown, |name| name.display().to_string())
 }
 
 fn first_line(path: &str) -> String {

@@ -42,7 +42,7 @@ use workload::{Times, WORKLOADS};
   cargo build --profile dist -p kubemq-server -p kubemq-bench --features kubemq-server/full,kubemq-bench/cassandra
   target/dist/kubemq-bench table --write
   target/dist/kubemq-bench table --only 'upstream stream, 64' --rounds 1
-  tests/bench/peers/install && target/dist/kubemq-bench peers --write
+  tests/bench/compare --write
   target/dist/kubemq-bench cluster --write
   target/dist/kubemq-bench api --write
   target/dist/kubemq-bench rules --write
@@ -76,7 +76,7 @@ struct Selection {
     /// Measure only rows whose name contains this text
     #[arg(long, default_value = "", hide_default_value = true)]
     only: String,
-    /// Also write the table to its section of tests/bench/RESULTS.md
+    /// Also write the table to its section of tests/bench/RESULTS.md, or for `peers` to the manual
     #[arg(long, conflicts_with = "only")]
     write: bool,
 }
@@ -89,7 +89,7 @@ enum Command {
     Log,
     /// Measure all single-node workloads and print the table
     Table(Selection),
-    /// Compare this broker with other brokers; `table` also does this if they are installed
+    /// Compare this broker with other brokers; tests/bench/compare installs them first
     Peers(Selection),
     /// Profile the cost per message on the hot paths: system calls, wake-ups, allocations and functions
     Profile(Selection),
@@ -178,20 +178,12 @@ async fn command(arguments: &Arguments, runtime: Runtime) -> anyhow::Result<()> 
         Command::Table(Selection { broker, only, write }) => {
             let broker = broker.clone().map_or_else(default_broker_path, Ok)?;
             let plan = table::Plan { broker: &broker, directory, rounds, times, only };
-            show(&table::run(&plan, &runtime).await?, *write)?;
-            if !peers::has_workload(only) {
-                return Ok(());
-            }
-            if !peers::are_installed() {
-                output::note(format_args!("other brokers are not installed: run tests/bench/peers/install"));
-                return Ok(());
-            }
-            show(&peers::run(&plan, &runtime).await?, *write)
+            show(&table::run(&plan, &runtime).await?, *write)
         }
         Command::Peers(Selection { broker, only, write }) => {
             let broker = broker.clone().map_or_else(default_broker_path, Ok)?;
             let plan = table::Plan { broker: &broker, directory, rounds, times, only };
-            show(&peers::run(&plan, &runtime).await?, *write)
+            peers::run(&plan, *write, &runtime).await
         }
         Command::Profile(Selection { broker, only, write }) => {
             let broker = broker.clone().map_or_else(default_broker_path, Ok)?;

@@ -113,7 +113,6 @@ pub(crate) fn medians(samples: &[Sample]) -> Sample {
         client_us: of(|sample| sample.client_us),
         server_us: of(|sample| sample.server_us),
         amplification: of(|sample| sample.amplification),
-        resident_bytes: of(|sample| sample.resident_bytes),
         syncs: of(|sample| sample.syncs),
         flushes: of(|sample| sample.flushes),
     }
@@ -331,8 +330,8 @@ mod tests {
     use crate::workload::NO_GOAL;
 
     fn sample(rate: f64, p50_us: f64, p99_us: f64) -> Sample {
-        let (client_us, server_us, amplification, resident_bytes, flushes) = (0.0, 0.0, 0.0, 0.0, 0.0);
-        Sample { rate, p50_us, p99_us, client_us, server_us, amplification, resident_bytes, syncs: 10.0, flushes }
+        let (client_us, server_us, amplification, flushes) = (0.0, 0.0, 0.0, 0.0);
+        Sample { rate, p50_us, p99_us, client_us, server_us, amplification, syncs: 10.0, flushes }
     }
 
     fn met(goal: Goal, broker: Sample) -> Option<bool> {

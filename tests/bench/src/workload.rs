@@ -4,7 +4,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use kubemq_cli::bench::process::resident_bytes;
 use kubemq_cli::bench::{Load, Mode, Progress, Report};
 use kubemq_cli::client::{Token, endpoint};
 use kubemq_runtime::Runtime;
@@ -195,13 +194,23 @@ pub(crate) struct Sample {
     pub(crate) server_us: f64,
     /// Bytes that the server wrote to disk per byte of message body.
     pub(crate) amplification: f64,
-    /// The server's resident memory at the end.
-    pub(crate) resident_bytes: f64,
     /// Syncs of the broker's log per second. NaN for other servers.
     pub(crate) syncs: f64,
     /// Disk flushes per second, across all processes.
     pub(crate) flushes: f64,
 }
+
+/// A sample in which nothing was measured.
+pub(crate) const NO_SAMPLE: Sample = Sample {
+    rate: f64::NAN,
+    p50_us: f64::NAN,
+    p99_us: f64::NAN,
+    client_us: f64::NAN,
+    server_us: f64::NAN,
+    amplification: f64::NAN,
+    syncs: f64::NAN,
+    flushes: f64::NAN,
+};
 
 /// Counters sampled during a load, at the end of its warm-up and at its last progress report.
 #[derive(Default)]
@@ -300,8 +309,6 @@ impl Workload {
             client_us: 1e6 * per_message(report.client_cpu_seconds),
             server_us: 1e6 * per_message(report.broker_cpu_seconds),
             amplification: per_message(written) / f64::from(self.body),
-            #[expect(clippy::cast_precision_loss, reason = "a process has far fewer than 2^52 bytes")]
-            resident_bytes: resident_bytes(Some(server.id())).map_or(f64::NAN, |bytes| bytes as f64),
             syncs: counted.per_second(|counts| counts.syncs),
             flushes: counted.per_second(|counts| counts.flushes),
         })
@@ -320,9 +327,7 @@ impl Workload {
             client_us: 1e6 * counted.client.cpu.as_secs_f64() / messages,
             server_us: 1e6 * counted.server.cpu.as_secs_f64() / messages,
             amplification: written / messages / f64::from(self.body),
-            resident_bytes: f64::NAN,
-            syncs: f64::NAN,
-            flushes: f64::NAN,
+            ..NO_SAMPLE
         })
     }
 }

@@ -1,5 +1,5 @@
-//! Kafka in KRaft mode: one single-partition topic per channel, one producer that waits for all replicas (there is
-//! one), and one group consumer that commits its offsets.
+//! Kafka in KRaft mode: one single-partition topic per channel, one producer that waits for all replicas, and
+//! one group consumer that commits its offsets.
 //!
 //! The client is librdkafka, because the client shares the CPUs with the server and the Java client would spend the
 //! measurement warming up.
@@ -16,65 +16,74 @@ use rdkafka::consumer::{CommitMode, Consumer as _, StreamConsumer};
 use rdkafka::message::Message as _;
 use rdkafka::producer::{FutureProducer, FutureRecord};
 
+use crate::Arguments;
+use crate::load::{Load, Work};
+use crate::meter::Meter;
 use crate::server::{Server, free_port};
-use crate::{Arguments, Load};
 
 /// A cluster id in the format that Kafka requires.
 const CLUSTER: &str = "a3ViZW1xLXBlZXJzLTAwMQ";
 
-pub(crate) fn start(arguments: &Arguments) -> anyhow::Result<Server> {
-    let mut server = Server::prepare(&arguments.directory)?;
+pub(crate) fn start(arguments: &Arguments) -> anyhow::Result<Vec<Server>> {
     let classes = format!("{}/*", arguments.servers.join("kafka/lib").canonicalize()?.display());
-    let (port, controller) = (server.port(), free_port()?);
+    let controllers = (0..arguments.nodes).map(|_| free_port()).collect::<anyhow::Result<Vec<_>>>()?;
+    let voters: Vec<String> =
+        controllers.iter().enumerate().map(|(id, port)| format!("{id}@127.0.0.1:{port}")).collect();
+    let (voters, copies, majority) = (voters.join(","), arguments.nodes, arguments.majority());
     let flush = if arguments.synced { "log.flush.interval.messages=1\n" } else { "" };
-    let text = format!(
-        "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@127.0.0.1:{controller}\n\
-         listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}\n\
-         advertised.listeners=PLAINTEXT://127.0.0.1:{port}\ncontroller.listener.names=CONTROLLER\n\
-         log.dirs={}\nauto.create.topics.enable=false\noffsets.topic.replication.factor=1\n\
-         offsets.topic.num.partitions=1\ngroup.initial.rebalance.delay.ms=0\n{flush}",
-        server.directory().join("data").display()
-    );
-    let file = server.file("server.properties", &text)?;
-    let formatted = Command::new("java")
-        .args(["-cp", &classes, "kafka.tools.StorageTool", "format", "-t", CLUSTER, "-c"])
-        .arg(&file)
-        .output()
-        .context("could not start java")?;
-    anyhow::ensure!(formatted.status.success(), "{}", String::from_utf8_lossy(&formatted.stderr));
-    // The settings of Kafka's own start script.
-    server.spawn(
-        Command::new("java")
-            .args(["-Xms1G", "-Xmx1G", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"])
-            .args(["-XX:InitiatingHeapOccupancyPercent=35", "-XX:+ExplicitGCInvokesConcurrent"])
-            .args(["-Djava.awt.headless=true", "-cp", &classes, "kafka.Kafka"])
-            .arg(file),
-    )?;
-    server.wait()?;
-    Ok(server)
+    let mut nodes = Vec::new();
+    for (id, controller) in controllers.into_iter().enumerate() {
+        let mut server = Server::prepare(&arguments.directory)?;
+        let (port, data) = (server.port(), server.directory().join("data"));
+        let text = format!(
+            "process.roles=broker,controller\nnode.id={id}\ncontroller.quorum.voters={voters}\n\
+             listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}\n\
+             advertised.listeners=PLAINTEXT://127.0.0.1:{port}\ncontroller.listener.names=CONTROLLER\n\
+             log.dirs={}\nauto.create.topics.enable=false\noffsets.topic.replication.factor={copies}\n\
+             min.insync.replicas={majority}\noffsets.topic.num.partitions=1\n\
+             group.initial.rebalance.delay.ms=0\n{flush}",
+            data.display()
+        );
+        let file = server.file("server.properties", &text)?;
+        let formatted = Command::new("java")
+            .args(["-cp", &classes, "kafka.tools.StorageTool", "format", "-t", CLUSTER, "-c"])
+            .arg(&file)
+            .output()
+            .context("could not start java")?;
+        anyhow::ensure!(formatted.status.success(), "{}", String::from_utf8_lossy(&formatted.stderr));
+        // The settings of Kafka's own start script.
+        server.spawn(
+            Command::new("java")
+                .args(["-Xms1G", "-Xmx1G", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"])
+                .args(["-XX:InitiatingHeapOccupancyPercent=35", "-XX:+ExplicitGCInvokesConcurrent"])
+                .args(["-Djava.awt.headless=true", "-cp", &classes, "kafka.Kafka"])
+                .arg(file),
+        )?;
+        nodes.push(server);
+    }
+    // A node opens its port only once a majority is running.
+    nodes.iter_mut().try_for_each(Server::wait)?;
+    Ok(nodes)
 }
 
 pub(crate) async fn run(address: &str, load: &Load<'_>) -> anyhow::Result<()> {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", address).set("broker.address.family", "v4");
-    let channels = load.channels();
-    make_topics(&config, &channels).await?;
-    if load.consumes() {
+    make_topics(&config, &load.channels, load.arguments.nodes).await?;
+    let subscribe = || {
+        // A record's own header takes less than 64 bytes.
+        let fetch_bytes = usize::from(load.fetch_size()) * (load.arguments.size as usize + 64);
         let consumer: StreamConsumer = config
             .clone()
-            .set("group.id", "bench")
+            .set("group.id", &load.name)
             .set("enable.auto.commit", "false")
             .set("auto.offset.reset", "earliest")
             .set("fetch.wait.max.ms", "100")
+            .set("max.partition.fetch.bytes", fetch_bytes.to_string())
             .create()?;
-        consumer.subscribe(&channels.iter().map(String::as_str).collect::<Vec<_>>())?;
-        let (meter, batch_size) = (load.meter.clone(), (load.arguments.in_flight as usize / 2).max(1));
-        tokio::spawn(async move {
-            if let Err(error) = consume(&consumer, batch_size, &meter).await {
-                eprintln!("error: {error:#}");
-            }
-        });
-    }
+        consumer.subscribe(&load.channels.iter().map(String::as_str).collect::<Vec<_>>())?;
+        anyhow::Ok(consumer)
+    };
     let producer: FutureProducer = config
         .clone()
         .set("acks", "all")
@@ -83,23 +92,24 @@ pub(crate) async fn run(address: &str, load: &Load<'_>) -> anyhow::Result<()> {
         .set("queue.buffering.max.ms", "0")
         .set("max.in.flight.requests.per.connection", "1")
         .create()?;
-    let size = load.arguments.size as usize;
-    let (producer, channels) = (&producer, &channels);
-    load.meter
-        .publish(size, load.consumes(), |number, body| async move {
-            let record =
-                FutureRecord::<(), [u8]>::to(&channels[number % channels.len()]).partition(0).payload(&body[..]);
-            let sent = producer.send_result(record).map_err(|(error, _)| error)?;
-            sent.await?.map_err(|(error, _)| error)?;
-            Ok(())
-        })
-        .await
+    let publishing = load.publish(async |number, body| {
+        let record = FutureRecord::<(), [u8]>::to(load.channel(number)).partition(0).payload(&body[..]);
+        let sent = producer.send_result(record).map_err(|(error, _)| error)?;
+        Ok(sent.await?.map(drop).map_err(|(error, _)| error)?)
+    });
+    if load.workload.work == Work::EndToEnd {
+        let (consumer, batch_size) = (subscribe()?, usize::from(load.workload.in_flight / 2).max(1));
+        return tokio::try_join!(publishing, consume(&consumer, batch_size, &load.meter)).map(drop);
+    }
+    let backlog = publishing.await?;
+    let consumer = subscribe()?;
+    load.meter.work(backlog, async || Ok(consumer.commit_message(&consumer.recv().await?, CommitMode::Sync)?)).await
 }
 
-async fn make_topics(config: &ClientConfig, channels: &[String]) -> anyhow::Result<()> {
+async fn make_topics(config: &ClientConfig, channels: &[String], copies: u8) -> anyhow::Result<()> {
     let admin: AdminClient<DefaultClientContext> = config.create()?;
     let topics: Vec<NewTopic<'_>> =
-        channels.iter().map(|channel| NewTopic::new(channel, 1, TopicReplication::Fixed(1))).collect();
+        channels.iter().map(|channel| NewTopic::new(channel, 1, TopicReplication::Fixed(copies.into()))).collect();
     let options = AdminOptions::new().operation_timeout(Some(Duration::from_secs(30)));
     for made in admin.create_topics(&topics, &options).await? {
         made.map_err(|(topic, error)| anyhow::anyhow!("{topic}: {error}"))?;
@@ -108,7 +118,7 @@ async fn make_topics(config: &ClientConfig, channels: &[String]) -> anyhow::Resu
 }
 
 /// Receives messages, and commits whenever a full batch has been received since the last commit.
-async fn consume(consumer: &StreamConsumer, batch_size: usize, meter: &crate::meter::Meter) -> anyhow::Result<()> {
+async fn consume(consumer: &StreamConsumer, batch_size: usize, meter: &Meter) -> anyhow::Result<()> {
     let mut ready = consumer.stream().ready_chunks(batch_size);
     let mut since = 0;
     while let Some(chunk) = ready.next().await {

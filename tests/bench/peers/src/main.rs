@@ -1,13 +1,13 @@
-//! `kubemq-peers`: takes one measurement of another broker, under the load that `kubemq-bench` applies to KubeMQ.
+//! `kubemq-peers`: measures another broker under the loads that `kubemq-bench` applies to KubeMQ.
 //!
-//! Each run starts a server in a new directory on free ports, loads it with a commonly used client, and prints one line
-//! of JSON: messages per second, latencies, and the resource use of client, server and disk. `kubemq-bench peers` calls
-//! it for every row and builds the table. This program installs nothing (`install` does) and checks no goals. A
-//! rejected message or a server that fails to start invalidates the measurement.
+//! It starts the servers in new directories on free ports, runs each workload with a commonly used client, and prints
+//! one line of JSON for each: its figures, or why there are none. `kubemq-bench peers` calls it for every broker and
+//! builds the table. This program installs nothing; `install` does. A rejected message invalidates a measurement.
 
 #[path = "../../src/flushes.rs"]
 mod flushes;
 mod kafka;
+mod load;
 mod meter;
 mod nats;
 #[path = "../../../../server/cli/src/bench/process.rs"]
@@ -22,45 +22,53 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use clap::Parser as _;
+use load::{Load, Work, Workload};
 use meter::Meter;
 use serde::Serialize;
 use server::Server;
 
-/// Measure another broker once and print the result as JSON
+/// How long Kafka is loaded before the first measurement, so that Java has compiled its hot code. The nodes share the
+/// processors, so each adds this time.
+const JAVA_WARM_UP: Duration = Duration::from_secs(15);
+
+/// Measure another broker and print the results as JSON
 #[derive(Clone, clap::Parser)]
 struct Arguments {
     /// The broker to measure
     system: System,
-    /// The workload
-    work: Work,
-    /// Sync to disk before each acknowledgement, instead of using the broker's default
+    /// The workloads, each as WORK:IN_FLIGHT:CHANNELS; the work is publish, end-to-end or worker
+    #[arg(required = true)]
+    workloads: Vec<Workload>,
+    /// Flush to disk before each acknowledgement, instead of using the broker's default
     #[arg(long)]
     synced: bool,
-    /// Number of messages in flight
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
-    in_flight: u32,
-    /// Number of streams, queues or topics, used round-robin
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
-    channels: u32,
-    /// Number of NATS or RabbitMQ nodes, each with a copy of every message; clients connect to the first
+    /// Number of nodes, each with a copy of every message
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=5))]
     nodes: u8,
     /// Message size in bytes
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(16..=1 << 20))]
     size: u32,
-    /// Seconds to measure
+    /// Seconds to measure each workload
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// Seconds to warm up before measuring
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(0..=600))]
+    /// Seconds to run each workload before measuring
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(0..=600))]
     warm_up: u64,
-    /// Directory for the server's data
+    /// Directory for the servers' data
     #[arg(long, default_value = ".")]
     directory: PathBuf,
     /// Directory where `install` put the servers
     #[arg(long)]
     servers: PathBuf,
+}
+
+impl Arguments {
+    /// Returns the number of nodes that must have a message before it is acknowledged.
+    fn majority(&self) -> u8 {
+        self.nodes / 2 + 1
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -75,14 +83,6 @@ enum System {
     Kafka,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Work {
-    /// Publish; a message is done when it is confirmed
-    Publish,
-    /// Publish, receive and settle concurrently; a message is done when its consumer has received it
-    EndToEnd,
-}
-
 /// The result of one measurement.
 #[derive(Serialize)]
 struct Sample {
@@ -92,23 +92,15 @@ struct Sample {
     p99_us: f64,
     /// This program's CPU time per message.
     client_us: f64,
-    /// The server's CPU time per message.
+    /// The CPU time of all nodes per message.
     server_us: f64,
-    /// The server's resident memory at the end.
-    resident_bytes: u64,
     /// Disk flushes per second, across all processes.
     flushes: f64,
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    let executor = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let measured = executor.map_err(anyhow::Error::from).and_then(|executor| executor.block_on(measure(&arguments)));
-    match measured.and_then(|sample| Ok(serde_json::to_string(&sample)?)) {
-        Ok(line) => {
-            println!("{line}");
-            ExitCode::SUCCESS
-        }
+    match run(&Arguments::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             writeln!(std::io::stderr(), "error: {error:#}").ok();
             ExitCode::FAILURE
@@ -116,92 +108,83 @@ fn main() -> ExitCode {
     }
 }
 
-async fn measure(arguments: &Arguments) -> anyhow::Result<Sample> {
+fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let nodes = match arguments.system {
         System::Nats => nats::start(arguments)?,
         System::Rabbitmq => rabbitmq::start(arguments)?,
-        _ if arguments.nodes > 1 => anyhow::bail!("only NATS and RabbitMQ can run with several nodes"),
-        System::Redis => vec![redis_streams::start(arguments)?],
-        System::Kafka => vec![kafka::start(arguments)?],
+        System::Redis => redis_streams::start(arguments)?,
+        System::Kafka => kafka::start(arguments)?,
     };
-    let meter = Meter::new(arguments.in_flight)?;
-    let (address, load) = (nodes[0].address(), Load { arguments, meter: meter.clone() });
+    if arguments.system == System::Kafka {
+        let workload = Workload { work: Work::EndToEnd, in_flight: 4, channels: 1 };
+        measure(arguments, &nodes, &Load::new(arguments, "warm-up", workload)?, JAVA_WARM_UP * arguments.nodes.into())?;
+    }
+    for (number, workload) in arguments.workloads.iter().enumerate() {
+        let load = Load::new(arguments, &format!("bench-{number}"), *workload)?;
+        let line = match measure(arguments, &nodes, &load, Duration::from_secs(arguments.warm_up)) {
+            Ok(sample) => serde_json::to_value(sample)?,
+            Err(error) => serde_json::json!({"error": format!("{error:#}")}),
+        };
+        writeln!(std::io::stdout(), "{line}")?;
+    }
+    Ok(())
+}
+
+/// Runs one load on an executor of its own, so that its connections and consumers end with it.
+fn measure(arguments: &Arguments, nodes: &[Server], load: &Load<'_>, warm_up: Duration) -> anyhow::Result<Sample> {
+    let address = nodes[0].address();
     let running = async {
         match arguments.system {
-            System::Nats => nats::run(&address, &load).await,
-            System::Rabbitmq => rabbitmq::run(&address, &load).await,
-            System::Redis => redis_streams::run(&address, &load).await,
-            System::Kafka => kafka::run(&address, &load).await,
+            System::Nats => nats::run(&address, load).await,
+            System::Rabbitmq => rabbitmq::run(&address, load).await,
+            System::Redis => redis_streams::run(&address, load).await,
+            System::Kafka => kafka::run(&address, load).await,
         }
     };
-    tokio::select! {
-        biased;
-        sample = watch(arguments, &nodes[0], &meter) => sample,
-        ended = running => match ended {
-            Ok(()) => anyhow::bail!("the load ended unexpectedly"),
-            Err(error) => Err(error),
-        },
-    }
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        tokio::select! {
+            biased;
+            sample = watch(arguments, nodes, &load.meter, warm_up) => sample,
+            ended = running => Err(ended.err().context("the load ended unexpectedly")?),
+        }
+    })
 }
 
 /// Waits for the first message, the warm-up and the measurement period, and returns the result.
-async fn watch(arguments: &Arguments, server: &Server, meter: &Meter) -> anyhow::Result<Sample> {
+async fn watch(arguments: &Arguments, nodes: &[Server], meter: &Meter, warm_up: Duration) -> anyhow::Result<Sample> {
     meter.begun().await?;
-    tokio::time::sleep(Duration::from_secs(arguments.warm_up)).await;
-    let before = Used::of(server, &arguments.directory)?;
+    tokio::time::sleep(warm_up).await;
+    let before = Used::of(nodes, &arguments.directory)?;
     meter.start_over();
-    tokio::time::sleep(Duration::from_secs(arguments.seconds)).await;
+    // The period ends early if a worker has emptied its queue.
+    tokio::time::timeout(Duration::from_secs(arguments.seconds), meter.finished()).await.ok();
     let seen = meter.seen();
-    let after = Used::of(server, &arguments.directory)?;
-    anyhow::ensure!(seen.messages > 0, "no message completed in {} s", arguments.seconds);
+    let after = Used::of(nodes, &arguments.directory)?;
+    anyhow::ensure!(seen.messages > 0, "no message completed after the warm-up");
     let per_message = |time: Duration| 1e6 * time.as_secs_f64() / seen.messages as f64;
     Ok(Sample {
         rate: seen.messages as f64 / seen.seconds,
         p50_us: seen.latencies.value_at_quantile(0.5) as f64 / 1e3,
         p99_us: seen.latencies.value_at_quantile(0.99) as f64 / 1e3,
         client_us: per_message(after.client.saturating_sub(before.client)),
-        server_us: per_message(after.server.saturating_sub(before.server)),
-        resident_bytes: after.resident,
+        server_us: per_message(after.servers.saturating_sub(before.servers)),
         flushes: (after.flushes - before.flushes) as f64 / seen.seconds,
     })
 }
 
 struct Used {
     client: Duration,
-    server: Duration,
-    resident: u64,
+    servers: Duration,
     flushes: u64,
 }
 
 impl Used {
-    fn of(server: &Server, directory: &Path) -> anyhow::Result<Self> {
-        let gone = || anyhow::anyhow!("the server has exited");
+    fn of(nodes: &[Server], directory: &Path) -> anyhow::Result<Self> {
+        let cpu_time = |id| process::cpu_time(id).context("a server has exited");
         Ok(Self {
-            client: process::cpu_time(None).ok_or_else(gone)?,
-            server: process::cpu_time(Some(server.id())).ok_or_else(gone)?,
-            resident: process::resident_bytes(Some(server.id())).ok_or_else(gone)?,
+            client: cpu_time(None)?,
+            servers: nodes.iter().map(|node| cpu_time(Some(node.id()))).sum::<anyhow::Result<_>>()?,
             flushes: flushes::completed(directory).unwrap_or(0),
         })
-    }
-}
-
-/// The parameters of a client.
-struct Load<'a> {
-    arguments: &'a Arguments,
-    meter: Meter,
-}
-
-impl Load<'_> {
-    fn channels(&self) -> Vec<String> {
-        (0..self.arguments.channels).map(|number| format!("bench-{number}")).collect()
-    }
-
-    fn consumes(&self) -> bool {
-        self.arguments.work == Work::EndToEnd
-    }
-
-    /// Returns one channel's share of the in-flight limit, at least one.
-    fn share(&self) -> usize {
-        (self.arguments.in_flight / self.arguments.channels).max(1) as usize
     }
 }

@@ -26,6 +26,7 @@ struct Shared {
     now: Mutex<Seen>,
     started: Mutex<Instant>,
     first: Notify,
+    finished: Notify,
     /// Permits for further messages in flight.
     free: Semaphore,
     in_flight: u32,
@@ -46,13 +47,25 @@ impl Meter {
         let now = Mutex::new(Seen { messages: 0, seconds: 0.0, latencies });
         let (started, first) = (Mutex::new(clock()), Notify::new());
         Ok(Self {
-            shared: Arc::new(Shared { now, started, first, free: Semaphore::new(in_flight as usize), in_flight }),
+            shared: Arc::new(Shared {
+                now,
+                started,
+                first,
+                finished: Notify::new(),
+                free: Semaphore::new(in_flight as usize),
+                in_flight,
+            }),
         })
     }
 
     /// Waits until the first message has completed.
     pub(crate) async fn begun(&self) -> anyhow::Result<()> {
         tokio::time::timeout(FIRST, self.shared.first.notified()).await.context("no message completed within a minute")
+    }
+
+    /// Waits until a worker has emptied its queue.
+    pub(crate) async fn finished(&self) {
+        self.shared.finished.notified().await;
     }
 
     /// Resets the measurements.
@@ -80,15 +93,12 @@ impl Meter {
     /// Publishes forever with a fixed number of messages in flight. `publish` gets the message's number and body, and
     /// completes when the server has confirmed the message. With `until_received`, a message stays in flight until it
     /// is passed to [`Self::received`], otherwise until it is confirmed.
-    pub(crate) async fn publish<P>(
+    pub(crate) async fn publish(
         &self,
         size: usize,
         until_received: bool,
-        publish: impl Fn(usize, Bytes) -> P,
-    ) -> anyhow::Result<()>
-    where
-        P: Future<Output = anyhow::Result<()>>,
-    {
+        publish: impl AsyncFn(usize, Bytes) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let next = std::cell::Cell::new(0_usize);
         let plain = Bytes::from(vec![0x5A; size]);
         let (next, plain, publish) = (&next, &plain, &publish);
@@ -110,6 +120,23 @@ impl Meter {
             .collect();
         let ended: Option<anyhow::Result<()>> = workers.next().await;
         ended.context("there is nothing to publish")?
+    }
+
+    /// Times `receive_and_acknowledge` for each of `backlog` messages, and then waits forever.
+    pub(crate) async fn work(
+        &self,
+        backlog: usize,
+        mut receive_and_acknowledge: impl AsyncFnMut() -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        for _ in 0..backlog {
+            let start = since_begin();
+            receive_and_acknowledge().await?;
+            self.done(since_begin().saturating_sub(start));
+            // A client with blocking calls would otherwise keep the timers from running.
+            tokio::task::yield_now().await;
+        }
+        self.shared.finished.notify_one();
+        std::future::pending().await
     }
 
     /// Records that a consumer has received a message.

@@ -3,6 +3,7 @@
 
 use std::process::Command;
 
+use anyhow::Context as _;
 use futures_util::StreamExt as _;
 use lapin::options::{
     BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions, ConfirmSelectOptions,
@@ -11,8 +12,9 @@ use lapin::options::{
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{BasicProperties, Confirmation, Connection, ConnectionProperties};
 
+use crate::Arguments;
+use crate::load::{Load, Work};
 use crate::server::{Server, free_port};
-use crate::{Arguments, Load};
 
 /// The delivery mode of messages that the broker writes to disk.
 const PERSISTENT: u8 = 2;
@@ -73,26 +75,21 @@ pub(crate) async fn run(address: &str, load: &Load<'_>) -> anyhow::Result<()> {
     let (sending, receiving) = (connect().await?, connect().await?);
     let publisher = sending.create_channel().await?;
     publisher.confirm_select(ConfirmSelectOptions::default()).await?;
-    let channels = load.channels();
-    for channel in &channels {
+    let subscribe = async |queue: &str, prefetch: u16| {
+        let channel = receiving.create_channel().await?;
+        channel.basic_qos(prefetch, BasicQosOptions::default()).await?;
+        let (options, arguments) = (BasicConsumeOptions::default(), FieldTable::default());
+        let deliveries = channel.basic_consume(queue.into(), "bench".into(), options, arguments).await?;
+        anyhow::Ok((channel, deliveries))
+    };
+    for queue in &load.channels {
         let mut arguments = FieldTable::default();
         arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
-        publisher.queue_declare(channel.as_str().into(), QueueDeclareOptions::durable(), arguments).await?;
-        if load.consumes() {
-            let consumer = receiving.create_channel().await?;
-            let prefetch = u16::try_from(load.share().clamp(64, 2000)).unwrap_or(u16::MAX);
-            consumer.basic_qos(prefetch, BasicQosOptions::default()).await?;
-            let deliveries = consumer
-                .basic_consume(
-                    channel.as_str().into(),
-                    "bench".into(),
-                    BasicConsumeOptions::default(),
-                    FieldTable::default(),
-                )
-                .await?;
-            let meter = load.meter.clone();
+        publisher.queue_declare(queue.as_str().into(), QueueDeclareOptions::durable(), arguments).await?;
+        if load.workload.work == Work::EndToEnd {
+            let (channel, deliveries) = subscribe(queue, 2 * load.fetch_size()).await?;
+            let (mut ready, meter) = (deliveries.ready_chunks(load.fetch_size().into()), load.meter.clone());
             tokio::spawn(async move {
-                let mut ready = deliveries.ready_chunks(usize::from(prefetch / 2));
                 while let Some(chunk) = ready.next().await {
                     let mut last = None;
                     for delivery in chunk.into_iter().flatten() {
@@ -104,26 +101,26 @@ pub(crate) async fn run(address: &str, load: &Load<'_>) -> anyhow::Result<()> {
                         return;
                     }
                 }
-                drop(consumer);
+                drop(channel);
             });
         }
     }
-    let size = load.arguments.size as usize;
-    let (publisher, channels) = (&publisher, &channels);
-    load.meter
-        .publish(size, load.consumes(), |number, body| async move {
-            let confirm = publisher
-                .basic_publish(
-                    "".into(),
-                    channels[number % channels.len()].as_str().into(),
-                    BasicPublishOptions::default(),
-                    &body,
-                    BasicProperties::default().with_delivery_mode(PERSISTENT),
-                )
-                .await?
-                .await?;
-            anyhow::ensure!(matches!(confirm, Confirmation::Ack(_)), "a message was rejected");
-            Ok(())
-        })
-        .await
+    let publish = async |number, body: bytes::Bytes| {
+        let (queue, properties) =
+            (load.channel(number).as_str(), BasicProperties::default().with_delivery_mode(PERSISTENT));
+        let confirm = publisher
+            .basic_publish("".into(), queue.into(), BasicPublishOptions::default(), &body, properties)
+            .await?
+            .await?;
+        anyhow::ensure!(matches!(confirm, Confirmation::Ack(_)), "a message was rejected");
+        Ok(())
+    };
+    let backlog = load.publish(publish).await?;
+    // With a prefetch of one, the next message arrives once the acknowledgement is stored.
+    let (_channel, mut deliveries) = subscribe(load.channel(0), 1).await?;
+    let work = async || {
+        let delivery = deliveries.next().await.context("the subscription ended")??;
+        Ok(delivery.ack(BasicAckOptions::default()).await.map(drop)?)
+    };
+    load.meter.work(backlog, work).await
 }

@@ -1,15 +1,20 @@
 //! Redis Streams: one `XADD` per message on pipelined connections. Group consumers settle the previous batch (`XACK`,
-//! `XDEL`) and request the next (`XREADGROUP`) in one round trip.
+//! `XDEL`) and request the next (`XREADGROUP`) in one round trip. Several nodes are a primary and its replicas, and a
+//! message counts as confirmed once `WAIT` reports a majority.
 
+use std::cell::Cell;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Value};
+use redis::{AsyncConnectionConfig, Pipeline, Value};
+use tokio::sync::Mutex;
 
+use crate::Arguments;
+use crate::load::{Load, Work};
+use crate::meter::Meter;
 use crate::server::Server;
-use crate::{Arguments, Load};
 
 /// Publishing connections when every write is synced. The server reads 16 KiB from each connection and then syncs once
 /// for all, so a single connection would get only sixteen messages per sync.
@@ -21,22 +26,31 @@ const CONNECTIONS: usize = 4;
 /// How long a consumer waits for messages, in milliseconds.
 const BLOCK: usize = 1000;
 
-pub(crate) fn start(arguments: &Arguments) -> anyhow::Result<Server> {
-    let mut server = Server::prepare(&arguments.directory)?;
+/// The ids of delivered messages, by channel.
+type Delivered = Vec<(String, Vec<Value>)>;
+
+pub(crate) fn start(arguments: &Arguments) -> anyhow::Result<Vec<Server>> {
     let root = arguments.servers.join("redis").canonicalize()?;
     let policy = if arguments.synced { "always" } else { "everysec" };
-    let data = server.directory().to_owned();
-    server.spawn(
-        Command::new(root.join("usr/bin/redis-server"))
+    let mut nodes: Vec<Server> = Vec::new();
+    for _ in 0..arguments.nodes {
+        let mut server = Server::prepare(&arguments.directory)?;
+        let mut command = Command::new(root.join("usr/bin/redis-server"));
+        command
             .env("LD_LIBRARY_PATH", root.join("usr/lib/x86_64-linux-gnu"))
             .args(["--bind", "127.0.0.1", "--port", &server.port().to_string(), "--save", ""])
-            .args(["--appendonly", "yes", "--appendfsync", policy])
+            .args(["--appendonly", "yes", "--appendfsync", policy, "--repl-diskless-sync-delay", "0"])
             // A rewrite of the whole file would distort the measurement.
             .args(["--auto-aof-rewrite-percentage", "0", "--dir"])
-            .arg(data),
-    )?;
-    server.wait()?;
-    Ok(server)
+            .arg(server.directory());
+        if let Some(primary) = nodes.first() {
+            command.args(["--replicaof", "127.0.0.1", &primary.port().to_string()]);
+        }
+        server.spawn(&mut command)?;
+        server.wait()?;
+        nodes.push(server);
+    }
+    Ok(nodes)
 }
 
 async fn connect(address: &str) -> anyhow::Result<MultiplexedConnection> {
@@ -45,74 +59,101 @@ async fn connect(address: &str) -> anyhow::Result<MultiplexedConnection> {
     Ok(client.get_multiplexed_async_connection_with_config(&config).await?)
 }
 
+/// Waits until `replicas` have everything that was written on the connection.
+async fn wait_for(replicas: u8, connection: &MultiplexedConnection) -> anyhow::Result<()> {
+    Ok(redis::cmd("WAIT").arg(replicas).arg(0).exec_async(&mut connection.clone()).await?)
+}
+
+/// A publishing connection. `WAIT` blocks it, so its messages share one where they can.
+struct Publisher {
+    connection: MultiplexedConnection,
+    added: Cell<u64>,
+    replicated: Mutex<u64>,
+}
+
+impl Publisher {
+    async fn add(&self, channel: &str, body: &[u8], replicas: u8) -> anyhow::Result<()> {
+        let mut add = redis::cmd("XADD");
+        add.arg(channel).arg("*").arg("body").arg(body).exec_async(&mut self.connection.clone()).await?;
+        if replicas > 0 {
+            let earlier = self.added.replace(self.added.get() + 1);
+            // The other messages of the same reply have to be counted first.
+            tokio::task::yield_now().await;
+            let mut replicated = self.replicated.lock().await;
+            if *replicated <= earlier {
+                *replicated = self.added.get();
+                wait_for(replicas, &self.connection).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
 pub(crate) async fn run(address: &str, load: &Load<'_>) -> anyhow::Result<()> {
     let wanted = if load.arguments.synced { SYNCED_CONNECTIONS } else { CONNECTIONS };
     let mut publishers = Vec::new();
-    for _ in 0..wanted.min(load.arguments.in_flight as usize) {
-        publishers.push(connect(address).await?);
-    }
-    let channels = load.channels();
-    if load.consumes() {
-        for channel in &channels {
-            let mut connection = publishers[0].clone();
-            let mut create = redis::cmd("XGROUP");
-            create.arg("CREATE").arg(channel).arg("bench").arg("0").arg("MKSTREAM");
-            create.exec_async(&mut connection).await?;
-        }
-        let connection = connect(address).await?;
-        let (channels, meter, count) = (channels.clone(), load.meter.clone(), load.share());
-        tokio::spawn(async move {
-            if let Err(error) = consume(connection, &channels, count, &meter).await {
-                eprintln!("error: {error:#}");
-            }
+    for _ in 0..wanted.min(load.workload.in_flight.into()) {
+        publishers.push(Publisher {
+            connection: connect(address).await?,
+            added: Cell::new(0),
+            replicated: Mutex::new(0),
         });
     }
-    let size = load.arguments.size as usize;
-    let (publishers, channels) = (&publishers, &channels);
-    load.meter
-        .publish(size, load.consumes(), |number, body| async move {
-            let mut connection = publishers[number % publishers.len()].clone();
-            let mut add = redis::cmd("XADD");
-            add.arg(&channels[number % channels.len()]).arg("*").arg("body").arg(&body[..]);
-            add.exec_async(&mut connection).await?;
-            Ok(())
-        })
-        .await
+    let mut consumer = connect(address).await?;
+    for channel in &load.channels {
+        let mut create = redis::cmd("XGROUP");
+        create.arg("CREATE").arg(channel).arg("bench").arg("0").arg("MKSTREAM").exec_async(&mut consumer).await?;
+    }
+    wait_for(load.arguments.nodes - 1, &consumer).await?;
+    let replicas = load.arguments.majority() - 1;
+    let publishing = load.publish(async |number, body| {
+        publishers[number % publishers.len()].add(load.channel(number), &body, replicas).await
+    });
+    if load.workload.work == Work::EndToEnd {
+        let consuming = consume(consumer, &load.channels, load.fetch_size(), &load.meter);
+        return tokio::try_join!(publishing, consuming).map(drop);
+    }
+    let backlog = publishing.await?;
+    let work = async || {
+        let (response,): (Value,) = read(redis::pipe(), &load.channels, 1).query_async(&mut consumer).await?;
+        Ok(settle(&received(response, |_| {})?)?.exec_async(&mut consumer).await?)
+    };
+    load.meter.work(backlog, work).await
 }
 
 async fn consume(
     mut connection: MultiplexedConnection,
     channels: &[String],
-    count: usize,
-    meter: &crate::meter::Meter,
+    count: u16,
+    meter: &Meter,
 ) -> anyhow::Result<()> {
-    let mut settled: Vec<(String, Vec<Value>)> = Vec::new();
+    let mut delivered = Vec::new();
     loop {
-        let mut pipeline = redis::pipe();
-        for (channel, ids) in &settled {
-            for command in ["XACK", "XDEL"] {
-                pipeline.cmd(command).arg(channel);
-                if command == "XACK" {
-                    pipeline.arg("bench");
-                }
-                for id in ids {
-                    pipeline.arg(bytes_of(id)?);
-                }
-                pipeline.ignore();
-            }
-        }
-        pipeline.cmd("XREADGROUP").arg("GROUP").arg("bench").arg("one").arg("COUNT").arg(count);
-        pipeline.arg("BLOCK").arg(BLOCK).arg("STREAMS").arg(channels);
-        for _ in channels {
-            pipeline.arg(">");
-        }
-        let (response,): (Value,) = pipeline.query_async(&mut connection).await?;
-        settled = received(response, meter)?;
+        let (response,): (Value,) = read(settle(&delivered)?, channels, count).query_async(&mut connection).await?;
+        delivered = received(response, |body| meter.received(body))?;
     }
 }
 
-/// Records the messages in an `XREADGROUP` response and returns their ids by channel.
-fn received(response: Value, meter: &crate::meter::Meter) -> anyhow::Result<Vec<(String, Vec<Value>)>> {
+/// Returns the commands that acknowledge and delete messages.
+fn settle(delivered: &Delivered) -> anyhow::Result<Pipeline> {
+    let mut pipeline = redis::pipe();
+    for (channel, ids) in delivered {
+        let ids = ids.iter().map(bytes_of).collect::<anyhow::Result<Vec<_>>>()?;
+        pipeline.cmd("XACK").arg(channel).arg("bench").arg(&ids).ignore();
+        pipeline.cmd("XDEL").arg(channel).arg(&ids).ignore();
+    }
+    Ok(pipeline)
+}
+
+/// Adds the command that requests up to `count` messages of each channel.
+fn read(mut pipeline: Pipeline, channels: &[String], count: u16) -> Pipeline {
+    pipeline.cmd("XREADGROUP").arg("GROUP").arg("bench").arg("one").arg("COUNT").arg(count);
+    pipeline.arg("BLOCK").arg(BLOCK).arg("STREAMS").arg(channels).arg(vec![">"; channels.len()]);
+    pipeline
+}
+
+/// Passes on the bodies in an `XREADGROUP` response, and returns their ids by channel.
+fn received(response: Value, mut on_body: impl FnMut(&[u8])) -> anyhow::Result<Delivered> {
     let mut all = Vec::new();
     for stream in array(response)? {
         let mut stream = array(stream)?.into_iter();
@@ -122,7 +163,7 @@ fn received(response: Value, meter: &crate::meter::Meter) -> anyhow::Result<Vec<
             let mut entry = array(entry)?.into_iter();
             let (id, fields) = entry.next().zip(entry.next()).context("an entry without fields")?;
             let body = array(fields)?.into_iter().nth(1).context("an entry without a body")?;
-            meter.received(bytes_of(&body)?);
+            on_body(bytes_of(&body)?);
             ids.push(id);
         }
         all.push((String::from_utf8_lossy(bytes_of(&name)?).into_owned(), ids));

@@ -16,7 +16,7 @@ const CONNECTIONS: usize = 1_000;
 /// Returns a table of the results.
 pub(super) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<String> {
     let one = row(&[&Server::broker(plan.broker, plan.directory, "group", &runtime.clock)?], plan, runtime).await?;
-    let cluster = Cluster::start(plan, runtime).await?;
+    let cluster = Cluster::start(plan, "group", runtime).await?;
     let three = row(&cluster.leader_first()?.map(|node| &cluster.nodes[node]), plan, runtime).await?;
     Ok(format!(
         "\n\

@@ -1,0 +1,187 @@
+//! Compares this broker with Redis Streams, NATS JetStream, RabbitMQ and Kafka, as one node and as three.
+//!
+//! In each round every broker is started once in each of its setups, and runs all workloads. [`external`] measures the
+//! other brokers, and [`report`] and [`chart`] present the results.
+
+mod chart;
+mod external;
+mod report;
+mod worker;
+
+use anyhow::Context as _;
+use kubemq_cli::bench::Mode;
+use kubemq_cli::output;
+use kubemq_runtime::Runtime;
+
+use crate::cluster::Cluster;
+use crate::machine::conditions;
+use crate::process::Server;
+use crate::table::{Plan, medians};
+use crate::workload::{NO_GOAL, Sample, Workload, workload};
+
+/// The page that shows the results, and the chart next to it.
+const PAGE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/manual/performance.md");
+const CHART_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/manual/performance.svg");
+
+/// What a row measures.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Work {
+    Publish,
+    /// Publish, receive and acknowledge at the same time.
+    EndToEnd,
+    /// Receive and acknowledge one message at a time from a filled queue.
+    Worker,
+}
+
+/// One row of the tables.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Row {
+    name: &'static str,
+    nodes: u8,
+    work: Work,
+    in_flight: u64,
+    channels: usize,
+}
+
+const fn row(name: &'static str, work: Work, in_flight: u64) -> Row {
+    Row { name, nodes: 1, work, in_flight, channels: 1 }
+}
+
+const ONE_SENDER: Row = row("One synchronous sender", Work::Publish, 1);
+const END_TO_END: Row = row("Publish + receive + ack, 1024 in flight", Work::EndToEnd, 1024);
+const PUBLISH: Row = row("Publish, 1024 in flight", Work::Publish, 1024);
+
+/// The rows in the order in which they run. Those that leave a large backlog come last.
+const ROWS: [Row; 9] = [
+    ONE_SENDER,
+    row("One worker, one message at a time", Work::Worker, 1024),
+    END_TO_END,
+    Row { name: "Publish + receive + ack, 16 channels", channels: 16, ..END_TO_END },
+    row("Publish, 64 in flight", Work::Publish, 64),
+    PUBLISH,
+    Row { nodes: 3, ..ONE_SENDER },
+    Row { nodes: 3, ..END_TO_END },
+    Row { nodes: 3, ..PUBLISH },
+];
+
+/// A broker with one durability setting.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Broker {
+    name: &'static str,
+    /// The name that `kubemq-peers` and `install` use, or `None` for this broker.
+    system: Option<&'static str>,
+    /// Whether it flushes a message to disk before it acknowledges it.
+    flushes: bool,
+}
+
+const OWN: Broker = Broker { name: "KubeMQ", system: None, flushes: true };
+const REDIS: Broker = Broker { name: "Redis Streams", system: Some("redis"), flushes: true };
+const NATS: Broker = Broker { name: "NATS JetStream", system: Some("nats"), flushes: true };
+const RABBITMQ: Broker = Broker { name: "RabbitMQ", system: Some("rabbitmq"), flushes: true };
+const KAFKA: Broker = Broker { name: "Kafka", system: Some("kafka"), flushes: true };
+
+/// The columns. RabbitMQ's quorum queues always flush.
+const BROKERS: [Broker; 9] = [
+    OWN,
+    REDIS,
+    NATS,
+    RABBITMQ,
+    KAFKA,
+    Broker { flushes: false, ..OWN },
+    Broker { flushes: false, ..REDIS },
+    Broker { flushes: false, ..NATS },
+    Broker { flushes: false, ..KAFKA },
+];
+
+/// One measurement, or the reason why it failed.
+type Outcome = Result<Sample, String>;
+
+/// The measurements of a run, in the order of the rounds.
+struct Results {
+    rows: Vec<Row>,
+    outcomes: Vec<(Row, Broker, Outcome)>,
+}
+
+impl Results {
+    fn rounds(&self, row: Row, broker: Broker) -> impl Iterator<Item = &Outcome> {
+        self.outcomes.iter().filter(move |found| (found.0, found.1) == (row, broker)).map(|found| &found.2)
+    }
+
+    /// Returns the medians of the rounds that succeeded, if any did.
+    fn median(&self, row: Row, broker: Broker) -> Option<Sample> {
+        let samples: Vec<Sample> = self.rounds(row, broker).flatten().copied().collect();
+        (!samples.is_empty()).then(|| medians(&samples))
+    }
+}
+
+/// Returns the brokers that flush, or those that do not. This broker is the first.
+fn brokers(flushes: bool) -> impl Iterator<Item = Broker> {
+    BROKERS.into_iter().filter(move |broker| broker.flushes == flushes)
+}
+
+/// Measures every broker and prints the tables. With `write`, also puts them and the chart into the manual.
+pub(crate) async fn run(plan: &Plan<'_>, write: bool, runtime: &Runtime) -> anyhow::Result<()> {
+    let installed = external::Installed::find()?;
+    let mut conditions = conditions(plan.directory, plan.broker);
+    conditions.extend(installed.versions());
+    let rows: Vec<Row> = ROWS.into_iter().filter(|row| report::title(*row).contains(plan.only)).collect();
+    anyhow::ensure!(!rows.is_empty(), "no row's name contains {:?}", plan.only);
+    let mut outcomes = Vec::new();
+    for round in 1..=plan.rounds {
+        for setup in rows.chunk_by(|one, other| one.nodes == other.nodes) {
+            for broker in BROKERS {
+                output::note(format_args!("round {round}: {}", report::setup(broker, setup[0].nodes)));
+                let measured = match broker.system {
+                    Some(system) => installed.measure(system, broker.flushes, setup, plan),
+                    None => Box::pin(measure_own(broker.flushes, setup, plan, runtime)).await,
+                };
+                let measured = measured.unwrap_or_else(|error| vec![Err(format!("{error:#}")); setup.len()]);
+                outcomes.extend(setup.iter().zip(measured).map(|(row, outcome)| (*row, broker, outcome)));
+            }
+        }
+    }
+    let results = Results { rows, outcomes };
+    let tables = report::render(&results, &conditions, plan);
+    output::line(&tables)?;
+    if write {
+        let page = std::fs::read_to_string(PAGE_PATH).with_context(|| format!("could not read {PAGE_PATH}"))?;
+        for (path, text) in [(PAGE_PATH, report::insert(&page, &tables)?), (CHART_PATH, chart::render(&results))] {
+            std::fs::write(path, text).with_context(|| format!("could not write {path}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the rate at which a RabbitMQ quorum queue publishes, delivers and acknowledges with 1024 messages in flight.
+pub(crate) fn quorum_queue_rate(plan: &Plan<'_>) -> anyhow::Result<f64> {
+    let outcomes = external::Installed::find()?.measure("rabbitmq", true, &vec![END_TO_END; plan.rounds], plan)?;
+    Ok(medians(&outcomes.into_iter().collect::<Result<Vec<_>, _>>().map_err(anyhow::Error::msg)?).rate)
+}
+
+/// Starts this broker and runs `rows`, which all have the same number of nodes.
+async fn measure_own(flushes: bool, rows: &[Row], plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<Vec<Outcome>> {
+    let durability = if flushes { "group" } else { "interval" };
+    let (nodes, leader) = if rows[0].nodes == 1 {
+        (vec![Server::broker(plan.broker, plan.directory, durability, &runtime.clock)?], 0)
+    } else {
+        let cluster = Cluster::start(plan, durability, runtime).await?;
+        let [leader, ..] = cluster.leader_first()?;
+        (cluster.nodes, leader)
+    };
+    let mut outcomes = Vec::new();
+    for row in rows {
+        let load = |mode| {
+            // Use several connections where the consumers on a single one would block each other.
+            let connections = if row.channels > 1 { 4 } else { 1 };
+            Workload { channels: row.channels, connections, ..workload(row.name, mode, row.in_flight, NO_GOAL) }
+        };
+        let server = &nodes[leader];
+        let measured = match row.work {
+            Work::Publish => load(Mode::Upstream).measure(server, plan.directory, plan.times, runtime).await,
+            Work::EndToEnd => load(Mode::EndToEnd).measure(server, plan.directory, plan.times, runtime).await,
+            Work::Worker => worker::measure(server, plan.times, &runtime.clock).await,
+        };
+        outcomes.push(measured.map_err(|error| format!("{error:#}")));
+    }
+    Ok(outcomes)
+}
