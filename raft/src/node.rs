@@ -3,6 +3,8 @@
 //! A [`Node`] is a handle without type parameters. Behind it, openraft runs on the runtime that was passed to
 //! [`start`].
 
+mod succession;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -42,8 +44,6 @@ use crate::term_skip::TermSkip;
 use crate::time::{ClusterTime, Stamp, TimeFile, save_time_loop};
 use crate::types;
 
-/// How long a leader waits for another node to take over.
-const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a read waits for a leader to be confirmed.
 const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The backoff between attempts to confirm the leader.
@@ -53,13 +53,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The max replication lag at which a new member counts as caught up.
 const MAX_CAUGHT_UP_LAG: Duration = Duration::from_secs(1);
-/// The max number of elections that a node starts after it saw the leader's process exit.
-const MAX_FAST_ELECTIONS: usize = 10;
-/// The base delay before each of these elections.
-const FAST_ELECTION_DELAY: Duration = Duration::from_millis(100);
-/// The max jitter, in microseconds, that is added to half the base delay, so that nodes that saw the exit at the same
-/// time do not campaign at the same time.
-const FAST_ELECTION_JITTER_MICROS: u64 = 100_000;
 /// Max response frames of a snapshot transfer that are queued for the network.
 const SNAPSHOT_REPLY_CAPACITY: usize = 4;
 /// Max queued snapshot requests.
@@ -549,32 +542,6 @@ impl Node {
         self.0.engine.abstain(abstains);
     }
 
-    /// Reports that this node saw the process of `leader` exit, and starts an election without waiting for the lease to
-    /// expire. Voters that did not see the exit reject the candidate, so a quorum must have seen it, and a live leader
-    /// is never deposed.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the node has stopped.
-    pub async fn on_leader_exit(&self, leader: u64) -> Result<(), Error> {
-        let NodeInner { engine, runtime, .. } = &*self.0;
-        if !engine.revoke_lease(leader).await? {
-            return Ok(());
-        }
-        for _ in 0..MAX_FAST_ELECTIONS {
-            // Other nodes saw the exit too. With jitter, one campaigns first and gets the others' votes.
-            let delay =
-                FAST_ELECTION_DELAY / 2 + Duration::from_micros(runtime.random.below(FAST_ELECTION_JITTER_MICROS));
-            runtime.clock.sleep(delay).await;
-            let status = self.status();
-            if status.leader.is_some_and(|now| now != leader) || !status.voters.contains_key(&status.node) {
-                break;
-            }
-            engine.elect().await?;
-        }
-        Ok(())
-    }
-
     /// Updates a member's address.
     ///
     /// # Errors
@@ -582,18 +549,6 @@ impl Node {
     /// Same as [`Node::change_voters`].
     pub async fn set_member_address(&self, id: u64, member: Member) -> Result<(), Error> {
         self.0.changes.run(self.0.engine.set_member_address(id, member)).await
-    }
-
-    /// Transfers leadership to `to`, if this node is the leader.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the node has stopped.
-    pub async fn transfer_leader(&self, to: u64) -> Result<(), Error> {
-        // During a leader transfer, peers vote without waiting for this node's lease to expire.
-        let until = self.0.runtime.clock.now() + self.0.options.election_timeout_max * 4;
-        *self.0.distrust_lease_until.lock() = Some(until);
-        self.0.engine.transfer_leader(to).await
     }
 
     /// Writes a snapshot now, purges the entries that it covers and no peer needs, and reclaims disk space.
@@ -663,47 +618,12 @@ impl Node {
         replies.boxed()
     }
 
-    /// Transfers leadership if there is another voter, then stops.
-    pub async fn shutdown(&self) {
-        let status = self.status();
-        if status.is_leader()
-            && status.voters.len() > 1
-            && let Err(error) = self.step_down(None).await
-        {
-            tracing::warn!(%error, "leader transfer failed; shutting down anyway");
-        }
-        self.stop().await;
-    }
-
     /// Stops immediately: rejects queued batches and ends every task of this crate. The log stays open.
     pub async fn stop(&self) {
         self.0.batcher.stop();
         let tasks = std::mem::take(&mut *self.0.tasks.lock());
         drop(tasks);
         self.0.engine.shutdown().await;
-    }
-
-    /// Transfers leadership to `to`, or by default to the most up-to-date voter, and waits until another node is the
-    /// leader.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this node is not the leader, there is no other voter, or no other node took over in time.
-    pub async fn step_down(&self, to: Option<u64>) -> Result<(), Error> {
-        let status = self.status();
-        if !status.is_leader() {
-            return Err(Error::NotLeader { leader: status.leader });
-        }
-        let others = status.voters.keys().copied().filter(|id| *id != status.node);
-        let best = || others.max_by_key(|id| status.matched.get(id).copied().flatten());
-        let to = to
-            .or_else(best)
-            .ok_or_else(|| Error::Membership("there is no other voter to transfer leadership to".to_owned()))?;
-        let mut watch = self.watch();
-        self.transfer_leader(to).await?;
-        let replaced = watch.wait_for(|status| status.role != Role::Leader && status.leader.is_some());
-        let replaced = self.0.runtime.clock.timeout(LEADER_TRANSFER_TIMEOUT, replaced).await;
-        replaced.map(drop).map_err(|_| Error::Timeout("no other node took over as leader"))
     }
 }
 

@@ -72,7 +72,7 @@ async fn a_killed_node_is_restarted_and_loses_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let (_reserved_ports, peer_port) = consecutive_ports();
     let mut command = Command::new("sh");
-    command.args(["-c", r#"exec "$@" > output"#, "sh"]).arg(binary()).args(["cluster", "dev"]);
+    command.args(["-c", r#"exec "$@" > output 2> log"#, "sh"]).arg(binary()).args(["cluster", "dev"]);
     command.args([
         "--grpc-port",
         "0",
@@ -83,7 +83,7 @@ async fn a_killed_node_is_restarted_and_loses_nothing() {
         "--cluster-port",
         &peer_port.to_string(),
     ]);
-    command.current_dir(directory.path()).env("STORE_SEGMENT_SIZE", "1MiB").stderr(std::process::Stdio::null());
+    command.current_dir(directory.path()).env("STORE_SEGMENT_SIZE", "1MiB");
     let mut cluster = DevCluster { process: command.spawn().unwrap(), output: directory.path().join("output") };
     for node in ["a", "b", "c"] {
         let rest = cluster.address(node, 1, "rest").await;
@@ -102,4 +102,6 @@ async fn a_killed_node_is_restarted_and_loses_nothing() {
     let status = wait_until("the command to exit", WAIT_TIMEOUT, async || cluster.process.try_wait().unwrap()).await;
     assert!(status.success(), "{status}");
     assert!(after.iter().all(|id| !PathBuf::from("/proc").join(id).exists()), "all nodes have stopped");
+    let log = std::fs::read_to_string(directory.path().join("log")).unwrap();
+    assert!(!log.contains("leader transfer failed"), "the leader does not wait for a successor: {log}");
 }

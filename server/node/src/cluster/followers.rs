@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 /// The maximum time for which a new leader holds back deliveries while too few followers have claimed, or a connected
 /// one has not.
 pub const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a new leader waits for members that have no link to it. It is short because the previous leader is usually
-/// dead.
+/// How long a new leader waits for members that have no link to it, unless it saw them exit. It is short because the
+/// previous leader is usually dead.
 const UNCONNECTED_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long a new leader waits for connected members that seem to be cut off. It may have been cut off itself.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -106,12 +106,14 @@ impl FollowerRegistry {
         self.0.changed.notify_waiters();
     }
 
-    /// Waits until all `others` have claimed in `term` or have timed out. At least half of them are alive, because they
-    /// elected this node. The wait for a connected node ends early once it is not `is_responsive`. Cancel safe.
+    /// Waits until those of the `others` that may be `running` have claimed in `term` or have timed out. At least half
+    /// of the others are alive, because they elected this node. The wait for a connected node ends early once it is not
+    /// `is_responsive`. Cancel safe.
     pub(crate) async fn all_claimed(
         &self,
         term: u64,
         others: usize,
+        running: usize,
         is_responsive: impl Fn(u64) -> bool + Sync,
         clock: &Clock,
     ) {
@@ -130,7 +132,7 @@ impl FollowerRegistry {
         };
         let all = async {
             let any_node = |_| true;
-            if clock.timeout(UNCONNECTED_TIMEOUT, at_least(others, &any_node)).await.is_err()
+            if clock.timeout(UNCONNECTED_TIMEOUT, at_least(running.max(others / 2), &any_node)).await.is_err()
                 && clock.timeout(UNRESPONSIVE_TIMEOUT, at_least(others / 2, &any_node)).await.is_err()
             {
                 while clock.timeout(RECHECK_INTERVAL, at_least(others / 2, &is_responsive)).await.is_err() {}
@@ -156,7 +158,7 @@ mod tests {
         assert!(registry.is_new(7));
         registry.begin(7);
         {
-            let mut claimed = std::pin::pin!(registry.all_claimed(7, 1, |_| true, &clock));
+            let mut claimed = std::pin::pin!(registry.all_claimed(7, 1, 1, |_| true, &clock));
             assert!(claimed.as_mut().now_or_never().is_none());
             registry.claimed(2, 7);
             registry.claimed(3, 6);
@@ -166,13 +168,14 @@ mod tests {
         }
         registry.connected(3);
         // The wait for a node that never claims times out.
-        clock.timeout(Duration::from_secs(60), registry.all_claimed(7, 1, |_| true, &clock)).await.unwrap();
+        clock.timeout(Duration::from_secs(60), registry.all_claimed(7, 1, 1, |_| true, &clock)).await.unwrap();
         registry.claimed(3, 7);
         assert!(
-            registry.all_claimed(7, 3, |_| true, &clock).now_or_never().is_none(),
+            registry.all_claimed(7, 3, 3, |_| true, &clock).now_or_never().is_none(),
             "the missing node may still connect"
         );
-        clock.timeout(Duration::from_secs(60), registry.all_claimed(7, 3, |_| true, &clock)).await.unwrap();
+        assert!(registry.all_claimed(7, 3, 2, |_| true, &clock).now_or_never().is_some(), "unless it has exited");
+        clock.timeout(Duration::from_secs(60), registry.all_claimed(7, 3, 3, |_| true, &clock)).await.unwrap();
         assert!(!registry.is_new(7) && registry.is_new(8));
     }
 

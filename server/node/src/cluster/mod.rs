@@ -18,7 +18,7 @@ pub(crate) mod outgoing;
 pub mod request;
 pub(crate) mod requests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +31,7 @@ use kubemq_runtime::sync::watch;
 use kubemq_runtime::task::AbortOnDrop;
 use kubemq_runtime::{Clock, OnFailure, Runtime};
 use kubemq_storage::log::PartRead;
+use parking_lot::Mutex;
 
 pub(crate) use self::followers::FollowerRegistry;
 pub(crate) use self::link::{Link, OnSubmitError, PollInbox};
@@ -75,6 +76,8 @@ struct LinksInner {
     open: watch::Sender<BTreeMap<u64, Link>>,
     /// The incarnation in which each other member last opened a link to this node.
     incarnations: watch::Sender<BTreeMap<u64, u64>>,
+    /// The nodes whose process this node saw exit, and that it has had no contact with since.
+    exited: Mutex<BTreeSet<u64>>,
 }
 
 impl Links {
@@ -86,7 +89,7 @@ impl Links {
         runtime: Runtime,
     ) -> Self {
         let (open, incarnations) = (watch::channel(BTreeMap::new()).0, watch::channel(BTreeMap::new()).0);
-        Self(Arc::new(LinksInner { own, peers, raft, observer, runtime, open, incarnations }))
+        Self(Arc::new(LinksInner { own, peers, raft, observer, runtime, open, incarnations, exited: Mutex::default() }))
     }
 
     /// Returns the handshake of this node.
@@ -98,10 +101,16 @@ impl Links {
     /// and what we send on it is lost until TCP times out.
     pub(crate) fn on_peer_handshake(&self, hello: Hello) {
         let members = others(&self.0.raft.status());
+        self.0.exited.lock().retain(|node| *node != hello.node && members.contains_key(node));
         self.0.incarnations.send_if_modified(|incarnations| {
             incarnations.retain(|node, _| members.contains_key(node));
             incarnations.insert(hello.node, hello.incarnation) != Some(hello.incarnation)
         });
+    }
+
+    /// Returns whether the process of `node` has exited, as far as this node knows.
+    pub(crate) fn has_exited(&self, node: u64) -> bool {
+        self.0.exited.lock().contains(&node)
     }
 
     /// Returns whether a link to `node` is open.
@@ -206,7 +215,10 @@ impl Links {
                 Ok(()) if clock.now().since(started_at) >= STABLE_LINK_AGE => backoff.reset(),
                 Ok(()) => {}
                 // The peer was running a moment ago.
-                Err(PeerError::Gone(_)) if incarnation.take().is_some() => self.on_peer_exit(&peer),
+                Err(PeerError::Gone(_)) if incarnation.take().is_some() => {
+                    self.0.exited.lock().insert(peer.id);
+                    self.on_peer_exit(&peer);
+                }
                 Err(_) => {}
             }
             clock.timeout(backoff.next_delay(), became_leader(&mut status)).await.ok();
@@ -256,6 +268,7 @@ impl Links {
             opened = runtime.clock.timeout(CONNECT_TIMEOUT, opening) => opened.unwrap_or(Err(PeerError::Timeout))?,
             () = canceled => return Err(PeerError::Timeout),
         };
+        self.0.exited.lock().remove(&peer.id);
         if incarnation.replace(found).is_some_and(|known| known != found) {
             self.on_peer_exit(peer);
         }

@@ -226,13 +226,15 @@ impl Leadership {
     /// Waits until the other nodes have claimed what their clients hold, except those that seem unreachable.
     async fn wait_for_claims(&self, term: u64) {
         let status = self.raft.status();
-        let others = (status.voters.len() + status.learners.len()).saturating_sub(1);
+        let others: Vec<u64> = status.members().map(|(node, _)| node).filter(|node| *node != self.node).collect();
+        // A process that has exited has no clients.
+        let running = others.iter().filter(|node| !self.routing.links.has_exited(**node)).count();
         // A node's silence counts from its last response, not from the election. A leader that was replaced because it
         // fell silent has used up most of its time, while one that handed over has all of it.
         let is_responsive = |node| {
             self.routing.links.received_within(node, CLAIM_TIMEOUT) || self.raft.responded_within(node, CLAIM_TIMEOUT)
         };
-        self.routing.followers.all_claimed(term, others, is_responsive, &self.clock).await;
+        self.routing.followers.all_claimed(term, others.len(), running, is_responsive, &self.clock).await;
     }
 
     /// Follows `leader` until the link to it ends or this process stalls.
