@@ -80,10 +80,13 @@ async fn expired_messages_become_dead_letters_with_or_without_a_consumer() {
 
 #[tokio::test]
 async fn a_full_queue_rejects_sends_until_there_is_room() {
-    let (_server, client) = start(json!({"maxMessages": 2, "maxBytes": "1KiB"})).await;
+    let (server, client) = start(json!({"maxMessages": 2, "maxBytes": "1KiB"})).await;
     let batch = [message("q", vec![0; 2000]), message("q", "1"), delayed(3600, message("q", "2")), message("q", "3")];
     let errors: Vec<String> = client.batch(batch).await.results.into_iter().map(|result| result.error).collect();
     assert_eq!(errors, [TOO_LARGE, "", "", "queue is full"]);
+    let warning = async || server.log().lines().find(|line| line.contains("queue is full")).map(str::to_owned);
+    let warning = wait_until("a warning", WAIT_TIMEOUT, warning).await;
+    assert!(warning.contains(r#""channel":"q""#), "{warning}");
     assert_eq!(bodies(&client.take("q", 1).await), ["1"]);
     wait_until("room", WAIT_TIMEOUT, async || (!client.send(message("q", "3")).await.is_error).then_some(())).await;
 }

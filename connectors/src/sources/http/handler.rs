@@ -111,7 +111,7 @@ impl RouteHandler {
                 bytes = access.bytes,
                 duration_ms = u64::try_from(clock.now().since(started_at).as_millis()).unwrap_or(u64::MAX),
                 consumer = access.consumer,
-                message = access.id,
+                message_id = access.id,
                 "request"
             );
         }

@@ -66,7 +66,7 @@ pub struct Producer<'a> {
     /// Created for the first event that is not stored.
     publisher: Option<Publisher>,
     /// The channel of the latest message in this batch, and what its rules say.
-    resolved: Option<(Kind, String, Option<Arc<Settings>>)>,
+    resolved: Option<(Kind, Arc<str>, Option<Arc<Settings>>)>,
     operations: Vec<Bytes>,
     /// The total size of `operations`.
     bytes: usize,
@@ -99,6 +99,8 @@ struct SubmittedMessage {
     result: usize,
     expiration: Duration,
     kind: Kind,
+    /// The channel, for the log, if it has rules that may reject the message.
+    channel: Option<Arc<str>>,
 }
 
 impl<'a> Producer<'a> {
@@ -207,8 +209,8 @@ impl<'a> Producer<'a> {
         if rules.is_empty() {
             return None;
         }
-        if !self.resolved.as_ref().is_some_and(|(known_kind, known, _)| *known_kind == kind && known == channel) {
-            self.resolved = Some((kind, channel.to_owned(), rules.resolve(kind, channel)));
+        if !self.resolved.as_ref().is_some_and(|(known_kind, known, _)| *known_kind == kind && **known == *channel) {
+            self.resolved = Some((kind, channel.into(), rules.resolve(kind, channel)));
         }
         self.resolved.as_ref()?.2.as_deref()
     }
@@ -279,7 +281,9 @@ impl<'a> Producer<'a> {
     fn accept(&mut self, id: String, operation: Bytes, kind: Kind, expiration: Duration) {
         self.bytes += operation.len();
         self.operations.push(operation);
-        self.batch.waiting.push(SubmittedMessage { result: self.batch.results.len(), expiration, kind });
+        let channel =
+            self.resolved.as_ref().and_then(|(_, channel, rules)| rules.as_ref().map(|_| Arc::clone(channel)));
+        self.batch.waiting.push(SubmittedMessage { result: self.batch.results.len(), expiration, kind, channel });
         self.batch.results.push(Published { id, result: Ok(Receipt::default()) });
     }
 
@@ -350,7 +354,8 @@ impl Batch {
                 gateway.counters().count_duplicate(waiting.kind);
             }
             if let Err(error) = &published.result {
-                let rejected = Rejected { id: &published.id, ..Rejected::default() };
+                let channel = waiting.channel.as_deref().unwrap_or_default();
+                let rejected = Rejected { channel, id: &published.id, ..Rejected::default() };
                 gateway.0.notices.rejected_send(waiting.kind, &rejected, error);
                 gateway.counters().count_rejected(waiting.kind, Side::Send, 1);
             }
