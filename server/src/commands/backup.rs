@@ -35,8 +35,9 @@ const IDLE_TIMEOUT: Duration = STALL_TIMEOUT.saturating_mul(2);
   kubemq backup verify kubemq.backup
   kubemq backup restore kubemq.backup --data /var/lib/kubemq
 
-A backup holds all messages, subscriber offsets and pauses of the whole cluster
-at one point in time. It holds no configuration, and it is not encrypted.
+A backup holds the whole cluster at one point in time: all messages, subscriber
+offsets and pauses, and the rules, schedules and bindings that were defined
+through the API. It holds no configuration file, and it is not encrypted.
 
 Exit codes: 0 success, 1 failed or corrupt, 2 usage error.")]
 pub struct BackupArguments {

@@ -79,7 +79,7 @@ pub static LIMITS: &[Limit] = &[
     ),
     Limit::fixed(
         Bytes(node::routing::MAX_STAGED_COPY_BYTES as u64),
-        "size of those copies on one node while they wait for a leader or for room in the outbox",
+        "size of those copies on one node while they wait for a leader or for capacity in the outbox",
         "further routed messages are rejected",
         "none: the sender gets an error",
         "the_memory_for_copies_is_bounded",
