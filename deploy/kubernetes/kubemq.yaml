@@ -44,7 +44,7 @@ spec:
                   matchLabels: {app: kubemq}
       containers:
         - name: kubemq
-          image: kubemq:0.2.0
+          image: kubemq:0.3.0
           imagePullPolicy: IfNotPresent
           envFrom:
             - secretRef: {name: kubemq}
