@@ -6,6 +6,7 @@
 
 pub mod admin;
 pub mod admission;
+pub mod allocator;
 pub mod auth;
 pub mod bindings;
 pub mod commands;

@@ -6,9 +6,14 @@ use clap::Parser as _;
 use kubemq_server::commands::Cli;
 use mimalloc::MiMalloc;
 
-/// A message's buffers are allocated on one thread and freed on another, which the C library's allocator is slow at.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
+
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "the standard library allocates before `main`, so the loader has to call this")]
+#[unsafe(link_section = ".init_array")]
+#[used]
+static CONFIGURE_ALLOCATOR: extern "C" fn() = kubemq_server::allocator::configure;
 
 fn main() -> ExitCode {
     Cli::parse().run()

@@ -88,6 +88,7 @@ impl Server {
         telemetry::start(&config.log, lines);
         Driver::enable(&config.log);
         kubemq_listener::open_files::raise_limit();
+        crate::allocator::release_periodically(runtime);
         permissions::restrict_umask(&config.data);
         let stopped = match serve::run(config, runtime.clone(), lines).await {
             Ok(ended) => return Ok(ended),

@@ -3,7 +3,7 @@
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use kubemq_proto::kubemq::QueueMessagePolicy;
+use kubemq_proto::kubemq::{Event, QueueMessagePolicy};
 use kubemq_tests::client::{bodies, message_with};
 use kubemq_tests::process::Options;
 use kubemq_tests::wait::WAIT_TIMEOUT;
@@ -92,6 +92,30 @@ async fn hundreds_of_connections_and_thousands_of_streams_take_kilobytes_each() 
     let client = Client::connect(&server.grpc()).await;
     client.fill("idle.249.9", ["here"]).await;
     assert_eq!(bodies(&open.last_mut().unwrap().next().await.messages), ["here"]);
+}
+
+#[tokio::test]
+async fn an_idle_broker_returns_the_memory_of_a_burst() {
+    let server = start().await;
+    let client = Client::connect(&server.grpc()).await;
+    let before = server.memory();
+    let event =
+        Event { client_id: "c".into(), channel: "e".into(), body: vec![1; 90 << 20].into(), ..Event::default() };
+    assert!(client.api.clone().send_event(event).await.unwrap().into_inner().sent);
+    assert!(server.peak_memory() > before + 80 * MIB);
+    let is_released = async || (server.memory() < before + 40 * MIB).then_some(());
+    wait_until("the memory to be released", 2 * WAIT_TIMEOUT, is_released).await;
+}
+
+#[tokio::test]
+async fn the_allocator_reserves_little_address_space() {
+    let server = start().await;
+    let maps = std::fs::read_to_string(format!("/proc/{}/maps", server.id())).unwrap();
+    for mapping in maps.lines() {
+        let mut bounds = mapping.split(['-', ' ']).map(|bound| u64::from_str_radix(bound, 16).unwrap());
+        let (start, end) = (bounds.next().unwrap(), bounds.next().unwrap());
+        assert!(end - start < 512 * MIB, "this leaves no space for threads under `ulimit -v`: {mapping}");
+    }
 }
 
 #[tokio::test]

@@ -129,7 +129,12 @@ pub(crate) async fn run(plan: &Plan<'_>, write: bool, runtime: &Runtime) -> anyh
     let mut outcomes = Vec::new();
     for round in 1..=plan.rounds {
         for setup in rows.chunk_by(|one, other| one.nodes == other.nodes) {
-            for broker in BROKERS {
+            let mut order = BROKERS;
+            // No broker should always run first, or always after the same one.
+            if round % 2 == 0 {
+                order.reverse();
+            }
+            for broker in order {
                 output::note(format_args!("round {round}: {}", report::setup(broker, setup[0].nodes)));
                 let measured = match broker.system {
                     Some(system) => installed.measure(system, broker.flushes, setup, plan),

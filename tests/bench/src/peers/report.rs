@@ -97,6 +97,7 @@ fn one_sender(results: &Results) -> String {
         line("Latency, median", |sample| time(sample.p50_us)),
         line("Latency, p99", |sample| time(sample.p99_us)),
         line("Broker's CPU time per message", |sample| time(sample.server_us)),
+        line("Client's CPU time per message", |sample| time(sample.client_us)),
         line("Disk flushes per message", |sample| format!("{:.1}", sample.flushes / sample.rate)),
     ];
     table(["Figure"].into_iter().chain(brokers(true).map(|broker| broker.name)), lines.into_iter())
