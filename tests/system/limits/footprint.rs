@@ -3,7 +3,7 @@
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use kubemq_proto::kubemq::{Event, QueueMessagePolicy};
+use kubemq_proto::kubemq::QueueMessagePolicy;
 use kubemq_tests::client::{bodies, message_with};
 use kubemq_tests::process::Options;
 use kubemq_tests::wait::WAIT_TIMEOUT;
@@ -97,14 +97,21 @@ async fn hundreds_of_connections_and_thousands_of_streams_take_kilobytes_each() 
 #[tokio::test]
 async fn an_idle_broker_returns_the_memory_of_a_burst() {
     let server = start().await;
-    let client = Client::connect(&server.grpc()).await;
+    drop(Client::connect(&server.grpc()).await.downstream().await);
     let before = server.memory();
-    let event =
-        Event { client_id: "c".into(), channel: "e".into(), body: vec![1; 90 << 20].into(), ..Event::default() };
-    assert!(client.api.clone().send_event(event).await.unwrap().into_inner().sent);
-    assert!(server.peak_memory() > before + 80 * MIB);
-    let is_released = async || (server.memory() < before + 40 * MIB).then_some(());
-    wait_until("the memory to be released", 2 * WAIT_TIMEOUT, is_released).await;
+    // Use many small allocations. A very large one is unmapped as soon as it is freed.
+    let mut open = Vec::new();
+    for _ in 0..250 {
+        let client = Client::connect(&server.grpc()).await;
+        for _ in 0..20 {
+            open.push(client.downstream().await);
+        }
+    }
+    let grown = server.memory() - before;
+    assert!(grown > 32 * MIB, "the burst took only {} MiB", grown / MIB);
+    drop(open);
+    let is_released = async || (server.memory() < before + grown / 2).then_some(());
+    wait_until("the memory to be released", WAIT_TIMEOUT, is_released).await;
 }
 
 #[tokio::test]
