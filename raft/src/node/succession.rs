@@ -18,7 +18,8 @@ const SUCCESSOR_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const TURN_INTERVAL: Duration = Duration::from_millis(15);
 /// The delay before the first turn, in which the other voters notice the exit too.
 const FIRST_TURN_DELAY: Duration = Duration::from_millis(8);
-/// The turns of each voter. The second is for a voter that was too early, and is the only one with the longest log.
+/// The turns of each voter. Its first pre-vote fails if the others have not noticed the exit yet, and it may be the only
+/// voter whose log is long enough to win.
 const TURNS: u32 = 2;
 /// The max number of further elections, for networks and disks that are too slow for the turns.
 const MAX_ELECTION_RETRIES: usize = 10;
