@@ -264,8 +264,7 @@ authentication:
   enable: false
 
   # With oidc, tokens are verified against the OpenID Connect provider in `authentication.config`, unless
-  # `authentication.jwtConfig` has a key. Values: a comma-separated list. Environment: AUTHENTICATION_TYPE. Since
-  # 0.3.
+  # `authentication.jwtConfig` has a key. Values: text. Environment: AUTHENTICATION_TYPE. Since 0.3.
   # type:
 
   # The OpenID Connect provider as JSON, optionally base64-encoded, with the fields issuer (its URL) and clientID
@@ -288,8 +287,8 @@ authentication:
   # jwtConfig.jwksUrl:
 
   # The signature algorithm of tokens: HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384
-  # or EdDSA. It is optional with a key set. Values: a comma-separated list. Environment:
-  # AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE. Since 0.3.
+  # or EdDSA. It is optional with a key set. Values: text. Environment: AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE.
+  # Since 0.3.
   # jwtConfig.signatureType:
 
   # The accepted audiences (aud); a token must name one of them. If empty, the audience is not checked. Values: a
@@ -307,11 +306,11 @@ authentication:
 
   # The claim that names the client, such as sub, azp or preferred_username; dots select a nested claim. Every
   # token must then have it, and its value is the only ClientID that the caller may use. If empty, the claim is
-  # ClientID. Values: a comma-separated list. Environment: AUTHENTICATION_IDENTITY_CLAIM. Since 0.3.
+  # ClientID. Values: text. Environment: AUTHENTICATION_IDENTITY_CLAIM. Since 0.3.
   # identityClaim:
 
-  # The claim that lists the caller's groups for `api.admins`, such as roles or realm_access.roles. Values: a
-  # comma-separated list. Environment: AUTHENTICATION_GROUPS_CLAIM. Since 0.3.
+  # The claim that lists the caller's groups for `api.admins`, such as roles or realm_access.roles. Values: text.
+  # Environment: AUTHENTICATION_GROUPS_CLAIM. Since 0.3.
   groupsClaim: groups
 
 authorization:

@@ -103,7 +103,7 @@ keys! {
         name: "authentication.type",
         aliases: &[],
         env: &["AUTHENTICATION_TYPE"],
-        kind: Kind::List,
+        kind: Kind::Text,
         default: "",
         doc: "With oidc, tokens are verified against the OpenID Connect provider in `authentication.config`, unless \
              `authentication.jwtConfig` has a key.",
@@ -157,7 +157,7 @@ keys! {
         name: "authentication.jwtConfig.signatureType",
         aliases: &[],
         env: &["AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE"],
-        kind: Kind::List,
+        kind: Kind::Text,
         default: "",
         doc: "The signature algorithm of tokens: HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, \
              ES256, ES384 or EdDSA. It is optional with a key set.",
@@ -200,7 +200,7 @@ keys! {
         name: "authentication.identityClaim",
         aliases: &[],
         env: &["AUTHENTICATION_IDENTITY_CLAIM"],
-        kind: Kind::List,
+        kind: Kind::Text,
         default: "",
         doc: "The claim that names the client, such as sub, azp or preferred_username; dots select a nested claim. \
              Every token must then have it, and its value is the only ClientID that the caller may use. If empty, the \
@@ -212,7 +212,7 @@ keys! {
         name: "authentication.groupsClaim",
         aliases: &[],
         env: &["AUTHENTICATION_GROUPS_CLAIM"],
-        kind: Kind::List,
+        kind: Kind::Text,
         default: "groups",
         doc: "The claim that lists the caller's groups for `api.admins`, such as roles or realm_access.roles.",
         since: "0.3",
