@@ -204,6 +204,9 @@ async fn source_survives_faults(route: &Route<'_>, proxy: &FaultProxy) {
 
     // Heartbeats take up to a minute to show that a connection is half-open.
     if std::env::var_os("KUBEMQ_OUTAGE_SECONDS").is_some() {
+        // Let the acknowledgements pass first. If one were stranded, a broker with locks would redeliver its message
+        // when the lock expires, which may be during the next step.
+        tokio::time::sleep(super::QUIET_PERIOD).await;
         proxy.strand_existing();
         send("half-open").await;
         source.receive_until("half-open").await;
