@@ -1,5 +1,6 @@
 //! Replaces the leader without waiting for an election timeout: when it hands over, and when its process has exited.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -13,6 +14,8 @@ use crate::status::{Role, Status};
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a leader that is shutting down checks whether any node is left to take over.
 const SUCCESSOR_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a voter may take to show that it is running.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// After the leader's exit, the voters campaign in the order of their ids, this far apart. It is time enough for a
 /// pre-vote, so that two voters rarely compete.
 const TURN_INTERVAL: Duration = Duration::from_millis(15);
@@ -74,8 +77,8 @@ impl Node {
         self.0.engine.transfer_leader(to).await
     }
 
-    /// Transfers leadership to `to`, or by default to the most up-to-date voter, and waits until another node is the
-    /// leader.
+    /// Transfers leadership to `to`, or by default to the most up-to-date voter that responds, and waits until another
+    /// node is the leader.
     ///
     /// # Errors
     ///
@@ -85,16 +88,30 @@ impl Node {
         if !status.is_leader() {
             return Err(Error::NotLeader { leader: status.leader });
         }
-        let others = status.voters.keys().copied().filter(|id| *id != status.node);
-        let best = || others.max_by_key(|id| status.matched.get(id).copied().flatten());
-        let to = to
-            .or_else(best)
-            .ok_or_else(|| Error::Membership("there is no other voter to transfer leadership to".to_owned()))?;
+        let to = match to {
+            Some(to) => to,
+            None => self.choose_successor(&status).await?,
+        };
         let mut watch = self.watch();
         self.transfer_leader(to).await?;
         let replaced = watch.wait_for(|status| status.role != Role::Leader && status.leader.is_some());
         let replaced = self.0.runtime.clock.timeout(LEADER_TRANSFER_TIMEOUT, replaced).await;
         replaced.map(drop).map_err(|_| Error::Timeout("no other node took over as leader"))
+    }
+
+    /// Returns the most up-to-date voter that responds. A voter that has just died still looks up to date, and a transfer
+    /// to it would block writes until an election timeout.
+    async fn choose_successor(&self, status: &Status) -> Result<u64, Error> {
+        let mut candidates = other_voters(status);
+        candidates.sort_by_key(|peer| Reverse((status.matched.get(&peer.id).copied().flatten(), peer.id)));
+        for peer in &candidates {
+            if self.probe(peer).await.is_ok() {
+                return Ok(peer.id);
+            }
+        }
+        // The network may only be slow.
+        let best = candidates.first().map(|peer| peer.id);
+        best.ok_or_else(|| Error::Membership("there is no other voter to transfer leadership to".to_owned()))
     }
 
     /// Transfers leadership if another voter is running, then stops.
@@ -114,20 +131,25 @@ impl Node {
 
     /// Waits until every other voter refuses connections, as they do when the whole cluster is stopped.
     async fn other_voters_exited(&self, status: &Status) {
-        let others = status.voters.iter().filter(|(id, _)| **id != status.node);
-        let others: Vec<Peer> =
-            others.map(|(id, member)| Peer { id: *id, address: member.address.as_str().into() }).collect();
+        let others = other_voters(status);
         loop {
             self.0.runtime.clock.sleep(SUCCESSOR_CHECK_INTERVAL).await;
-            // Any call would do. This one changes nothing.
-            let calls = others.iter().map(|peer| {
-                self.0.peers.call(peer, Call::ReadIndex, frame::encode_read_index(), SUCCESSOR_CHECK_INTERVAL)
-            });
-            if join_all(calls).await.iter().all(|reply| matches!(reply, Err(PeerError::Gone(_)))) {
+            let replies = join_all(others.iter().map(|peer| self.probe(peer))).await;
+            if replies.iter().all(|reply| matches!(reply, Err(PeerError::Gone(_)))) {
                 return;
             }
         }
     }
+
+    /// Checks that a peer is running, with a call that changes nothing.
+    async fn probe(&self, peer: &Peer) -> Result<(), PeerError> {
+        self.0.peers.call(peer, Call::ReadIndex, frame::encode_read_index(), PROBE_TIMEOUT).await.map(drop)
+    }
+}
+
+fn other_voters(status: &Status) -> Vec<Peer> {
+    let others = status.voters.iter().filter(|(id, _)| **id != status.node);
+    others.map(|(id, member)| Peer { id: *id, address: member.address.as_str().into() }).collect()
 }
 
 /// Returns how long `node` waits before each of its turns among the `survivors`.

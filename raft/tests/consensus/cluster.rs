@@ -19,6 +19,12 @@ use kubemq_storage::snapshot::Snapshots;
 
 fn default_options(_: &mut Options) {}
 
+/// Makes the election timeouts longer than a test, so that they cannot produce a new leader.
+fn without_election_timeouts(options: &mut Options) {
+    options.election_timeout_min = Duration::from_secs(200);
+    options.election_timeout_max = Duration::from_secs(300);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_elects_replicates_and_reads() {
     let cluster = Cluster::form(3, default_options).await;
@@ -106,12 +112,7 @@ async fn a_killed_leader_is_replaced_and_rejoins() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_transfers_leadership_on_shutdown() {
-    let mut cluster = Cluster::form(3, |options| {
-        // The election timeouts are longer than the test, so only a leader transfer can produce a new leader.
-        options.election_timeout_min = Duration::from_secs(200);
-        options.election_timeout_max = Duration::from_secs(300);
-    })
-    .await;
+    let mut cluster = Cluster::form(3, without_election_timeouts).await;
     cluster.running[&1].node.elect().await.unwrap();
     let first = cluster.leader().await;
     cluster.write(0..5).await;
@@ -123,6 +124,20 @@ async fn a_leader_transfers_leadership_on_shutdown() {
         cluster.running.iter().find(|(_, voter)| voter.node.status().is_leader()).map(|(id, _)| *id)
     });
     assert_ne!(second.await, first);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_does_not_choose_a_dead_successor() {
+    for (dead, survivor) in [(2, 3), (3, 2)] {
+        let mut cluster = Cluster::form(3, without_election_timeouts).await;
+        cluster.running[&1].node.elect().await.unwrap();
+        assert_eq!(cluster.leader().await, 1);
+        cluster.write(0..5).await;
+        cluster.wait_until_converged().await;
+        cluster.kill(dead).await;
+        cluster.running[&1].node.step_down(None).await.unwrap();
+        assert_eq!(cluster.leader().await, survivor);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,6 +2,7 @@
 
 use kubemq_tests::cluster::{Cluster, NAMES};
 use kubemq_tests::http::http_get;
+use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::process::free_port;
 use kubemq_tests::stored::from_first;
 use kubemq_tests::wait::WAIT_TIMEOUT;
@@ -37,6 +38,19 @@ async fn a_follower_at_a_new_address_gets_entries_from_the_same_leader() {
     cluster.nodes[leader].fill("work", &["moved"]).await;
     cluster.nodes[follower].wait_for_queue("work", &["moved"]).await;
     cluster.wait_until_healthy().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transfer_to_a_dead_node_is_rejected() {
+    let mut cluster = Cluster::start().await;
+    cluster.wait_until_healthy().await;
+    let leader = cluster.leader().await;
+    let dead = (leader + 1) % 3;
+    cluster.nodes[dead].kill();
+    let output = kubemq(&["cluster", "transfer", NAMES[dead], "--management", &cluster.nodes[leader].http()]).await;
+    let text = printed(&output, 1);
+    assert!(text.contains("the node does not respond"), "{text}");
+    cluster.nodes[leader].fill("work", &["still writable"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

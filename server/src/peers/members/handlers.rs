@@ -92,7 +92,16 @@ impl Handler<TransferLeadership> for Members {
         if to.is_some_and(|to| !status.voters.contains_key(&to)) {
             return Err("the node is not a voter, so it cannot become the leader".to_owned());
         }
-        completed(if to == Some(status.node) { Ok(()) } else { self.node.step_down(to).await })
+        if to == Some(status.node) {
+            return Ok(Completed {});
+        }
+        // A leader accepts no writes during a transfer, so do not start one that cannot finish.
+        if let Some(to) = to
+            && let Err(error) = self.membership.probe(to).await
+        {
+            return Err(format!("the node does not respond ({error}); start it, or choose another one"));
+        }
+        completed(self.node.step_down(to).await)
     }
 }
 
