@@ -84,6 +84,16 @@ const IDENTITY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a call that the broker has no reason to delay.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a connection with open calls may be silent before a keepalive ping is sent.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long the broker may take to acknowledge that ping. The connection must fail before [`CALL_TIMEOUT`] cancels the
+/// call, because only a failed call makes [`Failover`] move to the next address.
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout for a TLS handshake. Keepalive pings start only after it.
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The flags that every client command has.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Connection {
@@ -260,7 +270,7 @@ impl Connection {
         let Some(tls) = encrypted else { return endpoint(address) };
         let host_port = address.strip_prefix("https://").unwrap_or(address);
         endpoint(&format!("https://{host_port}"))?
-            .tls_config(tls)
+            .tls_config(tls.timeout(TLS_HANDSHAKE_TIMEOUT))
             .map_err(|error| Failure::Usage(format!("invalid TLS configuration: {}", chain(&error))))
     }
 
@@ -297,7 +307,7 @@ impl Interceptor for Token {
     }
 }
 
-/// Returns the endpoint for `address`, with the limits from the gRPC section of engine.md and with `TCP_NODELAY`.
+/// Returns the endpoint for `address`, with keepalive pings, large flow-control windows and `TCP_NODELAY`.
 ///
 /// # Errors
 ///
@@ -319,6 +329,8 @@ pub fn endpoint(address: &str) -> Result<Endpoint, Failure> {
     let endpoint = endpoint.user_agent(USER_AGENT).map_err(|_| invalid())?;
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)
+        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .tcp_nodelay(true)
         .initial_stream_window_size(1 << 20)
         .initial_connection_window_size(4 << 20)

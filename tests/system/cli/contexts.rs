@@ -70,6 +70,30 @@ async fn a_subscriber_moves_to_the_next_address() {
 }
 
 #[tokio::test]
+async fn a_subscriber_leaves_a_node_that_stops_responding() {
+    let ((first, second), home) = (tokio::join!(Server::start(), Server::start()), tempfile::tempdir().unwrap());
+    let line = format!("events receive news --messages 2 --output json --address {},{}", first.grpc(), second.grpc());
+    let mut child = spawn(home.path(), &[], &line);
+    let (used, spare) = wait_until("the subscription", WAIT_TIMEOUT, async || {
+        [(&first, &second), (&second, &first)].into_iter().find(|pair| pair.0.metric("kubemq_clients_count") > 0.0)
+    })
+    .await;
+    // The subscriber must have its response before the freeze, because a first attempt is not retried.
+    Client::connect(&used.grpc()).await.publish("news", ["before"]).await;
+    let client = Client::connect(&spare.grpc()).await;
+    let moved = wait_until("an event to arrive", WAIT_TIMEOUT * 3, async || {
+        client.publish("news", ["moved"]).await;
+        child.try_wait().unwrap()
+    });
+    tokio::select! {
+        biased;
+        _ = moved => {}
+        () = used.freeze(WAIT_TIMEOUT * 4) => {}
+    }
+    assert_eq!(lines(&finish(child, "").await).last().unwrap()["body_string"], "moved");
+}
+
+#[tokio::test]
 async fn the_client_id_comes_from_the_brokers_identity_claim() {
     let (files, home) = (SecurityFiles::create(&[]), tempfile::tempdir().unwrap());
     let server = Server::start_with(files.options(&["authentication.identityClaim=email"])).await;
