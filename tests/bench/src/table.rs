@@ -251,7 +251,7 @@ async fn program_rows(plan: &Plan<'_>, clock: &Clock) -> anyhow::Result<Vec<Row>
     Ok(vec![
         plain("start to ready, empty directory", "≤ 24 ms", format!("{start:.1} ms"), start <= 24.0),
         plain("idle: resident memory", "≤ 15 MiB", format!("{resident:.1} MiB"), resident <= 15.0),
-        plain("idle: CPU", "≤ 0.5 % of a core", format!("{cpu_percent:.2} %"), cpu_percent <= 0.5),
+        plain("idle: CPU", "≤ 0.1 % of a core", format!("{cpu_percent:.2} %"), cpu_percent <= 0.1),
         plain("stripped binary size", "≤ 20 MB", format!("{megabytes:.1} MB"), megabytes <= 20.0),
     ])
 }
