@@ -260,7 +260,8 @@ security:
 authentication:
 
   # Whether every call requires a token (JWT). Only /health, /ready, the gRPC method Ping and the gRPC health
-  # service work without one. Values: true or false. Environment: AUTHENTICATION_ENABLE. Since 0.3.
+  # service work without one, as does the dashboard's sign-in page. Values: true or false. Environment:
+  # AUTHENTICATION_ENABLE. Since 0.3.
   enable: false
 
   # With oidc, tokens are verified against the OpenID Connect provider in `authentication.config`, unless

@@ -95,7 +95,7 @@ pub enum ServerError {
     #[error("the log failed; no more writes are acknowledged")]
     Log(#[source] StorageError),
     /// A critical task ended.
-    #[error("the task {task} failed; no more writes are acknowledged")]
+    #[error("the task {task} failed; no more writes are acknowledged; the log lines above give the cause")]
     Task {
         /// The task's name.
         task: &'static str,

@@ -95,7 +95,7 @@ keys! {
         kind: Kind::Switch,
         default: "false",
         doc: "Whether every call requires a token (JWT). Only /health, /ready, the gRPC method Ping and the gRPC \
-             health service work without one.",
+             health service work without one, as does the dashboard's sign-in page.",
         since: "0.3",
     }
 
