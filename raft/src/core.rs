@@ -273,11 +273,23 @@ impl<R: AsyncRuntime, M: StateMachine> Engine for Core<R, M> {
     }
 
     async fn publish_status(&self, publish: &(dyn Fn(Status) + Send + Sync)) {
-        let mut changes = self.raft.server_metrics();
+        let (mut changes, mut metrics) = (self.raft.server_metrics(), self.raft.metrics());
         loop {
-            // Mark the value as seen before reading it, so that a change in between is reported twice rather than lost.
-            drop(changes.borrow_and_update());
+            // Mark the values as seen before reading the status, so that a change in between is reported twice rather
+            // than lost.
+            let is_stale = {
+                let (all, server) = (metrics.borrow_and_update(), changes.borrow_and_update());
+                all.running_state.is_ok()
+                    && (all.state != server.state
+                        || all.vote != server.vote
+                        || all.current_leader != server.current_leader
+                        || all.membership_config != server.membership_config)
+            };
             publish(self.status());
+            // openraft announces a change just before it updates the metrics that the status is read from.
+            if is_stale && metrics.changed().await.is_ok() {
+                continue;
+            }
             if changes.changed().await.is_err() {
                 let mut last = self.status();
                 if let Some(failure) = &last.failure {

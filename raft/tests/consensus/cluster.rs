@@ -135,7 +135,9 @@ async fn a_leader_does_not_choose_a_dead_successor() {
         cluster.write(0..5).await;
         cluster.wait_until_converged().await;
         cluster.kill(dead).await;
-        cluster.running[&1].node.step_down(None).await.unwrap();
+        let result = cluster.running[&1].node.step_down(None).await;
+        let statuses: Vec<_> = cluster.running.values().map(|voter| voter.node.status()).collect();
+        assert!(result.is_ok(), "{result:?}: {statuses:?}");
         assert_eq!(cluster.leader().await, survivor);
     }
 }
