@@ -12,8 +12,8 @@ fn bindings(text: &str) -> Result<Vec<Binding>, String> {
 }
 
 fn files() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/examples");
-    let folders = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples/from-kubemq");
+    let folders = ["bridges", "sources", "targets"].into_iter().map(|name| folder.join(name));
     folders.flat_map(|folder| std::fs::read_dir(folder).unwrap()).map(|entry| entry.unwrap().path()).collect()
 }
 
