@@ -1,4 +1,4 @@
-//! `kubemq-peers`: measures another broker under the loads that `kubemq-bench` applies to KubeMQ.
+//! `kubemq-peers`: measures another broker under the loads that `kubemq-bench` applies to this one.
 //!
 //! It starts the servers in new directories on free ports, runs each workload with a commonly used client, and prints
 //! one line of JSON for each: its figures, or why there are none. `kubemq-bench peers` calls it for every broker and

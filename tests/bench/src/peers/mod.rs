@@ -74,7 +74,7 @@ struct Broker {
     flushes: bool,
 }
 
-const OWN: Broker = Broker { name: "KubeMQ", system: None, flushes: true };
+const OWN: Broker = Broker { name: "This broker", system: None, flushes: true };
 const REDIS: Broker = Broker { name: "Redis Streams", system: Some("redis"), flushes: true };
 const NATS: Broker = Broker { name: "NATS JetStream", system: Some("nats"), flushes: true };
 const RABBITMQ: Broker = Broker { name: "RabbitMQ", system: Some("rabbitmq"), flushes: true };

@@ -72,7 +72,7 @@ fn rates(results: &Results, flushes: bool) -> String {
         });
         [title(*row)].into_iter().chain(cells).chain(lead(results, *row, flushes).or(Some("–".to_owned()))).collect()
     };
-    table(["Work"].into_iter().chain(names).chain(["KubeMQ ÷ best other (range)"]), results.rows.iter().map(line))
+    table(["Work"].into_iter().chain(names).chain(["This broker ÷ best other (range)"]), results.rows.iter().map(line))
 }
 
 /// Returns this broker's rate relative to the fastest other broker, and the range of that ratio over the rounds.
