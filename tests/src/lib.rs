@@ -38,6 +38,7 @@ pub mod shim;
 pub mod small_disk;
 pub mod stored;
 pub mod wait;
+pub mod walkthrough;
 pub mod workload;
 
 use std::time::Duration;

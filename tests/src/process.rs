@@ -431,6 +431,27 @@ pub fn free_port() -> (TcpSocket, u16) {
     (socket, port)
 }
 
+/// Reserves three consecutive ports and returns the first.
+///
+/// # Panics
+///
+/// Panics if there are none.
+#[must_use]
+pub fn consecutive_ports() -> ([TcpSocket; 3], u16) {
+    let reserve = |port: u16| {
+        let socket = TcpSocket::new_v4().ok()?;
+        socket.bind(([127, 0, 0, 1], port).into()).ok()?;
+        // Only now, so that a port that another test has reserved is rejected.
+        socket.set_reuseaddr(true).ok()?;
+        Some(socket)
+    };
+    let attempt = |_| {
+        let (socket, first) = free_port();
+        Some(([socket, reserve(first.checked_add(1)?)?, reserve(first.checked_add(2)?)?], first))
+    };
+    (0..100).find_map(attempt).expect("three consecutive free ports")
+}
+
 #[expect(clippy::disallowed_types, reason = "the harness does not use the broker's disk interface")]
 fn output_file(path: &Path) -> std::fs::File {
     std::fs::File::create(path).expect("a file for the output")

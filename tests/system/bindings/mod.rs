@@ -1,6 +1,7 @@
 //! Bindings and bridges in a running server.
 
 mod bridges;
+mod examples;
 mod gateway;
 mod kafka;
 mod outbox;

@@ -1,6 +1,6 @@
 //! Guarantee: the commands shown in README.md and the manual work as described.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kubemq_tests::http::http_get;
@@ -64,12 +64,56 @@ async fn the_first_calls_of_the_management_api_work() {
     assert_eq!(output.matches(r#""ready":1"#).count(), 2, "{output}");
 }
 
+/// Runs a script of the repository on a directory, and returns whether it succeeded and what it printed.
+fn run_script(script: &str, directory: &Path) -> (bool, String) {
+    let output = Command::new(repository().join(script)).arg(directory).output().unwrap();
+    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+#[test]
+fn no_link_in_the_repository_is_dead() {
+    let (succeeded, output) = run_script("tests/links", &repository());
+    assert!(succeeded, "{output}");
+}
+
+#[test]
+fn no_link_in_the_documentation_of_the_packages_is_dead() {
+    let directory = tempfile::tempdir().unwrap();
+    for script in ["deploy/documentation", "tests/links"] {
+        let (succeeded, output) = run_script(script, directory.path());
+        assert!(succeeded, "{output}");
+    }
+}
+
+#[test]
+fn the_link_check_finds_missing_files_and_anchors() {
+    let directory = tempfile::tempdir().unwrap();
+    let page = "# A `b`, c\n[live](#a-b-c) [live](a.md#a-b-c) [dead](#d) [dead](b.md) [dead](../a.md)\n```\n# D\n```\n";
+    std::fs::write(directory.path().join("a.md"), page).unwrap();
+    let (succeeded, output) = run_script("tests/links", directory.path());
+    assert!(!succeeded && output.ends_with("5 links, 3 dead\n"), "{output}");
+}
+
+#[test]
+fn the_index_lists_every_page_of_the_manual() {
+    let index = include_str!("../../../deploy/manual/README.md");
+    for entry in std::fs::read_dir(repository().join("deploy/manual")).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        let is_page = name != "README.md" && name.strip_suffix(".md").is_some();
+        assert!(!is_page || index.contains(&format!("]({name})")), "{name}");
+    }
+}
+
 /// Returns the pages that have examples.
 fn pages() -> Vec<String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = repository();
     let manual = std::fs::read_dir(root.join("deploy/manual")).unwrap().map(|entry| entry.unwrap().path());
     let manual = manual.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
-    let pages = manual.chain(["README.md", "connectors/README.md"].map(|page| root.join(page)));
+    let pages = manual.chain([root.join("README.md")]);
     pages.map(|page| std::fs::read_to_string(page).unwrap()).collect()
 }
 

@@ -7,3 +7,4 @@ mod manual;
 mod operations;
 mod pubsub;
 mod queues;
+mod tutorial;

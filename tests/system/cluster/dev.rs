@@ -5,11 +5,10 @@ use std::process::{Child, Command};
 
 use kubemq_tests::cluster::take_all;
 use kubemq_tests::http::http_get;
-use kubemq_tests::process::{binary, free_port};
+use kubemq_tests::process::{binary, consecutive_ports};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, wait_until};
 use serde_json::Value;
-use tokio::net::TcpSocket;
 
 /// The running command. Dropping it stops the nodes.
 struct DevCluster {
@@ -49,22 +48,6 @@ impl Drop for DevCluster {
 
 fn signal(name: &str, id: &str) {
     assert!(Command::new("kill").args([name, id]).status().unwrap().success());
-}
-
-/// Reserves three consecutive ports and returns the first.
-fn consecutive_ports() -> ([TcpSocket; 3], u16) {
-    let reserve = |port: u16| {
-        let socket = TcpSocket::new_v4().ok()?;
-        socket.bind(([127, 0, 0, 1], port).into()).ok()?;
-        // Only now, so that a port that another test has reserved is rejected.
-        socket.set_reuseaddr(true).ok()?;
-        Some(socket)
-    };
-    let attempt = |_| {
-        let (socket, first) = free_port();
-        Some(([socket, reserve(first.checked_add(1)?)?, reserve(first.checked_add(2)?)?], first))
-    };
-    (0..100).find_map(attempt).expect("three consecutive free ports")
 }
 
 #[tokio::test]

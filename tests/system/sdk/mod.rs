@@ -3,3 +3,4 @@
 mod recipes;
 mod scenarios;
 mod tls_and_tokens;
+mod tutorial;

@@ -1,5 +1,3 @@
-store: {storePath: shop-data}
-
 bindings:
   - name: to-office
     source:
