@@ -15,19 +15,16 @@ pub fn configuration() -> String {
          Sizes are in bytes, or have a suffix KiB, MiB or GiB. Durations are in the unit of their key, or have their \
          own unit, such as 90s, 15m, 12h or 7d. `kubemq config example` prints a file with every key, and `kubemq \
          config print` shows the effective values and where they came from. Secrets and URLs may refer to a variable or a \
-         file: see [Secrets](security.md#secrets).\n\n\
-         | Key | Default | Values | Environment | Meaning |\n\
-         |---|---|---|---|---|\n",
+         file: see [Secrets](security.md#secrets).\n",
     );
     for key in keys::all() {
-        let names: Vec<String> = key.env.iter().map(|name| format!("`{name}`")).collect();
-        let default = if key.default.is_empty() { String::new() } else { format!("`{}`", key.default) };
+        let default = if key.default.is_empty() { String::new() } else { format!("Default: `{}`. ", key.default) };
+        let variables = key.env.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
         text.push_str(&format!(
-            "| `{}` | {default} | {} | {} | {} |\n",
+            "\n## `{}`\n\n{}\n\n{default}Values: {}. Environment: {variables}.\n",
             key.name,
-            key.kind.values(),
-            names.join(", "),
-            key.about
+            key.about,
+            key.kind.values()
         ));
     }
     text
