@@ -302,7 +302,9 @@ impl BatcherState {
 
     /// Dequeues the batches for the next entry.
     fn take_next_entry(&mut self) -> Vec<QueuedBatch> {
-        let (mut operations, mut bytes, mut count) = (0, 0, 0);
+        let mut operations = 0;
+        let mut bytes = 0;
+        let mut count = 0;
         for queued in &self.queue {
             operations += queued.batch.operations.len();
             bytes += queued.bytes;

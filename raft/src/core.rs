@@ -24,7 +24,6 @@ use crate::leader_check::Mismatch;
 use crate::machine::{DurableSnapshot, Export, MachineAdapter, Shared, SnapshotHandle, State, StateView};
 use crate::network::{Call, Frame, Replies, frame};
 use crate::snapshot::Install;
-use crate::state_machine::StateMachine;
 use crate::status::{Member, Role, Status};
 use crate::types::{self, Callback, LogId, Proposal, Types, Vote, WriteResult};
 
@@ -91,9 +90,9 @@ pub(crate) trait Engine: Send + Sync + 'static {
 }
 
 /// openraft with our types on the runtime `R`.
-pub(crate) struct Core<R: AsyncRuntime, M: StateMachine> {
-    raft: Raft<Types<R>, MachineAdapter<R, M>>,
-    machine: MachineAdapter<R, M>,
+pub(crate) struct Core<R: AsyncRuntime> {
+    raft: Raft<Types<R>, MachineAdapter<R>>,
+    machine: MachineAdapter<R>,
     metrics: WatchReceiverOf<Types<R>, RaftMetrics<Types<R>>>,
     contact: Arc<FollowerContact>,
     candidacy: Candidacy,
@@ -101,10 +100,10 @@ pub(crate) struct Core<R: AsyncRuntime, M: StateMachine> {
     lease: Duration,
 }
 
-impl<R: AsyncRuntime, M: StateMachine> Core<R, M> {
+impl<R: AsyncRuntime> Core<R> {
     pub(crate) fn new(
-        raft: Raft<Types<R>, MachineAdapter<R, M>>,
-        machine: MachineAdapter<R, M>,
+        raft: Raft<Types<R>, MachineAdapter<R>>,
+        machine: MachineAdapter<R>,
         contact: Arc<FollowerContact>,
         candidacy: Candidacy,
         clock: Clock,
@@ -210,9 +209,9 @@ fn outcome<R: AsyncRuntime>(written: WriteResult<R>) -> Outcome {
 }
 
 /// Passes proposals to openraft.
-pub(crate) struct RaftProposer<R: AsyncRuntime, M: StateMachine>(pub(crate) Arc<Core<R, M>>);
+pub(crate) struct RaftProposer<R: AsyncRuntime>(pub(crate) Arc<Core<R>>);
 
-impl<R: AsyncRuntime, M: StateMachine> Proposer for RaftProposer<R, M> {
+impl<R: AsyncRuntime> Proposer for RaftProposer<R> {
     fn propose(&self, proposal: Proposal, done: Completion) -> Option<BoxFuture<'static, ()>> {
         let responder = Callback::new(move |written: WriteResult<R>| done.complete(outcome::<R>(written)));
         let raft = self.0.raft.clone();
@@ -231,12 +230,13 @@ impl<R: AsyncRuntime, M: StateMachine> Proposer for RaftProposer<R, M> {
 }
 
 #[async_trait]
-impl<R: AsyncRuntime, M: StateMachine> Engine for Core<R, M> {
+impl<R: AsyncRuntime> Engine for Core<R> {
     fn status(&self) -> Status {
         let metrics = self.metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
-        let (mut voting, mut learning) = (BTreeMap::new(), BTreeMap::new());
+        let mut voting = BTreeMap::new();
+        let mut learning = BTreeMap::new();
         for (id, member) in membership.nodes() {
             let to = if voters.contains(id) { &mut voting } else { &mut learning };
             to.insert(*id, member.clone());
@@ -273,12 +273,14 @@ impl<R: AsyncRuntime, M: StateMachine> Engine for Core<R, M> {
     }
 
     async fn publish_status(&self, publish: &(dyn Fn(Status) + Send + Sync)) {
-        let (mut changes, mut metrics) = (self.raft.server_metrics(), self.raft.metrics());
+        let mut changes = self.raft.server_metrics();
+        let mut metrics = self.raft.metrics();
         loop {
             // Mark the values as seen before reading the status, so that a change in between is reported twice rather
             // than lost.
             let is_stale = {
-                let (all, server) = (metrics.borrow_and_update(), changes.borrow_and_update());
+                let all = metrics.borrow_and_update();
+                let server = changes.borrow_and_update();
                 all.running_state.is_ok()
                     && (all.state != server.state
                         || all.vote != server.vote
@@ -427,7 +429,8 @@ impl<R: AsyncRuntime, M: StateMachine> Engine for Core<R, M> {
         match call {
             Call::Heartbeat => {
                 let request = append_request::<R>(&self.machine.shared, request)?;
-                let (leader, before) = (request.vote.leader_id.node_id, request.prev_log_id);
+                let leader = request.vote.leader_id.node_id;
+                let before = request.prev_log_id;
                 let last = request.entries.last().map(|entry| entry.log_id).or(before);
                 let response = self.raft.append_entries(request).await;
                 let response = response.map_err(|error| rejected(error.unwrap_fatal()))?;
@@ -464,7 +467,8 @@ impl<R: AsyncRuntime, M: StateMachine> Engine for Core<R, M> {
 
     fn append(&self, requests: Replies) -> Replies {
         // A frame that is malformed or rejected ends the stream, and the leader opens a new one.
-        let (shared, rejection) = (Arc::clone(&self.machine.shared), Arc::new(OnceLock::new()));
+        let shared = Arc::clone(&self.machine.shared);
+        let rejection = Arc::new(OnceLock::new());
         let recorded = Arc::clone(&rejection);
         let requests = requests
             .map(move |frame| frame.and_then(|frame| append_request::<R>(&shared, frame)))

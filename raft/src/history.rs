@@ -63,7 +63,8 @@ impl History {
         let mut history = Self::default();
         let count = if bytes.is_empty() { 0 } else { bytes.try_get_u32_le()? };
         for _ in 0..count {
-            let (term, node) = (bytes.try_get_u64_le()?, bytes.try_get_u64_le()?);
+            let term = bytes.try_get_u64_le()?;
+            let node = bytes.try_get_u64_le()?;
             history.record(LogId { term, node, index: bytes.try_get_u64_le()? });
         }
         last.into_iter().for_each(|last| history.record(last));

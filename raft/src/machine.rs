@@ -27,7 +27,7 @@ use crate::leader_check::LeaderCheck;
 use crate::options::Options;
 use crate::snapshot::{Incoming, Outgoing};
 use crate::snapshot_file;
-use crate::state_machine::{CommittedEntry, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine};
+use crate::state_machine::{CommittedEntry, PartRange, RestoreError, SnapshotSource, StateMachine};
 use crate::status::Member;
 use crate::time::{ClockOffset, Stamp};
 use crate::types::{self, Entry, LeaderId, LogId, Malformed, SnapshotMeta, StoredMembership, Types};
@@ -83,7 +83,8 @@ impl Meta {
             META_VERSION_WITHOUT_OFFSET => ClockOffset::default(),
             _ => return Err(Malformed),
         };
-        let (last_log_id, log_id) = (decode_id(&mut bytes)?, decode_id(&mut bytes)?);
+        let last_log_id = decode_id(&mut bytes)?;
+        let log_id = decode_id(&mut bytes)?;
         let membership = types::decode_membership(&mut bytes)?;
         let last_membership = StoredMembership::new(log_id, membership);
         let history = History::decode(&mut bytes, last_log_id.as_ref().map(types::stored_id))?;
@@ -119,7 +120,7 @@ pub(crate) struct WritesSinceSnapshot {
     pub(crate) last: Instant,
 }
 
-/// The parts of the adapter that do not depend on the state machine's type.
+/// The parts of the adapter that do not depend on the runtime's type.
 pub(crate) struct Shared {
     pub(crate) log: Log,
     pub(crate) snapshots: Snapshots,
@@ -179,19 +180,19 @@ impl DurableSnapshot {
 }
 
 /// The state machine and its progress. Lock it before [`SnapshotTracker`].
-pub(crate) struct State<M> {
-    pub(crate) machine: M,
+pub(crate) struct State {
+    pub(crate) machine: Box<dyn StateMachine>,
     pub(crate) meta: Meta,
 }
 
 /// The adapter; see the module documentation.
-pub(crate) struct MachineAdapter<R, M> {
+pub(crate) struct MachineAdapter<R> {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) state: Arc<Mutex<State<M>>>,
+    pub(crate) state: Arc<Mutex<State>>,
     runtime: PhantomData<fn() -> R>,
 }
 
-impl<R, M> Clone for MachineAdapter<R, M> {
+impl<R> Clone for MachineAdapter<R> {
     fn clone(&self) -> Self {
         Self { shared: Arc::clone(&self.shared), state: Arc::clone(&self.state), runtime: PhantomData }
     }
@@ -242,17 +243,22 @@ impl StateView {
     }
 }
 
-impl<R: AsyncRuntime, M: StateMachine> MachineAdapter<R, M> {
-    pub(crate) fn new(machine: M, log: Log, snapshots: Snapshots, runtime: Runtime, options: &Options) -> Self {
-        let (max_compaction_ranges, tracker) = (options.max_compaction_ranges, Mutex::new(SnapshotTracker::default()));
+impl<R: AsyncRuntime> MachineAdapter<R> {
+    pub(crate) fn new(
+        machine: Box<dyn StateMachine>,
+        log: Log,
+        snapshots: Snapshots,
+        runtime: Runtime,
+        options: &Options,
+    ) -> Self {
         let state = State { machine, meta: Meta::default() };
         Self {
             shared: Arc::new(Shared {
                 log,
                 snapshots,
                 runtime,
-                max_compaction_ranges,
-                tracker,
+                max_compaction_ranges: options.max_compaction_ranges,
+                tracker: Mutex::default(),
                 writing: sync::Mutex::new(()),
                 leaders: LeaderCheck::default(),
             }),
@@ -284,7 +290,7 @@ impl<R: AsyncRuntime, M: StateMachine> MachineAdapter<R, M> {
         }
     }
 
-    fn view_of(&self, state: &mut State<M>) -> StateView {
+    fn view_of(&self, state: &mut State) -> StateView {
         // Take both under the same lock: data that is evicted from memory later may exist only in a later snapshot.
         let previous = self.shared.tracker.lock().durable.as_ref().map(|durable| durable.handle.clone());
         StateView { source: state.machine.snapshot(), previous, meta: state.meta.clone() }
@@ -472,9 +478,9 @@ impl<R: AsyncRuntime> Chunk<R> {
     }
 }
 
-impl<R: AsyncRuntime, M: StateMachine> RaftStateMachine<Types<R>> for MachineAdapter<R, M> {
+impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for MachineAdapter<R> {
     type SnapshotData = SnapshotHandle;
-    type SnapshotBuilder = Builder<R, M>;
+    type SnapshotBuilder = Builder<R>;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         let state = self.state.lock();
@@ -505,14 +511,14 @@ impl<R: AsyncRuntime, M: StateMachine> RaftStateMachine<Types<R>> for MachineAda
         Ok(())
     }
 
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<R, M>> {
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<R>> {
         if force {
             return Some(self.get_snapshot_builder().await);
         }
         self.shared.tracker.lock().prepared.take().map(Builder::Prepared)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder<R, M> {
+    async fn get_snapshot_builder(&mut self) -> Builder<R> {
         // openraft calls this only during startup, when all applied entries were read from disk.
         Builder::Pending(self.clone(), Box::new(Mutex::new(Some(self.state_view()))))
     }
@@ -540,14 +546,14 @@ impl<R: AsyncRuntime, M: StateMachine> RaftStateMachine<Types<R>> for MachineAda
         }
         // Send the current state: it is committed, and its bodies are on this node. They are retained from the moment
         // the peer responds.
-        let (durable, state_view) = (durable.index(), self.state_view());
+        let state_view = self.state_view();
         let meta = state_view.meta.raft.clone();
-        let outgoing = Outgoing { view: state_view, durable, shared: Arc::clone(&self.shared) };
+        let outgoing = Outgoing { view: state_view, durable: durable.index(), shared: Arc::clone(&self.shared) };
         Ok(Some(Snapshot { meta, snapshot: SnapshotHandle::Outgoing(Box::new(outgoing)) }))
     }
 }
 
-impl<R: AsyncRuntime, M: StateMachine> MachineAdapter<R, M> {
+impl<R: AsyncRuntime> MachineAdapter<R> {
     /// Replaces this node's state with a received snapshot. The snapshot pointer is saved last, so a crash before that
     /// leaves the old state.
     async fn install(&self, raft: SnapshotMeta, incoming: Incoming) -> Result<(), Error> {
@@ -570,14 +576,14 @@ impl<R: AsyncRuntime, M: StateMachine> MachineAdapter<R, M> {
 }
 
 /// Provides a snapshot to openraft.
-pub(crate) enum Builder<R, M> {
+pub(crate) enum Builder<R> {
     /// The snapshot has already been written.
     Prepared(Meta),
     /// The snapshot still has to be written.
-    Pending(MachineAdapter<R, M>, Box<Mutex<Option<StateView>>>),
+    Pending(MachineAdapter<R>, Box<Mutex<Option<StateView>>>),
 }
 
-impl<R: AsyncRuntime, M: StateMachine> RaftSnapshotBuilder<Types<R>> for Builder<R, M> {
+impl<R: AsyncRuntime> RaftSnapshotBuilder<Types<R>> for Builder<R> {
     type SnapshotData = SnapshotHandle;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot<LeaderId, u64, Member, SnapshotHandle>, io::Error> {

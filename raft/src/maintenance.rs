@@ -115,7 +115,9 @@ impl Maintenance {
 
     /// Proposes time ticks and triggers the log's disk space check, however long the other jobs take.
     fn ticks(&self) -> impl Future<Output = ()> + use<> {
-        let (engine, shared, batcher) = (Arc::clone(&self.engine), Arc::clone(&self.shared), self.batcher.clone());
+        let engine = Arc::clone(&self.engine);
+        let shared = Arc::clone(&self.shared);
+        let batcher = self.batcher.clone();
         let tick_interval = self.options.tick_interval;
         async move {
             loop {
@@ -220,7 +222,8 @@ impl Maintenance {
         self.shared.log.synced(id.index).await?;
         let (durable, reclaim_plan) = snapshot_file::write(&self.shared, view).await?;
         self.reclaim_plan = reclaim_plan;
-        let (meta, bytes) = (durable.meta.clone(), durable.bytes);
+        let meta = durable.meta.clone();
+        let bytes = durable.bytes;
         self.engine.set_durable_snapshot(durable);
         {
             let mut facts = self.shared.tracker.lock();

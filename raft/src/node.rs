@@ -1,47 +1,36 @@
-//! One node of the Raft group: startup, proposals, reads, membership and shutdown.
+//! One node of the Raft group: proposals, reads, membership and shutdown.
 //!
-//! A [`Node`] is a handle without type parameters. Behind it, openraft runs on the runtime that was passed to
-//! [`start`].
+//! A [`Node`] is a handle without type parameters. Behind it, openraft runs on the runtime that it was started on.
 
+pub(crate) mod startup;
 mod succession;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use kubemq_runtime::sync::{mpsc, oneshot, watch};
 use kubemq_runtime::task::AbortOnDrop;
-use kubemq_runtime::{Instant, OnFailure, Runtime, chain};
-use kubemq_storage::LogId;
-use kubemq_storage::log::Log;
-use kubemq_storage::snapshot::{OpenSnapshot, Reserve, Snapshots};
-use openraft::{AsyncRuntime, Raft};
+use kubemq_runtime::{Instant, OnFailure, Runtime};
+use kubemq_storage::snapshot::OpenSnapshot;
 use parking_lot::Mutex;
 
 use crate::batch::Batch;
 use crate::batcher::Batcher;
-use crate::candidacy::Candidacy;
-use crate::contact::FollowerContact;
-use crate::core::{Core, Engine, Progress, RaftProposer};
+use crate::core::{Engine, Progress};
 use crate::error::{Error, PeerError, ProposeError, Unavailable};
 use crate::leader_check::Mismatch;
-use crate::log_store::LogStore;
-use crate::machine::{Export, MachineAdapter, Shared};
-use crate::maintenance::{EarlySnapshotSchedule, Maintenance, RetryState, SnapshotRequest, reserve_space};
+use crate::machine::{Export, Shared};
+use crate::maintenance::SnapshotRequest;
 use crate::membership::MembershipChanges;
-use crate::network::client::ClientFactory;
-use crate::network::{Addresses, Call, Frame, LogEnd, Peer, Peers, Replies, StreamKind, frame};
+use crate::network::{Call, Frame, Peer, Peers, Replies, StreamKind, frame};
 use crate::options::Options;
-use crate::reclaim::ReclaimPlan;
-use crate::restore::{apply_committed, restore};
 use crate::snapshot::{Install, Receiver};
 use crate::snapshot_file::SnapshotStats;
-use crate::state_machine::{PartRange, StateMachine};
+use crate::state_machine::PartRange;
 use crate::status::{Member, Role, Status};
-use crate::term_skip::TermSkip;
-use crate::time::{ClusterTime, Stamp, TimeFile, save_time_loop};
+use crate::time::ClusterTime;
 use crate::types;
 
 /// How long a read waits for a leader to be confirmed.
@@ -55,10 +44,6 @@ const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_CAUGHT_UP_LAG: Duration = Duration::from_secs(1);
 /// Max response frames of a snapshot transfer that are queued for the network.
 const SNAPSHOT_REPLY_CAPACITY: usize = 4;
-/// Max queued snapshot requests.
-const SNAPSHOT_REQUEST_CAPACITY: usize = 16;
-/// Entries per read when searching backward for the last timestamp.
-const TIMESTAMP_SEARCH_ENTRIES: u64 = 4;
 
 /// One node of the group. Cheap to clone.
 #[derive(Clone)]
@@ -86,198 +71,6 @@ struct NodeInner {
 struct Barrier {
     running: bool,
     waiting: Vec<oneshot::Sender<Result<(), Unavailable>>>,
-}
-
-/// A node's persistent state.
-pub struct Store {
-    /// The log entries and the hard state.
-    pub log: Log,
-    /// The snapshots of the state machine.
-    pub snapshots: Snapshots,
-    /// Cluster time, saved for the next process.
-    pub time: TimeFile,
-}
-
-/// Starts a node from its persistent state. The node participates in its group when this returns; see
-/// [`Node::wait_for_recovery`].
-///
-/// # Errors
-///
-/// Fails if storage fails, its content is unusable, or the log belongs to another node.
-pub async fn start<R: AsyncRuntime>(
-    options: Options,
-    store: Store,
-    machine: impl StateMachine,
-    peers: Arc<dyn Peers>,
-    runtime: Runtime,
-) -> Result<Node, Error> {
-    let Store { log, snapshots, time: time_file } = store;
-    let config = options.config()?;
-    let options = Arc::new(options);
-    check_node_id(&log, options.node).await?;
-    let mut machine = MachineAdapter::<R, _>::new(machine, log.clone(), snapshots.clone(), runtime.clone(), &options);
-    let reclaim_plan = restore(&machine).await?;
-    // Do this before the first message is stored, or a disk that fills up right away could never be reclaimed.
-    reserve_space(&machine.shared, Reserve::Normal).await;
-    let restored = machine.state.lock().meta.last;
-    let last = last_stamp(&log).await?.filter(|last| last.time > restored.time).unwrap_or(restored);
-    let time = ClusterTime::new(runtime.clock.clone(), last, time_file.read(&runtime).await.as_ref());
-    let mut store = LogStore::<R>::new(log.clone(), time.clone(), options.max_append_bytes);
-    let corruption = store.corruption();
-    // openraft reports corruption only as text, so recover the typed error.
-    let typed_error = |error| corruption.get().map_or(error, |corruption| Error::Storage(corruption.clone()));
-    apply_committed(&mut machine, &mut store).await.map_err(typed_error)?;
-    let candidacy = Candidacy::new(required_log_end(&machine, &options, &*peers).await?);
-    let contact = Arc::new(FollowerContact::new(options.node));
-    let (addresses, term_skip) = (Addresses::default(), TermSkip::new(Arc::clone(&machine.shared)));
-    let network = ClientFactory::<R> {
-        node: options.node,
-        peers: Arc::clone(&peers),
-        addresses: addresses.clone(),
-        log,
-        clock: runtime.clock.clone(),
-        tasks: runtime.tasks.clone(),
-        contact: Arc::clone(&contact),
-        candidacy: candidacy.clone(),
-        term_skip: term_skip.clone(),
-        options: Arc::clone(&options),
-        runtime: PhantomData,
-    };
-    let shared = Arc::clone(&machine.shared);
-    let raft = Raft::build(options.node, config, network, store, machine.clone()).await;
-    let raft = raft.map_err(|fatal| typed_error(Error::Stopped(chain(&fatal).to_string())))?;
-    shared.tracker.lock().running = true;
-    let core =
-        Arc::new(Core::new(raft, machine, contact, candidacy, runtime.clock.clone(), options.election_timeout_max));
-    core.run().await.map_err(typed_error)?;
-    let batcher = Batcher::new(Box::new(RaftProposer(Arc::clone(&core))), time.clone(), runtime.clone());
-    let time_saver = save_time_loop(time.clone(), time_file, runtime.clone());
-    let time_saver = runtime.tasks.spawn("raft-time", OnFailure::StopNode, time_saver).abort_on_drop();
-    let campaign = term_skip.campaign_after_skip(Arc::clone(&core) as _);
-    let tasks = [time_saver, runtime.tasks.spawn("raft-term", OnFailure::Log, campaign).abort_on_drop()];
-    Ok(assemble(NodeParts {
-        engine: core,
-        shared,
-        batcher,
-        peers,
-        addresses,
-        time,
-        options,
-        runtime,
-        reclaim_plan,
-        tasks,
-    }))
-}
-
-/// If this node's log may be incomplete, returns the entry that a candidate's log must reach.
-async fn required_log_end<R: AsyncRuntime, M: StateMachine>(
-    machine: &MachineAdapter<R, M>,
-    options: &Options,
-    peers: &dyn Peers,
-) -> Result<Option<LogId>, Error> {
-    let membership = machine.state.lock().meta.raft.last_membership.membership().clone();
-    let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    let voting = membership.nodes().filter(|(id, _)| voters.contains(id));
-    let voters: BTreeMap<u64, Member> = voting.map(|(id, member)| (*id, member.clone())).collect();
-    if !options.may_lack_entries || voters.keys().all(|id| *id == options.node) {
-        return Ok(None);
-    }
-    let last = machine.shared.log.state().last;
-    Ok(peers.compare_logs(LogEnd { node: options.node, last, voters }).await?)
-}
-
-/// Checks that the log belongs to this node, or records the node id if the log has none.
-async fn check_node_id(log: &Log, node: u64) -> Result<(), Error> {
-    match log.state().node_id {
-        Some(found) if found == node => Ok(()),
-        Some(found) => Err(Error::WrongNode { found, expected: node }),
-        None => Ok(log.save_node_id(node).await?),
-    }
-}
-
-/// Returns the timestamp of the last log entry that has one.
-pub(crate) async fn last_stamp(log: &Log) -> Result<Option<Stamp>, Error> {
-    let state = log.state();
-    let first = state.purged.map_or(0, |purged| purged.index + 1);
-    let mut to = state.last.map_or(0, |last| last.index + 1);
-    while to > first {
-        let from = to.saturating_sub(TIMESTAMP_SEARCH_ENTRIES).max(first);
-        let entries = log.entries(from, to, u64::MAX).await?;
-        if let Some(stamp) = types::last_stamp(&entries) {
-            return Ok(Some(stamp));
-        }
-        to = from;
-    }
-    Ok(None)
-}
-
-struct NodeParts {
-    engine: Arc<dyn Engine>,
-    shared: Arc<Shared>,
-    batcher: Batcher,
-    peers: Arc<dyn Peers>,
-    addresses: Addresses,
-    time: ClusterTime,
-    options: Arc<Options>,
-    runtime: Runtime,
-    reclaim_plan: ReclaimPlan,
-    tasks: [AbortOnDrop<()>; 2],
-}
-
-fn assemble(parts: NodeParts) -> Node {
-    let NodeParts { engine, shared, batcher, peers, addresses, time, options, runtime, reclaim_plan, tasks } = parts;
-    let [time_saver, campaign] = tasks;
-    let (sender, status) = watch::channel(engine.status());
-    let (requests, receiver) = mpsc::channel(SNAPSHOT_REQUEST_CAPACITY);
-    let status_publisher = {
-        let (engine, time, tasks) = (Arc::clone(&engine), time.clone(), runtime.tasks.clone());
-        async move {
-            let publish = |status: Status| {
-                time.set_leader(status.is_leader());
-                addresses.update(&status);
-                sender.send(status);
-            };
-            engine.publish_status(&publish).await;
-            // A requested shutdown aborts this task first, so reaching this line is a failure.
-            tasks.fail("consensus");
-        }
-    };
-    let maintenance = Maintenance {
-        engine: Arc::clone(&engine),
-        shared: Arc::clone(&shared),
-        batcher: batcher.clone(),
-        options: Arc::clone(&options),
-        requests: receiver,
-        reclaim_plan,
-        last_requested_snapshot: None,
-        early_snapshots: EarlySnapshotSchedule::default(),
-        snapshots: RetryState::default(),
-        reclaiming: RetryState::default(),
-    };
-    let changes = MembershipChanges::new(Arc::clone(&engine), runtime.clock.clone());
-    let finishing = changes.clone().finish_abandoned(status.clone());
-    let tasks = vec![
-        time_saver,
-        campaign,
-        runtime.tasks.spawn("raft-changes", OnFailure::StopNode, finishing).abort_on_drop(),
-        runtime.tasks.spawn("raft-status", OnFailure::StopNode, status_publisher).abort_on_drop(),
-        runtime.tasks.spawn("raft-maintenance", OnFailure::StopNode, maintenance.run()).abort_on_drop(),
-    ];
-    Node(Arc::new(NodeInner {
-        engine,
-        shared,
-        batcher,
-        peers,
-        time,
-        status,
-        options,
-        runtime,
-        changes,
-        barrier: Mutex::default(),
-        distrust_lease_until: Mutex::default(),
-        requests,
-        tasks: Mutex::new(tasks),
-    }))
 }
 
 impl Node {
@@ -491,7 +284,8 @@ impl Node {
     /// wait long.
     async fn caught_up(&self, id: u64) -> Result<(), Error> {
         let clock = &self.0.runtime.clock;
-        let (mut end, mut observed_at) = (self.status().last, clock.now());
+        let mut end = self.status().last;
+        let mut observed_at = clock.now();
         loop {
             let status = self.status();
             if !status.is_leader() {
@@ -501,7 +295,8 @@ impl Node {
                 if clock.now().since(observed_at) <= MAX_CAUGHT_UP_LAG {
                     return Ok(());
                 }
-                (end, observed_at) = (status.last, clock.now());
+                end = status.last;
+                observed_at = clock.now();
             }
             clock.sleep(CATCH_UP_POLL_INTERVAL).await;
         }
@@ -596,7 +391,9 @@ impl Node {
 
     fn receive_snapshot(&self, requests: Replies) -> Replies {
         let (sender, receiver) = mpsc::channel(SNAPSHOT_REPLY_CAPACITY);
-        let (install, time, log) = (self.0.engine.install(), self.0.time.clone(), self.0.shared.log.clone());
+        let install = self.0.engine.install();
+        let time = self.0.time.clone();
+        let log = self.0.shared.log.clone();
         let install: Install = Box::new(move |vote, incoming| {
             let end = incoming.meta.raft.last_log_id.as_ref().map(types::stored_id);
             time.observe_snapshot(incoming.meta.last, || end > log.state().last);

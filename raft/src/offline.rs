@@ -12,7 +12,7 @@ use openraft::{EntryPayload, Membership};
 use crate::batch::{Envelope, Header, Origin};
 use crate::error::Error;
 use crate::machine::Meta;
-use crate::node::last_stamp;
+use crate::node::startup::last_stamp;
 use crate::state_machine::RestoreError;
 use crate::status::Member;
 use crate::types::{self, Entry, Malformed, Proposal};

@@ -246,7 +246,8 @@ fn split_by_segment(log: &Log, referenced: Vec<PartRange>) -> impl Iterator<Item
 
 /// Copies parts of `segment` into body files.
 async fn copy(log: &Log, segment: u64, referenced: &[PartRange]) -> Result<(), Error> {
-    let (mut bodies, mut bytes) = (Vec::new(), 0);
+    let mut bodies = Vec::new();
+    let mut bytes = 0;
     for PartRange { entry, first, count, .. } in referenced.iter().copied() {
         for part in first..first.saturating_add(count) {
             // An attempt that ran out of disk space may have copied it already.
@@ -289,7 +290,8 @@ fn select_segments(
     // Do not compact the newest body file, because the copies may be appended to it.
     let newest_body_file = segments.iter().filter(|segment| segment.bodies_only).map(|segment| segment.number).max();
     let covered = |segment: &SegmentInfo| segment.sealed && segment.last.is_none_or(|last| last <= upto);
-    let (mut plan, mut sparse) = (ReclaimPlan::default(), Vec::new());
+    let mut plan = ReclaimPlan::default();
+    let mut sparse = Vec::new();
     for segment in segments.into_iter().filter(covered) {
         match usage_by_segment.get(&segment.number) {
             None => plan.unreferenced.push(segment),

@@ -14,14 +14,12 @@ use crate::error::Error;
 use crate::log_store::LogStore;
 use crate::machine::{MachineAdapter, Meta};
 use crate::reclaim::ReclaimPlan;
-use crate::state_machine::{RestoreError, StateMachine};
+use crate::state_machine::RestoreError;
 use crate::types;
 
 /// Restores the snapshot that the log points to, and returns the plan for reclaiming the segments that it barely
 /// references or not at all.
-pub(crate) async fn restore<R: AsyncRuntime, M: StateMachine>(
-    machine: &MachineAdapter<R, M>,
-) -> Result<ReclaimPlan, Error> {
+pub(crate) async fn restore<R: AsyncRuntime>(machine: &MachineAdapter<R>) -> Result<ReclaimPlan, Error> {
     let Some((_, name)) = machine.shared.log.state().snapshot else { return Ok(ReclaimPlan::default()) };
     let meta = restore_newest(machine, &name).await?;
     purge_if_standalone(&machine.shared.log, &meta).await?;
@@ -35,8 +33,8 @@ pub(crate) async fn restore<R: AsyncRuntime, M: StateMachine>(
 
 /// Applies the entries that the log records as committed. openraft would do this too, but with 64 entries in memory at
 /// a time.
-pub(crate) async fn apply_committed<R: AsyncRuntime, M: StateMachine>(
-    machine: &mut MachineAdapter<R, M>,
+pub(crate) async fn apply_committed<R: AsyncRuntime>(
+    machine: &mut MachineAdapter<R>,
     store: &mut LogStore<R>,
 ) -> Result<(), Error> {
     let next = machine.state.lock().meta.raft.last_log_id.map_or(0, |last| last.index + 1);
@@ -52,10 +50,7 @@ pub(crate) async fn apply_committed<R: AsyncRuntime, M: StateMachine>(
 }
 
 /// Restores the named snapshot or, if it cannot be read, the newest readable and usable one.
-async fn restore_newest<R: AsyncRuntime, M: StateMachine>(
-    machine: &MachineAdapter<R, M>,
-    name: &str,
-) -> Result<Meta, Error> {
+async fn restore_newest<R: AsyncRuntime>(machine: &MachineAdapter<R>, name: &str) -> Result<Meta, Error> {
     let mut files = machine.shared.snapshots.files();
     files.sort_by_key(|file| (file.name != name, std::cmp::Reverse(file.number)));
     let mut failed = None;
@@ -77,8 +72,8 @@ async fn restore_newest<R: AsyncRuntime, M: StateMachine>(
 }
 
 /// Restores the snapshot in `file` if it reaches the purge point, so that the log continues from it.
-async fn restore_file<R: AsyncRuntime, M: StateMachine>(
-    machine: &MachineAdapter<R, M>,
+async fn restore_file<R: AsyncRuntime>(
+    machine: &MachineAdapter<R>,
     file: &SnapshotFile,
 ) -> Result<Option<Meta>, Error> {
     let handle = machine.shared.snapshots.open_snapshot(file).await?;

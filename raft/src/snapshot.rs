@@ -269,7 +269,10 @@ fn read_bodies(mut reader: Reader) -> Result<Vec<Body>, Malformed> {
     let count = reader.u32()?;
     let mut bodies = Vec::new();
     for _ in 0..count {
-        let (entry, part, time, sum) = (reader.u64()?, reader.u16()?, reader.u64()?, reader.u32()?);
+        let entry = reader.u64()?;
+        let part = reader.u16()?;
+        let time = reader.u64()?;
+        let sum = reader.u32()?;
         let body = Body { entry, part, time, bytes: reader.body()? };
         if checksum(&body) != sum {
             return Err(Malformed);
@@ -329,7 +332,8 @@ impl Receiver {
 
     async fn receive(self, mut requests: Replies) -> Result<(), PeerError> {
         let mut begin = Reader::expect_kind(self.next(&mut requests).await?, Kind::SnapshotBegin)?;
-        let (vote, meta) = (begin.vote()?, Meta::decode(begin.bytes()?)?);
+        let vote = begin.vote()?;
+        let meta = Meta::decode(begin.bytes()?)?;
         self.shared.leaders.check_snapshot(vote.leader_id.node_id, &meta.history)?;
         let writer = self.shared.snapshots.begin(meta.encode()).await.map_err(|error| rejected(&error))?;
         let writer = Arc::new(Mutex::new(Some(writer)));

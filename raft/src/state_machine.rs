@@ -6,6 +6,8 @@
 //! snapshot. A new snapshot, like any other walk over the whole state, therefore merges the two; see [`StateWalker`]. A
 //! snapshot is never held in memory as a whole, whether it is being written or read.
 
+use std::any::Any;
+
 use bytes::Bytes;
 use kubemq_storage::{LogId, Parts};
 
@@ -23,9 +25,6 @@ pub struct CommittedEntry {
 
 /// A deterministic state machine: the same entries in the same order produce the same state on every node.
 pub trait StateMachine: Send + Sync + 'static {
-    /// Accumulates a snapshot while it is read, separately from the current state.
-    type Restorer: Restorer;
-
     /// Checks that this program can apply the entries, before any of them is applied.
     ///
     /// # Errors
@@ -45,7 +44,7 @@ pub trait StateMachine: Send + Sync + 'static {
 
     /// Starts reading a snapshot. The current state is unaffected meanwhile, and the partial result is dropped if
     /// reading fails.
-    fn begin_restore(&self) -> Self::Restorer;
+    fn begin_restore(&self) -> Box<dyn Restorer>;
 
     /// Replaces the state with a snapshot whose chunks have all been pushed.
     ///
@@ -54,7 +53,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// # Errors
     ///
     /// Returns [`RestoreError`] if the snapshot is incomplete. The node then stops.
-    fn restore(&mut self, restorer: Self::Restorer) -> Result<(), RestoreError>;
+    fn restore(&mut self, restorer: Box<dyn Restorer>) -> Result<(), RestoreError>;
 
     /// Reports that the snapshot at entry `index` is now this node's newest durable one, so the data in it may be
     /// evicted from memory. Called after each snapshot write, at startup and after an install. Must be cheap, because
@@ -69,8 +68,8 @@ pub trait StateMachine: Send + Sync + 'static {
     fn digest(&self) -> u64;
 }
 
-/// A snapshot that is being read.
-pub trait Restorer: Send + 'static {
+/// Accumulates a snapshot while it is read, separately from the current state.
+pub trait Restorer: Any + Send {
     /// Consumes the next chunk. Must not panic on any input. It should not keep the chunk, because a snapshot can be
     /// larger than memory.
     ///
@@ -78,6 +77,19 @@ pub trait Restorer: Send + 'static {
     ///
     /// Returns [`RestoreError`] if the chunks are not the output of [`SnapshotSource::chunks`] of a known version.
     fn push(&mut self, chunk: Bytes) -> Result<(), RestoreError>;
+}
+
+impl dyn Restorer {
+    /// Returns the concrete restorer that [`StateMachine::begin_restore`] created.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it is of another type.
+    pub fn downcast<T: Restorer>(self: Box<Self>) -> Result<T, RestoreError> {
+        let restorer: Box<dyn Any> = self;
+        let restorer = restorer.downcast().map_err(|_| RestoreError("another state machine read it".to_owned()))?;
+        Ok(*restorer)
+    }
 }
 
 /// A point-in-time view of the state.
@@ -137,7 +149,8 @@ impl PartRange {
     pub fn sort_and_merge(ranges: &mut Vec<Self>) {
         ranges.sort_unstable();
         ranges.dedup_by(|range, before| {
-            let (end, before_end) = (range.end(), before.end());
+            let end = range.end();
+            let before_end = before.end();
             let merged = range.entry == before.entry
                 && u32::from(range.first) <= before_end
                 && end.max(before_end) - u32::from(before.first) <= u32::from(u16::MAX);

@@ -45,8 +45,6 @@ impl Restorer for CounterRestorer {
 }
 
 impl StateMachine for Counter {
-    type Restorer = CounterRestorer;
-
     fn apply(&mut self, entries: Vec<CommittedEntry>) {
         self.0 += entries.len() as u64;
     }
@@ -55,11 +53,12 @@ impl StateMachine for Counter {
         Box::new(CounterSnapshot(self.0))
     }
 
-    fn begin_restore(&self) -> CounterRestorer {
-        CounterRestorer::default()
+    fn begin_restore(&self) -> Box<dyn Restorer> {
+        Box::new(CounterRestorer::default())
     }
 
-    fn restore(&mut self, read: CounterRestorer) -> Result<(), RestoreError> {
+    fn restore(&mut self, restorer: Box<dyn Restorer>) -> Result<(), RestoreError> {
+        let read: CounterRestorer = restorer.downcast()?;
         let chunk = read.0.as_ref().and_then(|chunk| chunk.as_array::<8>());
         self.0 = u64::from_le_bytes(*chunk.ok_or_else(|| RestoreError("no count".to_owned()))?);
         Ok(())
@@ -98,11 +97,11 @@ impl SnapshotSource for CounterSnapshot {
 }
 
 /// Our adapter, extended to install an outgoing snapshot of another state machine in this process.
-struct InstallingMachine(MachineAdapter<TokioRuntime, Counter>);
+struct InstallingMachine(MachineAdapter<TokioRuntime>);
 
 impl RaftStateMachine<C> for InstallingMachine {
     type SnapshotData = SnapshotHandle;
-    type SnapshotBuilder = Builder<TokioRuntime, Counter>;
+    type SnapshotBuilder = Builder<TokioRuntime>;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), std::io::Error> {
         self.0.applied_state().await
@@ -115,11 +114,11 @@ impl RaftStateMachine<C> for InstallingMachine {
         self.0.apply(entries).await
     }
 
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<TokioRuntime, Counter>> {
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<TokioRuntime>> {
         self.0.try_create_snapshot_builder(force).await
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder<TokioRuntime, Counter> {
+    async fn get_snapshot_builder(&mut self) -> Builder<TokioRuntime> {
         self.0.get_snapshot_builder().await
     }
 
@@ -162,7 +161,8 @@ impl<D: Fn() -> (Guard, Arc<dyn Disk>, PathBuf) + Send + Sync>
         let log = Log::open(Arc::clone(&disk), dir.join("log"), options, &runtime).await.unwrap();
         let snapshots = Snapshots::open(disk, dir.join("snapshots"), &runtime).await.unwrap();
         let time = ClusterTime::new(runtime.clock.clone(), Stamp::default(), None);
-        let machine = MachineAdapter::new(Counter::default(), log.clone(), snapshots, runtime, &Options::new(1));
+        let machine =
+            MachineAdapter::new(Box::new(Counter::default()), log.clone(), snapshots, runtime, &Options::new(1));
         machine.shared.tracker.lock().running = true;
         Ok((guard, LogStore::new(log, time, 4 << 20), InstallingMachine(machine)))
     }

@@ -115,7 +115,8 @@ impl ClusterTime {
             is_leader: false,
             saved: resumed.map(|time| (time, base_instant)),
         };
-        let (timeline, offset) = (Mutex::new(timeline), AtomicI64::new(last.offset.0));
+        let timeline = Mutex::new(timeline);
+        let offset = AtomicI64::new(last.offset.0);
         Self(Arc::new(TimeInner { clock, timeline, offset, diverged: Notify::new() }))
     }
 
@@ -222,7 +223,8 @@ impl ClusterTime {
     /// Returns a corrected offset if the time that clients see differs from this node's wall clock.
     fn corrected_offset(&self, timeline: &mut Timeline) -> Option<ClockOffset> {
         let mut check = || {
-            let (time, wall) = (timeline.current_time(self.0.clock.now()), self.0.clock.wall().0);
+            let time = timeline.current_time(self.0.clock.now());
+            let wall = self.0.clock.wall().0;
             (self.offset().to_wall_time(time).abs_diff(wall) > nanos(MAX_WALL_CLOCK_SKEW))
                 .then(|| ClockOffset::between(time, wall))
         };

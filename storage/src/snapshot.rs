@@ -66,10 +66,12 @@ impl Snapshots {
     /// # Errors
     ///
     /// Fails on an I/O error.
-    pub async fn open(disk: Arc<dyn Disk>, dir: PathBuf, runtime: &Runtime) -> Result<Self, Error> {
-        let thread = IoThread::start(runtime);
-        let files = thread.run(Files::open(disk, dir)).await??;
-        Ok(Self { files, thread })
+    pub fn open(disk: Arc<dyn Disk>, dir: PathBuf, runtime: &Runtime) -> BoxFuture<'_, Result<Self, Error>> {
+        Box::pin(async move {
+            let thread = IoThread::start(runtime);
+            let files = thread.run(Files::open(disk, dir)).await??;
+            Ok(Self { files, thread })
+        })
     }
 
     /// Opens `dir` for inspection without modifying it. A missing directory is treated as empty.
@@ -77,10 +79,12 @@ impl Snapshots {
     /// # Errors
     ///
     /// Fails on an I/O error.
-    pub async fn open_read_only(disk: Arc<dyn Disk>, dir: PathBuf, runtime: &Runtime) -> Result<Self, Error> {
-        let thread = IoThread::start(runtime);
-        let files = thread.run(Files::list(disk, dir)).await??;
-        Ok(Self { files, thread })
+    pub fn open_read_only(disk: Arc<dyn Disk>, dir: PathBuf, runtime: &Runtime) -> BoxFuture<'_, Result<Self, Error>> {
+        Box::pin(async move {
+            let thread = IoThread::start(runtime);
+            let files = thread.run(Files::list(disk, dir)).await??;
+            Ok(Self { files, thread })
+        })
     }
 
     /// Returns the complete files, oldest first, whether verified or not.
@@ -156,7 +160,8 @@ impl Snapshots {
     ///
     /// Fails on an I/O error. Corruption is detected only when the snapshot is read.
     pub async fn open_snapshot(&self, file: &SnapshotFile) -> Result<OpenSnapshot, Error> {
-        let (files, file) = (self.files.clone(), file.clone());
+        let files = self.files.clone();
+        let file = file.clone();
         let handle = self.thread.run(async move { files.open_snapshot(&file).await }).await??;
         Ok(OpenSnapshot { handle, thread: self.thread.clone() })
     }

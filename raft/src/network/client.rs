@@ -182,7 +182,8 @@ impl<R: AsyncRuntime> Client<R> {
     ///
     /// Fails if the peer lacks an entry that it has acknowledged. openraft assumes that this never happens.
     fn record_response(&self, result: &StreamAppendResult<Types<R>>, sent: SentAt) -> Result<(), PeerError> {
-        let (peer, contact) = (self.peer.id, &self.contact);
+        let peer = self.peer.id;
+        let contact = &self.contact;
         match result {
             Err(StreamAppendError::HigherVote(_)) => return Ok(()),
             Err(StreamAppendError::Conflict(id)) if contact.has_acknowledged(peer, sent.term, id.index) => {
@@ -459,7 +460,8 @@ mod tests {
     #[tokio::test]
     async fn a_stream_that_cannot_be_opened_fails_only_after_a_backoff() {
         let runtime = Runtime::real();
-        let (mut client, start) = (client(MockPeer::Unreachable, &runtime).await, runtime.clock.now());
+        let mut client = client(MockPeer::Unreachable, &runtime).await;
+        let start = runtime.clock.now();
         let opened = client.stream_append(stream::iter([request()]), RPCOption::new(Duration::from_secs(1))).await;
         assert!(opened.is_err() && runtime.clock.now().since(start) >= OPEN_BACKOFF);
     }
@@ -477,10 +479,12 @@ mod tests {
         let runtime = Runtime::real();
         let mut client = client(MockPeer::AcksLate, &runtime).await;
         let contact = Arc::clone(&client.contact);
-        let (clock, times) = (runtime.clock.clone(), Arc::new(Mutex::new(Vec::new())));
+        let clock = runtime.clock.clone();
+        let times = Arc::new(Mutex::new(Vec::new()));
         let recorded = Arc::clone(&times);
         let input = stream::repeat(()).then(move |()| {
-            let (clock, times) = (clock.clone(), Arc::clone(&recorded));
+            let clock = clock.clone();
+            let times = Arc::clone(&recorded);
             async move {
                 clock.sleep(Duration::from_millis(1)).await;
                 times.lock().push(clock.now());

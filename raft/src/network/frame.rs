@@ -187,7 +187,9 @@ pub(crate) fn encode_append<R: AsyncRuntime>(request: AppendEntriesRequest<Types
 
 pub(crate) fn decode_append<R: AsyncRuntime>(frame: Frame) -> Result<AppendEntriesRequest<Types<R>>, Malformed> {
     let mut reader = Reader::expect_kind(frame, Kind::Append)?;
-    let (vote, prev_log_id, leader_commit) = (reader.vote()?, reader.id()?, reader.id()?);
+    let vote = reader.vote()?;
+    let prev_log_id = reader.id()?;
+    let leader_commit = reader.id()?;
     let count = reader.u32()?;
     if usize::try_from(count).map_err(|_| Malformed)? != reader.bodies.len() {
         return Err(Malformed);

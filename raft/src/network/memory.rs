@@ -141,7 +141,8 @@ struct MemoryPeers {
 #[async_trait]
 impl Peers for MemoryPeers {
     async fn call(&self, peer: &Peer, call: Call, request: Frame, timeout: Duration) -> Result<Frame, PeerError> {
-        let (from, to) = (self.from, peer.id);
+        let from = self.from;
+        let to = peer.id;
         let exchange = async {
             let request = self.network.deliver(from, to, Traffic::Call(call), request).await?;
             let (node, runtime) = self.network.target(to)?;
@@ -155,12 +156,14 @@ impl Peers for MemoryPeers {
     }
 
     async fn open(&self, peer: &Peer, channel: StreamKind, requests: Requests) -> Result<Replies, PeerError> {
-        let (from, to) = (self.from, peer.id);
+        let from = self.from;
+        let to = peer.id;
         let (node, runtime) = self.network.target(to)?;
         let (request_sender, request_receiver) = mpsc::channel(STREAM_CAPACITY);
         let (reply_sender, replies) = mpsc::channel(STREAM_CAPACITY);
         let out = {
-            let (network, reply_sender) = (self.network.clone(), reply_sender.clone());
+            let network = self.network.clone();
+            let reply_sender = reply_sender.clone();
             forward(network, from, to, channel, requests.map(Ok).boxed(), request_sender, Some(reply_sender))
         };
         let out = self.runtime.tasks.spawn("peer-requests", OnFailure::Log, out).abort_on_drop();

@@ -39,7 +39,9 @@ impl Node {
     ///
     /// Fails if the node has stopped.
     pub async fn on_leader_exit(&self, leader: u64) -> Result<(), Error> {
-        let (engine, runtime, before) = (&self.0.engine, &self.0.runtime, self.status());
+        let engine = &self.0.engine;
+        let runtime = &self.0.runtime;
+        let before = self.status();
         if !engine.revoke_lease(leader).await? {
             return Ok(());
         }

@@ -14,7 +14,8 @@ use super::*;
 use crate::state_machine::{RestoreError, StateWalker, WalkStep};
 
 fn segment(number: u64, first: u64, last: u64) -> SegmentInfo {
-    let (first, last) = (Some(first), Some(last));
+    let first = Some(first);
+    let last = Some(last);
     SegmentInfo { number, first, last, bytes: 100, parts: 3, sealed: true, bodies_only: false }
 }
 

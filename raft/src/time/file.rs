@@ -102,7 +102,8 @@ pub(crate) async fn save_time_loop(time: ClusterTime, file: TimeFile, runtime: R
     loop {
         time.diverged().await;
         let (cluster_time, at) = time.checkpoint();
-        let (saved, file) = (SavedTime::new(&boot, cluster_time, at), file.clone());
+        let saved = SavedTime::new(&boot, cluster_time, at);
+        let file = file.clone();
         let written = runtime.tasks.spawn_thread("time-file", OnFailure::Log, async move { file.write(&saved).await });
         if let Ok(Err(error)) = written.await {
             tracing::warn!(error = %chain(&error), "failed to save cluster time; a restart will rely on the wall clock");

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use kubemq_raft::network::StreamKind;
 use kubemq_raft::network::memory::{MemoryNetwork, NetworkConditions, PartitionMode, Traffic};
-use kubemq_raft::{Error, Member, Node, Options, PeerError, Role, Store, TimeFile, TokioRuntime};
+use kubemq_raft::{Error, Member, Node, Options, PeerError, Role, Store, TimeFile};
 use kubemq_runtime::Runtime;
 use kubemq_runtime::sync::watch;
 use kubemq_storage::fs::faulty::{Fault, Operation};
@@ -69,7 +69,7 @@ async fn a_stuck_snapshot_does_not_block_the_disk_space_check() {
     let time = TimeFile::new(disk, "/data/CLOCK");
     let store = Store { log: log.clone(), snapshots, time };
     let machine = Recorder::default();
-    let starting = kubemq_raft::start::<TokioRuntime>(Options::new(1), store, machine, peers, runtime.clone());
+    let starting = kubemq_raft::start(Options::new(1), store, Box::new(machine), peers, runtime.clone());
     let node = starting.await.unwrap();
     node.initialize([(1, Member::default())].into()).await.unwrap();
     let until = async |what: &str, condition: &dyn Fn() -> bool| {

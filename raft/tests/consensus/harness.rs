@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kubemq_raft::network::memory::MemoryNetwork;
 use kubemq_raft::{
     Batch, CommittedEntry, Envelope, Member, Node, Options, Origin, PartRange, ProposeError, RestoreError, Restorer,
-    Role, SnapshotSource, StateMachine, StateWalker, Store, TimeFile, TokioRuntime, WalkStep,
+    Role, SnapshotSource, StateMachine, StateWalker, Store, TimeFile, WalkStep,
 };
 use kubemq_runtime::Runtime;
 use kubemq_storage::fs::{Disk, MemoryDisk};
@@ -80,8 +80,6 @@ impl Restorer for RecorderRestorer {
 }
 
 impl StateMachine for Recorder {
-    type Restorer = RecorderRestorer;
-
     fn apply(&mut self, entries: Vec<CommittedEntry>) {
         let mut state = self.0.lock();
         for entry in entries {
@@ -103,11 +101,12 @@ impl StateMachine for Recorder {
         Box::new(RecorderSnapshot(self.0.lock().clone()))
     }
 
-    fn begin_restore(&self) -> RecorderRestorer {
-        RecorderRestorer::default()
+    fn begin_restore(&self) -> Box<dyn Restorer> {
+        Box::new(RecorderRestorer::default())
     }
 
-    fn restore(&mut self, read: RecorderRestorer) -> Result<(), RestoreError> {
+    fn restore(&mut self, restorer: Box<dyn Restorer>) -> Result<(), RestoreError> {
+        let read: RecorderRestorer = restorer.downcast()?;
         *self.0.lock() = read.0.ok_or_else(|| RestoreError("empty".to_owned()))?;
         Ok(())
     }
@@ -257,10 +256,10 @@ impl Cluster {
         (self.tune)(&mut options);
         let recorder = Recorder::default();
         let peers = self.network.peers(id, runtime.clone());
-        let started = kubemq_raft::start::<TokioRuntime>(
+        let started = kubemq_raft::start(
             options,
             Store { log: log.clone(), snapshots, time },
-            recorder.clone(),
+            Box::new(recorder.clone()),
             peers,
             runtime.clone(),
         );

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kubemq_raft::network::memory::MemoryNetwork;
 use kubemq_raft::{
     CommittedEntry, Node, Options, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker, Store,
-    TimeFile, TokioRuntime, WalkStep,
+    TimeFile, WalkStep,
 };
 use kubemq_runtime::Runtime;
 use kubemq_storage::fs::{Disk, MemoryDisk};
@@ -74,19 +74,18 @@ impl Restorer for Count {
 }
 
 impl StateMachine for LargeMachine {
-    type Restorer = Count;
-
     fn apply(&mut self, _: Vec<CommittedEntry>) {}
 
     fn snapshot(&mut self) -> Box<dyn SnapshotSource> {
         Box::new(self.clone())
     }
 
-    fn begin_restore(&self) -> Count {
-        Count::default()
+    fn begin_restore(&self) -> Box<dyn Restorer> {
+        Box::new(Count::default())
     }
 
-    fn restore(&mut self, read: Count) -> Result<(), RestoreError> {
+    fn restore(&mut self, restorer: Box<dyn Restorer>) -> Result<(), RestoreError> {
+        let read: Count = restorer.downcast()?;
         self.restored.store(read.0, Ordering::Relaxed);
         if read.0 == CHUNKS { Ok(()) } else { Err(RestoreError("chunks are missing".to_owned())) }
     }
@@ -155,7 +154,7 @@ async fn start(disk: &MemoryDisk, machine: LargeMachine) -> (Node, Log) {
     let snapshots = Snapshots::open(Arc::clone(&disk), PathBuf::from("/snapshots"), &runtime).await.unwrap();
     let store = Store { log: log.clone(), snapshots, time: TimeFile::new(disk, "/CLOCK") };
     let peers = MemoryNetwork::new().peers(1, runtime.clone());
-    let node = kubemq_raft::start::<TokioRuntime>(Options::new(1), store, machine, peers, runtime);
+    let node = kubemq_raft::start(Options::new(1), store, Box::new(machine), peers, runtime);
     let node = node.await.unwrap();
     node.start_standalone(Duration::from_secs(60)).await.unwrap();
     (node, log)

@@ -342,7 +342,8 @@ impl Node {
             settings.election_timeout_min = Duration::from_secs(3);
             settings.election_timeout_max = Duration::from_secs(5);
         }
-        let raft = kubemq_raft::start::<R>(settings, store, machine, Arc::clone(&peers), runtime.clone()).await?;
+        let raft =
+            kubemq_raft::start_on::<R>(settings, store, Box::new(machine), Arc::clone(&peers), runtime.clone()).await?;
         let local = Arc::new(Local::new(dispatcher.clone(), raft.clone()));
         let leader = LeaderConnection::new(Arc::clone(&local) as _);
         let outbox = Outbox::new(leader.clone(), runtime.clock.clone(), runtime.random.branch("epochs"), id);

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use kubemq_runtime::sync::{oneshot, watch};
 use kubemq_runtime::{OnFailure, Runtime};
 use parking_lot::Mutex;
@@ -98,7 +99,22 @@ impl Log {
     ///
     /// Returns [`Error::Corrupt`] if synced data is corrupt or missing, [`Error::UnknownVersion`] if a newer version
     /// wrote the files, or an I/O error.
-    pub async fn open(disk: Arc<dyn Disk>, dir: PathBuf, options: Options, runtime: &Runtime) -> Result<Self, Error> {
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        dir: PathBuf,
+        options: Options,
+        runtime: &Runtime,
+    ) -> BoxFuture<'_, Result<Self, Error>> {
+        // Boxed, so that recovery and the writer are compiled in this crate, and not in each one that opens a log.
+        Box::pin(Self::spawn_writer(disk, dir, options, runtime))
+    }
+
+    async fn spawn_writer(
+        disk: Arc<dyn Disk>,
+        dir: PathBuf,
+        options: Options,
+        runtime: &Runtime,
+    ) -> Result<Self, Error> {
         let (opened, result) = oneshot::channel();
         let task_runtime = runtime.clone();
         // Recovery reads files, which is allowed only on a dedicated thread, so it runs on the writer's.
@@ -211,7 +227,8 @@ impl Log {
             index.truncate_from(last.map_or(0, |last| last.index + 1));
             let kept = last.filter(|last| purged.is_none_or(|purged| purged.index < last.index));
             index.state.last = kept.or(purged);
-            let (frame, epoch) = (Frame::truncate(last), Some(index.epoch));
+            let frame = Frame::truncate(last);
+            let epoch = Some(index.epoch);
             self.0.shared.inbox.push(Command::Frame { frame, epoch, done })
         };
         after_push(pushed);
@@ -272,8 +289,10 @@ impl Log {
 
     /// Collects entries from memory and from files, without guarding against a concurrent truncation.
     async fn gather_entries(&self, from: u64, to: u64, max_bytes: u64) -> Result<Vec<Entry>, Error> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
-        let (mut next, mut to) = (from, to);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        let mut next = from;
+        let mut to = to;
         while next < to && (entries.is_empty() || bytes < max_bytes) {
             let chunk = {
                 let index = self.0.shared.index.lock();
@@ -327,7 +346,9 @@ impl Log {
                 return None;
             }
             if let Some(entry) = index.tail.get(entry) {
-                let (time, bytes, entry_bytes) = (entry.time, entry.parts.get(part)?, entry.parts.as_bytes().len());
+                let time = entry.time;
+                let bytes = entry.parts.get(part)?;
+                let entry_bytes = entry.parts.as_bytes().len();
                 drop(index);
                 return Some(PartRead { time, bytes: reader::copy_if_small(bytes, entry_bytes as u64) });
             }

@@ -11,8 +11,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use kubemq_raft::network::{Call, Frame, Replies, StreamKind};
 use kubemq_raft::{
-    Batch, CommittedEntry, Envelope, Member, Node, Origin, PeerError, ProposeError, RestoreError, SnapshotSource,
-    StateMachine, Store, TimeFile,
+    Batch, CommittedEntry, Envelope, Member, Node, Origin, PeerError, ProposeError, RestoreError, Restorer,
+    SnapshotSource, StateMachine, Store, TimeFile,
 };
 use kubemq_runtime::sync::oneshot;
 use kubemq_runtime::{OnFailure, Random};
@@ -126,8 +126,6 @@ fn in_hash_order(writes: Vec<Write>) -> Vec<Write> {
 }
 
 impl StateMachine for Recorder {
-    type Restorer = RecordRestorer;
-
     fn apply(&mut self, entries: Vec<CommittedEntry>) {
         for entry in entries {
             if let Err(reason) = self.apply_entry(&entry) {
@@ -143,11 +141,12 @@ impl StateMachine for Recorder {
         Box::new(RecordSnapshot { last: record.last, durable: record.durable, writes })
     }
 
-    fn begin_restore(&self) -> RecordRestorer {
-        RecordRestorer::default()
+    fn begin_restore(&self) -> Box<dyn Restorer> {
+        Box::new(RecordRestorer::default())
     }
 
-    fn restore(&mut self, RecordRestorer(record): RecordRestorer) -> Result<(), RestoreError> {
+    fn restore(&mut self, restorer: Box<dyn Restorer>) -> Result<(), RestoreError> {
+        let RecordRestorer(record) = restorer.downcast()?;
         self.world.trace(self.incarnation.node, format_args!("restore {} {:x}", record.last, record.digest.value()));
         self.ledger.lock().restored += 1;
         let durable = record.writes.len();
@@ -240,7 +239,7 @@ impl Program for Recording {
             options.retention_bytes = sizes.keep;
             options.snapshot_idle = Duration::from_secs(5);
             options.leader_restore = planted_bug == PlantedBug::LeaderRestore;
-            let raft = kubemq_raft::start::<SimRuntime>(options, store, machine, peers, runtime.clone());
+            let raft = kubemq_raft::start_on::<SimRuntime>(options, store, Box::new(machine), peers, runtime.clone());
             let raft = raft.await.map_err(|error| chained(&error))?;
             let status = raft.status();
             if node == 1 && !joins && status.voters.is_empty() && status.last.is_none() {

@@ -63,8 +63,6 @@ fn unreadable(error: kubemq_broker::RestoreError) -> RestoreError {
 }
 
 impl StateMachine for Machine {
-    type Restorer = StateRestorer;
-
     fn check(&self, entries: &[CommittedEntry]) -> Result<(), Unsupported> {
         let unsupported =
             |entry: &CommittedEntry| Some(Unsupported { index: entry.id.index, reason: unsupported_part(entry)? });
@@ -98,11 +96,12 @@ impl StateMachine for Machine {
         Box::new(StateSnapshot(self.dispatcher.read(State::snapshot)))
     }
 
-    fn begin_restore(&self) -> StateRestorer {
-        StateRestorer(kubemq_broker::SnapshotLoader::new(self.memory.goal()))
+    fn begin_restore(&self) -> Box<dyn Restorer> {
+        Box::new(StateRestorer(kubemq_broker::SnapshotLoader::new(self.memory.goal())))
     }
 
-    fn restore(&mut self, read: StateRestorer) -> Result<(), RestoreError> {
+    fn restore(&mut self, restorer: Box<dyn Restorer>) -> Result<(), RestoreError> {
+        let read: StateRestorer = restorer.downcast()?;
         let state = read.0.finish().map_err(unreadable)?;
         self.observe(&state);
         self.dispatcher.restore(state);

@@ -1,0 +1,266 @@
+//! Starts a node: recovers its state, builds openraft around it, and spawns its tasks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use kubemq_runtime::sync::{mpsc, watch};
+use kubemq_runtime::task::AbortOnDrop;
+use kubemq_runtime::{OnFailure, Runtime, chain};
+use kubemq_storage::LogId;
+use kubemq_storage::log::Log;
+use kubemq_storage::snapshot::{Reserve, Snapshots};
+use openraft::impls::TokioRuntime;
+use openraft::{AsyncRuntime, Raft};
+use parking_lot::Mutex;
+
+use super::{Node, NodeInner};
+use crate::batcher::Batcher;
+use crate::candidacy::Candidacy;
+use crate::contact::FollowerContact;
+use crate::core::{Core, Engine, RaftProposer};
+use crate::error::Error;
+use crate::log_store::LogStore;
+use crate::machine::{MachineAdapter, Shared};
+use crate::maintenance::{EarlySnapshotSchedule, Maintenance, RetryState, reserve_space};
+use crate::membership::MembershipChanges;
+use crate::network::client::ClientFactory;
+use crate::network::{Addresses, LogEnd, Peers};
+use crate::options::Options;
+use crate::reclaim::ReclaimPlan;
+use crate::restore::{apply_committed, restore};
+use crate::state_machine::StateMachine;
+use crate::status::{Member, Status};
+use crate::term_skip::TermSkip;
+use crate::time::{ClusterTime, Stamp, TimeFile, save_time_loop};
+use crate::types;
+
+/// Max queued snapshot requests.
+const SNAPSHOT_REQUEST_CAPACITY: usize = 16;
+/// Entries per read when searching backward for the last timestamp.
+const TIMESTAMP_SEARCH_ENTRIES: u64 = 4;
+
+/// A node's persistent state.
+pub struct Store {
+    /// The log entries and the hard state.
+    pub log: Log,
+    /// The snapshots of the state machine.
+    pub snapshots: Snapshots,
+    /// Cluster time, saved for the next process.
+    pub time: TimeFile,
+}
+
+/// The type of [`start`] and [`start_on`], for callers that leave the choice of the runtime to their own caller.
+pub type Start = fn(Options, Store, Box<dyn StateMachine>, Arc<dyn Peers>, Runtime) -> Starting;
+
+/// A node that is starting.
+pub type Starting = BoxFuture<'static, Result<Node, Error>>;
+
+/// Starts a node from its persistent state, on tokio. The node participates in its group when this returns; see
+/// [`Node::wait_for_recovery`].
+///
+/// It has no type parameters, so that openraft is compiled once, in this crate.
+///
+/// # Errors
+///
+/// Fails if storage fails, its content is unusable, or the log belongs to another node.
+pub fn start(
+    options: Options,
+    store: Store,
+    machine: Box<dyn StateMachine>,
+    peers: Arc<dyn Peers>,
+    runtime: Runtime,
+) -> Starting {
+    start_on::<TokioRuntime>(options, store, machine, peers, runtime)
+}
+
+/// Like [`start`], but on the runtime `R`.
+pub fn start_on<R: AsyncRuntime>(
+    options: Options,
+    store: Store,
+    machine: Box<dyn StateMachine>,
+    peers: Arc<dyn Peers>,
+    runtime: Runtime,
+) -> Starting {
+    Box::pin(recover::<R>(options, store, machine, peers, runtime))
+}
+
+async fn recover<R: AsyncRuntime>(
+    options: Options,
+    store: Store,
+    machine: Box<dyn StateMachine>,
+    peers: Arc<dyn Peers>,
+    runtime: Runtime,
+) -> Result<Node, Error> {
+    let Store { log, snapshots, time: time_file } = store;
+    let config = options.config()?;
+    let options = Arc::new(options);
+    check_node_id(&log, options.node).await?;
+    let mut machine = MachineAdapter::<R>::new(machine, log.clone(), snapshots.clone(), runtime.clone(), &options);
+    let reclaim_plan = restore(&machine).await?;
+    // Do this before the first message is stored, or a disk that fills up right away could never be reclaimed.
+    reserve_space(&machine.shared, Reserve::Normal).await;
+    let restored = machine.state.lock().meta.last;
+    let last = last_stamp(&log).await?.filter(|last| last.time > restored.time).unwrap_or(restored);
+    let time = ClusterTime::new(runtime.clock.clone(), last, time_file.read(&runtime).await.as_ref());
+    let mut store = LogStore::<R>::new(log.clone(), time.clone(), options.max_append_bytes);
+    let corruption = store.corruption();
+    // openraft reports corruption only as text, so recover the typed error.
+    let typed_error = |error| corruption.get().map_or(error, |corruption| Error::Storage(corruption.clone()));
+    apply_committed(&mut machine, &mut store).await.map_err(typed_error)?;
+    let candidacy = Candidacy::new(required_log_end(&machine, &options, &*peers).await?);
+    let contact = Arc::new(FollowerContact::new(options.node));
+    let addresses = Addresses::default();
+    let term_skip = TermSkip::new(Arc::clone(&machine.shared));
+    let network = ClientFactory::<R> {
+        node: options.node,
+        peers: Arc::clone(&peers),
+        addresses: addresses.clone(),
+        log,
+        clock: runtime.clock.clone(),
+        tasks: runtime.tasks.clone(),
+        contact: Arc::clone(&contact),
+        candidacy: candidacy.clone(),
+        term_skip: term_skip.clone(),
+        options: Arc::clone(&options),
+        runtime: PhantomData,
+    };
+    let shared = Arc::clone(&machine.shared);
+    let raft = Raft::build(options.node, config, network, store, machine.clone()).await;
+    let raft = raft.map_err(|fatal| typed_error(Error::Stopped(chain(&fatal).to_string())))?;
+    shared.tracker.lock().running = true;
+    let core =
+        Arc::new(Core::new(raft, machine, contact, candidacy, runtime.clock.clone(), options.election_timeout_max));
+    core.run().await.map_err(typed_error)?;
+    let batcher = Batcher::new(Box::new(RaftProposer(Arc::clone(&core))), time.clone(), runtime.clone());
+    let time_saver = save_time_loop(time.clone(), time_file, runtime.clone());
+    let time_saver = runtime.tasks.spawn("raft-time", OnFailure::StopNode, time_saver).abort_on_drop();
+    let campaign = term_skip.campaign_after_skip(Arc::clone(&core) as _);
+    let tasks = [time_saver, runtime.tasks.spawn("raft-term", OnFailure::Log, campaign).abort_on_drop()];
+    Ok(assemble(NodeParts {
+        engine: core,
+        shared,
+        batcher,
+        peers,
+        addresses,
+        time,
+        options,
+        runtime,
+        reclaim_plan,
+        tasks,
+    }))
+}
+
+/// If this node's log may be incomplete, returns the entry that a candidate's log must reach.
+async fn required_log_end<R: AsyncRuntime>(
+    machine: &MachineAdapter<R>,
+    options: &Options,
+    peers: &dyn Peers,
+) -> Result<Option<LogId>, Error> {
+    let membership = machine.state.lock().meta.raft.last_membership.membership().clone();
+    let voters: BTreeSet<u64> = membership.voter_ids().collect();
+    let voting = membership.nodes().filter(|(id, _)| voters.contains(id));
+    let voters: BTreeMap<u64, Member> = voting.map(|(id, member)| (*id, member.clone())).collect();
+    if !options.may_lack_entries || voters.keys().all(|id| *id == options.node) {
+        return Ok(None);
+    }
+    let last = machine.shared.log.state().last;
+    Ok(peers.compare_logs(LogEnd { node: options.node, last, voters }).await?)
+}
+
+/// Checks that the log belongs to this node, or records the node id if the log has none.
+async fn check_node_id(log: &Log, node: u64) -> Result<(), Error> {
+    match log.state().node_id {
+        Some(found) if found == node => Ok(()),
+        Some(found) => Err(Error::WrongNode { found, expected: node }),
+        None => Ok(log.save_node_id(node).await?),
+    }
+}
+
+/// Returns the timestamp of the last log entry that has one.
+pub(crate) async fn last_stamp(log: &Log) -> Result<Option<Stamp>, Error> {
+    let state = log.state();
+    let first = state.purged.map_or(0, |purged| purged.index + 1);
+    let mut to = state.last.map_or(0, |last| last.index + 1);
+    while to > first {
+        let from = to.saturating_sub(TIMESTAMP_SEARCH_ENTRIES).max(first);
+        let entries = log.entries(from, to, u64::MAX).await?;
+        if let Some(stamp) = types::last_stamp(&entries) {
+            return Ok(Some(stamp));
+        }
+        to = from;
+    }
+    Ok(None)
+}
+
+struct NodeParts {
+    engine: Arc<dyn Engine>,
+    shared: Arc<Shared>,
+    batcher: Batcher,
+    peers: Arc<dyn Peers>,
+    addresses: Addresses,
+    time: ClusterTime,
+    options: Arc<Options>,
+    runtime: Runtime,
+    reclaim_plan: ReclaimPlan,
+    tasks: [AbortOnDrop<()>; 2],
+}
+
+fn assemble(parts: NodeParts) -> Node {
+    let NodeParts { engine, shared, batcher, peers, addresses, time, options, runtime, reclaim_plan, tasks } = parts;
+    let [time_saver, campaign] = tasks;
+    let (sender, status) = watch::channel(engine.status());
+    let (requests, receiver) = mpsc::channel(SNAPSHOT_REQUEST_CAPACITY);
+    let status_publisher = {
+        let engine = Arc::clone(&engine);
+        let time = time.clone();
+        let tasks = runtime.tasks.clone();
+        async move {
+            let publish = |status: Status| {
+                time.set_leader(status.is_leader());
+                addresses.update(&status);
+                sender.send(status);
+            };
+            engine.publish_status(&publish).await;
+            // A requested shutdown aborts this task first, so reaching this line is a failure.
+            tasks.fail("consensus");
+        }
+    };
+    let maintenance = Maintenance {
+        engine: Arc::clone(&engine),
+        shared: Arc::clone(&shared),
+        batcher: batcher.clone(),
+        options: Arc::clone(&options),
+        requests: receiver,
+        reclaim_plan,
+        last_requested_snapshot: None,
+        early_snapshots: EarlySnapshotSchedule::default(),
+        snapshots: RetryState::default(),
+        reclaiming: RetryState::default(),
+    };
+    let changes = MembershipChanges::new(Arc::clone(&engine), runtime.clock.clone());
+    let finishing = changes.clone().finish_abandoned(status.clone());
+    let tasks = vec![
+        time_saver,
+        campaign,
+        runtime.tasks.spawn("raft-changes", OnFailure::StopNode, finishing).abort_on_drop(),
+        runtime.tasks.spawn("raft-status", OnFailure::StopNode, status_publisher).abort_on_drop(),
+        runtime.tasks.spawn("raft-maintenance", OnFailure::StopNode, maintenance.run()).abort_on_drop(),
+    ];
+    Node(Arc::new(NodeInner {
+        engine,
+        shared,
+        batcher,
+        peers,
+        time,
+        status,
+        options,
+        runtime,
+        changes,
+        barrier: Mutex::default(),
+        distrust_lease_until: Mutex::default(),
+        requests,
+        tasks: Mutex::new(tasks),
+    }))
+}
