@@ -214,7 +214,11 @@ pub(super) async fn list(
 }
 
 /// Returns the names of the channels of one type.
-pub(super) async fn names(
+///
+/// # Errors
+///
+/// Fails if the broker does not respond, or rejects the request.
+pub async fn names(
     client: &mut Client,
     runtime: &Runtime,
     client_id: &str,
@@ -275,7 +279,11 @@ fn unreadable(error: &serde_json::Error) -> Failure {
 }
 
 /// Sends one management request and returns the body of the response.
-pub(super) async fn manage(
+///
+/// # Errors
+///
+/// Fails if the broker does not respond, or rejects the request.
+pub async fn manage(
     client: &mut Client,
     runtime: &Runtime,
     client_id: &str,

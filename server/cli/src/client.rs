@@ -8,6 +8,7 @@ use std::future::Future;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use kubemq_api::SessionInfo;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::kubemq_client::KubemqClient;
@@ -151,7 +152,11 @@ impl Connection {
     /// # Errors
     ///
     /// Fails if an address or the token is invalid, or if no broker responds.
-    pub async fn connect(&self, runtime: &Runtime) -> Result<Client, Failure> {
+    pub fn connect<'a>(&'a self, runtime: &'a Runtime) -> LocalBoxFuture<'a, Result<Client, Failure>> {
+        Box::pin(self.connect_to_any(runtime))
+    }
+
+    async fn connect_to_any(&self, runtime: &Runtime) -> Result<Client, Failure> {
         if self.management.is_some() && self.address.is_none() && self.context.is_none() {
             return Err(Failure::Usage("this command uses the gRPC port, not --management: give --address".to_owned()));
         }
@@ -169,7 +174,8 @@ impl Connection {
 
     /// Connects to one address, and checks that a broker responds there.
     async fn handshake(&self, address: &str, runtime: &Runtime) -> Result<Channel, Failure> {
-        let (endpoint, token) = (self.endpoint_at(address)?, self.token()?);
+        let endpoint = self.endpoint_at(address)?;
+        let token = self.token()?;
         let handshake = async {
             let channel = connect(&endpoint, address).await?;
             let ping_result = KubemqClient::with_interceptor(channel.clone(), token).ping(proto::Empty {}).await;
@@ -298,6 +304,7 @@ pub(crate) fn variable(name: &str) -> Option<String> {
 pub struct Token(Option<MetadataValue<Ascii>>);
 
 impl Interceptor for Token {
+    #[inline]
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         request.metadata_mut().insert(MAX_RESPONSE_KEY, MetadataValue::from(MAX_MESSAGE_BYTES));
         if let Some(token) = &self.0 {
@@ -361,34 +368,23 @@ pub fn run<F>(command: impl FnOnce(Runtime) -> F) -> Result<CommandOutcome, Fail
 where
     F: Future<Output = Result<CommandOutcome, Failure>>,
 {
+    // Boxed, so that the executor's code is compiled once instead of for each command.
+    let command: LocalBoxFuture<'_, _> = Box::pin(async { command(Runtime::real()).await });
     run_in(tokio::runtime::Builder::new_multi_thread().worker_threads(1), command)
 }
 
-/// Runs a load to completion on the given number of threads.
+/// Runs a command to completion on an executor of the caller's choice.
 ///
 /// # Errors
 ///
 /// Returns the command's error.
-pub fn run_on<F>(threads: usize, command: impl FnOnce(Runtime) -> F) -> Result<CommandOutcome, Failure>
-where
-    F: Future<Output = Result<CommandOutcome, Failure>>,
-{
-    match threads {
-        1 => run_in(&mut tokio::runtime::Builder::new_current_thread(), command),
-        _ => run_in(tokio::runtime::Builder::new_multi_thread().worker_threads(threads), command),
-    }
-}
-
-fn run_in<F>(
+pub fn run_in(
     executor: &mut tokio::runtime::Builder,
-    command: impl FnOnce(Runtime) -> F,
-) -> Result<CommandOutcome, Failure>
-where
-    F: Future<Output = Result<CommandOutcome, Failure>>,
-{
+    command: impl Future<Output = Result<CommandOutcome, Failure>>,
+) -> Result<CommandOutcome, Failure> {
     let executor = executor.enable_all().build();
     let executor = executor.map_err(|error| Failure::Failed(format!("could not start the async runtime: {error}")))?;
-    let result = executor.block_on(async { command(Runtime::real()).await });
+    let result = executor.block_on(command);
     // Do not wait for a DNS lookup that is still in progress.
     executor.shutdown_background();
     result

@@ -7,8 +7,8 @@ use std::time::Duration;
 use kubemq_schema::quantities;
 
 /// Returns a parser for a whole number of `unit`. If the unit is `seconds`, other units of time are accepted too.
-/// Always specify the flag's type, as in `whole::<u32>(…)`, because a mismatch is detected only when the command runs.
-pub(crate) fn integer<T>(
+/// Always specify the flag's type, as in `integer::<u32>(…)`, because a mismatch is detected only when the command runs.
+pub fn integer<T>(
     unit: &'static str,
     range: RangeInclusive<T>,
 ) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static
@@ -24,7 +24,7 @@ where
 }
 
 /// Returns a parser for a duration. A bare number means seconds.
-pub(crate) fn time(
+pub fn time(
     range: RangeInclusive<Duration>,
 ) -> impl Fn(&str) -> Result<Duration, String> + Clone + Send + Sync + 'static {
     move |text| match quantities::duration(text, "seconds")? {

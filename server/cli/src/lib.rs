@@ -3,7 +3,6 @@
 
 mod attach;
 pub mod audit;
-pub mod bench;
 mod body;
 mod browse;
 pub mod channels;
@@ -14,7 +13,7 @@ mod event_flags;
 pub mod event_json;
 pub mod events;
 pub mod events_store;
-mod flags;
+pub mod flags;
 pub mod jobs;
 pub mod management;
 mod message_json;

@@ -20,8 +20,7 @@ use std::process::ExitCode;
 
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_cli::{
-    audit, bench, channels, contexts, events, events_store, jobs, ping, queues, requests, rules, schedules,
-    subscribers, top,
+    audit, channels, contexts, events, events_store, jobs, ping, queues, requests, rules, schedules, subscribers, top,
 };
 
 /// A message broker with durable queues, events, commands and queries in one binary
@@ -84,7 +83,7 @@ enum Command {
     #[command(visible_aliases = ["contexts", "ctx"])]
     Context(contexts::ContextArguments),
     Ping(ping::Ping),
-    Bench(bench::Bench),
+    Bench(kubemq_load::Bench),
     Config(config::Configuration),
     Doctor(doctor::Doctor),
     Tls(tls::TlsArguments),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::future::join_all;
-use kubemq_cli::bench::{grouped_rate, time};
+use kubemq_load::{grouped_rate, time};
 use kubemq_proto::kubemq::{QueueMessagePolicy, QueuesDownstreamRequestType};
 use kubemq_tests::api::Api;
 use kubemq_tests::client::message_with;

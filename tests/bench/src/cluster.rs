@@ -7,10 +7,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kubemq_cli::bench::process::{cpu_time, resident_bytes};
-use kubemq_cli::bench::{Load, Mode, Report, grouped_rate, time};
 use kubemq_cli::client::endpoint;
 use kubemq_cli::output;
+use kubemq_load::process::{cpu_time, resident_bytes};
+use kubemq_load::{Load, Mode, Report, grouped_rate, time};
 use kubemq_runtime::Runtime;
 use kubemq_tests::cluster::NAMES;
 use kubemq_tests::http::http_get;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use hdrhistogram::Histogram;
-use kubemq_cli::bench::time;
+use kubemq_load::time;
 use kubemq_runtime::Clock;
 use kubemq_storage::fs::{Disk as _, File, RealDisk};
 

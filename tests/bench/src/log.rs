@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use hdrhistogram::Histogram;
-use kubemq_cli::bench::process::Usage;
-use kubemq_cli::bench::{grouped_rate, time};
+use kubemq_load::process::Usage;
+use kubemq_load::{grouped_rate, time};
 use kubemq_runtime::sync::oneshot;
 use kubemq_runtime::{Instant, Runtime};
 use kubemq_storage::fs::RealDisk;

@@ -1,7 +1,7 @@
 //! `kubemq-bench`: measures the broker's performance against the limits of the machine.
 //!
 //! [`floor`] and [`disk`] measure the machine's baselines, [`log`] the storage log alone, and [`table`] the broker
-//! under the loads of `kubemq bench` (the library `kubemq_cli::bench`). [`stress`] tests the broker at its limits.
+//! under the loads of `kubemq bench` (the library `kubemq_load`). [`stress`] tests the broker at its limits.
 //! Figures mean little without the baselines of the same run, so both are always printed. These are not tests: no speed
 //! is ever asserted.
 

@@ -12,8 +12,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use kubemq_cli::bench::{Mode, Progress, grouped_rate};
 use kubemq_cli::output;
+use kubemq_load::{Mode, Progress, grouped_rate};
 use kubemq_runtime::Runtime;
 use tempfile::TempDir;
 

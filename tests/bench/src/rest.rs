@@ -11,7 +11,7 @@ use axum::serve::ListenerExt as _;
 use axum::{Router, body};
 use futures_util::future::try_join_all;
 use hdrhistogram::Histogram;
-use kubemq_cli::bench::process::Usage;
+use kubemq_load::process::Usage;
 use kubemq_proto::kubemq::{QueueMessage, SendQueueMessageResult};
 use kubemq_runtime::{Clock, Instant, Runtime};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

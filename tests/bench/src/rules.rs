@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kubemq_cli::bench::grouped_rate;
+use kubemq_load::grouped_rate;
 use kubemq_proto::kubemq::{QueueMessage, QueuesDownstreamRequestType, QueuesUpstreamRequest};
 use kubemq_tests::{Client, Options, Server, get, message, settle, timed};
 use serde_json::json;

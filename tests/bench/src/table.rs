@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kubemq_cli::bench::process::{cpu_time, resident_bytes};
-use kubemq_cli::bench::{grouped_rate, time};
 use kubemq_cli::output;
+use kubemq_load::process::{cpu_time, resident_bytes};
+use kubemq_load::{grouped_rate, time};
 use kubemq_runtime::{Clock, Runtime};
 
 use crate::disk;
@@ -336,7 +336,7 @@ mod tests {
 
     fn met(goal: Goal, broker: Sample) -> Option<bool> {
         let (floor, previous) = (sample(1000.0, 50.0, 100.0), Some(sample(100.0, 0.0, 0.0)));
-        let workload = crate::workload::workload("", kubemq_cli::bench::Mode::Upstream, 1, goal);
+        let workload = crate::workload::workload("", kubemq_load::Mode::Upstream, 1, goal);
         row(&workload, &Measured { floor, broker, previous, sync_us: 100.0 }).met
     }
 

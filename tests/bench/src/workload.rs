@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use kubemq_cli::bench::{Load, Mode, Progress, Report};
 use kubemq_cli::client::{Token, endpoint};
+use kubemq_load::{Load, Mode, Progress, Report};
 use kubemq_runtime::Runtime;
 
 use crate::floor::KEPT_PREFIX;

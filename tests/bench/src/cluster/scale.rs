@@ -1,7 +1,7 @@
 //! Benchmarks many channels, subscriptions and connections together, on one node and spread over three.
 
-use kubemq_cli::bench::grouped_rate;
-use kubemq_cli::bench::process::resident_bytes;
+use kubemq_load::grouped_rate;
+use kubemq_load::process::resident_bytes;
 use kubemq_runtime::Runtime;
 
 use super::{Cluster, PUBLISH};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use kubemq_cli::bench::{Load, grouped_rate};
+use kubemq_load::{Load, grouped_rate};
 use kubemq_runtime::Runtime;
 use kubemq_tests::cluster::NAMES;
 

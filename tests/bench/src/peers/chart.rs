@@ -1,6 +1,6 @@
 //! The chart of the comparison, as SVG: a panel of bars for each row, with the brokers that flush.
 
-use kubemq_cli::bench::grouped_rate;
+use kubemq_load::grouped_rate;
 
 use super::{Results, Row, brokers, report};
 

@@ -9,8 +9,8 @@ mod report;
 mod worker;
 
 use anyhow::Context as _;
-use kubemq_cli::bench::Mode;
 use kubemq_cli::output;
+use kubemq_load::Mode;
 use kubemq_runtime::Runtime;
 
 use crate::cluster::Cluster;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Context as _;
-use kubemq_cli::bench::{grouped_rate, time};
+use kubemq_load::{grouped_rate, time};
 
 use super::{Broker, ONE_SENDER, Results, Row, brokers};
 use crate::table::Plan;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kubemq_cli::bench::{Load, Mode, grouped};
+use kubemq_load::{Load, Mode, grouped};
 
 use super::fixture::{Fixture, MIB, mebibytes};
 use super::row::text;

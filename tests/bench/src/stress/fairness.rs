@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::future;
-use kubemq_cli::bench::{Load, Mode, grouped, grouped_rate};
+use kubemq_load::{Load, Mode, grouped, grouped_rate};
 
 use super::fixture::{Fixture, MIB, mebibytes};
 use super::latency::{P99Latency, check_other_clients};

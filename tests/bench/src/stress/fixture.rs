@@ -7,10 +7,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use kubemq_cli::bench::process::{peak_resident_bytes, resident_bytes};
-use kubemq_cli::bench::{Load, Mode, Progress, Report, grouped, grouped_rate};
 use kubemq_cli::client::{Token, endpoint};
 use kubemq_cli::output::note;
+use kubemq_load::process::{peak_resident_bytes, resident_bytes};
+use kubemq_load::{Load, Mode, Progress, Report, grouped, grouped_rate};
 use kubemq_runtime::{Instant, Runtime};
 use kubemq_tests::small_disk::SmallDisk;
 use tempfile::TempDir;

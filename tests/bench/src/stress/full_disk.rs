@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kubemq_cli::bench::grouped;
+use kubemq_load::grouped;
 use kubemq_proto::strings::Rejection;
 
 use super::fixture::{Fixture, MIB, mebibytes};

@@ -1,6 +1,6 @@
 //! The impact of a stress test on other clients: their latency with and without it.
 
-use kubemq_cli::bench::{Load, time};
+use kubemq_load::{Load, time};
 
 use super::fixture::Fixture;
 use crate::table::median;

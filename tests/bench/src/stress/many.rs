@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use kubemq_cli::bench::{Load, Mode, grouped, grouped_rate};
+use kubemq_load::{Load, Mode, grouped, grouped_rate};
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{Event, QueuesDownstreamRequest, QueuesDownstreamRequestType, Subscribe};
 use kubemq_runtime::sync::mpsc;

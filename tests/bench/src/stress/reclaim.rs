@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kubemq_cli::bench::{Load, Mode, grouped};
+use kubemq_load::{Load, Mode, grouped};
 
 use super::backlog::as_f64;
 use super::fixture::{Fixture, MIB, mebibytes};

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use kubemq_cli::bench::time;
+use kubemq_load::time;
 
 use super::fixture::mebibytes;
 

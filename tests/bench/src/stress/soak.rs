@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future;
-use kubemq_cli::bench::{Load, Mode, Report, time};
 use kubemq_cli::output::note;
+use kubemq_load::{Load, Mode, Report, time};
 
 use super::fixture::{Fixture, MIB, mebibytes};
 

@@ -7,7 +7,7 @@ use anyhow::bail;
 use futures_util::StreamExt as _;
 use futures_util::future::{self, Either};
 use futures_util::stream::FuturesUnordered;
-use kubemq_cli::bench::{Load, Mode, grouped};
+use kubemq_load::{Load, Mode, grouped};
 
 use super::backlog::as_f64;
 use super::fixture::{Fixture, MIB, mebibytes};

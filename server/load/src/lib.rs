@@ -24,18 +24,18 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use kubemq_broker::Kind;
+use kubemq_cli::channels;
+use kubemq_cli::client::{self, Client, Connection, MAX_MESSAGE_BYTES, Token};
+use kubemq_cli::flags::{integer, time as time_flag};
+use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
 use kubemq_runtime::Runtime;
 use kubemq_schema::quantities;
+use tokio::runtime::Builder;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
 pub use load::{Load, Mode, Progress};
 pub use report::{Latency, Report, grouped, grouped_rate, time};
-
-use super::channels;
-use super::client::{self, Client, Connection, MAX_MESSAGE_BYTES, Token};
-use super::output::{self, CommandOutcome, Failure, Format};
-use crate::flags::{integer, time as time_flag};
 
 /// The gRPC service that a load sends its calls through.
 type Service = InterceptedService<Channel, Token>;
@@ -187,7 +187,9 @@ impl Bench {
     #[must_use]
     pub fn run(self) -> ExitCode {
         let threads = usize::from(self.command.flags().threads);
-        output::finish(client::run_on(threads, |runtime| async move {
+        let mut executor = if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+        output::finish(client::run_in(executor.worker_threads(threads), async move {
+            let runtime = Runtime::real();
             let client = self.connection.connect(&runtime).await?;
             let load = match &self.command {
                 BenchCommand::Queue(queue) => queue.load(&self.connection)?,
@@ -276,7 +278,8 @@ impl LoadFlags {
 impl Queue {
     fn load(&self, connection: &Connection) -> Result<Load, Failure> {
         let load = self.pace.load(connection, self.mode)?;
-        let (channels, prefix) = (count(self.channels), self.prefix.clone());
+        let channels = count(self.channels);
+        let prefix = self.prefix.clone();
         Ok(Load { channels, prefix, batch: self.batch, items: self.items, ..load })
     }
 }

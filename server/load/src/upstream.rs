@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_util::{Stream, StreamExt as _};
+use kubemq_cli::client::status_failure;
+use kubemq_cli::output::Failure;
 use kubemq_runtime::Clock;
 use tonic::Request;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -13,8 +15,6 @@ use super::flow::Flow;
 use super::meter::Meter;
 use super::wire::{Template, Upstream, UpstreamResponse, Wire};
 use super::{Service, stream_ended};
-use crate::client::status_failure;
-use crate::output::Failure;
 
 /// Max number of responses that are counted per lock acquisition.
 const COUNT_BATCH: usize = 1024;

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_util::{Stream, StreamExt as _};
+use kubemq_cli::client::{MAX_MESSAGE_BYTES, status_failure};
+use kubemq_cli::output::Failure;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_runtime::Clock;
@@ -15,8 +17,6 @@ use super::flow::Flow;
 use super::meter::Meter;
 use super::wire::{Received, Single, Template, Wire};
 use super::{Service, stored, stream_ended};
-use crate::client::{MAX_MESSAGE_BYTES, status_failure};
-use crate::output::Failure;
 
 /// Max number of events that are counted per lock acquisition.
 const COUNT_BATCH: usize = 1024;

@@ -6,6 +6,8 @@ use std::task::Poll;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use kubemq_cli::client::status_failure;
+use kubemq_cli::output::Failure;
 use kubemq_runtime::Clock;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status};
@@ -14,8 +16,6 @@ use super::Service;
 use super::flow::Flow;
 use super::meter::Meter;
 use super::wire::{Id, Single, Template, UnaryResponse, Wire};
-use crate::client::status_failure;
-use crate::output::Failure;
 
 /// Calls the method at `path` at the pace of `flow` until a call fails.
 pub(super) async fn send<A: UnaryResponse>(

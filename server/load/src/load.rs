@@ -7,6 +7,8 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hdrhistogram::Histogram;
+use kubemq_cli::client::{self, Token};
+use kubemq_cli::output::Failure;
 use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_runtime::{Instant, OnFailure, Random, Runtime, Task};
@@ -22,9 +24,6 @@ use super::upstream::{self, CompleteOn};
 use super::wire::{RpcResponse, SendResponse, Template};
 use super::{Service, events, responder, stored, unary};
 use tonic::transport::Endpoint;
-
-use crate::client::{self, Token};
-use crate::output::Failure;
 
 /// How long to wait for responses after sending has stopped.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -213,7 +212,8 @@ impl Load {
         show: &mut impl FnMut(&Progress),
     ) -> Result<Measured, Failure> {
         let begin = running.start;
-        let (from, to) = (begin + self.warm_up, begin + self.warm_up + self.duration);
+        let from = begin + self.warm_up;
+        let to = begin + self.warm_up + self.duration;
         let mut done: Option<(Measured, ResourceUsage)> = None;
         let mut last = begin;
         loop {
@@ -351,7 +351,8 @@ impl RunningLoad {
         service: Service,
         templates: Arc<[Template]>,
     ) {
-        let (meter, clock) = (meter.clone(), runtime.clock.clone());
+        let meter = meter.clone();
+        let clock = runtime.clock.clone();
         match load.mode {
             Mode::Upstream | Mode::EndToEnd => {
                 let completes_on_confirm = load.mode == Mode::Upstream;
@@ -407,7 +408,9 @@ impl RunningLoad {
             }
             for _ in 0..load.receivers {
                 let events = events::subscribe(service.clone(), &load.client_id, &channel).await?;
-                let (flow, meter, clock) = (Arc::clone(flow), meter.clone(), runtime.clock.clone());
+                let flow = Arc::clone(flow);
+                let meter = meter.clone();
+                let clock = runtime.clock.clone();
                 self.spawn(runtime, events::receive(events, flow, meter, clock));
             }
         }
@@ -434,7 +437,9 @@ impl RunningLoad {
                 client_id: load.client_id.clone(),
                 items: i32::try_from(items).unwrap_or(i32::MAX),
             };
-            let (flow, meter, clock) = (Arc::clone(flow), meter.clone(), runtime.clock.clone());
+            let flow = Arc::clone(flow);
+            let meter = meter.clone();
+            let clock = runtime.clock.clone();
             self.spawn(runtime, end_to_end::consume(service.clone(), options, flow, meter, clock));
         }
     }

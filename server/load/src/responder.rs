@@ -5,6 +5,8 @@ use std::task::Poll;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use kubemq_cli::client::{MAX_MESSAGE_BYTES, status_failure};
+use kubemq_cli::output::Failure;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -12,8 +14,6 @@ use tonic::{Request, Status, Streaming};
 
 use super::wire::{EmptyResponse, IncomingRequest, Wire};
 use super::{Service, stream_ended};
-use crate::client::{MAX_MESSAGE_BYTES, status_failure};
-use crate::output::Failure;
 
 /// Subscribes to the commands or queries of `channel`. Every request sent after this returns is received.
 pub(super) async fn subscribe(

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt as _};
+use kubemq_cli::client::{MAX_MESSAGE_BYTES, status_failure};
+use kubemq_cli::output::Failure;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::subscribe::{EventsStoreType, SubscribeType};
 use kubemq_runtime::{Clock, Random};
@@ -13,8 +15,6 @@ use super::flow::Flow;
 use super::meter::Meter;
 use super::wire::{EventResponse, ReplayedEvent, Single, Template, Wire};
 use super::{Service, stream_ended};
-use crate::client::{MAX_MESSAGE_BYTES, status_failure};
-use crate::output::Failure;
 
 /// Max number of responses or events that are counted per lock acquisition.
 const COUNT_BATCH: usize = 1024;

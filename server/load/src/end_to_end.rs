@@ -7,6 +7,8 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt as _;
+use kubemq_cli::client::status_failure;
+use kubemq_cli::output::Failure;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::QueuesDownstreamRequestType as Kind;
 use kubemq_runtime::Clock;
@@ -19,8 +21,6 @@ use super::flow::Flow;
 use super::meter::Meter;
 use super::wire::{DownstreamResponse, Wire};
 use super::{Service, stream_ended};
-use crate::client::status_failure;
-use crate::output::Failure;
 
 /// How long a Get waits for the requested messages, in milliseconds.
 const WAIT_MILLIS: i32 = 1000;
@@ -54,7 +54,7 @@ pub(super) async fn consume(
             return stream_ended();
         }
     }
-    let mut grpc = tonic::client::Grpc::new(service).max_decoding_message_size(crate::client::MAX_MESSAGE_BYTES);
+    let mut grpc = tonic::client::Grpc::new(service).max_decoding_message_size(kubemq_cli::client::MAX_MESSAGE_BYTES);
     if let Err(error) = grpc.ready().await {
         return status_failure(&tonic::Status::from_error(error.into()));
     }

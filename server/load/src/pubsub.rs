@@ -1,10 +1,11 @@
 //! `kubemq bench events|commands|queries`: the flags of the loads that store nothing.
 
+use kubemq_cli::client::Connection;
+use kubemq_cli::flags::integer;
+use kubemq_cli::output::Failure;
+
 use super::load::{Load, Mode};
 use super::{LoadFlags, count};
-use crate::client::Connection;
-use crate::flags::integer;
-use crate::output::Failure;
 
 /// Measure pub/sub events on a stream: total deliveries per second, and latency until each is received
 #[derive(Debug, clap::Args)]
