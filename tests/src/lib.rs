@@ -71,27 +71,26 @@ const MAX_ATTEMPTS: usize = 10;
 ///
 /// Panics if an attempt finishes early or every attempt is too late.
 pub async fn assert_punctual(seconds: f64, slack: f64, mut wait: impl AsyncFnMut()) {
+    assert_takes(seconds, slack, async || timed(wait()).await.1).await;
+}
+
+/// Like [`assert_punctual`], for an `attempt` that measures its own wait and returns it.
+///
+/// # Panics
+///
+/// Panics if an attempt finishes early or every attempt is too late.
+pub async fn assert_takes(seconds: f64, slack: f64, mut attempt: impl AsyncFnMut() -> Duration) {
     let mut best = f64::INFINITY;
     for _ in 0..MAX_ATTEMPTS {
-        let ((), took) = timed(wait()).await;
-        assert_about(took, seconds);
-        best = best.min(took.as_secs_f64());
+        let took = Box::pin(attempt()).await.as_secs_f64();
+        assert!(took > seconds - 0.05, "took {took} s, less than {seconds}");
+        assert_soon(Duration::from_secs_f64((took - seconds).max(0.0)));
+        best = best.min(took);
         if best <= seconds + slack {
             return;
         }
     }
     panic!("the fastest attempt took {best} s, more than {slack} s over the expected {seconds} s");
-}
-
-/// Asserts that an operation that waits for `seconds` took neither less time nor far more.
-///
-/// # Panics
-///
-/// Panics if the assertion fails.
-pub fn assert_about(took: Duration, seconds: f64) {
-    let took = took.as_secs_f64();
-    assert!(took > seconds - 0.05, "took {took} s, less than {seconds}");
-    assert_soon(Duration::from_secs_f64((took - seconds).max(0.0)));
 }
 
 /// Asserts that an operation that should be immediate took no longer than a busy machine can explain.

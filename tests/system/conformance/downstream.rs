@@ -10,7 +10,7 @@ use kubemq_tests::client::{
     Downstream, attributes, bodies, get, message, message_with, receive_counts, sequences, settle,
 };
 use kubemq_tests::errors::{ACK_CLOSED, NO_TRANSACTION, OFFSETS_CLOSED, REQUEUE_NO_DESTINATION, error_message};
-use kubemq_tests::{Client, assert_about, assert_soon, connected, sleep, timed};
+use kubemq_tests::{Client, assert_soon, assert_takes, connected, sleep, timed};
 
 fn texts(numbers: impl IntoIterator<Item = u32>) -> Vec<String> {
     numbers.into_iter().map(|number| number.to_string()).collect()
@@ -90,12 +90,15 @@ async fn d_03_auto_ack_removes_delivered_messages() {
 
 #[tokio::test]
 async fn d_04_a_partial_get_waits_for_the_whole_time() {
-    let (_server, client) = connected().await;
-    client.fill("d-04", texts(1..=5)).await;
-    let mut stream = client.downstream().await;
-    let (response, took) = timed(Box::pin(stream.get(get("d-04", 10, 2000)))).await;
-    assert_eq!(bodies(&response.messages), texts(1..=5));
-    assert_about(took, 2.0);
+    assert_takes(2.0, 0.8, async || {
+        let (_server, client) = connected().await;
+        client.fill("d-04", texts(1..=5)).await;
+        let mut stream = client.downstream().await;
+        let (response, took) = timed(Box::pin(stream.get(get("d-04", 10, 2000)))).await;
+        assert_eq!(bodies(&response.messages), texts(1..=5));
+        took
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use kubemq_proto::kubemq::{AckAllQueueMessagesRequest, QueueMessagePolicy, Recei
 use kubemq_tests::client::{attributes, bodies, message, message_with, receive_counts, receive_request, sequences};
 use kubemq_tests::errors::error_message;
 use kubemq_tests::wait::wall;
-use kubemq_tests::{Client, Server, assert_about, assert_soon, connected, sleep, timed};
+use kubemq_tests::{Client, Server, assert_soon, assert_takes, connected, sleep, timed};
 
 fn expiring(seconds: i32) -> QueueMessagePolicy {
     QueueMessagePolicy { expiration_seconds: seconds, ..QueueMessagePolicy::default() }
@@ -68,21 +68,27 @@ async fn q_19_the_wait_time_has_bounds() {
 
 #[tokio::test]
 async fn q_20_empty_result_after_the_default_wait_is_not_an_error() {
-    let (_server, client) = connected().await;
-    let (response, took) = timed(client.receive("q-20", 1, 0)).await;
-    assert!(!response.is_error, "{}", response.error);
-    assert_eq!((response.messages.len(), response.messages_received, response.messages_expired), (0, 0, 0));
-    assert_about(took, 1.0);
+    assert_takes(1.0, 0.8, async || {
+        let (_server, client) = connected().await;
+        let (response, took) = timed(client.receive("q-20", 1, 0)).await;
+        assert!(!response.is_error, "{}", response.error);
+        assert_eq!((response.messages.len(), response.messages_received, response.messages_expired), (0, 0, 0));
+        took
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn q_21_a_partial_batch_waits_for_the_whole_wait_time() {
-    let (_server, client) = connected().await;
-    client.fill("q-21", texts(3)).await;
-    let (response, took) = timed(client.receive("q-21", 10, 2)).await;
-    assert_eq!(bodies(&response.messages), texts(3));
-    assert_eq!(response.messages_received, 3);
-    assert_about(took, 2.0);
+    assert_takes(2.0, 0.8, async || {
+        let (_server, client) = connected().await;
+        client.fill("q-21", texts(3)).await;
+        let (response, took) = timed(client.receive("q-21", 10, 2)).await;
+        assert_eq!(bodies(&response.messages), texts(3));
+        assert_eq!(response.messages_received, 3);
+        took
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -164,14 +170,17 @@ async fn q_28_expiration_starts_after_the_delay() {
 
 #[tokio::test]
 async fn q_29_a_waiting_call_receives_a_new_message() {
-    let (_server, client) = connected().await;
-    let send = async {
-        sleep(Duration::from_secs(2)).await;
-        client.fill("q-29", ["1"]).await;
-    };
-    let ((response, took), ()) = tokio::join!(timed(client.receive("q-29", 1, 60)), send);
-    assert_eq!(bodies(&response.messages), ["1"]);
-    assert_about(took, 2.0);
+    assert_takes(2.0, 0.8, async || {
+        let (_server, client) = connected().await;
+        let send = async {
+            sleep(Duration::from_secs(2)).await;
+            client.fill("q-29", ["1"]).await;
+        };
+        let ((response, took), ()) = tokio::join!(timed(client.receive("q-29", 1, 60)), send);
+        assert_eq!(bodies(&response.messages), ["1"]);
+        took
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -214,7 +223,7 @@ async fn q_32_a_peek_removes_expired_messages() {
 async fn q_33_ack_all_empties_a_queue() {
     let (_server, client) = connected().await;
     client.fill("q-33", texts(5)).await;
-    let (response, took) = timed(client.ack_all("q-33", 1)).await;
+    let (response, took) = timed(client.ack_all("q-33", 60)).await;
     assert!(!response.is_error, "{}", response.error);
     assert_eq!(response.affected_messages, 5);
     assert_soon(took);
@@ -224,7 +233,7 @@ async fn q_33_ack_all_empties_a_queue() {
 #[tokio::test]
 async fn q_34_ack_all_on_an_empty_queue_is_not_an_error() {
     let (_server, client) = connected().await;
-    let (response, took) = timed(client.ack_all("q-34", 2)).await;
+    let (response, took) = timed(client.ack_all("q-34", 60)).await;
     assert_eq!((response.affected_messages, response.is_error, response.error.as_str()), (0, false, ""));
     assert_soon(took);
 }

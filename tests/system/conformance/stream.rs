@@ -8,7 +8,7 @@ use kubemq_tests::client::{
     LegacyStream, attributes, bodies, legacy_receive, legacy_request, message, message_with, receive_counts, sequences,
 };
 use kubemq_tests::errors::error_message;
-use kubemq_tests::{Client, assert_about, assert_soon, connected, now, sleep, timed};
+use kubemq_tests::{Client, assert_soon, assert_takes, connected, now, sleep, timed};
 
 /// Opens a stream and receives the next message of `queue`.
 async fn receive_one(client: &Client, queue: &str, visibility: i32) -> (LegacyStream, QueueMessage) {
@@ -88,11 +88,14 @@ async fn t_05_the_wait_time_has_bounds() {
 
 #[tokio::test]
 async fn t_06_wait_timeout_ends_the_stream() {
-    let (_server, client) = connected().await;
-    let mut stream = client.stream().await;
-    let ((), took) = timed(assert_rejected(&mut stream, legacy_receive("t-06", 0, 1), error_message(138))).await;
-    assert_about(took, 1.0);
-    stream.assert_ends().await;
+    assert_takes(1.0, 0.8, async || {
+        let (_server, client) = connected().await;
+        let mut stream = client.stream().await;
+        let ((), took) = timed(assert_rejected(&mut stream, legacy_receive("t-06", 0, 1), error_message(138))).await;
+        stream.assert_ends().await;
+        took
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -267,19 +270,22 @@ async fn t_20_a_modified_message_replaces_the_held_one() {
 
 #[tokio::test]
 async fn t_21_message_is_redelivered_after_the_visibility_timeout() {
-    let (_server, client) = connected().await;
-    client.fill("t-21", ["1"]).await;
-    let (mut stream, message) = receive_one(&client, "t-21", 2).await;
-    let (response, took) = timed(stream.next()).await;
-    assert!(response.is_error);
-    assert_eq!(response.error, error_message(129));
-    // The visibility timeout starts when the server delivers the message, before the client sees it.
-    assert_about(took, 1.8);
-    stream.assert_ends().await;
-    let again = client.take("t-21", 1).await;
-    assert_eq!(receive_counts(&again), [2]);
-    assert_eq!(again[0].message_id, message.message_id);
-    client.assert_empty("t-21").await;
+    assert_takes(1.8, 0.8, async || {
+        let (_server, client) = connected().await;
+        client.fill("t-21", ["1"]).await;
+        let (mut stream, message) = receive_one(&client, "t-21", 2).await;
+        let (response, took) = timed(stream.next()).await;
+        assert!(response.is_error);
+        assert_eq!(response.error, error_message(129));
+        // The visibility timeout starts when the server delivers the message, before the client sees it.
+        stream.assert_ends().await;
+        let again = client.take("t-21", 1).await;
+        assert_eq!(receive_counts(&again), [2]);
+        assert_eq!(again[0].message_id, message.message_id);
+        client.assert_empty("t-21").await;
+        took
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -300,15 +306,19 @@ async fn t_22_visibility_can_be_extended() {
 
 #[tokio::test]
 async fn t_23_an_invalid_extension_does_not_change_the_timer() {
-    let (_server, client) = connected().await;
-    client.fill("t-23", ["1"]).await;
-    let (mut stream, _) = receive_one(&client, "t-23", 3).await;
-    let started = now();
-    let wrong = StreamQueueMessagesRequest { visibility_seconds: -1, ..legacy_request(Kind::ModifyVisibility, "t-23") };
-    assert_rejected(&mut stream, wrong, error_message(127)).await;
-    let response = stream.next().await;
-    assert_eq!(response.error, error_message(129));
-    assert_about(now().since(started), 2.8);
+    assert_takes(2.8, 0.8, async || {
+        let (_server, client) = connected().await;
+        client.fill("t-23", ["1"]).await;
+        let (mut stream, _) = receive_one(&client, "t-23", 3).await;
+        let started = now();
+        let wrong =
+            StreamQueueMessagesRequest { visibility_seconds: -1, ..legacy_request(Kind::ModifyVisibility, "t-23") };
+        assert_rejected(&mut stream, wrong, error_message(127)).await;
+        let response = stream.next().await;
+        assert_eq!(response.error, error_message(129));
+        now().since(started)
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -359,14 +369,17 @@ async fn t_26_without_a_dead_letter_queue_the_last_reject_discards() {
 
 #[tokio::test]
 async fn t_27_an_expired_message_does_not_change_the_wait() {
-    let (_server, client) = connected().await;
-    let policy = QueueMessagePolicy { expiration_seconds: 1, ..QueueMessagePolicy::default() };
-    client.fill_with([message_with("t-27", "1", policy)]).await;
-    sleep(Duration::from_secs(2)).await;
-    let mut stream = client.stream().await;
-    let ((), took) = timed(assert_rejected(&mut stream, legacy_receive("t-27", 60, 2), error_message(138))).await;
-    assert_about(took, 2.0);
-    stream.assert_ends().await;
+    assert_takes(2.0, 0.8, async || {
+        let (_server, client) = connected().await;
+        let policy = QueueMessagePolicy { expiration_seconds: 1, ..QueueMessagePolicy::default() };
+        client.fill_with([message_with("t-27", "1", policy)]).await;
+        sleep(Duration::from_secs(2)).await;
+        let mut stream = client.stream().await;
+        let ((), took) = timed(assert_rejected(&mut stream, legacy_receive("t-27", 60, 2), error_message(138))).await;
+        stream.assert_ends().await;
+        took
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -46,8 +46,10 @@ async fn concurrent_appends_and_reads_survive_a_restart() {
         async move {
             for index in 1..2000 {
                 log.synced(index).await.unwrap();
-                let read = log.read_part(1 + index * 7 % index, 0).await.unwrap();
-                assert_eq!(read.bytes, format!("1/{}", 1 + index * 7 % index));
+                // The newest entry is in the tail cache, and most of the others are only in the files.
+                for entry in [index, 1 + 1_000_003 % index] {
+                    assert_eq!(log.read_part(entry, 0).await.unwrap().bytes, format!("1/{entry}"));
+                }
             }
         }
     };

@@ -2,21 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
-/// The crates whose code runs in the simulation, and the other crates that are shipped.
-const CRATES: [&str; 8] = [
-    "proto/src",
-    "storage/src",
-    "raft/src",
-    "connectors/src",
-    "server/src",
-    "server/node/src",
-    "server/runtime/src",
-    "server/broker/src",
-];
+/// The directories of all crates that are shipped, which include those that run in the simulation.
+const SHIPPED: [&str; 5] = ["proto", "storage", "raft", "connectors", "server"];
+/// Directories without shipped code.
+const SKIPPED: [&str; 3] = ["node_modules", "target", "ui"];
 
 fn sources(directory: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
+        let is_integration_tests = path.ends_with("tests") && directory.join("Cargo.toml").exists();
+        if is_integration_tests || SKIPPED.iter().any(|name| path.ends_with(name)) {
+            continue;
+        }
         if path.is_dir() {
             sources(&path, found);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
@@ -51,7 +48,7 @@ fn violations(text: &str) -> Vec<String> {
 fn every_select_is_biased() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut files = Vec::new();
-    for directory in CRATES {
+    for directory in SHIPPED {
         sources(&root.join(directory), &mut files);
     }
     assert!(files.len() > 20, "the test did not find the source files");

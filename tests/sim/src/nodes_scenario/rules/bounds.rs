@@ -99,7 +99,7 @@ async fn drop_oldest(stage: Stage) -> Result<String, String> {
     let queue = Channel::new(&stage, Kind::Queue, "overflow");
     let produce = |number| queue.produce(stage.client("overflow producer", number), 200, |_| Draft::default());
     let consume = |number| queue.consume(stage.client("overflow consumer", number), CONSUMER);
-    let (.., terms) = join4(
+    let (.., mut terms) = join4(
         join_all([produce(0), produce(1)]),
         join_all([consume(0), consume(1)]),
         Box::pin(plant_bugs(&queue, stage.client("overflow bug", 0))),
@@ -112,11 +112,14 @@ async fn drop_oldest(stage: Stage) -> Result<String, String> {
         return Err(format!("{waiting} messages are left, although the oldest should have been dropped"));
     }
     queue.finish(Consumer::DRAIN).await?;
+    take_samples(&queue, &mut terms);
     let history = queue.history();
     history.check_none_removed_in_flight(&stage)?;
+    let at_failovers = removed_between(&terms);
     let mut dropped = 0;
     for ((term, _), (first, last)) in terms {
-        let (removed, counted) = (last.removed - first.removed, last.counted - first.counted);
+        let removed = last.removed - first.removed;
+        let counted = last.counted - first.counted;
         let is_earlier = |it: &Delivered| it.confirmation.is_some_and(|it| it.term < term || it.was_gone);
         let acks = history.deliveries.iter().filter(|it| it.action == Action::Ack && it.ended <= last.at);
         let acked = acks.filter(|it| !is_earlier(it)).count() as u64;
@@ -132,6 +135,12 @@ async fn drop_oldest(stage: Stage) -> Result<String, String> {
     let is_missing = |id: &usize| history.sends[*id].outcome == SendOutcome::Stored;
     let is_unacked = |id: &usize| history.deliveries_of(*id).all(|it| it.action != Action::Ack);
     let missing = (0..history.sends.len()).filter(is_missing).filter(is_unacked).count() as u64;
+    if missing > dropped + at_failovers {
+        return Err(format!(
+            "messages are gone without being counted: {missing} were never acked, of which {dropped} are counted as \
+             dropped and at most {at_failovers} left during a leader change"
+        ));
+    }
     (dropped..missing).for_each(|_| stage.excuse(Excuse::DropUncheckedAtFailover));
     Ok(format!("{} stored, {dropped} dropped", history.count(SendOutcome::Stored)))
 }
@@ -146,35 +155,55 @@ struct Sample {
     counted: u64,
 }
 
-/// Returns the first and the last sample of each period in which a leader delivered, by term. It goes on for a
-/// second after the faults.
-async fn sample(queue: &Channel, client: Client) -> BTreeMap<(u64, u64), (Sample, Sample)> {
-    let (cluster, mut terms) = (&client.scenario.cluster, BTreeMap::new());
+/// The first and the last sample of each period in which a leader delivered, by term.
+type Periods = BTreeMap<(u64, u64), (Sample, Sample)>;
+
+/// Samples the leaders' counts until a second after the faults.
+async fn sample(queue: &Channel, client: Client) -> Periods {
+    let mut periods = Periods::new();
     let mut after_faults = 0;
     while after_faults < 20 {
         after_faults += usize::from(!client.is_running());
-        for (node, status) in cluster.statuses() {
-            let Some(running) = cluster.running(node) else { continue };
-            let replica = running.node.replica();
-            let is_delivering = *replica.leadership().leading().borrow();
-            if !is_delivering || !status.is_leader() {
-                continue;
-            }
-            let removed = queue.inspect(node, |it| it.totals().sent - it.waiting()).unwrap_or(0);
-            let counted = replica.dispatcher().view(|view| {
-                view.drops().filter(|(name, ..)| *name == queue.name).map(|(.., messages)| messages).sum::<u64>()
-            });
-            let sample = Sample { at: queue.stage.now(), removed, counted };
-            terms.entry((status.term, replica.leadership().leaderships())).or_insert((sample, sample)).1 = sample;
-        }
-        cluster.world().sleep(SAMPLE_INTERVAL).await;
+        take_samples(queue, &mut periods);
+        client.scenario.cluster.world().sleep(SAMPLE_INTERVAL).await;
     }
-    terms
+    periods
+}
+
+/// Extends the period of each node that delivers as a leader.
+fn take_samples(queue: &Channel, periods: &mut Periods) {
+    let cluster = &queue.stage.scenario.cluster;
+    for (node, status) in cluster.statuses() {
+        let Some(running) = cluster.running(node) else { continue };
+        let replica = running.node.replica();
+        let is_delivering = *replica.leadership().leading().borrow();
+        if !is_delivering || !status.is_leader() {
+            continue;
+        }
+        let removed = queue.inspect(node, |it| it.totals().sent - it.waiting()).unwrap_or(0);
+        let counted = replica.dispatcher().view(|view| {
+            view.drops().filter(|(name, ..)| *name == queue.name).map(|(.., messages)| messages).sum::<u64>()
+        });
+        let sample = Sample { at: queue.stage.now(), removed, counted };
+        periods.entry((status.term, replica.leadership().leaderships())).or_insert((sample, sample)).1 = sample;
+    }
+}
+
+/// Returns how many messages left the queue between the periods, which is zero without a leader change.
+fn removed_between(periods: &Periods) -> u64 {
+    let mut between = 0;
+    let mut covered = 0;
+    for (first, last) in periods.values() {
+        between += first.removed.saturating_sub(covered);
+        covered = covered.max(last.removed);
+    }
+    between
 }
 
 /// Removes the oldest message regardless of who holds it, or the newest one without a reason.
 async fn plant_bugs(queue: &Channel, client: Client) {
-    let (is_oldest, is_newest) = (queue.stage.has_bug("drop-in-flight"), queue.stage.has_bug("uncounted-drop"));
+    let is_oldest = queue.stage.has_bug("drop-in-flight");
+    let is_newest = queue.stage.has_bug("uncounted-drop");
     while client.is_running() && (is_oldest || is_newest) {
         client.sleep_up_to(400).await;
         let node = client.node();
