@@ -1,24 +1,23 @@
 //! Channels and their figures.
 
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use crate::{ChannelKind, Sample};
 
 /// Selects, sorts and pages channels.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, IntoParams)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 pub struct ChannelQuery {
     /// Only channels of this kind.
-    #[param(inline)]
+    #[cfg_attr(feature = "openapi", param(inline))]
     pub kind: Option<ChannelKind>,
     /// Only channels whose name contains this text, ignoring case.
     pub search: Option<String>,
     /// Only queues that hold dead letters.
     pub dead_letters: bool,
     /// The order of the list.
-    #[param(inline)]
+    #[cfg_attr(feature = "openapi", param(inline))]
     pub sort: ChannelOrder,
     /// The max number of items: 100 by default, at most 1000.
     pub limit: Option<usize>,
@@ -27,7 +26,8 @@ pub struct ChannelQuery {
 }
 
 /// The order of a channel list. Ties are sorted by name.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ChannelOrder {
     /// By name.
@@ -42,7 +42,8 @@ pub enum ChannelOrder {
 }
 
 /// A channel and its current figures.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Channel {
     /// The kind.
@@ -71,7 +72,8 @@ pub struct Channel {
 }
 
 /// The counters of a channel. Those of events, commands and queries start over when a node restarts.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ChannelTotals {
     /// Messages sent.
@@ -89,7 +91,8 @@ pub struct ChannelTotals {
 }
 
 /// Everything about one channel.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ChannelDetails {
     /// The same figures as in the list.
@@ -118,7 +121,8 @@ pub struct ChannelDetails {
 }
 
 /// A limit or a rule's setting that applies to a channel.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ChannelSetting {
     /// The name of the setting, such as `maxAge`.
@@ -132,7 +136,8 @@ pub struct ChannelSetting {
 }
 
 /// The settings that apply to a channel.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ChannelSettings {
     /// Those from rules, the most specific rule first, and then those from configuration keys.
@@ -142,7 +147,8 @@ pub struct ChannelSettings {
 }
 
 /// A client that consumes from a channel.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ChannelClient {
     /// The client id.
@@ -154,16 +160,17 @@ pub struct ChannelClient {
 }
 
 /// Selects whose backlog is counted.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, IntoParams)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 pub struct BacklogQuery {
     /// The consumer group of stored events whose lag is wanted.
     pub group: Option<String>,
 }
 
 /// The work that is left in a channel.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Backlog {
     /// A queue's unsettled messages, including those in flight, or the lag of a group. 0 for an unknown channel.

@@ -1,10 +1,10 @@
 //! The members of the cluster.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The cluster. A standalone node is a cluster of one.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Cluster {
     /// The cluster's id.
@@ -26,7 +26,8 @@ pub struct Cluster {
 }
 
 /// A member of the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Member {
     /// The name.
@@ -48,7 +49,8 @@ pub struct Member {
 }
 
 /// The arguments of a change to the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct ClusterChange {
     /// For `transfer`: the next leader. By default the leader chooses.

@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use utoipa::ToSchema;
 
 /// Conditions that a message must all meet, at most 16. A key is `tags.NAME`, `id`, `metadata`, `origin` or `reason`.
 /// Its condition is a text, a list of texts, `{"prefix": TEXT}`, `{"exists": BOOLEAN}` or `{"not": CONDITION}`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Filter(pub BTreeMap<String, Value>);
 
 /// A message to send to a queue, or as an event.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct NewMessage {
     /// The id. The broker generates one by default.
@@ -30,7 +31,8 @@ pub struct NewMessage {
 }
 
 /// When a queue message is delivered, and how many times.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct MessagePolicy {
     /// The time to live; 0 means no expiration.
@@ -44,7 +46,8 @@ pub struct MessagePolicy {
 }
 
 /// The result of a send.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct SentMessage {
     /// The id of the message.
@@ -52,7 +55,8 @@ pub struct SentMessage {
 }
 
 /// The result of canceling a delayed message.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Cancellation {
     /// True if the message will never be delivered. False if it was already released, or the key is unknown.
@@ -60,7 +64,8 @@ pub struct Cancellation {
 }
 
 /// A search in a queue or in stored events. It changes nothing.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Browse {
     /// Where to start: by default at the oldest message, or with `reverse` at the newest.
@@ -80,7 +85,8 @@ pub struct Browse {
 }
 
 /// A position in a channel.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged, expecting = "expected a sequence, or a time in RFC 3339")]
 pub enum BrowseStart {
     /// A sequence.
@@ -90,7 +96,8 @@ pub enum BrowseStart {
 }
 
 /// Which messages of a channel are searched.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum BrowseState {
     /// Those that wait or are in flight.
@@ -101,7 +108,8 @@ pub enum BrowseState {
 }
 
 /// The matches of one call. A call scans a limited number of messages, so it may find none although `next` is set.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct BrowsePage {
     /// The matching messages. Their bodies are cut at 4 KiB.
@@ -115,7 +123,8 @@ pub struct BrowsePage {
 }
 
 /// A stored message.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Message {
     /// The position in the channel. A delayed message has none yet.

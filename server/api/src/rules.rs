@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use utoipa::{IntoParams, ToSchema};
 
 use crate::{BindingOrigin, ChannelKind};
 
 /// Settings for all channels of one kind whose names match a pattern.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Rule {
     /// The kind of its channels: `queues`, `events_store` or `events`.
@@ -29,7 +29,8 @@ pub struct Rule {
 }
 
 /// Whether a rule is in force.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct RuleStatus {
     /// `active`; `waiting` until all nodes are upgraded; or `differs` if the nodes' files disagree about it.
@@ -39,7 +40,8 @@ pub struct RuleStatus {
 }
 
 /// Creates or replaces a rule.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NewRule {
     /// The settings by name, as in a configuration file, without `kind` and `pattern`.
@@ -47,12 +49,12 @@ pub struct NewRule {
 }
 
 /// Selects and pages rules.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, IntoParams)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 pub struct RuleQuery {
     /// Only rules for channels of this kind.
-    #[param(inline)]
+    #[cfg_attr(feature = "openapi", param(inline))]
     pub kind: Option<ChannelKind>,
     /// The max number of items: 100 by default, at most 1000.
     pub limit: Option<usize>,

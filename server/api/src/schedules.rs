@@ -1,12 +1,12 @@
 //! Schedules, which send a message at the times of a cron expression.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::{BindingOrigin, ChannelKind, NewMessage};
 
 /// What a schedule sends, where to, and when.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ScheduleSpec {
     /// Five fields: minute, hour, day of the month, month and day of the week.
@@ -27,7 +27,8 @@ pub struct ScheduleSpec {
 }
 
 /// A schedule and its state.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Schedule {
     /// The name.
@@ -45,7 +46,8 @@ pub struct Schedule {
 }
 
 /// The state of a schedule.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ScheduleState {
     /// It fires at its next tick.
@@ -58,7 +60,8 @@ pub enum ScheduleState {
 }
 
 /// What a schedule is doing.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ScheduleStatus {
     /// The state.
@@ -72,7 +75,8 @@ pub struct ScheduleStatus {
 }
 
 /// Creates or replaces a schedule.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NewSchedule {
     /// The definition.

@@ -1,10 +1,10 @@
 //! Who the caller is, how to sign in, and the configuration.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The caller, as the broker sees it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct SessionInfo {
     /// Whether the caller may use the API. If not, it must sign in as `login` says.
@@ -26,7 +26,8 @@ pub struct SessionInfo {
 }
 
 /// The ways to sign in.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Login {
     /// Whether the broker accepts a bearer token.
@@ -36,7 +37,8 @@ pub struct Login {
 }
 
 /// An OpenID Connect provider, for the authorization code flow with PKCE.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct OidcLogin {
     /// The provider's URL.
@@ -48,7 +50,8 @@ pub struct OidcLogin {
 }
 
 /// One effective setting of the node.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Setting {
     /// The key.

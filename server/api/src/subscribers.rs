@@ -1,10 +1,10 @@
 //! The subscribers of stored events and their offsets.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// Whose offset it is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum SubscriberType {
     /// One client's.
@@ -15,7 +15,8 @@ pub enum SubscriberType {
 }
 
 /// A client or consumer group with a saved offset.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Subscriber {
     /// The client id or the name of the group.
@@ -32,7 +33,8 @@ pub struct Subscriber {
 }
 
 /// Moves an offset. Open subscriptions end with a retryable status, and resume at the new offset.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Reset {
     /// The next event to receive.
@@ -43,7 +45,8 @@ pub struct Reset {
 }
 
 /// The next event that a subscriber receives.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged, expecting = "expected `first`, `last`, a sequence, or a time in RFC 3339")]
 pub enum ResetTarget {
     /// The event with this sequence.
@@ -53,7 +56,8 @@ pub enum ResetTarget {
 }
 
 /// The result of a reset.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ResetResult {
     /// The offset before the reset.
@@ -63,7 +67,8 @@ pub struct ResetResult {
 }
 
 /// The progress of a subscriber.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Offset {
     /// The sequence of the last event that counts as received.

@@ -2,26 +2,26 @@
 
 use kubemq_api::{AuditQuery, AuditRecord, Page};
 use kubemq_node::session::{self, AuditEvent};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::extract::{Json, Query};
+use super::routes::{Routes, routes};
 use super::{Call, Problem, browse, page};
-use crate::admin::Shared;
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new().routes(routes!(list_audit_records))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/audit" => list_audit_records,
+    }
 }
 
 /// Lists audit records, the newest first. A search may return a short or empty page that has a `next`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/audit",
     tag = "audit",
     params(AuditQuery),
     security(("token" = ["admin"])),
     responses((status = OK, body = Page<AuditRecord>)),
-)]
+))]
 async fn list_audit_records(call: Call, Query(query): Query<AuditQuery>) -> Result<Json<Page<AuditRecord>>, Problem> {
     let (from, limit) = (browse::position(query.cursor.as_deref(), "cursor")?, page::limit(query.limit)?);
     let found = call.session.audit_records(query.search.as_deref().unwrap_or_default(), from, limit).await?;

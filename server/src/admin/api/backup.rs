@@ -10,11 +10,9 @@ use kubemq_node::backup::{self, BackupError};
 use kubemq_node::session::AuditEvent;
 use kubemq_runtime::{OnFailure, chain};
 use tokio::sync::Semaphore;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
+use super::routes::{Routes, routes};
 use super::{Call, Problem};
-use crate::admin::Shared;
 
 /// The max number of backups that a node streams at the same time.
 pub(crate) const MAX_BACKUPS: usize = 2;
@@ -29,18 +27,20 @@ impl Default for Slots {
     }
 }
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new().routes(routes!(save_backup))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/backup" => save_backup,
+    }
 }
 
 /// Streams a backup of the cluster, as `kubemq backup save` writes it.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/backup",
     tag = "cluster",
     security(("token" = ["admin"])),
     responses((status = OK, description = "The backup.", content_type = "application/octet-stream")),
-)]
+))]
 async fn save_backup(call: Call) -> Result<Response, Problem> {
     call.session.require_admin()?;
     let (shared, replica) = (call.shared.clone(), call.gateway.replica());

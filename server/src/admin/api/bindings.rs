@@ -13,43 +13,44 @@ use kubemq_connectors::engine::Phase;
 use kubemq_node::session::AuditEvent;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::extract::{Json, Path, Query};
 use super::page::Pager;
 use super::revision::{expected_revision, with_revision};
+use super::routes::{Routes, routes};
 use super::{Call, Problem};
-use crate::admin::{Shared, access};
+use crate::admin::access;
 use crate::bindings::definitions::{DOCUMENTS, Document, MAX_API_BINDINGS};
 use crate::bindings::{LocalBindings, PauseError, TryError};
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new()
-        .routes(routes!(list_bindings))
-        .routes(routes!(get_binding, put_binding, delete_binding))
-        .routes(routes!(pause_binding))
-        .routes(routes!(resume_binding))
-        .routes(routes!(try_binding))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/bindings" => list_bindings,
+        get "/bindings/{name}" => get_binding,
+        put "/bindings/{name}" => put_binding,
+        delete "/bindings/{name}" => delete_binding,
+        post "/bindings/{name}/pause" => pause_binding,
+        post "/bindings/{name}/resume" => resume_binding,
+        post "/bindings/{name}/try" => try_binding,
+    }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Path)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 struct BindingPath {
     /// The name of the binding, percent-encoded.
     name: String,
 }
 
 /// Lists the bindings of all nodes, by name.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/bindings",
     tag = "bindings",
     params(PageQuery),
     security(("token" = ["view"])),
     responses((status = OK, body = Page<Binding>)),
-)]
+))]
 async fn list_bindings(call: Call, Query(query): Query<PageQuery>) -> Result<Json<Page<Binding>>, Problem> {
     let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
     let Page { items, stale, missing, .. } = visible(&call).await?;
@@ -58,20 +59,20 @@ async fn list_bindings(call: Call, Query(query): Query<PageQuery>) -> Result<Jso
 }
 
 /// Returns a binding.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/bindings/{name}",
     tag = "bindings",
     params(BindingPath),
     security(("token" = ["view"])),
     responses((status = OK, body = Binding, headers(("ETag" = String, description = "The revision, if it has one.")))),
-)]
+))]
 async fn get_binding(call: Call, Path(BindingPath { name }): Path<BindingPath>) -> Result<Response, Problem> {
     Ok(with_etag(StatusCode::OK, find(&call, &name).await?))
 }
 
 /// Creates or replaces a binding. A changed binding restarts. One that a file defines is not changed: 409.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put,
     path = "/bindings/{name}",
     tag = "bindings",
@@ -90,7 +91,7 @@ async fn get_binding(call: Call, Path(BindingPath { name }): Path<BindingPath>) 
         (status = OK, body = Binding, description = "It was replaced, was unchanged, or passed the dry run."),
         (status = CREATED, body = Binding, description = "It was created."),
     ),
-)]
+))]
 async fn put_binding(
     call: Call,
     Path(BindingPath { name }): Path<BindingPath>,
@@ -123,7 +124,7 @@ async fn put_binding(
 }
 
 /// Deletes a binding that the API has defined, also if a file shadows it. Its channels and offsets stay.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete,
     path = "/bindings/{name}",
     tag = "bindings",
@@ -134,7 +135,7 @@ async fn put_binding(
     ),
     security(("token" = ["admin"])),
     responses((status = OK, body = Binding, description = "The binding as it was.")),
-)]
+))]
 async fn delete_binding(
     call: Call,
     Path(BindingPath { name }): Path<BindingPath>,
@@ -156,33 +157,33 @@ async fn delete_binding(
 }
 
 /// Pauses a binding on all nodes, also across restarts. It finishes the messages in flight.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/bindings/{name}/pause",
     tag = "bindings",
     params(BindingPath),
     security(("token" = ["control"])),
     responses((status = OK, body = Binding)),
-)]
+))]
 async fn pause_binding(call: Call, Path(BindingPath { name }): Path<BindingPath>) -> Result<Json<Binding>, Problem> {
     set_paused(&call, &name, true).await.map(Json)
 }
 
 /// Resumes a paused binding.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/bindings/{name}/resume",
     tag = "bindings",
     params(BindingPath),
     security(("token" = ["control"])),
     responses((status = OK, body = Binding)),
-)]
+))]
 async fn resume_binding(call: Call, Path(BindingPath { name }): Path<BindingPath>) -> Result<Json<Binding>, Problem> {
     set_paused(&call, &name, false).await.map(Json)
 }
 
 /// Executes one request on a binding's target. This is no dry run. If no node runs the binding: 409.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/bindings/{name}/try",
     tag = "bindings",
@@ -192,7 +193,7 @@ async fn resume_binding(call: Call, Path(BindingPath { name }): Path<BindingPath
     responses(
         (status = OK, body = Object, description = "The target's result: `metadata`, `data`, `is_error` and `error`."),
     ),
-)]
+))]
 async fn try_binding(
     call: Call,
     Path(BindingPath { name }): Path<BindingPath>,

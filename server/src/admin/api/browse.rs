@@ -7,20 +7,20 @@ use kubemq_node::session::scan::{Position, Start};
 use kubemq_node::session::{self, StoredMessage};
 use kubemq_node::types::filter::{Filter, FilterError};
 use serde::Deserialize;
-use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::extract::{ChannelPath, Json, Path, broker_kind};
+use super::routes::{Routes, routes};
 use super::{Call, Problem, time};
-use crate::admin::Shared;
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new().routes(routes!(browse_messages)).routes(routes!(get_message))
+pub(super) fn routes() -> Routes {
+    routes! {
+        post "/channels/{kind}/{name}/browse" => browse_messages,
+        get "/channels/{kind}/{name}/messages/{sequence}" => get_message,
+    }
 }
 
 /// Searches a queue or stored events. It changes nothing, and includes the messages that are in flight.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/channels/{kind}/{name}/browse",
     tag = "messages",
@@ -28,7 +28,7 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
     request_body(content = Browse, example = json!({"filter": {"tags.region": ["de", "fr"]}, "text": "timeout"})),
     security(("token" = ["read"])),
     responses((status = OK, body = BrowsePage)),
-)]
+))]
 async fn browse_messages(
     call: Call,
     Path(path): Path<ChannelPath>,
@@ -60,11 +60,11 @@ async fn browse_messages(
     }))
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Path)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 struct MessagePath {
     /// The kind of the channel.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     kind: ChannelKind,
     /// The name of the channel, percent-encoded.
     name: String,
@@ -73,14 +73,14 @@ struct MessagePath {
 }
 
 /// Returns one message with its whole body.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/channels/{kind}/{name}/messages/{sequence}",
     tag = "messages",
     params(MessagePath),
     security(("token" = ["read"])),
     responses((status = OK, body = Message)),
-)]
+))]
 async fn get_message(call: Call, Path(path): Path<MessagePath>) -> Result<Json<Message>, Problem> {
     Ok(Json(describe(call.session.stored_message(broker_kind(path.kind), &path.name, path.sequence).await?)))
 }

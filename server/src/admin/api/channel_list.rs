@@ -9,13 +9,11 @@ use kubemq_api::{Channel, ChannelKind, ChannelOrder, ChannelQuery, ChannelTotals
 use kubemq_broker::Kind;
 use kubemq_node::session::inventory::{ChannelFigures, Inventory};
 use kubemq_node::types::rules::DeadLetterQueues;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::extract::{Json, Query, api_kind};
 use super::page::Pager;
+use super::routes::{Routes, routes};
 use super::{Call, Problem, time};
-use crate::admin::Shared;
 use crate::bindings::LocalBindings;
 
 /// How many times of oldest messages are read from the log at once.
@@ -23,19 +21,21 @@ const CONCURRENT_READS: usize = 16;
 /// How long a list waits for those times. It leaves out the ones that are not read by then.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new().routes(routes!(list_channels))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/channels" => list_channels,
+    }
 }
 
 /// Lists the channels that the caller may see.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/channels",
     tag = "channels",
     params(ChannelQuery),
     security(("token" = ["view"])),
     responses((status = OK, body = Page<Channel>)),
-)]
+))]
 async fn list_channels(call: Call, Query(query): Query<ChannelQuery>) -> Result<Json<Page<Channel>>, Problem> {
     let mut pager = Pager::<(u64, Arc<str>, ChannelKind), _>::new(query.limit, query.cursor.as_deref())?;
     let (view, search) = (ChannelsView::new(&call).await, query.search.unwrap_or_default().to_lowercase());

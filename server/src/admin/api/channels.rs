@@ -11,35 +11,36 @@ use kubemq_node::maintenance::retention::RetentionLimits;
 use kubemq_node::session::Error;
 use kubemq_node::types::access::Action;
 use kubemq_schema::quantities::format_size;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::channel_list::ChannelsView;
 use super::extract::{ChannelPath, Json, Path, Query, broker_kind};
+use super::routes::{Routes, routes};
 use super::{Call, Problem, time};
-use crate::admin::Shared;
 use crate::config::keys;
 
 /// The max number of clients in the details of a channel. Those with the most messages in flight come first.
 const MAX_CHANNEL_CLIENTS: usize = 100;
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new()
-        .routes(routes!(get_channel, create_channel, delete_channel))
-        .routes(routes!(get_settings))
-        .routes(routes!(get_backlog))
-        .routes(routes!(purge_queue))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/channels/{kind}/{name}" => get_channel,
+        put "/channels/{kind}/{name}" => create_channel,
+        delete "/channels/{kind}/{name}" => delete_channel,
+        get "/channels/{kind}/{name}/settings" => get_settings,
+        get "/channels/{kind}/{name}/backlog" => get_backlog,
+        post "/channels/{kind}/{name}/purge" => purge_queue,
+    }
 }
 
 /// Returns a channel's figures, limits, consumers and history.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/channels/{kind}/{name}",
     tag = "channels",
     params(ChannelPath),
     security(("token" = ["view"])),
     responses((status = OK, body = ChannelDetails)),
-)]
+))]
 async fn get_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<ChannelDetails>, Problem> {
     let (kind, name) = (broker_kind(path.kind), path.name.as_str());
     if !call.session.may_see(kind, name) {
@@ -86,14 +87,14 @@ async fn consumers(call: &Call, kind: Kind, name: &str) -> Vec<ChannelClient> {
 }
 
 /// Returns the settings of a channel, each with the rule or key that sets it on this node. The channel need not exist.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/channels/{kind}/{name}/settings",
     tag = "channels",
     params(ChannelPath),
     security(("token" = ["view"])),
     responses((status = OK, body = ChannelSettings)),
-)]
+))]
 async fn get_settings(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<ChannelSettings>, Problem> {
     let kind = broker_kind(path.kind);
     if !call.session.may_see(kind, &path.name) {
@@ -163,14 +164,14 @@ fn limits(call: &Call, kind: Kind, name: &str) -> Vec<ChannelSetting> {
 }
 
 /// Returns the work that is left in a channel, for autoscalers. An unknown channel has none.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/channels/{kind}/{name}/backlog",
     tag = "channels",
     params(ChannelPath, BacklogQuery),
     security(("token" = ["view"])),
     responses((status = OK, body = Backlog)),
-)]
+))]
 async fn get_backlog(
     call: Call,
     Path(path): Path<ChannelPath>,
@@ -189,28 +190,28 @@ async fn get_backlog(
 }
 
 /// Creates a channel unless it exists. Unlike one that a send creates, it is never removed for being idle.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put,
     path = "/channels/{kind}/{name}",
     tag = "channels",
     params(ChannelPath),
     security(("token" = ["write"])),
     responses((status = NO_CONTENT, description = "The channel exists.")),
-)]
+))]
 async fn create_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<StatusCode, Problem> {
     call.session.create_channel_audited(broker_kind(path.kind), &path.name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Deletes a channel with its messages and offsets. The count is that of its messages just before.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete,
     path = "/channels/{kind}/{name}",
     tag = "channels",
     params(ChannelPath),
     security(("token" = ["write"])),
     responses((status = OK, body = Count)),
-)]
+))]
 async fn delete_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<Count>, Problem> {
     let kind = broker_kind(path.kind);
     call.require_leader().await?;
@@ -220,14 +221,14 @@ async fn delete_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Jso
 }
 
 /// Removes the messages that wait in a queue. Those that are in flight or delayed stay.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/channels/{kind}/{name}/purge",
     tag = "channels",
     params(ChannelPath),
     security(("token" = ["write"])),
     responses((status = OK, body = Count)),
-)]
+))]
 async fn purge_queue(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<Count>, Problem> {
     if path.kind != ChannelKind::Queues {
         return Err(Problem::invalid("kind", "only a queue can be purged; delete another channel instead"));

@@ -2,27 +2,27 @@
 
 use kubemq_api::{Client, ClientChannel, ClientQuery, Page};
 use kubemq_node::types::report::ClientReport;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::extract::{Json, Query, api_kind};
 use super::page::Pager;
+use super::routes::{Routes, routes};
 use super::{Call, Problem};
-use crate::admin::Shared;
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new().routes(routes!(list_clients))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/clients" => list_clients,
+    }
 }
 
 /// Lists the connected clients that have sent or are receiving, by client id.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/clients",
     tag = "cluster",
     params(ClientQuery),
     security(("token" = ["admin"])),
     responses((status = OK, body = Page<Client>)),
-)]
+))]
 async fn list_clients(call: Call, Query(query): Query<ClientQuery>) -> Result<Json<Page<Client>>, Problem> {
     let (reports, names) = (call.session.clients().await?, call.node_names());
     let mut pager = Pager::<(String, u64, usize), Client>::new(query.limit, query.cursor.as_deref())?;

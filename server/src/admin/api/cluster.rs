@@ -7,14 +7,12 @@ use kubemq_api::{Cluster, ClusterChange, Member};
 use kubemq_node::catalog::Catalog;
 use kubemq_node::session::inventory::Reports;
 use serde::Deserialize;
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::extract::{Json, Path};
+use super::routes::{Routes, routes};
 use super::{Call, Problem};
+use crate::admin::access;
 use crate::admin::cluster::{STANDALONE, execute_audited};
-use crate::admin::{Shared, access};
 use crate::peers::control::{AddMember, ClusterStatus, ControlRequest, MemberStatus, RemoveMember, TransferLeadership};
 
 /// The `health` of a member without a problem.
@@ -22,18 +20,21 @@ pub(super) const HEALTHY: &str = "healthy";
 /// How long the leader may take to probe the members. A member that hangs makes it wait for a longer timeout.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new().routes(routes!(get_cluster)).routes(routes!(change_cluster))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/cluster" => get_cluster,
+        post "/cluster/{change}" => change_cluster,
+    }
 }
 
 /// Returns the members and their health.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/cluster",
     tag = "cluster",
     security(("token" = ["view"])),
     responses((status = OK, body = Cluster)),
-)]
+))]
 async fn get_cluster(call: Call) -> Json<Cluster> {
     let (inventory, status) = tokio::join!(call.session.inventory(), probe(&call));
     Json(describe(&call, status, &inventory.reports, inventory.is_stale))
@@ -103,15 +104,16 @@ fn local_status(call: &Call, reports: &Reports) -> ClusterStatus {
     }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Path)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 struct ChangePath {
     /// What to do.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     change: Change,
 }
 
-#[derive(Clone, Copy, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 enum Change {
     Snapshot,
@@ -122,7 +124,7 @@ enum Change {
 }
 
 /// Writes a snapshot, transfers the leadership, adds or removes a member, or ends the hold after a restore.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/cluster/{change}",
     tag = "cluster",
@@ -130,7 +132,7 @@ enum Change {
     request_body(content = ClusterChange, example = json!({})),
     security(("token" = ["control"])),
     responses((status = NO_CONTENT, description = "The change is done.")),
-)]
+))]
 async fn change_cluster(
     call: Call,
     Path(path): Path<ChangePath>,

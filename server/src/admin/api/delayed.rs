@@ -2,46 +2,45 @@
 
 use kubemq_api::{Cancellation, ChannelKind};
 use serde::Deserialize;
-use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::extract::{Json, Path, Query};
+use super::routes::{Routes, routes};
 use super::{Call, Problem};
-use crate::admin::Shared;
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new().routes(routes!(cancel_delayed))
+pub(super) fn routes() -> Routes {
+    routes! {
+        delete "/channels/{kind}/{name}/delayed" => cancel_delayed,
+    }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Path)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 struct DelayedPath {
     /// The kind of the channel, which must be `queues`.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     kind: ChannelKind,
     /// The name of the queue, percent-encoded.
     name: String,
 }
 
 /// The key is not in the path, because clients remove the segments `.` and `..` from it.
-#[derive(Deserialize, IntoParams)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
 struct DelayedQuery {
     /// The value of the tag that the queue's `delayKey` rule names.
     key: String,
 }
 
 /// Cancels the delayed message that has this key.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete,
     path = "/channels/{kind}/{name}/delayed",
     tag = "messages",
     params(DelayedPath, DelayedQuery),
     security(("token" = ["write"])),
     responses((status = OK, body = Cancellation)),
-)]
+))]
 async fn cancel_delayed(
     call: Call,
     Path(path): Path<DelayedPath>,

@@ -10,7 +10,6 @@ use kubemq_broker::Kind;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_path_to_error::Segment;
-use utoipa::IntoParams;
 
 use super::Problem;
 
@@ -95,11 +94,11 @@ fn parameters<T: DeserializeOwned>(encoded: &str) -> Result<T, Problem> {
 }
 
 /// The channel in the path of a route.
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Path)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 pub(super) struct ChannelPath {
     /// The kind of the channel.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     pub(super) kind: ChannelKind,
     /// The name of the channel, percent-encoded.
     pub(super) name: String,

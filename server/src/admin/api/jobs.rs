@@ -5,28 +5,30 @@ use axum::response::{IntoResponse as _, Response};
 use kubemq_api::{DryRunQuery, Filter, Job, JobAction, JobPreview, JobState, NewJob, Page, PageQuery};
 use kubemq_node::session::jobs::{self, JobSpec};
 use serde::Deserialize;
-use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::extract::{Json, Path, Query};
 use super::page::Pager;
+use super::routes::{Routes, routes};
 use super::{Call, Problem, browse, time};
-use crate::admin::Shared;
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new().routes(routes!(list_jobs, start_job)).routes(routes!(get_job, cancel_job))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/jobs" => list_jobs,
+        post "/jobs" => start_job,
+        get "/jobs/{id}" => get_job,
+        delete "/jobs/{id}" => cancel_job,
+    }
 }
 
 /// Lists the running jobs and the last 100 that ended, the newest first.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/jobs",
     tag = "jobs",
     params(PageQuery),
     security(("token" = ["view"])),
     responses((status = OK, body = Page<Job>)),
-)]
+))]
 async fn list_jobs(call: Call, Query(query): Query<PageQuery>) -> Result<Json<Page<Job>>, Problem> {
     let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
     let (jobs, stale) = call.session.jobs().await;
@@ -37,7 +39,7 @@ async fn list_jobs(call: Call, Query(query): Query<PageQuery>) -> Result<Json<Pa
 }
 
 /// Starts a job, or with `dryRun` counts the messages that it would take. A queue has at most one job at a time.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/jobs",
     tag = "jobs",
@@ -48,7 +50,7 @@ async fn list_jobs(call: Call, Query(query): Query<PageQuery>) -> Result<Json<Pa
         (status = CREATED, body = Job, description = "The job has started."),
         (status = OK, body = JobPreview, description = "The result of a dry run."),
     ),
-)]
+))]
 async fn start_job(call: Call, Query(query): Query<DryRunQuery>, Json(new): Json<NewJob>) -> Result<Response, Problem> {
     let NewJob { action, channel, to, filter, text, sequences, limit, rate } = new;
     let action = match action {
@@ -64,35 +66,35 @@ async fn start_job(call: Call, Query(query): Query<DryRunQuery>, Json(new): Json
     Ok((StatusCode::CREATED, Json(describe(call.session.start_job(spec).await?))).into_response())
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Path)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 struct JobPath {
     /// The id of the job.
     id: String,
 }
 
 /// Returns a job and its progress.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/jobs/{id}",
     tag = "jobs",
     params(JobPath),
     security(("token" = ["view"])),
     responses((status = OK, body = Job)),
-)]
+))]
 async fn get_job(call: Call, Path(path): Path<JobPath>) -> Result<Json<Job>, Problem> {
     Ok(Json(describe(call.session.job(&path.id).await?)))
 }
 
 /// Cancels a job and returns its final counts. What it has done stays done. A job that has ended is unchanged.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete,
     path = "/jobs/{id}",
     tag = "jobs",
     params(JobPath),
     security(("token" = ["read", "write"])),
     responses((status = OK, body = Job)),
-)]
+))]
 async fn cancel_job(call: Call, Path(path): Path<JobPath>) -> Result<Json<Job>, Problem> {
     Ok(Json(describe(call.session.cancel_job(&path.id).await?)))
 }

@@ -1,8 +1,8 @@
 //! `/api/v1`: the management API, which the dashboard and the command line use.
 //!
-//! Each file has the handlers of one subject and a `routes()` that registers them with their descriptions, from which
-//! `openapi.json` is generated. A handler takes a [`Call`], whose session makes the permission checks, and fails with a
-//! [`Problem`].
+//! Each file has the handlers of one subject and a `routes()` that registers them. A test generates `openapi.json`
+//! from their `utoipa::path` attributes. A handler takes a [`Call`], whose session makes the permission checks, and fails
+//! with a [`Problem`].
 //!
 //! A handler's `security` names what it needs: `view`, `read`, `write`, `control` (of a binding or the cluster) or
 //! `admin`. A test calls every route with that much too little, and with the `example` of its request body.
@@ -27,6 +27,7 @@ mod overview;
 mod page;
 mod problem;
 mod revision;
+mod routes;
 mod rules;
 mod schedules;
 mod send;
@@ -44,11 +45,11 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
-use utoipa_axum::router::OpenApiRouter;
 
 pub(crate) use self::backup::{MAX_BACKUPS, Slots as BackupSlots};
 pub(super) use self::call::Call;
 pub(super) use self::problem::Problem;
+use self::routes::Routes;
 use super::Shared;
 
 /// The prefix of all paths.
@@ -58,9 +59,8 @@ pub(super) const SESSION_PATH: &str = "/api/v1/session";
 /// How long a handler may take to begin its response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn described_routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new()
-        .merge(audit::routes())
+fn described_routes() -> Routes {
+    audit::routes()
         .merge(backup::routes())
         .merge(bindings::routes())
         .merge(browse::routes())
@@ -81,7 +81,8 @@ fn described_routes() -> OpenApiRouter<Shared> {
 /// Returns the routes, without their prefix.
 pub(super) fn routes(shared: &Shared) -> Router<Shared> {
     let unknown = "there is no such route; /api/v1/openapi.json lists them, and a `/` in a name is written as %2F";
-    Router::from(described_routes())
+    described_routes()
+        .router
         .route("/openapi.json", get(openapi::serve))
         .method_not_allowed_fallback(async || {
             Problem::new(StatusCode::METHOD_NOT_ALLOWED, "this route does not have that method")

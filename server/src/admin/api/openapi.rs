@@ -16,7 +16,7 @@ pub(super) fn generate() -> serde_json::Value {
     use serde_json::{Value, json};
     use utoipa::{PartialSchema as _, ToSchema as _};
 
-    let mut api = json!(super::described_routes().into_openapi());
+    let mut api = json!(super::described_routes().description);
     api["info"] = json!({
         "title": "kubemq management API",
         "version": "1",
@@ -39,7 +39,7 @@ pub(super) fn generate() -> serde_json::Value {
     for operation in paths.filter_map(Value::as_object_mut).flat_map(|path| path.values_mut()) {
         operation["responses"]["default"] = error.clone();
     }
-    // Whether `serde_json` keeps the order of keys depends on the drivers in the build.
+    // Sorted keys keep the file stable when handlers or fields are reordered.
     api.sort_all_objects();
     api
 }
@@ -57,6 +57,18 @@ mod tests {
             return std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/api/openapi.json"), text).unwrap();
         }
         assert!(text == DESCRIPTION, "server/api/openapi.json is stale: KUBEMQ_REGENERATE=1 tests/run unit openapi");
+    }
+
+    #[test]
+    fn openapi_describes_exactly_the_registered_routes() {
+        let api = generate();
+        let mut described = BTreeSet::new();
+        for (path, operations) in api["paths"].as_object().unwrap() {
+            for (method, operation) in operations.as_object().unwrap() {
+                described.insert([method.as_str(), path.as_str(), operation["operationId"].as_str().unwrap()]);
+            }
+        }
+        assert_eq!(BTreeSet::from_iter(super::super::described_routes().registered), described);
     }
 
     #[test]

@@ -3,27 +3,27 @@
 use kubemq_api::{Overview, OverviewTotals};
 use kubemq_broker::Kind;
 use kubemq_node::session::inventory::ChannelFigures;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::channel_list::ChannelsView;
 use super::extract::Json;
 use super::findings::{self, Suspects};
+use super::routes::{Routes, routes};
 use super::{Call, cluster, time};
-use crate::admin::Shared;
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new().routes(routes!(get_overview))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/overview" => get_overview,
+    }
 }
 
 /// Returns what needs attention, the totals of all channels, and their history.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/overview",
     tag = "broker",
     security(("token" = ["view"])),
     responses((status = OK, body = Overview)),
-)]
+))]
 async fn get_overview(call: Call) -> Json<Overview> {
     let (view, status, bindings) =
         tokio::join!(ChannelsView::new(&call), cluster::probe(&call), findings::of_bindings(&call));

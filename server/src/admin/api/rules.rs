@@ -6,39 +6,41 @@ use kubemq_api::{BindingOrigin, ChannelKind, DryRunQuery, NewRule, Page, Rule, R
 use kubemq_node::session::RuleView;
 use kubemq_node::types::rules::{self, RuleError};
 use serde::Deserialize;
-use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::extract::{Json, Path, Query, api_kind, broker_kind};
 use super::page::Pager;
 use super::revision::{expected_revision, with_revision};
+use super::routes::{Routes, routes};
 use super::{Call, Problem};
-use crate::admin::Shared;
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new().routes(routes!(list_rules)).routes(routes!(get_rule, put_rule, delete_rule))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/rules" => list_rules,
+        get "/rules/{kind}/{pattern}" => get_rule,
+        put "/rules/{kind}/{pattern}" => put_rule,
+        delete "/rules/{kind}/{pattern}" => delete_rule,
+    }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Path)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 struct RulePath {
     /// The kind of the rule's channels: `queues`, `events_store` or `events`.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     kind: ChannelKind,
     /// The rule's pattern, percent-encoded.
     pattern: String,
 }
 
 /// Lists the rules of all nodes, by kind and pattern.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/rules",
     tag = "rules",
     params(RuleQuery),
     security(("token" = ["view"])),
     responses((status = OK, body = Page<Rule>)),
-)]
+))]
 async fn list_rules(call: Call, Query(query): Query<RuleQuery>) -> Result<Json<Page<Rule>>, Problem> {
     let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
     let (views, stale) = call.session.rules().await;
@@ -51,14 +53,14 @@ async fn list_rules(call: Call, Query(query): Query<RuleQuery>) -> Result<Json<P
 }
 
 /// Returns a rule.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/rules/{kind}/{pattern}",
     tag = "rules",
     params(RulePath),
     security(("token" = ["view"])),
     responses((status = OK, body = Rule, headers(("ETag" = String, description = "The revision, if it has one.")))),
-)]
+))]
 async fn get_rule(call: Call, Path(RulePath { kind, pattern }): Path<RulePath>) -> Result<Response, Problem> {
     let (views, _) = call.session.rules().await;
     let found = views.iter().find(|view| view.rule.kind() == broker_kind(kind) && view.rule.pattern() == pattern);
@@ -68,7 +70,7 @@ async fn get_rule(call: Call, Path(RulePath { kind, pattern }): Path<RulePath>) 
 }
 
 /// Creates or replaces a rule. All reachable nodes apply it before the response. One from a file is not changed: 409.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put,
     path = "/rules/{kind}/{pattern}",
     tag = "rules",
@@ -84,7 +86,7 @@ async fn get_rule(call: Call, Path(RulePath { kind, pattern }): Path<RulePath>) 
         (status = OK, body = Rule, description = "It was replaced, was unchanged, or passed the dry run."),
         (status = CREATED, body = Rule, description = "It was created."),
     ),
-)]
+))]
 async fn put_rule(
     call: Call,
     Path(RulePath { kind, pattern }): Path<RulePath>,
@@ -111,7 +113,7 @@ async fn put_rule(
 }
 
 /// Deletes a rule that the API has defined, also if a file shadows it. Stored messages keep their keys and priorities.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete,
     path = "/rules/{kind}/{pattern}",
     tag = "rules",
@@ -122,7 +124,7 @@ async fn put_rule(
     ),
     security(("token" = ["admin"])),
     responses((status = OK, body = Rule, description = "The rule as it was.")),
-)]
+))]
 async fn delete_rule(
     call: Call,
     Path(RulePath { kind, pattern }): Path<RulePath>,

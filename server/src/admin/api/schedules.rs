@@ -10,40 +10,40 @@ use kubemq_node::session::Policy;
 use kubemq_node::session::schedules::{self as node, ScheduleError, ScheduleView, ScheduledMessage, format_tick};
 use kubemq_node::types::access::Action;
 use serde::Deserialize;
-use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::extract::{Json, Path, Query, api_kind};
 use super::page::Pager;
 use super::revision::{expected_revision, with_revision};
+use super::routes::{Routes, routes};
 use super::{Call, Problem, send};
-use crate::admin::Shared;
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new()
-        .routes(routes!(list_schedules))
-        .routes(routes!(get_schedule, put_schedule, delete_schedule))
-        .routes(routes!(pause_schedule))
-        .routes(routes!(resume_schedule))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/schedules" => list_schedules,
+        get "/schedules/{name}" => get_schedule,
+        put "/schedules/{name}" => put_schedule,
+        delete "/schedules/{name}" => delete_schedule,
+        post "/schedules/{name}/pause" => pause_schedule,
+        post "/schedules/{name}/resume" => resume_schedule,
+    }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Path)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 struct SchedulePath {
     /// The name of the schedule.
     name: String,
 }
 
 /// Lists the schedules by name. A message is shown only to a caller that may read its channel.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/schedules",
     tag = "schedules",
     params(PageQuery),
     security(("token" = ["view"])),
     responses((status = OK, body = Page<Schedule>)),
-)]
+))]
 async fn list_schedules(call: Call, Query(query): Query<PageQuery>) -> Result<Json<Page<Schedule>>, Problem> {
     let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
     let (all, stale) = call.session.schedules().await;
@@ -52,21 +52,21 @@ async fn list_schedules(call: Call, Query(query): Query<PageQuery>) -> Result<Js
 }
 
 /// Returns a schedule.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/schedules/{name}",
     tag = "schedules",
     params(SchedulePath),
     security(("token" = ["view"])),
     responses((status = OK, body = Schedule, headers(("ETag" = String, description = "The revision, if it has one.")))),
-)]
+))]
 async fn get_schedule(call: Call, Path(SchedulePath { name }): Path<SchedulePath>) -> Result<Response, Problem> {
     let schedule = find(&call, &name).await?;
     Ok(with_revision(StatusCode::OK, schedule.revision, schedule))
 }
 
 /// Creates or replaces a schedule. It never fires for the past. One that a file defines is not changed: 409.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put,
     path = "/schedules/{name}",
     tag = "schedules",
@@ -84,7 +84,7 @@ async fn get_schedule(call: Call, Path(SchedulePath { name }): Path<SchedulePath
         (status = OK, body = Schedule, description = "It was replaced, was unchanged, or passed the dry run."),
         (status = CREATED, body = Schedule, description = "It was created."),
     ),
-)]
+))]
 async fn put_schedule(
     call: Call,
     Path(SchedulePath { name }): Path<SchedulePath>,
@@ -108,7 +108,7 @@ async fn put_schedule(
 }
 
 /// Deletes a schedule that the API has defined, also if a file shadows it. The messages that it has sent stay.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete,
     path = "/schedules/{name}",
     tag = "schedules",
@@ -119,7 +119,7 @@ async fn put_schedule(
     ),
     security(("token" = ["admin"])),
     responses((status = OK, body = Schedule, description = "The schedule as it was.")),
-)]
+))]
 async fn delete_schedule(
     call: Call,
     Path(SchedulePath { name }): Path<SchedulePath>,
@@ -138,14 +138,14 @@ async fn delete_schedule(
 }
 
 /// Pauses a schedule, also across restarts. The ticks during the pause are not sent later.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/schedules/{name}/pause",
     tag = "schedules",
     params(SchedulePath),
     security(("token" = ["admin"])),
     responses((status = OK, body = Schedule)),
-)]
+))]
 async fn pause_schedule(
     call: Call,
     Path(SchedulePath { name }): Path<SchedulePath>,
@@ -155,14 +155,14 @@ async fn pause_schedule(
 }
 
 /// Resumes a paused schedule. If its definition says `paused`: 409.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/schedules/{name}/resume",
     tag = "schedules",
     params(SchedulePath),
     security(("token" = ["admin"])),
     responses((status = OK, body = Schedule)),
-)]
+))]
 async fn resume_schedule(
     call: Call,
     Path(SchedulePath { name }): Path<SchedulePath>,

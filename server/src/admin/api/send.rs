@@ -4,24 +4,24 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_api::{ChannelKind, MessagePolicy, NewMessage, SentMessage};
 use kubemq_node::session::{AuditEvent, Enqueue, Error, Message, Policy};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::extract::{ChannelPath, Json, Path, broker_kind};
+use super::routes::{Routes, routes};
 use super::{Call, Problem};
-use crate::admin::Shared;
 
 /// The client id of a sender that has no name.
 const ANONYMOUS_CLIENT_ID: &str = "management-api";
 /// The length at which the audit trail cuts the id of a message.
 const MAX_RECORDED_ID_BYTES: usize = 256;
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new().routes(routes!(send_message))
+pub(super) fn routes() -> Routes {
+    routes! {
+        post "/channels/{kind}/{name}/messages" => send_message,
+    }
 }
 
 /// Sends a message to a queue, or an event.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/channels/{kind}/{name}/messages",
     tag = "messages",
@@ -29,7 +29,7 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
     request_body(content = NewMessage, example = json!({"body": "hello", "tags": {"region": "eu"}})),
     security(("token" = ["write"])),
     responses((status = OK, body = SentMessage)),
-)]
+))]
 async fn send_message(
     call: Call,
     Path(ChannelPath { kind, name }): Path<ChannelPath>,

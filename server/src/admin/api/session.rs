@@ -4,20 +4,22 @@ use axum::extract::State;
 use axum::http::request::Parts;
 use kubemq_api::{Login, OidcLogin, Page, SessionInfo, Setting};
 use kubemq_node::session::Role;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::extract::Json;
+use super::routes::{Routes, routes};
 use super::{Call, Problem};
 use crate::admin::Shared;
 use crate::admin::access::{self, VIEW_ONLY_ADVICE};
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new().routes(routes!(get_session)).routes(routes!(get_config))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/session" => get_session,
+        get "/config" => get_config,
+    }
 }
 
 /// Returns who the caller is and how to sign in. It needs no credentials.
-#[utoipa::path(get, path = "/session", tag = "broker", responses((status = OK, body = SessionInfo)))]
+#[cfg_attr(test, utoipa::path(get, path = "/session", tag = "broker", responses((status = OK, body = SessionInfo))))]
 async fn get_session(State(shared): State<Shared>, parts: Parts) -> Json<SessionInfo> {
     let security = &shared.admission.security;
     let oidc = security.login().map(|login| OidcLogin {
@@ -46,13 +48,13 @@ async fn get_session(State(shared): State<Shared>, parts: Parts) -> Json<Session
 }
 
 /// Lists the effective settings of the node that responds, all in one page. Secrets are masked.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/config",
     tag = "broker",
     security(("token" = ["admin"])),
     responses((status = OK, body = Page<Setting>)),
-)]
+))]
 async fn get_config(call: Call) -> Result<Json<Page<Setting>>, Problem> {
     call.session.require_admin()?;
     let lines = call.shared.setup.settings.iter().cloned();

@@ -5,27 +5,28 @@ use kubemq_api::{
 };
 use kubemq_node::session::offsets::{self, ResetTo, SubscriberName};
 use serde::Deserialize;
-use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::extract::{ChannelPath, Json, Path, Query};
+use super::routes::{Routes, routes};
 use super::{Call, Problem, page, time};
-use crate::admin::Shared;
 
-pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new().routes(routes!(list_subscribers)).routes(routes!(reset_subscriber, delete_subscriber))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/channels/{kind}/{name}/subscribers" => list_subscribers,
+        put "/channels/{kind}/{name}/subscribers/{type}/{subscriber}" => reset_subscriber,
+        delete "/channels/{kind}/{name}/subscribers/{type}/{subscriber}" => delete_subscriber,
+    }
 }
 
 /// Lists the clients and consumer groups that have an offset in a channel of stored events.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/channels/{kind}/{name}/subscribers",
     tag = "subscribers",
     params(ChannelPath, PageQuery),
     security(("token" = ["view"])),
     responses((status = OK, body = Page<Subscriber>)),
-)]
+))]
 async fn list_subscribers(
     call: Call,
     Path(path): Path<ChannelPath>,
@@ -52,17 +53,17 @@ async fn list_subscribers(
     }))
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Path)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 struct SubscriberPath {
     /// The kind of the channel, which must be `events_store`.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     kind: ChannelKind,
     /// The name of the channel, percent-encoded.
     name: String,
     /// Whether the subscriber is a client or a consumer group.
     #[serde(rename = "type")]
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     subscriber_type: SubscriberType,
     /// The client id or the name of the group, percent-encoded.
     subscriber: String,
@@ -80,7 +81,7 @@ impl SubscriberPath {
 }
 
 /// Moves a subscriber's offset. Its open subscriptions end with a retryable status, and resume at the new offset.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put,
     path = "/channels/{kind}/{name}/subscribers/{type}/{subscriber}",
     tag = "subscribers",
@@ -88,7 +89,7 @@ impl SubscriberPath {
     request_body(content = Reset, example = json!({"to": "first", "dryRun": true})),
     security(("token" = ["read", "write"])),
     responses((status = OK, body = ResetResult)),
-)]
+))]
 async fn reset_subscriber(
     call: Call,
     Path(path): Path<SubscriberPath>,
@@ -110,14 +111,14 @@ async fn reset_subscriber(
 }
 
 /// Deletes a subscriber's offset and returns it. The subscriber's next subscription starts where it asks to.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete,
     path = "/channels/{kind}/{name}/subscribers/{type}/{subscriber}",
     tag = "subscribers",
     params(SubscriberPath, DryRunQuery),
     security(("token" = ["read", "write"])),
     responses((status = OK, body = Offset)),
-)]
+))]
 async fn delete_subscriber(
     call: Call,
     Path(path): Path<SubscriberPath>,
