@@ -3,20 +3,16 @@
 //!
 //! In a cluster most bindings run on one node and fail over to another when that node goes down. See `assignment`.
 //!
-//! The engine is in [`kubemq_connectors`]. This module gives it in-process access to the broker, without a socket and
-//! without copying bodies, and watches the binding files.
+//! The engine is in [`kubemq_connectors`], and reaches the broker through [`kubemq_wire::bindings`].
 
 mod assignment;
-mod broker;
 mod changes;
 mod check;
+mod cluster;
 pub(crate) mod definitions;
-mod failure;
 mod local;
 mod reconcile;
-pub(crate) mod stored;
 mod summary;
-mod traces;
 
 use std::sync::Arc;
 
@@ -25,13 +21,13 @@ use kubemq_node::catalog::Catalog;
 use kubemq_node::replication::replica::Replica;
 use kubemq_runtime::sync::watch;
 use kubemq_runtime::{Clock, OnFailure};
+use kubemq_wire::bindings::NodeBroker;
 
-pub(crate) use self::assignment::published_names;
-pub use self::broker::NodeBroker;
 pub use self::check::check;
 use self::definitions::Definitions;
-pub use self::local::{LocalBindings, NodeBindings, PauseError, TryError};
+pub use self::local::{LocalBindings, PauseError, TryError};
 use crate::config::bindings::Bindings;
+pub use crate::peers::control::NodeBindings;
 use crate::peers::members::Members;
 
 /// Starts the bindings and watches their files. In a cluster, only the bindings assigned to this node run.
@@ -44,7 +40,7 @@ pub fn start(broker: NodeBroker, bindings: Bindings, replica: &Replica, members:
     let engine = Arc::new(Engine::new(Arc::new(broker)));
     let local = LocalBindings::new(engine, replica.clone(), defined.clone(), secrets.clone());
     if let Some(members) = &members {
-        members.set_bindings(local.clone());
+        members.set_bindings(Arc::new(local.clone()));
         drop(tasks.spawn("binding-names", OnFailure::Log, publish_file_names(catalog.clone(), files.clone())));
         let publishing = publish_api_names(catalog, defined.clone(), replica.node());
         drop(tasks.spawn("api-binding-names", OnFailure::Log, publishing));

@@ -1,25 +1,36 @@
 //! The `kubemq` program, built as a library so that `main` and the tests can share it.
 //!
-//! The node itself is in [`kubemq_node`]. [`serve`] adds what a process needs: ports, signals and the data directory.
-//! Clients connect through [`grpc`] and [`rest`], operators through [`admin`] and [`commands`]. All ports are built on
-//! [`kubemq_listener`], and share the admission control in [`admission`].
+//! The node itself is in [`kubemq_node`], and clients and peers reach it through [`kubemq_wire`]. This crate is not
+//! optimized, so nothing in it may run once per message.
+//!
+//! The modules are layers, listed here from the top. A module may use only the layers below its own, which
+//! `tests/layers` checks.
+//!
+//! | Layer | Job |
+//! |---|---|
+//! | [`commands`] | The command line and the operator commands |
+//! | [`serve`], [`reference`](mod@reference) | What a process needs around a node; the reference pages of the manual |
+//! | [`limits`], `quarantine` | The list of all limits; setting aside the files of a node that resyncs |
+//! | [`admin`] | The management port: probes, metrics, the API and the dashboard |
+//! | [`bindings`] | Decides which bindings run on this node |
+//! | [`config`], [`metrics`] | The settings; the Prometheus metrics |
+//! | [`peers`] | The credentials and the administration of a cluster |
+//! | [`auth`], [`data_dir`] | Loads certificates, keys and the policy; locks and checks the data directory |
+//! | `allocator`, `permissions`, `power`, `quantity` | Small helpers |
 
 pub mod admin;
-pub mod admission;
-pub mod allocator;
+mod allocator;
 pub mod auth;
 pub mod bindings;
 pub mod commands;
 pub mod config;
 pub mod data_dir;
-pub mod grpc;
 pub mod limits;
 pub mod metrics;
 pub mod peers;
 mod permissions;
 mod power;
+pub mod quantity;
 mod quarantine;
 pub mod reference;
-pub mod rest;
 pub mod serve;
-pub mod telemetry;

@@ -8,13 +8,11 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
-use std::time::Duration;
-
 pub use table::LIMITS;
 
 use crate::config::key::Key;
 use crate::config::keys;
+use crate::quantity::Quantity;
 
 /// One limit.
 #[derive(Debug)]
@@ -39,33 +37,6 @@ pub enum LimitValue {
     Configured(&'static Key),
     /// A constant.
     Fixed(Quantity),
-}
-
-/// The value of a fixed limit, with its unit.
-#[derive(Clone, Copy, Debug)]
-pub enum Quantity {
-    /// A number of things.
-    Count(u64),
-    /// A size.
-    Bytes(u64),
-    /// A duration.
-    Time(Duration),
-}
-
-impl fmt::Display for Quantity {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {
-            Self::Count(count) if count < 1000 => write!(out, "{count}"),
-            Self::Count(count) => write!(out, "{},{:03}", Self::Count(count / 1000), count % 1000),
-            Self::Bytes(bytes) => {
-                let units = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
-                let (size, unit) = units.into_iter().find(|(size, _)| bytes % size == 0).unwrap_or((1, "bytes"));
-                write!(out, "{} {unit}", bytes / size)
-            }
-            Self::Time(time) if time.subsec_nanos() == 0 => write!(out, "{} s", time.as_secs()),
-            Self::Time(time) => write!(out, "{} ms", time.as_millis()),
-        }
-    }
 }
 
 impl Limit {

@@ -2,19 +2,15 @@
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
+use kubemq_allocator as _;
 use kubemq_server::commands::Cli;
-use mimalloc::MiMalloc;
-
-#[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
 
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "the standard library allocates before `main`, so the loader has to call this")]
 #[unsafe(link_section = ".init_array")]
 #[used]
-static CONFIGURE_ALLOCATOR: extern "C" fn() = kubemq_server::allocator::configure;
+static CONFIGURE_ALLOCATOR: extern "C" fn() = kubemq_allocator::configure;
 
 fn main() -> ExitCode {
-    Cli::parse().run()
+    Cli::from_arguments().run()
 }

@@ -45,7 +45,8 @@ pub(crate) async fn move_aside(disk: &dyn Disk, data: &Path, keep: Keep) -> Resu
     disk.create_dir_all(&quarantine).await?;
     write_format(disk, &quarantine).await?;
     for name in QUARANTINED_DIRS {
-        let (from, to) = (data.join(name), quarantine.join(name));
+        let from = data.join(name);
+        let to = quarantine.join(name);
         if has_files(disk, &from).await? {
             disk.rename(&from, &to).await?;
         }

@@ -6,6 +6,11 @@ use serde::{Deserialize, Serialize};
 pub const DEFAULT_PAGE_ITEMS: usize = 100;
 /// The max number of items in a page.
 pub const MAX_PAGE_ITEMS: usize = 1000;
+/// The header in which the response to a ping announces the broker's management port.
+pub const MANAGEMENT_PORT_HEADER: &str = "kubemq-management-port";
+/// The header that identifies a broker's process, by its start time in nanoseconds. The responses to a ping and to
+/// `/health` both have it.
+pub const PROCESS_HEADER: &str = "kubemq-process";
 
 /// The messaging pattern of a channel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -56,13 +56,6 @@ pub const VARIABLES: [&str; 8] = [
     "KUBEMQ_TOKEN",
 ];
 
-/// The header in which the response to a ping announces the broker's management port.
-pub const MANAGEMENT_PORT_HEADER: &str = "kubemq-management-port";
-
-/// The header that identifies a broker's process, by its start time in nanoseconds. The responses to a ping and to
-/// `/health` both have it.
-pub const PROCESS_HEADER: &str = "kubemq-process";
-
 /// The default client id.
 pub const DEFAULT_CLIENT_ID: &str = "kubemq-cli";
 

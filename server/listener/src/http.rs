@@ -94,13 +94,23 @@ pub struct Server {
 impl Server {
     /// Serves until `stop` completes. Then it closes the port, and waits until the open connections have finished their
     /// current requests. It does not wait for connections that were upgraded.
-    pub async fn serve(self, runtime: Runtime, stop: impl Future<Output = ()>) {
+    pub fn serve<'a>(self, runtime: Runtime, stop: impl Future<Output = ()> + Send + 'a) -> BoxFuture<'a, ()> {
+        self.serve_boxed(runtime, stop.boxed())
+    }
+
+    /// Not generic and not `async`, so that the HTTP server is compiled once, in this crate.
+    fn serve_boxed(self, runtime: Runtime, stop: BoxFuture<'_, ()>) -> BoxFuture<'_, ()> {
+        self.run(runtime, stop).boxed()
+    }
+
+    async fn run(self, runtime: Runtime, stop: BoxFuture<'_, ()>) {
         let Self { listener, options, is_grpc, open } = self;
         let stopping = CancellationToken::new();
         let stop_connections = stopping.clone().drop_guard();
         // Nothing is sent: each connection holds a sender, so the receiver learns when the last one has ended.
         let (is_open, mut all_closed) = mpsc::channel::<()>(1);
-        let (weak_is_open, clock) = (is_open.downgrade(), runtime.clock.clone());
+        let weak_is_open = is_open.downgrade();
+        let clock = runtime.clock.clone();
         let shared = Arc::new(Shared { builder: builder(is_grpc), is_grpc, open, clock, stopping });
         let serve = move |stream, peer| async move {
             if let Some(_is_open) = weak_is_open.upgrade() {
@@ -154,7 +164,8 @@ fn builder(is_grpc: bool) -> Builder<TokioExecutor> {
 impl Shared {
     async fn serve_connection(&self, mut stream: Stream, peer: Peer) {
         // Each connection polls its own token, so that they do not contend for one lock.
-        let (clock, stopping) = (&self.clock, self.stopping.child_token());
+        let clock = &self.clock;
+        let stopping = self.stopping.child_token();
         let reading = stopping.run_until_cancelled(opening::read(&mut stream));
         let Ok(Some(Ok(opening))) = clock.timeout(FIRST_LINE_TIMEOUT, reading).await else { return };
         if self.is_grpc && !opening.starts_with(opening::HTTP2_PREFACE) {

@@ -61,6 +61,7 @@ pub fn without_bom(text: &str) -> &str {
 
 /// Like [`without_bom`], for UTF-8 that is not decoded yet.
 #[must_use]
+#[inline]
 pub fn bytes_without_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }

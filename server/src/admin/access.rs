@@ -10,10 +10,9 @@ use kubemq_broker::Kind;
 use kubemq_node::session::{Caller, Identity, Role, Session};
 use kubemq_node::types::access::{Access, Action};
 use kubemq_proto::strings::Rejection;
+use kubemq_wire::auth::{Authenticated, ConnectionInfo};
 
 use super::{Shared, error_response};
-use crate::admission::ConnectionInfo;
-use crate::auth::Authenticated;
 use crate::metrics::Viewer;
 
 /// Headers that a proxy adds. A request that has one did not originate on this machine, whatever its address.
@@ -132,7 +131,8 @@ pub(super) fn require_cluster_right(shared: &Shared, parts: &Parts) -> Result<()
 /// Requires an admin, or a client that may send commands to `bindings.NAME`. A local caller whose credentials name no
 /// client could claim any name, so it is allowed too.
 pub(super) fn require_binding_right(shared: &Shared, parts: &Parts, binding: &str) -> Result<(), Denied> {
-    let (access, channel) = (shared.admission.security.access(), format!("bindings.{binding}"));
+    let access = shared.admission.security.access();
+    let channel = format!("bindings.{binding}");
     let alternative = format!(", or permission to send commands to the channel `{channel}`");
     require(shared, parts, &alternative, |caller| match &caller.client {
         Some(_) if caller.is_signed_in && !access.is_limited() => false,
@@ -161,7 +161,8 @@ fn require(
         }
         _ => "forbidden: without authentication, this request must come from localhost and not through a proxy".into(),
     };
-    let (client, path) = (caller.client.as_deref().unwrap_or_default(), parts.uri.path());
+    let client = caller.client.as_deref().unwrap_or_default();
+    let path = parts.uri.path();
     if let Some(denials) = shared.denials.admit(shared.admission.runtime.clock.now(), &(client, path)) {
         tracing::warn!(client, path, right = "admin", denials, "access denied");
     }

@@ -4,9 +4,9 @@
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use kubemq_wire::admission::Phase;
 
 use super::Shared;
-use crate::admission::Phase;
 
 fn is_healthy(phase: &Phase) -> bool {
     matches!(phase, Phase::Serving(_) | Phase::Stopping(_))
@@ -18,12 +18,13 @@ fn status(is_ok: bool) -> StatusCode {
 
 pub(super) async fn health(State(shared): State<Shared>) -> Response {
     let healthy = is_healthy(&shared.admission.phase());
-    let process = [(kubemq_cli::client::PROCESS_HEADER, shared.admission.server_info.started.0)];
+    let process = [(kubemq_api::PROCESS_HEADER, shared.admission.server_info.started.0)];
     (status(healthy), process, if healthy { "healthy" } else { "not healthy" }).into_response()
 }
 
 pub(super) async fn ready(State(shared): State<Shared>) -> Response {
-    let (healthy, ready) = (is_healthy(&shared.admission.phase()), shared.admission.is_ready());
+    let healthy = is_healthy(&shared.admission.phase());
+    let ready = shared.admission.is_ready();
     let problem = shared.handles.members.get().and_then(|members| members.membership().problem()).filter(|_| !ready);
     let reason = problem.map(|problem| format!(",\"reason\":{}", serde_json::Value::from(problem))).unwrap_or_default();
     let body = format!("{{\"is_healthy\":{healthy},\"is_ready\":{ready}{reason}}}");

@@ -4,9 +4,9 @@ use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use kubemq_wire::admission::Phase;
 
 use super::{Shared, access};
-use crate::admission::Phase;
 use crate::metrics::{Viewer, bindings};
 
 pub(super) async fn metrics(State(shared): State<Shared>, parts: Parts) -> Response {

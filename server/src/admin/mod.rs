@@ -12,7 +12,7 @@ mod health;
 mod metrics;
 mod stats;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -29,14 +29,14 @@ use kubemq_listener::http::{self, Handler, Open, Server};
 use kubemq_node::maintenance::retention::Retention;
 use kubemq_node::session::Gateway;
 use kubemq_node::types::log_limiter::LogLimiter;
+use kubemq_wire::admission::{Admission, Phase};
+use kubemq_wire::auth::{BrowserError, Port};
 use serde::Serialize as _;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use self::api::Problem;
 use self::api::history::History;
-use crate::admission::{Admission, Phase};
-use crate::auth::{BrowserError, Port};
 use crate::bindings::LocalBindings;
 use crate::config::Line;
 use crate::metrics::Metrics;
@@ -69,11 +69,18 @@ pub(crate) const BODY_LIMITS: BodyLimits = BodyLimits { max_bytes: 2 * 1024 * 10
 
 /// Serves the port until the process exits.
 pub(crate) async fn serve(listener: TcpListener, admission: Arc<Admission>, handles: NodeHandles, setup: Setup) {
-    let (runtime, security) = (admission.runtime.clone(), admission.security.clone());
+    let runtime = admission.runtime.clone();
+    let security = admission.security.clone();
+    let options = security.accept_options(Port::Management);
     let shared = Shared::new(admission, handles, setup);
-    let (router, options) = (routes(shared.clone()), security.accept_options(Port::Management));
+    // The first connection builds the router, which keeps the start short.
+    let router = LazyLock::new({
+        let shared = shared.clone();
+        move || routes(shared)
+    });
     let open: Open = Arc::new(move |io, peer| {
-        let (router, info) = (router.clone(), security.connection_info(&peer));
+        let router = router.clone();
+        let info = security.connection_info(&peer);
         let handler: Handler = Box::new(move |mut request: http::Request| {
             request.extensions_mut().insert(info.clone());
             http::route(&router, request)
@@ -119,7 +126,8 @@ const METRICS_PATH: &str = "/metrics";
 
 /// Middleware that authenticates a request, if authentication is configured, and reads its body.
 async fn admit(State(shared): State<Shared>, request: Request, next: Next) -> Response {
-    let ((parts, body), admission) = (request.into_parts(), &shared.admission);
+    let (parts, body) = request.into_parts();
+    let admission = &shared.admission;
     let path = parts.uri.path();
     let is_api = path.starts_with(api::PREFIX);
     let reject = |status, text: String| match status {
@@ -150,7 +158,8 @@ async fn admit(State(shared): State<Shared>, request: Request, next: Next) -> Re
         return reject(StatusCode::UNAUTHORIZED, rejection.to_string());
     }
     // An unauthenticated caller must not take memory from the budget.
-    let (body, mut memory) = (if is_public { Body::empty() } else { body }, admission.ingest.reservation());
+    let body = if is_public { Body::empty() } else { body };
+    let mut memory = admission.ingest.reservation();
     match body::read(body, BODY_LIMITS, &mut memory, &admission.runtime.clock).await {
         Ok(body) => {
             let _memory = memory.take();
@@ -163,7 +172,8 @@ async fn admit(State(shared): State<Shared>, request: Request, next: Next) -> Re
 
 /// Builds the router.
 pub(crate) fn routes(shared: Shared) -> Router {
-    let (endpoints, grpc_port) = (endpoints().into_iter(), shared.setup.grpc_port);
+    let endpoints = endpoints().into_iter();
+    let grpc_port = shared.setup.grpc_port;
     endpoints
         .fold(dashboard::routes(), |router, (path, handler)| router.route(path, handler))
         .nest(api::PREFIX, api::routes(&shared))
@@ -207,7 +217,8 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(admission: Arc<Admission>, handles: NodeHandles, setup: Setup) -> Self {
-        let (backups, history) = (api::BackupSlots::default(), History::default());
+        let backups = api::BackupSlots::default();
+        let history = History::default();
         Self { admission, handles, denials: Arc::default(), setup: Arc::new(setup), backups, history }
     }
 

@@ -7,12 +7,12 @@ use kubemq_runtime::Runtime;
 use kubemq_runtime::sync::watch;
 use kubemq_storage::fs::MemoryDisk;
 use kubemq_storage::index::{IndexWriter, MemoryIndex, OpenOutcome};
+use kubemq_wire::auth::{ConnectionInfo, Security, sign};
+use kubemq_wire::grpc::server as grpc;
 use tower::ServiceExt as _;
 
 use super::*;
-use crate::admission::{ConnectionInfo, Phase};
-use crate::auth::{self, PolicyOptions, Security, SignatureAlgorithm, Source, TokenOptions, TokenRules};
-use crate::grpc::server as grpc;
+use crate::auth::{self, PolicyOptions, SignatureAlgorithm, Source, TokenOptions, TokenRules};
 
 pub(super) fn shared(admission: Arc<Admission>, handles: NodeHandles) -> Shared {
     Shared::new(admission, handles, Setup { grpc_port: 50_001, ..Setup::default() })
@@ -40,7 +40,8 @@ pub(super) async fn start(formation: Formation) -> Node {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_and_readiness_follow_the_phase() {
-    let (leader, joining) = (start(Formation::Standalone).await, start(Formation::Join).await);
+    let leader = start(Formation::Standalone).await;
+    let joining = start(Formation::Join).await;
     leader.ready().await;
     let serving = Phase::Serving(leader.gateway().clone());
     let leaderless = Phase::Serving(joining.gateway().clone());
@@ -78,6 +79,27 @@ async fn browser_requests_from_other_origins_are_rejected() {
 }
 
 #[tokio::test]
+async fn unauthenticated_callers_reach_only_health_and_readiness() {
+    let runtime = Runtime::real();
+    let algorithm = SignatureAlgorithm::from_name("HS256").ok();
+    let tokens = TokenOptions { key: Source::Text("secret".to_owned()), algorithm, rules: TokenRules::default() };
+    let options = auth::Options { tokens: Some(tokens), ..auth::Options::default() };
+    let security = auth::start(&options, &runtime).await.unwrap();
+    let (_, phases) = watch::channel(Phase::Starting);
+    let admission = grpc::new_admission(&grpc::GrpcOptions::default(), runtime, security, phases);
+    let router = routes(shared(admission, NodeHandles::default()));
+    let paths = endpoints().map(|(path, _)| path).into_iter().chain(["/health/", "/none", "/api/v1/none"]);
+    let probes = paths.flat_map(|path| ["GET", "POST", "DELETE"].map(|method| (router.clone(), method, path)));
+    futures_util::future::join_all(probes.map(async |(router, method, path)| {
+        let request = Request::builder().method(method).uri(path).header(header::HOST, "localhost");
+        let status = router.oneshot(request.body(Body::empty()).unwrap()).await.unwrap().status();
+        let is_public = ["/health", "/ready"].contains(&path);
+        assert_eq!(status != StatusCode::UNAUTHORIZED, is_public, "{method} {path}: {status}");
+    }))
+    .await;
+}
+
+#[tokio::test]
 async fn unknown_paths_point_to_the_grpc_port() {
     let (status, text) = fetch(&Phase::Starting, "/queue/send").await;
     assert_eq!(status, StatusCode::NOT_FOUND);
@@ -87,7 +109,7 @@ async fn unknown_paths_point_to_the_grpc_port() {
 /// Returns whether a request counts as an admin's, and whether it may change the cluster.
 async fn rights(options: &auth::Options, address: &str, headers: &[(&str, &str)]) -> (bool, bool) {
     let runtime = Runtime::real();
-    let security = Security::start(options, &runtime).await.unwrap();
+    let security = auth::start(options, &runtime).await.unwrap();
     let (_sender, phases) = watch::channel(Phase::Starting);
     let admission = grpc::new_admission(&grpc::GrpcOptions::default(), runtime, security, phases);
     let request = || {
@@ -135,7 +157,7 @@ async fn changing_the_cluster_needs_an_admin_or_a_rule_that_names_it() {
         (&with_policy, json!({"ClientID": "operator"}), (false, true)),
     ];
     for (options, claims, expected) in rows {
-        let token = auth::sign(&claims, algorithm, "secret").unwrap();
+        let token = sign(&claims, algorithm, "secret").unwrap();
         assert_eq!(rights(options, "127.0.0.1", &[("authorization", &token)]).await, expected, "{claims}");
     }
 }

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use kubemq_listener::accept;
 use kubemq_listener::tls::{ClientAuth, Protocol, TlsError, server_config};
+use kubemq_wire::auth::{AuthFailures, Port, TlsForPort, decode_if_base64};
 use parking_lot::RwLock;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{RootCertStore, ServerConfig};
 
-use super::AuthFailures;
-use super::source::{Source, decode_if_base64};
+use super::Source;
 
 /// The prefix of PEM text.
 const PEM: &[&str] = &["-----BEGIN "];
@@ -40,17 +40,6 @@ impl Certificates {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Error 201: error on loading TLS keys: {0}")]
 pub struct CertificateError(String);
-
-/// The port that a connection arrived on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Port {
-    /// gRPC: HTTP/2 only.
-    Grpc,
-    /// REST and WebSocket.
-    Rest,
-    /// The management API. Health probes have no certificate, so a caller without one connects as unauthenticated.
-    Management,
-}
 
 /// A certificate chain, its private key, and the CAs used to verify the other side.
 pub(crate) struct TlsMaterial {
@@ -129,7 +118,7 @@ fn build(
 /// The server's reloadable TLS configuration. Open connections keep the configuration they started with. Clones share
 /// state.
 #[derive(Clone)]
-pub(crate) struct Tls(Arc<RwLock<ServerConfigs>>);
+pub(super) struct Tls(Arc<RwLock<ServerConfigs>>);
 
 impl Tls {
     pub(super) fn new(server: ServerConfigs) -> Self {
@@ -139,13 +128,18 @@ impl Tls {
     pub(super) fn replace(&self, server: ServerConfigs) {
         *self.0.write() = server;
     }
+
+    /// Returns the configuration of each port, which reports failed handshakes to `failures`.
+    pub(super) fn for_ports(self, failures: AuthFailures) -> TlsForPort {
+        Box::new(move |port| Arc::new(PortTls { tls: self.clone(), port, failures: failures.clone() }))
+    }
 }
 
 /// The TLS configuration of one port. A failed handshake counts as a failed authentication.
-pub(super) struct PortTls {
-    pub(super) tls: Tls,
-    pub(super) port: Port,
-    pub(super) failures: AuthFailures,
+struct PortTls {
+    tls: Tls,
+    port: Port,
+    failures: AuthFailures,
 }
 
 impl accept::Tls for PortTls {

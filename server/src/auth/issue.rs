@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use jsonwebtoken::{AlgorithmFamily, EncodingKey, Header, encode};
 use kubemq_runtime::UnixNanos;
+use kubemq_wire::auth::{CLIENT_ID_CLAIM, IssueError, SignatureAlgorithm, sign};
 use serde_json::{Map, Value};
-
-use super::{CLIENT_ID_CLAIM, NANOS_PER_SECOND, SignatureAlgorithm, signatures};
 
 /// The claims of a token to issue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,24 +23,13 @@ pub struct Grant {
     pub id: String,
 }
 
-/// Why a token could not be issued.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum IssueError {
-    /// The key does not match the algorithm.
-    #[error("cannot sign with this key: this signature type needs a private key in PEM format (PKCS#8)")]
-    Key,
-    /// Signing failed.
-    #[error("cannot sign with this key")]
-    Signing,
-}
-
 /// Issues a token that is valid from the given time. The key is a shared secret or a private key in PEM.
 ///
 /// # Errors
 ///
 /// [`IssueError`] if the key does not match the algorithm.
 pub fn issue(grant: &Grant, algorithm: SignatureAlgorithm, key: &str, now: UnixNanos) -> Result<String, IssueError> {
-    let issued_at = now.0 / NANOS_PER_SECOND;
+    let issued_at = Duration::from_nanos(now.0).as_secs();
     let mut claims = Map::new();
     let mut claim = |name: &str, value: Value| drop(claims.insert(name.to_owned(), value));
     claim(CLIENT_ID_CLAIM, grant.client.clone().into());
@@ -62,24 +49,10 @@ pub fn issue(grant: &Grant, algorithm: SignatureAlgorithm, key: &str, now: UnixN
     sign(&Value::Object(claims), algorithm, key)
 }
 
-pub(crate) fn sign(claims: &Value, algorithm: SignatureAlgorithm, key: &str) -> Result<String, IssueError> {
-    signatures::install_provider();
-    let pem = kubemq_schema::file::without_bom(key).as_bytes();
-    let key = match algorithm.0.family() {
-        // Trim the secret in the same way as the server does.
-        AlgorithmFamily::Hmac => EncodingKey::from_secret(key.trim_end_matches(['\r', '\n']).as_bytes()),
-        AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem(pem),
-        AlgorithmFamily::Ec => EncodingKey::from_ec_pem(pem),
-        AlgorithmFamily::Ed => EncodingKey::from_ed_pem(pem),
-    };
-    let key = key.map_err(|_| IssueError::Key)?;
-    encode(&Header::new(algorithm.0), claims, &key).map_err(|_| IssueError::Signing)
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::TokenRules;
-    use super::super::tokens::Keys;
+    use kubemq_wire::auth::{TokenRules, Verifier};
+
     use super::*;
 
     #[test]
@@ -96,8 +69,8 @@ mod tests {
                 id: "1".to_owned(),
             };
             let token = issue(&grant, algorithm, "key", UnixNanos(0)).unwrap();
-            let claims = Keys::from_text("key", algorithm.0).unwrap().verify(&token, &rules, 0).unwrap();
-            assert_eq!(claims.client.as_deref(), Some("bob"), "{name}");
+            let verifier = Verifier::with_key("key", Some(algorithm), rules).unwrap();
+            assert_eq!(verifier.client_of(&token, UnixNanos(0)).unwrap().as_deref(), Some("bob"), "{name}");
         }
     }
 }

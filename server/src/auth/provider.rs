@@ -1,9 +1,9 @@
 //! OpenID Connect: discovers an identity provider's keys from its issuer URL.
 
+use kubemq_wire::auth::decode_if_base64;
 use serde::Deserialize;
 
-use super::source::{Source, decode_if_base64};
-use super::{TokenOptions, TokenRules};
+use super::{Source, TokenOptions, TokenRules};
 
 /// The provider settings, in the format that KubeMQ's Kubernetes operator writes.
 #[derive(Default, Deserialize)]

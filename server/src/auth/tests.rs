@@ -1,13 +1,17 @@
 //! Tests of callers with and without credentials, and of reloading keys, certificates and policies.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::{HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::routing::get;
 use kubemq_broker::Kind;
 use kubemq_node::types::access::Action;
-use kubemq_runtime::OnFailure;
+use kubemq_proto::strings::Rejection;
+use kubemq_runtime::{OnFailure, Runtime};
+use kubemq_wire::auth::{Authenticated, ConnectionInfo, Verifier, sign};
+use parking_lot::RwLock;
 use tokio::net::TcpListener;
 
 use super::*;
@@ -58,7 +62,7 @@ fn with_certificate(name: &str) -> ConnectionInfo {
 #[tokio::test]
 async fn token_identifies_the_caller_in_all_sdk_formats() {
     let runtime = Runtime::real();
-    let security = Security::start(&tokens(Source::Text("secret".to_owned()), Some("HS256")), &runtime).await.unwrap();
+    let security = start(&tokens(Source::Text("secret".to_owned()), Some("HS256")), &runtime).await.unwrap();
     let token = token("orders", "HS256", "secret", &runtime);
     for sent in [token.clone(), format!("Bearer {token}"), format!("bearer {token}")] {
         let identity = security.authenticate(&headers(&sent), &ConnectionInfo::default()).unwrap();
@@ -72,7 +76,7 @@ async fn token_identifies_the_caller_in_all_sdk_formats() {
     assert_eq!(rejection(headers(&format!("Basic {token}"))), Rejection::TokenHeader);
     let message = rejection(headers("x")).to_string();
     assert_eq!(message, "Error 421: authentication verification failed, the token is malformed");
-    let legacy_headers = HeaderMap::from_iter([(LEGACY_TOKEN_HEADER.parse().unwrap(), token.parse().unwrap())]);
+    let legacy_headers = HeaderMap::from_iter([("x-kubemq-server-token".parse().unwrap(), token.parse().unwrap())]);
     assert!(security.authenticate(&legacy_headers, &ConnectionInfo::default()).is_ok());
 }
 
@@ -81,17 +85,17 @@ async fn certificate_identifies_the_caller_and_must_match_the_token() {
     let runtime = Runtime::real();
     let mut options = tokens(Source::Text("secret".to_owned()), Some("HS256"));
     options.client_id_from_certificate = true;
-    let security = Security::start(&options, &runtime).await.unwrap();
+    let security = start(&options, &runtime).await.unwrap();
     let sent = headers(&token("orders", "HS256", "secret", &runtime));
     assert!(security.authenticate(&sent, &with_certificate("orders")).is_ok());
     let message = security.authenticate(&sent, &with_certificate("billing")).unwrap_err().to_string();
     assert!(message.ends_with("the token is for the client orders, but the certificate is for billing"), "{message}");
     options.tokens = None;
-    let security = Security::start(&options, &runtime).await.unwrap();
+    let security = start(&options, &runtime).await.unwrap();
     let identity = security.authenticate(&HeaderMap::new(), &with_certificate("billing")).unwrap();
     assert_eq!(identity.client.as_deref(), Some("billing"));
     options.client_id_from_certificate = false;
-    let security = Security::start(&options, &runtime).await.unwrap();
+    let security = start(&options, &runtime).await.unwrap();
     assert_eq!(security.authenticate(&HeaderMap::new(), &with_certificate("billing")), Ok(Authenticated::default()));
 }
 
@@ -109,8 +113,9 @@ fn key_set(id: &str) -> (String, String) {
 
 /// Returns headers with a token that names its key.
 fn token_signed_by(id: &str, key: &str) -> HeaderMap {
-    signatures::install_provider();
-    let mut header = jsonwebtoken::Header::new(Algorithm::ES256);
+    // Signing installs the crypto provider.
+    sign(&serde_json::json!({}), SignatureAlgorithm::from_name("ES256").unwrap(), key).unwrap();
+    let mut header = jsonwebtoken::Header::new(jsonwebtoken::Algorithm::ES256);
     header.kid = Some(id.to_owned());
     let key = jsonwebtoken::EncodingKey::from_ec_pem(key.as_bytes()).unwrap();
     headers(&jsonwebtoken::encode(&header, &serde_json::json!({"ClientID": id}), &key).unwrap())
@@ -123,12 +128,11 @@ async fn provider_keys_are_reloaded_at_runtime() {
     let (first, keys) = key_set("first");
     let page = page(&keys);
     let source = Source::Url(serve(&runtime, &page).await);
-    let read = read_keys(&keys, None).unwrap();
-    let now = runtime.clock.wall().0 / NANOS_PER_SECOND;
+    let verifier = Verifier::with_key(&keys, None, TokenRules::default()).unwrap();
     let token = token_signed_by("first", &first);
-    assert!(read.verify(super::token(&token).unwrap(), &TokenRules::default(), now).is_ok());
+    assert!(verifier.client_of(token[header::AUTHORIZATION].to_str().unwrap(), runtime.clock.wall()).is_ok());
 
-    let security = Security::start(&tokens(source, None), &runtime).await.unwrap();
+    let security = start(&tokens(source, None), &runtime).await.unwrap();
     assert!(security.authenticate(&token, &ConnectionInfo::default()).is_ok());
     let (second, keys) = key_set("second");
     page.write().1 = keys;
@@ -159,18 +163,15 @@ async fn oidc_keys_are_found_through_discovery() {
         TokenRules::default(),
     )
     .unwrap();
-    let security = Security::start(&Options { tokens: Some(tokens), ..Options::default() }, &runtime).await.unwrap();
+    let security = start(&Options { tokens: Some(tokens), ..Options::default() }, &runtime).await.unwrap();
+    let es256 = SignatureAlgorithm::from_name("ES256").unwrap();
     let is_accepted = |issuer: &str, audience: &str, key: &str| {
-        let token = issue::sign(
-            &serde_json::json!({"iss": issuer, "aud": audience, "exp": u32::MAX}),
-            SignatureAlgorithm(Algorithm::ES256),
-            key,
-        );
+        let token = sign(&serde_json::json!({"iss": issuer, "aud": audience, "exp": u32::MAX}), es256, key);
         security.authenticate(&headers(&token.unwrap()), &ConnectionInfo::default()).is_ok()
     };
     assert!(is_accepted(&issuer, "broker", &key));
     let endless = serde_json::json!({"iss": issuer, "aud": "broker"});
-    let endless = issue::sign(&endless, SignatureAlgorithm(Algorithm::ES256), &key).unwrap();
+    let endless = sign(&endless, es256, &key).unwrap();
     let message = security.authenticate(&headers(&endless), &ConnectionInfo::default()).unwrap_err().to_string();
     assert!(message.ends_with("it needs the claim exp"), "{message}");
     assert!(!is_accepted(&issuer, "shop", &key) && !is_accepted("another", "broker", &key));
@@ -188,7 +189,7 @@ async fn callers_are_rejected_while_the_provider_is_unreachable() {
     let (key, keys) = key_set("first");
     let page = page(&keys);
     page.write().0 = StatusCode::BAD_GATEWAY;
-    let security = Security::start(&tokens(Source::Url(serve(&runtime, &page).await), None), &runtime).await.unwrap();
+    let security = start(&tokens(Source::Url(serve(&runtime, &page).await), None), &runtime).await.unwrap();
     let token = token_signed_by("first", &key);
     let message = security.authenticate(&token, &ConnectionInfo::default()).unwrap_err().to_string();
     assert!(message.ends_with("no token keys have been loaded yet"), "{message}");
@@ -220,7 +221,7 @@ async fn s72_policy_is_reloaded_and_an_invalid_one_is_ignored() {
     let runtime = Runtime::real();
     let page = page(&policy("a"));
     let url = Source::Url(serve(&runtime, &page).await);
-    let security = Security::start(&with_policy(url), &runtime).await.unwrap();
+    let security = start(&with_policy(url), &runtime).await.unwrap();
     let reads = |client: &str| security.access().allows(client, Kind::Queue, "q", Action::Read);
     assert!(reads("a") && !reads("b"));
     page.write().1 = policy("b");
@@ -240,10 +241,10 @@ async fn s71_policy_may_be_base64_and_an_invalid_one_prevents_startup() {
     let runtime = Runtime::real();
     let encoded = base64::engine::general_purpose::STANDARD.encode(policy("a"));
     for text in [policy("a"), encoded] {
-        let security = Security::start(&with_policy(Source::Text(text)), &runtime).await.unwrap();
+        let security = start(&with_policy(Source::Text(text)), &runtime).await.unwrap();
         assert!(security.access().allows("a", Kind::Queue, "q", Action::Read));
     }
-    let rejection = async |source| Security::start(&with_policy(source), &runtime).await.err().unwrap().to_string();
+    let rejection = async |source| start(&with_policy(source), &runtime).await.err().unwrap().to_string();
     assert!(rejection(Source::Text("[]".to_owned())).await.ends_with("empty access control list"));
     assert!(rejection(Source::File("/no/such/file".into())).await.starts_with("cannot read the policy"));
 }
@@ -258,7 +259,7 @@ async fn invalid_certificates_are_rejected_without_quoting_the_key() {
         let client_ca = client_ca.map(|text| Source::Text(text.to_owned()));
         let certificates = Some(Certificates { certificate, key, client_ca });
         let options = Options { certificates, ..Options::default() };
-        Security::start(&options, &runtime).await.err().map(|error| error.to_string())
+        start(&options, &runtime).await.err().map(|error| error.to_string())
     };
     assert_eq!(rejection(&one.certificate, &one.key, None).await, None);
     assert_eq!(rejection(&one.certificate, &one.key, Some(&ca.root_certificate().unwrap().certificate)).await, None);

@@ -52,7 +52,7 @@ impl LocalBroker for OfflineBroker {
     }
 
     fn verifier(&self, tokens: &TokenRequirements) -> Result<Verifier, Failure> {
-        super::broker::verifier(tokens, Clock::real())
+        kubemq_wire::bindings::verifier(tokens, Clock::real())
     }
 }
 

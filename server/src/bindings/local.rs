@@ -16,13 +16,14 @@ use kubemq_node::replication::replica::Replica;
 use kubemq_node::session::{AuditEvent, Session};
 use kubemq_runtime::sync::watch;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::assignment::file_names;
 use super::changes::Changes;
+use super::cluster;
 use super::definitions::{DOCUMENTS, Definitions};
 use crate::metrics::Viewer;
+use crate::peers::control::NodeBindings;
 use crate::peers::members::Members;
 
 /// The prefix of the documents that exist while a binding is paused.
@@ -54,18 +55,6 @@ pub(super) struct Idle {
     pub(super) reason: String,
     /// Whether the reason is probably a mistake in the configuration.
     pub(super) is_warning: bool,
-}
-
-/// The rows of `GET /bindings` and `GET /bindings/stats`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeBindings {
-    /// The state and configuration of each binding.
-    pub list: Vec<Value>,
-    /// The counters of each running binding.
-    pub stats: Vec<Value>,
-    /// In a report on the cluster, the names of the nodes that did not respond.
-    #[serde(skip)]
-    pub missing: Vec<String>,
 }
 
 /// Why a binding was not paused or resumed.
@@ -219,7 +208,7 @@ impl LocalBindings {
         match members.zip(status.nodes.first()) {
             Some((members, node)) => {
                 session.audit(event).await;
-                members.try_binding(node, name, payload).await
+                cluster::try_binding(members, node, name, payload).await
             }
             None => {
                 let reason = status.error.unwrap_or_else(|| "no node runs it yet".to_owned());
@@ -263,7 +252,7 @@ impl LocalBindings {
     /// Like [`Self::report`], for all nodes.
     pub async fn report_of_all(&self, members: Option<&Members>) -> NodeBindings {
         match members {
-            Some(members) => members.all_bindings().await,
+            Some(members) => cluster::all_bindings(members, self).await,
             None => self.report(),
         }
     }
@@ -294,7 +283,10 @@ impl LocalBindings {
         let event =
             AuditEvent::new(if is_paused { "binding.pause" } else { "binding.resume" }, format!("bindings/{name}"));
         if let Some(members) = members.filter(|_| !catalog.is_enabled()) {
-            return match (self.pause_in_memory(name, is_paused), members.pause_on_peers(name, is_paused).await) {
+            return match (
+                self.pause_in_memory(name, is_paused),
+                cluster::pause_on_peers(members, name, is_paused).await,
+            ) {
                 (true, _) | (_, Ok(true)) => {
                     session.audit(event).await;
                     Ok(())

@@ -5,11 +5,8 @@ use std::process::ExitCode;
 
 use kubemq_cli::output;
 use kubemq_connectors::isolation;
-use kubemq_runtime::Runtime;
-
-use crate::config::{LogFormat, Logging};
-use crate::telemetry;
-use crate::telemetry::lines::LogWriterThread;
+use kubemq_wire::bindings::run_driver;
+use kubemq_wire::telemetry::{self, LogFormat, Logging};
 
 /// Run one source or target of a binding; only the server starts this command
 #[derive(Debug, clap::Args)]
@@ -32,18 +29,7 @@ impl Driver {
     pub(super) fn run(self) -> ExitCode {
         let logging =
             Logging { level: self.log_level, format: if self.text { LogFormat::Text } else { LogFormat::Json } };
-        let served = tokio::runtime::Builder::new_current_thread().enable_all().build().and_then(|executor| {
-            let served = executor.block_on(async {
-                let runtime = Runtime::real();
-                let log_writer = LogWriterThread::start(&runtime);
-                telemetry::start(&logging, log_writer.lines());
-                let served = isolation::serve().await;
-                log_writer.finish(&runtime.clock).await;
-                served
-            });
-            executor.shutdown_background();
-            served
-        });
+        let served = run_driver(&logging, Box::pin(isolation::serve()));
         if let Err(error) = &served {
             output::note(format_args!("error: only `kubemq server` can start this command ({error})"));
         }

@@ -18,6 +18,7 @@ pub mod token;
 
 use std::process::ExitCode;
 
+use clap::Parser as _;
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_cli::{
     audit, channels, contexts, events, events_store, jobs, ping, queues, requests, rules, schedules, subscribers, top,
@@ -96,7 +97,23 @@ enum Command {
     Version,
 }
 
+/// The command line with no other command than `server`.
+#[derive(clap::Parser)]
+enum ServerOnly {
+    Server(server::Server),
+}
+
 impl Cli {
+    /// Parses the arguments of the process. Prints the help or a usage error and exits, if that is their result.
+    #[must_use]
+    pub fn from_arguments() -> Self {
+        // Defining all commands would be a large part of the time that the server takes to start.
+        match ServerOnly::try_parse() {
+            Ok(ServerOnly::Server(server)) => Self { command: Command::Server(server), version: None },
+            Err(_) => Self::parse(),
+        }
+    }
+
     /// Runs the command and returns the exit code of the process.
     #[must_use]
     pub fn run(self) -> ExitCode {
@@ -140,7 +157,7 @@ impl Cli {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::{CommandFactory as _, Parser as _};
+    use clap::CommandFactory as _;
 
     #[test]
     fn command_line_definition_is_valid() {

@@ -8,12 +8,13 @@ use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_node::backup::{self, Directory, Survivor};
 use kubemq_node::membership::{Discovery as _, Identity, Topology};
 use kubemq_runtime::Runtime;
+use kubemq_wire::peers::{Sockets, versions};
 
 use super::offline::{self, failure};
 use super::settings::Settings;
 use crate::config::Config;
 use crate::data_dir::{self, DataDir};
-use crate::peers::{Cluster, PeerAuth, Secret, Sockets, versions};
+use crate::peers::{Cluster, PeerAuth, secret};
 
 /// After the loss of a majority, make this stopped node the only member of a new cluster
 #[derive(Debug, clap::Args)]
@@ -91,9 +92,9 @@ async fn check_peers(config: &Config, directory: &Directory, survivor: &Survivor
     let addresses: BTreeSet<String> =
         stored.chain(cluster.plan.others().map(|(_, at)| at)).map(str::to_owned).collect();
     crate::auth::crypto_provider().install_default().ok();
-    let secret = Secret::load(&cluster.protection, &cluster.name, runtime).await.map_err(failure)?;
+    let secret = secret::load(&cluster.protection, &cluster.name, runtime).await.map_err(failure)?;
     let identity = Identity::load(Arc::clone(disk), data.clone(), runtime).await.map_err(failure)?;
-    let sockets = Sockets::new(cluster, identity, secret, runtime.clone());
+    let sockets = cluster.into_sockets(identity, secret, runtime);
     let objections = join_all(addresses.iter().map(|address| objection(&sockets, address, survivor))).await;
     match objections.into_iter().flatten().next() {
         Some(objection) => Err(Failure::Failed(format!("{objection}; nothing was changed"))),

@@ -6,12 +6,13 @@ use std::process::{Command, ExitCode};
 
 use kubemq_cli::output;
 use kubemq_runtime::{Runtime, chain};
+use kubemq_wire::telemetry;
+use kubemq_wire::telemetry::lines::{LogBuffer, LogWriterThread};
 
 use super::driver::Driver;
 use super::settings::Settings;
+use crate::permissions;
 use crate::serve::{self, Ended, ServerError};
-use crate::telemetry::lines::{LogBuffer, LogWriterThread};
-use crate::{permissions, telemetry};
 
 /// The exit code when the node's stored state or disk has failed.
 const EXIT_STATE_FAILED: u8 = 70;

@@ -11,17 +11,16 @@ use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
 use kubemq_schema::{Tree, reference};
 use kubemq_storage::log::SyncPolicy;
+use kubemq_wire::rest::{self, Origins};
+use kubemq_wire::telemetry::{LogFormat, Logging};
 
 use super::bindings::Bindings;
 use super::key::{self, Key, Kind, Value};
 use super::keys;
 use super::list::FileList;
 use super::load::{Origin, Problem, RawConfig};
-use super::{
-    Api, Config, Grpc, InvalidConfig, LogFormat, Logging, Memory, RestListener, Setting, cluster, retention, security,
-};
-use crate::auth::{self, Origins};
-use crate::rest;
+use super::{Api, Config, Grpc, InvalidConfig, Memory, RestListener, Setting, cluster, retention, security};
+use crate::auth;
 
 /// The max delay and expiration in KubeMQ 2.4, in seconds.
 const STRICT_MAX_SECONDS: u64 = 12 * 3600;
@@ -93,7 +92,8 @@ impl Checked {
     }
 
     fn config(self, warnings: Vec<String>, file: Option<String>) -> Config {
-        let (mut host, data) = (self.text(&keys::HOST), PathBuf::from(self.text(&keys::DATA)));
+        let mut host = self.text(&keys::HOST);
+        let data = PathBuf::from(self.text(&keys::DATA));
         host = node_name(&host);
         let format = match self.text(&keys::LOG_FORMAT).as_str() {
             "text" => LogFormat::Text,
@@ -301,7 +301,7 @@ mod tests {
         assert_eq!(config.grpc.address.to_string(), "[::]:50000");
         assert_eq!(config.api.address.to_string(), "[::]:8080");
         assert_eq!(config.grpc.body_limit, 104_857_600);
-        assert_eq!(config.grpc.version, crate::grpc::server::GrpcOptions::default().version);
+        assert_eq!(config.grpc.version, kubemq_wire::grpc::server::GrpcOptions::default().version);
         assert_eq!(
             (config.subscriptions, config.compatibility),
             (CompatibilityMode::default(), CompatibilityMode::default())

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use kubemq_wire::peers::versions;
+
 use super::check::{Checked, node_name};
 use super::key::Key;
 use super::keys;
 use super::load::{Origin, Problem};
 use crate::auth::{Certificates, Source};
-use crate::peers::{Cluster, PeerAuth, Topology, versions};
+use crate::peers::{Cluster, PeerAuth, Topology};
 
 /// The default cluster size.
 const DEFAULT_CLUSTER_SIZE: u64 = 3;

@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn protocol_defaults_to_the_newest_version() {
-        assert_eq!(PROTOCOL.default, crate::peers::versions::NEWEST.to_string());
+        assert_eq!(PROTOCOL.default, kubemq_wire::peers::versions::NEWEST.to_string());
     }
 
     #[test]

@@ -20,13 +20,15 @@ use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
 use kubemq_schema::Tree;
 use kubemq_storage::log::SyncPolicy;
+use kubemq_wire::rest;
+use kubemq_wire::telemetry::Logging;
+use kubemq_wire::telemetry::traces::TraceOptions;
 
 use self::bindings::Bindings;
 use self::key::{Key, Value};
 use self::list::FileList;
+use crate::auth;
 use crate::peers::Cluster;
-use crate::telemetry::traces::TraceOptions;
-use crate::{auth, rest};
 
 pub mod bindings;
 mod check;
@@ -141,26 +143,6 @@ pub struct RestListener {
     pub options: rest::RestOptions,
 }
 
-/// Logging settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Logging {
-    /// The name of the min level that is logged.
-    pub level: String,
-    /// The log format.
-    pub format: LogFormat,
-}
-
-/// The format of log lines.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogFormat {
-    /// Text on a terminal, JSON elsewhere.
-    Auto,
-    /// Human-readable text.
-    Text,
-    /// One JSON object per line.
-    Json,
-}
-
 /// Memory and disk limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Memory {
@@ -226,7 +208,8 @@ impl Config {
     /// All errors found in the configuration.
     pub fn load(sources: &Sources) -> Result<Self, InvalidConfig> {
         let raw = load::load(sources);
-        let (rules, schedules) = (FileList::read(sources, &raw), FileList::read(sources, &raw));
+        let rules = FileList::read(sources, &raw);
+        let schedules = FileList::read(sources, &raw);
         let mut config = check::check(raw, &host_name(sources))?;
         (config.rules, config.schedules) = (rules?, schedules?);
         config.bindings = Bindings::read(&config, &sources.environment)?;

@@ -142,7 +142,8 @@ fn certificates(checked: &Checked) -> CheckResult<Certificates> {
 }
 
 fn login(checked: &Checked) -> CheckResult<LoginOptions> {
-    let (issuer, client_id) = (checked.text(&keys::OIDC_ISSUER), checked.text(&keys::OIDC_CLIENT_ID));
+    let issuer = checked.text(&keys::OIDC_ISSUER);
+    let client_id = checked.text(&keys::OIDC_CLIENT_ID);
     match (issuer.is_empty(), client_id.is_empty()) {
         (true, true) => return Ok(None),
         (true, false) => return Err((&keys::OIDC_ISSUER, "is required with `api.oidc.clientId`".to_owned())),
@@ -155,7 +156,8 @@ fn login(checked: &Checked) -> CheckResult<LoginOptions> {
         let url = url.ok_or_else(|| (key, "must be a URL that starts with https://".to_owned()))?;
         origins.push(url.origin().ascii_serialization());
     }
-    let (name_claim, groups_claim) = (checked.text(&keys::OIDC_NAME_CLAIM), checked.text(&keys::OIDC_GROUPS_CLAIM));
+    let name_claim = checked.text(&keys::OIDC_NAME_CLAIM);
+    let groups_claim = checked.text(&keys::OIDC_GROUPS_CLAIM);
     Ok(Some(LoginOptions {
         issuer,
         client_id,

@@ -166,7 +166,8 @@ mod tests {
         let shown = format!("{:?}", listing(&config));
         assert!(shown.contains("policies.example") && shown.contains(HIDDEN), "{shown}");
         assert!(!shown.contains("hush"), "{shown}");
-        let (security, settings) = (&config.security, &config.settings);
+        let security = &config.security;
+        let settings = &config.settings;
         assert!(!format!("{security:?}{settings:?}").contains("hush"), "{security:?}");
     }
 

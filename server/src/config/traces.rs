@@ -1,11 +1,11 @@
 //! The settings for exporting traces.
 
 use axum::http::Uri;
+use kubemq_wire::telemetry::traces::{Protocol, TraceOptions};
 
 use super::check::Checked;
 use super::key::Kind;
 use super::keys;
-use crate::telemetry::traces::{Protocol, TraceOptions};
 
 /// The registered port of OTLP over gRPC.
 const GRPC_PORT: u16 = 4317;

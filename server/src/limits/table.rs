@@ -5,11 +5,11 @@ use kubemq_listener as listener;
 use kubemq_node::limits as node;
 use kubemq_raft::limits as raft;
 use kubemq_storage::limits as storage;
+use kubemq_wire::limits as wire;
 
 use super::Limit;
-use super::Quantity::{Bytes, Count, Time};
-use crate::admission::{self, elements};
 use crate::config::keys;
+use crate::quantity::Quantity::{Bytes, Count, Time};
 
 /// See [the parent module](super).
 pub static LIMITS: &[Limit] = &[
@@ -36,7 +36,7 @@ pub static LIMITS: &[Limit] = &[
         "silent_connections_and_half_requests_are_closed_on_every_port",
     ),
     Limit::fixed(
-        Bytes(admission::MAX_CONTROL_REQUEST_BYTES as u64),
+        Bytes(wire::MAX_CONTROL_REQUEST_BYTES as u64),
         "size of a request that carries no message, such as a receive",
         "the call fails with RESOURCE_EXHAUSTED or status 413",
         "none: the sender gets an error",
@@ -57,7 +57,7 @@ pub static LIMITS: &[Limit] = &[
         "oversized_token_is_rejected_over_http2",
     ),
     Limit::fixed(
-        Count(elements::MAX_MESSAGES as u64),
+        Count(wire::MAX_MESSAGES as u64),
         "messages in one batch",
         "the call fails with RESOURCE_EXHAUSTED or status 413",
         "none: the sender gets an error",
@@ -85,7 +85,7 @@ pub static LIMITS: &[Limit] = &[
         "the_memory_for_copies_is_bounded",
     ),
     Limit::fixed(
-        Count(elements::MAX_ENTRIES as u64),
+        Count(wire::MAX_ENTRIES as u64),
         "tags, sequence numbers and JSON fields in one request",
         "the call fails with RESOURCE_EXHAUSTED or status 413",
         "none: the sender gets an error",
@@ -106,7 +106,7 @@ pub static LIMITS: &[Limit] = &[
         "silent_connections_and_half_requests_are_closed_on_every_port",
     ),
     Limit::fixed(
-        Time(crate::grpc::incoming::READ_TIMEOUT),
+        Time(wire::READ_TIMEOUT),
         "pause within a gRPC message, or before the message of a unary call",
         "the call fails with DEADLINE_EXCEEDED",
         "none: the sender gets an error",
@@ -120,14 +120,14 @@ pub static LIMITS: &[Limit] = &[
         "silent_connections_and_half_requests_are_closed_on_every_port",
     ),
     Limit::fixed(
-        Time(admission::STARTUP_WAIT),
+        Time(wire::STARTUP_WAIT),
         "time that a call waits for the node to start, unless its deadline is earlier",
         "the call fails with UNAVAILABLE or status 503",
         "none: metrics are not served yet",
         "calls_wait_for_startup_within_their_limits",
     ),
     Limit::fixed(
-        Count(admission::MAX_CALLS_AWAITING_STARTUP as u64),
+        Count(wire::MAX_CALLS_AWAITING_STARTUP as u64),
         "calls that wait for the node to start",
         "further calls fail with UNAVAILABLE or status 503",
         "none: metrics are not served yet",
@@ -204,21 +204,21 @@ pub static LIMITS: &[Limit] = &[
         "stalled_tls_handshake_times_out",
     ),
     Limit::fixed(
-        Count(crate::auth::failures::MAX_DELAYED as u64),
+        Count(wire::MAX_DELAYED_FAILURES as u64),
         "failed authentications whose response is being delayed by half a second",
         "further failures get their response immediately",
         "kubemq_refused_callers_total",
         "failures_beyond_the_limit_are_not_delayed",
     ),
     Limit::fixed(
-        Count(crate::auth::tokens::MAX_CACHED_TOKENS as u64),
+        Count(wire::MAX_CACHED_TOKENS as u64),
         "verified tokens in the cache",
         "the cache is cleared and tokens are verified again",
         "none: clients are not affected",
         "token_cache_is_bounded",
     ),
     Limit::fixed(
-        Count(crate::auth::tokens::MAX_KEYS as u64),
+        Count(wire::MAX_KEYS as u64),
         "keys in one token key set (JWKS)",
         "further keys are ignored",
         "tokens signed with them are counted in `kubemq_refused_callers_total`",
@@ -368,35 +368,35 @@ pub static LIMITS: &[Limit] = &[
         "reading_stops_at_the_limit_of_pending_requests",
     ),
     Limit::fixed(
-        Count(crate::grpc::upstream::MAX_BUFFERED_RESPONSES as u64),
+        Count(wire::MAX_UPSTREAM_RESPONSES as u64),
         "unread responses on one `QueuesUpstream` stream",
         "the server stops reading the stream",
         "kubemq_stream_unanswered_requests",
         "a_full_sender_waits_until_the_client_reads_or_disconnects",
     ),
     Limit::fixed(
-        Count(crate::grpc::events::MAX_BUFFERED_RESULTS as u64),
+        Count(wire::MAX_EVENT_RESULTS as u64),
         "unread results on one `SendEventsStream` stream",
         "the server stops reading the stream",
         "kubemq_stream_unanswered_requests",
         "a_full_sender_waits_until_the_client_reads_or_disconnects",
     ),
     Limit::fixed(
-        Count(crate::grpc::downstream::MAX_BUFFERED_RESPONSES as u64),
+        Count(wire::MAX_DOWNSTREAM_RESPONSES as u64),
         "unread responses on one `QueuesDownstream` stream",
         "no more messages are delivered on the stream",
         "kubemq_queue_inflight",
         "a_full_sender_waits_until_the_client_reads_or_disconnects",
     ),
     Limit::fixed(
-        Count(crate::grpc::queue_stream::MAX_BUFFERED_RESPONSES as u64),
+        Count(wire::MAX_QUEUE_STREAM_RESPONSES as u64),
         "unread responses on one legacy `StreamQueueMessage` stream",
         "no more messages are delivered on the stream",
         "kubemq_queue_inflight",
         "a_full_sender_waits_until_the_client_reads_or_disconnects",
     ),
     Limit::fixed(
-        Count(crate::rest::queues::MAX_BUFFERED_RESPONSES as u64),
+        Count(wire::MAX_WEB_SOCKET_RESPONSES as u64),
         "unread responses on one WebSocket that receives queue messages",
         "no more messages are delivered on the WebSocket",
         "kubemq_queue_inflight",
@@ -764,7 +764,7 @@ pub static LIMITS: &[Limit] = &[
         "the_most_recently_active_subscribers_are_reported",
     ),
     Limit::fixed(
-        Count(crate::metrics::MAX_LABELED_SUBSCRIBERS as u64),
+        Count(kubemq_wire::metrics::MAX_LABELED_SUBSCRIBERS as u64),
         "events store subscribers that have their own metric label",
         "the rest are summed under `_other`",
         "kubemq_reader_lag_events",
@@ -856,7 +856,7 @@ pub static LIMITS: &[Limit] = &[
         "clients_beyond_the_limit_share_a_row",
     ),
     Limit::fixed(
-        Count(crate::metrics::MAX_LABELED_CHANNELS as u64),
+        Count(kubemq_wire::metrics::MAX_LABELED_CHANNELS as u64),
         "channels of each kind that have their own metric label",
         "the rest are summed under `_other`",
         "kubemq_channels",
@@ -1082,7 +1082,7 @@ pub static LIMITS: &[Limit] = &[
         "stopping_takes_no_longer_than_configured",
     ),
     Limit::fixed(
-        Time(crate::grpc::server::DRAIN_TIMEOUT),
+        Time(wire::DRAIN_TIMEOUT),
         "time for calls in progress to finish at shutdown",
         "the calls are aborted",
         "none: reported in the log, because metrics are no longer served",
@@ -1096,14 +1096,14 @@ pub static LIMITS: &[Limit] = &[
         "shutdown_aborts_an_endless_call_and_its_connection",
     ),
     Limit::fixed(
-        Bytes(crate::telemetry::lines::MAX_BUFFERED_BYTES as u64),
+        Bytes(wire::MAX_BUFFERED_LOG_BYTES as u64),
         "log lines buffered while standard error is not being read",
         "further lines are dropped and counted; their number is logged once there is space again",
         "kubemq_buffer_used{buffer=\"log_lines_bytes\"}",
         "stalled_log_reader_blocks_nothing_and_dropped_lines_are_reported",
     ),
     Limit::fixed(
-        Count(crate::telemetry::traces::MAX_QUEUED_SPANS as u64),
+        Count(wire::MAX_QUEUED_SPANS as u64),
         "spans waiting for export to the collector",
         "further spans are dropped, counted and logged; messages are not affected",
         "kubemq_spans_dropped_total",
@@ -1117,7 +1117,7 @@ pub static LIMITS: &[Limit] = &[
         "failed_sends_and_requests_have_an_error_type",
     ),
     Limit::fixed(
-        Bytes(crate::bindings::stored::MAX_FETCH_BYTES),
+        Bytes(wire::MAX_FETCH_BYTES),
         "bytes of queue messages that a binding fetches at once, beyond the first message",
         "further messages stay in the queue",
         "kubemq_queue_inflight",
@@ -1328,14 +1328,14 @@ pub static LIMITS: &[Limit] = &[
         "backups_are_limited_to_admins_and_to_two_at_a_time",
     ),
     Limit::fixed(
-        Bytes(crate::peers::wire::MAX_MESSAGE_BYTES as u64),
+        Bytes(wire::MAX_PEER_MESSAGE_BYTES as u64),
         "size of one message from another node",
         "the connection is closed",
         "none: no log entry is that large",
         "malformed_input_is_rejected",
     ),
     Limit::fixed(
-        Bytes(crate::peers::wire::MAX_HANDSHAKE_BYTES as u64),
+        Bytes(wire::MAX_HANDSHAKE_BYTES as u64),
         "size of a handshake message between nodes",
         "the connection is closed",
         "none: no handshake is that large",

@@ -70,19 +70,3 @@ fn every_metric_is_in_the_manual() {
         }
     }
 }
-
-#[test]
-fn quantities_are_shown_in_their_largest_exact_unit() {
-    let quantities = [
-        (Quantity::Count(256), "256"),
-        (Quantity::Count(1_048_076), "1,048,076"),
-        (Quantity::Bytes(1 << 30), "1 GiB"),
-        (Quantity::Bytes(1536 << 10), "1536 KiB"),
-        (Quantity::Bytes(100), "100 bytes"),
-        (Quantity::Time(Duration::from_secs(2)), "2 s"),
-        (Quantity::Time(Duration::from_millis(400)), "400 ms"),
-    ];
-    for (quantity, text) in quantities {
-        assert_eq!(quantity.to_string(), text);
-    }
-}

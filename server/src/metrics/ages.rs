@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 
 use kubemq_broker::{ChannelId, Kind};
 use kubemq_node::session::Gateway;
+use kubemq_wire::metrics::MAX_LABELED_CHANNELS;
 use parking_lot::Mutex;
-
-use super::MAX_LABELED_CHANNELS;
 
 /// The max number of messages read per scrape.
 const MAX_READS_PER_SCRAPE: usize = 64;

@@ -5,11 +5,12 @@
 use kubemq_node::session::Gateway;
 use kubemq_raft::Node as Raft;
 use kubemq_storage::log::Log;
+use kubemq_wire::admission::IngestBudget;
+use kubemq_wire::telemetry::lines::LogBuffer;
 use prometheus::proto::{MetricFamily, MetricType};
 
-use super::{as_u64, family, metric};
-use crate::admission::IngestBudget;
-use crate::telemetry::lines::LogBuffer;
+use super::as_u64;
+use super::families::{family, metric};
 
 /// A buffer's usage at one point in time, in bytes or items according to its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +36,8 @@ pub(super) fn usage(
 ) -> Vec<Buffer> {
     let [outbox_operations, outbox_bytes] = gateway.outbox_usage();
     let [batcher_operations, batcher_bytes] = raft.queue_usage();
-    let (pubsub, limits) = (gateway.pubsub().totals(), gateway.pubsub().limits());
+    let pubsub = gateway.pubsub().totals();
+    let limits = gateway.pubsub().limits();
     let log = log.stats();
     let lines = lines.usage();
     let client_labels = gateway.traffic().usage();

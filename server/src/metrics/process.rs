@@ -3,7 +3,7 @@
 use kubemq_listener::open_files;
 use prometheus::proto::MetricFamily;
 
-use super::{counter, gauge};
+use super::families::{counter, gauge};
 
 /// The tick rate of the kernel's CPU time accounting, which is fixed in its user-space ABI.
 const TICKS_PER_SECOND: u64 = 100;

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use kubemq_node::pubsub::{ChannelCounters, Pattern, PubSub, Totals};
+use kubemq_wire::metrics::{MAX_LABELED_CHANNELS, OTHER_LABEL, Sums};
 use prometheus::proto::{MetricFamily, MetricType};
 
-use super::sums::Sums;
-use super::{MAX_LABELED_CHANNELS, OTHER_LABEL, as_u64, counter, family, gauge, metric};
+use super::as_u64;
+use super::families::{counter, family, gauge, metric};
 
 /// Pub/sub statistics at one point in time.
 #[derive(Clone, Debug, Default)]

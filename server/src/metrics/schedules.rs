@@ -10,7 +10,8 @@ pub(super) fn families(gateway: &Gateway) -> Vec<MetricFamily> {
     let all = gateway.schedules();
     let gauges = |name: &str, help: &str, value: fn(&ScheduleView) -> Option<u64>| {
         let metrics = all.iter().filter_map(|view| {
-            let (schedule, channel) = (&view.schedule, view.schedule.spec().channel.as_str());
+            let schedule = &view.schedule;
+            let channel = view.schedule.spec().channel.as_str();
             let labels = [("schedule", schedule.name()), ("type", schedule.kind().name()), ("channel", channel)];
             Some(metric(MetricType::GAUGE, &labels, value(view)?))
         });

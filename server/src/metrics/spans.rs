@@ -2,10 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
+use kubemq_wire::telemetry::traces::SpanCounters;
 use prometheus::proto::{MetricFamily, MetricType};
 
 use super::families::{counter, family, metric};
-use crate::telemetry::traces::SpanCounters;
 
 /// Returns the metric families for the span counters.
 pub(super) fn families(counters: &SpanCounters) -> [MetricFamily; 2] {

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use kubemq_listener::tls::{ClientAuth, Protocol, server_config};
+use kubemq_wire::peers::PeerTls;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -15,7 +16,6 @@ use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 
-use super::secret::PeerTls;
 use crate::auth::{TlsMaterial, crypto_provider};
 
 /// Verifies a node's certificate by its issuer only.

@@ -10,11 +10,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use kubemq_node::cluster::request::{Request, RequestError, Transport};
 use kubemq_node::membership::{ClusterId, Difference};
+use kubemq_wire::peers::Sockets;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use super::sockets::Sockets;
-use crate::bindings::NodeBindings;
 
 /// The transport to the node at an address. It connects once for each request.
 pub struct Control {
@@ -28,8 +26,9 @@ impl Transport for Control {
     type Pending = BoxFuture<'static, Result<Value, RequestError>>;
 
     fn send(&self, request: ControlRequest) -> Self::Pending {
-        let (sockets, address) = (Arc::clone(&self.sockets), self.address.clone());
-        async move { sockets.send_control(&address, request).await }.boxed()
+        let sockets = Arc::clone(&self.sockets);
+        let address = self.address.clone();
+        async move { sockets.send_control(&address, serde_json::json!(request)).await }.boxed()
     }
 }
 
@@ -152,6 +151,18 @@ pub struct TryBinding {
     pub payload: String,
 }
 
+/// The rows of `GET /bindings` and `GET /bindings/stats`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeBindings {
+    /// The state and configuration of each binding.
+    pub list: Vec<Value>,
+    /// The counters of each running binding.
+    pub stats: Vec<Value>,
+    /// In a report on the cluster, the names of the nodes that did not respond.
+    #[serde(skip)]
+    pub missing: Vec<String>,
+}
+
 /// The response to a request that returns no data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Completed {}
@@ -242,7 +253,10 @@ mod tests {
         let pause = PauseBinding { binding: text("orders"), is_paused: true };
         check(pause, r#"{"pause":{"binding":"orders","is_paused":true}}"#, true, "true");
 
-        let (name, address, node, role) = (text("a"), text("a:1"), text("7"), text("leader"));
+        let name = text("a");
+        let address = text("a:1");
+        let node = text("7");
+        let role = text("leader");
         let members = vec![MemberStatus { name, address, node, role, problem: None, behind: Some(0) }];
         let status = ClusterStatus {
             term: 3,

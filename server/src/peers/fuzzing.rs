@@ -4,8 +4,9 @@ use std::io;
 
 use kubemq_node::membership::Report;
 use kubemq_raft::network::Frame;
+use kubemq_wire::peers::wire::{self, HandshakeRequest};
 
-use super::wire::{self, HandshakeRequest};
+use super::control::ControlRequest;
 
 /// Decodes a handshake request, a handshake response and all messages that follow them.
 ///
@@ -13,7 +14,8 @@ use super::wire::{self, HandshakeRequest};
 ///
 /// If the bytes are malformed or truncated.
 pub async fn decode_connection(mut bytes: &[u8]) -> io::Result<Vec<(u8, Frame)>> {
-    wire::read_handshake::<_, HandshakeRequest>(&mut bytes).await?;
+    let request: HandshakeRequest = wire::read_handshake(&mut bytes).await?;
+    request.change.map(serde_json::from_value::<ControlRequest>).transpose()?;
     wire::read_handshake::<_, Report>(&mut bytes).await?;
     let mut messages = Vec::new();
     while let Some(message) = wire::read(&mut bytes).await? {

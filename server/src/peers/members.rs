@@ -1,6 +1,5 @@
 //! Cluster administration. Any node accepts a request and forwards it to the leader.
 
-mod bindings;
 mod handlers;
 mod status;
 
@@ -9,21 +8,21 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kubemq_node::catalog::Catalog;
-use kubemq_node::cluster::request::{Request, Transport as _};
-use kubemq_node::membership::{Discovery as _, JoinRequest, Membership};
+use kubemq_node::cluster::request::{Broadcast, Request, Responses, Transport as _};
+use kubemq_node::membership::{Discovery as _, Membership};
 use kubemq_node::replication::replica::Replica;
 use kubemq_raft::{Node, Status};
+use kubemq_wire::peers::Sockets;
+use kubemq_wire::peers::versions::CATALOG;
 use serde_json::Value;
 
+pub use self::handlers::BindingHost;
 use self::handlers::Handler;
 use super::control::{
     AddMember, ClusterStatus, Completed, Control, ControlRequest, GetStatus, Heartbeat, RemoveMember, TakeSnapshot,
     TransferLeadership,
 };
 use super::liveness::LiveMembers;
-use super::sockets::Sockets;
-use super::versions::CATALOG;
-use crate::bindings::LocalBindings;
 
 /// How long an operator's change waits for a leader to be elected.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,7 +38,7 @@ pub struct Members {
     sockets: Arc<Sockets>,
     live_members: Arc<LiveMembers>,
     /// This node's bindings, once they have started.
-    bindings: Arc<OnceLock<LocalBindings>>,
+    bindings: Arc<OnceLock<Arc<dyn BindingHost>>>,
     /// The last logged reason for not admitting a node. Such a node repeats its request several times a second.
     last_rejection: Arc<parking_lot::Mutex<String>>,
 }
@@ -67,14 +66,34 @@ impl Members {
 
     /// Returns whether `member` is the name or the id of this node.
     pub(crate) fn is_own_name(&self, member: &str) -> bool {
-        let node = self.node.status().node;
+        let node = self.own_id();
         member == node.to_string() || self.membership.names().get(&node).is_some_and(|name| name == member)
     }
 
-    /// See [`Membership::is_admitted`].
-    #[must_use]
-    pub fn is_admitted(&self) -> bool {
-        self.membership.is_admitted()
+    /// Returns this node's id.
+    pub(crate) fn own_id(&self) -> u64 {
+        self.node.status().node
+    }
+
+    /// Lets other members list, pause and resume this node's bindings.
+    pub fn set_bindings(&self, bindings: Arc<dyn BindingHost>) {
+        self.bindings.get_or_init(|| bindings);
+    }
+
+    /// Sends a request to all other members, and collects the responses that arrive in time.
+    pub(crate) async fn call_others<R>(&self, request: &R, timeout: Duration) -> Responses<R::Response>
+    where
+        R: Request<Transport = Control> + Clone,
+    {
+        let status = self.node.status();
+        let others = status.members().filter(|(id, _)| *id != status.node);
+        let broadcast = Broadcast::send(others.map(|(id, _)| (id, self.control(id).ok())), request);
+        broadcast.gather(self.sockets.clock(), timeout).await
+    }
+
+    /// Returns the transport to the member with this address or name.
+    pub(crate) async fn control_by_name(&self, name: &str) -> Result<Control, String> {
+        self.control(self.find(&self.node.status(), name).await?)
     }
 
     /// Returns the transport to a member.
@@ -84,12 +103,13 @@ impl Members {
     }
 
     /// Returns the protocol version in use.
-    fn version(&self, status: &Status) -> u32 {
+    pub(crate) fn version(&self) -> u32 {
         if self.catalog.is_enabled() {
             return self.catalog.documents().level();
         }
+        let status = self.node.status();
         let others = status.members().filter(|(id, _)| *id != status.node);
-        let negotiated = others.map(|(_, member)| self.sockets.versions().of(&member.address));
+        let negotiated = others.map(|(_, member)| self.sockets.version_of(&member.address));
         negotiated.fold(self.sockets.own_version(), u32::min).min(CATALOG - 1)
     }
 
@@ -99,21 +119,11 @@ impl Members {
     ///
     /// If the leader did not respond.
     pub async fn heartbeat(&self) -> Result<Option<BTreeSet<u64>>, String> {
-        let all = self.call_leader(Heartbeat { node: self.node.status().node }).await?;
+        let all = self.call_leader(Heartbeat { node: self.own_id() }).await?;
         if let Some(all) = &all {
             self.live_members.update(all.clone());
         }
         Ok(all)
-    }
-
-    /// Handles a node's request to join.
-    pub(super) async fn admit(&self, request: JoinRequest) {
-        let address = request.address.clone();
-        let Err(error) = self.membership.admit(request).await else { return };
-        let error = kubemq_runtime::chain(&error).to_string();
-        if std::mem::replace(&mut *self.last_rejection.lock(), error.clone()) != error {
-            tracing::warn!(address, error, "could not add a joining node to the cluster");
-        }
     }
 
     /// Executes an operator's request at the leader, and returns the response as JSON.

@@ -1,37 +1,23 @@
-//! The TCP transport between the nodes of a cluster.
+//! The cluster as the program sees it: its settings, the credentials of its nodes ([`secret`]), and the requests that
+//! administer it ([`control`], [`members`]).
 //!
-//! Each replication stream, snapshot transfer and link has its own connection, to avoid head-of-line blocking. Unary
-//! calls use pooled connections. Both ends authenticate before anything else is sent: see [`secret`]. [`members`]
-//! serves operators' requests. How a node finds its cluster is in [`kubemq_node::membership`].
-#![expect(clippy::disallowed_types, reason = "this module is the transport between nodes")]
+//! The transport is in [`kubemq_wire::peers`]. How a node finds its cluster is in [`kubemq_node::membership`].
 
 mod certificates;
 pub mod control;
 pub mod fuzzing;
-mod listener;
 pub mod liveness;
 pub mod members;
 pub mod secret;
-mod sockets;
-pub mod versions;
-pub(crate) mod wire;
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
+use kubemq_node::membership::Identity;
 pub use kubemq_node::membership::Topology;
-use tokio::net::TcpStream;
+use kubemq_runtime::Runtime;
+use kubemq_wire::peers::{ClusterSettings, Secret, Sockets};
 
-pub use self::listener::{serve, serve_during_startup};
-pub use self::secret::{PeerAuth, Secret};
-pub use self::sockets::Sockets;
-
-/// The timeout for a connection's handshake. The accepting side allows as much again for TLS.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a peer's machine may acknowledge nothing before its connections are closed.
-const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The size of the I/O buffers. Larger writes bypass them.
-const IO_BUFFER_BYTES: usize = 64 * 1024;
+pub use self::secret::PeerAuth;
 
 /// The cluster that a node belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,14 +39,10 @@ pub struct Cluster {
     pub is_explicit: bool,
 }
 
-/// Disables Nagle's algorithm and enables the detection of dead peers.
-fn configure_socket(connection: &TcpStream) -> std::io::Result<()> {
-    connection.set_nodelay(true)?;
-    let keepalive =
-        socket2::TcpKeepalive::new().with_time(Duration::from_secs(5)).with_interval(Duration::from_secs(2));
-    let socket = socket2::SockRef::from(connection);
-    // Keepalive probes are sent only on an idle connection. The kernel would retransmit data in flight for 15 minutes,
-    // and for that long a leader would hold messages for the clients of a dead node.
-    socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
-    socket.set_tcp_keepalive(&keepalive)
+impl Cluster {
+    /// Creates the transport of a node with the given identity and credentials.
+    pub(crate) fn into_sockets(self, identity: Identity, secret: Secret, runtime: &Runtime) -> Sockets {
+        let settings = ClusterSettings { name: self.name, plan: self.plan, version: self.version };
+        Sockets::new(settings, identity, secret, runtime.clone())
+    }
 }

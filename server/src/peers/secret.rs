@@ -6,39 +6,26 @@
 //!
 //! A node may have secondary secrets, so that the secret can be rotated one node at a time. It trusts their CAs too,
 //! and presents its primary CA cross-signed by each of them. A peer therefore needs only one of the node's secrets.
-#![expect(clippy::disallowed_types, reason = "this module is the transport between nodes")]
 
-use std::fmt;
-use std::io;
-use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
-pub(super) use kubemq_listener::Stream as PeerStream;
-use kubemq_listener::accept;
 use kubemq_listener::tls::{ClientAuth, Protocol, server_config};
 use kubemq_runtime::Runtime;
-use parking_lot::RwLock;
+use kubemq_wire::peers::{PeerTls, Secret};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ED25519};
 use ring::pbkdf2;
-use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
+use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::{ClientConfig, RootCertStore};
 
 use super::certificates;
-use crate::auth::{
-    AuthFailures, Certificates, FILE_POLL_INTERVAL, Reload, Source, WatchedSources, crypto_provider, read,
-};
+use crate::auth::{Certificates, FILE_POLL_INTERVAL, Reload, Source, WatchedSources, crypto_provider, read};
 
 /// The min length of a secret. Anyone who can reach the port can test guesses against a node's certificate, at the cost
 /// of [`PBKDF2_ITERATIONS`] iterations each.
 pub(crate) const MIN_SECRET_LENGTH: usize = 16;
 /// Makes each guess take a large fraction of a second.
 const PBKDF2_ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
-/// The server name in node certificates.
-const NODE_SERVER_NAME: &str = "node.kubemq";
 /// The PKCS#8 prefix of a 32-byte Ed25519 key (RFC 8410).
 const ED25519_PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
@@ -59,32 +46,6 @@ pub enum PeerAuth {
     Name,
     /// No authentication or encryption.
     None,
-}
-
-/// The credentials with which nodes authenticate each other. Clones share state.
-#[derive(Clone)]
-pub struct Secret(Option<Arc<RwLock<PeerTls>>>);
-
-/// A node's TLS configuration for both directions.
-#[derive(Clone)]
-pub(super) struct PeerTls {
-    pub(super) server: Arc<ServerConfig>,
-    pub(super) connector: TlsConnector,
-    /// The authentication method, for error messages.
-    pub(super) method: &'static str,
-}
-
-impl PeerTls {
-    /// Adds an explanation to an error caused by either side failing to authenticate.
-    fn explain(&self, error: io::Error) -> io::Error {
-        if error.kind() != io::ErrorKind::InvalidData {
-            return error;
-        }
-        io::Error::new(
-            error.kind(),
-            format!("the nodes could not authenticate each other with {}: {error}", self.method),
-        )
-    }
 }
 
 /// The peer credentials are unusable.
@@ -112,111 +73,65 @@ pub enum SecretError {
     Keys(String),
 }
 
-impl Secret {
-    /// Returns no credentials. Anyone who can reach the port is accepted as a node, and traffic is not encrypted.
-    #[must_use]
-    pub fn none() -> Self {
-        Self(None)
-    }
-
-    /// Loads the configured credentials for a cluster.
-    ///
-    /// # Errors
-    ///
-    /// [`SecretError`] if the secret is too short or the credentials cannot be read.
-    pub async fn load(protection: &PeerAuth, cluster: &str, runtime: &Runtime) -> Result<Self, SecretError> {
-        let read = async |source: &Source| {
-            source.read(runtime).await.map(|text| text.trim().to_owned()).map_err(SecretError::Unreadable)
-        };
-        let mut others = Vec::new();
-        let text = match protection {
-            PeerAuth::Secret { primary, secondary } => {
-                for source in secondary {
-                    others.push(read(source).await?);
-                }
-                read(primary).await?
+/// Loads the configured credentials for a cluster.
+///
+/// # Errors
+///
+/// [`SecretError`] if the secret is too short or the credentials cannot be read.
+pub async fn load(protection: &PeerAuth, cluster: &str, runtime: &Runtime) -> Result<Secret, SecretError> {
+    let read = async |source: &Source| {
+        source.read(runtime).await.map(|text| text.trim().to_owned()).map_err(SecretError::Unreadable)
+    };
+    let mut others = Vec::new();
+    let text = match protection {
+        PeerAuth::Secret { primary, secondary } => {
+            for source in secondary {
+                others.push(read(source).await?);
             }
-            PeerAuth::Name => format!("the cluster with the name {cluster}"),
-            PeerAuth::Certificates(certificates) => return Self::from_certificates(certificates, runtime).await,
-            PeerAuth::None => return Ok(Self::none()),
-        };
-        let cluster = cluster.to_owned();
-        let derivation = runtime.tasks.spawn_blocking("cluster-secret", move || Self::shared(&text, &others, &cluster));
-        derivation.await.unwrap_or_else(|_| Err(SecretError::Keys("the node is shutting down".to_owned())))
-    }
-
-    /// Loads credentials from certificates, and reloads them when they change.
-    async fn from_certificates(certificates: &Certificates, runtime: &Runtime) -> Result<Self, SecretError> {
-        let sources = certificates.sources();
-        let texts = read(&sources, runtime).await.map_err(SecretError::Certificates)?;
-        let keys = Arc::new(RwLock::new(certificates::peer_tls(&texts).map_err(SecretError::Certificates)?));
-        let replaced = Arc::clone(&keys);
-        let watched = WatchedSources {
-            what: "the node certificate",
-            sources,
-            loaded: Some(texts),
-            reload_interval: FILE_POLL_INTERVAL,
-        };
-        Reload::start(runtime, watched, move |texts| {
-            *replaced.write() = certificates::peer_tls(texts)?;
-            Ok(())
-        });
-        Ok(Self(Some(keys)))
-    }
-
-    /// Derives credentials from a shared secret and any secondary ones. Each takes a large fraction of a second.
-    ///
-    /// # Errors
-    ///
-    /// [`SecretError`] if a secret is too short.
-    pub fn shared(text: &str, secondary: &[String], cluster: &str) -> Result<Self, SecretError> {
-        if text.len() < MIN_SECRET_LENGTH {
-            return Err(SecretError::Short);
+            read(primary).await?
         }
-        if secondary.iter().any(|text| text.len() < MIN_SECRET_LENGTH) {
-            return Err(SecretError::ShortSecondary);
-        }
-        let keys = keys(text, secondary, cluster).map_err(|error| SecretError::Keys(error.to_string()))?;
-        Ok(Self(Some(Arc::new(RwLock::new(keys)))))
-    }
-
-    pub(super) async fn connect(&self, connection: TcpStream) -> io::Result<PeerStream> {
-        let Some(keys) = self.keys() else { return Ok(PeerStream::Plain(connection)) };
-        let name = ServerName::try_from(NODE_SERVER_NAME).map_err(io::Error::other)?;
-        let connected = keys.connector.connect(name, connection).await;
-        Ok(PeerStream::Tls(Box::new(connected.map_err(|error| keys.explain(error))?.into())))
-    }
-
-    /// Returns the TLS configuration for the peer port, which reports to `failures`.
-    pub(super) fn port_tls(&self, failures: AuthFailures) -> Option<Arc<dyn accept::Tls>> {
-        self.0.clone().map(|keys| Arc::new(PeerPortTls { keys, failures }) as _)
-    }
-
-    fn keys(&self) -> Option<PeerTls> {
-        self.0.as_ref().map(|keys| keys.read().clone())
-    }
+        PeerAuth::Name => format!("the cluster with the name {cluster}"),
+        PeerAuth::Certificates(certificates) => return from_certificates(certificates, runtime).await,
+        PeerAuth::None => return Ok(Secret::none()),
+    };
+    let cluster = cluster.to_owned();
+    let derivation = runtime.tasks.spawn_blocking("cluster-secret", move || shared(&text, &others, &cluster));
+    derivation.await.unwrap_or_else(|_| Err(SecretError::Keys("the node is shutting down".to_owned())))
 }
 
-struct PeerPortTls {
-    keys: Arc<RwLock<PeerTls>>,
-    failures: AuthFailures,
+/// Loads credentials from certificates, and reloads them when they change.
+async fn from_certificates(certificates: &Certificates, runtime: &Runtime) -> Result<Secret, SecretError> {
+    let sources = certificates.sources();
+    let texts = read(&sources, runtime).await.map_err(SecretError::Certificates)?;
+    let secret = Secret::new(certificates::peer_tls(&texts).map_err(SecretError::Certificates)?);
+    let replaced = secret.clone();
+    let watched = WatchedSources {
+        what: "the node certificate",
+        sources,
+        loaded: Some(texts),
+        reload_interval: FILE_POLL_INTERVAL,
+    };
+    Reload::start(runtime, watched, move |texts| {
+        replaced.replace(certificates::peer_tls(texts)?);
+        Ok(())
+    });
+    Ok(secret)
 }
 
-impl accept::Tls for PeerPortTls {
-    fn config(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.keys.read().server)
+/// Derives credentials from a shared secret and any secondary ones. Each takes a large fraction of a second.
+///
+/// # Errors
+///
+/// [`SecretError`] if a secret is too short.
+fn shared(text: &str, secondary: &[String], cluster: &str) -> Result<Secret, SecretError> {
+    if text.len() < MIN_SECRET_LENGTH {
+        return Err(SecretError::Short);
     }
-
-    fn reject(&self, error: io::Error, from: IpAddr) -> BoxFuture<'_, ()> {
-        let reason = self.keys.read().explain(error).to_string();
-        Box::pin(async move { self.failures.add(&reason, Some(from)).await })
+    if secondary.iter().any(|text| text.len() < MIN_SECRET_LENGTH) {
+        return Err(SecretError::ShortSecondary);
     }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.write_str(if self.0.is_some() { "Secret(***)" } else { "Secret(none)" })
-    }
+    let keys = keys(text, secondary, cluster).map_err(|error| SecretError::Keys(error.to_string()))?;
+    Ok(Secret::new(keys))
 }
 
 /// Derives the key of a secret's CA.
@@ -238,7 +153,7 @@ fn keys(text: &str, secondary: &[String], cluster: &str) -> Result<PeerTls, Box<
     roots.add(ca.self_signed(&primary_key)?.der().clone())?;
 
     let key = KeyPair::generate_for(&PKCS_ED25519)?;
-    let node = CertificateParams::new(vec![NODE_SERVER_NAME.to_owned()])?;
+    let node = CertificateParams::new(vec![PeerTls::SERVER_NAME.to_owned()])?;
     let mut chain = vec![node.signed_by(&key, &Issuer::from_params(&ca, &primary_key))?.der().clone()];
     for text in secondary {
         let secondary_key = ca_key(text, cluster)?;
@@ -259,11 +174,15 @@ fn keys(text: &str, secondary: &[String], cluster: &str) -> Result<PeerTls, Box<
 
 #[cfg(test)]
 mod tests {
+    #![expect(clippy::disallowed_types, reason = "the tests connect two nodes over TCP")]
+
+    use std::io;
     use std::time::Duration;
 
+    use kubemq_listener::{Stream as PeerStream, accept};
     use kubemq_runtime::Clock;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::auth::{CertificateAndKey, CertificateAuthority};
@@ -298,15 +217,16 @@ mod tests {
 
     #[tokio::test]
     async fn only_nodes_with_the_same_secret_can_connect() {
-        let secret = |text, cluster| Secret::shared(text, &[], cluster).unwrap();
-        let (one, same) = (secret("a secret of many words", "a"), secret("a secret of many words", "a"));
+        let secret = |text, cluster| shared(text, &[], cluster).unwrap();
+        let one = secret("a secret of many words", "a");
+        let same = secret("a secret of many words", "a");
         assert_eq!(transfer(&one, &same, Duration::from_secs(60)).await.unwrap(), b"hello");
         let short = Duration::from_millis(300);
         for other in [secret("another secret of words", "a"), secret("a secret of many words", "b"), Secret::none()] {
             assert!(transfer(&other, &one, short).await.is_err(), "to the node");
             assert!(transfer(&one, &other, short).await.is_err(), "from the node");
         }
-        assert!(matches!(Secret::shared("short", &[], "a"), Err(SecretError::Short)));
+        assert!(matches!(shared("short", &[], "a"), Err(SecretError::Short)));
     }
 
     #[tokio::test]
@@ -316,7 +236,7 @@ mod tests {
             [&["old"], &["new"], &["new", "old"], &["other", "third", "old"], &["fourth", "third"]];
         let nodes = sets.map(|names| {
             let secondary: Vec<String> = names[1..].iter().copied().map(text).collect();
-            (names, Secret::shared(&text(names[0]), &secondary, "a").unwrap())
+            (names, shared(&text(names[0]), &secondary, "a").unwrap())
         });
         for (client_names, client) in &nodes {
             for (server_names, server) in &nodes {
@@ -325,21 +245,23 @@ mod tests {
                 assert_eq!(result.is_ok(), expected, "{client_names:?} to {server_names:?}: {result:?}");
             }
         }
-        assert!(matches!(Secret::shared(&text("new"), &["short".to_owned()], "a"), Err(SecretError::ShortSecondary)));
+        assert!(matches!(shared(&text("new"), &["short".to_owned()], "a"), Err(SecretError::ShortSecondary)));
     }
 
     #[tokio::test]
     async fn only_server_certificates_from_the_cluster_ca_are_accepted() {
         let now = Clock::real().wall();
-        let (ca, other_ca) = (CertificateAuthority::create(now).unwrap(), CertificateAuthority::create(now).unwrap());
+        let ca = CertificateAuthority::create(now).unwrap();
+        let other_ca = CertificateAuthority::create(now).unwrap();
         let trusted = ca.root_certificate().unwrap().certificate;
         let credentials_from = |certified: CertificateAndKey| {
             let keys = certificates::peer_tls(&[certified.certificate, certified.key, trusted.clone()]).unwrap();
-            Secret(Some(Arc::new(RwLock::new(keys))))
+            Secret::new(keys)
         };
         let server =
             |ca: &CertificateAuthority, host: &str| credentials_from(ca.sign_server(&[host.to_owned()]).unwrap());
-        let (one, same) = (server(&ca, "a.example"), server(&ca, "b.example"));
+        let one = server(&ca, "a.example");
+        let same = server(&ca, "b.example");
         assert_eq!(transfer(&one, &same, Duration::from_secs(60)).await.unwrap(), b"hello");
         for other in
             [server(&other_ca, "a.example"), credentials_from(ca.sign_client("orders").unwrap()), Secret::none()]

@@ -9,11 +9,13 @@ use kubemq_node::membership::{
 use kubemq_node::node::{Formation, Node, Options};
 use kubemq_runtime::sync::watch;
 use kubemq_runtime::{OnFailure, chain};
+use kubemq_wire::peers::{self, Sockets};
 use tokio::net::TcpListener;
 
-use super::{NodeEnvironment, ServerError};
+use super::ServerError;
+use super::environment::NodeEnvironment;
 use crate::peers::members::Members;
-use crate::peers::{self, Cluster, PeerAuth, Secret, Sockets};
+use crate::peers::{Cluster, PeerAuth, secret};
 use crate::power::RunningMarker;
 use crate::quarantine::{self, Keep};
 
@@ -55,11 +57,13 @@ pub(super) async fn start(
         );
     }
     let identity = Identity::load(Arc::clone(&environment.disk), environment.data.clone(), runtime).await;
-    let (identity, topology, protocol) = (identity.map_err(ServerError::Log)?, cluster.plan.clone(), cluster.version);
+    let identity = identity.map_err(ServerError::Log)?;
+    let topology = cluster.plan.clone();
+    let protocol = cluster.version;
     let has_id = identity.cluster_id().is_some();
     let credentials = super::old_secret::credentials(&cluster, has_id, &*environment.disk, &environment.data).await;
-    let secret = Secret::load(&credentials, &cluster.name, runtime).await?;
-    let sockets = Arc::new(Sockets::new(cluster, identity.clone(), secret, runtime.clone()));
+    let secret = secret::load(&credentials, &cluster.name, runtime).await?;
+    let sockets = Arc::new(cluster.into_sockets(identity.clone(), secret, runtime));
     // Keep the old marker until the node has recovered, so that the next start detects the power loss too.
     let running = if lost_power { None } else { Some(environment.mark_running().await?) };
     let setup = ClusterSetup { topology, discovery: Arc::clone(&sockets) as _, identity };
@@ -74,7 +78,7 @@ pub(super) async fn start(
     };
     let membership = node.membership().cloned().ok_or(ServerError::Task { task: "membership" })?;
     let members = Members::new(node.replica(), membership.clone(), Arc::clone(&sockets));
-    let serving = peers::serve(listener, sockets, node.endpoint().clone(), members.clone(), runtime.clone());
+    let serving = peers::serve(listener, sockets, node.endpoint().clone(), Arc::new(members.clone()), runtime.clone());
     drop(runtime.tasks.spawn("peers", OnFailure::StopNode, serving));
     drop(runtime.tasks.spawn("resync", OnFailure::Log, end_quarantine(&node, membership.clone(), environment)));
     let (conclude, verdict) = watch::channel(None);
@@ -142,7 +146,8 @@ pub(super) async fn prepare_resync(environment: &NodeEnvironment, reason: &Resyn
 }
 
 async fn quarantine_files(environment: &NodeEnvironment, keep: Keep) -> Result<(), ServerError> {
-    let (disk, data) = (Arc::clone(&environment.disk), environment.data.clone());
+    let disk = Arc::clone(&environment.disk);
+    let data = environment.data.clone();
     let moving = async move { quarantine::move_aside(&*disk, &data, keep).await };
     let moved = environment.runtime.tasks.spawn_thread("quarantine", OnFailure::Log, moving).await;
     let path: PathBuf = moved.map_err(|_| ServerError::Task { task: "quarantine" })?.map_err(ServerError::Log)?;
@@ -164,7 +169,8 @@ fn end_quarantine(
     membership: Membership,
     environment: &NodeEnvironment,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let (replica, environment) = (node.replica().clone(), environment.clone());
+    let replica = node.replica().clone();
+    let environment = environment.clone();
     async move {
         membership.joined().await;
         replica.leadership().wait_until_serving().await;

@@ -39,7 +39,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_literal_text_is_accepted_only_until_the_cluster_is_upgraded() {
-        let (written, data) = ("${THE_CLUSTER_KEY}", tempfile::tempdir().unwrap());
+        let written = "${THE_CLUSTER_KEY}";
+        let data = tempfile::tempdir().unwrap();
         let environment = [
             ("KUBEMQ_HOST", "a"),
             ("KUBEMQ_PEERS", "a=h:1,b=h:2"),

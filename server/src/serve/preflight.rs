@@ -5,9 +5,9 @@ use std::path::Path;
 
 use kubemq_runtime::{Runtime, chain};
 
-use crate::auth::{self, Security, Source};
+use crate::auth::{self, Source};
 use crate::config::Config;
-use crate::peers::Secret;
+use crate::peers::secret;
 
 /// Loads the certificates, keys, policy, routing table and cluster credentials as a start does, and checks the ports,
 /// the data directory and the bindings. Returns one message for each problem.
@@ -24,12 +24,12 @@ pub async fn preflight(config: &Config, runtime: &Runtime) -> Vec<String> {
     ];
     let mut problems = Vec::new();
     for part in parts {
-        problems.extend(Security::start(&part, runtime).await.err().map(|error| chain(&error).to_string()));
+        problems.extend(auth::start(&part, runtime).await.err().map(|error| chain(&error).to_string()));
     }
     let routing = config.routing.as_ref().filter(|routing| routing.table.as_ref().is_some_and(is_local));
     problems.extend(super::routing::start(routing, runtime).await.err().map(|error| error.to_string()));
     if let Some(cluster) = &config.cluster {
-        let loaded = Secret::load(&cluster.protection, &cluster.name, runtime).await;
+        let loaded = secret::load(&cluster.protection, &cluster.name, runtime).await;
         problems.extend(loaded.err().map(|error| chain(&error).to_string()));
     }
     problems.extend(crate::bindings::check(&config.bindings.all));

@@ -5,16 +5,43 @@ use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
 
 use kubemq_cli::output;
-use kubemq_runtime::{Instant, Runtime};
+use kubemq_node::catalog::Catalog;
+use kubemq_node::node::Node;
+use kubemq_runtime::{Instant, OnFailure, Runtime};
+use kubemq_wire::telemetry::{self, LogFormat};
 use sd_notify::NotifyState;
 use serde::Serialize;
 
-use crate::config::{Config, LogFormat};
-use crate::telemetry;
+use crate::config::Config;
+use crate::peers::members::Members;
+
+/// Announces readiness once a leader is known.
+pub(super) fn announce_when_ready(node: &Node, members: Option<Members>, config: &Config, addresses: Addresses) {
+    let replica = node.replica().clone();
+    let config = config.clone();
+    let tasks = replica.runtime().tasks.clone();
+    let task = async move {
+        if let Some(members) = members {
+            members.membership().admitted().await;
+        }
+        replica.leadership().wait_until_serving().await;
+        if Catalog::new(&replica).is_on_hold() {
+            tracing::warn!(
+                "the data was restored from a backup and is on hold: bindings, retention and expiry are suspended \
+                 until you run `kubemq cluster resume`"
+            );
+        }
+        let ready = Ready::new(&config, addresses, replica.runtime());
+        // Print on a separate thread, because standard output may block.
+        let printing = async move { ready.announce(config.log.format) };
+        drop(replica.runtime().tasks.spawn_thread("ready-line", OnFailure::Log, printing));
+    };
+    drop(tasks.spawn("ready", OnFailure::Log, task));
+}
 
 /// The contents of the ready line.
 #[derive(Serialize)]
-pub(super) struct Ready {
+struct Ready {
     level: &'static str,
     message: &'static str,
     version: &'static str,
@@ -48,7 +75,7 @@ fn dashboard_url(config: &Config, http: SocketAddr) -> String {
 }
 
 impl Ready {
-    pub(super) fn new(config: &Config, addresses: Addresses, runtime: &Runtime) -> Self {
+    fn new(config: &Config, addresses: Addresses, runtime: &Runtime) -> Self {
         let Addresses { grpc, rest, http } = addresses;
         let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
         Self {
@@ -66,7 +93,7 @@ impl Ready {
         }
     }
 
-    pub(super) fn announce(&self, format: LogFormat) {
+    fn announce(&self, format: LogFormat) {
         // Notify systemd first, because printing may block.
         if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
             tracing::warn!(%error, "could not notify systemd that the server is ready");

@@ -2,8 +2,8 @@
 
 use kubemq_node::types::routing::{RouteTable, Routing, TableError};
 use kubemq_runtime::Runtime;
+use kubemq_wire::auth::decode_if_base64;
 
-use crate::auth::source::decode_if_base64;
 use crate::auth::{Reload, Source, WatchedSources};
 use crate::config::RoutingOptions;
 
@@ -33,7 +33,9 @@ pub(super) async fn start(options: Option<&RoutingOptions>, runtime: &Runtime) -
     let routing = Routing::enabled(text.as_deref().map(parse).transpose()?);
     let reload_interval = source.poll_interval(options.reload_interval, text.is_some());
     if let Some(reload_interval) = reload_interval {
-        let (shared, sources, loaded) = (routing.clone(), vec![source.clone()], text.map(|text| vec![text]));
+        let shared = routing.clone();
+        let sources = vec![source.clone()];
+        let loaded = text.map(|text| vec![text]);
         let watched = WatchedSources { what: "the routing table", sources, loaded, reload_interval };
         Reload::start(runtime, watched, move |texts| {
             shared.replace(parse(texts.first().map_or("", String::as_str)).map_err(|error| error.to_string())?);

@@ -18,10 +18,9 @@ use kubemq_proto::strings::Rejection;
 use kubemq_raft::network::NoPeers;
 use kubemq_runtime::sync::watch;
 use kubemq_runtime::{OnFailure, Runtime};
-use kubemq_server::admission::Phase;
-use kubemq_server::grpc::server as grpc;
 use kubemq_storage::fs::MemoryDisk;
 use kubemq_storage::index::{IndexWriter, MemoryIndex, OpenOutcome};
+use kubemq_wire::admission::Phase;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
@@ -175,11 +174,11 @@ async fn only_idle_channels_are_removed_to_free_the_limit() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     let (phase, phases) = watch::channel(Phase::Serving(node.gateway().clone()));
-    let serving = grpc::serve(listener, grpc::GrpcOptions::default(), runtime.clone(), phases);
+    let serving = crate::serve_grpc(listener, &runtime, phases);
     let serving = runtime.tasks.spawn("grpc", OnFailure::Log, serving);
     let client = KubemqClient::new(Endpoint::from_shared(address).unwrap().connect().await.unwrap());
     runtime.clock.timeout(TIMEOUT, run_scenario(&node, &runtime, Client(client))).await.expect("the test timed out");
     phase.send(Phase::Stopping(node.gateway().clone()));
-    serving.await.unwrap().unwrap();
+    serving.await.unwrap();
     node.stop().await;
 }

@@ -24,10 +24,9 @@ use kubemq_raft::Member;
 use kubemq_raft::network::memory::MemoryNetwork;
 use kubemq_runtime::sync::watch;
 use kubemq_runtime::{OnFailure, Runtime};
-use kubemq_server::admission::Phase;
-use kubemq_server::grpc::server as grpc;
 use kubemq_storage::fs::MemoryDisk;
 use kubemq_storage::index::{IndexWriter, MemoryIndex, OpenOutcome};
+use kubemq_wire::admission::Phase;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
@@ -67,8 +66,7 @@ async fn start(id: u64, network: &MemoryNetwork) -> Node {
 async fn serve(runtime: &Runtime, phase: watch::Receiver<Phase>) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
-    let serving = grpc::serve(listener, grpc::GrpcOptions::default(), runtime.clone(), phase);
-    runtime.tasks.spawn("grpc", OnFailure::Log, async move { serving.await.unwrap() });
+    runtime.tasks.spawn("grpc", OnFailure::Log, crate::serve_grpc(listener, runtime, phase));
     address
 }
 
@@ -232,7 +230,8 @@ async fn downstream(mut api: Api, wanted: watch::Receiver<Option<BTreeSet<u64>>>
 /// Sends messages, and receives and settles each on a legacy stream. Runs until told to stop and all acknowledged
 /// messages have been received.
 async fn legacy_streams(mut api: Api, stop_flag: StopFlag) {
-    let (mut acknowledged, mut received) = (BTreeSet::new(), BTreeSet::new());
+    let mut acknowledged = BTreeSet::new();
+    let mut received = BTreeSet::new();
     let request = |kind: StreamRequestType, sequence: u64| StreamQueueMessagesRequest {
         request_id: "r".into(),
         client_id: "old".into(),
@@ -275,7 +274,9 @@ async fn send_next(
     received: &BTreeSet<u64>,
 ) -> bool {
     if stop_flag.is_running() {
-        let (client_id, channel, body) = (channel.into(), channel.into(), sent.to_string().into());
+        let client_id = channel.into();
+        let channel = channel.into();
+        let body = sent.to_string().into();
         let message = QueueMessage { client_id, channel, body, ..QueueMessage::default() };
         match api.send_queue_message(message).await.unwrap().into_inner().error.as_str() {
             "" => drop(acknowledged.insert(sent)),
@@ -293,7 +294,8 @@ async fn send_next(
 async fn auto_acked(mut api: Api, stop_flag: StopFlag) {
     let (sender, receiver) = mpsc::channel(1);
     let mut responses = api.queues_downstream(ReceiverStream::new(receiver)).await.unwrap().into_inner();
-    let (mut acknowledged, mut received) = (BTreeSet::new(), BTreeSet::new());
+    let mut acknowledged = BTreeSet::new();
+    let mut received = BTreeSet::new();
     for sent in 1.. {
         if !send_next(&mut api, "auto", sent, &stop_flag, &mut acknowledged, &received).await {
             return;
@@ -494,7 +496,8 @@ async fn read_stored(mut api: Api, mut wanted: watch::Receiver<Option<BTreeSet<u
 async fn streams_survive_leadership_changes() {
     let runtime = Runtime::real();
     let network = MemoryNetwork::new();
-    let (first, second) = (start(1, &network).await, start(2, &network).await);
+    let first = start(1, &network).await;
+    let second = start(2, &network).await;
     first.raft().elect().await.unwrap();
     let (phase, phases) = watch::channel(Phase::Serving(first.gateway().clone()));
     runtime
@@ -532,8 +535,10 @@ async fn streams_survive_leadership_changes() {
         requesters.push(spawn("requester", Box::pin(request(connect(&address).await, kind, stop_flag.clone()))));
     }
     let sent = {
-        let (up, down) = (connect(&address).await, connect(&address).await);
-        let (upstream_flag, events_flag) = (stop_flag.clone(), stop_flag.clone());
+        let up = connect(&address).await;
+        let down = connect(&address).await;
+        let upstream_flag = stop_flag.clone();
+        let events_flag = stop_flag.clone();
         async move { tokio::join!(upstream(up, upstream_flag), events(down, events_flag)) }
     };
     let moving = async {

@@ -1,12 +1,13 @@
 //! Finds the management port of the broker that `--address` names.
 
+use kubemq_api::{MANAGEMENT_PORT_HEADER, PROCESS_HEADER};
 use kubemq_proto::kubemq::Empty;
 use kubemq_proto::kubemq::kubemq_client::KubemqClient;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Uri};
 use tower::ServiceExt as _;
 
-use crate::client::{self, Connection, MANAGEMENT_PORT_HEADER, PROCESS_HEADER};
+use crate::client::{self, Connection};
 use crate::output::Failure;
 
 /// Returns the address of the management port of the broker at an address, which may be its gRPC port or the management

@@ -180,5 +180,5 @@ impl Suspects {
 
 /// Formats a count with its noun, such as "12,000 messages".
 fn counted(count: u64, noun: &str) -> String {
-    format!("{} {noun}{}", crate::limits::Quantity::Count(count), if count == 1 { "" } else { "s" })
+    format!("{} {noun}{}", crate::quantity::Quantity::Count(count), if count == 1 { "" } else { "s" })
 }

@@ -8,15 +8,16 @@ use futures_util::future::join_all;
 use kubemq_node::node::{Formation, Node};
 use kubemq_node::types::access::Matching;
 use kubemq_runtime::sync::watch;
+use kubemq_wire::admission::Phase;
+use kubemq_wire::auth::{ConnectionInfo, sign};
+use kubemq_wire::grpc::server as grpc;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
 use super::*;
 use crate::admin::NodeHandles;
 use crate::admin::tests::{shared, start};
-use crate::admission::{ConnectionInfo, Phase};
-use crate::auth::{self, PolicyOptions, Security, SignatureAlgorithm, Source, TokenOptions, TokenRules};
-use crate::grpc::server as grpc;
+use crate::auth::{self, PolicyOptions, SignatureAlgorithm, Source, TokenOptions, TokenRules};
 
 /// One operation of the API, with arguments that are valid.
 #[derive(Clone, Debug)]
@@ -71,7 +72,7 @@ impl Port {
         let node = start(Formation::Standalone).await;
         node.ready().await;
         let runtime = node.gateway().runtime().clone();
-        let security = Security::start(options, &runtime).await.unwrap();
+        let security = auth::start(options, &runtime).await.unwrap();
         let (_, phases) = watch::channel(Phase::Serving(node.gateway().clone()));
         let admission = grpc::new_admission(&grpc::GrpcOptions::default(), runtime, security, phases);
         Self { router: crate::admin::routes(shared(Arc::clone(&admission), NodeHandles::default())), _node: node }
@@ -138,7 +139,7 @@ async fn with_tokens_every_route_needs_what_it_says() {
         ("root", &EVERYTHING),
     ];
     for (client, has) in rows {
-        let token = auth::sign(&json!({"ClientID": client}), algorithm, "secret").unwrap();
+        let token = sign(&json!({"ClientID": client}), algorithm, "secret").unwrap();
         // With authentication, being local grants nothing.
         port.assert_allows(has, "127.0.0.1", &[("authorization", &token)]).await;
     }
@@ -177,7 +178,7 @@ async fn an_id_token_counts_only_on_this_port_and_grants_nothing_by_itself() {
     let id_token = |audience: &str, group: &str| {
         let claims =
             json!({"iss": issuer, "aud": audience, "exp": u32::MAX, "email": "a@example.com", "groups": [group]});
-        auth::sign(&claims, SignatureAlgorithm::from_name("ES256").unwrap(), &key).unwrap()
+        sign(&claims, SignatureAlgorithm::from_name("ES256").unwrap(), &key).unwrap()
     };
     for tokens in [None, Some(tokens)] {
         let admins = vec!["group:ops".to_owned()];
@@ -190,8 +191,7 @@ async fn an_id_token_counts_only_on_this_port_and_grants_nothing_by_itself() {
         assert_eq!(status, StatusCode::UNAUTHORIZED);
 
         let headers = [(header::AUTHORIZATION, id_token("dashboard", "ops").parse().unwrap())].into_iter().collect();
-        let on_grpc =
-            Security::start(&options, &runtime).await.unwrap().authenticate(&headers, &ConnectionInfo::default());
+        let on_grpc = auth::start(&options, &runtime).await.unwrap().authenticate(&headers, &ConnectionInfo::default());
         assert_eq!(on_grpc.ok().and_then(|caller| caller.client), None);
     }
 }

@@ -1,7 +1,8 @@
 //! Cluster keys: the nodes, and how they authenticate each other.
 
+use kubemq_wire::peers::versions::{FIRST, NEWEST};
+
 use crate::config::key::Kind;
-use crate::peers::versions::{FIRST, NEWEST};
 
 keys! {
     PEERS {

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use async_trait::async_trait;
 use kubemq_node::cluster::request::Request;
-use kubemq_node::membership::ChangeError;
+use kubemq_node::membership::{ChangeError, JoinRequest, Membership};
 use kubemq_raft::{Error, Status};
+use kubemq_wire::peers::Administration;
 use serde_json::Value;
 
 use super::Members;
-use crate::bindings::{LocalBindings, NodeBindings};
 use crate::peers::control::{
-    AddMember, ClusterStatus, Completed, Control, ControlRequest, GetStatus, Heartbeat, ListBindings, PauseBinding,
-    RemoveMember, TakeSnapshot, TransferLeadership, TryBinding,
+    AddMember, ClusterStatus, Completed, Control, ControlRequest, GetStatus, Heartbeat, ListBindings, NodeBindings,
+    PauseBinding, RemoveMember, TakeSnapshot, TransferLeadership, TryBinding,
 };
 
 /// How often a leader attempts a membership change.
@@ -23,9 +24,36 @@ pub(super) trait Handler<R: Request> {
     fn handle(&self, request: R) -> impl Future<Output = Result<R::Response, String>> + Send;
 }
 
-impl Members {
-    /// Executes a request from another node, and returns the wire form of the response.
-    pub(in crate::peers) async fn serve(&self, request: ControlRequest) -> Result<Value, String> {
+/// This node's bindings, as far as other members can request anything of them.
+#[async_trait]
+pub trait BindingHost: Send + Sync {
+    /// Reports on the bindings.
+    fn list(&self) -> NodeBindings;
+
+    /// Pauses or resumes a binding in memory, and returns whether it runs here.
+    fn set_paused(&self, request: &PauseBinding) -> bool;
+
+    /// Executes a test request on a binding's target.
+    async fn execute(&self, request: &TryBinding) -> Value;
+}
+
+#[async_trait]
+impl Administration for Members {
+    fn membership(&self) -> &Membership {
+        &self.membership
+    }
+
+    async fn admit(&self, request: JoinRequest) {
+        let address = request.address.clone();
+        let Err(error) = self.membership.admit(request).await else { return };
+        let error = kubemq_runtime::chain(&error).to_string();
+        if std::mem::replace(&mut *self.last_rejection.lock(), error.clone()) != error {
+            tracing::warn!(address, error, "could not add a joining node to the cluster");
+        }
+    }
+
+    async fn serve(&self, request: Value) -> Result<Value, String> {
+        let request = serde_json::from_value(request).map_err(|_| "this version does not support that operation")?;
         match request {
             ControlRequest::Status => self.respond(GetStatus).await,
             ControlRequest::Transfer(request) => self.respond(request).await,
@@ -38,7 +66,9 @@ impl Members {
             ControlRequest::Try(request) => self.respond(request).await,
         }
     }
+}
 
+impl Members {
     async fn respond<R: Request<Transport = Control>>(&self, request: R) -> Result<Value, String>
     where
         Self: Handler<R>,
@@ -146,19 +176,19 @@ impl Handler<Heartbeat> for Members {
 
 impl Handler<PauseBinding> for Members {
     async fn handle(&self, request: PauseBinding) -> Result<bool, String> {
-        Ok(self.bindings.get().is_some_and(|bindings| bindings.pause_in_memory(&request.binding, request.is_paused)))
+        Ok(self.bindings.get().is_some_and(|bindings| bindings.set_paused(&request)))
     }
 }
 
 impl Handler<TryBinding> for Members {
     async fn handle(&self, request: TryBinding) -> Result<Value, String> {
         let bindings = self.bindings.get().ok_or("the node is not serving yet")?;
-        Ok(bindings.engine().request(&request.binding, request.payload.as_bytes()).await)
+        Ok(bindings.execute(&request).await)
     }
 }
 
 impl Handler<ListBindings> for Members {
     async fn handle(&self, _: ListBindings) -> Result<NodeBindings, String> {
-        Ok(self.bindings.get().map(LocalBindings::report).unwrap_or_default())
+        Ok(self.bindings.get().map(|bindings| bindings.list()).unwrap_or_default())
     }
 }

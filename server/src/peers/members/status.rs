@@ -20,8 +20,10 @@ impl Members {
     /// Returns this node's view of the cluster.
     pub(super) async fn local_view(&self, status: &Status) -> ClusterStatus {
         let probes = status.members().map(|(id, _)| async move { (id, self.probe_health(id, status).await) });
-        let health: BTreeMap<u64, Health> = join_all(probes.collect::<Vec<_>>()).await.into_iter().collect();
-        let (names, last) = (self.membership.names(), status.last.unwrap_or(0));
+        let mut health = BTreeMap::new();
+        health.extend(join_all(probes.collect::<Vec<_>>()).await);
+        let names = self.membership.names();
+        let last = status.last.unwrap_or(0);
         let members = status.voters.iter().chain(&status.learners).map(|(id, member)| {
             let Health { problem, is_replica } = health.get(id).cloned().unwrap_or_default();
             let role = match (status.leader == Some(*id), status.voters.contains_key(id)) {
@@ -46,7 +48,7 @@ impl Members {
         ClusterStatus {
             id: self.membership.identity().cluster_id(),
             term: status.term,
-            protocol: self.version(status),
+            protocol: self.version(),
             last,
             committed: status.committed.map_or(0, |id| id.index),
             quorum: !status.is_leader() || status.quorum_contact,

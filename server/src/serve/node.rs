@@ -1,0 +1,99 @@
+//! Starts a node on the data directory.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use kubemq_node::node::{Node, Options};
+use kubemq_node::types::routing::Routing;
+use kubemq_raft::network::NoPeers;
+use kubemq_runtime::OnFailure;
+use kubemq_wire::auth::Security;
+use tokio::net::TcpListener;
+
+use super::environment::{NodeEnvironment, OpenedDataDir, open};
+use super::member::{self, Member};
+use super::{ServerError, memory, profile};
+use crate::config::Config;
+use crate::data_dir::DataDir;
+use crate::peers::Cluster;
+use crate::power::RunningMarker;
+
+/// A running node, and what it holds on its data directory.
+pub(super) struct StartedNode {
+    pub(super) node: Node,
+    /// `None` for a standalone node.
+    pub(super) member: Option<Member>,
+    pub(super) data_dir: DataDir,
+    pub(super) running: RunningMarker,
+}
+
+/// Locks the data directory and starts a node on it. A standalone node can serve calls when this returns, whereas a
+/// cluster node continues joining in the background.
+pub(super) async fn start(
+    config: &Config,
+    cluster: Option<(Cluster, TcpListener)>,
+    environment: &NodeEnvironment,
+    security: &Security,
+    routing: Routing,
+) -> Result<StartedNode, ServerError> {
+    let runtime = &environment.runtime;
+    let membership = cluster.as_ref().map(|(cluster, _)| (cluster.name.clone(), cluster.is_explicit));
+    let opening = open(environment.clone(), membership);
+    let opened = runtime.tasks.spawn_thread("data-directory", OnFailure::Log, opening).await;
+    let OpenedDataDir { data_dir, is_in_cluster, lost_power } =
+        opened.map_err(|_| ServerError::Task { task: "data-directory" })??;
+
+    let options = Options { access: security.access().clone(), routing, ..options(config, environment.data.clone()) };
+    let starting = Box::pin(async {
+        if let Some((cluster, listener)) = cluster.filter(|_| is_in_cluster) {
+            let options = Options { profile: profile::profile(config, &cluster.plan.name), ..options };
+            let (node, member, running) = member::start(cluster, listener, environment, options, lost_power).await?;
+            return Ok((node, Some(member), running));
+        }
+        let running = environment.mark_running().await?;
+        // After a power loss, the index may refer to messages that were lost.
+        let node = Node::start(options, environment.resources(Arc::new(NoPeers), lost_power)).await?;
+        node.ready().await;
+        Ok((node, None, running))
+    });
+    let node = tokio::select! {
+        biased;
+        task = runtime.tasks.failure() => Err(ServerError::Task { task }),
+        started = starting => started,
+    };
+    // A failed task is the root cause, so report it rather than the errors that follow from it.
+    let (node, member, running) = match runtime.tasks.failure().now_or_never() {
+        Some(task) => Err(ServerError::Task { task }),
+        None => node,
+    }?;
+    Ok(StartedNode { node, member, data_dir, running })
+}
+
+fn options(config: &Config, data: PathBuf) -> Options {
+    let index_bytes = config.memory.index_bytes.unwrap_or_else(memory::default_index_bytes);
+    Options {
+        log: kubemq_storage::log::Options {
+            segment_bytes: config.segment_bytes,
+            tail_cache_bytes: config.memory.tail_cache_bytes,
+            page_cache_bytes: config.memory.page_cache_bytes,
+            reserve_bytes: config.memory.free_disk_bytes,
+            sync_policy: config.flush,
+            ..kubemq_storage::log::Options::default()
+        },
+        raft: kubemq_raft::Options { snapshot_idle: config.snapshot_idle, ..kubemq_raft::Options::new(0) },
+        queue: config.queue.clone(),
+        pubsub: config.pubsub.clone(),
+        retention: config.retention.clone(),
+        subscriptions: config.subscriptions,
+        compatibility: config.compatibility,
+        index_bytes,
+        max_channels: Some(config.memory.max_channels.unwrap_or_else(|| memory::default_max_channels(index_bytes))),
+        key_bytes: config.memory.key_bytes.unwrap_or(index_bytes),
+        rules: config.rules.items.clone(),
+        schedules: config.schedules.items.clone(),
+        index_goal_bytes: index_bytes / 2,
+        scrub: config.scrub,
+        ..Options::new(data)
+    }
+}

@@ -1,0 +1,168 @@
+//! The ports of the process: they open before the node starts, and close when it stops.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::OptionFuture;
+use kubemq_listener::bind::{self, BindError, listen};
+use kubemq_node::membership::Verdict;
+use kubemq_node::node::Node;
+use kubemq_runtime::sync::watch;
+use kubemq_runtime::{OnFailure, Runtime, Task};
+use kubemq_storage::Error as StorageError;
+use kubemq_wire::admission::{Admission, IngestBudget, Phase};
+use kubemq_wire::auth::Security;
+use kubemq_wire::grpc::server as grpc;
+use kubemq_wire::rest;
+use tokio::net::TcpListener;
+
+use super::member::Member;
+use super::ready::Addresses;
+use super::signals::Signals;
+use super::warnings::warn_if_insecure;
+use super::{ServerError, grpc_services};
+use crate::admin::{self, NodeHandles};
+use crate::config::Config;
+
+/// The part of the shutdown grace period that is reserved for the process to exit.
+pub(super) const EXIT_MARGIN: Duration = Duration::from_millis(300);
+
+/// Why a serving node stops.
+pub(super) enum StopReason {
+    Signal(&'static str),
+    Verdict(Verdict),
+}
+
+/// The bound sockets of the three client-facing ports.
+pub(super) struct Listeners {
+    http: TcpListener,
+    grpc: TcpListener,
+    rest: Option<TcpListener>,
+    addresses: Addresses,
+}
+
+impl Listeners {
+    /// Binds the ports, and warns if they are insecure.
+    pub(super) fn bind(config: &Config, security: &Security) -> Result<Self, BindError> {
+        let (http, http_address) = listen("HTTP", config.api.address, "--http-port")?;
+        let (grpc, grpc_address) = listen("gRPC", config.grpc.address, "--grpc-port")?;
+        warn_if_insecure(&config.security, grpc_address);
+        if config.security.is_api_open && !security.authenticates() && bind::is_reachable_remotely(http_address) {
+            tracing::warn!("api.open is set: anyone who can reach {http_address} can read and delete messages");
+        }
+        let (rest, rest_address) = rest_listener(config)?.unzip();
+        let addresses = Addresses { grpc: grpc_address, rest: rest_address, http: http_address };
+        Ok(Self { http, grpc, rest, addresses })
+    }
+}
+
+/// Binds the REST port. If that fails and the port was not set explicitly, the node runs without REST.
+fn rest_listener(config: &Config) -> Result<Option<(TcpListener, SocketAddr)>, BindError> {
+    if !config.rest.enable {
+        return Ok(None);
+    }
+    match listen("REST", config.rest.address, "--rest-port") {
+        Ok(listening) => Ok(Some(listening)),
+        Err(error) if !config.rest.port_is_explicit => {
+            tracing::warn!("REST is disabled: {error}");
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// The listeners and shared state around a node.
+pub(super) struct Process {
+    pub(super) runtime: Runtime,
+    pub(super) addresses: Addresses,
+    pub(super) admission: Arc<Admission>,
+    pub(super) grpc_options: grpc::GrpcOptions,
+    pub(super) phase: watch::Sender<Phase>,
+    pub(super) handles: NodeHandles,
+    grpc: Task<()>,
+    rest: Option<Task<()>>,
+    http: Task<()>,
+}
+
+impl Process {
+    /// Starts serving on all ports, initially without a node.
+    pub(super) fn start(config: &Config, runtime: Runtime, security: &Security, listeners: Listeners) -> Self {
+        let Listeners { http, grpc, rest, addresses } = listeners;
+        let grpc_options = grpc::GrpcOptions {
+            max_message_bytes: config.grpc.body_limit,
+            ingest: IngestBudget::new(config.memory.ingest_bytes),
+            host: config.host.clone(),
+            version: config.grpc.version.clone(),
+            management_port: addresses.http.port(),
+            ..grpc::GrpcOptions::default()
+        };
+        let setup = admin::Setup {
+            grpc_port: addresses.grpc.port(),
+            rest_port: addresses.rest.map(|address| address.port()),
+            settings: crate::config::listing(config),
+            retention: config.retention.clone(),
+        };
+        let (phase, phases) = watch::channel(Phase::Starting);
+        let admission = grpc::new_admission(&grpc_options, runtime.clone(), security.clone(), phases);
+        let handles = NodeHandles::default();
+        let serving = admin::serve(http, Arc::clone(&admission), handles.clone(), setup);
+        let http = runtime.tasks.spawn("http", OnFailure::Log, serving);
+        let rest = rest.map(|listener| {
+            let serving = rest::serve(listener, Arc::clone(&admission), config.rest.options.clone());
+            runtime.tasks.spawn("rest", OnFailure::StopNode, serving)
+        });
+        let services = grpc_services::routes(Arc::clone(&admission));
+        let serving = grpc::serve(grpc, grpc_options.clone(), Arc::clone(&admission), services);
+        let grpc = runtime.tasks.spawn("grpc", OnFailure::StopNode, serving);
+        Self { runtime, addresses, admission, grpc_options, phase, handles, grpc, rest, http }
+    }
+
+    /// Waits for a reason to stop, or a fatal error.
+    pub(super) async fn serve(
+        &mut self,
+        node: &Node,
+        member: Option<&Member>,
+        signals: &mut Signals,
+    ) -> Result<StopReason, ServerError> {
+        let mut log = node.log().failure();
+        let failed = async {
+            log.wait_for(Option::is_some).await.ok();
+            log.borrow().clone().unwrap_or(StorageError::Closed)
+        };
+        tokio::select! {
+            biased;
+            signal = signals.next() => Ok(StopReason::Signal(signal)),
+            Some(verdict) = OptionFuture::from(member.map(Member::verdict)) => Ok(StopReason::Verdict(verdict)),
+            error = failed => Err(ServerError::Log(error)),
+            task = self.runtime.tasks.failure() => Err(ServerError::Task { task }),
+            _ = &mut self.grpc => Err(ServerError::Task { task: "grpc" }),
+            _ = &mut self.http => Err(ServerError::Task { task: "http" }),
+        }
+    }
+
+    /// Stops the node within the grace period: new calls are rejected, calls in progress finish, and everything is
+    /// fsynced. Returns whether it finished in time.
+    pub(super) async fn stop(&mut self, node: Node, grace: Duration) -> bool {
+        self.phase.send(Phase::Stopping(node.gateway().clone()));
+        let grpc = &mut self.grpc;
+        let engine = self.handles.engine.get();
+        let rest = OptionFuture::from(self.rest.take());
+        let bindings = async {
+            if let Some(engine) = engine {
+                engine.stop(grace / 2).await;
+            }
+        };
+        let stopping = async {
+            // The runtime has logged a task that ended without a result.
+            let (_grpc, _rest, ()) = tokio::join!(grpc, rest, bindings);
+            Box::pin(node.stop()).await;
+        };
+        let has_stopped = self.runtime.clock.timeout(grace.saturating_sub(EXIT_MARGIN), stopping).await.is_ok();
+        if !has_stopped {
+            tracing::warn!(grace_seconds = grace.as_secs(), "shutdown exceeded the grace period and was aborted");
+        }
+        self.http.abort();
+        has_stopped
+    }
+}

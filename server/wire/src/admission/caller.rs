@@ -1,0 +1,125 @@
+//! Identifies the caller of a call.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use axum::http::{Extensions, HeaderMap};
+use kubemq_node::session::{Caller, Deadline, Identity, ResponseLimit, Role};
+use kubemq_proto::strings::Rejection;
+
+use super::Admission;
+use crate::auth::{Authenticated, ConnectionInfo};
+
+/// Request-response methods, which keep running during shutdown until no request is waiting for a response.
+const REQUEST_RESPONSE_METHODS: [&str; 3] = ["SendRequest", "SendResponse", "SubscribeToRequests"];
+
+/// An incoming call whose message has not been read yet.
+pub(crate) struct IncomingCall<'a> {
+    /// The gRPC name of the API method, whatever the transport. `None` for calls outside the API.
+    pub(crate) method: Option<&'a str>,
+    pub(crate) headers: &'a HeaderMap,
+    /// Contains a [`ConnectionInfo`].
+    pub(crate) extensions: &'a Extensions,
+    /// Whether the call needs no authentication.
+    pub(crate) is_public: bool,
+}
+
+impl Admission {
+    /// Authenticates a call and returns its caller, or the reason for rejecting it.
+    ///
+    /// This is the only place that turns credentials into a [`Caller`]: the token in the headers (or gRPC metadata),
+    /// and the client certificate in the [`ConnectionInfo`]. Every listener calls it once for each call, before the
+    /// message is read, and once when a stream or WebSocket is opened. A [`Session`](kubemq_node::session::Session)
+    /// authorizes its operations by the resulting [`Caller::identity`].
+    pub(crate) async fn authenticate(&self, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
+        match self.caller(call) {
+            Ok(caller) => Ok(caller),
+            Err(rejection) => Box::pin(self.retry_or_reject(rejection, call)).await,
+        }
+    }
+
+    fn caller(&self, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
+        let peer = call.extensions.get::<ConnectionInfo>().map_or_else(Cow::default, Cow::Borrowed);
+        let Authenticated { client, expires_at: until, .. } = match call.is_public {
+            true => Authenticated::default(),
+            false => self.security.authenticate(call.headers, &peer)?,
+        };
+        let is_request_response = call.method.is_some_and(|method| REQUEST_RESPONSE_METHODS.contains(&method));
+        let stop = if is_request_response { &self.final_stop } else { &self.stop };
+        let deadline = timeout(call.headers).map(|time| Deadline::after(time, self.runtime.clock.now()));
+        Ok(Caller {
+            identity: client.map(Identity::of).unwrap_or_default(),
+            access: self.security.access().clone(),
+            role: Role::Client,
+            address: peer.address,
+            credentials_expire_at: until,
+            connection: peer.connection.clone(),
+            deadline: deadline.unwrap_or_default(),
+            response_limit: ResponseLimit::default(),
+            reports_writes: false,
+            idempotency_key: None,
+            stop: stop.clone(),
+        })
+    }
+
+    /// Handles a failed authentication. Retries it if the token's key has just been fetched; otherwise delays the
+    /// rejection.
+    async fn retry_or_reject(&self, rejection: Rejection, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
+        if self.security.refresh_keys_for(call.headers).await {
+            return self.caller(call);
+        }
+        let address = call.extensions.get::<ConnectionInfo>().and_then(|peer| peer.address);
+        self.security.failures().add(&rejection.to_string(), address).await;
+        Err(rejection)
+    }
+}
+
+/// Parses the `grpc-timeout` header. An invalid value means no timeout.
+fn timeout(headers: &HeaderMap) -> Option<Duration> {
+    let value = headers.get("grpc-timeout")?.to_str().ok()?;
+    let (digits, unit) = value.split_at_checked(value.len().checked_sub(1)?)?;
+    if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
+        return None;
+    }
+    let number: u64 = digits.parse().ok()?;
+    Some(match unit {
+        "H" => Duration::from_secs(number * 3600),
+        "M" => Duration::from_secs(number * 60),
+        "S" => Duration::from_secs(number),
+        "m" => Duration::from_millis(number),
+        "u" => Duration::from_micros(number),
+        "n" => Duration::from_nanos(number),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn grpc_timeout_header_is_parsed() {
+        let rows = [
+            ("5S", Some(Duration::from_secs(5))),
+            ("2H", Some(Duration::from_secs(7200))),
+            ("3M", Some(Duration::from_secs(180))),
+            ("100m", Some(Duration::from_millis(100))),
+            ("99999999n", Some(Duration::from_nanos(99_999_999))),
+            ("7u", Some(Duration::from_micros(7))),
+            ("123456789S", None),
+            ("S", None),
+            ("", None),
+            ("-1S", None),
+            ("5s", None),
+            ("5", None),
+        ];
+        for (value, expected) in rows {
+            let mut headers = HeaderMap::new();
+            headers.insert("grpc-timeout", HeaderValue::from_str(value).unwrap());
+            assert_eq!(timeout(&headers), expected, "{value}");
+        }
+        assert_eq!(timeout(&HeaderMap::new()), None);
+    }
+}

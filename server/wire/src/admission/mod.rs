@@ -1,0 +1,157 @@
+//! Admission control. Every call passes through here, whichever listener received it.
+//!
+//! It tracks the process's lifecycle ([`Phase`]), authenticates callers (`Admission::authenticate`), bounds the memory
+//! of requests ([`IngestBudget`], `elements`), counts the calls in progress, and records their latency
+//! ([`Durations`]). An admitted caller gets a [`Session`], which checks its permissions.
+
+mod caller;
+mod durations;
+pub(crate) mod elements;
+mod in_progress;
+mod phase;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+pub use kubemq_listener::ingest::IngestBudget;
+use kubemq_node::membership::Membership;
+use kubemq_node::session::stream::Stop;
+use kubemq_node::session::{Gateway, Session};
+use kubemq_proto::strings::Rejection;
+use kubemq_runtime::sync::{Semaphore, watch};
+use kubemq_runtime::{Instant, Runtime, UnixNanos};
+
+use crate::auth::Security;
+
+pub(crate) use self::caller::IncomingCall;
+pub use self::durations::Durations;
+pub(crate) use self::in_progress::{CallGuard, InProgress};
+pub use self::phase::Phase;
+
+/// How long a call waits for the node to start.
+pub const STARTUP_WAIT: Duration = Duration::from_secs(60);
+/// The max number of calls that wait for it. Further ones are rejected.
+pub const MAX_CALLS_AWAITING_STARTUP: usize = 10_000;
+/// The max size of a request that carries no message, such as a receive. It is kept for as long as the call waits.
+pub const MAX_CONTROL_REQUEST_BYTES: usize = 4 * 1024 * 1024;
+/// The method that responders use to send a response.
+const RESPONSE_METHOD: &str = "SendResponse";
+
+/// The information that a ping reports about the node.
+#[derive(Clone, Debug)]
+pub struct ServerInfo {
+    /// The host name.
+    pub host: String,
+    /// The version reported to clients.
+    pub version: String,
+    /// The start time, by the wall clock.
+    pub started: UnixNanos,
+    /// The start time, by the monotonic clock.
+    pub started_at: Instant,
+    pub(crate) management_port: u16,
+}
+
+/// State shared by all calls to one server.
+pub struct Admission {
+    /// The node's time, randomness and tasks.
+    pub runtime: Runtime,
+    /// Authentication and authorization.
+    pub security: Security,
+    /// What a ping reports.
+    pub server_info: ServerInfo,
+    /// Raised when the node stops. It ends streams and calls that are waiting for messages.
+    pub stop: Stop,
+    /// Raised after that, once all calls have finished or the grace period is over. It ends responders' streams and
+    /// requests that are still waiting for a response.
+    pub(crate) final_stop: Stop,
+    /// The budget from which requests reserve memory.
+    pub ingest: IngestBudget,
+    pub(crate) durations: Durations,
+    /// Cluster membership. Never set on a standalone node.
+    pub membership: OnceLock<Membership>,
+    /// The calls that shutdown waits for.
+    pub(crate) calls: InProgress,
+    /// The open WebSockets, which get time to close after that.
+    pub(crate) web_sockets: InProgress,
+    phase: watch::Receiver<Phase>,
+    startup_waiters: Semaphore,
+}
+
+impl Admission {
+    pub(crate) fn new(
+        runtime: Runtime,
+        security: Security,
+        server_info: ServerInfo,
+        ingest: IngestBudget,
+        durations: Durations,
+        phase: watch::Receiver<Phase>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            runtime,
+            security,
+            server_info,
+            stop: Stop::new(),
+            final_stop: Stop::new(),
+            ingest,
+            durations,
+            phase,
+            membership: OnceLock::new(),
+            calls: InProgress::default(),
+            web_sockets: InProgress::default(),
+            startup_waiters: Semaphore::new(MAX_CALLS_AWAITING_STARTUP),
+        })
+    }
+
+    /// Admits an API call and returns the caller's session. It authenticates first, so that unauthenticated callers
+    /// learn nothing about the node's state. If the node is still starting, it waits.
+    pub(crate) async fn admit(&self, call: &IncomingCall<'_>) -> Result<Session, Rejection> {
+        let caller = self.authenticate(call).await?;
+        let is_starting = matches!(*self.phase.borrow(), Phase::Starting);
+        if is_starting {
+            Box::pin(self.wait_for_startup(caller.deadline.expires_at())).await;
+        }
+        let gateway = match &*self.phase.borrow() {
+            Phase::Starting | Phase::Failed => return Err(Rejection::NotReady),
+            // Responses are still accepted, because a call in progress may be waiting for one.
+            Phase::Stopping(_) if call.method != Some(RESPONSE_METHOD) => return Err(Rejection::Shutdown),
+            Phase::Serving(gateway) | Phase::Stopping(gateway) => gateway.clone(),
+        };
+        Ok(gateway.session(caller))
+    }
+
+    async fn wait_for_startup(&self, deadline: Option<Instant>) {
+        let Ok(_waiting) = self.startup_waiters.try_acquire() else { return };
+        let clock = &self.runtime.clock;
+        let mut phase = self.phase.clone();
+        let until = clock.now() + STARTUP_WAIT;
+        let started = async { phase.wait_for(|phase| !matches!(phase, Phase::Starting)).await.is_ok() };
+        clock.timeout_at(deadline.map_or(until, |deadline| deadline.min(until)), started).await.ok();
+    }
+
+    /// Returns the current lifecycle phase.
+    pub fn phase(&self) -> Phase {
+        self.phase.borrow().clone()
+    }
+
+    /// Returns whether clients should be routed to this node.
+    pub fn is_ready(&self) -> bool {
+        matches!(self.phase(), Phase::Serving(gateway) if gateway.replica().is_ready())
+            && self.membership.get().is_none_or(Membership::is_admitted)
+    }
+
+    /// Waits until the node has started, and returns its gateway if it is serving.
+    pub async fn serving(&self) -> Option<Gateway> {
+        self.phase.clone().wait_for(|phase| !matches!(phase, Phase::Starting)).await.ok();
+        if let Phase::Serving(gateway) = self.phase() { Some(gateway) } else { None }
+    }
+
+    /// Waits until the node starts shutting down or the phase's sender is dropped.
+    pub async fn stopping(&self) {
+        let mut phase = self.phase.clone();
+        // If the sender is gone, the node will never serve again either.
+        phase.wait_for(|phase| matches!(phase, Phase::Stopping(_))).await.ok();
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,36 @@
+//! What is known about a caller, before and after authentication.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use kubemq_node::session::ObservedSizes;
+use kubemq_node::types::connection::Connection;
+use kubemq_runtime::Instant;
+
+/// Information about a call's connection. The listener adds it to the extensions of each request.
+#[derive(Clone, Debug, Default)]
+pub struct ConnectionInfo {
+    /// The node's record of the connection.
+    pub connection: Connection,
+    /// The response sizes that the client has accepted and rejected.
+    pub seen: ObservedSizes,
+    /// The client's IP address.
+    pub address: Option<IpAddr>,
+    /// The name in the client's verified certificate.
+    pub certificate: Option<Arc<str>>,
+    /// Whether the client connected to a port that only this machine can reach.
+    pub is_loopback_port: bool,
+}
+
+/// The result of authenticating a caller.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Authenticated {
+    /// The only `ClientID` that the caller may use. With `None`, any is allowed.
+    pub client: Option<Arc<str>>,
+    /// When the credentials expire. The caller's open streams end at that time.
+    pub expires_at: Option<Instant>,
+    /// The groups that the caller's token lists.
+    pub groups: Arc<[String]>,
+    /// Whether the token is from the identity provider of the dashboard.
+    pub is_signed_in: bool,
+}

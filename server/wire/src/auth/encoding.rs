@@ -1,0 +1,35 @@
+//! The encodings in which keys, certificates and policies may be given.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kubemq_schema::file::{decode_exactly, without_bom};
+
+/// Decodes the text from base64 if only the decoded form starts with one of the expected prefixes; otherwise returns it
+/// unchanged, except for a byte order mark. Tools that generate cluster configuration encode it in base64.
+#[must_use]
+pub fn decode_if_base64(text: &str, prefixes: &[&str]) -> String {
+    let text = without_bom(text);
+    let has_prefix = |text: &str| prefixes.iter().any(|prefix| text.trim_start().starts_with(prefix));
+    if has_prefix(text) {
+        return text.to_owned();
+    }
+    let joined: String = text.split_whitespace().collect();
+    let plain = STANDARD.decode(joined).ok().and_then(|bytes| decode_exactly(bytes).ok());
+    plain.as_deref().map(without_bom).filter(|plain| has_prefix(plain)).unwrap_or(text).to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_may_be_in_base64() {
+        let prefixes = ["-----BEGIN ", "["];
+        assert_eq!(decode_if_base64("[1]", &prefixes), "[1]");
+        assert_eq!(decode_if_base64(&STANDARD.encode("[1]"), &prefixes), "[1]");
+        assert_eq!(decode_if_base64("\u{feff}[1]", &prefixes), "[1]");
+        assert_eq!(decode_if_base64(&STANDARD.encode("\u{feff}[1]"), &prefixes), "[1]");
+        assert_eq!(decode_if_base64("neither", &prefixes), "neither");
+        assert_eq!(decode_if_base64(&STANDARD.encode("neither"), &prefixes), STANDARD.encode("neither"));
+    }
+}

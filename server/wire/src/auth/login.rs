@@ -1,0 +1,67 @@
+//! Signing in to the dashboard with OpenID Connect. The browser gets an ID token from the provider and sends it as a
+//! bearer token. Such a token counts only on the management port.
+
+use axum::http::HeaderMap;
+use kubemq_proto::strings::Rejection;
+
+use super::security::token;
+use super::tokens::TokenError;
+use super::{Authenticated, ConnectionInfo, Security};
+
+/// The identity provider of the dashboard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoginOptions {
+    /// The provider's URL, as its tokens state it.
+    pub issuer: String,
+    /// The id of the public client.
+    pub client_id: String,
+    /// The claim that names the user.
+    pub name_claim: String,
+    /// The claim that lists the user's groups.
+    pub groups_claim: String,
+    /// The scopes that the dashboard requests.
+    pub scopes: Vec<String>,
+    /// The origins that the dashboard may call: the issuer's, and that of its token endpoint.
+    pub origins: Vec<String>,
+}
+
+impl Security {
+    /// Returns the identity provider of the dashboard, if it has one.
+    pub fn login(&self) -> Option<&LoginOptions> {
+        self.0.login.as_ref().map(|(options, _)| options)
+    }
+
+    /// Authenticates a caller of the management port: by an ID token of the dashboard's provider, or else like any
+    /// client.
+    ///
+    /// # Errors
+    ///
+    /// If credentials are missing or invalid.
+    pub fn authenticate_operator(
+        &self,
+        headers: &HeaderMap,
+        peer: &ConnectionInfo,
+    ) -> Result<Authenticated, Rejection> {
+        let (Some((_, verifier)), Ok(token)) = (&self.0.login, token(headers)) else {
+            return self.authenticate(headers, peer);
+        };
+        let error = match verifier.verify(token, self.unix_seconds()) {
+            Ok(claims) => return Ok(Authenticated { is_signed_in: true, ..self.authenticated(claims) }),
+            Err(error) => error,
+        };
+        let is_foreign = matches!(
+            error,
+            TokenError::Algorithm(_) | TokenError::UnknownKey | TokenError::NoKeys | TokenError::Signature
+        );
+        let rejection = Rejection::AuthenticationFailed(error.to_string());
+        if !self.accepts_tokens() {
+            return Err(rejection);
+        }
+        self.authenticate(headers, peer).map_err(|as_client| if is_foreign { as_client } else { rejection })
+    }
+
+    /// Like [`Security::refresh_keys_for`], for the keys of the dashboard's provider.
+    pub async fn refresh_login_keys_for(&self, headers: &HeaderMap) -> bool {
+        self.refresh(self.0.login.as_ref().map(|(_, verifier)| verifier), headers).await
+    }
+}

@@ -1,0 +1,268 @@
+//! The checks that a connection and a call must pass.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, header};
+use kubemq_listener::accept::{self, Peer};
+use kubemq_listener::browser::{self, ForeignHost};
+use kubemq_listener::open_files::{FDS_RESERVED_FROM_CLIENTS, FDS_RESERVED_FROM_OPERATORS};
+use kubemq_listener::tls::{NameField, certificate_name};
+use kubemq_node::types::access::Access;
+use kubemq_proto::strings::Rejection;
+use kubemq_runtime::{Clock, Runtime};
+
+use super::tokens::{CLOCK_SKEW_SECONDS, Claims, TokenError};
+use super::{AuthFailures, Authenticated, ConnectionInfo, LoginOptions, NANOS_PER_SECOND, Verifier};
+
+/// The port that a connection arrived on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Port {
+    /// gRPC: HTTP/2 only.
+    Grpc,
+    /// REST and WebSocket.
+    Rest,
+    /// The management API. Health probes have no certificate, so a caller without one connects as unauthenticated.
+    Management,
+}
+
+/// Returns the TLS configuration of a port.
+pub type TlsForPort = Box<dyn Fn(Port) -> Arc<dyn accept::Tls> + Send + Sync>;
+
+/// A request may come from a foreign web page.
+#[derive(Debug, thiserror::Error)]
+pub enum BrowserError {
+    /// Its `Host` is not one of this node.
+    #[error(transparent)]
+    Host(#[from] ForeignHost),
+    /// Its `Origin` is not allowed.
+    #[error("browser requests from this origin are not allowed")]
+    Origin,
+}
+
+/// What a [`Security`] checks.
+pub struct SecuritySettings {
+    /// The clock by which tokens expire.
+    pub clock: Clock,
+    /// Enables TLS on every port.
+    pub tls: Option<TlsForPort>,
+    /// Whether every caller needs a client certificate.
+    pub requires_client_certificate: bool,
+    /// Whether a client must use the name in its certificate as its `ClientID`.
+    pub client_id_from_certificate: bool,
+    /// The part of a client certificate that names the client.
+    pub certificate_name: NameField,
+    /// Requires a token on every call.
+    pub verifier: Option<Verifier>,
+    /// The identity provider of the dashboard, and the verifier of its tokens.
+    pub login: Option<(LoginOptions, Verifier)>,
+    /// The authorization policy.
+    pub access: Access,
+    /// The tracker of failed authentications.
+    pub failures: AuthFailures,
+    /// Whether every caller of the management port may read and change messages.
+    pub is_api_open: bool,
+    /// Whether unauthenticated callers may read metrics.
+    pub metrics_are_public: bool,
+    /// The admins: client names, and group names prefixed with `group:`.
+    pub admins: Vec<String>,
+    /// The accepted host names, in addition to addresses and `localhost`.
+    pub hosts: Vec<String>,
+}
+
+impl SecuritySettings {
+    /// Returns settings that check nothing.
+    #[must_use]
+    pub fn disabled(runtime: &Runtime) -> Self {
+        Self {
+            clock: runtime.clock.clone(),
+            tls: None,
+            requires_client_certificate: false,
+            client_id_from_certificate: false,
+            certificate_name: NameField::default(),
+            verifier: None,
+            login: None,
+            access: Access::default(),
+            failures: AuthFailures::new(runtime.clock.clone()),
+            is_api_open: false,
+            metrics_are_public: true,
+            admins: Vec::new(),
+            hosts: Vec::new(),
+        }
+    }
+}
+
+/// A node's TLS configuration, token verifier and policy. Clones share state.
+#[derive(Clone)]
+pub struct Security(pub(super) Arc<SecuritySettings>);
+
+impl Security {
+    /// Creates the checks for these settings.
+    #[must_use]
+    pub fn new(settings: SecuritySettings) -> Self {
+        Self(Arc::new(settings))
+    }
+
+    /// Returns an instance with all security disabled.
+    #[must_use]
+    pub fn disabled(runtime: &Runtime) -> Self {
+        Self::new(SecuritySettings::disabled(runtime))
+    }
+
+    /// Returns how a port accepts connections.
+    pub fn accept_options(&self, port: Port) -> accept::Options {
+        let (name, reserved_fds) = match port {
+            Port::Grpc => ("grpc-connection", FDS_RESERVED_FROM_CLIENTS),
+            Port::Rest => ("rest-connection", FDS_RESERVED_FROM_CLIENTS),
+            Port::Management => ("http-connection", FDS_RESERVED_FROM_OPERATORS),
+        };
+        let tls = self.0.tls.as_ref().map(|tls| tls(port));
+        accept::Options { reserved_fds, tls, ..accept::Options::new(name) }
+    }
+
+    /// Returns what the calls of a new connection know about their client.
+    pub fn connection_info(&self, peer: &Peer) -> ConnectionInfo {
+        ConnectionInfo {
+            address: Some(peer.address),
+            certificate: peer.certificate.as_ref().and_then(|leaf| certificate_name(leaf, self.0.certificate_name)),
+            is_loopback_port: peer.is_loopback_port,
+            ..ConnectionInfo::default()
+        }
+    }
+
+    /// Returns whether callers need a token or a certificate.
+    pub fn authenticates(&self) -> bool {
+        self.0.verifier.is_some() || self.0.requires_client_certificate
+    }
+
+    /// Returns the accepted host names, in addition to addresses and `localhost`.
+    pub fn hosts(&self) -> &[String] {
+        &self.0.hosts
+    }
+
+    /// Checks a request's `Host`. With authentication any is accepted, because a foreign page has no credentials.
+    pub fn check_host(&self, request: &Parts) -> Result<(), ForeignHost> {
+        if self.authenticates() { Ok(()) } else { browser::check_host(request, &self.0.hosts) }
+    }
+
+    /// Rejects a request that may come from a foreign web page, unless its origin is one of `origins`.
+    pub fn check_browser(&self, request: &Parts, origins: &[String]) -> Result<(), BrowserError> {
+        let is_loopback_port = request.extensions.get::<ConnectionInfo>().is_some_and(|peer| peer.is_loopback_port);
+        match self.check_host(request) {
+            Err(foreign) if is_loopback_port => Err(foreign.into()),
+            host if browser::accepts_origin(request, origins, host.is_ok()) => Ok(()),
+            _ => Err(BrowserError::Origin),
+        }
+    }
+
+    /// Returns the authorization policy.
+    pub fn access(&self) -> &Access {
+        &self.0.access
+    }
+
+    /// Returns the tracker of failed authentications.
+    pub fn failures(&self) -> &AuthFailures {
+        &self.0.failures
+    }
+
+    /// Returns whether unauthenticated callers may read metrics.
+    pub fn metrics_are_public(&self) -> bool {
+        self.0.metrics_are_public
+    }
+
+    /// Returns whether clients authenticate with tokens.
+    pub fn accepts_tokens(&self) -> bool {
+        self.0.verifier.is_some()
+    }
+
+    /// Returns whether every caller of the management port may read and change messages.
+    pub fn is_api_open(&self) -> bool {
+        self.0.is_api_open
+    }
+
+    /// Returns whether callers can prove a name, with a token or a certificate.
+    pub fn identifies_callers(&self) -> bool {
+        self.0.verifier.is_some() || (self.0.requires_client_certificate && self.0.client_id_from_certificate)
+    }
+
+    /// Returns whether `api.admins` lists the caller, by name or by group.
+    pub fn is_listed_admin(&self, caller: &Authenticated) -> bool {
+        self.0.admins.iter().any(|admin| match admin.strip_prefix("group:") {
+            Some(group) => caller.groups.iter().any(|own| own == group),
+            None => caller.client.as_deref() == Some(admin.as_str()),
+        })
+    }
+
+    /// Authenticates a caller by its client certificate and, if tokens are required, by the token in the headers.
+    ///
+    /// # Errors
+    ///
+    /// If credentials are missing or invalid, or the token and the certificate name different clients.
+    pub fn authenticate(&self, headers: &HeaderMap, peer: &ConnectionInfo) -> Result<Authenticated, Rejection> {
+        if self.0.requires_client_certificate && peer.certificate.is_none() {
+            let reason = "a client certificate is required, with a name in the field `security.certificateName`";
+            return Err(Rejection::AuthenticationFailed(reason.to_owned()));
+        }
+        let certificate_client = peer.certificate.clone().filter(|_| self.0.client_id_from_certificate);
+        let Some(verifier) = &self.0.verifier else {
+            return Ok(Authenticated { client: certificate_client, ..Authenticated::default() });
+        };
+        let token = token(headers)?;
+        let claims = verifier
+            .verify(token, self.unix_seconds())
+            .map_err(|reason| Rejection::AuthenticationFailed(reason.to_string()))?;
+        if let (Some(certificate_client), Some(token_client)) = (&certificate_client, &claims.client)
+            && certificate_client != token_client
+        {
+            let reason =
+                format!("the token is for the client {token_client}, but the certificate is for {certificate_client}");
+            return Err(Rejection::AuthenticationFailed(reason));
+        }
+        let by_token = self.authenticated(claims);
+        Ok(Authenticated { client: by_token.client.or(certificate_client), ..by_token })
+    }
+
+    pub(super) fn authenticated(&self, claims: Claims) -> Authenticated {
+        let wall = self.unix_seconds();
+        let remaining = |end: u64| Duration::from_secs(end.saturating_add(CLOCK_SKEW_SECONDS).saturating_sub(wall));
+        let expires_at = claims.expires.map(|end| self.0.clock.now() + remaining(end));
+        Authenticated { client: claims.client, expires_at, groups: claims.groups, is_signed_in: false }
+    }
+
+    /// Refetches the keys if the token names an unknown key, because the issuer may have rotated its keys. Returns
+    /// whether the token is now valid.
+    pub async fn refresh_keys_for(&self, headers: &HeaderMap) -> bool {
+        self.refresh(self.0.verifier.as_ref(), headers).await
+    }
+
+    pub(super) async fn refresh(&self, verifier: Option<&Verifier>, headers: &HeaderMap) -> bool {
+        let (Some(verifier), Ok(token)) = (verifier, token(headers)) else { return false };
+        let Some(refresh) = &verifier.refresh else { return false };
+        if !matches!(verifier.verify(token, self.unix_seconds()), Err(TokenError::UnknownKey | TokenError::NoKeys)) {
+            return false;
+        }
+        refresh().await;
+        verifier.verify(token, self.unix_seconds()).is_ok()
+    }
+
+    pub(super) fn unix_seconds(&self) -> u64 {
+        self.0.clock.wall().0 / NANOS_PER_SECOND
+    }
+}
+
+/// The header in which early SDKs send the token.
+const LEGACY_TOKEN_HEADER: &str = "x-kubemq-server-token";
+
+/// Extracts the token from the headers. It is either bare, as the SDKs send it over gRPC, or prefixed with `Bearer`.
+pub(super) fn token(headers: &HeaderMap) -> Result<&str, Rejection> {
+    let value =
+        headers.get(header::AUTHORIZATION).or_else(|| headers.get(LEGACY_TOKEN_HEADER)).ok_or(Rejection::NoToken)?;
+    let mut parts = value.to_str().unwrap_or(" ").split(' ');
+    match (parts.next(), parts.next(), parts.next()) {
+        (Some(""), None, _) => Err(Rejection::NoToken),
+        (Some(token), None, _) => Ok(token),
+        (Some(scheme), Some(token), None) if scheme.eq_ignore_ascii_case("Bearer") => Ok(token),
+        _ => Err(Rejection::TokenHeader),
+    }
+}

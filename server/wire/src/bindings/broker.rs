@@ -1,0 +1,297 @@
+//! The in-process implementation of the broker interface that bindings use.
+
+use std::borrow::Cow;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::poll_fn;
+use kubemq_connectors::broker::{
+    Broker, IncomingMessage, LocalBroker, Pattern, Policy, PortSettings, PubSubSubscriber, ReplyTo, RpcResponse, Start,
+    StoredConsumer, Subscription, TokenRequirements, Verifier,
+};
+use kubemq_connectors::middleware::trace::RequestTracer;
+use kubemq_connectors::{Failure, Message};
+use kubemq_node::session::{
+    self, Caller, Enqueue, Gateway, IdempotencyKey, Identity, Position, Relay, Request, RequestKind, Response, Session,
+    Subscriber,
+};
+use kubemq_node::types::access::Access;
+use kubemq_node::types::connection::Connection;
+use kubemq_proto::subscribe::CompatibilityMode;
+use kubemq_raft::Status;
+use kubemq_runtime::sync::watch;
+
+use super::failure::{classify, classify_stored};
+use super::stored::{QueueConsumer, StoredEvents};
+use super::traces::BindingTracer;
+use crate::admission::IngestBudget;
+use crate::auth::{self, Security, SignatureAlgorithm, TokenRules};
+
+/// The local node, its authorization policy and its gRPC address.
+pub struct NodeBroker {
+    gateway: Gateway,
+    access: Access,
+    address: SocketAddr,
+    raft_status: watch::Receiver<Status>,
+    ports: PortSettings,
+}
+
+impl NodeBroker {
+    /// Creates the interface for a node with the given gRPC address and Raft status.
+    #[must_use]
+    pub fn new(gateway: Gateway, access: Access, address: SocketAddr, raft_status: watch::Receiver<Status>) -> Self {
+        Self { gateway, access, address, raft_status, ports: PortSettings::default() }
+    }
+
+    /// Makes the ports of bindings share the node's ingest budget and security settings.
+    #[must_use]
+    pub fn with_ports(self, security: &Security, ingest: IngestBudget) -> Self {
+        let ports = PortSettings { ingest, hosts: security.hosts().to_vec(), authenticates: security.authenticates() };
+        Self { ports, ..self }
+    }
+}
+
+impl LocalBroker for NodeBroker {
+    fn client(&self, client: &str) -> Arc<dyn Broker> {
+        let caller = Caller { identity: Identity::of(client), access: self.access.clone(), ..Caller::default() };
+        let session = self.gateway.session(caller);
+        Arc::new(Client { relay: session.relay(), session, name: client.into() })
+    }
+
+    fn id(&self) -> String {
+        // All nodes of a cluster return the same value: the lowest member id, which rarely changes.
+        let status = self.raft_status.borrow();
+        let first = status.voters.keys().chain(status.learners.keys()).min().copied();
+        format!("{:x}", first.unwrap_or_else(|| self.gateway.replica().node()))
+    }
+
+    fn is_own_address(&self, address: &str) -> bool {
+        let Some((host, port)) = address.rsplit_once(':') else { return false };
+        let host = host.trim_matches(['[', ']']);
+        let is_local = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified() || ip == self.address.ip();
+        port.parse() == Ok(self.address.port())
+            && (host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(is_local))
+    }
+
+    fn port_settings(&self) -> PortSettings {
+        self.ports.clone()
+    }
+
+    fn tracer(&self, binding: &str) -> Option<Box<dyn RequestTracer>> {
+        Some(Box::new(BindingTracer { tracer: self.gateway.tracer()?.clone(), binding: binding.to_owned() }))
+    }
+
+    fn verifier(&self, tokens: &TokenRequirements) -> Result<Verifier, Failure> {
+        verifier(tokens, self.gateway.runtime().clock.clone())
+    }
+}
+
+/// Returns the verifier for the callers of a binding that has its own token key.
+///
+/// # Errors
+///
+/// A permanent [`Failure`] if the key or the algorithm is invalid.
+pub fn verifier(tokens: &TokenRequirements, clock: kubemq_runtime::Clock) -> Result<Verifier, Failure> {
+    let TokenRequirements { key, algorithm, issuers, audiences } = tokens;
+    let signature_algorithm =
+        algorithm.as_deref().map(SignatureAlgorithm::from_name).transpose().map_err(Failure::permanent)?;
+    let rules = TokenRules { audience: audiences.clone(), issuer: issuers.clone(), ..TokenRules::default() };
+    let verifier = auth::Verifier::with_key(key, signature_algorithm, rules);
+    let verifier = verifier.map_err(|error| Failure::permanent(format_args!("invalid token key: {error}")))?;
+    Ok(Arc::new(move |token| verifier.client_of(token, clock.wall())))
+}
+
+/// The client that one binding acts as.
+struct Client {
+    session: Session,
+    /// Sends the messages that already have a client id.
+    relay: Relay,
+    name: String,
+}
+
+impl Client {
+    /// Converts a message to send. It is from this client unless it names another.
+    fn outgoing(&self, message: Message) -> session::Message {
+        let Message { id, client, channel, metadata, body, tags, .. } = message;
+        let client = if client.is_empty() { self.name.clone() } else { client };
+        session::Message { id, client, channel, metadata, body, tags }
+    }
+
+    fn subscriber(&self, Subscription { channel, group, .. }: &Subscription) -> Subscriber {
+        Subscriber { client: self.name.clone(), channel: channel.clone(), group: group.clone() }
+    }
+}
+
+/// Converts a binding's start. Its time is in seconds, even if strict mode reads the times of clients as nanoseconds.
+fn position(start: Start) -> Position {
+    match start {
+        Start::New => Position::New,
+        Start::First => Position::First,
+        Start::Last => Position::Last,
+        Start::Sequence(sequence) => Position::Sequence(sequence),
+        Start::Time(seconds) => Position::at_time(seconds, CompatibilityMode::Lenient),
+        Start::Ago(seconds) => Position::seconds_ago(seconds),
+    }
+}
+
+#[async_trait]
+impl Broker for Client {
+    async fn send(&self, pattern: Pattern, message: Message, policy: &Policy) -> Result<(), Failure> {
+        self.send_keyed(pattern, message, policy, "").await.map(drop)
+    }
+
+    async fn send_keyed(
+        &self,
+        pattern: Pattern,
+        message: Message,
+        policy: &Policy,
+        key: &str,
+    ) -> Result<bool, Failure> {
+        let mut session = Cow::Borrowed(&self.session);
+        if let Some(key) = IdempotencyKey::new(key) {
+            session.to_mut().caller.idempotency_key = Some(key.with_generated_ids());
+        }
+        let is_relayed = !message.client.is_empty();
+        let message = self.outgoing(message);
+        let published = match pattern {
+            Pattern::Queue => {
+                let message = queue_message(message, policy);
+                if is_relayed { self.relay.send(message).await.map_err(classify)? } else { session.send(message).await }
+            }
+            Pattern::EventsStore if is_relayed => self.relay.store_event(message).await.map_err(classify)?,
+            Pattern::EventsStore => session.store_event(message).await.map_err(classify)?,
+            Pattern::Events if is_relayed => self.relay.send_event(message).map_err(classify)?,
+            Pattern::Events => self.session.send_event(message).map_err(classify)?,
+            Pattern::Commands | Pattern::Queries => {
+                return Err(Failure::permanent(
+                    "commands and queries must be sent as requests, not as one-way messages",
+                ));
+            }
+        };
+        published.result.map(|receipt| receipt.is_duplicate).map_err(classify_stored)
+    }
+
+    async fn enqueue_all(&self, messages: Vec<(Message, Policy)>) -> Vec<Result<(), Failure>> {
+        let messages: Vec<Enqueue> =
+            messages.into_iter().map(|(message, policy)| queue_message(self.outgoing(message), &policy)).collect();
+        let all = self.session.send_all(messages).await;
+        all.into_iter().map(|published| published.result.map(drop).map_err(classify_stored)).collect()
+    }
+
+    async fn request(&self, pattern: Pattern, message: Message, timeout: Duration) -> Result<RpcResponse, Failure> {
+        let is_relayed = !message.client.is_empty();
+        let kind = if pattern == Pattern::Queries { RequestKind::Query } else { RequestKind::Command };
+        let request = Request { kind, message: self.outgoing(message), timeout, ..Request::default() };
+        let response = if is_relayed { self.relay.request(request).await } else { self.session.request(request).await };
+        let Response { executed, reason, message, .. } = response.map_err(classify)?;
+        Ok(RpcResponse { executed, error: reason, metadata: message.metadata, body: message.body, tags: message.tags })
+    }
+
+    async fn open(&self, pattern: Pattern, subscription: &Subscription) -> Result<Box<dyn StoredConsumer>, Failure> {
+        let clock = self.session.runtime().clock.clone();
+        if pattern == Pattern::Queue {
+            let consumer = self.session.consumer(self.name.clone(), subscription.channel.clone()).map_err(classify)?;
+            return Ok(Box::new(QueueConsumer::new(consumer, clock)));
+        }
+        // Events that were received but not processed when the binding stops are delivered again.
+        let mut session = self.session.clone();
+        session.caller.connection = Connection::with_explicit_confirmation();
+        let events = session.subscribe_stored(&self.subscriber(subscription), position(subscription.start)).await;
+        Ok(Box::new(StoredEvents::new(events.map_err(classify_stored)?, clock)))
+    }
+
+    async fn subscribe(
+        &self,
+        pattern: Pattern,
+        subscription: &Subscription,
+    ) -> Result<Box<dyn PubSubSubscriber>, Failure> {
+        let subscriber = self.subscriber(subscription);
+        let subscription = match pattern {
+            Pattern::Commands => self.session.subscribe_requests(RequestKind::Command, &subscriber).await,
+            Pattern::Queries => self.session.subscribe_requests(RequestKind::Query, &subscriber).await,
+            _ => self.session.subscribe_events(&subscriber).await,
+        };
+        let expects_response = matches!(pattern, Pattern::Commands | Pattern::Queries);
+        Ok(Box::new(PubSubSubscription { subscription: subscription.map_err(classify)?, expects_response }))
+    }
+
+    async fn respond(&self, request: &ReplyTo, response: RpcResponse) -> Result<(), Failure> {
+        let RpcResponse { executed, error, metadata, body, tags } = response;
+        let id = request.id.clone();
+        let channel = request.reply_channel.clone();
+        let message = session::Message { id, client: self.name.clone(), channel, metadata, body, tags };
+        self.session.respond(Response { message, executed, reason: error, ..Response::default() }).map_err(classify)
+    }
+
+    /// Without a leader or free space nothing can be stored. Such an outage must not count against a message's retry
+    /// limit.
+    async fn probe(&self) -> Result<(), Failure> {
+        self.session.can_store().map_err(classify)
+    }
+}
+
+/// A pub/sub subscription to events, commands or queries.
+struct PubSubSubscription {
+    subscription: session::Subscription,
+    expects_response: bool,
+}
+
+impl PubSubSubscription {
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<IncomingMessage, Failure>> {
+        let encoded = match self.subscription.poll_next(cx) {
+            Poll::Pending => return Poll::Pending,
+            Poll::Ready(Ok(encoded)) => encoded,
+            Poll::Ready(Err(error)) => return Poll::Ready(Err(classify(error))),
+        };
+        let event_arrival = |event: session::DeliveredEvent| IncomingMessage {
+            message: to_message(event.message, 0, 0),
+            reply_to: None,
+        };
+        let arrival = if self.expects_response {
+            encoded.into_request().map(request_arrival)
+        } else {
+            encoded.into_event().map(event_arrival)
+        };
+        Poll::Ready(arrival.map_err(Failure::retryable))
+    }
+}
+
+#[async_trait]
+impl PubSubSubscriber for PubSubSubscription {
+    async fn next(&mut self) -> Result<IncomingMessage, Failure> {
+        poll_fn(|cx| self.poll_next(cx)).await
+    }
+}
+
+/// Converts a delivered message. The sequence and the time are 0 if it was not stored.
+pub(super) fn to_message(message: session::Message, sequence: u64, sent_at: i64) -> Message {
+    let session::Message { id, client, channel, metadata, body, tags } = message;
+    Message { id, channel, sequence, sent_at, client, metadata, body, tags }
+}
+
+fn request_arrival(Request { message, reply_to, timeout, .. }: Request) -> IncomingMessage {
+    let pending = ReplyTo { id: message.id.clone(), reply_channel: reply_to, timeout };
+    IncomingMessage { message: to_message(message, 0, 0), reply_to: Some(pending) }
+}
+
+fn queue_message(message: session::Message, policy: &Policy) -> Enqueue {
+    Enqueue { policy: (*policy != Policy::default()).then(|| session_policy(policy)), ..message.into() }
+}
+
+fn session_policy(policy: &Policy) -> session::Policy {
+    let Policy { expiration_seconds, delay_seconds, max_receive_count, dead_letter_queue } = policy.clone();
+    session::Policy { expiration_seconds, delay_seconds, max_receive_count, dead_letter_queue }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn start_time_is_in_seconds() {
+        assert_eq!(position(Start::Time(1_700_000_000)), Position::Time(1_700_000_000_000_000_000));
+    }
+}

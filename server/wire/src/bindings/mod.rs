@@ -1,0 +1,10 @@
+//! Gives the binding engine in-process access to the broker, without a socket and without copying bodies.
+
+mod broker;
+mod driver;
+mod failure;
+pub(crate) mod stored;
+mod traces;
+
+pub use self::broker::{NodeBroker, verifier};
+pub use self::driver::run_driver;

@@ -1,0 +1,176 @@
+//! Consumes stored messages for a binding, from a queue or from an events store.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::{join_all, poll_fn};
+use kubemq_connectors::Failure;
+use kubemq_connectors::broker::{Delivery, Policy, StoredConsumer};
+use kubemq_node::session::subscription::{StoredSubscription, WriteProgress};
+use kubemq_node::session::{self, Consumer, Dequeued, Fetch, Held, Submitted};
+use kubemq_node::types::traffic::TrafficRow;
+use kubemq_runtime::Clock;
+use parking_lot::Mutex;
+
+use super::broker::to_message;
+use super::failure::classify;
+
+/// The max bytes that a binding fetches at once, beyond the first message. It holds them for as long as its target is
+/// down.
+pub const MAX_FETCH_BYTES: u64 = 1024 * 1024;
+
+/// A queue consumer. When it is dropped, its unsettled messages are released and keep their positions.
+pub(super) struct QueueConsumer {
+    consumer: Consumer,
+    clock: Clock,
+    row: Arc<TrafficRow>,
+    /// The deliveries in flight, one batch per fetch.
+    held: Mutex<Vec<Held>>,
+}
+
+impl QueueConsumer {
+    pub(super) fn new(consumer: Consumer, clock: Clock) -> Self {
+        Self { row: consumer.traffic(), consumer, clock, held: Mutex::default() }
+    }
+
+    async fn take_until(&self, max: usize, wait: Duration) -> Result<Vec<Delivery>, Failure> {
+        let fetch =
+            Fetch { max, max_bytes: MAX_FETCH_BYTES, max_message_bytes: u64::MAX, deadline: self.clock.now() + wait };
+        let mut held = self.consumer.take(fetch).await.map_err(Failure::unavailable)?;
+        let messages: Vec<Dequeued> = held.messages().map_err(Failure::unavailable)?;
+        if messages.is_empty() {
+            return Ok(Vec::new());
+        }
+        let bytes = messages.iter().map(|dequeued| dequeued.message.body.len() as u64).sum();
+        self.row.add(messages.len() as u64, bytes, self.clock.wall());
+        self.held.lock().push(held);
+        Ok(messages.into_iter().map(delivery).collect())
+    }
+}
+
+#[async_trait]
+impl StoredConsumer for QueueConsumer {
+    async fn receive(&self, max_messages: usize, wait: Duration) -> Result<Vec<Delivery>, Failure> {
+        let available = self.take_until(max_messages, Duration::ZERO).await?;
+        if !available.is_empty() || wait.is_zero() {
+            return Ok(available);
+        }
+        // Ask for only one message, because a larger request would wait until the batch is full.
+        self.take_until(1, wait).await
+    }
+
+    async fn settle(&self, sequences: &[u64]) -> Result<(), Failure> {
+        let mut sequences = sequences.to_vec();
+        sequences.sort_unstable();
+        let submitted: Vec<Submitted> = {
+            let mut held = self.held.lock();
+            let submitted = held.iter_mut().filter_map(|held| {
+                let own: Vec<u64> =
+                    held.unsettled().filter(|sequence| sequences.binary_search(sequence).is_ok()).collect();
+                (!own.is_empty()).then(|| held.ack(&own))
+            });
+            let submitted = submitted.collect();
+            held.retain(|held| !held.is_settled());
+            submitted
+        };
+        join_all(submitted).await.into_iter().try_for_each(|outcomes| outcomes.map(drop).map_err(Failure::unavailable))
+    }
+
+    async fn nack(&self, sequence: u64) -> Result<(), Failure> {
+        let abandoned = {
+            let mut held = self.held.lock();
+            let holder = held.iter_mut().find(|held| held.holds(sequence));
+            let abandoned = holder.map(|held| held.abandon(&[sequence]));
+            held.retain(|held| !held.is_settled());
+            abandoned
+        };
+        let Some(abandoned) = abandoned else { return Ok(()) };
+        abandoned.await.map(drop).map_err(Failure::unavailable)
+    }
+}
+
+fn delivery(dequeued: Dequeued) -> Delivery {
+    let session::Policy { expiration_seconds, max_receive_count, dead_letter_queue, .. } =
+        dequeued.policy.unwrap_or_default();
+    Delivery {
+        message: to_message(dequeued.message, dequeued.sequence, dequeued.stored_at),
+        receive_count: dequeued.receive_count,
+        policy: Policy { expiration_seconds, delay_seconds: 0, max_receive_count, dead_letter_queue },
+        expires_at: dequeued.expires_at,
+    }
+}
+
+/// An events store subscriber. The binding's offset advances past the events that have been settled without a gap.
+pub(super) struct StoredEvents {
+    events: tokio::sync::Mutex<StoredSubscription>,
+    written: WriteProgress,
+    progress: Mutex<Progress>,
+    clock: Clock,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// The sequences in flight, and whether each is settled.
+    in_flight: VecDeque<(u64, bool)>,
+    /// The number of events settled before those.
+    settled: u64,
+}
+
+impl StoredEvents {
+    pub(super) fn new(events: StoredSubscription, clock: Clock) -> Self {
+        let written = events.write_progress();
+        Self { events: tokio::sync::Mutex::new(events), written, progress: Mutex::default(), clock }
+    }
+}
+
+#[async_trait]
+impl StoredConsumer for StoredEvents {
+    async fn receive(&self, max_messages: usize, wait: Duration) -> Result<Vec<Delivery>, Failure> {
+        let mut events = self.events.lock().await;
+        let mut frames = Vec::new();
+        let filling = poll_fn(|cx| {
+            while frames.len() < max_messages {
+                match events.poll_next(cx) {
+                    Poll::Ready(frame) => frames.push(frame),
+                    Poll::Pending => break,
+                }
+                if frames.last().is_some_and(Result::is_err) {
+                    break;
+                }
+            }
+            if frames.is_empty() { Poll::Pending } else { Poll::Ready(()) }
+        });
+        // Nothing is awaited after the first event arrives, so canceling this call loses no event.
+        self.clock.timeout(wait, filling).await.ok();
+        let mut deliveries = Vec::with_capacity(frames.len());
+        for frame in frames {
+            let event = frame.map_err(classify)?.into_event().map_err(Failure::retryable)?;
+            self.progress.lock().in_flight.push_back((event.sequence, false));
+            let message = to_message(event.message, event.sequence, event.stored_at);
+            deliveries.push(Delivery { message, receive_count: 1, ..Delivery::default() });
+        }
+        Ok(deliveries)
+    }
+
+    async fn settle(&self, sequences: &[u64]) -> Result<(), Failure> {
+        let mut progress = self.progress.lock();
+        for sequence in sequences {
+            if let Some(event) = progress.in_flight.iter_mut().find(|(in_flight, _)| in_flight == sequence) {
+                event.1 = true;
+            }
+        }
+        while progress.in_flight.front().is_some_and(|(_, is_settled)| *is_settled) {
+            progress.in_flight.pop_front();
+            progress.settled += 1;
+        }
+        self.written.record_written(progress.settled);
+        Ok(())
+    }
+
+    async fn nack(&self, _: u64) -> Result<(), Failure> {
+        Ok(())
+    }
+}

@@ -1,0 +1,333 @@
+//! A connection wrapper that tells its calls when the connection is lost and which data has reached the client. It also
+//! counts open connections.
+//!
+//! To a stream's handler, a stream that the client closed looks the same as one whose client disappeared. The
+//! difference is visible here, at the byte level: a client closes a stream cleanly while its connection is alive, or
+//! sends a GOAWAY frame. Some clients close their streams and then the connection at once, without a GOAWAY. The end of
+//! a connection is therefore reported after a short delay, so that the streams that were closed before it can finish
+//! first.
+//!
+//! To learn what has reached the client, we insert our own pings between the HTTP/2 library's frames. A ping goes in
+//! the same write as the data that it follows, so that even a client that disconnects immediately has read it. The
+//! library ignores the acks of these pings.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use kubemq_runtime::Clock;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use kubemq_node::session::ObservedSizes;
+use kubemq_node::types::connection::{Connection, Pinger};
+
+use super::dead_clients::{DeadClientDetector, Endpoints};
+use super::frames::{self, ClientFrame, Scanner};
+use crate::auth::ConnectionInfo;
+
+/// How long reporting the end of a connection is delayed.
+const CLOSE_DELAY: Duration = Duration::from_millis(20);
+
+/// A counter of open connections. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Connections(Arc<AtomicU64>);
+
+impl Connections {
+    /// Returns the number of open connections.
+    #[must_use]
+    pub fn open(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Wraps a connection's byte stream.
+pub(crate) struct MonitoredConnection<T> {
+    io: T,
+    clock: Clock,
+    connection: Connection,
+    connections: Connections,
+    scanner: Scanner,
+    received_goaway: bool,
+    ping: Ping,
+    pinger: Pinger,
+    dead_client_detector: Option<(DeadClientDetector, Endpoints)>,
+    /// Runs while a ping is unacknowledged, and resolves to whether the client is dead.
+    dead_client_check: Option<BoxFuture<'static, bool>>,
+    is_client_dead: bool,
+    close_state: CloseState,
+}
+
+/// The latest ping, and how many of its bytes remain to be written.
+#[derive(Default)]
+struct Ping {
+    frame: [u8; frames::HEAD_BYTES],
+    remaining: usize,
+}
+
+impl Ping {
+    fn rest(&self) -> &[u8] {
+        &self.frame[self.frame.len() - self.remaining..]
+    }
+
+    fn has_begun(&self) -> bool {
+        (1..self.frame.len()).contains(&self.remaining)
+    }
+}
+
+/// The progress of closing a connection.
+enum CloseState {
+    Open,
+    /// The connection has ended. The future resolves when that may be reported.
+    Delayed(BoxFuture<'static, ()>),
+    Reported,
+}
+
+impl<T> MonitoredConnection<T> {
+    /// Wraps a byte stream and counts it as an open connection until it is dropped.
+    pub(crate) fn new(io: T, clock: Clock, connections: Connections) -> Self {
+        connections.0.fetch_add(1, Ordering::Relaxed);
+        let connection = Connection::over_network(clock.clone());
+        Self {
+            io,
+            clock,
+            connection,
+            connections,
+            scanner: Scanner::default(),
+            received_goaway: false,
+            ping: Ping::default(),
+            pinger: Pinger::default(),
+            dead_client_detector: None,
+            dead_client_check: None,
+            is_client_dead: false,
+            close_state: CloseState::Open,
+        }
+    }
+
+    /// Makes the connection end when its client is detected as dead.
+    pub(crate) fn with_dead_client_detection(
+        mut self,
+        dead_client_detector: &DeadClientDetector,
+        endpoints: Option<Endpoints>,
+    ) -> Self {
+        self.dead_client_detector = endpoints.map(|endpoints| (dead_client_detector.clone(), endpoints));
+        self
+    }
+
+    /// Adds this connection to what is known about its client.
+    pub(crate) fn info(&self, peer: ConnectionInfo) -> ConnectionInfo {
+        ConnectionInfo {
+            connection: self.connection.clone(),
+            seen: ObservedSizes::new(self.connection.clone()),
+            ..peer
+        }
+    }
+
+    /// Returns whether the client is known to be dead.
+    fn is_client_dead(&mut self, cx: &mut Context<'_>) -> bool {
+        if let Some(dead_client_check) = &mut self.dead_client_check
+            && let Poll::Ready(is_client_dead) = dead_client_check.as_mut().poll(cx)
+        {
+            (self.dead_client_check, self.is_client_dead) = (None, is_client_dead);
+        }
+        self.is_client_dead
+    }
+
+    /// If the connection has ended, waits for the delay and then reports the end.
+    fn poll_close_delay(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let CloseState::Delayed(delay) = &mut self.close_state {
+            ready!(delay.as_mut().poll(cx));
+            self.close_state = CloseState::Reported;
+            self.mark_lost();
+        }
+        Poll::Ready(())
+    }
+
+    fn scan(&mut self, read: &[u8]) {
+        let Self { scanner, connection, received_goaway, .. } = self;
+        scanner.scan(read, |event| match event {
+            ClientFrame::GoAway => *received_goaway = true,
+            ClientFrame::PingAck(number) => connection.record_ping_ack(number),
+        });
+    }
+
+    /// Prepares a ping if one should follow the current write.
+    fn prepare_ping(&mut self, cx: &mut Context<'_>) {
+        self.connection.set_reading(false);
+        if self.ping.remaining == 0
+            && let Poll::Ready(number) = self.pinger.poll(&self.connection, cx)
+        {
+            let frame = frames::ping(number);
+            self.ping = Ping { frame, remaining: frame.len() };
+            if let (None, Some((dead_client_detector, endpoints))) =
+                (&self.dead_client_check, &self.dead_client_detector)
+            {
+                let mut dead_client_check: BoxFuture<'static, bool> =
+                    Box::pin(dead_client_detector.watch(self.connection.clone(), *endpoints));
+                // Polling it once registers the waker of the task that reads the connection.
+                self.dead_client_check = dead_client_check.as_mut().poll(cx).is_pending().then_some(dead_client_check);
+            }
+        }
+    }
+
+    fn mark_lost(&self) {
+        if !self.received_goaway {
+            self.connection.mark_lost();
+        }
+    }
+
+    /// Handles EOF or an error. Returns whether reporting it must be delayed.
+    fn delay_close(&mut self, cx: &mut Context<'_>) -> bool {
+        if !matches!(self.close_state, CloseState::Open) {
+            return false;
+        }
+        let clock = self.clock.clone();
+        self.close_state = CloseState::Delayed(Box::pin(async move { clock.sleep(CLOSE_DELAY).await }));
+        self.poll_close_delay(cx).is_pending()
+    }
+}
+
+impl<T> Drop for MonitoredConnection<T> {
+    fn drop(&mut self) {
+        // The server dropped the connection, for example after a ping timeout. Streams that are still open have lost
+        // it.
+        self.mark_lost();
+        self.connections.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl<T: AsyncRead + Unpin> AsyncRead for MonitoredConnection<T> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_close_delay(cx));
+        self.connection.register_writer(cx.waker());
+        self.connection.set_reading(false);
+        let capacity = buf.remaining();
+        let before = buf.filled().len();
+        let result = match Pin::new(&mut self.io).poll_read(cx, buf) {
+            Poll::Ready(result) => result,
+            Poll::Pending if self.is_client_dead(cx) => Err(io::ErrorKind::TimedOut.into()),
+            Poll::Pending => return Poll::Pending,
+        };
+        let read = &buf.filled()[before..];
+        self.scan(read);
+        self.connection.set_reading(!read.is_empty());
+        let is_end = result.is_err() || (capacity > 0 && read.is_empty());
+        if is_end && self.delay_close(cx) { Poll::Pending } else { Poll::Ready(result) }
+    }
+}
+
+impl<T: AsyncWrite + Unpin> MonitoredConnection<T> {
+    /// Writes the rest of the ping. A broken connection is detected by the next read or write.
+    fn poll_ping(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while self.ping.remaining > 0 {
+            let written = ready!(Pin::new(&mut self.io).poll_write(cx, self.ping.rest()));
+            self.ping.remaining =
+                written.map_or(0, |written| if written == 0 { 0 } else { self.ping.remaining - written });
+        }
+        Poll::Ready(())
+    }
+}
+
+impl<T: AsyncWrite + Unpin> AsyncWrite for MonitoredConnection<T> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_close_delay(cx));
+        if self.ping.has_begun() {
+            ready!(self.poll_ping(cx));
+        }
+        self.prepare_ping(cx);
+        let this = &mut *self;
+        let result = match bufs {
+            // The library writes whole frames: a header plus whatever it encoded itself, followed by the payload.
+            [head, data @ ..] if data.len() < 2 && this.ping.remaining > 0 && this.io.is_write_vectored() => {
+                let wanted: usize = bufs.iter().map(|buf| buf.len()).sum();
+                let data = data.first().map_or(&[][..], |data| data);
+                let with_ping = [IoSlice::new(head), IoSlice::new(data), IoSlice::new(this.ping.rest())];
+                let written = ready!(Pin::new(&mut this.io).poll_write_vectored(cx, &with_ping));
+                written.map(|written| {
+                    this.ping.remaining -= written.saturating_sub(wanted);
+                    written.min(wanted)
+                })
+            }
+            _ => ready!(Pin::new(&mut this.io).poll_write_vectored(cx, bufs)),
+        };
+        if result.is_err() && self.delay_close(cx) { Poll::Pending } else { Poll::Ready(result) }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.prepare_ping(cx);
+        ready!(self.poll_ping(cx));
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::frames::tests::frames;
+    use super::frames::{GOAWAY, PREFACE_BYTES};
+    use super::*;
+
+    #[tokio::test]
+    async fn eof_is_reported_after_earlier_data_and_a_delay() {
+        let (io, mut client) = tokio::io::duplex(64);
+        let clock = Clock::real();
+        let mut monitored = MonitoredConnection::new(io, clock.clone(), Connections::default());
+        let connection = monitored.connection.clone();
+        client.write_all(b"ab").await.unwrap();
+        drop(client);
+        let mut read = [0; 8];
+        assert_eq!(monitored.read(&mut read).await.unwrap(), 2);
+        assert!(!connection.is_lost());
+        let begin = clock.now();
+        assert_eq!(monitored.read(&mut read).await.unwrap(), 0);
+        assert!(connection.is_lost() && clock.now().since(begin) >= CLOSE_DELAY);
+        assert!(monitored.write(b"x").await.is_err());
+    }
+
+    #[tokio::test]
+    async fn connection_closed_with_goaway_is_not_lost() {
+        let (io, mut client) = tokio::io::duplex(128);
+        let mut monitored = MonitoredConnection::new(io, Clock::real(), Connections::default());
+        let connection = monitored.connection.clone();
+        client.write_all(&frames(&[(GOAWAY, &[0; 8])])).await.unwrap();
+        assert_eq!(monitored.read(&mut [0; 128]).await.unwrap(), PREFACE_BYTES + 17);
+        drop(client);
+        for _ in 0..2 {
+            assert_eq!(monitored.read(&mut [0; 128]).await.unwrap(), 0);
+        }
+        assert!(monitored.write(b"x").await.is_err());
+        drop(monitored);
+        assert!(!connection.is_lost());
+    }
+
+    #[tokio::test]
+    async fn dropped_connection_is_lost() {
+        let (io, _client) = tokio::io::duplex(64);
+        let connections = Connections::default();
+        let monitored = MonitoredConnection::new(io, Clock::real(), connections.clone());
+        let connection = monitored.connection.clone();
+        assert_eq!(connections.open(), 1);
+        drop(monitored);
+        assert!(connection.is_lost() && connections.open() == 0);
+    }
+}

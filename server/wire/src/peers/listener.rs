@@ -1,0 +1,170 @@
+//! The server side of the peer transport: connections that other nodes open.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures_util::future::BoxFuture;
+use kubemq_listener::accept;
+use kubemq_listener::open_files::FDS_RESERVED_FROM_PEERS;
+use kubemq_node::membership::{JoinRequest, Membership, Report};
+use kubemq_node::node::Endpoint;
+use kubemq_raft::PeerError;
+use kubemq_raft::network::{Frame, StreamKind};
+use kubemq_runtime::Runtime;
+use serde_json::Value;
+use tokio::io::{AsyncWriteExt as _, BufReader, BufWriter, ReadHalf, WriteHalf};
+use tokio::net::TcpListener;
+
+use super::sockets::{Sockets, call_for_tag, replies, send};
+use super::tls::{PeerStream, Secret};
+use super::wire::{self, ChangeResponse, HandshakeRequest, Purpose, TAG_ERROR, TAG_FRAME};
+use super::{HANDSHAKE_TIMEOUT, IO_BUFFER_BYTES, configure_socket};
+use crate::auth::AuthFailures;
+
+/// The max number of concurrent peer connections. Further ones wait.
+const MAX_CONNECTIONS: usize = 1024;
+
+/// Handles what other nodes request in their handshake.
+#[async_trait]
+pub trait Administration: Send + Sync {
+    /// Returns this node's membership.
+    fn membership(&self) -> &Membership;
+
+    /// Handles a node's request to join.
+    async fn admit(&self, request: JoinRequest);
+
+    /// Executes a control request, which is `null` if the handshake had none. Returns the response, or the reason for
+    /// rejecting the request.
+    async fn serve(&self, request: Value) -> Result<Value, String>;
+}
+
+/// Serves the other nodes of the cluster for as long as the future is polled.
+#[must_use]
+pub fn serve(
+    listener: TcpListener,
+    sockets: Arc<Sockets>,
+    node: Endpoint,
+    administration: Arc<dyn Administration>,
+    runtime: Runtime,
+) -> BoxFuture<'static, ()> {
+    let secret = sockets.secret().clone();
+    let serve = move |connection| async move { serve_one(connection, &sockets, node, &*administration).await };
+    Box::pin(async move { accept(&listener, &secret, serve, &runtime).await })
+}
+
+/// Responds to handshakes before the node has started, for as long as this future is polled. Peers wait until a startup
+/// response has been set.
+pub async fn serve_during_startup(listener: &TcpListener, sockets: &Arc<Sockets>, runtime: &Runtime) {
+    let mut startup_response = sockets.startup_response();
+    // The sender lives as long as the sockets.
+    startup_response.wait_for(Option::is_some).await.ok();
+    let secret = sockets.secret();
+    let sockets = Arc::clone(sockets);
+    let serve = move |connection| {
+        let mut own = startup_response.borrow().clone().unwrap_or_default();
+        own.refused = format!("the node has not joined yet: {}", own.health_problem);
+        async move { handshake(connection, &sockets, own).await.map(drop) }
+    };
+    accept(listener, secret, serve, runtime).await;
+}
+
+/// Accepts connections from nodes that authenticate with the secret, and serves each in its own task.
+async fn accept<F>(
+    listener: &TcpListener,
+    secret: &Secret,
+    serve: impl FnOnce(PeerStream) -> F + Clone + Send + 'static,
+    runtime: &Runtime,
+) where
+    F: Future<Output = std::io::Result<()>> + Send + 'static,
+{
+    let options = accept::Options {
+        name: "peer",
+        reserved_fds: FDS_RESERVED_FROM_PEERS,
+        max_connections: MAX_CONNECTIONS,
+        tls: secret.port_tls(AuthFailures::new(runtime.clock.clone())),
+        handshake_timeout: HANDSHAKE_TIMEOUT,
+    };
+    let serve = move |connection, _| async move {
+        if let Err(error) = serve(connection).await {
+            tracing::debug!(%error, "a peer connection failed");
+        }
+    };
+    accept::accept(listener, &options, runtime, serve).await;
+}
+
+async fn serve_one(
+    connection: PeerStream,
+    sockets: &Sockets,
+    node: Endpoint,
+    administration: &dyn Administration,
+) -> std::io::Result<()> {
+    let membership = administration.membership();
+    let Some((hello, reader, mut writer)) = handshake(connection, sockets, membership.report()).await? else {
+        return Ok(());
+    };
+    if membership.identity().check(hello.version, hello.cluster_id).is_ok() {
+        membership.on_handshake(&hello.address);
+    }
+    let channel = match hello.purpose {
+        Purpose::Probe => {
+            if let Some(request) = hello.newcomer {
+                administration.admit(request).await;
+            }
+            return Ok(());
+        }
+        Purpose::Change => {
+            let response = match administration.serve(hello.change.unwrap_or_default()).await {
+                Ok(value) => ChangeResponse { value, refused: String::new() },
+                Err(refused) => ChangeResponse { value: Value::Null, refused },
+            };
+            return wire::write_handshake(&mut writer, &response).await;
+        }
+        Purpose::Calls => return serve_calls(reader, writer, &node).await,
+        Purpose::Append => StreamKind::Append,
+        Purpose::Snapshot => StreamKind::Snapshot,
+        Purpose::Link => StreamKind::Link,
+    };
+    let responses = node.stream(channel, replies(reader, ()));
+    send(writer, responses).await
+}
+
+type AcceptedPeer = (HandshakeRequest, BufReader<ReadHalf<PeerStream>>, BufWriter<WriteHalf<PeerStream>>);
+
+/// Does the handshake. Returns `None` if the peer was rejected.
+async fn handshake(connection: PeerStream, sockets: &Sockets, own: Report) -> std::io::Result<Option<AcceptedPeer>> {
+    configure_socket(connection.socket())?;
+    let (reader, writer) = tokio::io::split(connection);
+    let mut reader = BufReader::with_capacity(IO_BUFFER_BYTES, reader);
+    let mut writer = BufWriter::with_capacity(IO_BUFFER_BYTES, writer);
+    let exchange = async {
+        let hello: HandshakeRequest = wire::read_handshake(&mut reader).await?;
+        let refused = sockets.check_handshake(&hello, &own).err().unwrap_or_default();
+        let response = Report { version: hello.version.min(sockets.own_version()), refused, ..own };
+        wire::write_handshake(&mut writer, &response).await?;
+        Ok(response.refused.is_empty().then_some((hello, reader, writer)))
+    };
+    sockets.clock().timeout(HANDSHAKE_TIMEOUT, exchange).await.map_err(|_| std::io::ErrorKind::TimedOut)?
+}
+
+/// Serves calls one at a time until the peer disconnects.
+async fn serve_calls(
+    mut reader: BufReader<ReadHalf<PeerStream>>,
+    mut writer: BufWriter<WriteHalf<PeerStream>>,
+    node: &Endpoint,
+) -> std::io::Result<()> {
+    while let Some((tag, request)) = wire::read(&mut reader).await? {
+        let result = match call_for_tag(tag) {
+            Some(call) => node.call(call, request).await,
+            None => Err(PeerError::Rejected("this version does not support that call".to_owned())),
+        };
+        match result {
+            Ok(frame) => wire::write(&mut writer, TAG_FRAME, &frame).await?,
+            Err(error) => {
+                let reason = Frame { head: error.to_string().into(), bodies: Vec::new() };
+                wire::write(&mut writer, TAG_ERROR, &reason).await?;
+            }
+        }
+        writer.flush().await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,39 @@
+//! The TCP transport between the nodes of a cluster.
+//!
+//! Each replication stream, snapshot transfer and link has its own connection, to avoid head-of-line blocking. Unary
+//! calls use pooled connections. Both ends authenticate before anything else is sent: see [`Secret`]. Operators'
+//! requests are passed to an [`Administration`]. How a node finds its cluster is in [`kubemq_node::membership`].
+#![expect(clippy::disallowed_types, reason = "this module is the transport between nodes")]
+
+mod listener;
+mod sockets;
+mod tls;
+pub mod versions;
+pub mod wire;
+
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+
+pub use self::listener::{Administration, serve, serve_during_startup};
+pub use self::sockets::{CHANGE_TIMEOUT, ClusterSettings, Sockets};
+pub use self::tls::{PeerTls, Secret};
+
+/// The timeout for a connection's handshake. The accepting side allows as much again for TLS.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a peer's machine may acknowledge nothing before its connections are closed.
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The size of the I/O buffers. Larger writes bypass them.
+const IO_BUFFER_BYTES: usize = 64 * 1024;
+
+/// Disables Nagle's algorithm and enables the detection of dead peers.
+fn configure_socket(connection: &TcpStream) -> std::io::Result<()> {
+    connection.set_nodelay(true)?;
+    let keepalive =
+        socket2::TcpKeepalive::new().with_time(Duration::from_secs(5)).with_interval(Duration::from_secs(2));
+    let socket = socket2::SockRef::from(connection);
+    // Keepalive probes are sent only on an idle connection. The kernel would retransmit data in flight for 15 minutes,
+    // and for that long a leader would hold messages for the clients of a dead node.
+    socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
+    socket.set_tcp_keepalive(&keepalive)
+}

@@ -1,0 +1,395 @@
+//! The client side of the peer transport: connections that this node opens.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use kubemq_node::cluster::request::RequestError;
+use kubemq_node::membership::startup::{self, Startup};
+use kubemq_node::membership::{Discovery, HEALTH_MAY_HAVE_LOST_WRITES, Identity, JoinRequest, Report, Topology};
+use kubemq_raft::network::{Call, Frame, Peer, Peers, Replies, Requests, StreamKind};
+use kubemq_raft::{LeftBehind, LogEnd, PeerError};
+use kubemq_runtime::sync::watch;
+use kubemq_runtime::{Clock, OnFailure, Runtime};
+use kubemq_storage::LogId;
+use parking_lot::Mutex;
+use tokio::io::{AsyncWriteExt as _, BufReader, BufWriter, ReadHalf, WriteHalf};
+use tokio::net::TcpStream;
+
+use super::tls::{PeerStream, Secret};
+use super::versions::Versions;
+use super::wire::{self, HandshakeRequest, Purpose, TAG_FRAME};
+use super::{HANDSHAKE_TIMEOUT, IO_BUFFER_BYTES, configure_socket};
+
+/// The max number of idle call connections per peer. Heartbeats, votes and reads each use one at a time.
+const MAX_IDLE_CONNECTIONS: usize = 4;
+
+/// How long the leader may take to run an administration request.
+pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What the transport needs to know about the cluster.
+pub struct ClusterSettings {
+    /// The cluster's name.
+    pub name: String,
+    /// The configured nodes.
+    pub plan: Topology,
+    /// The highest peer protocol version that this node uses.
+    pub version: u32,
+}
+
+/// Connects to other nodes over TCP.
+pub struct Sockets {
+    cluster: ClusterSettings,
+    identity: Identity,
+    secret: Secret,
+    versions: Versions,
+    runtime: Runtime,
+    idle: Mutex<IdleConnections>,
+    startup_response: watch::Sender<Option<Report>>,
+}
+
+/// The pool of idle call connections, by node id and address.
+type IdleConnections = BTreeMap<(u64, Arc<str>), Vec<PeerConnection>>;
+
+/// A connection that has completed the handshake.
+struct PeerConnection {
+    reader: BufReader<ReadHalf<PeerStream>>,
+    writer: BufWriter<WriteHalf<PeerStream>>,
+}
+
+impl Sockets {
+    /// Creates the transport of a node with the given identity and credentials.
+    #[must_use]
+    pub fn new(cluster: ClusterSettings, identity: Identity, secret: Secret, runtime: Runtime) -> Self {
+        let (startup_response, _) = watch::channel(None);
+        Self {
+            cluster,
+            identity,
+            secret,
+            versions: Versions::default(),
+            runtime,
+            idle: Mutex::default(),
+            startup_response,
+        }
+    }
+
+    /// Waits until the other nodes have a leader without this node, and reports a health problem to them meanwhile.
+    pub async fn wait_for_other_leader(&self, health_problem: &str) {
+        self.set_startup_response(Report { health_problem: health_problem.to_owned(), ..Report::default() });
+        startup::wait_for_other_leader(self.startup()).await;
+    }
+
+    /// Returns whether anything accepts connections at an address.
+    pub async fn is_listening(&self, address: &str) -> bool {
+        matches!(self.clock().timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
+    }
+
+    fn startup(&self) -> Startup<'_> {
+        Startup { topology: &self.cluster.plan, discovery: self, identity: &self.identity, clock: self.clock() }
+    }
+
+    /// Sets the handshake response that peers get until the node has started.
+    fn set_startup_response(&self, report: Report) {
+        let name = self.cluster.plan.name.clone();
+        let cluster_id = self.identity.cluster_id();
+        self.startup_response.send(Some(Report { is_member: true, name, cluster_id, ..report }));
+    }
+
+    /// Watches that response. Peers wait while it is `None`.
+    pub(super) fn startup_response(&self) -> watch::Receiver<Option<Report>> {
+        self.startup_response.subscribe()
+    }
+
+    /// Returns the highest protocol version that this node uses. The setting cannot lower it below the cluster's level.
+    pub fn own_version(&self) -> u32 {
+        self.cluster.version.max(self.identity.required_version())
+    }
+
+    /// Returns the protocol version negotiated with the node at an address, or the oldest one if it has never responded.
+    pub fn version_of(&self, address: &str) -> u32 {
+        self.versions.of(address)
+    }
+
+    /// Returns the clock used for timeouts.
+    pub fn clock(&self) -> &Clock {
+        &self.runtime.clock
+    }
+
+    /// Returns the credentials that peers must present.
+    pub(super) fn secret(&self) -> &Secret {
+        &self.secret
+    }
+
+    /// Checks a handshake request against this node's own response. Any node with the cluster's name may probe.
+    ///
+    /// # Errors
+    ///
+    /// Why the connection is rejected.
+    pub(super) fn check_handshake(&self, hello: &HandshakeRequest, own: &Report) -> Result<(), String> {
+        if hello.cluster != self.cluster.name {
+            return Err(format!(
+                "this node belongs to the cluster `{}`, not to `{}`",
+                self.cluster.name, hello.cluster
+            ));
+        }
+        if hello.purpose != Purpose::Probe {
+            self.identity.check(hello.version, hello.cluster_id).map_err(|error| error.to_string())?;
+            if !own.refused.is_empty() {
+                return Err(own.refused.clone());
+            }
+        }
+        if hello.expects != 0 && hello.expects != own.node {
+            return Err(format!("this is node {}, not {}", own.node, hello.expects));
+        }
+        Ok(())
+    }
+
+    /// Sends a control request to the node at `address` and waits for the response.
+    ///
+    /// # Errors
+    ///
+    /// [`RequestError`] if the node rejects the request or does not respond.
+    pub async fn send_control(
+        &self,
+        address: &str,
+        request: serde_json::Value,
+    ) -> Result<serde_json::Value, RequestError> {
+        let failed = |why: String| RequestError::Failed(why.into());
+        let hello = HandshakeRequest { change: Some(request), ..self.hello(0, Purpose::Change) };
+        let (mut line, _) = self.connect(address, hello).await.map_err(|error| failed(error.to_string()))?;
+        let done = self.runtime.clock.timeout(CHANGE_TIMEOUT, wire::read_control_response(&mut line.reader)).await;
+        let done = done.map_err(|_| failed(format!("{address} did not respond in time")))?;
+        let done = done.map_err(|error| failed(format!("{address} did not respond: {error}")))?;
+        if done.refused.is_empty() { Ok(done.value) } else { Err(RequestError::Rejected(done.refused.into())) }
+    }
+
+    fn hello(&self, expects: u64, purpose: Purpose) -> HandshakeRequest {
+        HandshakeRequest {
+            version: self.own_version(),
+            cluster: self.cluster.name.clone(),
+            cluster_id: self.identity.cluster_id(),
+            address: self.cluster.plan.address().to_owned(),
+            expects,
+            newcomer: None,
+            change: None,
+            purpose,
+        }
+    }
+
+    async fn connect_to_peer(&self, peer: &Peer, purpose: Purpose) -> Result<PeerConnection, PeerError> {
+        Ok(self.connect(&peer.address, self.hello(peer.id, purpose)).await?.0)
+    }
+
+    async fn connect(&self, address: &str, hello: HandshakeRequest) -> Result<(PeerConnection, Report), PeerError> {
+        let connecting = async {
+            let connection = TcpStream::connect(address).await?;
+            configure_socket(&connection)?;
+            let connection = self.secret.connect(connection).await?;
+            let (reader, writer) = tokio::io::split(connection);
+            let mut peer_connection = PeerConnection {
+                reader: BufReader::with_capacity(IO_BUFFER_BYTES, reader),
+                writer: BufWriter::with_capacity(IO_BUFFER_BYTES, writer),
+            };
+            wire::write_handshake(&mut peer_connection.writer, &hello).await?;
+            let response: Report = wire::read_handshake(&mut peer_connection.reader).await?;
+            io::Result::Ok((peer_connection, response))
+        };
+        let connected = self.runtime.clock.timeout(HANDSHAKE_TIMEOUT, connecting).await;
+        let unreachable = |reason: String| PeerError::Unreachable(format!("{address}: {reason}"));
+        let (peer_connection, response) = match connected {
+            Ok(Ok(connected)) => connected,
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                return Err(PeerError::Gone(format!("{address}: {error}")));
+            }
+            Ok(Err(error)) => return Err(unreachable(error.to_string())),
+            Err(_) => return Err(unreachable("the handshake timed out".to_owned())),
+        };
+        self.versions.record(address, response.version);
+        if !response.refused.is_empty() {
+            return Err(unreachable(response.refused));
+        }
+        if hello.purpose != Purpose::Probe {
+            // Version 0.2.0 accepts any node, so this side checks too.
+            self.identity
+                .check(response.version, response.cluster_id)
+                .map_err(|error| unreachable(error.to_string()))?;
+        }
+        Ok((peer_connection, response))
+    }
+
+    fn idle(&self, peer: &Peer) -> Option<PeerConnection> {
+        self.idle.lock().get_mut(&(peer.id, Arc::clone(&peer.address)))?.pop()
+    }
+
+    fn return_to_pool(&self, peer: &Peer, peer_connection: PeerConnection) {
+        let mut idle = self.idle.lock();
+        let pool = idle.entry((peer.id, Arc::clone(&peer.address))).or_default();
+        if pool.len() < MAX_IDLE_CONNECTIONS {
+            pool.push(peer_connection);
+        }
+    }
+}
+
+#[async_trait]
+impl Discovery for Sockets {
+    async fn probe(&self, address: &str) -> Result<Report, PeerError> {
+        Ok(self.connect(address, self.hello(0, Purpose::Probe)).await?.1)
+    }
+
+    async fn request_join(&self, address: &str, request: JoinRequest) -> Result<(), PeerError> {
+        let hello = HandshakeRequest { newcomer: Some(request), ..self.hello(0, Purpose::Probe) };
+        self.connect(address, hello).await.map(|_| ())
+    }
+}
+
+#[async_trait]
+impl Peers for Sockets {
+    async fn call(&self, peer: &Peer, call: Call, request: Frame, limit: Duration) -> Result<Frame, PeerError> {
+        let exchange = async {
+            let idle = self.idle(peer);
+            let was_pooled = idle.is_some();
+            let mut peer_connection = match idle {
+                Some(peer_connection) => peer_connection,
+                None => self.connect_to_peer(peer, Purpose::Calls).await?,
+            };
+            let result = match call_once(&mut peer_connection, call, &request).await {
+                // The peer may have closed the idle connection.
+                Err(PeerError::Network(_)) if was_pooled => {
+                    self.idle.lock().remove(&(peer.id, Arc::clone(&peer.address)));
+                    peer_connection = self.connect_to_peer(peer, Purpose::Calls).await?;
+                    call_once(&mut peer_connection, call, &request).await
+                }
+                result => result,
+            }?;
+            self.return_to_pool(peer, peer_connection);
+            Ok(result)
+        };
+        self.runtime.clock.timeout(limit, exchange).await?
+    }
+
+    async fn open(&self, peer: &Peer, channel: StreamKind, requests: Requests) -> Result<Replies, PeerError> {
+        let purpose = match channel {
+            StreamKind::Append => Purpose::Append,
+            StreamKind::Snapshot => Purpose::Snapshot,
+            StreamKind::Link => Purpose::Link,
+        };
+        let PeerConnection { reader, writer } = self.connect_to_peer(peer, purpose).await?;
+        let sending = async move {
+            if let Err(error) = send(writer, requests.map(Ok)).await {
+                // The reader of the replies sees the error too.
+                tracing::debug!(%error, "a stream to a peer failed");
+            }
+        };
+        let sending = self.runtime.tasks.spawn("peer-requests", OnFailure::Log, sending).abort_on_drop();
+        Ok(replies(reader, sending))
+    }
+
+    async fn compare_logs(&self, own: LogEnd) -> Result<Option<LogId>, LeftBehind> {
+        let end = own.last.unwrap_or_default();
+        self.set_startup_response(Report {
+            node: own.node,
+            last_entry: Some((end.term, end.node, end.index)),
+            health_problem: HEALTH_MAY_HAVE_LOST_WRITES.to_owned(),
+            ..Report::default()
+        });
+        startup::compare_logs(&own, self.startup()).await
+    }
+
+    fn protocol(&self, peer: &Peer) -> u32 {
+        self.versions.of(&peer.address)
+    }
+}
+
+/// Sends a call and waits for its response.
+async fn call_once(peer_connection: &mut PeerConnection, call: Call, request: &Frame) -> Result<Frame, PeerError> {
+    let exchange = async {
+        wire::write(&mut peer_connection.writer, tag(call), request).await?;
+        peer_connection.writer.flush().await?;
+        wire::read(&mut peer_connection.reader).await
+    };
+    to_reply(exchange.await)?.ok_or_else(|| PeerError::Network("the peer closed the connection".to_owned()))
+}
+
+/// Sends frames until the stream ends, then shuts down the write side. Frames that are ready together are flushed
+/// together.
+pub(super) async fn send(
+    mut writer: BufWriter<WriteHalf<PeerStream>>,
+    frames: impl stream::Stream<Item = Result<Frame, PeerError>> + Unpin,
+) -> io::Result<()> {
+    let mut frames = frames.fuse();
+    loop {
+        let next = match frames.next().now_or_never() {
+            Some(next) => next,
+            None => {
+                writer.flush().await?;
+                frames.next().await
+            }
+        };
+        match next {
+            Some(Ok(frame)) => wire::write(&mut writer, TAG_FRAME, &frame).await?,
+            Some(Err(error)) => {
+                let reason = Frame { head: Bytes::from(error.to_string()), bodies: Vec::new() };
+                wire::write(&mut writer, wire::TAG_ERROR, &reason).await?;
+                return writer.shutdown().await;
+            }
+            None => return writer.shutdown().await,
+        }
+    }
+}
+
+/// Returns the stream of frames from the peer. The guard lives as long as the stream.
+pub(super) fn replies<G: Send + 'static>(reader: BufReader<ReadHalf<PeerStream>>, guard: G) -> Replies {
+    let state = Some((reader, guard));
+    stream::unfold(state, |state| async move {
+        let (mut reader, guard) = state?;
+        match to_reply(wire::read(&mut reader).await).transpose()? {
+            Ok(frame) => Some((Ok(frame), Some((reader, guard)))),
+            Err(error) => Some((Err(error), None)),
+        }
+    })
+    .boxed()
+}
+
+fn to_reply(read: io::Result<Option<(u8, Frame)>>) -> Result<Option<Frame>, PeerError> {
+    match read {
+        Ok(Some((TAG_FRAME, frame))) => Ok(Some(frame)),
+        Ok(Some((_, reason))) => Err(PeerError::Rejected(String::from_utf8_lossy(&reason.head).into_owned())),
+        Ok(None) => Ok(None),
+        Err(error) => Err(PeerError::Network(error.to_string())),
+    }
+}
+
+/// The calls, indexed by their tag.
+const CALLS: [Call; 5] = [Call::Heartbeat, Call::Vote, Call::PreVote, Call::TransferLeader, Call::ReadIndex];
+
+fn tag(call: Call) -> u8 {
+    match call {
+        Call::Heartbeat => 0,
+        Call::Vote => 1,
+        Call::PreVote => 2,
+        Call::TransferLeader => 3,
+        Call::ReadIndex => 4,
+    }
+}
+
+/// Returns the call with the given tag.
+pub(super) fn call_for_tag(tag: u8) -> Option<Call> {
+    CALLS.get(usize::from(tag)).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_call_has_its_tag() {
+        for call in CALLS {
+            assert_eq!(call_for_tag(tag(call)), Some(call));
+        }
+        assert_eq!(call_for_tag(5), None);
+    }
+}
