@@ -1,4 +1,4 @@
-//! The protocol level and the catalog: named documents that the core replicates but does not read.
+//! The current protocol level and the catalog: named documents that the core replicates but does not read.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -7,16 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::effect::{OperationError, Outcome};
+use crate::levels::{CATALOG_LEVEL, FIRST_LEVEL};
 use crate::limits::{MAX_CATALOG_BYTES, MAX_DOCUMENT_BYTES, MAX_DOCUMENTS};
-
-/// The level of a state that was never raised. Every release can apply its operations.
-pub const FIRST_LEVEL: u32 = 2;
-/// The level that added documents and chains.
-pub const CATALOG_LEVEL: u32 = 3;
-/// The level that added what channel rules need: bounds, backoff, de-duplication, delivery order and cancellation.
-pub const RULES_LEVEL: u32 = 4;
-/// The highest level whose operations this program can apply.
-pub const NEWEST_LEVEL: u32 = RULES_LEVEL;
 
 /// One document.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +19,7 @@ pub struct Document {
     pub value: Bytes,
 }
 
-/// The protocol level and all documents as of one entry. Cheap to clone.
+/// The current protocol level and all documents as of one entry. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Documents {
     level: u32,

@@ -9,12 +9,11 @@ use crate::failed_deliveries::FailedDeliveries;
 use crate::name::{ChannelId, Kind};
 use crate::operation::{Deferral, MoveItem};
 use crate::options::DeliveryOrder;
-use crate::publish::after;
 use crate::reference::Reference;
-use crate::restore::ChannelHeader;
 use crate::runs::{Run, RunLookup, Runs, SealedBlock};
 use crate::sequences::Sequences;
 use crate::settled::Settled;
+use crate::timer::after;
 
 /// Memory used by an empty channel, excluding its name: the struct and its slots in two trees and a hash map.
 const CHANNEL_BYTES: u64 = 352;
@@ -111,6 +110,18 @@ pub(crate) struct Removed {
     pub(crate) sequences: Sequences,
     /// Sealed blocks of runs that became empty.
     pub(crate) dropped: Vec<u64>,
+}
+
+/// The contents of a channel's header record in a snapshot.
+pub(crate) struct ChannelHeader {
+    pub(crate) id: ChannelId,
+    pub(crate) kind: Kind,
+    pub(crate) explicit: bool,
+    pub(crate) name: Arc<str>,
+    pub(crate) next: u64,
+    pub(crate) floor: u64,
+    pub(crate) last_activity: u64,
+    pub(crate) totals: Totals,
 }
 
 /// One channel.

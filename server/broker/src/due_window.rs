@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use crate::effect::BlockKey;
 use crate::limits::DUE_WINDOW_TIMERS;
-use crate::operation::TimerRef;
 use crate::reference::Reference;
-use crate::timer::{Scheduled, Timer, TimerKey};
+use crate::timer::{Scheduled, Timer, TimerKey, TimerRef};
 
 /// Max number of evicted blocks to request at once.
 pub(crate) const MAX_RELOAD_BLOCKS: usize = 256;

@@ -3,63 +3,67 @@
 //! [`State::apply`] is deterministic. It reads no clock, uses no randomness, touches no file or socket, and never
 //! blocks, fails or panics, so every node that applies the same entries reaches the same state. Bodies are not kept
 //! here: a message is a reference to the log entry and the part of that entry that contains it.
+//!
+//! The modules are layers, listed here from the top. A module may use only the layers below its own, which
+//! `tests/layers` checks.
+//!
+//! | Layer | Job |
+//! |---|---|
+//! | `state` | The [`State`], its operations, its snapshots and its memory |
+//! | `channel`, `timers`, `catalog`, `origins`, `keys` | The parts of the state |
+//! | `runs`, `copies`, `due_window` | The index of a channel's messages; the delayed messages that are due next |
+//! | `effect` | The results of applying an entry |
+//! | `operation` | The changes that entries contain, and their encoding |
+//! | `cursors`, `options`, `sequences`, `timer` | Values that operations and the state share |
+//! | `codec` | The encoding of numbers and strings |
+//! | `name`, `reference`, `settled`, `failed_deliveries` | Names, locations in the log, and marks on sequences |
+//! | [`limits`], `levels` | Constants |
 
-mod audit;
 mod catalog;
-mod chain;
 mod channel;
 mod codec;
 mod copies;
 mod cursors;
-mod digest;
 mod due_window;
 mod effect;
-mod events_store;
-mod expiries;
 mod failed_deliveries;
 mod keys;
+mod levels;
 pub mod limits;
-mod memory;
 mod name;
 mod operation;
 mod options;
 mod origins;
-mod publish;
-mod queue;
 mod reference;
-mod referenced;
-mod restore;
 mod runs;
 mod sequences;
 mod settled;
-mod snapshot;
-mod snapshot_reader;
 mod state;
 mod timer;
 mod timers;
 
-pub use audit::{AUDIT_CHANNEL, AUDIT_ID};
-pub use catalog::{CATALOG_LEVEL, Document, Documents, FIRST_LEVEL, NEWEST_LEVEL, RULES_LEVEL};
-pub use chain::Step;
+pub use catalog::{Document, Documents};
 pub use channel::{Channel, Location, Lookup, MessageRange, Totals};
 pub use codec::DecodeError;
 pub use copies::MessageCopy;
 pub use cursors::{CursorInfo, Start, SubscriberKey};
 pub use effect::{Applied, BatchOutcome, BatchResponse, BlockKey, Effect, OperationError, Outcome};
-pub use expiries::ExpiryKey;
+pub use levels::{CATALOG_LEVEL, FIRST_LEVEL, NEWEST_LEVEL, RULES_LEVEL};
 pub use limits::Limits;
-pub use memory::EvictionCursor;
 pub use name::{ChannelId, Kind, Name, NameError};
-pub use operation::{Deferral, DropReason, MoveItem, MoveMode, Operation, TimerRef, put_publish_header};
+pub use operation::{Deferral, DropReason, MoveItem, MoveMode, Operation, Step, put_publish_header};
 pub use options::{Dedup, DeliveryOrder, KeyHash, PublishOptions};
 pub use origins::BatchView;
 pub use reference::Stored;
-pub use referenced::{ReferenceWalk, ReferencedRange};
-pub use restore::{RestoreError, SnapshotLoader};
 pub use runs::{Run, decode_run_block};
 pub use sequences::Sequences;
-pub use snapshot::{Snapshot, SnapshotChunks};
-pub use snapshot_reader::{SnapshotBlocks, WalkStep};
-pub use state::{Delayed, State};
-pub use timer::Scheduled;
-pub use timers::{DelayedPage, DelayedPosition, Due};
+pub use state::State;
+pub use state::audit::{AUDIT_CHANNEL, AUDIT_ID};
+pub use state::expiries::ExpiryKey;
+pub use state::memory::EvictionCursor;
+pub use state::referenced::{ReferenceWalk, ReferencedRange};
+pub use state::restore::{RestoreError, SnapshotLoader};
+pub use state::snapshot::{Snapshot, SnapshotChunks};
+pub use state::snapshot_reader::{SnapshotBlocks, WalkStep};
+pub use timer::{Scheduled, TimerRef};
+pub use timers::{Delayed, DelayedPage, DelayedPosition, Due};

@@ -5,7 +5,6 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crate::codec::{Checksum, append_checksum, verify_block};
 use crate::limits::TIMERS_PER_BLOCK;
 use crate::name::ChannelId;
-use crate::operation::TimerRef;
 use crate::reference::Reference;
 
 pub(crate) const SECOND: u64 = 1_000_000_000;
@@ -54,6 +53,25 @@ impl Timer {
         }
         sum.value()
     }
+}
+
+/// Identifies one delayed message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TimerRef {
+    /// When it is due, in nanoseconds.
+    pub due: u64,
+    /// The entry that contains it.
+    pub entry: u64,
+    /// The part of that entry.
+    pub part: u16,
+    /// Its channel, TTL and size, as the proposer looked them up. They are included because a node that applies the
+    /// release may have evicted the block that holds them. Version 1 did not have this field.
+    pub scheduled: Option<Scheduled>,
+}
+
+/// Returns the time that is `millis` after `time`, in nanoseconds.
+pub(crate) fn after(time: u64, millis: u64) -> u64 {
+    time.saturating_add(millis.saturating_mul(1_000_000))
 }
 
 /// The data needed to store a delayed message when it is due.

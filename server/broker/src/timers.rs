@@ -15,13 +15,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use self::walk::{DelayedPage, DelayedPosition};
+pub use self::walk::{Delayed, DelayedPage, DelayedPosition};
 use crate::due_window::DueWindow;
 use crate::effect::BlockKey;
 use crate::limits::{ENTRY_BOUND, TIMERS_PER_BLOCK};
-use crate::operation::TimerRef;
 use crate::reference::Reference;
-use crate::timer::{BUCKET_NANOS, Timer, TimerBlock, TimerKey, encode_timer_block};
+use crate::timer::{BUCKET_NANOS, Timer, TimerBlock, TimerKey, TimerRef, encode_timer_block};
 
 /// Memory used per timer.
 const TIMER_BYTES: u64 = size_of::<Timer>() as u64;

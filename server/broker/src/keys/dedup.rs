@@ -9,7 +9,7 @@ use super::table::{ChannelKey, SHARDS, Sharded as _, Table};
 use crate::codec::{put_number, take_number, take_number_u32};
 use crate::name::ChannelId;
 use crate::options::KeyHash;
-use crate::publish::after;
+use crate::timer::after;
 
 /// The max number of shards that one `ForgetKeys` sweeps, which bounds how long it takes.
 const SHARDS_PER_SWEEP: usize = 32;

@@ -3,23 +3,23 @@
 
 use bytes::Bytes;
 
+use super::chain::{self, Step};
 use super::codes::{
     ACK, ALL_OR_NONE, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, DROP_VERSION, FAIL_DELIVERY,
     FORGET_KEYS, LIMIT_CHANNELS, MOVE, MOVE_CURSOR, MOVE_CURSOR_VERSION, MOVE_VERSION, OPEN_CURSOR, PUBLISH,
     PUBLISH_VERSION, PURGE, PUT, RAISE, RELEASE, RELEASE_VERSION, REMOVE_STALE_CURSORS, RESET_CURSOR, TRIM,
     latest_version,
 };
-use super::{Deferral, DropReason, MoveItem, MoveMode, Operation, TimerRef};
-use crate::catalog::NEWEST_LEVEL;
-use crate::chain::{self, Step};
+use super::{Deferral, DropReason, MoveItem, MoveMode, Operation};
 use crate::codec::{DecodeError, take_byte, take_bytes, take_number, take_number_u16, take_number_u32};
 use crate::cursors::{Start, SubscriberKey};
+use crate::levels::NEWEST_LEVEL;
 use crate::limits::{ENTRY_BOUND, MAX_ATOMIC_PUBLISHES, MAX_MOVE_ITEMS, MAX_RELEASE_TIMERS};
 use crate::name::{ChannelId, Kind, Name};
 use crate::options::{KeyHash, PublishOptions};
 use crate::reference::Stored;
 use crate::sequences::Sequences;
-use crate::timer::{Expiration, Scheduled};
+use crate::timer::{Expiration, Scheduled, TimerRef};
 
 impl Operation {
     /// Checks that `bytes` are not an operation of a newer program. Skipping such an operation would leave this node

@@ -3,12 +3,12 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::Operation;
+use super::chain;
 use super::codes::{
     ACK, ALL_OR_NONE, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, FAIL_DELIVERY, FORGET_KEYS,
     LIMIT_CHANNELS, MOVE, MOVE_CURSOR, MOVE_CURSOR_VERSION, OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE,
     RELEASE, REMOVE_STALE_CURSORS, RESET_CURSOR, TICK, TRIM, VERSION, latest_version,
 };
-use crate::chain;
 use crate::codec::put_number;
 use crate::name::{Kind, Name};
 use crate::options::PublishOptions;

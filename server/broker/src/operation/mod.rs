@@ -1,5 +1,6 @@
 //! Operations are the changes that log entries contain.
 
+mod chain;
 mod codes;
 mod decode;
 mod encode;
@@ -8,15 +9,14 @@ mod tests;
 
 use bytes::Bytes;
 
-pub(crate) use self::codes::CHAIN;
+pub use self::chain::Step;
 pub use self::encode::put_publish_header;
-use crate::chain::Step;
 use crate::cursors::{Start, SubscriberKey};
 use crate::name::{ChannelId, Kind, Name};
 use crate::options::{KeyHash, PublishOptions};
 use crate::reference::Stored;
 use crate::sequences::Sequences;
-use crate::timer::Scheduled;
+use crate::timer::TimerRef;
 
 /// How an [`Operation::Move`] treats the copies that it stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,20 +99,6 @@ pub struct Deferral {
     pub deliveries: u32,
     /// How long it must not be delivered, in milliseconds.
     pub delay_ms: u64,
-}
-
-/// Identifies one delayed message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TimerRef {
-    /// When it is due, in nanoseconds.
-    pub due: u64,
-    /// The entry that contains it.
-    pub entry: u64,
-    /// The part of that entry.
-    pub part: u16,
-    /// Its channel, TTL and size, as the proposer looked them up. They are included because a node that applies the
-    /// release may have evicted the block that holds them. Version 1 did not have this field.
-    pub scheduled: Option<Scheduled>,
 }
 
 /// One change to the state.

@@ -1,11 +1,12 @@
 use bytes::{BufMut as _, BytesMut};
 
 use super::*;
-use crate::catalog::NEWEST_LEVEL;
 use crate::codec::DecodeError;
+use crate::levels::NEWEST_LEVEL;
 use crate::limits::ENTRY_BOUND;
 use crate::name::NameError;
 use crate::options::{Dedup, DeliveryOrder};
+use crate::timer::Scheduled;
 
 fn name(text: &str) -> Name {
     Name::new(text).unwrap()

@@ -4,8 +4,26 @@ use super::{Bucket, Timers, unreleased};
 use crate::effect::BlockKey;
 use crate::name::ChannelId;
 use crate::reference::Reference;
-use crate::state::{Delayed, State};
 use crate::timer::{BUCKET_NANOS, Timer};
+
+/// A delayed message: its due time and its location.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Delayed {
+    /// When it is due, in nanoseconds.
+    pub due: u64,
+    /// The channel that it will be stored in.
+    pub channel: ChannelId,
+    /// The entry that contains the body.
+    pub entry: u64,
+    /// The part of that entry.
+    pub part: u16,
+}
+
+impl Delayed {
+    pub(crate) fn of(timer: &Timer) -> Self {
+        Self { due: timer.due, channel: timer.scheduled.channel, entry: timer.body.entry(), part: timer.body.part() }
+    }
+}
 
 /// A position among the delayed messages, which are ordered by the minute in which they are due and then by arrival.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,7 +89,13 @@ impl Bucket {
 }
 
 impl Timers {
-    fn walk(&self, channel: ChannelId, from: DelayedPosition, reverse: bool, max_blocks: usize) -> DelayedPage {
+    pub(crate) fn walk(
+        &self,
+        channel: ChannelId,
+        from: DelayedPosition,
+        reverse: bool,
+        max_blocks: usize,
+    ) -> DelayedPage {
         let end = DelayedPosition { minute: u64::MAX, arrival: u64::MAX };
         let (low, high) = if reverse { (DelayedPosition::default(), from) } else { (from, end) };
         let mut blocks = self.buckets.range(low.minute..=high.minute).flat_map(|(minute, bucket)| {
@@ -98,16 +122,5 @@ impl Timers {
             visited += 1;
         }
         page
-    }
-}
-
-impl State {
-    /// Returns the delayed messages of a channel from position `from` on, out of at most `max_blocks` blocks.
-    #[must_use]
-    pub fn delayed_from(&self, id: ChannelId, from: DelayedPosition, reverse: bool, max_blocks: usize) -> DelayedPage {
-        match self.channel_by_id(id) {
-            Some(channel) if channel.totals().delayed > 0 => self.timers.walk(id, from, reverse, max_blocks),
-            _ => DelayedPage::default(),
-        }
     }
 }

@@ -1,31 +1,43 @@
 //! The replicated state, and the only way to change it: [`State::apply`]. The individual operations are implemented in
-//! [`crate::publish`], [`crate::queue`], [`crate::events_store`], [`crate::catalog`] and [`crate::chain`]; no other
-//! code changes the state.
+//! `publish`, `queue`, `events_store`, `chain` and [`crate::catalog`]; no other code changes the state.
+
+pub(crate) mod audit;
+mod chain;
+mod digest;
+mod events_store;
+pub(crate) mod expiries;
+pub(crate) mod memory;
+mod publish;
+mod queue;
+pub(crate) mod referenced;
+pub(crate) mod restore;
+pub(crate) mod snapshot;
+pub(crate) mod snapshot_reader;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::audit::AUDIT_ID;
-use crate::catalog::{Documents, RULES_LEVEL};
+use self::audit::AUDIT_ID;
+use self::events_store::Progress;
+use self::expiries::Expiries;
+use self::memory::ChannelMemory;
+use self::publish::Incoming;
+use self::queue::Destination;
+use self::restore::{RestoreError, SnapshotLoader};
+use self::snapshot::Snapshot;
+use crate::catalog::Documents;
 use crate::channel::Channel;
 use crate::effect::{Applied, BatchOutcome, BatchResponse, Effect, OperationError, Outcome};
-use crate::events_store::Progress;
-use crate::expiries::Expiries;
 use crate::keys::Keys;
+use crate::levels::RULES_LEVEL;
 use crate::limits::{ENTRY_BOUND, Limits};
-use crate::memory::ChannelMemory;
 use crate::name::{ChannelId, Kind, Names};
 use crate::operation::Operation;
 use crate::origins::{BatchView, Origins};
-use crate::publish::Incoming;
-use crate::queue::Destination;
 use crate::reference::Reference;
-use crate::restore::{RestoreError, SnapshotLoader};
-use crate::snapshot::Snapshot;
-use crate::timer::Timer;
-use crate::timers::{Due, Timers};
+use crate::timers::{Delayed, DelayedPage, DelayedPosition, Due, Timers};
 
 /// The result of applying all entries so far.
 #[derive(Clone, Debug)]
@@ -43,25 +55,6 @@ pub struct State {
     pub(crate) channel_memory: ChannelMemory,
     pub(crate) documents: Documents,
     pub(crate) keys: Keys,
-}
-
-/// A delayed message: its due time and its location.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Delayed {
-    /// When it is due, in nanoseconds.
-    pub due: u64,
-    /// The channel that it will be stored in.
-    pub channel: ChannelId,
-    /// The entry that contains the body.
-    pub entry: u64,
-    /// The part of that entry.
-    pub part: u16,
-}
-
-impl Delayed {
-    pub(crate) fn of(timer: &Timer) -> Self {
-        Self { due: timer.due, channel: timer.scheduled.channel, entry: timer.body.entry(), part: timer.body.part() }
-    }
 }
 
 /// Collects the effects of one call of `apply`.
@@ -309,6 +302,15 @@ impl State {
         timers.map(Delayed::of)
     }
 
+    /// Returns the delayed messages of a channel from position `from` on, out of at most `max_blocks` blocks.
+    #[must_use]
+    pub fn delayed_from(&self, id: ChannelId, from: DelayedPosition, reverse: bool, max_blocks: usize) -> DelayedPage {
+        match self.channel_by_id(id) {
+            Some(channel) if channel.totals().delayed > 0 => self.timers.walk(id, from, reverse, max_blocks),
+            _ => DelayedPage::default(),
+        }
+    }
+
     /// Scans up to `max_channels` channels in id order, starting at `from`. Returns those that were created implicitly,
     /// are empty and have not been used since `before`, each with its last activity as [`Operation::DeleteIfIdle`]
     /// needs it. Also returns the id at which to resume, unless the scan is complete.
@@ -358,7 +360,7 @@ impl State {
     /// Returns a hash that is equal for equal states and almost never equal otherwise.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        crate::digest::digest(self)
+        crate::state::digest::digest(self)
     }
 }
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::State;
 use crate::channel::Channel;
 use crate::effect::BlockKey;
 use crate::name::ChannelId;
 use crate::reference::Reference;
 use crate::runs::{SEALED_LIST_BYTES, decode_run_block};
-use crate::state::State;
 use crate::timer::{TimerKey, decode_timer_block};
 use crate::timers::SEALED_TIMERS_BYTES;
 

@@ -3,14 +3,14 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::restore::{RestoreError, read_runs, read_timers};
+use super::snapshot::{CHANNEL, END, HEADER, MAGIC, RUNS, TIMER_BLOCK};
 use crate::codec::take_number;
 use crate::effect::BlockKey;
 use crate::limits::MAX_SNAPSHOT_RECORD_BYTES;
 use crate::name::ChannelId;
 use crate::reference::Reference;
-use crate::restore::{RestoreError, read_runs, read_timers};
 use crate::runs::{Run, Seal, encode_run_block};
-use crate::snapshot::{CHANNEL, END, HEADER, MAGIC, RUNS, TIMER_BLOCK};
 use crate::timer::{TimerBlock, encode_timer_block};
 
 /// One step of a walk that leaves all I/O to its caller.

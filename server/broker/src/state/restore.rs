@@ -1,4 +1,4 @@
-//! Restores a state from the bytes that [`crate::snapshot`] wrote. It never panics: input that is corrupt, truncated,
+//! Restores a state from the bytes that [`crate::state::snapshot`] wrote. It never panics: input that is corrupt, truncated,
 //! inconsistent or of an unknown version gives a [`RestoreError`], and nothing is accepted that would break the state
 //! later.
 
@@ -7,31 +7,32 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
-use crate::catalog::{CATALOG_LEVEL, Documents, NEWEST_LEVEL};
-use crate::channel::{Channel, Totals};
+use super::State;
+use super::expiries::{Expiries, Expiring, ExpiryKey};
+use super::memory::ChannelMemory;
+use super::snapshot::{
+    BACKOFFS, CHANNEL, COPIES, CURSORS, DEDUP_KEYS, DELAYED_OPTIONS, DOCUMENT, END, EXPIRIES, FAILED_DELIVERIES, FULL,
+    GENERATIONS, HEADER, MAGIC, OLDEST_VERSION, ORIGIN, PARTIAL, RESULTS, RUNS, TIMER_BLOCK, TIMERS, VERSION,
+    WITHOUT_CATALOG, WITHOUT_EXPIRIES, WITHOUT_LAST_USED, WITHOUT_SIZES, WITHOUT_TIMER_BLOCKS,
+};
+use super::snapshot_reader::Records;
+use crate::catalog::Documents;
+use crate::channel::{Channel, ChannelHeader, Totals};
 use crate::codec::{
     Checksum, Malformed, take_byte, take_bytes, take_number, take_number_u16, take_number_u32, take_word,
 };
 use crate::copies::MessageCopy;
 use crate::effect::{OperationError, Outcome};
-use crate::expiries::{Expiries, Expiring, ExpiryKey};
+use crate::levels::{CATALOG_LEVEL, NEWEST_LEVEL};
 use crate::limits::{
     BITS_PER_BLOCK, COPIES_PER_BLOCK, Limits, MAX_CURSORS_PER_CHANNEL, RUNS_PER_BLOCK, TIMERS_PER_BLOCK,
 };
-use crate::memory::ChannelMemory;
 use crate::name::{ChannelId, Kind, Name};
 use crate::options::DeliveryOrder;
 use crate::origins::Origin;
 use crate::reference::Reference;
 use crate::runs::{Run, Runs, SEALED_LIST_BYTES, Seal};
 use crate::settled::{Bits, Settled};
-use crate::snapshot::{
-    BACKOFFS, CHANNEL, COPIES, CURSORS, DEDUP_KEYS, DELAYED_OPTIONS, DOCUMENT, END, EXPIRIES, FAILED_DELIVERIES, FULL,
-    GENERATIONS, HEADER, MAGIC, OLDEST_VERSION, ORIGIN, PARTIAL, RESULTS, RUNS, TIMER_BLOCK, TIMERS, VERSION,
-    WITHOUT_CATALOG, WITHOUT_EXPIRIES, WITHOUT_LAST_USED, WITHOUT_SIZES, WITHOUT_TIMER_BLOCKS,
-};
-use crate::snapshot_reader::Records;
-use crate::state::State;
 use crate::timer::{BUCKET_NANOS, Expiration, Scheduled, Timer};
 use crate::timers::{RestoredTimers, SEALED_TIMERS_BYTES};
 
@@ -78,18 +79,6 @@ struct PartialChannel {
     partial: Vec<(u64, Box<Bits>)>,
     /// Set when the first block arrives, at which point the settled set is complete.
     channel: Option<Channel>,
-}
-
-/// The contents of a channel's header record.
-pub(crate) struct ChannelHeader {
-    pub(crate) id: ChannelId,
-    pub(crate) kind: Kind,
-    pub(crate) explicit: bool,
-    pub(crate) name: Arc<str>,
-    pub(crate) next: u64,
-    pub(crate) floor: u64,
-    pub(crate) last_activity: u64,
-    pub(crate) totals: Totals,
 }
 
 /// An origin whose results have been read only in part.

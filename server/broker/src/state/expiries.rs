@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::State;
 use crate::channel::Channel;
 use crate::name::ChannelId;
 use crate::sequences::Sequences;
-use crate::state::State;
 use crate::timer::{BUCKET_NANOS, SECOND};
 
 /// Memory used by a list, excluding its entries: its slot in a tree, and spare capacity.

@@ -2,14 +2,14 @@
 //! Publishing works as it does for a queue. This module does not know which subscribers are connected or how fast they
 //! read.
 
-use crate::catalog::CATALOG_LEVEL;
+use super::{ApplyContext, State};
 use crate::channel::{Channel, Removed};
 use crate::cursors::{Cursor, CursorInfo, Start, SubscriberKey};
 use crate::effect::{Effect, OperationError, Outcome};
+use crate::levels::CATALOG_LEVEL;
 use crate::limits::MAX_CURSORS_PER_CHANNEL;
 use crate::name::{ChannelId, Kind, Name};
 use crate::reference::Reference;
-use crate::state::{ApplyContext, State};
 
 /// The fields of an [`Operation::MoveCursor`](crate::Operation::MoveCursor) that say how far the subscriber is.
 #[derive(Clone, Copy)]

@@ -5,15 +5,12 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::catalog::CATALOG_LEVEL;
+use super::Operation;
+use super::codes::CHAIN;
 use crate::codec::{DecodeError, put_number, put_text, take_byte, take_bytes, take_number};
-use crate::effect::{OperationError, Outcome};
 use crate::limits::MAX_CHAIN_STEPS;
 use crate::name::{ChannelId, Name};
-use crate::operation::{CHAIN, Operation};
-use crate::reference::Reference;
 use crate::sequences::Sequences;
-use crate::state::{ApplyContext, State};
 
 const RUN: u8 = 1;
 const REVISION: u8 = 2;
@@ -99,35 +96,5 @@ fn decode_step(from: &mut Bytes) -> Result<Step, DecodeError> {
         REVISION => Ok(Step::Revision { name: Name::from_bytes(take_bytes(from)?)?, revision: take_number(from)? }),
         ALIVE => Ok(Step::Alive { channel: ChannelId(take_number(from)?), sequences: Sequences::decode(from)? }),
         other => Err(DecodeError::UnknownCode(other)),
-    }
-}
-
-impl State {
-    /// Runs the steps up to the first rejection. Returns that, or else the outcome of the first operation.
-    pub(crate) fn run_chain(
-        &mut self,
-        at: Reference,
-        steps: Vec<Step>,
-        context: &mut ApplyContext,
-    ) -> Result<Outcome, OperationError> {
-        self.documents.require(CATALOG_LEVEL)?;
-        let mut first = None;
-        for step in steps {
-            let holds = match step {
-                Step::Run(operation) => {
-                    let outcome = self.run(at, operation, context)?;
-                    first.get_or_insert(outcome);
-                    true
-                }
-                Step::Revision { name, revision } => self.documents.revision(name.as_str()) == revision,
-                Step::Alive { channel, sequences } => self
-                    .channel_by_id(channel)
-                    .is_some_and(|channel| sequences.iter().all(|sequence| channel.is_unsettled(sequence))),
-            };
-            if !holds {
-                return Err(OperationError::Conflict);
-            }
-        }
-        Ok(first.unwrap_or(Outcome::Recorded))
     }
 }

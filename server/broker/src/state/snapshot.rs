@@ -12,23 +12,23 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::catalog::{CATALOG_LEVEL, RULES_LEVEL};
+use super::State;
+use super::expiries::ExpiryKey;
+use super::referenced::ReferenceWalk;
+use super::restore::RestoreError;
+use super::snapshot_reader::{PreviousSnapshot, WalkStep};
 use crate::channel::{Channel, Totals};
 use crate::codec::{Checksum, put_number, put_text};
 use crate::copies::MessageCopy;
 use crate::cursors::{Cursor, put_cursor, put_key};
 use crate::effect::{BlockKey, OperationError, Outcome};
-use crate::expiries::ExpiryKey;
+use crate::levels::{CATALOG_LEVEL, RULES_LEVEL};
 use crate::limits::{MAX_SNAPSHOT_CHUNK_BYTES, MAX_SNAPSHOT_RECORD_BYTES};
 use crate::name::ChannelId;
 use crate::options::DeliveryOrder;
 use crate::origins::Origin;
 use crate::reference::Reference;
-use crate::referenced::ReferenceWalk;
-use crate::restore::RestoreError;
 use crate::runs::Run;
-use crate::snapshot_reader::{PreviousSnapshot, WalkStep};
-use crate::state::State;
 use crate::timer::{BUCKET_NANOS, Timer};
 
 pub(crate) const MAGIC: &[u8; 4] = b"KMQB";

@@ -4,10 +4,10 @@
 //! addition to another channel. It does not count against the limit on channels, so a deletion can always be recorded.
 //! And lists of channels leave it out.
 
-use crate::catalog::CATALOG_LEVEL;
+use super::State;
 use crate::channel::Channel;
+use crate::levels::CATALOG_LEVEL;
 use crate::name::{ChannelId, Kind, Name};
-use crate::state::State;
 
 /// The name of the audit trail. Clients cannot send to it, because it starts with a dot.
 pub const AUDIT_CHANNEL: &str = ".audit";

@@ -2,23 +2,18 @@
 
 use bytes::Bytes;
 
-use crate::catalog::RULES_LEVEL;
+use super::queue::Destination;
+use super::{ApplyContext, State};
 use crate::channel::Channel;
 use crate::copies::MessageCopy;
 use crate::effect::{BlockKey, Effect, OperationError, Outcome};
+use crate::levels::RULES_LEVEL;
 use crate::name::{ChannelId, Kind, Name};
-use crate::operation::{DropReason, Operation, TimerRef};
+use crate::operation::{DropReason, Operation};
 use crate::options::{DeliveryOrder, KeyHash, PublishOptions};
-use crate::queue::Destination;
 use crate::reference::Reference;
-use crate::state::{ApplyContext, State};
-use crate::timer::{Scheduled, Timer};
+use crate::timer::{Scheduled, Timer, TimerRef, after};
 use crate::timers::Released;
-
-/// Returns the time that is `millis` after `time`, in nanoseconds.
-pub(crate) fn after(time: u64, millis: u64) -> u64 {
-    time.saturating_add(millis.saturating_mul(1_000_000))
-}
 
 /// The fields of an [`Operation::Publish`], with the size of the message in its place.
 #[derive(Clone, Copy)]

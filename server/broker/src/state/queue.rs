@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
-use crate::audit::AUDIT_ID;
-use crate::catalog::{CATALOG_LEVEL, RULES_LEVEL};
+use super::audit::AUDIT_ID;
+use super::memory::ChannelMemory;
+use super::{ApplyContext, State};
 use crate::channel::{Channel, Removed};
 use crate::copies::MessageCopy;
 use crate::effect::{BlockKey, Effect, OperationError, Outcome};
-use crate::memory::ChannelMemory;
+use crate::levels::{CATALOG_LEVEL, RULES_LEVEL};
 use crate::name::{ChannelId, Kind, Name};
 use crate::operation::{Deferral, DropReason, MoveItem, MoveMode};
 use crate::reference::Reference;
 use crate::sequences::Sequences;
-use crate::state::{ApplyContext, State};
 
 /// The channel that an operation stores messages in.
 #[derive(Clone, Copy)]

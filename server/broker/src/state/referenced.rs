@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::State;
+use super::restore::RestoreError;
+use super::snapshot_reader::{PreviousSnapshot, WalkStep};
 use crate::channel::Channel;
 use crate::name::ChannelId;
 use crate::reference::Reference;
-use crate::restore::RestoreError;
 use crate::runs::Run;
-use crate::snapshot_reader::{PreviousSnapshot, WalkStep};
-use crate::state::State;
 use crate::timer::Timer;
 
 /// A step ends once it has at least this many ranges.

@@ -1,11 +1,11 @@
 //! A hash of the state, for comparing replicas. It does not need evicted blocks, and costs one traversal of everything
 //! else.
 
-use crate::catalog::CATALOG_LEVEL;
+use super::State;
+use super::snapshot::{outcome_as_numbers, totals_as_list};
 use crate::channel::Channel;
 use crate::codec::Checksum;
-use crate::snapshot::{outcome_as_numbers, totals_as_list};
-use crate::state::State;
+use crate::levels::CATALOG_LEVEL;
 
 /// The digest of a state.
 pub(crate) fn digest(state: &State) -> u64 {

@@ -1,0 +1,37 @@
+//! Runs the steps of a chain.
+
+use super::{ApplyContext, State};
+use crate::effect::{OperationError, Outcome};
+use crate::levels::CATALOG_LEVEL;
+use crate::operation::Step;
+use crate::reference::Reference;
+
+impl State {
+    /// Runs the steps up to the first rejection. Returns that, or else the outcome of the first operation.
+    pub(crate) fn run_chain(
+        &mut self,
+        at: Reference,
+        steps: Vec<Step>,
+        context: &mut ApplyContext,
+    ) -> Result<Outcome, OperationError> {
+        self.documents.require(CATALOG_LEVEL)?;
+        let mut first = None;
+        for step in steps {
+            let holds = match step {
+                Step::Run(operation) => {
+                    let outcome = self.run(at, operation, context)?;
+                    first.get_or_insert(outcome);
+                    true
+                }
+                Step::Revision { name, revision } => self.documents.revision(name.as_str()) == revision,
+                Step::Alive { channel, sequences } => self
+                    .channel_by_id(channel)
+                    .is_some_and(|channel| sequences.iter().all(|sequence| channel.is_unsettled(sequence))),
+            };
+            if !holds {
+                return Err(OperationError::Conflict);
+            }
+        }
+        Ok(first.unwrap_or(Outcome::Recorded))
+    }
+}
