@@ -6,6 +6,16 @@
 //!
 //! This crate deals with bytes and log positions. It knows nothing about queues, and starts no work on its own
 //! initiative.
+//!
+//! The modules are layers, listed here from the top. A module may use only the layers below its own, which
+//! `tests/layers` checks.
+//!
+//! | Layer | Job |
+//! |---|---|
+//! | [`limits`] | Re-exports the fixed limits of all layers, for the manual |
+//! | [`log`], [`snapshot`], [`index`] | The log, snapshot files, and the index blocks that have left memory |
+//! | [`fs`] | The disk interface |
+//! | [`error`] | The error type |
 
 pub mod error;
 pub mod fs;

@@ -4,7 +4,7 @@
 //! runs several.
 //!
 //! The modules are layers, listed here from the top. A module may use only the layers below its own, which
-//! `tests/layers.rs` checks.
+//! `tests/layers` checks.
 //!
 //! | Layer | Job |
 //! |---|---|
@@ -13,9 +13,7 @@
 //! | [`kubemq`] | KubeMQ's stream protocols and message mapping |
 //! | [`session`] | What an authenticated caller can do, with every permission check |
 //! | [`backup`] | Saves, verifies and restores backups, and recovers from a lost majority |
-//! | [`maintenance`] | Background work: delays, expiration, retention, offsets, scrubbing and repair |
-//! | [`pubsub`] | Events, commands and queries, which bypass the log. It shares a layer with `maintenance` |
-//! | [`membership`] | The cluster id, founding and joining, addresses, the protocol level. Also in that layer |
+//! | [`maintenance`], [`pubsub`], [`membership`] | Background work; messages that bypass the log; founding and joining |
 //! | [`catalog`] | Replicated documents, with a watch |
 //! | [`replication`] | The outbox, the state machine, leader changes, and the local or remote leader |
 //! | [`cluster`] | Links to the other nodes, typed requests and broadcasts |
