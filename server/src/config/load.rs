@@ -237,9 +237,14 @@ fn is_key(path: &str) -> bool {
 
 /// Returns whether a name may stand at the top level of the server's configuration file.
 pub(super) fn is_top_level_name(name: &str) -> bool {
-    let head = |path: &str| path.split('.').next().unwrap_or_default().to_ascii_lowercase();
-    let known = keys::all().flat_map(Key::names).chain(legacy::KEYS.iter().chain(legacy::SECTIONS).copied());
-    known.map(head).any(|known| known == head(name))
+    let section = head(name);
+    let mut known = keys::all().flat_map(Key::names).chain(legacy::KEYS.iter().chain(legacy::SECTIONS).copied());
+    known.any(|known| head(known).eq_ignore_ascii_case(section))
+}
+
+/// Returns the first part of a dotted path.
+fn head(path: &str) -> &str {
+    path.split('.').next().unwrap_or_default()
 }
 
 /// Returns the error message for an unknown key.
@@ -316,13 +321,13 @@ fn is_ours(tree: &Tree) -> bool {
     keys.gather("", tree);
     let names = || keys::all().flat_map(|key| key.names());
     let is_ours = |path: &String| names().any(|name| similarity(path, name) >= MIN_OWN_KEY_SIMILARITY);
-    keys.lines.is_empty() || keys.lines.keys().any(is_ours)
+    // Exact names first, because comparing by similarity would slow every start.
+    keys.lines.is_empty() || keys.lines.keys().any(|path| is_key(path)) || keys.lines.keys().any(is_ours)
 }
 
 /// Returns whether any line of an unparsable text starts with one of our sections or keys.
 fn mentions_ours(text: &str) -> bool {
-    let head = |path: &str| path.split('.').next().unwrap_or_default().to_ascii_lowercase();
-    let names: Vec<String> = keys::all().flat_map(|key| key.names()).map(head).collect();
+    let names: Vec<String> = keys::all().flat_map(Key::names).map(|name| head(name).to_ascii_lowercase()).collect();
     let is_padding = |letter: char| letter.is_whitespace() || "[{\"'".contains(letter);
     text.lines().any(|line| {
         let line = line.trim_start_matches(is_padding);
