@@ -21,9 +21,9 @@ use crate::candidacy::Candidacy;
 use crate::contact::{FollowerContact, SentAt};
 use crate::error::{Error, PeerError, Unavailable};
 use crate::leader_check::Mismatch;
+use crate::machine::snapshot::Install;
 use crate::machine::{DurableSnapshot, Export, MachineAdapter, Shared, SnapshotHandle, State, StateView};
 use crate::network::{Call, Frame, Replies, frame};
-use crate::snapshot::Install;
 use crate::status::{Member, Role, Status};
 use crate::types::{self, Callback, LogId, Proposal, Types, Vote, WriteResult};
 

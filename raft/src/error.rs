@@ -44,7 +44,7 @@ pub enum Error {
     Membership(String),
     /// The node may have lost entries that its peers rely on.
     #[error(transparent)]
-    LeftBehind(#[from] crate::network::LeftBehind),
+    LeftBehind(#[from] LeftBehind),
     /// The operation timed out.
     #[error("timed out: {0}")]
     Timeout(&'static str),
@@ -136,3 +136,9 @@ pub enum PeerError {
     #[error("rejected by the peer: {0}")]
     Rejected(String),
 }
+
+/// The other nodes have a leader that may rely on entries that this node has lost. The node can rejoin only under a new
+/// id.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("this node may have lost entries that it acknowledged, and the other nodes have continued without it")]
+pub struct LeftBehind;

@@ -8,10 +8,28 @@
 //! This crate deals with entries and nodes only. It knows nothing about queues.
 //!
 //! Start reading in [`node`].
+//!
+//! The modules are layers, listed here from the top. A module may use only the layers below its own, which
+//! `tests/layers` checks.
+//!
+//! | Layer | Job |
+//! |---|---|
+//! | [`limits`], [`memory_network`], `offline` | The limits, for the manual; a network for tests; changes to a stopped node |
+//! | [`node`] | Starts and stops a node: proposals, reads and membership |
+//! | `client`, `maintenance`, `membership` | Requests to peers; background work; membership changes |
+//! | `term_skip`, `restore` | What a node does when it starts on existing files |
+//! | `core` | Wraps openraft |
+//! | `machine` | Applies entries; writes and transfers snapshots; reclaims disk space |
+//! | `leader_check`, `batcher`, `log_store` | Checks a leader's history; combines batches into entries; stores the log |
+//! | [`network`], `history` | The interface to peers and its frames; which leader wrote each entry |
+//! | `types`, `options`, `walk` | The types for openraft; the settings; walks over the state |
+//! | [`batch`], [`error`] | Batches of operations; errors |
+//! | `state_machine`, `status`, `time`, `candidacy`, `contact`, `watch` | Interfaces and small parts without dependencies |
 
 pub mod batch;
 mod batcher;
 mod candidacy;
+mod client;
 mod contact;
 mod core;
 pub mod error;
@@ -22,14 +40,12 @@ mod log_store;
 mod machine;
 mod maintenance;
 mod membership;
+pub mod memory_network;
 pub mod network;
 pub mod node;
 mod offline;
 mod options;
-mod reclaim;
 mod restore;
-mod snapshot;
-mod snapshot_file;
 mod state_machine;
 mod status;
 #[cfg(test)]
@@ -41,17 +57,17 @@ mod walk;
 mod watch;
 
 pub use batch::{Batch, Envelope, Origin};
-pub use error::{Error, PeerError, ProposeError, Unavailable};
+pub use error::{Error, LeftBehind, PeerError, ProposeError, Unavailable};
 pub use leader_check::Mismatch;
+pub use machine::snapshot_file::SnapshotStats;
 pub use machine::{Export, snapshot_end};
-pub use network::{LeftBehind, LogEnd, Peers};
+pub use network::{LogEnd, Peers};
 pub use node::Node;
 pub use node::startup::{Start, Starting, Store, start, start_on};
 pub use offline::StoppedNode;
 pub use openraft::AsyncRuntime;
 pub use openraft::impls::TokioRuntime;
 pub use options::Options;
-pub use snapshot_file::SnapshotStats;
 pub use state_machine::{
     CommittedEntry, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker, Unsupported, WalkStep,
 };

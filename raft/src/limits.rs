@@ -14,5 +14,5 @@ pub mod options {
 }
 
 pub mod snapshot {
-    pub use crate::snapshot::MAX_FRAME_BYTES;
+    pub use crate::machine::snapshot::MAX_FRAME_BYTES;
 }

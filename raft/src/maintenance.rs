@@ -1,7 +1,7 @@
 //! A node's background work: time ticks, snapshots, log purges and reclaiming disk space.
 //!
 //! Each node decides by itself when a snapshot is due. After a snapshot, the log is purged up to what slow peers and
-//! running transfers still need, and segments with few or no referenced parts are [reclaimed](crate::reclaim). This
+//! running transfers still need, and segments with few or no referenced parts are [reclaimed](crate::machine::reclaim). This
 //! happens early when disk space is needed. Failures are logged and retried; they never stop the node.
 
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use kubemq_storage::snapshot::Reserve;
 use crate::batcher::Batcher;
 use crate::core::{Engine, Progress};
 use crate::error::Error;
+use crate::machine::reclaim::ReclaimPlan;
+use crate::machine::snapshot_file;
 use crate::machine::{DurableSnapshot, Shared};
 use crate::options::Options;
-use crate::reclaim::ReclaimPlan;
-use crate::snapshot_file;
 use crate::status::Status;
 use crate::types;
 

@@ -12,8 +12,8 @@ use openraft::{AsyncRuntime, RaftLogReader as _};
 
 use crate::error::Error;
 use crate::log_store::LogStore;
+use crate::machine::reclaim::ReclaimPlan;
 use crate::machine::{MachineAdapter, Meta};
-use crate::reclaim::ReclaimPlan;
 use crate::state_machine::RestoreError;
 use crate::types;
 

@@ -15,9 +15,9 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, Snapshot, StorageError};
 
 use crate::log_store::LogStore;
+use crate::machine::snapshot::Incoming;
 use crate::machine::{Builder, MachineAdapter, SnapshotHandle};
 use crate::options::Options;
-use crate::snapshot::Incoming;
 use crate::state_machine::{
     CommittedEntry, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker, WalkStep,
 };

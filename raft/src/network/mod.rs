@@ -15,14 +15,11 @@ use futures_util::stream::BoxStream;
 use kubemq_storage::LogId;
 use parking_lot::Mutex;
 
-use crate::error::PeerError;
+use crate::error::{LeftBehind, PeerError};
 use crate::status::{Member, Status};
 
-pub(crate) mod client;
 pub mod frame;
 pub mod fuzzing;
-pub mod memory;
-mod window;
 
 /// One message between nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -139,12 +136,6 @@ pub struct LogEnd {
     /// The voters of its group, as far as it knows.
     pub voters: BTreeMap<u64, Member>,
 }
-
-/// The other nodes have a leader that may rely on entries that this node has lost. The node can rejoin only under a new
-/// id.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("this node may have lost entries that it acknowledged, and the other nodes have continued without it")]
-pub struct LeftBehind;
 
 /// The transport to other nodes. Every call ends by itself, with a response, an error or a timeout.
 #[async_trait]

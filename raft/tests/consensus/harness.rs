@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kubemq_raft::network::memory::MemoryNetwork;
+use kubemq_raft::memory_network::MemoryNetwork;
 use kubemq_raft::{
     Batch, CommittedEntry, Envelope, Member, Node, Options, Origin, PartRange, ProposeError, RestoreError, Restorer,
     Role, SnapshotSource, StateMachine, StateWalker, Store, TimeFile, WalkStep,

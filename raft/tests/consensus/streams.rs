@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_raft::network::memory::MemoryNetwork;
+use kubemq_raft::memory_network::MemoryNetwork;
 use kubemq_raft::{
     CommittedEntry, Node, Options, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker, Store,
     TimeFile, WalkStep,

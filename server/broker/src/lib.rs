@@ -11,8 +11,8 @@
 //! |---|---|
 //! | `state` | The [`State`], its operations, its snapshots and its memory |
 //! | `channel`, `timers`, `catalog`, `origins`, `keys` | The parts of the state |
-//! | `runs`, `copies`, `due_window` | The index of a channel's messages; the delayed messages that are due next |
-//! | `effect` | The results of applying an entry |
+//! | `runs`, `due_window` | The index of a channel's messages; the delayed messages that are due next |
+//! | `effect`, `copies` | The results of applying an entry; the messages that were stored again |
 //! | `operation` | The changes that entries contain, and their encoding |
 //! | `cursors`, `options`, `sequences`, `timer` | Values that operations and the state share |
 //! | `codec` | The encoding of numbers and strings |

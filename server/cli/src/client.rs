@@ -20,14 +20,16 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
 use self::context::{Context, Contexts, split};
+use self::credentials::Credentials;
 pub use self::failover::Failover;
-use super::credentials::Credentials;
-use super::management::Management;
+use self::management::Management;
 use super::output::{CommandOutcome, Failure, Format};
-use super::wrong_port;
 
 pub(crate) mod context;
+pub(crate) mod credentials;
 pub(crate) mod failover;
+pub mod management;
+mod wrong_port;
 
 /// The gRPC port to use if an address has none.
 pub(super) const DEFAULT_PORT: u16 = 50_000;

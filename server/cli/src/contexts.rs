@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use serde_json::json;
 
 use crate::client::context::{Context, Contexts, split};
+use crate::client::credentials::Credentials;
 use crate::client::endpoint;
-use crate::credentials::Credentials;
 use crate::output::{self, CommandOutcome, Failure, Format};
 
 /// Save the addresses and credentials of brokers under names

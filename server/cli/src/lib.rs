@@ -1,5 +1,18 @@
 //! The program's client commands, one file each. Those that send and receive use only KubeMQ's API, so they work with
 //! any broker that implements it. The others use this broker's [`management`] port.
+//!
+//! The modules are layers, listed here from the top. A module may use only the layers below its own, which
+//! `tests/layers` checks.
+//!
+//! | Layer | Job |
+//! |---|---|
+//! | [`queues`], [`events_store`], [`events`], [`requests`], [`schedules`] | The commands that send and receive |
+//! | `attach`, `browse`, `event_flags` | Subcommands and flags that they share |
+//! | [`jobs`], [`rules`], [`subscribers`], [`audit`], [`top`], [`contexts`], [`ping`] | The other commands |
+//! | [`channels`], `selection` | Listing channels and selecting messages, which other commands use too |
+//! | `session`, `reconnect`, `body` | A connected command, and the bodies that it sends |
+//! | [`client`], [`event_json`], `request_json`, `message_json` | The connections to a broker; how messages are printed |
+//! | [`queue_json`], [`flags`], [`output`] | The fields of queue messages; value parsers; output and exit codes |
 
 mod attach;
 pub mod audit;
@@ -8,14 +21,12 @@ mod browse;
 pub mod channels;
 pub mod client;
 pub mod contexts;
-mod credentials;
 mod event_flags;
 pub mod event_json;
 pub mod events;
 pub mod events_store;
 pub mod flags;
 pub mod jobs;
-pub mod management;
 mod message_json;
 pub mod output;
 pub mod ping;
@@ -30,4 +41,5 @@ mod selection;
 mod session;
 pub mod subscribers;
 pub mod top;
-mod wrong_port;
+
+pub use client::management;

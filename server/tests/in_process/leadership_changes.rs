@@ -21,7 +21,7 @@ use kubemq_proto::kubemq::{
 };
 use kubemq_proto::strings::Rejection;
 use kubemq_raft::Member;
-use kubemq_raft::network::memory::MemoryNetwork;
+use kubemq_raft::memory_network::MemoryNetwork;
 use kubemq_runtime::sync::watch;
 use kubemq_runtime::{OnFailure, Runtime};
 use kubemq_storage::fs::MemoryDisk;

@@ -14,8 +14,10 @@ use std::path::{Path, PathBuf};
 /// The crates that are checked.
 #[rustfmt::skip]
 const CRATES: &[&str] = &[
+    "raft",
     "server",
     "server/broker",
+    "server/cli",
     "server/node",
     "server/wire",
     "storage",

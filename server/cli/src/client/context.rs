@@ -9,8 +9,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use super::credentials::Credentials;
 use super::{ADDRESS_VARIABLE, CONTEXTS_FILE_VARIABLE, MANAGEMENT_VARIABLE, variable};
-use crate::credentials::Credentials;
 use crate::output::Failure;
 
 /// How to reach one broker.

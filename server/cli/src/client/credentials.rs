@@ -7,8 +7,8 @@ use kubemq_schema::file::{decode_exactly, without_bom};
 use serde::{Deserialize, Serialize};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-use super::client::variable;
-use super::output::Failure;
+use super::variable;
+use crate::output::Failure;
 
 /// The start of a certificate or key in PEM format.
 const PEM_PREFIX: &str = "-----BEGIN ";
@@ -105,7 +105,7 @@ impl Credentials {
     /// # Errors
     ///
     /// Fails if the token's file cannot be read.
-    pub(super) fn token(&self) -> Result<Option<String>, Failure> {
+    pub(crate) fn token(&self) -> Result<Option<String>, Failure> {
         let Some(token) = non_empty(self.token.as_ref()) else { return Ok(None) };
         let text = match token.strip_prefix('@') {
             None => token,
@@ -115,7 +115,7 @@ impl Credentials {
     }
 
     /// Returns the client id in the token's standard claim, if it has one.
-    pub(super) fn client(&self) -> Option<String> {
+    pub(crate) fn client(&self) -> Option<String> {
         let token = self.token().ok()??;
         let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
         let claims: serde_json::Value = serde_json::from_slice(&claims).ok()?;
@@ -127,7 +127,7 @@ impl Credentials {
     /// # Errors
     ///
     /// Fails if a file cannot be read, or if only one of certificate and key is given.
-    pub(super) fn tls(&self, is_required: bool) -> Result<Option<ClientTlsConfig>, Failure> {
+    pub(crate) fn tls(&self, is_required: bool) -> Result<Option<ClientTlsConfig>, Failure> {
         let ca = pem(non_empty(self.ca.as_ref()), "the CA certificate")?;
         let certificate = pem(non_empty(self.cert.as_ref()), "the client certificate")?;
         let key = pem(non_empty(self.key.as_ref()), "the client certificate's key")?;

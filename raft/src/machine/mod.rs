@@ -4,6 +4,10 @@
 //! openraft needs (the last applied entry and the membership), and then responds to the proposers. Snapshots are
 //! written outside openraft (see `maintenance`), which is told about them only once they exist.
 
+pub(crate) mod reclaim;
+pub(crate) mod snapshot;
+pub(crate) mod snapshot_file;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::marker::PhantomData;
@@ -20,13 +24,12 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{AsyncRuntime, EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use parking_lot::Mutex;
 
+use self::snapshot::{Incoming, Outgoing};
 use crate::batch;
 use crate::error::Error;
 use crate::history::History;
 use crate::leader_check::LeaderCheck;
 use crate::options::Options;
-use crate::snapshot::{Incoming, Outgoing};
-use crate::snapshot_file;
 use crate::state_machine::{CommittedEntry, PartRange, RestoreError, SnapshotSource, StateMachine};
 use crate::status::Member;
 use crate::time::{ClockOffset, Stamp};

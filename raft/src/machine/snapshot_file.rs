@@ -5,8 +5,8 @@ use std::time::Duration;
 use kubemq_storage::snapshot::SnapshotWriter;
 
 use crate::error::Error;
+use crate::machine::reclaim::ReclaimPlan;
 use crate::machine::{DurableSnapshot, Shared, StateView};
-use crate::reclaim::ReclaimPlan;
 use crate::types;
 use crate::walk::BackgroundWalk;
 

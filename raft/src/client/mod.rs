@@ -4,6 +4,8 @@
 //! requests may be in flight, but the unacknowledged bytes are limited by a window. A stream that gets no response to
 //! its outstanding requests is closed and reopened.
 
+mod window;
+
 use std::future::Future;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -24,15 +26,15 @@ use openraft::raft::{
 };
 use openraft::{AsyncRuntime, OptionalSend, Snapshot};
 
-use super::window::Window;
-use super::{Addresses, Call, Frame, Peer, Peers, Replies, StreamKind, frame};
+use self::window::Window;
 use crate::candidacy::Candidacy;
 use crate::contact::{FollowerContact, SentAt};
 use crate::error::PeerError;
 use crate::leader_check::Mismatch;
 use crate::machine::SnapshotHandle;
+use crate::machine::snapshot::Sender;
+use crate::network::{Addresses, Call, Frame, Peer, Peers, Replies, StreamKind, frame};
 use crate::options::Options;
-use crate::snapshot::Sender;
 use crate::status::Member;
 use crate::term_skip::TermSkip;
 use crate::types::{self, LeaderId, Types, Vote};

@@ -51,10 +51,9 @@ fn advice(head: &str, host: &str, port: u16) -> Option<String> {
                 "{host}:{port} is a broker's HTTP port, but commands need its gRPC port; use --address {host}:{grpc}"
             )
         }
-        None => format!(
-            "{host}:{port} speaks HTTP, not gRPC; the default gRPC port of a broker is {}",
-            super::client::DEFAULT_PORT
-        ),
+        None => {
+            format!("{host}:{port} speaks HTTP, not gRPC; the default gRPC port of a broker is {}", super::DEFAULT_PORT)
+        }
     })
 }
 

@@ -12,8 +12,8 @@ use kubemq_runtime::sync::Notify;
 use kubemq_runtime::{Clock, Instant};
 use parking_lot::Mutex;
 
-use super::{Frame, Requests};
 use crate::contact::SentAt;
+use crate::network::{Frame, Requests};
 
 /// The flow control window; see the module documentation.
 pub(crate) struct Window {

@@ -14,8 +14,8 @@ use kubemq_runtime::sync::mpsc;
 use kubemq_runtime::{OnFailure, Runtime};
 use parking_lot::Mutex;
 
-use super::{Call, Frame, Peer, Peers, Replies, Requests, StreamKind};
 use crate::error::PeerError;
+use crate::network::{Call, Frame, Peer, Peers, Replies, Requests, StreamKind};
 use crate::node::Node;
 
 /// Max frames buffered between the two ends of a stream.
