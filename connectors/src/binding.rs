@@ -6,9 +6,9 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use crate::broker::Pattern;
-use crate::describe::KindInfo;
+use crate::describe::{KindInfo, Placement};
 use crate::secret::{self, MASK};
-use crate::{Field, SourceKind, TargetKind, Values, channels};
+use crate::{Field, OnError, SourceKind, TargetKind, Values, channels};
 
 /// The binding's own settings, apart from those of its source, target and middleware.
 pub const FIELDS: &[Field] = &[
@@ -40,46 +40,6 @@ pub const FIELDS: &[Field] = &[
          `storage.filesystem`",
     ),
 ];
-
-/// The kinds of source whose input belongs to one machine, and their default placement.
-const LOCAL_SOURCES: [(&str, Placement); 2] =
-    [("http", Placement::EveryNode), ("storage.filesystem", Placement::OneNode)];
-
-/// Where a binding runs in a cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Placement {
-    /// On one of the nodes that have it. It fails over to another.
-    OneNode,
-    /// On every node that has it.
-    EveryNode,
-}
-
-/// What to do with a message that failed permanently or reached its retry limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum OnError {
-    /// Retry it indefinitely, blocking the messages that must stay behind it.
-    #[default]
-    Block,
-    /// Return it to its source for redelivery. Other messages may overtake it.
-    Requeue,
-    /// Acknowledge it as if it had succeeded. The message is lost.
-    Skip,
-    /// Acknowledge it once it is stored in the dead-letter queue.
-    DeadLetter,
-}
-
-impl OnError {
-    /// Returns the name used in the configuration, as in `on_error: skip`.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Block => "block",
-            Self::Requeue => "requeue",
-            Self::Skip => "skip",
-            Self::DeadLetter => "dead_letter",
-        }
-    }
-}
 
 /// One source and one target, or several of the same kind, with middleware between them.
 #[derive(Clone, Debug)]
@@ -146,8 +106,9 @@ impl Binding {
             }
         }
         let mut sections = self.raw_settings.0.iter().map(secret::masked);
-        let (own, properties) = (sections.next().unwrap_or_default(), sections.next().unwrap_or_default());
-        let mut spec: BTreeMap<String, Value> = own.into_iter().map(|(name, text)| (name, text.into())).collect();
+        let mut spec = BTreeMap::new();
+        spec.extend(sections.next().into_iter().flatten().map(|(name, text)| (name, Value::from(text))));
+        let properties = sections.next().unwrap_or_default();
         spec.insert("name".to_owned(), json!(&*self.name));
         spec.insert("source".to_owned(), endpoint(&self.sources, SourceType::about));
         spec.insert("target".to_owned(), endpoint(&self.targets, TargetType::about));
@@ -158,8 +119,7 @@ impl Binding {
 
 /// Returns the default placement of sources whose input belongs to one machine, and `None` for all others.
 pub(crate) fn local_placement(sources: &[BindingEndpoint<SourceType>]) -> Option<Placement> {
-    let name = sources.first()?.kind.about().name;
-    LOCAL_SOURCES.iter().find(|(kind, _)| *kind == name).map(|(_, placement)| *placement)
+    sources.first()?.kind.about().local_placement
 }
 
 /// A binding's raw settings with all references resolved: its own, its middleware's, and those of each endpoint. It
@@ -266,7 +226,8 @@ impl std::fmt::Debug for TargetType {
 }
 
 /// Returns the settings for display. The kind's description decides how much of each is shown.
-pub(crate) fn masked(fields: &[Field], settings: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+#[must_use]
+pub fn masked(fields: &[Field], settings: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let shown = |(name, value): (&String, &String)| {
         let has_name = |field: &&Field| {
             field.name.eq_ignore_ascii_case(name) || field.aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name))
@@ -279,5 +240,7 @@ pub(crate) fn masked(fields: &[Field], settings: &BTreeMap<String, String>) -> B
         };
         (name.clone(), shown)
     };
-    settings.iter().map(shown).collect()
+    let mut masked = BTreeMap::new();
+    masked.extend(settings.iter().map(shown));
+    masked
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 pub use kubemq_broker::Kind as Pattern;
 use kubemq_listener::ingest::IngestBudget;
 
-use crate::middleware::trace::RequestTracer;
+use crate::trace::RequestTracer;
 use crate::{Failure, Message};
 
 /// The delivery policy of a queue message. It does not apply to other patterns.

@@ -1,9 +1,7 @@
 //! Broker channels as sources and targets of bindings: `kubemq.queue`, `kubemq.events` and so on.
 
-use crate::Field;
-use crate::binding::OnError;
 use crate::broker::Pattern;
-use crate::describe::KindInfo;
+use crate::{Field, KindInfo, OnError};
 
 /// Without an address, or with this broker's own, the channel is local and no network is involved.
 const ADDRESS: Field = Field::text(
@@ -40,13 +38,12 @@ const IGNORED_CLIENT_SETTINGS: &[&str] =
 const fn about(name: &'static str, text: &'static str, fields: &'static [Field], example: &'static str) -> KindInfo {
     KindInfo {
         name,
-        aliases: &[],
         about: text,
         fields,
         ignored: IGNORED_CLIENT_SETTINGS,
         tested_with: "this broker",
-        notes: "",
         example,
+        ..KindInfo::DEFAULTS
     }
 }
 

@@ -2,27 +2,14 @@
 
 use std::sync::Arc;
 
-use crate::binding::{Binding, SourceType, TargetType};
+use crate::Failure;
+use crate::binding::{Binding, BindingEndpoint, SourceType, TargetType};
 use crate::broker::LocalBroker;
+use crate::engine::{EndpointProblem, Role, dry_run};
 
 tokio::task_local! {
     /// Set during a check.
     static IS_CHECKING: ();
-}
-
-/// Which end of a binding an endpoint is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
-    Source,
-    Target,
-}
-
-/// Why a source or target cannot start.
-pub(crate) struct EndpointProblem {
-    pub(crate) role: Role,
-    /// The position among the binding's sources or targets.
-    pub(crate) index: usize,
-    pub(crate) text: String,
 }
 
 /// Returns what would prevent these bindings from running, as far as it shows without connecting to anything.
@@ -51,37 +38,33 @@ pub(crate) fn start_problems(binding: &Binding, local_broker: &Arc<dyn LocalBrok
         }
     };
     let entered = runtime.enter();
-    let problems = IS_CHECKING.sync_scope((), || crate::engine::dry_run(binding, local_broker));
+    let problems = IS_CHECKING.sync_scope((), || dry_run(binding, local_broker));
     drop(entered);
     runtime.shutdown_background();
     problems
 }
 
-/// Returns why a binding cannot run beside the others, if it has an `http` source on a route of theirs.
+/// Returns why a binding cannot run beside the others, if it needs something that they hold, such as an HTTP route.
 #[must_use]
 pub fn route_conflict(binding: &Binding, others: &[&Binding]) -> Option<String> {
     route_conflicts(binding, others).pop().map(|problem| problem.text)
 }
 
-/// Returns a problem for each `http` source whose route is taken by another binding or by an earlier source.
-#[cfg(feature = "http")]
+/// Returns a problem for each source that conflicts with another binding or with an earlier source.
 pub(crate) fn route_conflicts(binding: &Binding, others: &[&Binding]) -> Vec<EndpointProblem> {
-    use crate::sources::http;
-
-    fn sources(binding: &Binding) -> impl Iterator<Item = (&str, &crate::Values)> {
-        let all = binding.sources.iter().filter(|source| source.kind.about().name == http::KIND.about.name);
-        all.map(|source| (&*binding.name, &source.values))
+    fn sources(binding: &Binding) -> impl Iterator<Item = (&str, &BindingEndpoint<SourceType>)> {
+        binding.sources.iter().map(|source| (&*binding.name, source))
     }
-    let conflict = |(index, (_, values))| {
-        let taken = others.iter().copied().flat_map(sources).chain(sources(binding).take(index));
-        Some(EndpointProblem { role: Role::Source, index, text: http::route_conflict(values, taken)? })
-    };
-    sources(binding).enumerate().filter_map(conflict).collect()
-}
-
-#[cfg(not(feature = "http"))]
-pub(crate) fn route_conflicts(_: &Binding, _: &[&Binding]) -> Vec<EndpointProblem> {
-    Vec::new()
+    let mut problems = Vec::new();
+    for (index, source) in binding.sources.iter().enumerate() {
+        let about = source.kind.about();
+        let conflict = (others.iter().copied().flat_map(sources))
+            .chain(sources(binding).take(index))
+            .filter(|(_, other)| other.kind.about().name == about.name)
+            .find_map(|(name, other)| (about.conflict)(&source.values, name, &other.values));
+        problems.extend(conflict.map(|text| EndpointProblem { role: Role::Source, index, text }));
+    }
+    problems
 }
 
 /// Returns whether the current task only checks settings.
@@ -91,18 +74,18 @@ pub(crate) fn is_checking() -> bool {
 
 /// Ends a check. A driver that connects when it is created calls this after reading its settings, just before it
 /// resolves a name or opens a socket.
-#[cfg(any(feature = "messaging", feature = "mongodb", feature = "sql"))]
-pub(crate) fn before_connecting() -> Result<(), crate::Failure> {
-    if is_checking() { Err(crate::Failure::unavailable("a check does not connect")) } else { Ok(()) }
+///
+/// # Errors
+///
+/// An outage during a check.
+pub fn before_connecting() -> Result<(), Failure> {
+    if is_checking() { Err(Failure::unavailable("a check does not connect")) } else { Ok(()) }
 }
 
 /// Returns warnings about settings that protect less than they seem to.
 pub(crate) fn warnings(binding: &Binding) -> Vec<String> {
     let mut warnings = Vec::from_iter(bound_to_itself(binding));
-    #[cfg(feature = "http")]
-    for source in binding.sources.iter().filter(|it| it.kind.about().name == crate::sources::http::KIND.about.name) {
-        warnings.extend(crate::sources::http::warnings(&source.values));
-    }
+    warnings.extend(binding.sources.iter().flat_map(|source| (source.kind.about().warnings)(&source.values)));
     warnings.into_iter().map(|warning| format!("binding `{}`: {warning}", binding.name)).collect()
 }
 

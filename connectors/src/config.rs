@@ -12,9 +12,10 @@ pub use kubemq_schema::{Entry, Resolver as ValueResolver, Tree};
 pub use self::file::{File, read_file};
 use self::problem::{Location, Problem};
 use self::secrets::Secrets;
-use crate::binding::{self, Binding, BindingEndpoint, OnError, Order, Placement, SourceType, TargetType};
-use crate::describe::KindInfo;
-use crate::{Field, Values, channels, known, middleware, registry, secret};
+use crate::binding::{self, Binding, BindingEndpoint, Order, SourceType, TargetType};
+use crate::describe::{KindInfo, Placement};
+use crate::engine::PROPERTY_FIELDS;
+use crate::{Field, OnError, Registry, Values, secret};
 
 pub mod api;
 mod file;
@@ -24,7 +25,7 @@ mod secrets;
 /// The keys of a binding that are not fields.
 const STRUCTURAL_KEYS: [&str; 6] = ["name", "properties", "source", "sources", "target", "targets"];
 
-/// The properties of an `http` source that restrict its callers, and that accept any caller when they are empty.
+/// The properties that restrict the callers of a source, and that accept any caller when they are empty.
 const ACCESS_FIELDS: [&str; 3] = ["auth", "jwt_issuer", "jwt_audience"];
 
 /// Parses a list of bindings.
@@ -32,8 +33,8 @@ const ACCESS_FIELDS: [&str; 3] = ["auth", "jwt_issuer", "jwt_audience"];
 /// # Errors
 ///
 /// One error message for each problem found.
-pub fn read(list: &Tree, resolver: &ValueResolver) -> Result<Vec<Binding>, Vec<String>> {
-    let mut reader = ConfigReader::new(Origin::File(resolver));
+pub fn read(list: &Tree, registry: &Registry, resolver: &ValueResolver) -> Result<Vec<Binding>, Vec<String>> {
+    let mut reader = ConfigReader::new(registry, Origin::File(resolver));
     let items = match list {
         Tree::Null => &[][..],
         Tree::List(items) => items,
@@ -66,6 +67,7 @@ enum Origin<'a> {
 }
 
 struct ConfigReader<'a> {
+    registry: &'a Registry,
     origin: Origin<'a>,
     problems: Vec<Problem>,
     /// The part being parsed, used as the prefix of error messages.
@@ -73,8 +75,8 @@ struct ConfigReader<'a> {
 }
 
 impl<'a> ConfigReader<'a> {
-    fn new(origin: Origin<'a>) -> Self {
-        Self { origin, problems: Vec::new(), context: String::new() }
+    fn new(registry: &'a Registry, origin: Origin<'a>) -> Self {
+        Self { registry, origin, problems: Vec::new(), context: String::new() }
     }
 
     /// Records a mistake at the key in `line`.
@@ -121,11 +123,13 @@ impl<'a> ConfigReader<'a> {
             entries.iter().filter(|entry| !is_one_of(&entry.name, &STRUCTURAL_KEYS)).cloned().collect();
         let (own_raw, own) = self.values(&own, &missing, &[binding::FIELDS], &[], &STRUCTURAL_KEYS);
         let properties = self.section(entries, "properties");
-        let (properties_raw, properties) = self.values(&properties, &missing, middleware::FIELDS, &[], &[]);
+        let (properties_raw, properties) = self.values(&properties, &missing, PROPERTY_FIELDS, &[], &[]);
         let mut raw_settings = binding::RawSettings(vec![own_raw, properties_raw]);
-        let sources = self.endpoints(entries, "source", "sources", &mut raw_settings, source_kind, SourceType::about);
+        let sources =
+            self.endpoints(entries, "source", "sources", &mut raw_settings, Registry::source, SourceType::about);
         self.context.clone_from(&context);
-        let targets = self.endpoints(entries, "target", "targets", &mut raw_settings, target_kind, TargetType::about);
+        let targets =
+            self.endpoints(entries, "target", "targets", &mut raw_settings, Registry::target, TargetType::about);
         self.context = context;
         let (own, properties) = own.zip(properties)?;
         let order = match order(own.text("order")) {
@@ -192,7 +196,7 @@ impl<'a> ConfigReader<'a> {
         singular: &str,
         plural: &str,
         raw_settings: &mut binding::RawSettings,
-        kind: fn(&str) -> Result<K, String>,
+        kind: fn(&Registry, &str) -> Result<K, String>,
         about: fn(&K) -> &'static KindInfo,
     ) -> Vec<BindingEndpoint<K>> {
         let Some(entry) = find_entry(entries, singular).or_else(|| find_entry(entries, plural)) else {
@@ -224,7 +228,7 @@ impl<'a> ConfigReader<'a> {
                 return Vec::new();
             }
         };
-        let kind = match kind(name) {
+        let kind = match kind(self.registry, name) {
             Ok(kind) => kind,
             Err(problem) => {
                 self.problem(line_of(end, "kind"), format_args!("{singular} {problem}"));
@@ -232,7 +236,7 @@ impl<'a> ConfigReader<'a> {
             }
         };
         let about = about(&kind);
-        if let Some(restriction) = api::restriction(about.name, None).filter(|_| self.is_from_api()) {
+        if let Some(restriction) = api::restriction(about, None).filter(|_| self.is_from_api()) {
             self.problem(line_of(end, "kind"), restriction);
             return Vec::new();
         }
@@ -248,7 +252,7 @@ impl<'a> ConfigReader<'a> {
             let (mut texts, values) = self.values(&connection, &missing, &[about.fields], about.ignored, &[]);
             let mut shown = binding::masked(about.fields, &texts);
             if self.is_from_api() {
-                self.restrict(about.name, &connection, &mut shown);
+                self.restrict(about, &connection, &mut shown);
             }
             texts.insert("kind".to_owned(), about.name.to_owned());
             raw_settings.0.push(texts);
@@ -259,7 +263,7 @@ impl<'a> ConfigReader<'a> {
     }
 
     /// Reports the properties that the API does not accept, and masks those that come from a secret.
-    fn restrict(&mut self, kind: &str, properties: &[Entry], shown: &mut BTreeMap<String, String>) {
+    fn restrict(&mut self, kind: &KindInfo, properties: &[Entry], shown: &mut BTreeMap<String, String>) {
         for Entry { name, line, tree } in properties {
             if let Some(restriction) = api::restriction(kind, Some(name)) {
                 self.problem(*line, restriction);
@@ -447,38 +451,6 @@ fn on_error(configured: &str, kind: &SourceType) -> Result<OnError, String> {
 fn default_dead_letter_queue(name: &str) -> String {
     let letter = |letter: char| if letter.is_alphanumeric() || "._-/".contains(letter) { letter } else { '-' };
     format!("{}.dead-letters", name.chars().map(letter).collect::<String>())
-}
-
-fn source_kind(name: &str) -> Result<SourceType, String> {
-    if let Some(pattern) = channels::pattern(name) {
-        return Ok(SourceType::Channel(pattern));
-    }
-    let unprefixed = known::unprefixed(name, "source.");
-    let found = registry::SOURCES.iter().find(|kind| is_kind(&kind.about, &unprefixed));
-    found.map(|kind| SourceType::External(kind)).ok_or_else(|| {
-        let names = registry::SOURCES.iter().map(|kind| kind.about.name);
-        known::explain_missing(
-            known::SOURCES,
-            name,
-            &unprefixed,
-            names.chain(["kubemq.queue", "kubemq.events", "kubemq.query"]),
-        )
-    })
-}
-
-fn target_kind(name: &str) -> Result<TargetType, String> {
-    let unprefixed = known::unprefixed(name, "target.");
-    if let Some(kind) = registry::TARGETS.iter().find(|kind| is_kind(&kind.about, &unprefixed)) {
-        return Ok(TargetType::External(kind));
-    }
-    channels::pattern(name).map(TargetType::Channel).ok_or_else(|| {
-        let names = registry::TARGETS.iter().map(|kind| kind.about.name);
-        known::explain_missing(known::TARGETS, name, &unprefixed, names.chain(["kubemq.queue", "kubemq.events"]))
-    })
-}
-
-fn is_kind(about: &KindInfo, name: &str) -> bool {
-    about.name.eq_ignore_ascii_case(name) || is_one_of(name, about.aliases)
 }
 
 #[cfg(test)]

@@ -17,22 +17,9 @@
 //! ```
 
 use futures_util::future::BoxFuture;
-pub use kubemq_schema::{Field, Kind};
+pub use kubemq_schema::Kind;
 
-use crate::binding::OnError;
-use crate::{Failure, Settings, Source, Target};
-
-/// An operation that a target supports. A request selects it with `method: NAME` in its metadata, which also carries
-/// the fields. A target with a single operation leaves its name empty, and needs no `method`.
-#[derive(Clone, Copy, Debug)]
-pub struct Operation {
-    /// The value of `method`.
-    pub name: &'static str,
-    /// What the operation does and returns.
-    pub about: &'static str,
-    /// The other metadata keys that it reads.
-    pub fields: &'static [Field],
-}
+use crate::{Failure, Field, OnError, Operation, Settings, Source, Target, Values};
 
 /// The description shared by kinds of targets and kinds of sources.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +40,44 @@ pub struct KindInfo {
     pub notes: &'static str,
     /// The properties of a runnable example, as YAML without indentation.
     pub example: &'static str,
+    /// Whether the target is another message broker, from which a message can come back.
+    pub is_broker: bool,
+    /// Whether it reads or writes the server's own files, which only a bindings file may make it do.
+    pub uses_server_files: bool,
+    /// The default placement of a source whose input belongs to one machine. Only such a source may run on every node.
+    pub local_placement: Option<Placement>,
+    /// Returns warnings about settings of a source that protect less than they seem to.
+    pub warnings: fn(&Values) -> Vec<String>,
+    /// Returns why a source cannot run beside another of its kind, given the other's binding and settings.
+    pub conflict: fn(&Values, &str, &Values) -> Option<String>,
+}
+
+impl KindInfo {
+    /// The values for what a description leaves out, as in `KindInfo { name: "echo", ..KindInfo::DEFAULTS }`.
+    pub const DEFAULTS: Self = Self {
+        name: "",
+        aliases: &[],
+        about: "",
+        fields: &[],
+        ignored: &[],
+        tested_with: "",
+        notes: "",
+        example: "",
+        is_broker: false,
+        uses_server_files: false,
+        local_placement: None,
+        warnings: |_| Vec::new(),
+        conflict: |_, _, _| None,
+    };
+}
+
+/// Where a binding runs in a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Placement {
+    /// On one of the nodes that have it. It fails over to another.
+    OneNode,
+    /// On every node that has it.
+    EveryNode,
 }
 
 /// Creates a target from its settings. The external system need not be up yet: a kind that cannot start without it

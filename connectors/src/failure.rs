@@ -68,7 +68,8 @@ impl Failure {
     }
 
     /// Marks this failure as a timeout if its text, which came from another process, has KubeMQ's error string for one.
-    pub(crate) fn detect_timeout(self) -> Self {
+    #[must_use]
+    pub fn detect_timeout(self) -> Self {
         Self { is_timeout: self.text.contains(&Rejection::RequestTimedOut.to_string()), ..self }
     }
 

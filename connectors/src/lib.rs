@@ -1,66 +1,70 @@
-//! Connects channels to external systems.
+//! The binding engine, which connects channels to external systems.
 //!
 //! A *binding* connects one source to one target, with middleware between them. A [`Target`] is an external system that
 //! executes a channel's messages as requests. A [`Source`] is an external system whose items become messages in a
-//! channel. Each kind of source or target is one file plus one line in the [`registry`]. A kind declares its settings
-//! in its description, from which validation, command output and the manual are generated.
+//! channel. The kinds of sources and targets are in the crate `kubemq-drivers`, and the program passes them in as a
+//! [`Registry`]. This crate accesses the broker through one trait, and never sees Raft or the message files.
 //!
-//! This crate accesses the broker through one trait, and never sees Raft or the message files.
+//! The modules are layers, listed here from the top. A module may use only the layers below its own.
+//!
+//! | Layer | Job |
+//! |---|---|
+//! | [`config`], [`isolation`] | Parses bindings from files and from the API; runs a driver in a child process |
+//! | [`check`], [`registry`] | Finds what would keep a binding from running; finds a kind by name |
+//! | [`engine`] | Runs the bindings: fetches, schedules, retries and settles messages |
+//! | [`middleware`], [`remote`] | What wraps each call of a target; the client of another broker |
+//! | [`binding`], [`channel_target`], [`echo`] | A validated binding; the two targets that need no driver |
+//! | [`channels`] | The descriptions of the kinds `kubemq.*` |
+//! | [`describe`] | How a kind describes itself |
+//! | [`target`], [`saved_value`], [`path`] | The interface of a target; a value kept in a queue; loop detection |
+//! | [`broker`], [`source`] | The interfaces of a broker and of a source |
+//! | [`template`], [`trace`] | Placeholders for the parts of a message; the interface for spans |
+//! | [`request`] | Messages, requests and responses |
+//! | [`values`] | Validated settings |
+//! | [`failure`], [`secret`] | Failures and their classes; the displayed form of secrets |
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
     reason = "external systems cannot be simulated, so time and tasks need not go through the runtime interfaces here"
 )]
 
+// `testing` is also compiled in the tests of the drivers, so it refers to this crate by name.
+#[cfg(test)]
+extern crate self as kubemq_connectors;
+
 pub mod binding;
 pub mod broker;
-pub mod catalog;
+pub mod channel_target;
 pub mod channels;
 pub mod check;
-#[cfg(feature = "cloud")]
-mod cloud;
 pub mod config;
 pub mod describe;
-#[cfg(any(feature = "http", feature = "messaging"))]
-mod encryption;
+pub mod echo;
 pub mod engine;
 pub mod failure;
-#[cfg(feature = "filesystem")]
-mod folder;
-#[cfg(feature = "stomp")]
-pub mod fuzzing;
-#[cfg(feature = "http")]
-mod http;
 pub mod isolation;
-mod known;
-#[cfg(feature = "messaging")]
-mod messaging;
 pub mod middleware;
-#[cfg(feature = "http")]
-mod oauth;
-mod path;
+pub mod path;
 pub mod registry;
 pub mod remote;
 pub mod request;
-#[cfg(feature = "s3")]
-mod s3;
-mod saved_value;
+pub mod saved_value;
 pub mod secret;
 pub mod source;
-pub mod sources;
 pub mod target;
-pub mod targets;
 pub mod template;
 #[cfg(test)]
-pub(crate) mod testing;
+mod testing;
+pub mod trace;
 pub mod values;
 
-pub use binding::{Binding, OnError};
+pub use binding::Binding;
 pub use broker::{Broker, Pattern};
-pub use describe::{Field, Operation, SourceKind, TargetKind};
+pub use describe::{KindInfo, SourceKind, TargetKind};
 pub use engine::Engine;
 pub use failure::{Failure, FailureClass};
-pub use request::{Message, Request, Response};
-pub use source::{Item, ItemRules, Sink, Source};
+pub use registry::Registry;
+pub use request::{Message, Operation, Request, Response};
+pub use source::{Item, ItemRules, OnError, Sink, Source};
 pub use target::{BatchOutcome, Batching, InputFormat, Progress, Settings, Siblings, Target};
-pub use values::Values;
+pub use values::{Field, Values};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::{Message, Pattern};
 
 /// The name of the tag and header. Its value is a comma-separated list of the hops that the message has left.
-pub(crate) const TAG: &str = "x-kubemq-bridge-path";
+pub const TAG: &str = "x-kubemq-bridge-path";
 /// Maximum number of hops in a path.
 const MAX_HOPS: usize = 16;
 

@@ -1,158 +1,99 @@
-//! The registry of all kinds, one line each.
+//! The kinds of sources and targets that a program has, and how a name in a configuration selects one.
 
-use crate::{SourceKind, TargetKind, targets};
+use kubemq_schema::spelling::did_you_mean;
 
-/// The kinds of targets that this program was built with.
-pub static TARGETS: &[&TargetKind] = &[
-    &targets::echo::KIND,
-    #[cfg(feature = "http")]
-    &targets::http::KIND,
-    #[cfg(feature = "http")]
-    &targets::openfaas::KIND,
-    #[cfg(feature = "filesystem")]
-    &targets::filesystem::KIND,
-    #[cfg(feature = "s3")]
-    &targets::s3::MINIO,
-    #[cfg(feature = "s3")]
-    &targets::s3::AWS,
-    #[cfg(feature = "hdfs")]
-    &targets::hdfs::KIND,
-    #[cfg(feature = "hazelcast")]
-    &targets::hazelcast::KIND,
-    &targets::memcached::KIND,
-    #[cfg(feature = "redis")]
-    &targets::redis::KIND,
-    #[cfg(feature = "cassandra")]
-    &targets::cassandra::KIND,
-    #[cfg(feature = "cassandra")]
-    &targets::cassandra::KEYSPACES,
-    #[cfg(feature = "mssql")]
-    &targets::sql::MSSQL,
-    #[cfg(feature = "mssql")]
-    &targets::sql::RDS_MSSQL,
-    #[cfg(feature = "mssql")]
-    &targets::sql::AZURE_SQL,
-    #[cfg(feature = "sql")]
-    &targets::sql::COCKROACHDB,
-    #[cfg(feature = "sql")]
-    &targets::sql::CRATE,
-    #[cfg(feature = "http")]
-    &targets::elasticsearch::KIND,
-    #[cfg(feature = "mongodb")]
-    &targets::mongodb::KIND,
-    #[cfg(feature = "sql")]
-    &targets::sql::MYSQL,
-    #[cfg(feature = "sql")]
-    &targets::sql::PERCONA,
-    #[cfg(feature = "sql")]
-    &targets::sql::POSTGRES,
-    #[cfg(feature = "sql")]
-    &targets::sql::SINGLESTORE,
-    #[cfg(feature = "stomp")]
-    &targets::activemq::KIND,
-    #[cfg(feature = "kafka")]
-    &targets::kafka::KIND,
-    #[cfg(feature = "mqtt")]
-    &targets::mqtt::KIND,
-    #[cfg(feature = "nats")]
-    &targets::nats::KIND,
-    #[cfg(feature = "amqp")]
-    &targets::rabbitmq::KIND,
-    #[cfg(feature = "amqp1")]
-    &targets::amqp::KIND,
-    #[cfg(feature = "aws")]
-    &targets::aws::sqs::KIND,
-    #[cfg(feature = "aws")]
-    &targets::aws::sns::KIND,
-    #[cfg(feature = "aws")]
-    &targets::aws::kinesis::KIND,
-    #[cfg(feature = "aws")]
-    &targets::aws::lambda::KIND,
-    #[cfg(feature = "aws")]
-    &targets::aws::dynamodb::KIND,
-    #[cfg(feature = "aws")]
-    &targets::aws::athena::KIND,
-    #[cfg(feature = "aws")]
-    &targets::aws::events::KIND,
-    #[cfg(feature = "aws")]
-    &targets::aws::logs::KIND,
-    #[cfg(feature = "aws")]
-    &targets::aws::metrics::KIND,
-    #[cfg(feature = "aws")]
-    &targets::aws::elasticsearch::KIND,
-    #[cfg(feature = "aws")]
-    &targets::aws::redshift::KIND,
-    #[cfg(feature = "aws")]
-    &targets::sql::RDS_MYSQL,
-    #[cfg(feature = "aws")]
-    &targets::sql::RDS_POSTGRES,
-    #[cfg(feature = "sql")]
-    &targets::sql::RDS_MARIADB,
-    #[cfg(feature = "sql")]
-    &targets::sql::REDSHIFT,
-    #[cfg(feature = "gcp")]
-    &targets::gcp::bigquery::KIND,
-    #[cfg(feature = "gcp")]
-    &targets::gcp::bigtable::KIND,
-    #[cfg(feature = "gcp")]
-    &targets::gcp::functions::KIND,
-    #[cfg(feature = "gcp")]
-    &targets::gcp::pubsub::KIND,
-    #[cfg(feature = "gcp")]
-    &targets::gcp::storage::KIND,
-    &targets::memorystore::MEMCACHED,
-    #[cfg(feature = "redis")]
-    &targets::memorystore::REDIS,
-    #[cfg(feature = "sql")]
-    &targets::sql::CLOUD_SQL_MYSQL,
-    #[cfg(feature = "sql")]
-    &targets::sql::CLOUD_SQL_POSTGRES,
-    #[cfg(feature = "azure")]
-    &targets::azure::blob::KIND,
-    #[cfg(feature = "azure")]
-    &targets::azure::queue::KIND,
-    #[cfg(feature = "amqp1")]
-    &targets::azure::eventhubs::KIND,
-    #[cfg(feature = "amqp1")]
-    &targets::azure::servicebus::KIND,
-    #[cfg(feature = "sql")]
-    &targets::sql::AZURE_MYSQL,
-    #[cfg(feature = "sql")]
-    &targets::sql::AZURE_POSTGRES,
-    #[cfg(feature = "consul")]
-    &targets::consul::KIND,
-];
+use crate::binding::{SourceType, TargetType};
+use crate::{KindInfo, SourceKind, TargetKind, channels};
 
-/// The kinds of sources that this program was built with.
-pub static SOURCES: &[&SourceKind] = &[
-    #[cfg(feature = "http")]
-    &crate::sources::http::KIND,
-    #[cfg(feature = "filesystem")]
-    &crate::sources::filesystem::KIND,
-    #[cfg(feature = "s3")]
-    &crate::sources::s3::MINIO,
-    #[cfg(feature = "s3")]
-    &crate::sources::s3::AWS,
-    #[cfg(feature = "stomp")]
-    &crate::sources::activemq::KIND,
-    #[cfg(feature = "kafka")]
-    &crate::sources::kafka::KIND,
-    #[cfg(feature = "mqtt")]
-    &crate::sources::mqtt::KIND,
-    #[cfg(feature = "nats")]
-    &crate::sources::nats::KIND,
-    #[cfg(feature = "amqp")]
-    &crate::sources::rabbitmq::KIND,
-    #[cfg(feature = "sql")]
-    &crate::sources::postgres::KIND,
-    #[cfg(feature = "aws")]
-    &crate::sources::sqs::KIND,
-    #[cfg(feature = "gcp")]
-    &crate::sources::pubsub::KIND,
-    #[cfg(feature = "amqp1")]
-    &crate::sources::amqp::KIND,
-    #[cfg(feature = "amqp1")]
-    &crate::sources::eventhubs::KIND,
-    #[cfg(feature = "amqp1")]
-    &crate::sources::servicebus::KIND,
-];
+/// The clouds have their own names for common kinds, which are suggested only for a name in a cloud.
+const CLOUDS: [&str; 3] = ["aws.", "azure.", "gcp."];
+
+/// The kinds that bindings may use, apart from channels.
+pub struct Registry {
+    /// The kinds of sources.
+    pub sources: Kinds<SourceKind>,
+    /// The kinds of targets.
+    pub targets: Kinds<TargetKind>,
+}
+
+/// The kinds for one end of a binding. Those that the program lacks are listed so that they are not reported as typos.
+pub struct Kinds<K: 'static> {
+    /// The kinds that the program was built with.
+    pub built: &'static [&'static K],
+    /// The kinds that depend on a cargo feature, whether they were built or not.
+    pub optional: &'static [OptionalKind],
+    /// The names of KubeMQ's kinds that no build supports.
+    pub unsupported: &'static [&'static str],
+}
+
+/// A kind that only builds with a certain feature have.
+pub struct OptionalKind {
+    /// The cargo feature.
+    pub feature: &'static str,
+    /// The kind's name and its aliases.
+    pub names: &'static [&'static str],
+}
+
+impl Registry {
+    /// Returns the kind of source with this name, or why there is none.
+    pub(crate) fn source(&self, name: &str) -> Result<SourceType, String> {
+        if let Some(pattern) = channels::pattern(name) {
+            return Ok(SourceType::Channel(pattern));
+        }
+        let channels = ["kubemq.queue", "kubemq.events", "kubemq.query"];
+        self.sources.find(name, "source.", |kind| &kind.about, &channels).map(SourceType::External)
+    }
+
+    /// Returns the kind of target with this name, or why there is none.
+    pub(crate) fn target(&self, name: &str) -> Result<TargetType, String> {
+        if let Some(pattern) = channels::pattern(name) {
+            return Ok(TargetType::Channel(pattern));
+        }
+        let channels = ["kubemq.queue", "kubemq.events"];
+        self.targets.find(name, "target.", |kind| &kind.about, &channels).map(TargetType::External)
+    }
+}
+
+impl<K> Kinds<K> {
+    /// Finds a kind by its name or an alias, with or without the `prefix` that older files use. The error may also
+    /// suggest one of `channels`.
+    fn find(
+        &self,
+        name: &str,
+        prefix: &str,
+        about: fn(&K) -> &KindInfo,
+        channels: &[&'static str],
+    ) -> Result<&'static K, String> {
+        let lowercase = name.to_ascii_lowercase();
+        let wanted = lowercase.strip_prefix(prefix).unwrap_or(&lowercase);
+        let is_wanted = |about: &KindInfo| about.name == wanted || about.aliases.contains(&wanted);
+        if let Some(kind) = self.built.iter().find(|kind| is_wanted(about(kind))) {
+            return Ok(kind);
+        }
+        if let Some(OptionalKind { feature, .. }) = self.optional.iter().find(|kind| kind.names.contains(&wanted)) {
+            return Err(format!(
+                "kind `{name}` is not in this build, which lacks the feature `{feature}`; the packages include all \
+                 features"
+            ));
+        }
+        if self.unsupported.contains(&wanted) {
+            return Err(format!("kind `{name}` is not supported in this version"));
+        }
+        let is_in_cloud = |kind: &str| CLOUDS.iter().any(|cloud| kind.starts_with(cloud));
+        let names = self.built.iter().map(|kind| about(kind).name).chain(channels.iter().copied());
+        let suggestion = did_you_mean(wanted, names.filter(|kind| is_in_cloud(wanted) || !is_in_cloud(kind)));
+        let suggestion = if suggestion.is_empty() { ";" } else { &suggestion };
+        Err(format!("kind `{name}` does not exist{suggestion} `kubemq bindings kinds` lists all kinds"))
+    }
+}
+
+/// A registry without drivers.
+#[cfg(test)]
+pub(crate) static ECHO_ONLY: Registry = Registry {
+    sources: Kinds { built: &[], optional: &[], unsupported: &[] },
+    targets: Kinds {
+        built: &[&crate::echo::KIND],
+        optional: &[OptionalKind { feature: "redis", names: &["cache.redis"] }],
+        unsupported: &[],
+    },
+};

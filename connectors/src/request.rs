@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::{Failure, Field, Operation, Values};
+use crate::{Failure, Field, Values};
 
 /// The message that carried a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -139,6 +139,18 @@ fn scalar_map(raw: Option<&str>) -> Option<BTreeMap<String, String>> {
     object(raw.as_bytes())?.into_iter().map(text).collect()
 }
 
+/// An operation that a target supports. A request selects it with `method: NAME` in its metadata, which also carries
+/// the fields. A target with a single operation leaves its name empty, and needs no `method`.
+#[derive(Clone, Copy, Debug)]
+pub struct Operation {
+    /// The value of `method`.
+    pub name: &'static str,
+    /// What the operation does and returns.
+    pub about: &'static str,
+    /// The other metadata keys that it reads.
+    pub fields: &'static [Field],
+}
+
 /// A target's response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Response {
@@ -162,8 +174,13 @@ impl Response {
 
     /// Adds a metadata entry.
     #[must_use]
-    pub fn with_metadata(mut self, name: &str, value: impl ToString) -> Self {
-        self.metadata.insert(name.to_owned(), value.to_string());
+    pub fn with_metadata(self, name: &str, value: impl ToString) -> Self {
+        self.with_text(name, value.to_string())
+    }
+
+    /// Not generic, so that it is compiled and optimized here and not in each driver.
+    fn with_text(mut self, name: &str, value: String) -> Self {
+        self.metadata.insert(name.to_owned(), value);
         self
     }
 

@@ -13,7 +13,7 @@ const READ_BACK_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_BATCH_SIZE: usize = 16;
 
 /// An open queue with one value. Its messages stay in flight until this is dropped.
-pub(crate) struct SavedValue {
+pub struct SavedValue {
     broker: Arc<dyn Broker>,
     channel: String,
     queue: Box<dyn StoredConsumer>,
@@ -23,7 +23,7 @@ pub(crate) struct SavedValue {
 }
 
 /// Returns the name of the queue for what a binding knows about the thing called `name` on the server at `address`.
-pub(crate) fn queue_name(binding: &str, address: &str, name: &str) -> String {
+pub fn queue_name(binding: &str, address: &str, name: &str) -> String {
     [binding, "place", address, name].map(escape).join(".")
 }
 
@@ -37,14 +37,15 @@ fn escape(text: &str) -> String {
 }
 
 impl SavedValue {
-    pub(crate) async fn open(broker: &Arc<dyn Broker>, channel: String) -> Result<Self, Failure> {
+    /// Opens the queue that holds the value.
+    pub async fn open(broker: &Arc<dyn Broker>, channel: String) -> Result<Self, Failure> {
         let subscription = Subscription { channel: channel.clone(), ..Subscription::default() };
         let queue = broker.open(Pattern::Queue, &subscription).await?;
         Ok(Self { broker: Arc::clone(broker), channel, queue, newest: None, outdated: Vec::new() })
     }
 
     /// Returns the message with the value, waiting this long if the queue is empty.
-    pub(crate) async fn load(&mut self, mut wait: Duration) -> Result<Option<&Message>, Failure> {
+    pub async fn load(&mut self, mut wait: Duration) -> Result<Option<&Message>, Failure> {
         loop {
             let deliveries = self.queue.receive(READ_BATCH_SIZE, std::mem::take(&mut wait)).await?;
             if deliveries.is_empty() {
@@ -59,7 +60,7 @@ impl SavedValue {
     }
 
     /// Replaces the value. The old message is removed last, so that one always exists.
-    pub(crate) async fn save(&mut self, body: String, metadata: String) -> Result<(), Failure> {
+    pub async fn save(&mut self, body: String, metadata: String) -> Result<(), Failure> {
         let message = Message { channel: self.channel.clone(), metadata, body: body.into(), ..Message::default() };
         self.broker.send(Pattern::Queue, message, &Policy::default()).await?;
         self.load(READ_BACK_TIMEOUT).await?;

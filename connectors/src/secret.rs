@@ -28,7 +28,9 @@ const SECRET_NAME_PARTS: &[&str] = &[
 /// Returns values for display: see [`for_display`].
 #[must_use]
 pub fn masked(values: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-    values.iter().map(|(name, value)| (name.clone(), for_display(name, value))).collect()
+    let mut masked = BTreeMap::new();
+    masked.extend(values.iter().map(|(name, value)| (name.clone(), for_display(name, value))));
+    masked
 }
 
 /// Returns the displayed form of a value that is not declared secret. It may still be a URL with a login or a query, or
@@ -92,37 +94,6 @@ fn url_server(url: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::binding;
-
-    /// Values that hold the word `hidden` as a password or a token.
-    const SECRETS: [&str; 11] = [
-        "redis://:hidden@cache:6379/0",
-        "postgres://db/shop?user=app&password=hidden",
-        "postgres://db/shop?password=a@hidden",
-        "postgres://app:hidden,x@db/shop",
-        "redis://hidden:1234/x@cache",
-        "amqp://a:x#hidden@one",
-        "nats://a:hidden@one,nats://b:hidden@two",
-        "http://host/hook?access_token=hidden",
-        "root:hidden@(db:3306)/shop",
-        "sqlserver://db;password=hidden",
-        r#"{"Authorization": "Bearer hidden", "Referer": "https://shop.example/"}"#,
-    ];
-
-    #[test]
-    fn no_setting_of_any_kind_shows_a_password() {
-        let sources = crate::registry::SOURCES.iter().map(|kind| &kind.about);
-        for kind in sources.chain(crate::registry::TARGETS.iter().map(|kind| &kind.about)) {
-            let names = kind.fields.iter().map(|field| (field.name, field.secret));
-            for (name, is_secret) in names.chain(kind.ignored.iter().map(|name| (*name, true))) {
-                let opaque = ["hidden", "https://hooks.example/hidden"].into_iter().filter(|_| is_secret);
-                for value in SECRETS.into_iter().chain(opaque) {
-                    let shown = binding::masked(kind.fields, &[(name.to_owned(), value.to_owned())].into());
-                    assert!(!shown[name].contains("hidden"), "{} shows {shown:?}", kind.name);
-                }
-            }
-        }
-    }
 
     #[test]
     fn servers_and_harmless_values_are_shown() {

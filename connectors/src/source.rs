@@ -14,7 +14,34 @@ use crate::{Failure, Response};
 pub const POLICY_TAG_PREFIX: &str = "x-kubemq-policy-";
 
 /// The tag with which the `http` source passes an `Idempotency-Key` to a local channel. It is not stored either.
-pub(crate) const IDEMPOTENCY_KEY_TAG: &str = "x-kubemq-policy-idempotency_key";
+pub const IDEMPOTENCY_KEY_TAG: &str = "x-kubemq-policy-idempotency_key";
+
+/// What to do with a message that failed permanently or reached its retry limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum OnError {
+    /// Retry it indefinitely, blocking the messages that must stay behind it.
+    #[default]
+    Block,
+    /// Return it to its source for redelivery. Other messages may overtake it.
+    Requeue,
+    /// Acknowledge it as if it had succeeded. The message is lost.
+    Skip,
+    /// Acknowledge it once it is stored in the dead-letter queue.
+    DeadLetter,
+}
+
+impl OnError {
+    /// Returns the name used in the configuration, as in `on_error: skip`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Block => "block",
+            Self::Requeue => "requeue",
+            Self::Skip => "skip",
+            Self::DeadLetter => "dead_letter",
+        }
+    }
+}
 
 /// An item received from an external system.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

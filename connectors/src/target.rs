@@ -6,12 +6,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::{BoxFuture, join_all};
 
-use crate::binding::OnError;
 use crate::broker::LocalBroker;
-use crate::{Failure, Request, Response, Values};
+use crate::{Failure, OnError, Request, Response, Values};
 
 /// How long a request may take before the engine abandons it, unless the target sets another bound.
-pub(crate) const DEFAULT_MAX_DURATION: Duration = Duration::from_secs(600);
+pub const DEFAULT_MAX_DURATION: Duration = Duration::from_secs(600);
 
 /// The input from which a source or target is created.
 #[derive(Clone)]
@@ -40,7 +39,7 @@ pub struct Siblings {
 
 impl Siblings {
     /// Returns the siblings of `own`, which is a reference to one of `all`.
-    pub(crate) fn of<'a>(own: &Values, all: impl Iterator<Item = &'a Values>) -> Option<Self> {
+    pub fn of<'a>(own: &Values, all: impl Iterator<Item = &'a Values>) -> Option<Self> {
         let all: Vec<&Values> = all.collect();
         let index = all.iter().position(|values| std::ptr::eq(*values, own))?;
         let cloned = |some: &[&Values]| some.iter().copied().cloned().collect();
@@ -132,6 +131,26 @@ impl From<Result<Response, Failure>> for BatchOutcome {
     fn from(result: Result<Response, Failure>) -> Self {
         result.map_or_else(Self::failed, |response| Self::confirmed(vec![response]))
     }
+}
+
+/// Converts the first requests of a batch, up to one that is invalid. That one comes first in the next batch.
+///
+/// # Errors
+///
+/// The failure of the very first request.
+pub fn valid_prefix<R, T>(
+    requests: &[R],
+    mut convert: impl FnMut(&R) -> Result<T, Failure>,
+) -> Result<Vec<T>, Failure> {
+    let mut converted = Vec::with_capacity(requests.len());
+    for request in requests {
+        match convert(request) {
+            Ok(item) => converted.push(item),
+            Err(failure) if converted.is_empty() => return Err(failure),
+            Err(_) => break,
+        }
+    }
+    Ok(converted)
 }
 
 /// What the failed attempts at a request have already done, so that a retry does not do it again. It lasts as long as

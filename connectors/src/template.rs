@@ -127,7 +127,7 @@ fn field<'a>(body: &'a [u8], path: &[String]) -> Result<Option<&'a str>, serde_j
 }
 
 /// The failure for a string that is valid JSON but cannot be decoded.
-pub(crate) fn unpaired_surrogate(field: impl std::fmt::Display) -> Failure {
+pub fn unpaired_surrogate(field: impl std::fmt::Display) -> Failure {
     Failure::permanent(format_args!("`{field}` is not valid Unicode: it has a \\u escape for half of a surrogate pair"))
 }
 
@@ -204,7 +204,7 @@ impl Template {
     /// As [`MessagePart::extract`]. Also a permanent failure if the message lacks a part, because the key or URL would
     /// then refer to something else.
     pub fn render(&self, message: &Message, escape: fn(&str) -> String) -> Result<String, Failure> {
-        self.try_render(message, |value| Ok(escape(value)))
+        self.try_render(message, &|value| Ok(escape(value)))
     }
 
     /// Like [`render`](Self::render), for a target whose syntax cannot express every value.
@@ -215,7 +215,7 @@ impl Template {
     pub fn try_render(
         &self,
         message: &Message,
-        escape: impl Fn(&str) -> Result<String, Failure>,
+        escape: &dyn Fn(&str) -> Result<String, Failure>,
     ) -> Result<String, Failure> {
         let mut output = String::new();
         for piece in &self.0 {

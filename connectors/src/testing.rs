@@ -8,11 +8,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::broker::{
+use kubemq_connectors::broker::{
     Broker, Delivery, IncomingMessage, LocalBroker, Pattern, Policy, PubSubSubscriber, ReplyTo, RpcResponse,
     StoredConsumer, Subscription, TokenRequirements, Verifier,
 };
-use crate::{Failure, Message};
+use kubemq_connectors::{Failure, Message};
 
 /// The broker. Clones share the same state.
 #[derive(Clone, Default)]

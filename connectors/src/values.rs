@@ -7,7 +7,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_schema::{Field, Value};
+pub use kubemq_schema::Field;
+use kubemq_schema::Value;
 
 use crate::Failure;
 
@@ -139,7 +140,7 @@ pub fn unknown<'a>(fields: &[&[Field]], names: impl IntoIterator<Item = &'a str>
 }
 
 /// Validates a value and normalizes it to the form that the getters above expect.
-pub(crate) fn normalize(field: &Field, value: &str) -> Result<String, Failure> {
+pub fn normalize(field: &Field, value: &str) -> Result<String, Failure> {
     match field.parse(value) {
         Ok(Value::Text(text)) => Ok(text),
         Ok(other) => Ok(other.to_string()),

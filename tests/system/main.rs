@@ -16,5 +16,5 @@ mod operations;
 mod sdk;
 mod security;
 
-#[path = "../../connectors/tests/drivers/servers/mod.rs"]
+#[path = "../../connectors/drivers/tests/drivers/servers/mod.rs"]
 mod servers;

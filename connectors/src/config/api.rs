@@ -13,14 +13,12 @@ use serde_json::Value;
 use super::problem::{Location, Problem};
 use super::secrets::Secrets;
 use super::{ConfigReader, Entry, Origin, Tree, is_one_of};
-use crate::Binding;
 use crate::broker::LocalBroker;
-use crate::check::{self, EndpointProblem, Role};
+use crate::engine::{EndpointProblem, Role};
+use crate::{Binding, KindInfo, Registry, check};
 
 /// The max length of the name.
 pub const MAX_NAME_BYTES: usize = 100;
-/// The kind that reads and writes the server's own files.
-const FILESYSTEM_KIND: &str = "storage.filesystem";
 
 /// The definition of a binding.
 pub type Spec = BTreeMap<String, Value>;
@@ -50,13 +48,18 @@ pub struct InvalidField {
 /// # Errors
 ///
 /// All invalid fields.
-pub fn read(name: &str, spec: &Spec, secrets_directory: Option<&Path>) -> Result<ApiBinding, Vec<InvalidField>> {
+pub fn read(
+    name: &str,
+    spec: &Spec,
+    registry: &Registry,
+    secrets_directory: Option<&Path>,
+) -> Result<ApiBinding, Vec<InvalidField>> {
     check_name(name, spec).map_err(|text| vec![InvalidField { pointer: "/name".to_owned(), text }])?;
     let (mut pointers, name) = (Pointers::default(), ("name".to_owned(), Value::from(name)));
     let others = spec.iter().filter(|(key, _)| **key != name.0);
     let tree = pointers.section("", [(&name.0, &name.1)].into_iter().chain(others));
     let secrets = Secrets::new(secrets_directory);
-    let mut reader = ConfigReader::new(Origin::Api(&secrets));
+    let mut reader = ConfigReader::new(registry, Origin::Api(&secrets));
     let (binding, problems) = (reader.binding(&tree), reader.problems);
     let Some(binding) = binding else {
         return Err(problems.into_iter().map(|problem| pointers.locate(problem)).collect());
@@ -83,9 +86,10 @@ impl ApiBinding {
 }
 
 /// Returns why the API does not accept a kind, or one of its properties.
-pub(super) fn restriction(kind: &str, property: Option<&str>) -> Option<String> {
+pub(super) fn restriction(about: &KindInfo, property: Option<&str>) -> Option<String> {
+    let kind = about.name;
     match property {
-        None if kind == FILESYSTEM_KIND => {
+        None if about.uses_server_files => {
             Some(format!("the kind `{kind}` accesses the server's files, so only a bindings file may use it"))
         }
         // In the other kinds, this is an id at the external system.

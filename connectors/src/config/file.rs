@@ -3,6 +3,7 @@
 use kubemq_schema::spelling::{did_you_mean, nearest};
 
 use super::{Entry, Location, STRUCTURAL_KEYS, Tree, ValueResolver, is_one_of, read};
+use crate::Registry;
 use crate::binding::{self, Binding};
 
 /// The key that holds the bindings.
@@ -25,7 +26,12 @@ pub struct File {
 /// # Errors
 ///
 /// One error message for each problem found.
-pub fn read_file(tree: &Tree, resolver: &ValueResolver, is_other_key: fn(&str) -> bool) -> Result<File, Vec<String>> {
+pub fn read_file(
+    tree: &Tree,
+    registry: &Registry,
+    resolver: &ValueResolver,
+    is_other_key: fn(&str) -> bool,
+) -> Result<File, Vec<String>> {
     let (lists, others): (Vec<&Entry>, Vec<&Entry>) =
         tree.entries().iter().partition(|entry| entry.name.eq_ignore_ascii_case(BINDINGS_KEY));
     let repeated =
@@ -51,7 +57,7 @@ pub fn read_file(tree: &Tree, resolver: &ValueResolver, is_other_key: fn(&str) -
         Tree::Section(_) => lists.first().map_or(&Tree::Null, |entry| &entry.tree),
         list => list,
     };
-    match read(list, resolver) {
+    match read(list, registry, resolver) {
         Ok(bindings) if problems.is_empty() => {
             warnings.extend(bindings.iter().flat_map(crate::check::warnings));
             Ok(File { bindings, warnings })

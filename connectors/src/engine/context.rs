@@ -8,10 +8,11 @@ use kubemq_runtime::{Backoff, Clock, Random};
 
 use super::job::{Payload, RetryRule};
 use super::state::State;
-use crate::binding::{Binding, OnError, Order};
+use crate::binding::{Binding, Order};
 use crate::broker::{Broker, Delivery, Pattern, Policy};
 use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
+use crate::source::OnError;
 use crate::source::POLICY_TAG_PREFIX;
 use crate::target::InputFormat;
 use crate::{Failure, Message, Request, path};

@@ -17,12 +17,13 @@ use super::job::{Payload, RetryRule};
 use super::scheduler::{Schedule, Scheduler, Verdict};
 use super::settle::dead_letter;
 use super::state::State;
-use crate::binding::{Binding, OnError, Order};
+use crate::binding::{Binding, Order};
 use crate::broker::{Broker, Pattern, Policy};
+use crate::channel_target::CHANNEL_SUFFIX_KEY;
 use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
+use crate::source::OnError;
 use crate::source::{IDEMPOTENCY_KEY_TAG, Item, ItemRules, POLICY_TAG_PREFIX, Sink};
-use crate::targets::channel::CHANNEL_SUFFIX_KEY;
 use crate::{Failure, FailureClass, Message, Request, Response, Source, SourceKind};
 
 /// How many items are handed to the scheduler at once.

@@ -2,7 +2,8 @@
 
 use tokio::time::Instant;
 
-use crate::binding::{OnError, Order};
+use crate::binding::Order;
+use crate::source::OnError;
 use crate::{Failure, Message, Progress, Request};
 
 /// A message in the form in which its source holds it until it is settled.

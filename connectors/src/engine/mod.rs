@@ -9,7 +9,7 @@ mod breaker;
 mod context;
 mod external;
 mod job;
-pub(crate) mod multi_target;
+mod multi_target;
 mod pubsub;
 mod report;
 mod scheduler;
@@ -24,24 +24,33 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::task::JoinHandle;
 
 use self::worker::Worker;
-use crate::Binding;
 use crate::broker::LocalBroker;
+use crate::middleware::{log, metadata, rate_limit, retry};
+use crate::{Binding, Field, channel_target};
 
 pub use self::breaker::MAX_RETRY_AFTER;
 pub use self::report::{Status, error_response};
 pub use self::settle::{ATTEMPTS_TAG, BINDING_TAG, ORIGIN_TAG, REASON_TAG};
 pub use self::state::Phase;
 pub use self::stored::MAX_PENDING_MESSAGES;
-pub(crate) use self::worker::dry_run;
+pub(crate) use self::worker::{EndpointProblem, Role, dry_run};
+
+/// A binding's `properties`: the middleware settings, how messages are distributed among several targets, and what a
+/// message keeps when it moves between channels.
+pub const PROPERTY_FIELDS: &[&[Field]] =
+    &[metadata::FIELDS, log::FIELDS, retry::FIELDS, rate_limit::FIELDS, multi_target::FIELDS, channel_target::FIELDS];
 
 /// How long a binding that was removed from the configuration may take to finish its in-flight work.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The bindings that run in a broker.
+///
+/// Its futures are boxed, because the crate that awaits an `async fn` compiles it, and the program is not optimized.
 pub struct Engine {
     local_broker: Arc<dyn LocalBroker>,
     /// In configuration order.
@@ -71,7 +80,11 @@ impl Engine {
 
     /// Runs exactly these bindings. Unchanged bindings keep running. A changed binding finishes its in-flight work,
     /// stops and restarts. Call this on the runtime that the bindings should run on.
-    pub async fn apply(&self, bindings: Vec<Binding>) {
+    pub fn apply(&self, bindings: Vec<Binding>) -> BoxFuture<'_, ()> {
+        self.replace_bindings(bindings).boxed()
+    }
+
+    async fn replace_bindings(&self, bindings: Vec<Binding>) {
         let has_stopped = self.has_stopped.lock().await;
         if *has_stopped {
             return;
@@ -102,10 +115,12 @@ impl Engine {
 
     /// Stops all bindings. They accept no new messages, and in-flight work has `grace` to finish. Messages that are
     /// still unsettled then are redelivered after the next start.
-    pub async fn stop(&self, grace: Duration) {
-        *self.has_stopped.lock().await = true;
-        let running = std::mem::take(&mut *self.lock());
-        stop_all(running, grace).await;
+    pub fn stop(&self, grace: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            *self.has_stopped.lock().await = true;
+            let running = std::mem::take(&mut *self.lock());
+            stop_all(running, grace).await;
+        })
     }
 
     /// Pauses exactly these bindings, now and whenever they start, and resumes all others.

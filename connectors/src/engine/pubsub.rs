@@ -9,10 +9,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::context::SourceContext;
 use super::settle::dead_letter;
-use crate::binding::OnError;
 use crate::broker::{IncomingMessage, Pattern, Policy, PubSubSubscriber, RpcResponse};
+use crate::channel_target::RESPONSE_METADATA_KEY;
 use crate::request::failure_to_json;
-use crate::targets::channel::RESPONSE_METADATA_KEY;
+use crate::source::OnError;
 use crate::{Failure, Response};
 
 /// Forwards incoming messages until `stop` is cancelled, then finishes those in flight and returns.

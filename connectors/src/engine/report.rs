@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
 use super::state::Phase;
@@ -102,7 +103,11 @@ impl Engine {
 
     /// Executes a request directly on a binding's target, bypassing its source, and returns the response to
     /// `POST /bindings/request`. Errors are reported inside the response.
-    pub async fn request(&self, name: &str, payload: &[u8]) -> Value {
+    pub fn request<'a>(&'a self, name: &'a str, payload: &'a [u8]) -> BoxFuture<'a, Value> {
+        Box::pin(self.execute_request(name, payload))
+    }
+
+    async fn execute_request(&self, name: &str, payload: &[u8]) -> Value {
         let Some(worker) = self.find(name) else { return error_response(&format!("no such binding, {name}")) };
         let Some(chain) = worker.chain() else {
             let (phase, reason) = worker.state.current();

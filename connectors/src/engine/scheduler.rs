@@ -19,8 +19,9 @@ use super::blame::{Evidence, Stall};
 use super::breaker::{Breaker, OUTAGE_BACKOFF};
 use super::job::{Job, Payload, RetryRule};
 use super::state::State;
-use crate::binding::{OnError, Order};
+use crate::binding::Order;
 use crate::middleware::Chain;
+use crate::source::OnError;
 use crate::{BatchOutcome, Batching, Failure, FailureClass, Response};
 
 /// The backoff for a message that the target has rejected.

@@ -14,9 +14,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::context::{SourceContext, StoredMessage};
 use super::job::Job;
-use crate::binding::{Binding, OnError};
+use crate::binding::Binding;
 use crate::broker::{Pattern, Policy, StoredConsumer};
 use crate::request::failure_to_json;
+use crate::source::OnError;
 use crate::{Failure, Message, Response, path};
 
 /// Maximum number of settlement commits in flight.

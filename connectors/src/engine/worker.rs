@@ -16,16 +16,16 @@ use super::stored::Fetching;
 use super::{external, pubsub, stored};
 use crate::binding::{Binding, BindingEndpoint, Order, SourceType, TargetType};
 use crate::broker::{Broker, LocalBroker, Pattern, Start, Subscription};
+use crate::channel_target::Channel;
 use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
 use crate::remote::Remote;
 use crate::target::Target;
-use crate::targets::channel::Channel;
 use crate::{Failure, FailureClass, Settings, Values, path};
 
 mod dry_run;
 
-pub(crate) use self::dry_run::dry_run;
+pub(crate) use self::dry_run::{EndpointProblem, Role, dry_run};
 
 /// Default concurrency for commands and queries. It is high because each has a sender waiting.
 const DEFAULT_RPC_CONCURRENCY: usize = 256;
@@ -210,7 +210,7 @@ impl Worker {
     fn crosses_brokers(&self, source: &Values) -> bool {
         self.binding.targets.iter().any(|endpoint| match endpoint.kind {
             TargetType::Channel(_) => !self.is_local(source) || !self.is_local(&endpoint.values),
-            TargetType::External(kind) => is_messaging(kind.about.name),
+            TargetType::External(kind) => kind.about.is_broker,
         })
     }
 
@@ -337,11 +337,6 @@ impl Worker {
             path_broker: self.crosses_brokers(values).then(|| self.path_broker(values)),
         })
     }
-}
-
-/// Returns whether a kind is another message broker.
-fn is_messaging(kind: &str) -> bool {
-    kind.starts_with("messaging.") || matches!(kind, "azure.eventhubs" | "azure.servicebus" | "gcp.pubsub")
 }
 
 /// Returns a binding's default client id. Subscribers to stored events may not have other characters in their ids.

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -13,8 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::link::Link;
 use super::proxy::unexpected_call;
 use super::wire::{Body, Endpoint, Reply};
-use crate::describe::KindInfo;
-use crate::{Failure, OnError, Request, Settings, Siblings, Sink, Source, Target, Values, registry};
+use crate::{Failure, KindInfo, OnError, Registry, Request, Settings, Siblings, Sink, Source, Target, Values};
 
 /// How long a source may take to save its progress and disconnect after the broker has gone.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -24,7 +24,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// # Errors
 ///
 /// Fails if standard input is not a socket from the broker.
-pub async fn serve() -> io::Result<()> {
+pub fn serve(registry: &'static Registry) -> BoxFuture<'static, io::Result<()>> {
+    serve_broker(registry).boxed()
+}
+
+async fn serve_broker(registry: &'static Registry) -> io::Result<()> {
     let socket = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     socket.local_addr()?;
     socket.set_nonblocking(true)?;
@@ -36,7 +40,13 @@ pub async fn serve() -> io::Result<()> {
     std::fs::write("/proc/self/oom_score_adj", "1000").ok();
     std::fs::write("/proc/self/comm", "kubemq-driver").ok();
 
-    let driver = Arc::new(Driver::default());
+    let driver = Arc::new(Driver {
+        registry,
+        link: Arc::default(),
+        target: OnceLock::new(),
+        source: tokio::sync::Mutex::default(),
+        stop: CancellationToken::new(),
+    });
     let handle = |call| Arc::clone(&driver).handle(call).boxed();
     if let Err(error) = driver.link.run(UnixStream::from_std(socket)?, handle).await {
         tracing::debug!(%error, "the link to the broker failed");
@@ -47,8 +57,8 @@ pub async fn serve() -> io::Result<()> {
     Ok(())
 }
 
-#[derive(Default)]
 struct Driver {
+    registry: &'static Registry,
     link: Arc<Link>,
     target: OnceLock<Box<dyn Target>>,
     /// Locked while it runs.
@@ -81,7 +91,13 @@ impl Driver {
     }
 
     async fn open_source(&self, endpoint: Endpoint) -> Result<(), Failure> {
-        let kind = registry::SOURCES.iter().find(|kind| kind.about.name == endpoint.kind).ok_or_else(unknown_kind)?;
+        let kind = self
+            .registry
+            .sources
+            .built
+            .iter()
+            .find(|kind| kind.about.name == endpoint.kind)
+            .ok_or_else(unknown_kind)?;
         let source = (kind.open)(settings(&kind.about, endpoint)).await?;
         *self.source.lock().await = Some(source);
         Ok(())
@@ -98,7 +114,13 @@ impl Driver {
     }
 
     async fn connect_target(&self, endpoint: Endpoint) -> Result<(), Failure> {
-        let kind = registry::TARGETS.iter().find(|kind| kind.about.name == endpoint.kind).ok_or_else(unknown_kind)?;
+        let kind = self
+            .registry
+            .targets
+            .built
+            .iter()
+            .find(|kind| kind.about.name == endpoint.kind)
+            .ok_or_else(unknown_kind)?;
         let target = (kind.connect)(settings(&kind.about, endpoint)).await?;
         self.target.get_or_init(|| target);
         Ok(())

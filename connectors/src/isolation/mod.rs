@@ -13,6 +13,8 @@ mod wire;
 use std::ffi::OsString;
 use std::sync::OnceLock;
 
+use futures_util::future::BoxFuture;
+
 pub use self::child::serve;
 use self::proxy::{SourceProxy, TargetProxy};
 use crate::{Batching, Failure, ItemRules, Settings, Source, Target};
@@ -36,8 +38,12 @@ pub fn is_required() -> bool {
 /// # Errors
 ///
 /// The failure of the kind's own constructor, or an outage if the child cannot start or crashes.
-pub async fn open(kind: &'static str, settings: Settings, rules: ItemRules) -> Result<Box<dyn Source>, Failure> {
-    Ok(Box::new(SourceProxy::open(kind, &settings, rules).await?))
+pub fn open(
+    kind: &'static str,
+    settings: Settings,
+    rules: ItemRules,
+) -> BoxFuture<'static, Result<Box<dyn Source>, Failure>> {
+    Box::pin(async move { Ok(Box::new(SourceProxy::open(kind, &settings, rules).await?) as Box<dyn Source>) })
 }
 
 /// Connects a target of the named kind in a child process. The target must take raw messages, and no ordered batches.
@@ -45,6 +51,10 @@ pub async fn open(kind: &'static str, settings: Settings, rules: ItemRules) -> R
 /// # Errors
 ///
 /// The failure of the kind's own constructor, or an outage if the child cannot start or crashes.
-pub async fn connect(kind: &'static str, settings: Settings, unordered: Batching) -> Result<Box<dyn Target>, Failure> {
-    Ok(Box::new(TargetProxy::connect(kind, settings, unordered).await?))
+pub fn connect(
+    kind: &'static str,
+    settings: Settings,
+    unordered: Batching,
+) -> BoxFuture<'static, Result<Box<dyn Target>, Failure>> {
+    Box::pin(async move { Ok(Box::new(TargetProxy::connect(kind, settings, unordered).await?) as Box<dyn Target>) })
 }

@@ -9,7 +9,6 @@ pub mod metadata;
 pub mod metrics;
 pub mod rate_limit;
 pub mod retry;
-pub mod trace;
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -21,16 +20,9 @@ use self::metadata::Metadata;
 use self::metrics::{InFlightRequest, Metrics};
 use self::rate_limit::RateLimit;
 use self::retry::Retry;
-use self::trace::{RequestSpan, RequestTracer};
 use crate::binding::Order;
-use crate::engine::multi_target;
-use crate::targets::channel;
-use crate::{BatchOutcome, Batching, Failure, Field, Progress, Request, Response, Target, Values};
-
-/// A binding's `properties`: the middleware settings, how messages are distributed among several targets, and what a
-/// message keeps when it moves between channels.
-pub const FIELDS: &[&[Field]] =
-    &[metadata::FIELDS, log::FIELDS, retry::FIELDS, rate_limit::FIELDS, multi_target::FIELDS, channel::FIELDS];
+use crate::trace::{RequestSpan, RequestTracer};
+use crate::{BatchOutcome, Batching, Failure, Progress, Request, Response, Target, Values};
 
 /// A target wrapped in its binding's middleware.
 pub struct Chain {

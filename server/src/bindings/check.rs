@@ -91,7 +91,8 @@ impl Broker for OfflineBroker {
 mod tests {
     use std::path::Path;
 
-    use kubemq_connectors::{catalog, config};
+    use kubemq_connectors::config;
+    use kubemq_drivers::{REGISTRY, catalog};
     use kubemq_schema::{Resolver, file};
 
     use super::*;
@@ -102,7 +103,7 @@ mod tests {
     fn problems(source: &str, target: &str) -> String {
         let text = format!("bindings:\n- name: b\n  source: {source}\n  target: {target}\n");
         let tree = file::parse(&text, Path::new("bindings.yaml")).unwrap();
-        check(&config::read_file(&tree, &Resolver::default(), |_| false).unwrap().bindings).concat()
+        check(&config::read_file(&tree, &REGISTRY, &Resolver::default(), |_| false).unwrap().bindings).concat()
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl Definitions {
         let from_files: Vec<&Binding> = files.iter().collect();
         let read = |(name, revision): (String, u64)| {
             let Document { spec } = Document::decode(documents.get(&format!("{DOCUMENTS}{name}"))?);
-            let definition = match api::read(&name, &spec, secrets) {
+            let definition = match api::read(&name, &spec, &kubemq_drivers::REGISTRY, secrets) {
                 Ok(ApiBinding { binding, missing_secrets, has_secrets }) => {
                     let conflict = check::route_conflict(&binding, &from_files).map(|text| (Phase::Invalid, text));
                     let missing = (!missing_secrets.is_empty()).then(|| (Phase::Waiting, missing_secrets.join("; ")));

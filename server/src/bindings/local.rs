@@ -154,7 +154,10 @@ impl LocalBindings {
 
     /// Checks a definition from the API, without connecting to anything. This blocks.
     pub(crate) fn validate(&self, name: &str, spec: &Spec) -> Result<ApiBinding, Vec<InvalidField>> {
-        let (read, definitions) = (api::read(name, spec, self.0.secrets_directory.as_deref())?, self.definitions());
+        let (read, definitions) = (
+            api::read(name, spec, &kubemq_drivers::REGISTRY, self.0.secrets_directory.as_deref())?,
+            self.definitions(),
+        );
         let others: Vec<&Binding> = definitions.all().filter(|other| &*other.name != name).collect();
         let problems = read.check(spec, &others, &super::check::offline_broker());
         if problems.is_empty() { Ok(read) } else { Err(problems) }

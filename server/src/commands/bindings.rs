@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use kubemq_cli::client::Connection;
 use kubemq_cli::management::{self, Management, Method, encode};
 use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
-use kubemq_connectors::catalog;
 use kubemq_connectors::describe::KindInfo;
+use kubemq_drivers::catalog;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 

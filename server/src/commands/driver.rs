@@ -29,7 +29,7 @@ impl Driver {
     pub(super) fn run(self) -> ExitCode {
         let logging =
             Logging { level: self.log_level, format: if self.text { LogFormat::Text } else { LogFormat::Json } };
-        let served = run_driver(&logging, Box::pin(isolation::serve()));
+        let served = run_driver(&logging, isolation::serve(&kubemq_drivers::REGISTRY));
         if let Err(error) = &served {
             output::note(format_args!("error: only `kubemq server` can start this command ({error})"));
         }

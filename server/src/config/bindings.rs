@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use kubemq_connectors::Binding;
 use kubemq_connectors::config;
+use kubemq_drivers::REGISTRY;
 use kubemq_schema::{Resolver, Tree, file};
 
 use super::key::Key;
@@ -92,7 +93,7 @@ impl Bindings {
             let resolver = Resolver::new(self.environment.clone(), directory.to_owned());
             let problem = |text| Problem { location: location.clone(), text };
             let read = tree.map_err(|text| vec![text]);
-            let read = read.and_then(|tree| config::read_file(&tree, &resolver, is_top_level_name));
+            let read = read.and_then(|tree| config::read_file(&tree, &REGISTRY, &resolver, is_top_level_name));
             new.watched.add(resolver.files_read());
             match read {
                 Ok(config::File { bindings, warnings }) => {
@@ -117,14 +118,14 @@ fn is_from_file(origin: &Origin) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kubemq_connectors::catalog;
     use kubemq_connectors::describe::KindInfo;
+    use kubemq_drivers::catalog;
 
     use super::*;
 
     fn read(text: &str) -> Result<Vec<Binding>, Vec<String>> {
         let tree = file::parse(text, Path::new("x.yaml")).unwrap();
-        config::read_file(&tree, &Resolver::default(), is_top_level_name).map(|file| file.bindings)
+        config::read_file(&tree, &REGISTRY, &Resolver::default(), is_top_level_name).map(|file| file.bindings)
     }
 
     /// Returns the YAML for a binding's source or target, using the example of its kind.

@@ -19,7 +19,8 @@ use anyhow::{Context as _, bail};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hdrhistogram::Histogram;
-use kubemq_connectors::{Field, Message, OnError, Request, Settings, Target, Values, registry};
+use kubemq_connectors::{Field, Message, OnError, Request, Settings, Target, Values};
+use kubemq_drivers::REGISTRY;
 use kubemq_load::grouped_rate;
 use kubemq_proto::kubemq::request::RequestType;
 use kubemq_runtime::{Clock, Runtime};
@@ -333,7 +334,7 @@ async fn direct_rate(
 }
 
 async fn connect(kind: &str, properties: &[(&str, &str)]) -> anyhow::Result<Arc<dyn Target>> {
-    let found = registry::TARGETS.iter().find(|other| other.about.name == kind);
+    let found = REGISTRY.targets.built.iter().find(|other| other.about.name == kind);
     let kind = found.with_context(|| format!("{kind} is not built in"))?;
     (kind.connect)(settings(kind.about.fields, properties)?).await.map(Arc::from).map_err(Into::into)
 }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use kubemq_connectors::fuzzing::{read_memcached_reply, reencode_stomp_frame};
+use kubemq_drivers::fuzzing::{read_memcached_reply, reencode_stomp_frame};
 use kubemq_raft::network::Frame;
 use kubemq_runtime::Random;
 use kubemq_server::peers::fuzzing::decode_connection;

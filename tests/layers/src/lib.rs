@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 /// The crates that are checked.
 #[rustfmt::skip]
 const CRATES: &[&str] = &[
+    "connectors",
+    "connectors/drivers",
     "raft",
     "server",
     "server/broker",

@@ -1,8 +1,11 @@
 use serde_json::json;
 
 use super::*;
-use crate::describe::KindInfo;
-use crate::registry;
+use crate::registry::ECHO_ONLY;
+
+fn read(name: &str, spec: &Spec, secrets_directory: Option<&Path>) -> Result<ApiBinding, Vec<InvalidField>> {
+    super::read(name, spec, &ECHO_ONLY, secrets_directory)
+}
 
 fn spec(source: &Value, target: &Value) -> Spec {
     [("source".to_owned(), source.clone()), ("target".to_owned(), target.clone())].into()
@@ -59,27 +62,6 @@ fn errors_point_at_the_field() {
 }
 
 #[test]
-fn no_property_of_any_kind_accepts_a_password_or_reads_the_server() {
-    let sources = registry::SOURCES.iter().map(|kind| ("source", &kind.about));
-    for (role, about) in sources.chain(registry::TARGETS.iter().map(|kind| ("target", &kind.about))) {
-        let KindInfo { name: kind, fields, ignored, .. } = about;
-        let names = fields.iter().map(|field| (field.name, field.secret));
-        for (name, is_secret) in names.chain(ignored.iter().map(|name| (*name, true))) {
-            let values = ["env:A", "file:a", "${A}", "amqp://a:hidden@b", "nats://hidden@b", "http://b/?token=hidden"];
-            let opaque = ["hidden", "secret:a, hidden", "https://hooks.example/hidden", r#"{"a": "hidden"}"#];
-            for value in values.into_iter().chain(opaque.into_iter().filter(|_| is_secret)) {
-                let mut spec = with_source(&queue(json!({"channel": "a"})));
-                spec.insert(role.to_owned(), json!({"kind": kind, "properties": {name: value}}));
-                let errors = read("b", &spec, None).unwrap_err();
-                let field = if *kind == FILESYSTEM_KIND { "kind".to_owned() } else { format!("properties/{name}") };
-                let is_rejected = errors.iter().any(|error| error.pointer == format!("/{role}/{field}"));
-                assert!(is_rejected && !format!("{errors:?}").contains("hidden"), "{kind} {name}: {value}: {errors:?}");
-            }
-        }
-    }
-}
-
-#[test]
 fn secrets_are_read_from_their_directory_and_never_shown() {
     let directory = tempfile::tempdir().unwrap();
     let spec = with_source(&queue(json!({"channel": "a", "auth_token": "secret:token", "address": "secret:address"})));
@@ -95,12 +77,4 @@ fn secrets_are_read_from_their_directory_and_never_shown() {
     assert_eq!((source.values.text("address"), source.values.text("auth_token")), ("hidden:1", "env:HOME"));
     assert_eq!((&*source.masked["address"], &*source.masked["auth_token"]), ("***", "***"));
     assert!(read.missing_secrets.is_empty() && read.has_secrets);
-}
-
-#[cfg(feature = "http")]
-#[test]
-fn an_address_without_a_login_and_an_external_client_id_are_accepted() {
-    let properties = json!({"url": "http://shop:8000", "client_id": "shop", "default_headers": "secret:headers"});
-    let target = json!({"kind": "http", "properties": properties});
-    read("b", &spec(&queue(json!({"channel": "a"})), &target), None).unwrap();
 }

@@ -6,7 +6,7 @@ use crate::engine::external::{Intake, forward};
 use crate::{Binding, FailureClass, Item, ItemRules, OnError, Sink, Source, SourceKind};
 
 const KIND: SourceKind = SourceKind {
-    about: KindInfo { name: "messaging.test", ..crate::targets::echo::KIND.about },
+    about: KindInfo { name: "messaging.test", ..crate::echo::KIND.about },
     on_error: &[OnError::Block],
     open: |_| unreachable!(),
 };

@@ -20,6 +20,7 @@ use super::{ATTEMPTS_TAG, BINDING_TAG, ORIGIN_TAG, REASON_TAG};
 use crate::broker::{Pattern, Policy, RpcResponse};
 use crate::config::{self, Entry, Tree, ValueResolver};
 use crate::middleware::Chain;
+use crate::registry::ECHO_ONLY;
 use crate::testing::{MemoryBroker, bodies};
 use crate::{BatchOutcome, Batching, Failure, Message, Request, Response, Target};
 
@@ -142,7 +143,7 @@ impl Harness {
         entries.push(part("source", endpoint(kind, section(&[("channel", "in")]))));
         entries.push(part("target", endpoint("echo", section(&[]))));
         let resolver = ValueResolver::new(BTreeMap::new(), PathBuf::new());
-        let binding = config::read(&Tree::List(vec![Tree::Section(entries)]), &resolver).unwrap().remove(0);
+        let binding = config::read(&Tree::List(vec![Tree::Section(entries)]), &ECHO_ONLY, &resolver).unwrap().remove(0);
         let worker = Worker::new(binding, Arc::new(memory.clone()));
         let target = Arc::new(ScriptedTarget {
             script,

@@ -8,9 +8,22 @@ use tokio_util::sync::CancellationToken;
 use super::Worker;
 use crate::binding::{Binding, BindingEndpoint, SourceType, TargetType};
 use crate::broker::LocalBroker;
-use crate::check::{EndpointProblem, Role};
-use crate::targets::echo;
-use crate::{Failure, FailureClass, Values};
+use crate::{Failure, FailureClass, Values, echo};
+
+/// Which end of a binding an endpoint is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Source,
+    Target,
+}
+
+/// Why a source or target cannot start.
+pub(crate) struct EndpointProblem {
+    pub(crate) role: Role,
+    /// The position among the binding's sources or targets.
+    pub(crate) index: usize,
+    pub(crate) text: String,
+}
 
 /// Returns one problem for each endpoint whose start fails permanently.
 pub(crate) fn dry_run(binding: &Binding, local_broker: &Arc<dyn LocalBroker>) -> Vec<EndpointProblem> {

@@ -12,7 +12,7 @@ use kubemq_connectors::broker::{
     Broker, IncomingMessage, LocalBroker, Pattern, Policy, PortSettings, PubSubSubscriber, ReplyTo, RpcResponse, Start,
     StoredConsumer, Subscription, TokenRequirements, Verifier,
 };
-use kubemq_connectors::middleware::trace::RequestTracer;
+use kubemq_connectors::trace::RequestTracer;
 use kubemq_connectors::{Failure, Message};
 use kubemq_node::session::{
     self, Caller, Enqueue, Gateway, IdempotencyKey, Identity, Position, Relay, Request, RequestKind, Response, Session,

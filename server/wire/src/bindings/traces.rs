@@ -1,6 +1,6 @@
 //! Records the requests of bindings as spans of the node.
 
-use kubemq_connectors::middleware::trace::{RequestSpan, RequestTracer};
+use kubemq_connectors::trace::{RequestSpan, RequestTracer};
 use kubemq_connectors::{Failure, FailureClass, Message};
 use kubemq_node::session::traces::{ActiveSpan, TraceContext, Tracer};
 

@@ -2,7 +2,7 @@
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kubemq_connectors::Batching;
-use kubemq_connectors::targets::cassandra::MAX_WRITES_IN_FLIGHT;
+use kubemq_drivers::targets::cassandra::MAX_WRITES_IN_FLIGHT;
 use kubemq_runtime::{Clock, Runtime};
 use scylla::client::session::Session;
 use scylla::client::session_builder::SessionBuilder;

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::Context as _;
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Response, Sink, registry};
+use kubemq_connectors::{Response, Sink};
+use kubemq_drivers::REGISTRY;
 use kubemq_runtime::sync::watch;
 use kubemq_runtime::{Clock, Runtime};
 use kubemq_tests::process::free_port;
@@ -55,7 +56,7 @@ pub(super) async fn from_kafka(plan: &Plan<'_>, brokers: &str, runtime: &Runtime
 /// Returns the records per second that this program reads directly with the same driver, measured from the first record
 /// to the last.
 async fn direct_read_rate(properties: &[(&str, &str)], messages: usize, clock: &Clock) -> anyhow::Result<f64> {
-    let found = registry::SOURCES.iter().find(|kind| kind.about.name == "messaging.kafka");
+    let found = REGISTRY.sources.built.iter().find(|kind| kind.about.name == "messaging.kafka");
     let kind = found.context("messaging.kafka is not built in")?;
     let mut source = (kind.open)(settings(kind.about.fields, properties)?).await?;
     let (received, begin) = (AtomicUsize::new(0), Arc::new(std::sync::OnceLock::new()));

@@ -1,0 +1,248 @@
+//! Converts between Kafka records and messages. The key, headers, timestamp and tombstone flag travel through a channel
+//! as tags.
+//!
+//! Tags have no order and no null values. If a record's headers need either, `kafka.header_order` lists their names,
+//! and `kafka.null_headers` lists the positions of those that are null.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use kubemq_connectors::{Failure, Item, ItemRules, Response, Sink};
+use rdkafka::message::{BorrowedMessage, Headers as _, Message as _};
+use serde_json::Value;
+
+use crate::messaging::tags;
+
+/// Records are ordered by key, and one without a value is a tombstone.
+pub(crate) const ITEM_RULES: ItemRules =
+    ItemRules { ordering_key: Some(ordering_key), is_tombstone: Some(is_tombstone) };
+
+const HEADER_ORDER_TAG: &str = "kafka.header_order";
+const NULL_HEADERS_TAG: &str = "kafka.null_headers";
+
+/// A header's name and value.
+pub(crate) type Header = (String, Option<Bytes>);
+
+/// One record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Record {
+    pub(crate) offset: i64,
+    /// Milliseconds since the Unix epoch.
+    pub(crate) timestamp: i64,
+    pub(crate) key: Option<Bytes>,
+    /// `None` for a tombstone.
+    pub(crate) value: Option<Bytes>,
+    pub(crate) headers: Vec<Header>,
+}
+
+impl Record {
+    /// Copies a record out of the library's buffer.
+    pub(super) fn copy_of(message: &BorrowedMessage<'_>) -> Self {
+        let mut headers = Vec::new();
+        if let Some(all) = message.headers() {
+            for index in 0..all.count() {
+                // The library panics at a name that is not UTF-8, and the record would block its partition forever.
+                match catch_unwind(AssertUnwindSafe(|| all.try_get(index))) {
+                    Ok(Some(header)) => headers.push((header.key.to_owned(), header.value.map(Bytes::copy_from_slice))),
+                    _ => tracing::warn!(
+                        topic = message.topic(),
+                        offset = message.offset(),
+                        "Kafka record has a header whose name is not UTF-8; delivering the record without it"
+                    ),
+                }
+            }
+        }
+        Self {
+            offset: message.offset(),
+            timestamp: message.timestamp().to_millis().unwrap_or(-1),
+            key: message.key().map(Bytes::copy_from_slice),
+            value: message.payload().map(Bytes::copy_from_slice),
+            headers,
+        }
+    }
+}
+
+/// Converts a record to an item.
+pub(crate) fn item(topic: &str, partition: i32, record: &Record, is_mapped: bool) -> Item {
+    let time = tags::go_time(record.timestamp);
+    let (quoted, partition, offset) =
+        (Value::from(topic).to_string(), partition.to_string(), record.offset.to_string());
+    // Joining allocates once, whereas `format!` grows its string several times.
+    let id = ["kafka", topic, &partition, &offset].join(":");
+    let metadata = [
+        [r#"{"timestamp":""#, &time],
+        [r#"","block_timestamp":""#, &time],
+        [r#"","topic":"#, &quoted],
+        [r#","partition":""#, &partition],
+        [r#"","offset":""#, &offset],
+        [r#"""#, "}"],
+    ];
+    let metadata = metadata.as_flattened().concat();
+    let mut message_tags = vec![
+        ("kafka.topic".to_owned(), topic.to_owned()),
+        ("kafka.partition".to_owned(), partition),
+        ("kafka.offset".to_owned(), offset),
+        ("kafka.timestamp_ms".to_owned(), record.timestamp.to_string()),
+    ];
+    if let Some(key) = &record.key {
+        message_tags.push(match std::str::from_utf8(key) {
+            Ok(key) => ("kafka.key".to_owned(), key.to_owned()),
+            Err(_) => ("kafka.key_b64".to_owned(), STANDARD.encode(key)),
+        });
+    }
+    if record.value.is_none() {
+        message_tags.push(("kafka.tombstone".to_owned(), "true".to_owned()));
+    }
+    let headers = record.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref().unwrap_or_default()));
+    tags::push_headers(&mut message_tags, "kafka", headers);
+    let names = || record.headers.iter().map(|(name, _)| name.as_str());
+    let nulls: Vec<usize> = (0..record.headers.len()).filter(|index| record.headers[*index].1.is_none()).collect();
+    if !nulls.is_empty() || !names().is_sorted() {
+        message_tags.push((HEADER_ORDER_TAG.to_owned(), names().collect::<Value>().to_string()));
+    }
+    if !nulls.is_empty() {
+        message_tags.push((NULL_HEADERS_TAG.to_owned(), Value::from(nulls).to_string()));
+    }
+    Item {
+        metadata,
+        data: record.value.clone().unwrap_or_default(),
+        channel: if is_mapped { topic.to_owned() } else { String::new() },
+        tags: message_tags,
+        id: Some(id),
+    }
+}
+
+fn tag<'a>(item: &'a Item, name: &str) -> Option<&'a str> {
+    item.tags.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
+}
+
+/// Kafka orders a key only within its partition, so the same key elsewhere need not wait.
+fn ordering_key(item: &Item) -> Option<String> {
+    let key = tag(item, "kafka.key").or_else(|| tag(item, "kafka.key_b64"))?;
+    Some(format!("{}:{}:{key}", tag(item, "kafka.topic")?, tag(item, "kafka.partition")?))
+}
+
+fn is_tombstone(item: &Item) -> bool {
+    item.data.is_empty() && tag(item, "kafka.tombstone").is_some()
+}
+
+/// Returns a sink that confirms tombstones without delivering them.
+pub(crate) fn skipping_tombstones(sink: Sink) -> Sink {
+    Sink::new(move |item| {
+        let sink = sink.clone();
+        async move { if is_tombstone(&item) { Ok(Response::done()) } else { sink.deliver(item).await } }.boxed()
+    })
+}
+
+/// Converts a message to a record. Fields without a tag get the defaults of a new record.
+///
+/// # Errors
+///
+/// A permanent failure that names the invalid tag.
+pub(crate) fn from_tags(message_tags: &BTreeMap<String, String>, data: Bytes) -> Result<Record, Failure> {
+    let key = match (message_tags.get("kafka.key"), message_tags.get("kafka.key_b64")) {
+        (Some(key), _) => Some(Bytes::copy_from_slice(key.as_bytes())),
+        (None, Some(key)) => Some(tags::from_base64("kafka.key_b64", key)?),
+        (None, None) => None,
+    };
+    let timestamp = match message_tags.get("kafka.timestamp_ms") {
+        Some(time) => time.parse().map_err(|_| Failure::permanent("the tag `kafka.timestamp_ms` is not an integer"))?,
+        None => now_ms(),
+    };
+    let is_tombstone = data.is_empty() && message_tags.get("kafka.tombstone").is_some_and(|flag| flag == "true");
+    Ok(Record { offset: 0, timestamp, key, value: (!is_tombstone).then_some(data), headers: headers(message_tags)? })
+}
+
+/// Returns the headers in their original order, followed by those that were added since.
+fn headers(message_tags: &BTreeMap<String, String>) -> Result<Vec<Header>, Failure> {
+    let list = |tag: &str| match message_tags.get(tag).map(|text| serde_json::from_str(text)) {
+        None => Ok(Vec::new()),
+        Some(Ok(Value::Array(list))) => Ok(list),
+        Some(_) => Err(Failure::permanent(format_args!("the tag `{tag}` is not a JSON array"))),
+    };
+    let nulls: BTreeSet<u64> = list(NULL_HEADERS_TAG)?.iter().filter_map(Value::as_u64).collect();
+    let mut by_name: BTreeMap<String, VecDeque<Bytes>> = BTreeMap::new();
+    for (name, value) in tags::headers(message_tags, "kafka")? {
+        by_name.entry(name).or_default().push_back(value);
+    }
+    let mut headers = Vec::new();
+    for (position, name) in (0..).zip(list(HEADER_ORDER_TAG)?) {
+        let name = name.as_str().unwrap_or_default();
+        if let Some(value) = by_name.get_mut(name).and_then(VecDeque::pop_front) {
+            let is_null = value.is_empty() && nulls.contains(&position);
+            headers.push((name.to_owned(), (!is_null).then_some(value)));
+        }
+    }
+    for (name, values) in by_name {
+        headers.extend(values.into_iter().map(|value| (name.clone(), Some(value))));
+    }
+    Ok(headers)
+}
+
+/// Returns the time in milliseconds since the Unix epoch.
+pub(super) fn now_ms() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_round_trips_through_a_message() {
+        let header = |name: &str, value: &'static [u8]| (name.to_owned(), Some(Bytes::from_static(value)));
+        let first = Record {
+            offset: 7,
+            timestamp: 1_700_000_000_123,
+            key: Some("k".into()),
+            value: Some(Bytes::from_static(b"\xff")),
+            headers: vec![header("a", b"1"), header("a", b"\xfe"), header("b", b"")],
+        };
+        let binary = Record { key: Some(Bytes::from_static(b"\xff\x00")), ..first.clone() };
+        let keyless = Record { key: None, value: Some(Bytes::new()), ..first.clone() };
+        let tombstone = Record { value: None, ..first.clone() };
+        let headers = vec![header("z", b"1"), ("a".to_owned(), None), header("z", b"2"), header("a", b"")];
+        let unordered = Record { headers, ..first.clone() };
+        for expected in [first, binary, keyless, tombstone, unordered] {
+            let item = item("orders", 3, &expected, true);
+            assert_eq!((item.channel.as_str(), item.id.as_deref()), ("orders", Some("kafka:orders:3:7")));
+            let back = from_tags(&item.tags.into_iter().collect(), item.data).unwrap();
+            assert_eq!(back, Record { offset: 0, ..expected });
+        }
+    }
+
+    #[test]
+    fn metadata_matches_kubemq() {
+        let item = item("t", 0, &Record { timestamp: 1500, ..Record::default() }, false);
+        let metadata: serde_json::Value = serde_json::from_str(&item.metadata).unwrap();
+        assert_eq!(metadata["timestamp"], "1970-01-01 00:00:01.5 +0000 UTC");
+        assert_eq!((&metadata["partition"], &metadata["offset"]), (&"0".into(), &"0".into()));
+        assert_eq!(item.channel, "");
+    }
+
+    #[test]
+    fn records_are_ordered_by_key_within_their_partition() {
+        let key = |topic, partition, key: Option<&'static [u8]>| {
+            let record = Record { key: key.map(Bytes::from_static), ..Record::default() };
+            ordering_key(&item(topic, partition, &record, false))
+        };
+        let (text, binary) = (Some(&b"a"[..]), Some(&b"\xff"[..]));
+        let keys = [key("t", 0, text), key("t", 0, binary), key("t", 1, text), key("u", 0, text), key("t", 0, text)];
+        assert_eq!(keys.into_iter().map(Option::unwrap).collect::<BTreeSet<_>>().len(), 4);
+        assert_eq!(key("t", 0, None), None);
+    }
+
+    #[tokio::test]
+    async fn only_tombstones_are_skipped() {
+        let sink = skipping_tombstones(Sink::new(|_| async { Err(Failure::permanent("delivered")) }.boxed()));
+        let with = |value| item("t", 0, &Record { value, ..Record::default() }, false);
+        assert!(sink.deliver(with(None)).await.is_ok());
+        assert!(sink.deliver(with(Some(Bytes::new()))).await.is_err());
+    }
+}

@@ -1,0 +1,214 @@
+//! A thin client for Azure Storage, and the credentials for the messaging services.
+
+#[cfg(feature = "amqp1")]
+pub(crate) mod claims;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use kubemq_connectors::{Failure, Field, Values};
+use reqsign::azure::{
+    Credential, DefaultCredentialProvider, RequestSigner, StaticCredentialProvider, WorkloadIdentityCredentialProvider,
+};
+use reqsign::{Context, Signer};
+use reqwest::{Method, Url};
+
+use super::operations::{self, Call};
+use super::{Reply, context, xml};
+use crate::http;
+use crate::messaging::destination::ChosenBy;
+
+pub(crate) const FIELDS: &[Field] = &[
+    Field::text("storage_account", "the storage account").required().example("shop"),
+    Field::text(
+        "storage_access_key",
+        "the account's key; if unset, credentials come from the environment, or are the identity of the pod or machine",
+    )
+    .secret(),
+    Field::text("endpoint", "the account's URL for this service, if it is not Azure's; it needs `storage_access_key`"),
+    operations::METHOD,
+    operations::METADATA,
+    super::TIMEOUT,
+];
+
+/// The settings of KubeMQ's retries. The binding has its own.
+pub(crate) const IGNORED: &[&str] = &["policy", "max_tries", "try_timeout", "retry_delay", "max_retry_delay"];
+/// What the catalog says about the emulator.
+pub(crate) const AZURITE: &str = "an emulator: Azurite 3.35";
+
+const API_VERSION: &str = "2021-12-02";
+
+pub(crate) struct Client {
+    http: reqwest::Client,
+    endpoint: Url,
+    signer: Signer<Credential>,
+}
+
+impl Client {
+    /// Creates a client for the service `blob` or `queue`.
+    pub(crate) fn read(service: &str, values: &Values) -> Result<Self, Failure> {
+        Self::new(service, values, context::system()?)
+    }
+
+    fn new(service: &str, values: &Values, context: Context) -> Result<Self, Failure> {
+        let account = values.text("storage_account");
+        if !account.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit()) {
+            return Err(Failure::permanent("`storage_account` may contain only lower-case letters and digits"));
+        }
+        let azure = format!("https://{account}.{service}.core.windows.net");
+        let endpoint = super::parse_url("endpoint", values.optional("endpoint").unwrap_or(&azure))?;
+        let requests = RequestSigner::new();
+        let signer = match values.optional("storage_access_key") {
+            Some(key) if STANDARD.decode(key).is_err() => {
+                return Err(Failure::permanent("`storage_access_key` is not base64"));
+            }
+            Some(key) => Signer::new(context, StaticCredentialProvider::new_shared_key(account, key), requests),
+            // Unlike a signature, a token could be used by whatever receives it.
+            None if values.has("endpoint") => return Err(Failure::permanent("`endpoint` needs `storage_access_key`")),
+            // A pod must not fall back to the identity of its node.
+            None if context.env_var("AZURE_FEDERATED_TOKEN_FILE").is_some() => {
+                Signer::new(context, WorkloadIdentityCredentialProvider::new(), requests)
+            }
+            None => Signer::new(context, DefaultCredentialProvider::new(), requests),
+        };
+        Ok(Self { http: http::build(http::client(values.seconds(super::TIMEOUT.name)))?, endpoint, signer })
+    }
+
+    /// Returns a call's `service_url`, which must belong to the account, or the account's URL.
+    pub(crate) fn base(&self, call: &Call) -> Result<Url, Failure> {
+        let Some(text) = call.given("service_url") else { return Ok(self.endpoint.clone()) };
+        let url = super::parse_url("service_url", text)?;
+        let rest = url.path().strip_prefix(self.endpoint.path().trim_end_matches('/'));
+        let is_below = rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        if url.origin() != self.endpoint.origin() || !is_below || url.query().is_some() {
+            return Err(Failure::permanent(format_args!("`service_url` must start with {}", self.endpoint)));
+        }
+        Ok(url)
+    }
+
+    async fn sign(&self, request: &mut reqwest::Request) -> Result<(), Failure> {
+        http::add(request.headers_mut(), [("x-ms-version", API_VERSION)])?;
+        let mut parts = super::parts(request)?;
+        self.signer.sign(&mut parts, None).await.map_err(|error| context::failure("Azure", &error))?;
+        // A shared access signature is added to the query.
+        request.url_mut().set_query(parts.uri.query());
+        *request.headers_mut() = parts.headers;
+        Ok(())
+    }
+
+    /// Signs and sends a request, and returns the response if it is a success.
+    pub(crate) async fn send(&self, mut request: reqwest::Request, chosen_by: ChosenBy) -> Result<Reply, Failure> {
+        self.sign(&mut request).await?;
+        let reply = super::send(&self.http, request).await?;
+        if reply.status.is_success() { Ok(reply) } else { Err(failure(&reply, chosen_by)) }
+    }
+
+    pub(crate) async fn probe(&self) -> Result<(), Failure> {
+        let url = super::join(&self.endpoint, &[], &[("comp", "list"), ("maxresults", "1")])?;
+        super::probed(self.send(super::request(Method::GET, url, &[], Bytes::new())?, ChosenBy::Message).await)
+    }
+}
+
+/// Adds the entries of a call's map as the metadata of a blob or queue.
+pub(crate) fn add_metadata(request: &mut reqwest::Request, call: &Call, field: &str) -> Result<(), Failure> {
+    call.values.map(field).iter().try_for_each(|(name, value)| {
+        // Only ASCII can be signed.
+        if !value.is_ascii() {
+            return Err(Failure::permanent(format_args!("the value of `{name}` in `{field}` is not ASCII")));
+        }
+        http::add(request.headers_mut(), [(format!("x-ms-meta-{name}").as_str(), value.trim())])
+    })
+}
+
+fn failure(reply: &Reply, chosen_by: ChosenBy) -> Failure {
+    let document = xml::to_json(&reply.body).unwrap_or_default();
+    let code = reply.header("x-ms-error-code").or_else(|| document["Code"].as_str()).unwrap_or("UnknownError");
+    let message = super::excerpt(document["Message"].as_str().and_then(|text| text.lines().next()).unwrap_or_default());
+    let text = format!("{code}: {message} (status code: {})", reply.status.as_u16());
+    let failure = match code {
+        "ContainerNotFound"
+        | "ContainerBeingDeleted"
+        | "QueueNotFound"
+        | "QueueBeingDeleted"
+        | "QueueDisabled"
+        | "AuthorizationPermissionMismatch" => chosen_by.failure(text),
+        "InvalidMetadata"
+        | "InvalidRange"
+        | "InvalidResourceName"
+        | "InvalidUri"
+        | "InvalidXmlDocument"
+        | "MessageTooLarge"
+        | "MetadataTooLarge"
+        | "OutOfRangeInput"
+        | "OutOfRangeQueryParameterValue" => Failure::permanent(text),
+        // The key, the clock, a firewall or a disabled account.
+        _ if reply.status == reqwest::StatusCode::FORBIDDEN => Failure::unavailable(text),
+        _ => super::unknown_error(reply.status, text),
+    };
+    http::with_retry_after(failure, &reply.headers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cloud::context::fake::Issuer;
+    use kubemq_connectors::FailureClass::{Permanent, Retryable, Unavailable};
+
+    #[tokio::test]
+    async fn workload_identity_is_cached_unless_it_is_about_to_expire() {
+        let pod = [("AZURE_FEDERATED_TOKEN_FILE", "/token"), ("AZURE_TENANT_ID", "t"), ("AZURE_CLIENT_ID", "c")];
+        for (lifetime, expected_requests) in [(3600, 1), (10, 2)] {
+            let issuer = Issuer::default();
+            *issuer.response.lock() = Some(format!(r#"{{"access_token":"t","expires_in":{lifetime}}}"#));
+            let values = Values::check(&[FIELDS], [("storage_account", "shop")]).unwrap();
+            let client = Client::new("blob", &values, issuer.context(&pod, "pod-token")).unwrap();
+            for _ in 0..2 {
+                let mut request = reqwest::Request::new(Method::GET, client.endpoint.clone());
+                let token = client.sign(&mut request).await.map(|()| request.headers()["authorization"].clone());
+                assert_eq!(token.is_ok_and(|token| token == "Bearer t"), lifetime == 3600);
+            }
+            let requests = issuer.requests.lock();
+            assert!(requests.len() == expected_requests && requests[0].contains("=pod-token"), "{requests:?}");
+        }
+    }
+
+    /// Microsoft publishes the string to sign for this request, but not the key of its signature.
+    #[tokio::test]
+    async fn shared_key_signs_the_published_string() {
+        let values = Values::check(&[FIELDS], [("storage_account", "myaccount"), ("storage_access_key", "a2V5")]);
+        let client = Client::new("blob", &values.unwrap(), Issuer::default().context(&[], "")).unwrap();
+        let query = [("restype", "container"), ("comp", "metadata"), ("timeout", "20")];
+        let url = crate::cloud::join(&client.endpoint, &["mycontainer"], &query).unwrap();
+        let mut request = reqwest::Request::new(Method::GET, url);
+        client.sign(&mut request).await.unwrap();
+        let text = format!(
+            "GET\n\n\n\n\n\n\n\n\n\n\n\nx-ms-date:{}\nx-ms-version:{API_VERSION}\n\
+             /myaccount/mycontainer\ncomp:metadata\nrestype:container\ntimeout:20",
+            request.headers()["x-ms-date"].to_str().unwrap()
+        );
+        let signature = reqsign::hash::base64_hmac_sha256(b"key", text.as_bytes());
+        assert_eq!(request.headers()["authorization"], format!("SharedKey myaccount:{signature}"));
+    }
+
+    #[test]
+    fn errors_are_classified() {
+        for (status, code, expected) in [
+            (400, "InvalidResourceName", [Permanent, Permanent]),
+            (403, "AuthenticationFailed", [Unavailable, Unavailable]),
+            (403, "AuthorizationPermissionMismatch", [Retryable, Unavailable]),
+            (404, "ContainerNotFound", [Retryable, Unavailable]),
+            (404, "BlobNotFound", [Retryable, Retryable]),
+            (413, "RequestBodyTooLarge", [Permanent, Permanent]),
+            (503, "ServerBusy", [Unavailable, Unavailable]),
+        ] {
+            let (status, body) =
+                (reqwest::StatusCode::from_u16(status).unwrap(), format!("<Error><Code>{code}</Code></Error>").into());
+            let reply = Reply { status, headers: Default::default(), body };
+            assert_eq!(
+                [ChosenBy::Message, ChosenBy::Binding].map(|by| failure(&reply, by).class()),
+                expected,
+                "{code}"
+            );
+        }
+    }
+}

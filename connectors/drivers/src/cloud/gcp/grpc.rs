@@ -1,0 +1,154 @@
+//! A gRPC client for the services of Google Cloud.
+
+use std::time::Duration;
+
+use axum::http::uri::PathAndQuery;
+use kubemq_connectors::{Failure, Values};
+use kubemq_runtime::chain;
+use reqwest::header::{AUTHORIZATION, HeaderMap};
+use tonic::metadata::MetadataMap;
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
+use tonic::{Code, Status};
+use tonic_prost::ProstCodec;
+
+use super::Access;
+use crate::messaging::destination::ChosenBy;
+use crate::{cloud, http};
+
+/// How often a connection with a call in progress is pinged. Google closes one that is pinged much more often.
+const PING_INTERVAL: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a call is about.
+#[derive(Clone, Copy)]
+pub(crate) struct Route<'a> {
+    /// The service and the method.
+    pub(crate) path: &'static str,
+    /// The request's field that names the resource, and its value. Google routes the call by them.
+    pub(crate) resource: (&'static str, &'a str),
+    pub(crate) chosen_by: ChosenBy,
+}
+
+pub(crate) struct Client {
+    access: Access,
+    endpoint: Endpoint,
+    /// Replaced after a timeout, because its connection may be half-open.
+    channel: parking_lot::Mutex<Channel>,
+    timeout: Duration,
+}
+
+impl Client {
+    /// Creates a client, which connects on the first call.
+    pub(crate) fn new(service: &str, values: &Values) -> Result<Self, Failure> {
+        let access = Access::read(service, values)?;
+        let invalid = |error: tonic::transport::Error| Failure::permanent(chain(&error)).with_context("`endpoint`");
+        let mut endpoint = Endpoint::from_shared(access.endpoint.to_string()).map_err(invalid)?;
+        if access.endpoint.scheme() == "https" {
+            endpoint = endpoint.tls_config(ClientTlsConfig::new().with_native_roots()).map_err(invalid)?;
+        }
+        let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT).http2_keep_alive_interval(PING_INTERVAL);
+        let timeout = values.seconds(cloud::TIMEOUT.name);
+        Ok(Self { access, channel: endpoint.connect_lazy().into(), endpoint, timeout })
+    }
+
+    /// Makes a call and returns its responses, or `None` if it does not end in time. On the wire, a unary call is a
+    /// stream of one response.
+    pub(crate) async fn try_stream<Q: prost::Message + 'static, R: prost::Message + Default + 'static>(
+        &self,
+        Route { path, resource, chosen_by }: Route<'_>,
+        message: Q,
+        timeout: Duration,
+    ) -> Result<Option<Vec<R>>, Failure> {
+        let mut headers = HeaderMap::new();
+        headers.extend(self.access.authorization().await?.map(|value| (AUTHORIZATION, value)));
+        let routing = format!("{}={}", resource.0, http::percent_encode(resource.1));
+        http::add(&mut headers, [("x-goog-request-params", routing.as_str())])?;
+        let mut request = tonic::Request::new(message);
+        *request.metadata_mut() = MetadataMap::from_headers(headers);
+        let channel = self.channel.lock().clone();
+        let mut client = tonic::client::Grpc::new(channel).max_decoding_message_size(cloud::MAX_RESPONSE_BYTES);
+        let calling = Box::pin(async move {
+            client.ready().await.map_err(|error| Status::unavailable(chain(&error).to_string()))?;
+            let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::<Q, R>::default());
+            let mut stream = client.server_streaming(request, path, codec).await?.into_inner();
+            let (mut responses, mut bytes) = (Vec::new(), 0);
+            while let Some(response) = stream.message().await? {
+                bytes += response.encoded_len() + size_of::<R>();
+                if bytes > cloud::MAX_RESPONSE_BYTES {
+                    return Err(Status::out_of_range("the response is larger than 100 MiB"));
+                }
+                responses.push(response);
+            }
+            Ok(responses)
+        });
+        let Ok(result) = tokio::time::timeout(timeout, calling).await else {
+            *self.channel.lock() = self.endpoint.connect_lazy();
+            return Ok(None);
+        };
+        match result {
+            Err(status) if status.code() == Code::DeadlineExceeded => Ok(None),
+            result => result.map(Some).map_err(|status| failure(&status, chosen_by)),
+        }
+    }
+
+    pub(crate) async fn stream<Q: prost::Message + 'static, R: prost::Message + Default + 'static>(
+        &self,
+        route: Route<'_>,
+        message: Q,
+    ) -> Result<Vec<R>, Failure> {
+        let seconds = self.timeout.as_secs();
+        let timed_out = || Failure::unavailable(format_args!("no response from the service within {seconds} s"));
+        self.try_stream(route, message, self.timeout).await?.ok_or_else(timed_out)
+    }
+
+    pub(crate) async fn call<Q: prost::Message + 'static, R: prost::Message + Default + 'static>(
+        &self,
+        route: Route<'_>,
+        message: Q,
+    ) -> Result<R, Failure> {
+        self.stream(route, message).await?.pop().ok_or_else(|| cloud::invalid_response("it is empty"))
+    }
+
+    /// Checks that the service accepts the credentials, which need not permit this call. Its request has one field.
+    pub(crate) async fn probe(&self, path: &'static str, resource: (&'static str, &str)) -> Result<(), Failure> {
+        let route = Route { path, resource, chosen_by: ChosenBy::Message };
+        // A string is encoded as a message with that one field.
+        cloud::probed(self.call::<String, ()>(route, resource.1.to_owned()).await)
+    }
+}
+
+/// Classifies the status of a call, or of one entry of a batch.
+pub(crate) fn failure(status: &Status, chosen_by: ChosenBy) -> Failure {
+    let cause = std::error::Error::source(status).map(|cause| format!(": {}", chain(cause))).unwrap_or_default();
+    let text = format!("{:?}: {}{cause}", status.code(), cloud::excerpt(status.message()));
+    match status.code() {
+        Code::InvalidArgument | Code::OutOfRange => Failure::permanent(text),
+        Code::NotFound | Code::PermissionDenied => chosen_by.failure(text),
+        Code::AlreadyExists => Failure::retryable(text),
+        // A disabled encryption key, or a limit that this request exceeds.
+        Code::FailedPrecondition => Failure::ambiguous(text),
+        // Among them are throttling, and what the transport reports for a broken connection.
+        _ => Failure::unavailable(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kubemq_connectors::FailureClass::{Permanent, Retryable, Unavailable};
+
+    #[test]
+    fn errors_are_classified() {
+        for (code, expected) in [
+            (Code::InvalidArgument, [Permanent, Permanent]),
+            (Code::NotFound, [Retryable, Unavailable]),
+            (Code::PermissionDenied, [Retryable, Unavailable]),
+            (Code::ResourceExhausted, [Unavailable, Unavailable]),
+            (Code::Unauthenticated, [Unavailable, Unavailable]),
+            (Code::Unknown, [Unavailable, Unavailable]),
+        ] {
+            let class = |chosen_by| failure(&Status::new(code, ""), chosen_by).class();
+            assert_eq!([ChosenBy::Message, ChosenBy::Binding].map(class), expected, "{code:?}");
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Converts the XML responses of AWS and Azure to JSON.
+
+use kubemq_connectors::Failure;
+use quick_xml::Reader;
+use quick_xml::escape::resolve_predefined_entity;
+use quick_xml::events::Event;
+use serde_json::{Map, Value};
+
+use super::invalid_response;
+
+const MAX_DEPTH: usize = 32;
+
+#[derive(Default)]
+struct Element {
+    name: String,
+    text: String,
+    children: Vec<(String, Value)>,
+}
+
+impl Element {
+    /// Without a schema, a list is recognized by its names: `<Topics><member>`, `<Tags><Tag>` or an empty `<Tags>`.
+    fn into_value(self) -> Value {
+        let is_singular = self.name.ends_with("ss") || self.name.ends_with("us");
+        let stem = self.name.strip_suffix("sList").or_else(|| self.name.strip_suffix('s')).filter(|_| !is_singular);
+        let is_item = |name: &str| name == "member" || stem.is_some_and(|stem| name.ends_with(stem));
+        if self.children.is_empty() && (stem.is_none() || !self.text.trim().is_empty()) {
+            Value::String(self.text)
+        } else if self.children.iter().all(|(name, _)| is_item(name)) {
+            self.children.into_iter().map(|(_, value)| value).collect()
+        } else {
+            Value::Object(Map::from_iter(self.children))
+        }
+    }
+}
+
+/// Returns the content of a document's root element. All scalars are strings.
+pub(crate) fn to_json(document: &[u8]) -> Result<Value, Failure> {
+    let mut reader = Reader::from_str(std::str::from_utf8(document).map_err(invalid_response)?);
+    reader.config_mut().expand_empty_elements = true;
+    let (mut parents, mut current) = (Vec::new(), Element::default());
+    loop {
+        match reader.read_event().map_err(invalid_response)? {
+            Event::Start(_) if parents.len() == MAX_DEPTH => return Err(invalid_response("it is nested too deeply")),
+            Event::Start(start) => {
+                let name = AsRef::<str>::as_ref(&start.local_name()).to_owned();
+                parents.push(std::mem::replace(&mut current, Element { name, ..Element::default() }));
+            }
+            Event::End(_) => {
+                let child = std::mem::replace(&mut current, parents.pop().unwrap_or_default());
+                if parents.is_empty() {
+                    return Ok(child.into_value());
+                }
+                current.children.push((child.name.clone(), child.into_value()));
+            }
+            Event::Text(text) => current.text.push_str(&text),
+            Event::CData(text) => current.text.push_str(&text),
+            Event::GeneralRef(reference) => match reference.resolve_char_ref().map_err(invalid_response)? {
+                Some(character) => current.text.push(character),
+                None => current.text.push_str(resolve_predefined_entity(&reference).unwrap_or_default()),
+            },
+            Event::Eof => return Err(invalid_response("it is not a complete XML document")),
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn lists_and_text_are_recognized() {
+        let document = "<?xml version=\"1.0\"?><R xmlns=\"x\">\n\
+             <Failed><member><Id> a&amp;&#13;b</Id></member></Failed>\
+             <Tags><Tag><Key>k</Key><Value/></Tag></Tags><Topics>\n</Topics><Status/></R>";
+        let expected =
+            json!({"Failed": [{"Id": " a&\rb"}], "Tags": [{"Key": "k", "Value": ""}], "Topics": [], "Status": ""});
+        assert_eq!(to_json(document.as_bytes()).unwrap(), expected);
+        for invalid in ["", "text", "<a>", &"<a>".repeat(100)] {
+            assert!(to_json(invalid.as_bytes()).is_err(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Decides whether a message is sent unchanged, or is a request that describes what to send.
+//!
+//! Senders that know the target write `{"metadata": {...}, "data": "<base64>"}`; all others send arbitrary bodies. If
+//! the binding names the destination, both forms may arrive. A message that came from another broker is
+//! never guessed to be a request, because its sender does not know this format.
+
+use bytes::Bytes;
+use kubemq_connectors::{Failure, Field, Request};
+use serde_json::Value;
+
+/// The setting for how a target distinguishes the two forms.
+pub(crate) const MODE: Field = Field::choice(
+    "body_mode",
+    &["auto", "raw", "request"],
+    "how to interpret a body: `raw` sends it unchanged, `request` parses it as {\"metadata\": {}, \"data\": \"\"}, \
+     and `auto` decides by its format, but sends a message that came from another broker unchanged",
+)
+.default("auto");
+
+/// For each kind of broker, a tag that its source adds to every message. Tags stay with a message in a channel.
+const SOURCE_TAGS: &[&str] = &[
+    "activemq.destination",
+    "amqp.address",
+    "eventhubs.address",
+    "kafka.offset",
+    "mqtt.topic",
+    "nats.subject",
+    "postgres.id",
+    "pubsub.message_id",
+    "rabbitmq.routing_key",
+    "servicebus.address",
+    "sqs.message_id",
+];
+
+/// The form of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// A raw message, sent unchanged.
+    Message,
+    /// A request, whose metadata describes what to send.
+    Request,
+}
+
+/// Parses an unparsed message according to `mode`. A request that is already parsed is unchanged. Metadata added by the
+/// binding is kept.
+///
+/// # Errors
+///
+/// A permanent failure if the message must be a request but cannot be parsed as one.
+pub(crate) fn read(request: Request, mode: &str) -> Result<(Form, Request), Failure> {
+    let body = &request.message.body;
+    let is_unparsed = request.data.as_ptr() == body.as_ptr() && request.data.len() == body.len();
+    let is_from_broker = || SOURCE_TAGS.iter().any(|tag| request.message.tags.contains_key(*tag));
+    if is_unparsed && (mode == "request" || mode == "auto" && !is_from_broker() && looks_like_request(body)) {
+        let mut parsed = Request::parse((*request.message).clone())?;
+        parsed.metadata.extend(request.metadata);
+        return Ok((Form::Request, parsed));
+    }
+    let form = if is_unparsed && request.metadata.is_empty() { Form::Message } else { Form::Request };
+    Ok((form, request))
+}
+
+/// Returns whether a body is a JSON object with only `metadata` and `data`, in the format that clients write.
+fn looks_like_request(body: &Bytes) -> bool {
+    let start = body.trim_ascii_start();
+    let Some(first) = start.strip_prefix(b"{").map(<[u8]>::trim_ascii_start) else { return false };
+    // The first key rules out most bodies without parsing them.
+    if !["\"metadata\"", "\"data\""].iter().any(|name| starts_with(first, name.as_bytes())) {
+        return false;
+    }
+    let Ok(Value::Object(body)) = serde_json::from_slice(body) else { return false };
+    let part = |name: &str| body.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value);
+    body.len() == 2
+        && matches!(part("metadata"), Some(Value::Null | Value::Object(_)))
+        && matches!(part("data"), Some(Value::Null | Value::String(_)))
+}
+
+fn starts_with(text: &[u8], name: &[u8]) -> bool {
+    text.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kubemq_connectors::Message;
+
+    fn data(body: &'static str, mode: &str) -> Bytes {
+        let message = Message { body: body.into(), ..Message::default() };
+        read(Request::raw(message), mode).unwrap().1.data
+    }
+
+    #[test]
+    fn requests_are_recognized_by_their_format() {
+        assert_eq!(data(r#"{"metadata":{"key":"YQ=="},"data":"eA=="}"#, "auto"), "x");
+        assert_eq!(data(r#" { "Data": "eA==", "metadata": null }"#, "auto"), "x");
+        for raw in
+            ["", "x", "{}", r#"{"id":1}"#, r#"{"data":{"id":1}}"#, r#"{"data":"eA=="}"#, r#"{"data":[],"metadata":{}}"#]
+        {
+            assert_eq!(data(raw, "auto"), raw);
+        }
+    }
+
+    #[test]
+    fn body_from_another_broker_is_a_request_only_if_the_binding_says_so() {
+        let body = r#"{"metadata":{},"data":"eA=="}"#;
+        for tag in SOURCE_TAGS {
+            let tags = [((*tag).to_owned(), String::new())].into();
+            let request = Request::raw(Message { body: body.into(), tags, ..Message::default() });
+            let (form, unchanged) = read(request.clone(), "auto").unwrap();
+            assert_eq!((form, unchanged.data), (Form::Message, Bytes::from(body)), "{tag}");
+            assert_eq!(read(request, "request").unwrap().1.data, "x", "{tag}");
+        }
+    }
+
+    #[test]
+    fn explicit_mode_overrides_detection() {
+        let request = r#"{"metadata":{},"data":"eA=="}"#;
+        assert_eq!(data(request, "raw"), request);
+        assert_eq!(data(r#"{"data":"eA=="}"#, "request"), "x");
+    }
+}

@@ -1,0 +1,68 @@
+//! Plain or TLS connections for the protocols that this crate implements itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kubemq_connectors::Failure;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+/// Timeout for connecting, including the TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A bidirectional connection.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// Connects to a server, with TLS if a configuration is given.
+pub(crate) async fn connect(
+    host: &str,
+    port: u16,
+    tls: Option<&Arc<rustls::ClientConfig>>,
+) -> Result<Box<dyn Stream>, Failure> {
+    kubemq_connectors::check::before_connecting()?;
+    let connecting = async {
+        let plain = TcpStream::connect((host, port)).await.map_err(Failure::unavailable)?;
+        plain.set_nodelay(true).map_err(Failure::unavailable)?;
+        let Some(config) = tls else { return Ok(Box::new(plain) as Box<dyn Stream>) };
+        let name = ServerName::try_from(host.to_owned())
+            .map_err(|_| Failure::permanent("this host name cannot be used for certificate verification"))?;
+        let encrypted = TlsConnector::from(config.clone()).connect(name, plain).await.map_err(Failure::unavailable)?;
+        Ok(Box::new(encrypted) as Box<dyn Stream>)
+    };
+    tokio::time::timeout(CONNECT_TIMEOUT, connecting)
+        .await
+        .unwrap_or_else(|_| Err(Failure::unavailable("timed out")))
+        .map_err(|failure| failure.with_context(format_args!("cannot connect to {host}:{port}")))
+}
+
+/// Splits `host:port`. An IPv6 address must be in brackets.
+pub(crate) fn address(text: &str, port: u16) -> Result<(String, u16), Failure> {
+    let invalid = || Failure::permanent(format_args!("`{text}` is not a valid address: use HOST:PORT"));
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, number)) if !number.ends_with(']') => (host, number.parse().map_err(|_| invalid())?),
+        _ => (text, port),
+    };
+    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    if host.is_empty() || host.contains(['/', '@', ' ']) { Err(invalid()) } else { Ok((host.to_owned(), port)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn common_address_forms_are_parsed() {
+        let read = |text: &str| address(text, 9092).ok();
+        assert_eq!(read("broker:1"), Some(("broker".into(), 1)));
+        assert_eq!(read("broker"), Some(("broker".into(), 9092)));
+        assert_eq!(read("[::1]:1"), Some(("::1".into(), 1)));
+        assert_eq!(read("[::1]"), Some(("::1".into(), 9092)));
+        for invalid in ["", ":1", "a:b", "a:70000", "http://a:1", "a b"] {
+            assert_eq!(read(invalid), None, "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The TLS client configuration shared by all messaging kinds.
+
+use std::sync::Arc;
+
+use kubemq_connectors::{Failure, Field, Values};
+use kubemq_listener::tls::crypto_provider;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+
+pub(crate) const CA_CERT: Field = Field::text("ca_cert", "trusted CA certificates, in PEM; defaults to the system's");
+pub(crate) const CLIENT_CERTIFICATE: Field =
+    Field::text("client_certificate", "the client certificate, in PEM").aliases(&["cert_file"]);
+pub(crate) const CLIENT_KEY: Field =
+    Field::text("client_key", "private key of `client_certificate`, in PEM").secret().aliases(&["cert_key"]);
+pub(crate) const INSECURE: Field =
+    Field::flag("insecure", "whether to skip verification of the server's certificate; for testing only")
+        .aliases(&["skip_insecure"]);
+
+/// The TLS settings.
+pub(crate) const FIELDS: &[Field] = &[CA_CERT, CLIENT_CERTIFICATE, CLIENT_KEY, INSECURE];
+
+/// Returns whether any TLS setting is set.
+pub(crate) fn is_configured(values: &Values) -> bool {
+    FIELDS.iter().any(|field| values.has(field.name))
+}
+
+/// Builds the TLS client configuration.
+///
+/// # Errors
+///
+/// A permanent failure if a certificate or key cannot be parsed, or one is set without the other.
+pub(crate) fn config(values: &Values) -> Result<ClientConfig, Failure> {
+    let provider = Arc::new(crypto_provider());
+    let roots = Arc::new(roots(values.optional("ca_cert"))?);
+    let verifier: Arc<dyn ServerCertVerifier> = if values.flag("insecure") {
+        Arc::new(AcceptAnyCertificate(provider.clone()))
+    } else {
+        WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build().map_err(|error| {
+            Failure::permanent(format_args!("no trusted CA certificate was found; set `ca_cert`: {error}"))
+        })?
+    };
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(Failure::permanent)?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
+    match (values.optional("client_certificate"), values.optional("client_key")) {
+        (None, None) => Ok(builder.with_no_client_auth()),
+        (Some(chain), Some(key)) => {
+            let chain = certificates("client_certificate", chain)?;
+            let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+                .map_err(|_| Failure::permanent("`client_key` does not contain a PEM key"))?;
+            builder.with_client_auth_cert(chain, key).map_err(|error| {
+                Failure::permanent(format_args!("`client_certificate` and `client_key` do not match: {error}"))
+            })
+        }
+        (Some(_), None) => Err(Failure::permanent("`client_certificate` is set without `client_key`")),
+        (None, Some(_)) => Err(Failure::permanent("`client_key` is set without `client_certificate`")),
+    }
+}
+
+fn certificates(field: &str, pem: &str) -> Result<Vec<CertificateDer<'static>>, Failure> {
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    match found {
+        Ok(found) if !found.is_empty() => Ok(found),
+        _ => Err(Failure::permanent(format_args!("`{field}` does not contain a PEM certificate"))),
+    }
+}
+
+fn roots(pem: Option<&str>) -> Result<RootCertStore, Failure> {
+    let mut roots = RootCertStore::empty();
+    match pem {
+        Some(pem) => {
+            for certificate in certificates("ca_cert", pem)? {
+                roots.add(certificate).map_err(|error| {
+                    Failure::permanent(format_args!(
+                        "`ca_cert` contains a certificate that cannot be used as a CA: {error}"
+                    ))
+                })?;
+            }
+        }
+        None => {
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        }
+    }
+    Ok(roots)
+}
+
+/// Accepts any certificate. The server must still prove that it holds the certificate's key.
+#[derive(Debug)]
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
+
+impl ServerCertVerifier for AcceptAnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _certificate: &CertificateDer<'_>,
+        _others: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        rustls::crypto::verify_tls12_signature(
+            message,
+            certificate,
+            signature,
+            &self.0.signature_verification_algorithms,
+        )
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        rustls::crypto::verify_tls13_signature(
+            message,
+            certificate,
+            signature,
+            &self.0.signature_verification_algorithms,
+        )
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+}

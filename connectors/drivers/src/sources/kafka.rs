@@ -1,0 +1,302 @@
+//! Consumes Kafka topics as a member of a consumer group.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use futures_util::FutureExt as _;
+use kubemq_connectors::{Failure, Field, ItemRules, KindInfo, OnError, Settings, Sink, Source, SourceKind, isolation};
+use regex::Regex;
+use tokio::time::{MissedTickBehavior, interval};
+use tokio_util::sync::CancellationToken;
+
+use crate::clients::kafka;
+use crate::clients::kafka::assignment::Assignment;
+use crate::clients::kafka::consumer::{Consumer, Event, Events, Interruption, TopicPartition};
+use crate::clients::kafka::offsets::Start;
+use crate::clients::kafka::partition::DeliveryOptions;
+use crate::clients::kafka::record;
+use crate::cloud::aws::credentials;
+use crate::messaging::{DYNAMIC_MAPPING, MAX_INFLIGHT, tls};
+
+/// The `messaging.kafka` source.
+pub const KIND: SourceKind = SourceKind {
+    about: KindInfo {
+        name: kafka::KIND_NAME,
+        aliases: &["aws.msk"],
+        about: "Consumes records from Kafka topics as a member of a consumer group.",
+        fields: FIELDS,
+        tested_with: "Apache Kafka 4.4, and a stand-in for the IAM login of MSK",
+        notes: "A record's key, headers, timestamp, topic, partition and offset become tags, from which a Kafka \
+             target can rebuild the record. An offset is committed once the target has confirmed all records before \
+             it, so some records may be delivered twice after a crash or a rebalance. By default, records with the \
+             same key reach the target in order. A record that the target keeps rejecting holds up its key, and the \
+             rest of its partition after `max_inflight` records; with `order: strict` it holds up all partitions. A \
+             tombstone that a target outside this broker rejects becomes a dead letter even with `on_error: block`. \
+             The source creates no topic. A partition that is added later, and a topic that appears while the binding \
+             runs, are read from their start; a recreated topic is read from `initial_offset`.",
+        example: "brokers: localhost:9092\nconsumer_group: kubemq\ntopics: orders\ninitial_offset: oldest\n",
+        ..KindInfo::DEFAULTS
+    },
+    on_error: &[OnError::Block, OnError::Skip, OnError::DeadLetter],
+    open: |settings| open(settings).boxed(),
+};
+
+async fn open(settings: Settings) -> Result<Box<dyn Source>, Failure> {
+    if isolation::is_required() {
+        return isolation::open(kafka::KIND_NAME, settings, record::ITEM_RULES).await;
+    }
+    Ok(Box::new(KafkaSource::open(settings).await?))
+}
+
+const FIELDS: &[Field] = &[
+    kafka::config::BROKERS,
+    Field::text("consumer_group", "the consumer group").required().example("kubemq"),
+    Field::list("topics", "the topics to consume").example("orders"),
+    Field::text(
+        "topics_regex",
+        "a regular expression that selects the topics whose whole name matches; use instead of `topics`",
+    )
+    .example("orders\\..*"),
+    DYNAMIC_MAPPING,
+    Field::text(
+        "initial_offset",
+        "where to start if the group has no committed offset: newest, oldest or timestamp:MILLISECONDS",
+    )
+    .default("newest"),
+    Field::choice(
+        "isolation_level",
+        &["read_committed", "read_uncommitted"],
+        "whether to read only committed transactions, which means waiting for open ones",
+    )
+    .default("read_committed"),
+    Field::choice(
+        "assignment_strategy",
+        &["range", "roundrobin", "cooperative-sticky"],
+        "how the group divides its partitions; all members must use the same strategy",
+    )
+    .default("range"),
+    Field::choice(
+        "tombstones",
+        &["deliver", "skip"],
+        "whether a record without a value is delivered, with an empty body and the tag `kafka.tombstone`, or skipped",
+    )
+    .default("deliver"),
+    MAX_INFLIGHT,
+    Field::number("fetch_max_bytes", 1024, 104_857_600, "maximum bytes per partition in one fetch").default("1048576"),
+    Field::number(
+        "session_timeout_ms",
+        6000,
+        1_800_000,
+        "how long the group waits for a heartbeat before it reassigns this consumer's partitions",
+    )
+    .default("15000"),
+    Field::number("commit_interval_ms", 10, 60_000, "interval between offset commits").default("1000"),
+    kafka::config::SECURITY_PROTOCOL,
+    kafka::config::SASL_MECHANISM,
+    kafka::config::SASL_USERNAME,
+    kafka::config::SASL_PASSWORD,
+    kafka::config::OAUTH_TOKEN_URL,
+    kafka::config::OAUTH_SCOPE,
+    kafka::config::REGION,
+    credentials::KEY,
+    credentials::SECRET,
+    credentials::TOKEN,
+    credentials::PROFILE,
+    tls::CA_CERT,
+    tls::CLIENT_CERTIFICATE,
+    tls::CLIENT_KEY,
+    tls::INSECURE,
+];
+
+/// How often the source looks for new topics, which also shows whether Kafka is reachable.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The source fails, and the binding shows why, once commits have failed for this long.
+const COMMIT_FAILURE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The wait before the group is joined again to correct an offset, and how often that is tried without progress.
+const REJOIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_REJOINS: u32 = 5;
+/// A membership that lasted this long counts as progress.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+
+/// Kafka's own topics, which a regular expression never selects.
+const INTERNAL_TOPICS: &[&str] = &["__consumer_offsets", "__share_group_state", "__transaction_state"];
+
+struct KafkaSource {
+    settings: Settings,
+    topics: Topics,
+    initial: Start,
+    /// The topics that existed when the source started, or that it has read since. All records of any other topic are
+    /// newer than the source.
+    known_topics: BTreeSet<String>,
+    /// Set once an offset was invalid. Until then, assigning a partition does not need its leader.
+    checks_range: bool,
+    /// The connection that `open` made, until `run` takes it.
+    connection: Option<(Consumer, Events)>,
+}
+
+/// The topics to consume.
+enum Topics {
+    Named(Vec<String>),
+    Matching(Regex),
+}
+
+impl KafkaSource {
+    async fn open(settings: Settings) -> Result<Self, Failure> {
+        let values = &settings.values;
+        let topics = match values.optional("topics_regex") {
+            Some(pattern) => Topics::Matching(Regex::new(&format!("^(?:{pattern})$")).map_err(|error| {
+                Failure::permanent(format_args!("`topics_regex` is not a valid regular expression: {error}"))
+            })?),
+            None => Topics::Named(values.list("topics").into_iter().map(str::to_owned).collect()),
+        };
+        if let Topics::Named(names) = &topics {
+            if names.is_empty() {
+                return Err(Failure::permanent("`topics` is missing: give a comma-separated list of topics"));
+            }
+            names.iter().try_for_each(|name| kafka::validate_topic(name))?;
+        }
+        let initial = Start::parse(values.text("initial_offset"))?;
+        let (consumer, events) = Consumer::connect(&settings).await?;
+        let mut source =
+            Self { settings, topics, initial, known_topics: BTreeSet::new(), checks_range: false, connection: None };
+        let existing = source.existing_topics(&consumer).await?;
+        if let Topics::Named(names) = &source.topics {
+            for topic in names.iter().filter(|name| !existing.contains(*name)) {
+                let binding = &*source.settings.binding;
+                tracing::warn!(binding, topic, "Kafka topic does not exist; it will be consumed once it is created");
+            }
+        }
+        (source.known_topics, source.connection) = (existing, Some((consumer, events)));
+        Ok(source)
+    }
+
+    async fn existing_topics(&self, consumer: &Consumer) -> Result<BTreeSet<String>, Failure> {
+        match &self.topics {
+            Topics::Named(names) => consumer.topics(Some(names.clone())).await,
+            Topics::Matching(pattern) => {
+                let mut topics = consumer.topics(None).await?;
+                topics.retain(|topic| pattern.is_match(topic) && !INTERNAL_TOPICS.contains(&topic.as_str()));
+                Ok(topics)
+            }
+        }
+    }
+
+    /// Commits start offsets where the group has none, so that the library finds them.
+    async fn prepare(&mut self, consumer: &Consumer, partitions: &[TopicPartition]) -> Result<(), Failure> {
+        for topic in partitions.iter().map(|(topic, _)| topic).collect::<BTreeSet<_>>() {
+            let is_new = !self.known_topics.contains(topic);
+            let initial = if is_new && self.initial == Start::Newest { Start::Oldest } else { self.initial };
+            consumer.prepare_offsets(topic.clone(), initial, self.checks_range).await?;
+            self.known_topics.insert(topic.clone());
+        }
+        Ok(())
+    }
+
+    /// Takes part in the group until something interrupts that.
+    async fn consume(
+        &mut self,
+        consumer: &Consumer,
+        events: &mut Events,
+        assignment: &mut Assignment,
+    ) -> Result<Infallible, Interruption> {
+        let mut commit = interval(self.settings.values.milliseconds("commit_interval_ms"));
+        let mut discovery = interval(DISCOVERY_INTERVAL);
+        for ticker in [&mut commit, &mut discovery] {
+            ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        }
+        let (mut subscribed, mut failing_since) = (BTreeSet::new(), None);
+        loop {
+            tokio::select! {
+                biased;
+                interruption = assignment.interruption() => return Err(interruption),
+                event = events.next() => {
+                    self.handle(event, consumer, assignment).await?;
+                    continue;
+                }
+                _ = discovery.tick() => {
+                    let topics = self.existing_topics(consumer).await?;
+                    if topics != subscribed {
+                        consumer.subscribe(topics.clone()).await?;
+                        subscribed = topics;
+                    }
+                }
+                _ = commit.tick() => {
+                    if !assignment.has_progress() {
+                        continue;
+                    }
+                }
+            }
+            match assignment.commit().await {
+                Ok(()) => failing_since = None,
+                // Commits fail for a moment during a rebalance, or when the coordinator moves.
+                Err(Interruption::Failed(error))
+                    if failing_since.get_or_insert_with(Instant::now).elapsed() < COMMIT_FAILURE_TIMEOUT =>
+                {
+                    tracing::debug!(%error, "could not commit Kafka offsets; will retry");
+                }
+                Err(interruption) => return Err(interruption),
+            }
+        }
+    }
+
+    async fn handle(
+        &mut self,
+        event: Event,
+        consumer: &Consumer,
+        assignment: &mut Assignment,
+    ) -> Result<(), Interruption> {
+        match event {
+            Event::Assigning(partitions, _proceed) => {
+                self.prepare(consumer, &partitions).await?;
+                let binding = &*self.settings.binding;
+                tracing::info!(binding, partitions = partitions.len(), "consuming Kafka partitions");
+                partitions.into_iter().try_for_each(|partition| assignment.add(partition))?;
+            }
+            Event::Revoking(partitions, _proceed) => assignment.remove(&partitions).await,
+            Event::Interrupted(interruption) => return Err(interruption),
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Source for KafkaSource {
+    fn item_rules(&self) -> ItemRules {
+        record::ITEM_RULES
+    }
+
+    async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
+        let values = &self.settings.values;
+        let (is_mapped, max_in_flight) = (values.flag(DYNAMIC_MAPPING.name), values.count(MAX_INFLIGHT.name));
+        let sink = if values.text("tombstones") == "skip" { record::skipping_tombstones(sink) } else { sink };
+        let options = DeliveryOptions { sink, is_mapped, max_in_flight };
+        let mut rejoins = 0;
+        loop {
+            let (consumer, mut events) = match self.connection.take() {
+                Some(connection) => connection,
+                None => Consumer::connect(&self.settings).await?,
+            };
+            let (mut assignment, joined_at) = (Assignment::new(consumer.clone(), options.clone()), Instant::now());
+            let ended = stop.run_until_cancelled(self.consume(&consumer, &mut events, &mut assignment)).await;
+            assignment.remove(&assignment.partitions()).await;
+            drop((assignment, consumer));
+            events.closed().await;
+            match ended {
+                None => return Ok(()),
+                Some(Err(Interruption::Failed(failure))) => return Err(failure),
+                Some(Err(Interruption::InvalidOffset)) => self.checks_range = true,
+            }
+            rejoins = if joined_at.elapsed() < STABLE_AFTER { rejoins + 1 } else { 1 };
+            if rejoins > MAX_REJOINS {
+                return Err(Failure::unavailable("Kafka keeps rejecting the group's offsets"));
+            }
+            if stop.run_until_cancelled(tokio::time::sleep(REJOIN_BACKOFF)).await.is_none() {
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Ingests the objects that appear in a bucket of S3, MinIO or another S3-compatible service.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::FutureExt as _;
+use kubemq_connectors::{Failure, Field, KindInfo, OnError, Sink, Source, SourceKind, Values};
+use kubemq_runtime::Clock;
+use rusty_s3::Bucket;
+use tokio_util::sync::CancellationToken;
+
+use super::file;
+use crate::cloud::aws::{Credentials, credentials};
+use crate::s3::S3;
+use crate::targets::s3::{amazon_client, endpoint_url};
+
+/// Maximum number of objects that are remembered because they cannot be deleted. Further ones are ingested again.
+const MAX_REMEMBERED_OBJECTS: usize = 100_000;
+
+const NOTES: &str = "An object is deleted only after its message is stored. It is ingested again if the broker stops \
+     between these two steps, or if the object is overwritten in the meantime.";
+const FOLDERS: Field =
+    Field::list("folders", "the key prefixes to ingest, each up to a slash; `/` means all").default("/");
+const INTERVAL: Field =
+    Field::seconds("scan_interval", 1, 1_314_000, "seconds between scans of the bucket").default("5");
+const CONCURRENCY: Field = Field::number("concurrency", 1, 1024, "maximum number of objects in flight").default("1");
+const MAX_OBJECT_BYTES: Field =
+    Field::number("max_object_bytes", 1, 104_857_600, "maximum object size; larger objects are left in place")
+        .default("67108864");
+const TIMEOUT: Field = Field::number("timeout_seconds", 1, 3600, "request timeout in seconds").default("60");
+
+/// The source for MinIO and other S3-compatible services.
+pub const MINIO: SourceKind = SourceKind {
+    about: KindInfo {
+        name: "storage.minio",
+        about: "Ingests the objects that appear in a bucket of MinIO or another S3-compatible service.",
+        fields: &[
+            Field::text("endpoint", "the service's address, as HOST:PORT").required().example("localhost:9000"),
+            Field::flag("use_ssl", "whether to use TLS").default("true"),
+            Field::text("access_key_id", "the access key id").required().example("minio"),
+            Field::text("secret_access_key", "the secret access key").required().secret().example("minio-secret"),
+            Field::text("region", "the region that requests are signed for").default("us-east-1"),
+            Field::text("bucket_name", "the bucket").required().example("incoming"),
+            FOLDERS,
+            file::BUCKET_TYPE_FIELD,
+            INTERVAL,
+            CONCURRENCY,
+            MAX_OBJECT_BYTES,
+            TIMEOUT,
+        ],
+        tested_with: "SeaweedFS 4.48",
+        notes: NOTES,
+        example: "endpoint: localhost:9000\n\
+             use_ssl: false\n\
+             access_key_id: minio\n\
+             secret_access_key: minio-secret\n\
+             bucket_name: incoming",
+        ..KindInfo::DEFAULTS
+    },
+    on_error: &[OnError::Requeue, OnError::Skip, OnError::DeadLetter],
+    open: |settings| {
+        async move {
+            let values = &settings.values;
+            let credentials = Credentials::fixed(values.text("access_key_id"), values.text("secret_access_key"), None);
+            let s3 = S3::new(
+                Some(&endpoint_url(values)),
+                values.text("region"),
+                credentials,
+                values.seconds("timeout_seconds"),
+            )?;
+            Ok(Box::new(S3Source::new(s3, values)?) as Box<dyn Source>)
+        }
+        .boxed()
+    },
+};
+
+/// The source for Amazon S3.
+pub const AWS: SourceKind = SourceKind {
+    about: KindInfo {
+        name: "aws.s3",
+        about: "Ingests the objects that appear in an Amazon S3 bucket.",
+        fields: &[
+            credentials::KEY,
+            credentials::SECRET,
+            Field::text("region", "the bucket's region").required().example("eu-west-1"),
+            credentials::TOKEN,
+            credentials::PROFILE,
+            Field::text("endpoint", "the full URL of an S3-compatible service to use instead of Amazon's")
+                .example("http://localhost:8333"),
+            Field::text("bucket_name", "the bucket").required().example("incoming"),
+            FOLDERS,
+            file::BUCKET_TYPE_FIELD,
+            INTERVAL,
+            CONCURRENCY,
+            MAX_OBJECT_BYTES,
+            TIMEOUT,
+        ],
+        tested_with: "SeaweedFS 4.48",
+        notes: NOTES,
+        example: "aws_key: AKIAEXAMPLE\naws_secret_key: secret\nregion: eu-west-1\nbucket_name: incoming",
+        ..KindInfo::DEFAULTS
+    },
+    on_error: &[OnError::Requeue, OnError::Skip, OnError::DeadLetter],
+    open: |settings| {
+        async move {
+            let values = &settings.values;
+            Ok(Box::new(S3Source::new(amazon_client(values)?, values)?) as Box<dyn Source>)
+        }
+        .boxed()
+    },
+};
+
+struct S3Source {
+    s3: S3,
+    bucket: Bucket,
+    prefixes: Vec<String>,
+    form: String,
+    interval: Duration,
+    concurrency: usize,
+    max_object_bytes: usize,
+    clock: Clock,
+    /// Objects that need no more processing, by key and ETag.
+    settled: BTreeSet<ListedObject>,
+}
+
+/// An object's key, ETag and size.
+type ListedObject = (String, String, u64);
+
+impl S3Source {
+    fn new(s3: S3, values: &Values) -> Result<Self, Failure> {
+        let prefixes = values.list("folders").into_iter().map(|folder| folder.trim_matches('/'));
+        Ok(Self {
+            bucket: s3.bucket(values.text("bucket_name"))?,
+            s3,
+            prefixes: prefixes.map(|name| if name.is_empty() { String::new() } else { format!("{name}/") }).collect(),
+            form: values.text("bucket_type").to_owned(),
+            interval: values.seconds("scan_interval"),
+            concurrency: values.count("concurrency"),
+            max_object_bytes: values.count("max_object_bytes"),
+            clock: Clock::real(),
+            settled: BTreeSet::new(),
+        })
+    }
+
+    /// Ingests all objects with this key prefix, one page at a time.
+    async fn ingest_prefix(&mut self, prefix: &str, sink: &Sink, stop: &CancellationToken) -> Result<(), Failure> {
+        let mut token = None;
+        while !stop.is_cancelled() {
+            let page = self.s3.list(&self.bucket, prefix, token.as_deref()).await?;
+            let objects = page.contents.into_iter().map(|object| {
+                (
+                    object.key,
+                    object.etag.unwrap_or_default().trim_matches('"').to_owned(),
+                    object.size.unwrap_or_default(),
+                )
+            });
+            // A key that ends with a slash represents a folder.
+            let found = objects.filter(|object| !object.0.ends_with('/') && !self.settled.contains(object)).collect();
+            let this = &*self;
+            let (settled, outcome) = file::ingest_all(found, self.concurrency, stop, |object: &ListedObject| {
+                let (sink, object) = (sink.clone(), object.clone());
+                async move { this.ingest(&sink, &object).await }
+            })
+            .await;
+            if self.settled.len() + settled.len() <= MAX_REMEMBERED_OBJECTS {
+                self.settled.extend(settled);
+            }
+            outcome?;
+            token = page.next_continuation_token;
+            if token.is_none() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Delivers an object and deletes it. Returns whether it remains in the bucket and needs no more processing unless
+    /// it changes.
+    async fn ingest(&self, sink: &Sink, (key, etag, size): &ListedObject) -> Result<bool, Failure> {
+        if *size > self.max_object_bytes as u64 {
+            tracing::warn!(
+                key,
+                bytes = size,
+                max_bytes = self.max_object_bytes,
+                "object exceeds `max_object_bytes` and is left in place"
+            );
+            return Ok(true);
+        }
+        let object = self.s3.get(&self.bucket, key, self.max_object_bytes).await?;
+        let fetched_etag = object.etag();
+        let id = format!("s3:{}:{key}:{fetched_etag}", self.bucket.name());
+        sink.deliver(file::item(&self.form, self.bucket.name(), key, object.body, id)).await?;
+        if self.s3.etag(&self.bucket, key).await? != fetched_etag {
+            // The object was overwritten in the meantime. The new version is ingested too.
+            return Ok(false);
+        }
+        match self.s3.delete(&self.bucket, key).await {
+            Ok(()) => Ok(false),
+            Err(error) => {
+                tracing::warn!(key, %error, "object was ingested but cannot be deleted; it will be ingested again after a restart");
+                Ok(fetched_etag == *etag)
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl Source for S3Source {
+    async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
+        while !stop.is_cancelled() {
+            for prefix in self.prefixes.clone() {
+                self.ingest_prefix(&prefix, &sink, &stop).await?;
+            }
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => {}
+                () = self.clock.sleep(self.interval) => {}
+            }
+        }
+        Ok(())
+    }
+}

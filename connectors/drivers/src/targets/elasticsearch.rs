@@ -1,0 +1,375 @@
+//! Elasticsearch, and OpenSearch, which has the same API.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use kubemq_connectors::target::valid_prefix;
+use kubemq_connectors::template::Template;
+use kubemq_connectors::{
+    BatchOutcome, Batching, Failure, FailureClass, Field, InputFormat, KindInfo, Message, Operation, Request, Response,
+    Settings, Target, TargetKind, Values,
+};
+use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
+use reqwest::{Certificate, Client, Method, StatusCode, Url};
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use crate::http;
+use crate::http::Reply;
+use crate::targets::keys::{self, Action, KeyMapping};
+use crate::targets::{MAX_RESPONSE_BYTES, push_json_line};
+
+const INDEX: Field = Field::text("index", "the index").required().example("orders");
+const ID: Field = Field::text("id", "the document id").required().example("5");
+
+/// The `stores.elasticsearch` target.
+pub const KIND: TargetKind = TargetKind {
+    about: KindInfo {
+        name: "stores.elasticsearch",
+        aliases: &["stores.elastic-search"],
+        about: "Reads and writes documents in Elasticsearch or OpenSearch.",
+        fields: &[
+            Field::list("urls", "the URLs of the nodes; if one is unreachable, the next is tried")
+                .required()
+                .example("http://localhost:9200"),
+            Field::text("username", "the user name"),
+            Field::text("password", "the password").secret(),
+            Field::text(
+                "index",
+                "the index for every message; use it when senders send plain messages instead of requests",
+            )
+            .example("orders"),
+            keys::KEY,
+            keys::METHOD,
+            Field::text("ca_cert", "CA certificates for verifying the server, in PEM, in addition to the system's")
+                .aliases(&["ca"]),
+            Field::number("timeout_seconds", 1, 86_400, "request timeout in seconds").default("30"),
+        ],
+        ignored: &["sniff"],
+        tested_with: "OpenSearch 2.19",
+        notes: "With `index` and `key`, each message is stored as the document with that id, and its body must be a \
+             JSON object. A redelivered message overwrites the same document. A new document becomes searchable after \
+             a short delay. Messages that are waiting are written with one `_bulk` request, in which a line break \
+             between JSON values becomes a space. Documents behind a rejected one may already be written while it is \
+             retried, and are then written again.",
+        example: "urls: http://localhost:9200\nindex: orders\nkey: \"{message_id}\"",
+        ..KindInfo::DEFAULTS
+    },
+    operations: &[
+        Operation { name: "get", about: "returns a document", fields: &[INDEX, ID] },
+        Operation { name: "set", about: "writes the document in `data`", fields: &[INDEX, ID] },
+        Operation { name: "delete", about: "deletes a document", fields: &[INDEX, ID] },
+        Operation { name: "index.exists", about: "returns in `exists` whether the index exists", fields: &[INDEX] },
+        Operation {
+            name: "index.create",
+            about: "creates an index; `data` may contain its mappings",
+            fields: &[INDEX],
+        },
+        Operation { name: "index.delete", about: "deletes an index and all of its documents", fields: &[INDEX] },
+    ],
+    connect: |settings| async move { Ok(Box::new(Elasticsearch::new(&settings)?) as Box<dyn Target>) }.boxed(),
+};
+
+/// The characters that no index name contains. Several have a meaning in a request, such as a list or a wildcard.
+const INDEX_SYNTAX: &[char] = &['\\', '/', '*', '?', '"', '<', '>', '|', ' ', ',', '#', ':', '{', '}'];
+
+struct Elasticsearch {
+    client: Client,
+    nodes: Vec<Url>,
+    /// The node that responded last.
+    current: AtomicUsize,
+    login: Option<(String, String)>,
+    #[cfg(feature = "aws")]
+    signer: Option<crate::cloud::aws::Signer>,
+    plan: Option<(Template, KeyMapping)>,
+}
+
+/// Creates a target for Amazon OpenSearch Service.
+#[cfg(feature = "aws")]
+pub(super) fn signed(settings: &Settings, signer: crate::cloud::aws::Signer) -> Result<Box<dyn Target>, Failure> {
+    Ok(Box::new(Elasticsearch { signer: Some(signer), ..Elasticsearch::new(settings)? }))
+}
+
+pub(super) fn client(values: &Values) -> Result<Client, Failure> {
+    let mut client = http::client(values.seconds("timeout_seconds"));
+    if let Some(certificates) = values.optional("ca_cert") {
+        let certificates = Certificate::from_pem_bundle(certificates.as_bytes());
+        let certificates =
+            certificates.map_err(|_| Failure::permanent("`ca_cert` does not contain a PEM certificate"))?;
+        client = client.tls_certs_merge(certificates);
+    }
+    http::build(client)
+}
+
+impl Elasticsearch {
+    fn new(settings: &Settings) -> Result<Self, Failure> {
+        let values = &settings.values;
+        let node = |url: &str| {
+            let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+            url.ok_or_else(|| Failure::permanent("`urls` contains an invalid URL; use the form http://localhost:9200"))
+        };
+        let nodes = values.list("urls").into_iter().map(node).collect::<Result<Vec<_>, _>>()?;
+        if nodes.is_empty() {
+            return Err(Failure::permanent("`urls` is empty"));
+        }
+        let plan = match (values.optional("index"), KeyMapping::read(values)?) {
+            (Some(index), Some(plan)) => Some((Template::parse(index)?, plan)),
+            (None, None) => None,
+            _ => return Err(Failure::permanent("`index` and `key` must be set together")),
+        };
+        Ok(Self {
+            client: client(values)?,
+            nodes,
+            current: AtomicUsize::new(0),
+            login: values.has("username").then(|| (values.text("username").into(), values.text("password").into())),
+            #[cfg(feature = "aws")]
+            signer: None,
+            plan,
+        })
+    }
+
+    /// Calls a node, failing over to the next if it is unreachable. All calls are idempotent.
+    async fn call(&self, method: Method, path: &[&str], body: Bytes) -> Result<Reply, Failure> {
+        path.iter().try_for_each(|segment| check_segment(segment))?;
+        // The URL library would drop tabs and line breaks, and so turn a name into another one.
+        let escaped: String = path.iter().map(|segment| format!("/{}", http::percent_encode(segment))).collect();
+        let mut headers = HeaderMap::new();
+        if !body.is_empty() {
+            let content_type = if path == ["_bulk"] { "application/x-ndjson" } else { "application/json" };
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+        }
+        let first = self.current.load(Ordering::Relaxed);
+        let mut last_failure = None;
+        for attempt in 0..self.nodes.len() {
+            let node = (first + attempt) % self.nodes.len();
+            let mut url = self.nodes[node].clone();
+            url.set_path(&format!("{}{escaped}", self.nodes[node].path().trim_end_matches('/')));
+            let mut call = http::request(&self.client, method.clone(), url, headers.clone(), body.clone());
+            if let Some((name, password)) = &self.login {
+                call = call.basic_auth(name, Some(password));
+            }
+            #[cfg(feature = "aws")]
+            if let Some(signer) = &self.signer {
+                let mut request = call.build().map_err(http::transport_failure)?;
+                signer.sign(&mut request).await?;
+                call = reqwest::RequestBuilder::from_parts(self.client.clone(), request);
+            }
+            match call.send().await {
+                Ok(response) => {
+                    self.current.store(node, Ordering::Relaxed);
+                    return Reply::read(response, MAX_RESPONSE_BYTES).await;
+                }
+                Err(error) => last_failure = Some(http::transport_failure(error)),
+            }
+        }
+        Err(last_failure.unwrap_or_else(|| Failure::unavailable("no node responded")))
+    }
+
+    async fn document(&self, action: Action, index: &str, id: &str) -> Result<Response, Failure> {
+        let path = [index, "_doc", id];
+        let (reply, what) = match action {
+            Action::Get => {
+                // This endpoint returns the document exactly as it was written.
+                let reply = self.call(Method::GET, &[index, "_source", id], Bytes::new()).await?;
+                parse_response(&reply)?;
+                return Ok(Response::with_data(reply.body.unwrap_or_default()).with_metadata("id", id));
+            }
+            Action::Set { value, .. } => (self.call(Method::PUT, &path, value).await?, "set document"),
+            Action::Delete => (self.call(Method::DELETE, &path, Bytes::new()).await?, "delete"),
+        };
+        // A redelivered message finds its document already deleted.
+        if self.plan.is_some() && reply.status == StatusCode::NOT_FOUND && json_of(&reply)["result"] == "not_found" {
+            return Ok(written(id, &json_of(&reply)));
+        }
+        let result =
+            parse_response(&reply).map_err(|failure| failure.with_context(format_args!("failed to {what} id {id}")))?;
+        Ok(written(id, &result))
+    }
+
+    /// Writes documents with one request, and confirms those before the first that failed.
+    async fn bulk(&self, ids: &[String], lines: Vec<u8>) -> Result<BatchOutcome, Failure> {
+        let reply = self.call(Method::POST, &["_bulk"], lines.into()).await?;
+        if reply.status == StatusCode::FORBIDDEN {
+            // Single writes need other permissions, so they are worth a try.
+            return Err(Failure::retryable("the user may not send bulk requests"));
+        }
+        let (results, mut confirmed) = (parse_response(&reply)?, Vec::with_capacity(ids.len()));
+        for (id, item) in ids.iter().zip(results["items"].as_array().into_iter().flatten()) {
+            let Some(result) = item.get("index").or_else(|| item.get("delete")) else { break };
+            if result.get("error").is_some() || !result["result"].is_string() {
+                let status =
+                    result["status"].as_u64().and_then(|status| StatusCode::from_u16(status.try_into().ok()?).ok());
+                let failure = classify(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), result);
+                return Ok(BatchOutcome { confirmed, ..BatchOutcome::failed(failure) });
+            }
+            confirmed.push(written(id, result));
+        }
+        Ok(BatchOutcome::confirmed(confirmed))
+    }
+
+    async fn execute_request(&self, request: Request) -> Result<Response, Failure> {
+        let (operation, values) = request.operation(KIND.operations, &[])?;
+        let index = values.text("index");
+        let method = match operation {
+            "get" => return self.document(Action::Get, index, values.text("id")).await,
+            "set" => return self.document(Action::Set { value: request.data, ttl: 0 }, index, values.text("id")).await,
+            "delete" => return self.document(Action::Delete, index, values.text("id")).await,
+            "index.exists" => Method::HEAD,
+            "index.create" => Method::PUT,
+            _ => Method::DELETE,
+        };
+        let body = if operation == "index.create" { request.data } else { Bytes::new() };
+        let reply = self.call(method, &[index], body).await?;
+        let status = reply.status;
+        if operation == "index.exists" && matches!(status, StatusCode::OK | StatusCode::NOT_FOUND) {
+            return Ok(Response::done().with_metadata("exists", status == StatusCode::OK));
+        }
+        let reply = parse_response(&reply)?;
+        let reply = ["acknowledged", "shards_acknowledged", "index"].into_iter().filter_map(|name| {
+            let value = reply.get(name)?;
+            Some((name, value.as_str().map_or_else(|| value.to_string(), str::to_owned)))
+        });
+        Ok(reply.fold(Response::done(), |response, (name, value)| response.with_metadata(name, value)))
+    }
+}
+
+/// Rejects a name that would make a path refer to something else.
+fn check_segment(segment: &str) -> Result<(), Failure> {
+    if matches!(segment, "" | "." | "..") {
+        return Err(Failure::permanent("`index` and `id` must not be empty, `.` or `..`"));
+    }
+    Ok(())
+}
+
+/// Returns the index, the id and the operation for a message.
+fn resolve((index, mapping): &(Template, KeyMapping), message: &Message) -> Result<(String, String, Action), Failure> {
+    let invalid = |name: &str| Failure::permanent(format_args!("{name:?} is not allowed in the name of an index"));
+    let is_invalid = |character: char| INDEX_SYNTAX.contains(&character) || character.is_control();
+    let name = index.try_render(message, &|value| {
+        if value.contains(is_invalid) { Err(invalid(value)) } else { Ok(value.to_owned()) }
+    })?;
+    // Such names belong to the API and to the system's indexes.
+    if index.prefix().is_empty() && name.starts_with(['_', '.']) {
+        return Err(invalid(&name));
+    }
+    let (id, action) = mapping.resolve(message)?;
+    check_segment(&name).and(check_segment(&id))?;
+    Ok((name, id, action))
+}
+
+fn written(id: &str, result: &Value) -> Response {
+    Response::done().with_metadata("id", id).with_metadata("result", result["result"].as_str().unwrap_or_default())
+}
+
+fn json_of(reply: &Reply) -> Value {
+    serde_json::from_slice(reply.body.as_deref().unwrap_or_default()).unwrap_or_default()
+}
+
+/// Returns a node's JSON response, or its classified error.
+fn parse_response(reply: &Reply) -> Result<Value, Failure> {
+    if reply.body.is_none() {
+        return Err(Failure::permanent("the response is larger than 100 MB"));
+    }
+    let json = json_of(reply);
+    if reply.status.is_success() {
+        Ok(json)
+    } else {
+        Err(http::with_retry_after(classify(reply.status, &json), &reply.headers))
+    }
+}
+
+/// Classifies the error of a request, or of one item of a bulk request.
+fn classify(status: StatusCode, result: &Value) -> Failure {
+    let reason = result["error"]["reason"].as_str().map(|reason| format!(": {reason}")).unwrap_or_default();
+    let text = format!("Error {} ({}){reason}", status.as_u16(), status.canonical_reason().unwrap_or("unknown"));
+    match status.as_u16() {
+        _ if result["error"]["type"] == "index_closed_exception" => Failure::unavailable(text),
+        300..=399 | 500 => Failure::ambiguous(text),
+        // Authentication, throttling, or nodes that are starting or full: the request is not at fault.
+        401 | 403 | 408 | 429 | 501.. => Failure::unavailable(text),
+        400 | 405 | 406 | 413 | 415 => Failure::permanent(text),
+        _ => Failure::retryable(text),
+    }
+}
+
+#[async_trait]
+impl Target for Elasticsearch {
+    fn input_format(&self) -> InputFormat {
+        if self.plan.is_some() { InputFormat::Messages } else { InputFormat::Requests }
+    }
+
+    async fn execute(&self, request: Request) -> Result<Response, Failure> {
+        match &self.plan {
+            Some(plan) => {
+                let (index, id, action) = resolve(plan, &request.message)?;
+                self.document(action, &index, &id).await
+            }
+            None => self.execute_request(request).await,
+        }
+    }
+
+    fn batching(&self) -> Batching {
+        KeyMapping::batching(self.plan.as_ref().map(|(_, mapping)| mapping))
+    }
+
+    async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
+        let Some(plan) = self.plan.as_ref().filter(|_| self.batching() != Batching::NONE) else {
+            return BatchOutcome::one_by_one(self, requests).await;
+        };
+        let mut lines = Vec::new();
+        let ids = valid_prefix(requests, |request| {
+            let (index, id, action) = resolve(plan, &request.message)?;
+            let target = json!({"_index": index, "_id": id});
+            if let Action::Set { value, .. } = action {
+                // Anything but one JSON value could add an action of its own.
+                serde_json::from_slice::<&RawValue>(&value)
+                    .map_err(|error| Failure::permanent(format_args!("the body is not JSON: {error}")))?;
+                push_json_line(&mut lines, json!({"index": target}).to_string().as_bytes());
+                push_json_line(&mut lines, &value);
+            } else {
+                push_json_line(&mut lines, json!({"delete": target}).to_string().as_bytes());
+            }
+            Ok(id)
+        });
+        match ids {
+            Ok(ids) => self.bulk(&ids, lines).await.unwrap_or_else(BatchOutcome::failed),
+            Err(failure) => BatchOutcome::first_failed(failure),
+        }
+    }
+
+    async fn probe(&self) -> Result<(), Failure> {
+        let reply = self.call(Method::GET, &["_cluster", "health"], Bytes::new()).await?;
+        match parse_response(&reply) {
+            // A user that may write documents need not be allowed to see the cluster.
+            Err(failure) if failure.class() == FailureClass::Unavailable && reply.status != StatusCode::FORBIDDEN => {
+                Err(failure)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_are_classified() {
+        for (status, expected) in [
+            (302, FailureClass::Unavailable),
+            (400, FailureClass::Permanent),
+            (401, FailureClass::Unavailable),
+            (404, FailureClass::Retryable),
+            (409, FailureClass::Retryable),
+            (429, FailureClass::Unavailable),
+            (503, FailureClass::Unavailable),
+        ] {
+            let failure = classify(StatusCode::from_u16(status).unwrap(), &Value::Null);
+            assert_eq!(failure.class(), expected, "{status}");
+        }
+        let reply = classify(StatusCode::NOT_FOUND, &json!({"error": {"reason": "no such index"}}));
+        assert_eq!(reply.to_string(), "Error 404 (Not Found): no such index");
+    }
+}

@@ -1,0 +1,362 @@
+//! Calls HTTP services: the one configured in the binding, or one that the sender names.
+
+mod auth;
+mod redact;
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use kubemq_connectors::template::Template;
+use kubemq_connectors::{
+    Failure, Field, InputFormat, KindInfo, Message, Operation, Request, Response, Settings, Target, TargetKind, Values,
+};
+use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, LOCATION};
+use reqwest::{Certificate, Client, Identity, Method, Proxy, StatusCode, Url};
+
+use self::auth::Auth;
+use crate::http;
+use crate::http::Reply;
+
+/// Maximum number of redirects that a call follows.
+const MAX_REDIRECTS: usize = 10;
+
+/// The `http` target.
+pub const KIND: TargetKind = TargetKind {
+    about: KindInfo {
+        name: "http",
+        about: "Calls HTTP services.",
+        fields: FIELDS,
+        tested_with: "the test suite's HTTP server",
+        notes: "With `url`, each message is sent to that URL unchanged, and is acknowledged after a 2xx or 303 \
+             response. Without `url`, the sender names the service in a request and finds the status in the \
+             response's `code`. The section \"HTTP statuses\" of the bindings manual has the outcome of each status. \
+             A call that times out is canceled by closing its connection or resetting its HTTP/2 stream, but the \
+             service may finish it anyway. It is retried like any interrupted call, so add `Idempotency-Key: \
+             {message_id}` to the headers if the service supports it.",
+        example: "url: http://localhost:8000/customers/{tags.customer}/orders\n\
+                  default_headers: '{\"Idempotency-Key\": \"{message_id}\"}'",
+        ..KindInfo::DEFAULTS
+    },
+    operations: OPERATIONS,
+    connect: |settings| async move { Ok(Box::new(Http::new(&settings)?) as Box<dyn Target>) }.boxed(),
+};
+
+const METHODS: &[&str] = &["post", "get", "put", "patch", "delete", "head", "options"];
+
+const FIELDS: &[Field] = &[
+    Field::text(
+        "url",
+        "the URL that each message is sent to, with placeholders such as `{body.id}`; if unset, each request names \
+         its URL",
+    )
+    .secret()
+    .example("http://localhost:8000/orders"),
+    Field::choice("method", METHODS, "the HTTP method for sending messages to `url`").default("post"),
+    Field::map("default_headers", "headers for every call; with `url` they may contain placeholders")
+        .aliases(&["headers"])
+        .secret(),
+    Field::choice(
+        "auth_type",
+        &["no_auth", "no-auth", "basic", "auth_token", "oauth2"],
+        "how to authenticate to the service",
+    )
+    .default("no_auth"),
+    Field::text("username", "the user name for `auth_type: basic`"),
+    Field::text("password", "the password for `auth_type: basic`").secret(),
+    Field::text("token", "the token for `auth_type: auth_token`, sent as `Authorization: Bearer`").secret(),
+    Field::text("token_url", "the token endpoint for `auth_type: oauth2`, which uses the client credentials grant")
+        .secret(),
+    Field::text("client_id", "the client id for `auth_type: oauth2`"),
+    Field::text("client_secret", "the client secret for `auth_type: oauth2`").secret(),
+    Field::list("scopes", "the scopes to request for `auth_type: oauth2`"),
+    Field::map("token_parameters", "further parameters for the token endpoint, such as `audience`").secret(),
+    Field::choice("client_auth", &["header", "body"], "how the client id and secret are sent to the token endpoint")
+        .default("header"),
+    Field::text("proxy", "the URL of a proxy for all calls").secret(),
+    Field::text("root_certificate", "a CA certificate to trust in addition to the system's, in PEM"),
+    Field::text("client_public_key", "the client certificate to present to services, in PEM"),
+    Field::text("client_private_key", "private key of the client certificate, in PEM").secret(),
+    Field::number("timeout_seconds", 1, 3600, "call timeout in seconds").default("30"),
+    Field::number("max_answer_bytes", 1, 104_857_600, "maximum size of a response body that is read")
+        .default("16777216"),
+];
+
+const CALL: &[Field] = &[
+    Field::text("url", "the full URL").required().example("http://localhost:8000/orders"),
+    Field::map("headers", "headers, which override the binding's"),
+];
+
+const OPERATIONS: &[Operation] = &[
+    Operation { name: "post", about: "POST with `data` as the body", fields: CALL },
+    Operation { name: "get", about: "GET", fields: CALL },
+    Operation { name: "put", about: "PUT with `data` as the body", fields: CALL },
+    Operation { name: "patch", about: "PATCH with `data` as the body", fields: CALL },
+    Operation { name: "delete", about: "DELETE with `data` as the body", fields: CALL },
+    Operation { name: "head", about: "HEAD", fields: CALL },
+    Operation { name: "options", about: "OPTIONS", fields: CALL },
+];
+
+struct Http {
+    client: Client,
+    headers: BTreeMap<String, String>,
+    auth: Auth,
+    max_response_bytes: usize,
+    /// The call to make for each message; `None` if each request specifies its call.
+    call: Option<CallTemplate>,
+}
+
+/// The call that a binding makes for each message.
+struct CallTemplate {
+    method: Method,
+    url: Template,
+    headers: Vec<(String, Template)>,
+}
+
+impl Http {
+    fn new(settings: &Settings) -> Result<Self, Failure> {
+        let values = &settings.values;
+        let call = values.optional("url").map(|url| CallTemplate::read(url, values)).transpose()?;
+        let headers = if call.is_some() { BTreeMap::new() } else { values.map("default_headers") };
+        Ok(Self {
+            client: client(values)?,
+            headers,
+            auth: Auth::read(values)?,
+            max_response_bytes: values.count("max_answer_bytes"),
+            call,
+        })
+    }
+
+    async fn call(
+        &self,
+        method: Method,
+        url: &str,
+        headers: &BTreeMap<String, String>,
+        data: Bytes,
+    ) -> Result<Reply, Failure> {
+        let url = parse_url(url)?;
+        let mut sent = HeaderMap::new();
+        let pairs = self.headers.iter().chain(headers).map(|(name, value)| (name.as_str(), value.as_str()));
+        http::add(&mut sent, pairs)?;
+        let data = if has_body(&method) { data } else { Bytes::new() };
+        http::set_content_type(&mut sent, &data);
+        let mut may_renew = !sent.contains_key(AUTHORIZATION);
+        loop {
+            let (authorization, mut all) = (self.auth.header(&self.client).await?, sent.clone());
+            if let Some(authorization) = &authorization {
+                all.entry(AUTHORIZATION).or_insert_with(|| authorization.clone());
+            }
+            let response = self.send_following_redirects(method.clone(), url.clone(), all, &data).await?;
+            // A token may be revoked before it expires.
+            if may_renew
+                && response.status() == StatusCode::UNAUTHORIZED
+                && self.auth.discard(authorization.as_ref()).await
+            {
+                may_renew = false;
+                continue;
+            }
+            let mut reply = Reply::read(response, self.max_response_bytes).await?;
+            if !reply.status.is_success() {
+                let configured = self.call.as_ref().map_or(&self.headers, |_| headers).values().map(String::as_str);
+                let credentials = configured.chain(authorization.as_ref().and_then(|value| value.to_str().ok()));
+                let url = self.call.as_ref().map(|_| &url);
+                reply.body = reply.body.map(|body| redact::without_secrets(body, url, credentials));
+            }
+            return Ok(reply);
+        }
+    }
+
+    /// Makes a call and follows redirects. A call with a body follows only 307 and 308, which preserve it. The other
+    /// redirects would turn it into a GET, whose response would look like a confirmation.
+    async fn send_following_redirects(
+        &self,
+        method: Method,
+        mut url: Url,
+        mut headers: HeaderMap,
+        body: &Bytes,
+    ) -> Result<reqwest::Response, Failure> {
+        for _ in 0..=MAX_REDIRECTS {
+            let call = http::request(&self.client, method.clone(), url.clone(), headers.clone(), body.clone());
+            let response = call.send().await.map_err(http::transport_failure)?;
+            let is_redirect = match response.status() {
+                StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => true,
+                StatusCode::MOVED_PERMANENTLY | StatusCode::FOUND | StatusCode::SEE_OTHER => !has_body(&method),
+                _ => false,
+            };
+            let location = response.headers().get(LOCATION).and_then(|location| location.to_str().ok());
+            let Some(next) = location.filter(|_| is_redirect).and_then(|location| url.join(location).ok()) else {
+                return Ok(response);
+            };
+            if next.origin() != url.origin() {
+                // Any other header may be a secret meant only for the first service.
+                headers = headers
+                    .into_iter()
+                    .filter_map(|(name, value)| Some((name?, value)))
+                    .filter(|(name, _)| [CONTENT_TYPE, ACCEPT].contains(name))
+                    .collect();
+            }
+            url = next;
+        }
+        Err(Failure::ambiguous(format_args!("the service redirected the call more than {MAX_REDIRECTS} times")))
+    }
+}
+
+#[async_trait]
+impl Target for Http {
+    fn input_format(&self) -> InputFormat {
+        if self.call.is_some() { InputFormat::Messages } else { InputFormat::Requests }
+    }
+
+    async fn execute(&self, request: Request) -> Result<Response, Failure> {
+        let sender_reads_response = self.call.is_none() && http::sender_is_waiting(&request);
+        let response = match &self.call {
+            Some(call) => {
+                let (url, headers) = call.render(&request.message)?;
+                self.call(call.method.clone(), &url, &headers, request.data).await?
+            }
+            None => {
+                let (method, values) = request.operation(OPERATIONS, &[])?;
+                self.call(parse_method(method), values.text("url"), &values.map("headers"), request.data).await?
+            }
+        };
+        response.check(sender_reads_response)?;
+        if sender_reads_response && response.body.is_none() {
+            return Err(Failure::permanent(format_args!(
+                "the response is larger than `max_answer_bytes: {}`",
+                self.max_response_bytes
+            )));
+        }
+        Ok(to_response(response))
+    }
+
+    async fn probe(&self) -> Result<(), Failure> {
+        let Some(service) = self.call.as_ref().and_then(CallTemplate::service) else {
+            return Ok(());
+        };
+        // Any response shows that the service is up.
+        self.client.head(service).send().await.map(drop).map_err(http::transport_failure)
+    }
+}
+
+impl CallTemplate {
+    fn read(url: &str, values: &Values) -> Result<Self, Failure> {
+        if !["http://", "https://"].iter().any(|scheme| url.starts_with(scheme)) {
+            return Err(Failure::permanent("`url` must start with http:// or https://"));
+        }
+        let headers = values.map("default_headers").into_iter().map(|(name, value)| {
+            let value = Template::parse_secret(&value)
+                .map_err(|failure| failure.with_context(format_args!("the header `{name}`")))?;
+            Ok((name, value))
+        });
+        Ok(Self {
+            method: parse_method(values.text("method")),
+            url: Template::parse_secret(url).map_err(|failure| failure.with_context("`url`"))?,
+            headers: headers.collect::<Result<_, Failure>>()?,
+        })
+    }
+
+    /// Returns the URL and the headers for a message.
+    fn render(&self, message: &Message) -> Result<(String, BTreeMap<String, String>), Failure> {
+        let url = self.url.render(message, escape)?;
+        // An empty, `.` or `..` segment would make the path refer to another resource.
+        let path = url.split(['?', '#']).next().unwrap_or_default();
+        if path.contains(EMPTY_MARKER) || path.split('/').any(|name| matches!(name, "." | "..")) {
+            return Err(Failure::permanent(
+                "a placeholder's value is empty, `.` or `..`, which is not allowed in a URL path",
+            ));
+        }
+        let url = url.replace(EMPTY_MARKER, "");
+        let headers =
+            self.headers.iter().map(|(name, value)| Ok((name.clone(), value.render(message, str::to_owned)?)));
+        Ok((url, headers.collect::<Result<_, Failure>>()?))
+    }
+
+    /// Returns the service's root URL, if it is the same for all messages.
+    fn service(&self) -> Option<Url> {
+        let prefix = self.url.prefix();
+        let has_whole_host = self.url.parts().next().is_none() || prefix.split_once("://")?.1.contains(['/', '?']);
+        let mut url = Url::parse(prefix).ok().filter(|_| has_whole_host)?;
+        url.set_path("/");
+        url.set_query(None);
+        Some(url)
+    }
+}
+
+fn to_response(reply: Reply) -> Response {
+    let mut headers: BTreeMap<String, String> = BTreeMap::new();
+    for (name, value) in &reply.headers {
+        let value = String::from_utf8_lossy(value.as_bytes());
+        let all = headers.entry(http::canonical_name(name)).or_default();
+        if !all.is_empty() {
+            all.push(',');
+        }
+        all.push_str(&value);
+    }
+    let response = match reply.body {
+        Some(body) => Response::with_data(body),
+        None => Response::done().with_metadata("truncated", true),
+    };
+    response
+        .with_metadata("code", reply.status.as_u16())
+        .with_metadata("status", reply.status)
+        .with_metadata("headers", serde_json::json!(headers))
+}
+
+/// Marks an empty placeholder value until its position in the URL is known. No URL contains this character.
+const EMPTY_MARKER: char = '\0';
+
+fn escape(part: &str) -> String {
+    if part.is_empty() { EMPTY_MARKER.into() } else { http::percent_encode(part) }
+}
+
+fn parse_method(name: &str) -> Method {
+    // The name was validated against the list above.
+    Method::from_bytes(name.to_ascii_uppercase().as_bytes()).unwrap_or(Method::POST)
+}
+
+fn has_body(method: &Method) -> bool {
+    !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
+}
+
+fn parse_url(text: &str) -> Result<Url, Failure> {
+    let url =
+        Url::parse(text).map_err(|error| Failure::permanent(format_args!("`url` is not a valid URL: {error}")))?;
+    if !matches!(url.scheme(), "http" | "https") {
+        return Err(Failure::permanent(format_args!(
+            "`url` starts with {}: instead of http:// or https://",
+            url.scheme()
+        )));
+    }
+    Ok(url)
+}
+
+fn client(values: &Values) -> Result<Client, Failure> {
+    let invalid = |field: &'static str| {
+        move |error: reqwest::Error| {
+            Failure::permanent(format_args!("`{field}`: {}", kubemq_runtime::chain(&error.without_url())))
+        }
+    };
+    let mut builder = http::client(values.seconds("timeout_seconds"));
+    if let Some(proxy) = values.optional("proxy") {
+        builder = builder.proxy(Proxy::all(proxy).map_err(invalid("proxy"))?);
+    }
+    if let Some(ca_cert) = values.optional("root_certificate") {
+        let ca_certificates = Certificate::from_pem_bundle(ca_cert.as_bytes()).map_err(invalid("root_certificate"))?;
+        if ca_certificates.is_empty() {
+            return Err(Failure::permanent("`root_certificate` does not contain a PEM certificate"));
+        }
+        builder = builder.tls_certs_merge(ca_certificates);
+    }
+    match (values.optional("client_public_key"), values.optional("client_private_key")) {
+        (Some(certificate), Some(key)) => {
+            let both = format!("{key}\n{certificate}");
+            builder = builder.identity(Identity::from_pem(both.as_bytes()).map_err(invalid("client_public_key"))?);
+        }
+        (None, None) => {}
+        _ => {
+            return Err(Failure::permanent("`client_public_key` and `client_private_key` must be set together"));
+        }
+    }
+    http::build(builder)
+}

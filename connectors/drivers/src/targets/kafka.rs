@@ -1,0 +1,222 @@
+//! Produces records to Kafka topics.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures_util::FutureExt as _;
+use kubemq_connectors::template::Template;
+use kubemq_connectors::{
+    Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind,
+    isolation,
+};
+use serde_json::Value;
+use tokio::sync::Mutex;
+
+use crate::clients::kafka;
+use crate::clients::kafka::producer::{Position, Producer};
+use crate::clients::kafka::record::{self, Header, Record};
+use crate::cloud::aws::credentials;
+use crate::messaging::body::{self, Form};
+use crate::messaging::destination::ChosenBy;
+use crate::messaging::{CONFIRM_TIMEOUT_FIELD, tags, tls};
+
+/// The `messaging.kafka` target.
+pub const KIND: TargetKind = TargetKind {
+    about: KindInfo {
+        name: kafka::KIND_NAME,
+        aliases: &["aws.msk"],
+        about: "Produces records to Kafka topics.",
+        fields: FIELDS,
+        tested_with: "Apache Kafka 4.4, and a stand-in for the IAM login of MSK",
+        notes: "A message is confirmed once all in-sync replicas have it. Messages with the same key go to the same \
+             partition and keep their order. Tags become headers, and a message that came from Kafka gets its \
+             key, headers and timestamp back. The producer's own retries add no duplicates, but a request that is \
+             repeated after `timeout_seconds` can.",
+        example: "brokers: localhost:9092\ntopic: orders\nkey: \"{body.customer}\"\n",
+        is_broker: true,
+        ..KindInfo::DEFAULTS
+    },
+    operations: &[Operation {
+        name: "",
+        about: "produces `data` as one record, and returns its `partition` and `offset`",
+        fields: REQUEST,
+    }],
+    connect: |settings| connect(settings).boxed(),
+};
+
+async fn connect(settings: Settings) -> Result<Box<dyn Target>, Failure> {
+    if isolation::is_required() {
+        return isolation::connect(kafka::KIND_NAME, settings, BATCHING).await;
+    }
+    Ok(Box::new(Kafka::connect(&settings).await?))
+}
+
+const FIELDS: &[Field] = &[
+    kafka::config::BROKERS,
+    Field::text("topic", "the topic, with placeholders such as {channel}").required().example("orders"),
+    Field::text(
+        "key",
+        "the record key for messages that are not requests, with placeholders; defaults to the tag `kafka.key`",
+    )
+    .example("{body.customer}"),
+    Field::choice(
+        "partitioner",
+        &["fnv1a", "murmur2"],
+        "how a key selects its partition: `fnv1a` as in KubeMQ's own connector and Sarama, `murmur2` as in Java clients",
+    )
+    .default("fnv1a"),
+    Field::choice("compression", &["none", "gzip", "snappy", "lz4", "zstd"], "how batches are compressed")
+        .default("none"),
+    Field::flag(
+        "idempotent",
+        "whether Kafka drops duplicated and outdated requests; before Kafka 2.8 it needs the permission IdempotentWrite",
+    )
+    .default("true"),
+    body::MODE,
+    kafka::config::SECURITY_PROTOCOL,
+    kafka::config::SASL_MECHANISM,
+    kafka::config::SASL_USERNAME,
+    kafka::config::SASL_PASSWORD,
+    kafka::config::OAUTH_TOKEN_URL,
+    kafka::config::OAUTH_SCOPE,
+    kafka::config::REGION,
+    credentials::KEY,
+    credentials::SECRET,
+    credentials::TOKEN,
+    credentials::PROFILE,
+    tls::CA_CERT,
+    tls::CLIENT_CERTIFICATE,
+    tls::CLIENT_KEY,
+    tls::INSECURE,
+    CONFIRM_TIMEOUT_FIELD,
+];
+
+/// The metadata fields of a request.
+const REQUEST: &[Field] = &[
+    Field::text("key", "the record key, in base64"),
+    Field::text("headers", "the record headers, as [{\"Key\": \"<base64>\", \"Value\": \"<base64>\"}]"),
+];
+
+/// Small, because the records of all batches in flight wait in the library, where their timeout is already running.
+const BATCHING: Batching = Batching { max_messages: 64, max_bytes: 64 << 10, ..Batching::WAITING };
+
+struct Kafka {
+    settings: Settings,
+    producer: Mutex<Arc<Producer>>,
+    chosen_by: ChosenBy,
+    topic: Template,
+    key: Option<Template>,
+}
+
+impl Kafka {
+    async fn connect(settings: &Settings) -> Result<Self, Failure> {
+        let values = &settings.values;
+        let topic = Template::parse(values.text("topic"))?;
+        let key = values.optional("key").map(Template::parse).transpose()?;
+        let producer = Mutex::new(Arc::new(Producer::connect(settings).await?));
+        Ok(Self { settings: settings.clone(), producer, chosen_by: ChosenBy::of(values, &["topic"]), topic, key })
+    }
+
+    async fn producer(&self) -> Result<Arc<Producer>, Failure> {
+        let mut producer = self.producer.lock().await;
+        if !producer.is_usable() {
+            *producer = Arc::new(Box::pin(Producer::connect(&self.settings)).await?);
+        }
+        Ok(Arc::clone(&producer))
+    }
+
+    /// Returns the topic and the record for a request.
+    fn prepare(&self, request: Request) -> Result<(String, Record), Failure> {
+        let topic = self.topic.render(&request.message, str::to_owned)?;
+        kafka::validate_topic(&topic)?;
+        Ok((topic, self.record(request)?))
+    }
+
+    fn record(&self, request: Request) -> Result<Record, Failure> {
+        let (form, request) = body::read(request, self.settings.values.text(body::MODE.name))?;
+        let mut record = record::from_tags(&request.message.tags, request.data.clone())?;
+        if form == Form::Message {
+            if let Some(key) = &self.key {
+                record.key = Some(key.render(&request.message, str::to_owned)?.into());
+            }
+            return Ok(record);
+        }
+        let values = request.values(&[REQUEST])?;
+        if let Some(key) = values.optional("key") {
+            record.key = Some(tags::from_base64("key", key)?);
+        }
+        if let Some(headers) = values.optional("headers") {
+            record.headers = read_headers(headers)?;
+        }
+        if request.data.is_empty() {
+            // A request without data is a tombstone for its key.
+            record.value = None;
+        }
+        Ok(record)
+    }
+}
+
+fn response(position: Position) -> Response {
+    Response::done().with_metadata("partition", position.partition).with_metadata("offset", position.offset)
+}
+
+fn read_headers(text: &str) -> Result<Vec<Header>, Failure> {
+    let invalid =
+        || Failure::permanent("`headers` must have the form [{\"Key\": \"<base64>\", \"Value\": \"<base64>\"}]");
+    let Ok(Value::Array(headers)) = serde_json::from_str(text) else { return Err(invalid()) };
+    let part = |header: &Value, name: &str| {
+        let (_, value) = header.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?;
+        tags::from_base64(name, value.as_str()?).ok()
+    };
+    let header = |header: &Value| {
+        let name = String::from_utf8(part(header, "key")?.to_vec()).ok()?;
+        Some((name, part(header, "value")))
+    };
+    headers.iter().map(|value| header(value).ok_or_else(invalid)).collect()
+}
+
+#[async_trait]
+impl Target for Kafka {
+    fn input_format(&self) -> InputFormat {
+        InputFormat::Messages
+    }
+
+    async fn execute(&self, request: Request) -> Result<Response, Failure> {
+        let (topic, record) = self.prepare(request)?;
+        self.producer().await?.send(&topic, &record, self.chosen_by).await.map(response)
+    }
+
+    fn unordered_batching(&self) -> Batching {
+        BATCHING
+    }
+
+    async fn execute_unordered(&self, requests: &[Request]) -> Vec<Result<Response, Failure>> {
+        let prepared: Vec<_> = requests.iter().map(|request| self.prepare(request.clone())).collect();
+        let records: Vec<&(String, Record)> = prepared.iter().flatten().collect();
+        let mut sent = match async { self.producer().await?.send_all(&records, self.chosen_by).await }.await {
+            Ok(sent) => sent.into_iter(),
+            Err(failure) => return vec![Err(failure); requests.len()],
+        };
+        // Only the valid requests were sent.
+        let outcome = |prepared: Result<_, _>| prepared.err().map(Err).or_else(|| sent.next());
+        prepared.into_iter().map_while(outcome).map(|outcome| outcome.map(response)).collect()
+    }
+
+    async fn probe(&self) -> Result<(), Failure> {
+        self.producer().await?.probe().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn headers_are_parsed_in_the_kubemq_format() {
+        let headers = read_headers(r#"[{"Key":"YQ==","Value":"MQ=="},{"key":"YQ==","value":"Mg=="}]"#).unwrap();
+        assert_eq!(headers, [("a".to_owned(), Some("1".into())), ("a".to_owned(), Some("2".into()))]);
+        for invalid in ["x", "{}", "[1]", r#"[{"Key":"?"}]"#] {
+            assert!(read_headers(invalid).is_err(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Collects many messages into one file or object in the JSON Lines format.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kubemq_connectors::target::valid_prefix;
+use kubemq_connectors::template::{MessagePart, Template, escape_path_segment};
+use kubemq_connectors::{BatchOutcome, Batching, Failure, Field, Request, Response, Values};
+use kubemq_runtime::{Clock, Random};
+use serde_json::value::RawValue;
+
+pub(super) const FORMAT: Field = Field::choice(
+    "format",
+    &["raw", "jsonl"],
+    "`raw` stores each message by itself. `jsonl` collects the JSON bodies that have the same name, one per line, and \
+     adds the time and a random suffix to that name",
+)
+.default("raw");
+pub(super) const MAX_BYTES: Field = Field::bytes(
+    "batch_max_bytes",
+    1,
+    104_857_600,
+    "with `format: jsonl`: the size at which the messages are written. From another broker, a batch also holds no \
+     more than the source's `max_inflight` allows",
+)
+.default("8388608");
+pub(super) const MAX_AGE: Field = Field::seconds(
+    "batch_max_age_seconds",
+    0,
+    3600,
+    "with `format: jsonl`: how long a message waits for others; it stays unacknowledged until it is written",
+)
+.default("10");
+
+/// Maximum number of messages that are written at once.
+const MAX_MESSAGES: usize = 10_000;
+
+pub(super) struct Collector {
+    name: Template,
+    pub(super) batching: Batching,
+    random: Random,
+}
+
+impl Collector {
+    /// Reads a binding's settings, in which the field `name_field` holds the template `name`. Returns `None` if each
+    /// message is stored by itself.
+    pub(super) fn read(values: &Values, name_field: &str, name: Option<&Template>) -> Result<Option<Self>, Failure> {
+        if values.text(FORMAT.name) != "jsonl" {
+            return match [MAX_BYTES, MAX_AGE].iter().find(|field| values.has(field.name)) {
+                Some(field) => Err(Failure::permanent(format_args!("`{}` needs `format: jsonl`", field.name))),
+                None => Ok(None),
+            };
+        }
+        let name = name.ok_or_else(|| Failure::permanent(format_args!("`format: jsonl` needs `{name_field}`")))?;
+        if let Some(unique) = name.parts().find(|part| matches!(part, MessagePart::Id | MessagePart::Sequence)) {
+            return Err(Failure::permanent(format_args!(
+                "with `format: jsonl`, remove `{{{unique}}}` from `{name_field}`: only messages with the same name are \
+                 collected, and a unique suffix is added"
+            )));
+        }
+        let (max_bytes, max_age) = (values.count(MAX_BYTES.name), values.seconds(MAX_AGE.name));
+        let batching = Batching { max_messages: MAX_MESSAGES, max_bytes, max_age };
+        Ok(Some(Self { name: name.clone(), batching, random: Random::from_system() }))
+    }
+
+    /// Stores the messages with one call of `store` for each name.
+    pub(super) async fn write<F>(&self, requests: &[Request], store: impl Fn(String, Bytes) -> F) -> BatchOutcome
+    where
+        F: Future<Output = Result<(), Failure>>,
+    {
+        let names = valid_prefix(requests, |request| {
+            serde_json::from_slice::<&RawValue>(&request.data)
+                .map_err(|error| Failure::permanent(format_args!("the body is not JSON: {error}")))?;
+            self.name.render(&request.message, escape_path_segment)
+        });
+        let names = match names {
+            Ok(names) => names,
+            Err(failure) => return BatchOutcome::first_failed(failure),
+        };
+        let mut contents: BTreeMap<&str, Vec<u8>> = BTreeMap::new();
+        for (name, request) in names.iter().zip(requests) {
+            super::push_json_line(contents.entry(name).or_default(), &request.data);
+        }
+        let mut confirmed = Vec::with_capacity(names.len());
+        for name in &names {
+            if let Some(content) = contents.remove(name.as_str())
+                && let Err(failure) = store(self.unique(name), content.into()).await
+            {
+                return BatchOutcome { confirmed, ..BatchOutcome::failed(failure) };
+            }
+            confirmed.push(Response::done().with_metadata("result", "ok"));
+        }
+        BatchOutcome::confirmed(confirmed)
+    }
+
+    /// Makes a name unique. After a restart a batch may have other members, so it must never replace an earlier one.
+    fn unique(&self, name: &str) -> String {
+        let suffix = format!("{}-{:016x}", Clock::real().wall().0 / 1_000_000, self.random.u64());
+        let start = name.rfind('/').map_or(0, |slash| slash + 1);
+        match name[start..].rfind('.').filter(|dot| *dot > 0) {
+            _ if start == name.len() => format!("{name}{suffix}.jsonl"),
+            Some(dot) => format!("{}-{suffix}{}", &name[..start + dot], &name[start + dot..]),
+            None => format!("{name}-{suffix}"),
+        }
+    }
+}

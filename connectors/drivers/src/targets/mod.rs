@@ -1,0 +1,76 @@
+//! The kinds of targets, one file each.
+
+#[cfg(feature = "stomp")]
+pub mod activemq;
+#[cfg(feature = "amqp1")]
+pub mod amqp;
+#[cfg(feature = "aws")]
+pub mod aws;
+#[cfg(feature = "azure")]
+pub mod azure;
+#[cfg(feature = "cassandra")]
+pub mod cassandra;
+#[cfg(feature = "consul")]
+pub mod consul;
+#[cfg(feature = "http")]
+pub mod elasticsearch;
+#[cfg(feature = "filesystem")]
+pub mod filesystem;
+#[cfg(feature = "gcp")]
+pub mod gcp;
+#[cfg(feature = "hazelcast")]
+pub mod hazelcast;
+#[cfg(feature = "hdfs")]
+pub mod hdfs;
+#[cfg(feature = "http")]
+pub mod http;
+#[cfg(feature = "kafka")]
+pub mod kafka;
+mod keys;
+#[cfg(any(feature = "filesystem", feature = "hdfs", feature = "s3"))]
+mod lines;
+pub mod memcached;
+pub mod memorystore;
+#[cfg(feature = "mongodb")]
+pub mod mongodb;
+#[cfg(feature = "mqtt")]
+pub mod mqtt;
+#[cfg(feature = "nats")]
+pub mod nats;
+#[cfg(feature = "http")]
+pub mod openfaas;
+#[cfg(feature = "amqp")]
+pub mod rabbitmq;
+#[cfg(feature = "redis")]
+pub mod redis;
+#[cfg(feature = "s3")]
+pub mod s3;
+#[cfg(feature = "sql")]
+pub mod sql;
+
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use kubemq_connectors::Failure;
+
+/// Maximum size of a response, which is the maximum size of a message.
+#[cfg(any(feature = "http", feature = "mongodb", feature = "sql"))]
+const MAX_RESPONSE_BYTES: usize = 100 << 20;
+
+/// Applies a request timeout.
+fn with_timeout<T>(
+    timeout: Duration,
+    system: &str,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> impl Future<Output = Result<T, Failure>> {
+    let timed_out =
+        move |_| Failure::unavailable(format_args!("no response from {system} within {} s", timeout.as_secs()));
+    tokio::time::timeout(timeout, work).map(move |result| result.map_err(timed_out)?)
+}
+
+/// Appends valid JSON as one line. A line break in it can only be whitespace, and becomes a space.
+#[cfg(any(feature = "filesystem", feature = "http"))]
+fn push_json_line(lines: &mut Vec<u8>, json: &[u8]) {
+    lines.extend(json.trim_ascii().iter().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte }));
+    lines.push(b'\n');
+}

@@ -1,0 +1,392 @@
+//! Stores objects in S3, MinIO and other S3-compatible services. The two kinds work the same way, but each uses the
+//! operation and field names of its KubeMQ counterpart.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, TryStreamExt as _};
+use kubemq_connectors::template::{Template, escape_path_segment};
+use kubemq_connectors::{
+    BatchOutcome, Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Target, TargetKind,
+    Values,
+};
+use rusty_s3::Bucket;
+use serde_json::{Value, json};
+
+use crate::cloud::aws::{Credentials, credentials};
+use crate::s3::S3;
+use crate::targets::lines::{self, Collector};
+
+/// Maximum number of objects in one listing.
+const MAX_LISTED_OBJECTS: usize = 100_000;
+/// Maximum number of concurrent deletions.
+const DELETE_CONCURRENCY: usize = 16;
+
+const NOTES: &str = "With `bucket` and `key`, each message is stored as an object. Otherwise each request specifies \
+     its operation. An object replaces any existing one with the same key, so a repeated request rewrites the same \
+     object. With `format: jsonl`, a redelivered message appears again in another object.";
+
+const BUCKET: Field = Field::text("bucket", "the bucket that messages are stored in");
+const KEY: Field =
+    Field::text("key", "the object key for each message, with placeholders").example("{channel}/{message_id}.json");
+const TIMEOUT: Field = Field::number("timeout_seconds", 1, 3600, "request timeout in seconds").default("60");
+const MAX_OBJECT_BYTES: Field =
+    Field::number("max_object_bytes", 1, 104_857_600, "maximum size of an object that is read").default("104857600");
+
+/// The target for MinIO and other S3-compatible services.
+pub const MINIO: TargetKind = TargetKind {
+    about: KindInfo {
+        name: "storage.minio",
+        about: "Stores objects in MinIO or another S3-compatible service.",
+        fields: &[
+            Field::text("endpoint", "the service's address, as HOST:PORT").required().example("localhost:9000"),
+            Field::flag("use_ssl", "whether to use TLS").default("true"),
+            Field::text("access_key_id", "the access key id").required().example("minio"),
+            Field::text("secret_access_key", "the secret access key").required().secret().example("minio-secret"),
+            Field::text("region", "the region that requests are signed for").default("us-east-1"),
+            BUCKET,
+            KEY,
+            lines::FORMAT,
+            lines::MAX_BYTES,
+            lines::MAX_AGE,
+            TIMEOUT,
+            MAX_OBJECT_BYTES,
+        ],
+        tested_with: "SeaweedFS 4.48",
+        notes: NOTES,
+        example: "endpoint: localhost:9000\n\
+             use_ssl: false\n\
+             access_key_id: minio\n\
+             secret_access_key: minio-secret\n\
+             bucket: orders\n\
+             key: '{channel}/{message_id}.json'",
+        ..KindInfo::DEFAULTS
+    },
+    operations: MINIO_OPERATIONS,
+    connect: |settings| {
+        async move {
+            let values = &settings.values;
+            let credentials = Credentials::fixed(values.text("access_key_id"), values.text("secret_access_key"), None);
+            let s3 = S3::new(
+                Some(&endpoint_url(values)),
+                values.text("region"),
+                credentials,
+                values.seconds("timeout_seconds"),
+            )?;
+            Ok(Box::new(S3Target::new(s3, values, ApiFlavor::Minio)?) as Box<dyn Target>)
+        }
+        .boxed()
+    },
+};
+
+/// The target for Amazon S3.
+pub const AWS: TargetKind = TargetKind {
+    about: KindInfo {
+        name: "aws.s3",
+        about: "Stores objects in Amazon S3.",
+        fields: &[
+            credentials::KEY,
+            credentials::SECRET,
+            Field::text("region", "the region of the buckets").required().example("eu-west-1"),
+            credentials::TOKEN,
+            credentials::PROFILE,
+            Field::text("endpoint", "the full URL of an S3-compatible service to use instead of Amazon's")
+                .example("http://localhost:8333"),
+            BUCKET,
+            KEY,
+            lines::FORMAT,
+            lines::MAX_BYTES,
+            lines::MAX_AGE,
+            TIMEOUT,
+            MAX_OBJECT_BYTES,
+        ],
+        tested_with: "SeaweedFS 4.48",
+        notes: NOTES,
+        example: "aws_key: AKIAEXAMPLE\n\
+             aws_secret_key: secret\n\
+             region: eu-west-1\n\
+             bucket: orders\n\
+             key: '{channel}/{message_id}.json'",
+        ..KindInfo::DEFAULTS
+    },
+    operations: AWS_OPERATIONS,
+    connect: |settings| {
+        async move {
+            let values = &settings.values;
+            let s3 = amazon_client(values)?;
+            Ok(Box::new(S3Target::new(s3, values, ApiFlavor::Amazon)?) as Box<dyn Target>)
+        }
+        .boxed()
+    },
+};
+
+/// Returns the full URL of a service that is configured as `HOST:PORT`.
+pub(crate) fn endpoint_url(values: &Values) -> String {
+    let endpoint = values.text("endpoint");
+    match (endpoint.contains("://"), values.flag("use_ssl")) {
+        (true, _) => endpoint.to_owned(),
+        (false, true) => format!("https://{endpoint}"),
+        (false, false) => format!("http://{endpoint}"),
+    }
+}
+
+/// Creates an Amazon S3 client from the settings.
+pub(crate) fn amazon_client(values: &Values) -> Result<S3, Failure> {
+    let credentials = Credentials::read(values)?;
+    S3::new(values.optional("endpoint"), values.text("region"), credentials, values.seconds("timeout_seconds"))
+}
+
+const MINIO_BUCKET: Field = Field::text("param1", "the bucket").required().example("orders");
+const MINIO_OBJECT: &[Field] = &[MINIO_BUCKET, Field::text("param2", "the object key").required().example("a.txt")];
+
+const MINIO_OPERATIONS: &[Operation] = &[
+    Operation {
+        name: "make_bucket",
+        about: "creates a bucket",
+        fields: &[MINIO_BUCKET, Field::text("param2", "the bucket's region")],
+    },
+    Operation { name: "list_buckets", about: "returns the buckets as a JSON array", fields: &[] },
+    Operation { name: "bucket_exists", about: "returns in `exist` whether a bucket exists", fields: &[MINIO_BUCKET] },
+    Operation { name: "remove_bucket", about: "deletes an empty bucket", fields: &[MINIO_BUCKET] },
+    Operation { name: "list_objects", about: "lists all objects in a bucket as a JSON array", fields: &[MINIO_BUCKET] },
+    Operation { name: "put", about: "stores `data` as an object", fields: MINIO_OBJECT },
+    Operation { name: "get", about: "returns the content of an object", fields: MINIO_OBJECT },
+    Operation { name: "remove", about: "deletes an object", fields: MINIO_OBJECT },
+];
+
+const AWS_BUCKET: Field = Field::text("bucket_name", "the bucket").required().example("orders");
+const AWS_ITEM: Field = Field::text("item_name", "the object key").required().example("a.txt");
+
+const AWS_OPERATIONS: &[Operation] = &[
+    Operation { name: "list_buckets", about: "returns the buckets", fields: &[] },
+    Operation {
+        name: "list_bucket_items",
+        about: "lists up to a thousand objects in a bucket",
+        fields: &[
+            AWS_BUCKET,
+            Field::text("next_token", "the previous response's `NextContinuationToken`, to get the next page"),
+        ],
+    },
+    Operation { name: "create_bucket", about: "creates a bucket", fields: &[AWS_BUCKET] },
+    Operation { name: "delete_bucket", about: "deletes an empty bucket", fields: &[AWS_BUCKET] },
+    Operation { name: "upload_item", about: "stores `data` as an object", fields: &[AWS_BUCKET, AWS_ITEM] },
+    Operation { name: "get_item", about: "returns the content of an object", fields: &[AWS_BUCKET, AWS_ITEM] },
+    Operation {
+        name: "copy_item",
+        about: "copies an object",
+        fields: &[
+            AWS_BUCKET,
+            AWS_ITEM,
+            Field::text("copy_source", "the source object, as URL-encoded BUCKET/KEY").required(),
+        ],
+    },
+    Operation { name: "delete_item_from_bucket", about: "deletes an object", fields: &[AWS_BUCKET, AWS_ITEM] },
+    Operation { name: "delete_all_items_from_bucket", about: "deletes all objects in a bucket", fields: &[AWS_BUCKET] },
+];
+
+/// Which kind's names requests and responses use.
+#[derive(Clone, Copy)]
+enum ApiFlavor {
+    Minio,
+    Amazon,
+}
+
+struct S3Target {
+    s3: S3,
+    flavor: ApiFlavor,
+    max_object_bytes: usize,
+    /// The bucket and key for each message; `None` if each request specifies its operation.
+    object: Option<(Bucket, Template)>,
+    collector: Option<Collector>,
+}
+
+impl S3Target {
+    fn new(mut s3: S3, values: &Values, flavor: ApiFlavor) -> Result<Self, Failure> {
+        let object = match (values.optional("bucket"), values.optional("key")) {
+            (Some(bucket), Some(key)) => {
+                Some((s3.bucket(bucket)?, Template::parse(key).map_err(|failure| failure.with_context("`key`"))?))
+            }
+            (None, None) => None,
+            _ => return Err(Failure::permanent("`bucket` and `key` must be set together")),
+        };
+        s3.has_fixed_bucket = object.is_some();
+        let collector = Collector::read(values, KEY.name, object.as_ref().map(|(_, key)| key))?;
+        Ok(Self { s3, flavor, max_object_bytes: values.count("max_object_bytes"), object, collector })
+    }
+
+    async fn execute_minio(&self, operation: &str, values: &Values, data: Bytes) -> Result<Response, Failure> {
+        if operation == "list_buckets" {
+            let buckets = self.s3.buckets().await?;
+            let buckets = buckets.iter().map(|(name, created)| json!({"name": name, "creationDate": created}));
+            return Ok(Response::with_data(Value::from_iter(buckets).to_string()));
+        }
+        let bucket = self.s3.bucket(values.text("param1"))?;
+        let key = || values.text("param2");
+        match operation {
+            "make_bucket" => self.s3.create(&bucket).await.map(|_| Response::done()),
+            "bucket_exists" => Ok(Response::done().with_metadata("exist", self.s3.exists(&bucket).await?)),
+            "remove_bucket" => self.s3.delete_bucket(&bucket).await.map(|_| Response::done()),
+            "list_objects" => self.list_objects(&bucket).await,
+            "put" => self.s3.put(&bucket, key(), data).await.map(|_| Response::done()),
+            "get" => {
+                self.s3.get(&bucket, key(), self.max_object_bytes).await.map(|object| Response::with_data(object.body))
+            }
+            _ => self.s3.delete(&bucket, key()).await.map(|()| Response::done()),
+        }
+    }
+
+    async fn list_objects(&self, bucket: &Bucket) -> Result<Response, Failure> {
+        let (mut objects, mut token) = (Vec::new(), None);
+        loop {
+            let page = self.s3.list(bucket, "", token.as_deref()).await?;
+            objects.extend(page.contents.into_iter().map(|object| {
+                json!({
+                    "name": object.key,
+                    "etag": object.etag.unwrap_or_default().trim_matches('"'),
+                    "lastModified": object.last_modified,
+                    "size": object.size,
+                    "contentType": "",
+                    "storageClass": object.storage_class.unwrap_or_default(),
+                })
+            }));
+            if objects.len() > MAX_LISTED_OBJECTS {
+                return Err(Failure::permanent(format_args!("the bucket has more than {MAX_LISTED_OBJECTS} objects")));
+            }
+            token = page.next_continuation_token;
+            if token.is_none() {
+                return Ok(Response::with_data(Value::Array(objects).to_string()));
+            }
+        }
+    }
+
+    async fn execute_amazon(&self, operation: &str, values: &Values, data: Bytes) -> Result<Response, Failure> {
+        let json_response = |value: Value| Response::with_data(value.to_string());
+        if operation == "list_buckets" {
+            let buckets = self.s3.buckets().await?;
+            let buckets = buckets.iter().map(|(name, created)| json!({"Name": name, "CreationDate": created}));
+            return Ok(json_response(json!({"Buckets": Value::from_iter(buckets), "Owner": null})));
+        }
+        let name = values.text("bucket_name");
+        let bucket = self.s3.bucket(name)?;
+        match operation {
+            "list_bucket_items" => self.list_page(&bucket, values.optional("next_token")).await.map(json_response),
+            "create_bucket" => {
+                let created = self.s3.create(&bucket).await?;
+                Ok(json_response(json!({"Location": created.location()})))
+            }
+            "delete_bucket" => self.s3.delete_bucket(&bucket).await.map(|_| Response::done()),
+            "delete_all_items_from_bucket" => self.delete_all(&bucket).await.map(|()| Response::done()),
+            _ => self.execute_on_item(operation, values, &bucket, data).await,
+        }
+    }
+
+    async fn execute_on_item(
+        &self,
+        operation: &str,
+        values: &Values,
+        bucket: &Bucket,
+        data: Bytes,
+    ) -> Result<Response, Failure> {
+        let key = values.text("item_name");
+        match operation {
+            "upload_item" => {
+                let put = self.s3.put(bucket, key, data).await?;
+                let location = bucket.object_url(key);
+                let result =
+                    json!({"Location": location.as_str(), "VersionID": null, "UploadID": "", "ETag": put.etag()});
+                Ok(Response::with_data(result.to_string()))
+            }
+            "get_item" => {
+                let object = self.s3.get(bucket, key, self.max_object_bytes).await?;
+                Ok(Response::with_data(object.body).with_metadata("bucket", bucket.name()).with_metadata("key", key))
+            }
+            "copy_item" => self.s3.copy(bucket, key, values.text("copy_source")).await.map(|_| Response::done()),
+            _ => self.s3.delete(bucket, key).await.map(|()| Response::done()),
+        }
+    }
+
+    async fn list_page(&self, bucket: &Bucket, token: Option<&str>) -> Result<Value, Failure> {
+        let page = self.s3.list(bucket, "", token).await?;
+        let contents = page.contents.into_iter().map(|object| {
+            json!({
+                "Key": object.key,
+                "ETag": object.etag,
+                "LastModified": object.last_modified,
+                "Size": object.size,
+                "StorageClass": object.storage_class,
+            })
+        });
+        let contents = Value::from_iter(contents);
+        Ok(json!({
+            "Name": bucket.name(),
+            "KeyCount": contents.as_array().map(Vec::len),
+            "Contents": contents,
+            "IsTruncated": page.next_continuation_token.is_some(),
+            "NextContinuationToken": page.next_continuation_token,
+        }))
+    }
+
+    async fn delete_all(&self, bucket: &Bucket) -> Result<(), Failure> {
+        loop {
+            let page = self.s3.list(bucket, "", None).await?;
+            if page.contents.is_empty() {
+                return Ok(());
+            }
+            let mut deleted = FuturesUnordered::new();
+            for object in &page.contents {
+                if deleted.len() == DELETE_CONCURRENCY {
+                    deleted.try_next().await?;
+                }
+                deleted.push(self.s3.delete(bucket, &object.key));
+            }
+            deleted.try_collect::<()>().await?;
+        }
+    }
+}
+
+#[async_trait]
+impl Target for S3Target {
+    fn input_format(&self) -> InputFormat {
+        if self.object.is_some() { InputFormat::Messages } else { InputFormat::Requests }
+    }
+
+    async fn execute(&self, request: Request) -> Result<Response, Failure> {
+        if self.collector.is_some() {
+            return self.execute_batch(&[request]).await.into_single();
+        }
+        if let Some((bucket, key)) = &self.object {
+            let key = key.render(&request.message, escape_path_segment)?;
+            let put = self.s3.put(bucket, &key, request.data).await?;
+            return Ok(Response::done()
+                .with_metadata("result", "ok")
+                .with_metadata("key", key)
+                .with_metadata("etag", put.etag()));
+        }
+        let response = match self.flavor {
+            ApiFlavor::Minio => {
+                let (operation, values) = request.operation(MINIO_OPERATIONS, &[])?;
+                self.execute_minio(operation, &values, request.data).await
+            }
+            ApiFlavor::Amazon => {
+                let (operation, values) = request.operation(AWS_OPERATIONS, &[])?;
+                self.execute_amazon(operation, &values, request.data).await
+            }
+        };
+        Ok(response?.with_metadata("result", "ok"))
+    }
+
+    fn batching(&self) -> Batching {
+        self.collector.as_ref().map_or(Batching::NONE, |collector| collector.batching)
+    }
+
+    async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
+        let (Some(collector), Some((bucket, _))) = (&self.collector, &self.object) else {
+            return BatchOutcome::one_by_one(self, requests).await;
+        };
+        collector.write(requests, |key, lines| async move { self.s3.put(bucket, &key, lines).await.map(drop) }).await
+    }
+
+    async fn probe(&self) -> Result<(), Failure> {
+        self.s3.probe(self.object.as_ref().map(|(bucket, _)| bucket)).await
+    }
+}

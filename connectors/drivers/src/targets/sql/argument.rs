@@ -1,0 +1,177 @@
+//! The values for a statement's placeholders. Numbers keep the digits that were sent.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kubemq_connectors::template::{Extracted, MessagePart, unpaired_surrogate};
+use kubemq_connectors::{Failure, Message};
+use serde_json::value::RawValue;
+
+/// A value for a placeholder in a statement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::targets) enum Argument {
+    Null,
+    /// Arbitrary bytes: the body of a message.
+    Bytes(Bytes),
+    /// Text for the database to parse as the type that it needs, even if that is JSON.
+    Text(String),
+    /// A JSON value other than `null`, as it was written.
+    Json(String),
+    /// The values of one column for many rows.
+    Column(Vec<Argument>),
+}
+
+/// The type that the database needs for a parameter, as far as it affects how a value is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::targets) enum ParameterForm {
+    Scalar,
+    Bytes,
+    Json,
+    /// An array in PostgreSQL's text format.
+    Array,
+    /// A date and time in UTC, in a database that does not read RFC 3339.
+    UtcTime,
+    /// A date in such a database.
+    Date,
+    /// An integer or a bit, in a database that reads an empty string as 0.
+    #[cfg(feature = "mssql")]
+    Integer,
+    /// Any other type that such a database parses from text.
+    #[cfg(feature = "mssql")]
+    NonEmpty,
+}
+
+impl Argument {
+    /// Returns a part of a message.
+    pub(in crate::targets) fn of(part: &MessagePart, message: &Message) -> Result<Self, Failure> {
+        if *part == MessagePart::Body {
+            return Ok(Self::Bytes(message.body.clone()));
+        }
+        let argument = match part.extract(message)? {
+            Extracted::Missing => Self::Null,
+            Extracted::Text(text) => Self::Text(text.to_owned()),
+            Extracted::Json(json) => Self::Json(json.into_owned()),
+        };
+        argument.check_unicode(part)?;
+        Ok(argument)
+    }
+
+    /// Rejects a JSON string that cannot be decoded, and names its field.
+    pub(super) fn check_unicode(&self, field: impl std::fmt::Display) -> Result<(), Failure> {
+        match self {
+            Self::Json(json) if json.contains("\\u") && unquote(json).is_err() => Err(unpaired_surrogate(field)),
+            _ => Ok(()),
+        }
+    }
+
+    pub(in crate::targets) fn from_json(json: &str) -> Self {
+        if json == "null" { Self::Null } else { Self::Json(json.to_owned()) }
+    }
+
+    /// Converts one of a request's parameters. Its sender may pass a JSON document as a string.
+    pub(in crate::targets) fn from_parameter(json: &str) -> Self {
+        serde_json::from_str(json).map_or_else(|_| Self::from_json(json), Self::Text)
+    }
+
+    /// Returns about how many bytes are sent for the value.
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::Null => 0,
+            Self::Bytes(bytes) => bytes.len(),
+            Self::Text(text) | Self::Json(text) => text.len(),
+            Self::Column(values) => values.iter().map(Self::size).sum(),
+        }
+    }
+
+    /// Returns the value as bytes, or `None` for `null`.
+    pub(in crate::targets) fn bytes(&self) -> Result<Option<Vec<u8>>, sqlx::Error> {
+        match self {
+            Self::Bytes(bytes) => Ok(Some(bytes.to_vec())),
+            other => Ok(other.text(ParameterForm::Scalar)?.map(|text| text.into_owned().into_bytes())),
+        }
+    }
+
+    /// Returns the value as text for the database to parse, or `None` for `null`.
+    pub(in crate::targets) fn text(&self, form: ParameterForm) -> Result<Option<Cow<'_, str>>, sqlx::Error> {
+        Ok(Some(match self {
+            Self::Null => return Ok(None),
+            Self::Bytes(bytes) => std::str::from_utf8(bytes)
+                .map_err(|_| sqlx::Error::Encode("the body is not valid UTF-8, but its placeholder needs text".into()))?
+                .into(),
+            Self::Text(text) => text.into(),
+            Self::Json(json) if form == ParameterForm::Json => json.into(),
+            Self::Json(json) if form == ParameterForm::Array && json.starts_with('[') => array(json, 1)?.into(),
+            Self::Json(json) => unquote(json)?,
+            Self::Column(_) => return Err(sqlx::Error::Encode("several values cannot be sent as one".into())),
+        }))
+    }
+}
+
+/// Returns the members of a JSON object, or why the text is not one.
+pub(in crate::targets) fn members(json: &[u8]) -> Result<BTreeMap<String, &RawValue>, String> {
+    serde_json::from_slice(json).map_err(|error| match json.trim_ascii_start().first() {
+        Some(b'[') if error.is_data() => "it is an array".to_owned(),
+        None => "it is empty".to_owned(),
+        _ if error.is_data() => "it is a single value".to_owned(),
+        _ => error.to_string(),
+    })
+}
+
+/// PostgreSQL's maximum number of array dimensions.
+pub(super) const MAX_ARRAY_DIMENSIONS: usize = 6;
+
+/// Returns the text of a JSON string, and any other JSON value as it is.
+fn unquote(json: &str) -> Result<Cow<'_, str>, sqlx::Error> {
+    let Some(escaped) = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else { return Ok(json.into()) };
+    if !escaped.contains('\\') {
+        return Ok(escaped.into());
+    }
+    serde_json::from_str::<String>(json).map(Cow::Owned).map_err(|error| sqlx::Error::Encode(error.into()))
+}
+
+/// Converts a JSON array to a PostgreSQL array literal.
+fn array(json: &str, dimension: usize) -> Result<String, sqlx::Error> {
+    if dimension > MAX_ARRAY_DIMENSIONS {
+        return Err(sqlx::Error::Encode(format!("an array has more than {MAX_ARRAY_DIMENSIONS} dimensions").into()));
+    }
+    let items: Vec<&serde_json::value::RawValue> =
+        serde_json::from_str(json).map_err(|error| sqlx::Error::Encode(error.into()))?;
+    let items = items.into_iter().map(|item| match item.get() {
+        "null" => Ok("NULL".to_owned()),
+        inner if inner.starts_with('[') => array(inner, dimension + 1),
+        other => Ok(format!("\"{}\"", unquote(other)?.replace('\\', "\\\\").replace('"', "\\\""))),
+    });
+    Ok(format!("{{{}}}", items.collect::<Result<Vec<_>, _>>()?.join(",")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_values_are_sent_as_their_column_needs_them() {
+        let text = |json: &str, form| Argument::from_json(json).text(form).map(|text| text.map(Cow::into_owned));
+        for (json, form, expected) in [
+            ("1.234567890123456789", ParameterForm::Scalar, "1.234567890123456789"),
+            (r#""a\"b""#, ParameterForm::Scalar, "a\"b"),
+            (r#""é {a}""#, ParameterForm::Scalar, "é {a}"),
+            (r#""""#, ParameterForm::Scalar, ""),
+            (r#""5""#, ParameterForm::Json, r#""5""#),
+            (r#"[[1.10, null], ["a\"", "NULL"]]"#, ParameterForm::Array, r#"{{"1.10",NULL},{"a\"","NULL"}}"#),
+        ] {
+            assert_eq!(text(json, form).unwrap().as_deref(), Some(expected));
+        }
+        assert_eq!(text("null", ParameterForm::Json).unwrap(), None);
+        assert!(text(&format!("{}{}", "[".repeat(100_000), "]".repeat(100_000)), ParameterForm::Array).is_err());
+    }
+
+    #[test]
+    fn errors_use_the_terms_of_json_and_name_the_field() {
+        assert_eq!(members(b" [1]").unwrap_err(), "it is an array");
+        let message = Message { body: r#"{"half":"\ud83d","whole":"\ud83d\ude00"}"#.into(), ..Message::default() };
+        let of = |name| Argument::of(&MessagePart::parse(name).unwrap(), &message);
+        assert!(of("body.half").unwrap_err().to_string().starts_with("`body.half` is not valid Unicode"));
+        assert!(of("body.whole").is_ok());
+    }
+}

@@ -1,0 +1,186 @@
+//! The interface behind which the kinds of database differ.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::BoxFuture;
+use kubemq_connectors::Failure;
+use sqlx::error::DatabaseError;
+
+use super::argument::{Argument, ParameterForm};
+use super::rows::Rows;
+use super::text::{Placeholders, Quotes};
+
+/// Returns the password for a new connection, for servers whose passwords expire.
+pub(super) type PasswordSource = Box<dyn Fn() -> BoxFuture<'static, Result<String, sqlx::Error>> + Send + Sync>;
+
+/// A database server and the options for connecting to it.
+#[async_trait]
+pub(super) trait Database: Send + Sync + 'static {
+    fn quotes(&self) -> Quotes;
+
+    /// Returns where the server is, for error messages.
+    fn address(&self) -> String;
+
+    /// Opens a connection on which the server cancels any statement that runs longer than `timeout`.
+    async fn connect(&self, timeout: Duration) -> Result<Box<dyn Connection>, sqlx::Error>;
+
+    /// Returns the statements that begin a transaction.
+    fn begin(&self, isolation_level: Option<&str>) -> Vec<String>;
+
+    /// Returns the maximum number of values in one statement. The default is MySQL's limit for placeholders.
+    fn max_values(&self) -> usize {
+        65_535
+    }
+
+    /// Builds the statement that writes several rows.
+    fn insert(&self, insert: Insert<'_>) -> (Prepared, Vec<Argument>);
+
+    /// Returns whether an [`insert`](Self::insert) failed because a row conflicts with one that has another key, in a
+    /// database whose own message does not say so.
+    fn is_conflict_with_other_key(&self, _: &dyn DatabaseError) -> bool {
+        false
+    }
+
+    /// Classifies a server error.
+    fn classify(&self, error: &dyn DatabaseError) -> Cause;
+}
+
+/// What caused a server error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The statement or a value can never be accepted.
+    Invalid,
+    /// The server rejected the statement for now, or for an unknown reason.
+    Rejected,
+    /// The statement ran too long, or waited too long for a lock.
+    TimedOut,
+    /// The statement lacks a privilege or an index, whatever its values are.
+    Setup,
+    /// The server is down, full or read-only.
+    Outage,
+}
+
+#[async_trait]
+pub(super) trait Connection: Send + 'static {
+    async fn ping(&mut self) -> Result<(), sqlx::Error>;
+
+    async fn close(self: Box<Self>) -> Result<(), sqlx::Error>;
+
+    /// Drops the prepared statements, whose types may be out of date.
+    async fn clear_statements(&mut self) -> Result<(), sqlx::Error>;
+
+    /// Has the server check a statement, and rewrites it with the server's own placeholders.
+    async fn describe(&mut self, statement: &Placeholders) -> Result<Prepared, sqlx::Error>;
+
+    async fn describe_table(&mut self, table: &str) -> Result<TableSchema, sqlx::Error>;
+
+    /// Runs one statement and returns the number of affected rows. Its rows are added to `rows`, if that is given.
+    async fn run(
+        &mut self,
+        statement: &Prepared,
+        arguments: &[Argument],
+        rows: Option<&mut Rows>,
+    ) -> Result<u64, sqlx::Error>;
+}
+
+/// A statement with the server's own placeholders.
+#[derive(Clone, Debug)]
+pub(super) struct Prepared {
+    pub(super) sql: Arc<str>,
+    pub(super) parameter_forms: Arc<[ParameterForm]>,
+    /// Whether it is reused, so that keeping it prepared pays off.
+    pub(super) is_persistent: bool,
+}
+
+impl Prepared {
+    pub(super) fn plain(sql: &str) -> Self {
+        Self { sql: sql.into(), parameter_forms: Arc::default(), is_persistent: false }
+    }
+}
+
+/// What the database says about a table.
+pub(super) struct TableSchema {
+    pub(super) columns: Vec<Column>,
+    /// `None` if they are unknown, or if the database itself checks the key of an upsert.
+    pub(super) unique_indexes: Option<Vec<UniqueIndex>>,
+    /// Whether a statement that fails leaves no rows behind.
+    pub(super) is_transactional: bool,
+}
+
+#[derive(Default)]
+pub(super) struct UniqueIndex {
+    pub(super) columns: Vec<String>,
+    /// Whether it covers only the first characters of a column.
+    pub(super) has_prefix: bool,
+}
+
+/// A column of a table.
+#[derive(Debug)]
+pub(super) struct Column {
+    pub(super) name: String,
+    pub(super) form: ParameterForm,
+    /// The cast from a parameter to its type, if the database needs one.
+    pub(super) cast: String,
+    /// Whether the database computes its value.
+    pub(super) is_generated: bool,
+}
+
+/// Rows that have values for the same columns.
+pub(super) struct Insert<'a> {
+    pub(super) table: &'a str,
+    pub(super) columns: Vec<&'a Column>,
+    /// The columns of the unique key on which rows may conflict; empty if a conflict is an error.
+    pub(super) key: Vec<&'a Column>,
+    /// The columns that a conflict overwrites; empty to keep the existing row.
+    pub(super) updated: Vec<&'a Column>,
+    /// Whether a row can conflict only with one that has the same key.
+    pub(super) conflicts_only_on_key: bool,
+    pub(super) rows: Vec<Vec<Argument>>,
+}
+
+/// Joins a piece of SQL for each column with commas.
+pub(super) fn list(columns: &[&Column], piece: impl Fn(usize, &Column) -> String) -> String {
+    columns.iter().enumerate().map(|(index, column)| piece(index, column)).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns an error's message, with the server's code.
+pub(crate) fn describe_error(error: &sqlx::Error) -> String {
+    match error {
+        sqlx::Error::Database(error) => match error.code() {
+            Some(code) => format!("{} ({code})", error.message()),
+            None => error.message().to_owned(),
+        },
+        sqlx::Error::Io(error) => error.to_string(),
+        sqlx::Error::Encode(error) | sqlx::Error::Decode(error) => error.to_string(),
+        other => other.to_string(),
+    }
+}
+
+/// Returns what caused any error of the driver.
+pub(super) fn cause(database: &dyn Database, error: &sqlx::Error) -> Cause {
+    match error {
+        sqlx::Error::Database(error) => database.classify(error.as_ref()),
+        sqlx::Error::Encode(_)
+        | sqlx::Error::Decode(_)
+        | sqlx::Error::InvalidArgument(_)
+        | sqlx::Error::TypeNotFound { .. }
+        | sqlx::Error::ColumnDecode { .. } => Cause::Invalid,
+        // Other errors concern the connection, or driver state that is discarded with it.
+        _ => Cause::Outage,
+    }
+}
+
+/// Converts a driver error to a failure. `is_configured` says whether the SQL comes from the binding, in which case no
+/// message is at fault for it.
+pub(super) fn failure(database: &dyn Database, error: &sqlx::Error, is_configured: bool) -> Failure {
+    let text = describe_error(error);
+    match cause(database, error) {
+        Cause::Invalid => Failure::permanent(text),
+        Cause::Setup if is_configured => Failure::unavailable(text),
+        Cause::Rejected | Cause::Setup => Failure::retryable(text),
+        Cause::TimedOut => Failure::ambiguous(text),
+        Cause::Outage => Failure::unavailable(format_args!("the database at {}: {text}", database.address())),
+    }
+}

@@ -1,0 +1,144 @@
+//! A bounded pool of connections.
+//!
+//! The driver's own pool pings each returned connection, which costs as much as a short statement, and it reports a
+//! failure to connect as a timeout without its cause.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kubemq_connectors::{Failure, Values};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::driver::{Database, describe_error};
+use super::session::{Session, no_response};
+
+/// How long a connection is assumed to be alive without a ping.
+const PING_AFTER_IDLE: Duration = Duration::from_secs(1);
+/// Timeout for connecting, pinging and closing, so that a sender learns promptly that the database is down.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait before connecting again to a server that is starting or has no free connection.
+const CONNECT_BACKOFF: Duration = Duration::from_millis(100);
+/// An unused connection is closed after this long.
+const MAX_IDLE: Duration = Duration::from_secs(600);
+/// The longest interval between two checks for expired connections.
+const MAX_EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
+
+pub(super) struct Pool {
+    pub(super) database: Box<dyn Database>,
+    permits: Semaphore,
+    /// The unused connections, the most recently used last.
+    idle: Arc<Mutex<Vec<Session>>>,
+    lifetime: Duration,
+    timeout: Duration,
+    /// Closes expired connections until the pool is dropped.
+    _expiry: JoinSet<()>,
+}
+
+/// A borrowed connection. Unless it is [released](Pool::release) it is closed, which rolls back anything in progress.
+pub(super) struct Lease<'a> {
+    pub(super) session: Session,
+    _permit: SemaphorePermit<'a>,
+}
+
+impl Pool {
+    /// Creates a pool, which connects on the first request.
+    pub(super) fn new(database: Box<dyn Database>, values: &Values) -> Self {
+        let (idle, lifetime) = (Arc::default(), values.seconds("connection_max_lifetime_seconds"));
+        let mut expiry = JoinSet::new();
+        expiry.spawn(close_expired(Arc::clone(&idle), lifetime));
+        let permits = Semaphore::new(values.count("max_open_connections"));
+        Self { database, permits, idle, lifetime, timeout: values.seconds("timeout_seconds"), _expiry: expiry }
+    }
+
+    /// Waits for a connection. Requests take turns in the order in which they arrive.
+    pub(super) async fn lease(&self) -> Result<Lease<'_>, Failure> {
+        let Ok(Ok(permit)) = tokio::time::timeout(self.timeout, self.permits.acquire()).await else {
+            return Err(Failure::unavailable(format_args!(
+                "all connections to the database at {} were busy for {} s; raise `max_open_connections`",
+                self.database.address(),
+                self.timeout.as_secs()
+            )));
+        };
+        let timeout = CONNECT_TIMEOUT.min(self.timeout);
+        let mut first_rejection = None;
+        let error = loop {
+            if let Some(session) = self.take_idle(timeout).await {
+                return Ok(Lease { session, _permit: permit });
+            }
+            let error = match tokio::time::timeout(timeout, self.database.connect(self.timeout)).await {
+                Ok(Ok(connection)) => {
+                    return Ok(Lease { session: Session::new(connection, self.timeout), _permit: permit });
+                }
+                Ok(Err(error)) => error,
+                Err(_) => no_response(timeout),
+            };
+            let is_transient = error.as_database_error().is_some_and(|error| error.is_transient_in_connect_phase());
+            if !is_transient || first_rejection.get_or_insert_with(Instant::now).elapsed() > timeout {
+                break error;
+            }
+            tokio::time::sleep(CONNECT_BACKOFF).await;
+        };
+        let (address, cause) = (self.database.address(), describe_error(&error));
+        Err(Failure::unavailable(format_args!("cannot connect to the database at {address}: {cause}")))
+    }
+
+    async fn take_idle(&self, timeout: Duration) -> Option<Session> {
+        loop {
+            let mut session = self.idle.lock().pop()?;
+            if session.opened_at.elapsed() >= self.lifetime {
+                close(vec![session]).await;
+            } else if session.used_at.elapsed() < PING_AFTER_IDLE
+                || matches!(tokio::time::timeout(timeout, session.connection.ping()).await, Ok(Ok(())))
+            {
+                return Some(session);
+            } else {
+                self.discard_idle();
+            }
+        }
+    }
+
+    /// Returns a connection that has no transaction open and no setting changed.
+    pub(super) fn release(&self, mut lease: Lease<'_>) {
+        lease.session.used_at = Instant::now();
+        self.idle.lock().push(lease.session);
+    }
+
+    /// Closes a connection that works but must not be reused.
+    pub(super) async fn retire(&self, lease: Lease<'_>) {
+        close(vec![lease.session]).await;
+    }
+
+    /// Drops the unused connections. If one is broken or leads to a standby, the others probably are too.
+    pub(super) fn discard_idle(&self) {
+        self.idle.lock().clear();
+    }
+
+    pub(super) async fn close(&self) {
+        let idle = std::mem::take(&mut *self.idle.lock());
+        close(idle).await;
+    }
+}
+
+async fn close_expired(idle: Arc<Mutex<Vec<Session>>>, lifetime: Duration) {
+    loop {
+        tokio::time::sleep((lifetime / 4).min(MAX_EXPIRY_INTERVAL)).await;
+        let has_expired =
+            |session: &mut Session| session.opened_at.elapsed() >= lifetime || session.used_at.elapsed() >= MAX_IDLE;
+        let expired: Vec<Session> = idle.lock().extract_if(.., has_expired).collect();
+        close(expired).await;
+    }
+}
+
+async fn close(sessions: Vec<Session>) {
+    let mut closing = Vec::with_capacity(sessions.len());
+    for session in sessions {
+        closing.push(session.connection.close());
+    }
+    if tokio::time::timeout(CONNECT_TIMEOUT, join_all(closing)).await.is_err() {
+        tracing::debug!("timed out closing connections to an unresponsive database; abandoning them");
+    }
+}

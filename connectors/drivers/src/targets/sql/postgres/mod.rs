@@ -1,0 +1,235 @@
+//! PostgreSQL and other databases that use its protocol.
+
+mod connection;
+mod options;
+mod values;
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::FutureExt as _;
+use kubemq_connectors::{Failure, Field, KindInfo, Operation, Settings, Target, TargetKind, Values};
+use sqlx::error::DatabaseError;
+use sqlx::postgres::{PgConnectOptions, PgDatabaseError};
+
+use self::connection::Connector;
+use super::argument::{Argument, ParameterForm};
+use super::driver::{Cause, Column, Connection, Database, Insert, Prepared, list};
+use super::target::Sql;
+use super::text::Quotes;
+use super::{EXEC, IGNORED, NOTES, OPERATIONS, QUERY, fields};
+
+const CONNECTION: Field = Field::text(
+    "connection",
+    "the connection string: `postgres://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=verify-full`, or `host=… user=…` \
+     pairs",
+)
+.required()
+.secret()
+.example("postgres://postgres:secret@localhost:5432/postgres");
+
+/// The size of the values in one slice of a batch. For much larger arrays the server gets fresh memory from its kernel
+/// in every statement: 500 rows of 1 KiB caused 633 page faults in one slice, and 143 in ten.
+const SLICE_BYTES: usize = 64 << 10;
+/// Maximum number of arrays in a statement with several slices.
+const MAX_ARRAYS: usize = 256;
+
+/// PostgreSQL.
+pub const POSTGRES: TargetKind = TargetKind {
+    about: KindInfo {
+        name: "stores.postgres",
+        about: "Runs SQL in PostgreSQL.",
+        fields: &fields(CONNECTION),
+        ignored: IGNORED,
+        tested_with: "PostgreSQL 15, directly and through PgBouncer 1.18",
+        notes: NOTES,
+        example: "connection: postgres://postgres:secret@localhost:5432/postgres\n\
+                  statement: INSERT INTO orders (id, body) VALUES (:message_id, :body) ON CONFLICT (id) DO NOTHING",
+        ..KindInfo::DEFAULTS
+    },
+    operations: OPERATIONS,
+    connect: |settings| async move { create(&settings, OPERATIONS, true) }.boxed(),
+};
+
+/// CockroachDB.
+pub const COCKROACHDB: TargetKind = TargetKind {
+    about: KindInfo {
+        name: "stores.cockroachdb",
+        about: "Runs SQL in CockroachDB. If the database asks for a transaction to be retried, it is tried up to ten \
+             times.",
+        tested_with: "PostgreSQL 15, which uses the same protocol",
+        example: "connection: postgres://root@localhost:26257/defaultdb?sslmode=disable\n\
+                  statement: UPSERT INTO orders (id, body) VALUES (:message_id, :body)",
+        ..POSTGRES.about
+    },
+    operations: OPERATIONS,
+    connect: |settings| async move { create(&settings, OPERATIONS, false) }.boxed(),
+};
+
+const CRATEDB_OPERATIONS: &[Operation] = &[QUERY, EXEC];
+
+/// CrateDB.
+pub const CRATE: TargetKind = TargetKind {
+    about: KindInfo {
+        name: "stores.crate",
+        about: "Runs SQL in CrateDB, which has no transactions. New rows become visible after `REFRESH TABLE`.",
+        tested_with: "PostgreSQL 15, which uses the same protocol",
+        example: "connection: postgres://crate@localhost:5432/doc\n\
+                  statement: INSERT INTO orders (id, body) VALUES (:message_id, :body) ON CONFLICT (id) DO NOTHING",
+        ..POSTGRES.about
+    },
+    operations: CRATEDB_OPERATIONS,
+    connect: |settings| async move { create(&settings, CRATEDB_OPERATIONS, false) }.boxed(),
+};
+
+fn create(
+    settings: &Settings,
+    operations: &'static [Operation],
+    is_postgres: bool,
+) -> Result<Box<dyn Target>, Failure> {
+    let connector = Connector::new(options::read(&settings.values)?, is_postgres);
+    Sql::create(settings, operations, Box::new(Postgres(connector)))
+}
+
+/// Creates a target that gets a new password for each connection. `connection` has the other options.
+#[cfg(feature = "aws")]
+pub(super) fn with_passwords(
+    settings: &Settings,
+    connection: &Values,
+    passwords: super::driver::PasswordSource,
+) -> Result<Box<dyn Target>, Failure> {
+    let mut connector = Connector::new(options::read(connection)?, true);
+    connector.passwords = Some(passwords);
+    Sql::create(settings, OPERATIONS, Box::new(Postgres(connector)))
+}
+
+/// Reads a binding's `connection` and `ca_cert`.
+pub(crate) fn postgres_options(values: &Values) -> Result<PgConnectOptions, Failure> {
+    Ok(options::read(values)?.driver)
+}
+
+struct Postgres(Connector);
+
+#[async_trait]
+impl Database for Postgres {
+    fn quotes(&self) -> Quotes {
+        Quotes::Postgres
+    }
+
+    fn address(&self) -> String {
+        let options = &self.0.options.driver;
+        let host = options.get_socket().map_or_else(|| options.get_host().into(), |socket| socket.to_string_lossy());
+        format!("{host}:{}", options.get_port())
+    }
+
+    async fn connect(&self, timeout: Duration) -> Result<Box<dyn Connection>, sqlx::Error> {
+        self.0.connect(timeout).await
+    }
+
+    fn begin(&self, isolation_level: Option<&str>) -> Vec<String> {
+        vec![match isolation_level {
+            None => "BEGIN".into(),
+            Some(level) => format!("BEGIN ISOLATION LEVEL {}", level.replace('_', " ")),
+        }]
+    }
+
+    /// Each column is sent as one array or a few, so that there are few different statements to prepare.
+    fn insert(&self, Insert { table, columns, key, updated, rows, .. }: Insert<'_>) -> (Prepared, Vec<Argument>) {
+        let name = |_: usize, column: &Column| format!("\"{}\"", column.name.replace('"', "\"\""));
+        let slices = if self.0.is_postgres { slices(&rows, columns.len()) } else { 1 };
+        let mut sql = format!(
+            "INSERT INTO {table} ({}) SELECT {} FROM {} AS batch ({})",
+            list(&columns, name),
+            list(&columns, |index, column| format!("c{index}::{}", column.cast)),
+            unnest(&columns, slices),
+            list(&columns, |index, _| format!("c{index}")),
+        );
+        if !key.is_empty() {
+            let assignments = list(&updated, |index, column| format!("{0} = excluded.{0}", name(index, column)));
+            let action = if updated.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {assignments}") };
+            sql.push_str(&format!(" ON CONFLICT ({}) DO {action}", list(&key, name)));
+        }
+        let slice_rows = rows.len().div_ceil(slices);
+        let mut arrays: Vec<Vec<Argument>> =
+            (0..slices * columns.len()).map(|_| Vec::with_capacity(slice_rows)).collect();
+        for (index, row) in rows.into_iter().enumerate() {
+            let slice = arrays.iter_mut().skip(index / slice_rows * columns.len());
+            slice.zip(row).for_each(|(array, value)| array.push(value));
+        }
+        let parameter_forms = columns.iter().map(|column| column.form).cycle().take(arrays.len()).collect();
+        let prepared = Prepared { sql: sql.into(), parameter_forms, is_persistent: true };
+        (prepared, arrays.into_iter().map(Argument::Column).collect())
+    }
+
+    fn classify(&self, error: &dyn DatabaseError) -> Cause {
+        let routine = error.try_downcast_ref::<PgDatabaseError>().and_then(PgDatabaseError::routine);
+        cause(error.code().as_deref().unwrap_or_default(), routine.unwrap_or_default())
+    }
+}
+
+/// Returns into how many slices to divide rows. It is a power of two, to limit the number of different statements.
+fn slices(rows: &[Vec<Argument>], columns: usize) -> usize {
+    let bytes: usize = rows.iter().flatten().map(Argument::size).sum();
+    let wanted = bytes.div_ceil(SLICE_BYTES).next_power_of_two();
+    let slices = wanted.min(MAX_ARRAYS / columns.max(1)).min(rows.len()).max(1);
+    1 << slices.ilog2()
+}
+
+/// Returns the expression that turns the arrays of all slices into rows, in order.
+fn unnest(columns: &[&Column], slices: usize) -> String {
+    let array = |index: usize, column: &Column| {
+        format!("${}::{}", index + 1, if column.form == ParameterForm::Bytes { "bytea[]" } else { "text[]" })
+    };
+    if slices == 1 {
+        return format!("unnest({})", list(columns, array));
+    }
+    // Unlike in `FROM`, the server does not copy the rows into a temporary store here.
+    let select = |slice: usize| {
+        let values = list(columns, |index, column| format!("unnest({})", array(slice * columns.len() + index, column)));
+        format!("SELECT {values}")
+    };
+    format!("({})", (0..slices).map(select).collect::<Vec<_>>().join(" UNION ALL "))
+}
+
+/// Classifies a server error by its SQLSTATE (PostgreSQL manual, appendix A).
+fn cause(code: &str, routine: &str) -> Cause {
+    match code {
+        // The server is a read-only standby, as after a failover.
+        "25006" => Cause::Outage,
+        "57014" | "55P03" => Cause::TimedOut,
+        // A row that violates a security policy has the same code as a missing privilege.
+        "42501" if routine == "aclcheck_error" => Cause::Setup,
+        // `ON CONFLICT` without a matching unique index.
+        "42P10" => Cause::Setup,
+        "42601" | "42804" | "42P18" | "42883" => Cause::Invalid,
+        _ => match code.get(..2).unwrap_or_default() {
+            // Connection, authentication or an unknown database; out of connections or disk; a shutdown; server I/O
+            // errors.
+            "08" | "28" | "3D" | "53" | "57" | "58" => Cause::Outage,
+            // A value that is invalid for its type, or an unsupported feature.
+            "22" | "0A" => Cause::Invalid,
+            _ => Cause::Rejected,
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_are_classified() {
+        for (codes, expected) in [
+            ("08006 28P01 28000 3D000 53300 53100 57P01 57P02 57P03 58030 25006", Cause::Outage),
+            ("22P02 22021 22003 42601 42804 42883 0A000", Cause::Invalid),
+            ("23505 23503 23502 40001 40P01 42P01 42501 P0001 XX000", Cause::Rejected),
+            ("57014 55P03", Cause::TimedOut),
+            ("42P10", Cause::Setup),
+        ] {
+            for code in codes.split(' ') {
+                assert_eq!(cause(code, ""), expected, "{code}");
+            }
+        }
+        assert_eq!(cause("42501", "aclcheck_error"), Cause::Setup);
+    }
+}

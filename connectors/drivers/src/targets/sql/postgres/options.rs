@@ -1,0 +1,215 @@
+//! Parses the two common formats of a PostgreSQL connection string.
+
+use std::net::IpAddr;
+use std::str::FromStr;
+
+use kubemq_connectors::{Failure, Values};
+use sqlx::ConnectOptions as _;
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+
+/// Parameters of libpq, and hints for other drivers, that change nothing here. The binding has its own timeouts.
+const IGNORED: &[&str] = &[
+    "client_encoding",
+    "connect_timeout",
+    "fallback_application_name",
+    "gssdelegation",
+    "gsslib",
+    "keepalives",
+    "keepalives_count",
+    "keepalives_idle",
+    "keepalives_interval",
+    "krbsrvname",
+    "load_balance_hosts",
+    "pgbouncer",
+    "sslcompression",
+    "sslnegotiation",
+    "sslsni",
+    "tcp_user_timeout",
+];
+
+/// Parameters of libpq that cannot be ignored, each with the values that demand nothing.
+const UNSUPPORTED: &[(&str, &[&str])] = &[
+    ("channel_binding", &["disable", "prefer"]),
+    ("gssencmode", &["disable", "prefer"]),
+    ("passfile", &[]),
+    ("replication", &["false", "off", "no", "0"]),
+    ("require_auth", &[]),
+    ("requirepeer", &[]),
+    ("requiressl", &["0"]),
+    ("service", &[]),
+    ("ssl_max_protocol_version", &["TLSv1.3"]),
+    ("ssl_min_protocol_version", &["TLSv1", "TLSv1.1", "TLSv1.2"]),
+    ("sslcertmode", &["allow"]),
+    ("sslcrl", &[]),
+    ("sslcrldir", &[]),
+    ("sslpassword", &[]),
+    ("target_session_attrs", &["any", "prefer-standby"]),
+];
+
+#[derive(Debug)]
+pub(super) struct Options {
+    pub(super) driver: PgConnectOptions,
+    /// Whether a read-only server is rejected.
+    pub(super) must_be_writable: bool,
+}
+
+/// Reads a binding's `connection` and `ca_cert`.
+pub(super) fn read(values: &Values) -> Result<Options, Failure> {
+    let invalid =
+        |reason: &dyn std::fmt::Display| Failure::permanent(format_args!("`connection` is invalid: {reason}"));
+    let text = values.text("connection").trim();
+    let (mut options, pairs) = if text.contains("://") {
+        let (address, query) = text.split_once('?').unwrap_or((text, ""));
+        let options = PgConnectOptions::from_str(address).map_err(|error| invalid(&error))?;
+        (options, form_urlencoded::parse(query.as_bytes()).into_owned().collect())
+    } else {
+        (PgConnectOptions::new_without_pgpass(), pairs(text).map_err(|error| invalid(&error))?)
+    };
+    let (mut mode, mut must_be_writable) = (None, false);
+    for (name, value) in pairs {
+        options = match name.as_str() {
+            "host" if value.starts_with('/') => options.socket(value),
+            "host" => options.host(&value),
+            "port" => options.port(value.parse().map_err(|_| invalid(&"`port` is not a valid port number"))?),
+            "user" => options.username(&value),
+            "password" => options.password(&value),
+            "dbname" => options.database(&value),
+            "application_name" => options.application_name(&value),
+            "hostaddr" => {
+                options.hostaddr(value.parse::<IpAddr>().map_err(|_| invalid(&"`hostaddr` is not an IP address"))?)
+            }
+            "options" => options.options(settings(&value).map_err(|error| invalid(&error))?),
+            "target_session_attrs" if value == "read-write" || value == "primary" => {
+                must_be_writable = true;
+                options
+            }
+            // The system's CA certificates are always trusted.
+            "sslrootcert" if value == "system" => {
+                mode = mode.or(Some(PgSslMode::VerifyFull));
+                options
+            }
+            "sslrootcert" => options.ssl_root_cert(value),
+            "sslcert" => options.ssl_client_cert(value),
+            "sslkey" => options.ssl_client_key(value),
+            "sslmode" => {
+                mode = Some(PgSslMode::from_str(&value).map_err(|error| invalid(&error))?);
+                options
+            }
+            other if IGNORED.contains(&other) => options,
+            other => match UNSUPPORTED.iter().find(|(known, _)| *known == other) {
+                Some((_, harmless)) if value.is_empty() || harmless.contains(&value.as_str()) => options,
+                Some((_, [])) => return Err(invalid(&format_args!("`{other}` is not supported; remove it"))),
+                Some((_, harmless)) => {
+                    let harmless = harmless.join(", ");
+                    return Err(invalid(&format_args!(
+                        "this value of `{other}` is not supported; use one of: {harmless}"
+                    )));
+                }
+                // Anything else is a session setting, such as `search_path`.
+                None => options.options([(other, value)]),
+            },
+        };
+    }
+    if let Some(certificates) = values.optional("ca_cert") {
+        options = options.ssl_root_cert_from_pem(certificates.as_bytes().to_vec());
+        mode = mode.or(Some(PgSslMode::VerifyFull));
+    }
+    let driver = options.ssl_mode(mode.unwrap_or(PgSslMode::Prefer)).disable_statement_logging();
+    Ok(Options { driver, must_be_writable })
+}
+
+/// Parses the parameter `options`: `-c name=value --name=value`, in which a backslash escapes a space.
+fn settings(text: &str) -> Result<Vec<(String, String)>, &'static str> {
+    let text = text.replace("\\\\", "\u{1}").replace("\\ ", "\0");
+    let words = text.split_whitespace().filter(|word| *word != "-c");
+    let setting = |word: &str| {
+        let word = word.strip_prefix("--").or_else(|| word.strip_prefix("-c")).unwrap_or(word);
+        let (name, value) = word.split_once('=').ok_or("`options` is not of the form `-c name=value`")?;
+        Ok((name.to_owned(), value.replace('\0', " ").replace('\u{1}', "\\")))
+    };
+    words.map(setting).collect()
+}
+
+/// Parses `name=value name='other value'`.
+fn pairs(text: &str) -> Result<Vec<(String, String)>, &'static str> {
+    let (mut pairs, mut rest) = (Vec::new(), text);
+    while !rest.is_empty() {
+        let (name, after) =
+            rest.split_once('=').ok_or("it is neither a URL nor a list of pairs such as `host=localhost`")?;
+        let after = after.trim_start();
+        let (quoted, mut value, mut end) = (after.starts_with('\''), String::new(), after.len());
+        let mut characters = after.char_indices().skip(usize::from(quoted));
+        while let Some((at, character)) = characters.next() {
+            match character {
+                '\\' => value.extend(characters.next().map(|(_, escaped)| escaped)),
+                '\'' if quoted => {
+                    end = at + 1;
+                    break;
+                }
+                blank if !quoted && blank.is_whitespace() => {
+                    end = at;
+                    break;
+                }
+                other => value.push(other),
+            }
+        }
+        pairs.push((name.trim().to_owned(), value));
+        rest = after[end..].trim_start();
+    }
+    Ok(pairs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kubemq_connectors::Field;
+
+    fn read(connection: &str, ca: &str) -> Result<PgConnectOptions, String> {
+        const FIELDS: &[Field] = &[Field::text("connection", ""), Field::text("ca_cert", "")];
+        let values = Values::check(&[FIELDS], [("connection", connection), ("ca_cert", ca)]).unwrap();
+        super::read(&values).map(|options| options.driver).map_err(|failure| failure.to_string())
+    }
+
+    #[test]
+    fn url_and_pairs_are_equivalent() {
+        for text in [
+            "postgres://u:p%27w@h:5433/d?sslmode=disable&search_path=a&connect_timeout=3",
+            "host=h port=5433  user = u password='p\\'w' dbname=d sslmode=disable search_path=a",
+        ] {
+            let options = read(text, "").unwrap();
+            assert_eq!((options.get_host(), options.get_port(), options.get_username()), ("h", 5433, "u"));
+            assert_eq!((options.get_database(), options.get_options()), (Some("d"), Some("-c search_path=a")));
+            assert!(matches!(options.get_ssl_mode(), PgSslMode::Disable));
+            assert_eq!(options.to_url_lossy().password(), Some("p%27w"));
+        }
+    }
+
+    #[test]
+    fn client_parameters_never_reach_the_server() {
+        let harmless = "channel_binding=prefer&target_session_attrs=read-write&keepalives_idle=30&gssencmode=disable";
+        assert_eq!(read(&format!("postgres://h?{harmless}"), "").unwrap().get_options(), None);
+        let options = read("postgres://h?options=-c%20search_path%3Da%20--b%3Dx%5C%20y", "").unwrap();
+        assert_eq!(options.get_options(), Some("-c search_path=a -c b=x\\ y"));
+        for demanding in ["channel_binding=require", "sslcrl=a", "target_session_attrs=standby"] {
+            let error = read(&format!("postgres://h?{demanding}"), "").unwrap_err();
+            assert!(error.contains("is not supported"), "{error}");
+        }
+    }
+
+    #[test]
+    fn ca_cert_enables_verification_by_default() {
+        assert!(matches!(read("postgres://h", "pem").unwrap().get_ssl_mode(), PgSslMode::VerifyFull));
+        assert!(matches!(read("postgres://h?sslmode=require", "pem").unwrap().get_ssl_mode(), PgSslMode::Require));
+    }
+
+    #[test]
+    fn parse_errors_do_not_reveal_the_password() {
+        for text in
+            ["postgres://u:secret@h:port/", "secret", "host=h password=secret port=x", "postgres://h?sslmode=secret1"]
+        {
+            let error = read(text, "").unwrap_err();
+            assert!(error.starts_with("`connection` is invalid"), "{error}");
+            assert!(!error.contains("secret") || text.contains("secret1"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The `table` mode: maps messages to rows, so that one statement can write many.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kubemq_connectors::template::MessagePart;
+use kubemq_connectors::{Failure, Field, Message, Settings};
+
+use super::argument::{Argument, ParameterForm, members};
+use super::driver::{Column, Insert, TableSchema, UniqueIndex};
+
+/// No database allows a longer name for a column.
+const MAX_COLUMN_NAME_BYTES: usize = 256;
+
+pub(super) const TABLE: Field = Field::text(
+    "table",
+    "instead of `statement`: the table that gets a row for each message, written as in SQL. Messages that are waiting \
+     are written with one statement",
+)
+.example("orders");
+pub(super) const COLUMNS: Field = Field::map(
+    "columns",
+    "with `table`: the part of the message for each column, named like the placeholders of `statement`. By default, \
+     each field of the JSON body goes into the column of the same name, and other fields are ignored",
+)
+.example(r#"{"id": "message_id", "total": "body.total"}"#);
+pub(super) const KEY: Field =
+    Field::list("key", "with `table`: the columns of a unique key, for messages whose row may already exist")
+        .example("id");
+pub(super) const ON_CONFLICT: Field = Field::choice(
+    "on_conflict",
+    &["update", "ignore"],
+    "with `key`: whether a message overwrites the existing row, or leaves it as it is",
+)
+.default("update");
+
+/// A message's values by field or column name.
+pub(super) type Row = BTreeMap<String, Argument>;
+
+pub(super) struct Table {
+    binding: Arc<str>,
+    pub(super) name: String,
+    /// The configured columns; empty if the fields of the body name them.
+    mapping: Vec<(String, MessagePart)>,
+    key: Vec<String>,
+    overwrites: bool,
+    has_logged_ignored_field: AtomicBool,
+}
+
+impl Table {
+    /// Reads a binding's settings. Returns `None` if they have no `table`.
+    pub(super) fn read(settings: &Settings) -> Result<Option<Self>, Failure> {
+        let values = &settings.values;
+        for (field, needed) in [(COLUMNS, TABLE), (KEY, TABLE), (ON_CONFLICT, KEY)] {
+            if values.has(field.name) && !values.has(needed.name) {
+                return Err(Failure::permanent(format_args!(
+                    "`{}` has no effect without `{}`",
+                    field.name, needed.name
+                )));
+            }
+        }
+        let Some(name) = values.optional(TABLE.name) else { return Ok(None) };
+        let mapping = values.map(COLUMNS.name).into_iter().map(|(column, part)| {
+            let part = MessagePart::parse(part.trim_matches([':', '{', '}', ' ']));
+            Ok((column, part.map_err(|failure| failure.with_context("`columns`"))?))
+        });
+        Ok(Some(Self {
+            binding: Arc::clone(&settings.binding),
+            name: name.to_owned(),
+            mapping: mapping.collect::<Result<_, Failure>>()?,
+            key: values.list(KEY.name).into_iter().map(str::to_owned).collect(),
+            overwrites: values.text(ON_CONFLICT.name) == "update",
+            has_logged_ignored_field: AtomicBool::new(false),
+        }))
+    }
+
+    /// Extracts a message's values.
+    pub(super) fn row(&self, message: &Message) -> Result<Row, Failure> {
+        if !self.mapping.is_empty() {
+            return self
+                .mapping
+                .iter()
+                .map(|(column, part)| Ok((column.clone(), Argument::of(part, message)?)))
+                .collect();
+        }
+        let fields = members(&message.body)
+            .map_err(|error| Failure::permanent(format_args!("the body is not a JSON object: {error}")))?;
+        Ok(fields.into_iter().map(|(name, json)| (name, Argument::from_json(json.get()))).collect())
+    }
+
+    /// Returns the fields that have no column, but could get one.
+    pub(super) fn unknown_fields<'a>(schema: &TableSchema, rows: &'a [Row]) -> BTreeSet<&'a str> {
+        let mut fields: BTreeSet<&str> = BTreeSet::new();
+        fields.extend(rows.iter().flat_map(Row::keys).map(String::as_str));
+        fields.retain(|name| name.len() <= MAX_COLUMN_NAME_BYTES && column_index(&schema.columns, name).is_none());
+        fields
+    }
+
+    /// Checks that the key has a unique index, and returns whether rows can conflict only on that.
+    fn check_key(&self, schema: &TableSchema, key: &[usize]) -> Result<bool, Failure> {
+        let Some(indexes) = schema.unique_indexes.as_ref().filter(|_| !key.is_empty()) else { return Ok(false) };
+        let key: BTreeSet<Option<usize>> = key.iter().copied().map(Some).collect();
+        let is_key = |index: &UniqueIndex| {
+            index.columns.iter().map(|name| column_index(&schema.columns, name)).collect::<BTreeSet<_>>() == key
+        };
+        if !indexes.iter().any(is_key) {
+            return Err(Failure::unavailable(format_args!(
+                "the table {} has no unique index on exactly the columns of `key` ({}); create one or change `key`",
+                self.name,
+                self.key.join(", ")
+            )));
+        }
+        Ok(indexes.iter().all(|index| is_key(index) && !index.has_prefix))
+    }
+
+    /// Builds the insert for as many of the first rows as one statement can write: those that have the same columns and
+    /// different keys. A column without a value keeps its default, or its value in the existing row.
+    ///
+    /// # Errors
+    ///
+    /// A permanent failure if the first row cannot be written, and an outage if the settings do not fit the table.
+    pub(super) fn insert<'a>(
+        &'a self,
+        schema: &'a TableSchema,
+        rows: &[Row],
+        max_values: usize,
+    ) -> Result<Insert<'a>, Failure> {
+        let all = schema.columns.as_slice();
+        let find = |name: &String| {
+            column_index(all, name)
+                .ok_or_else(|| Failure::unavailable(format_args!("the table {} has no column `{name}`", self.name)))
+        };
+        self.mapping.iter().try_for_each(|(name, _)| find(name).map(drop))?;
+        let key: Vec<usize> = self.key.iter().map(find).collect::<Result<_, _>>()?;
+        if let Some(unmapped) = key.iter().find(|key| {
+            !self.mapping.is_empty()
+                && !all[**key].is_generated
+                && self.mapping.iter().all(|(name, _)| column_index(all, name) != Some(**key))
+        }) {
+            return Err(Failure::unavailable(format_args!("`columns` lacks the key column `{}`", all[*unmapped].name)));
+        }
+        let conflicts_only_on_key = self.check_key(schema, &key)?;
+        // Without a rollback, the retry of a failed statement would repeat the rows before the bad one.
+        let max_rows = if schema.is_transactional { rows.len() } else { 1 };
+        let (mut present, mut values, mut seen_keys) = (Vec::new(), Vec::new(), BTreeSet::new());
+        for row in rows.iter().take(max_rows) {
+            let cells = self.cells(all, row);
+            let row_key = match self.key_of(all, &key, &cells) {
+                Ok(row_key) => row_key,
+                Err(failure) if values.is_empty() => return Err(failure),
+                Err(_) => break,
+            };
+            if values.is_empty() {
+                present = cells.keys().copied().collect();
+            }
+            // PostgreSQL does not let one statement update a row twice.
+            let is_repeated = self.overwrites && !key.is_empty() && !seen_keys.insert(row_key);
+            if is_repeated || !cells.keys().eq(&present) || (values.len() + 1) * present.len() > max_values {
+                break;
+            }
+            values.push(cells.into_values().cloned().collect::<Vec<_>>());
+        }
+        let columns = |indexes: &[usize]| indexes.iter().map(|index| &all[*index]).collect::<Vec<_>>();
+        let updated: Vec<usize> =
+            present.iter().copied().filter(|index| self.overwrites && !key.contains(index)).collect();
+        Ok(Insert {
+            table: &self.name,
+            columns: columns(&present),
+            key: columns(&key),
+            updated: columns(&updated),
+            conflicts_only_on_key,
+            rows: values,
+        })
+    }
+
+    /// Returns a row's values by column index.
+    fn cells<'r>(&self, all: &[Column], row: &'r Row) -> BTreeMap<usize, &'r Argument> {
+        let mut cells = BTreeMap::new();
+        for (name, value) in row {
+            match column_index(all, name) {
+                Some(index) if all[index].is_generated => {}
+                Some(index) if all[index].name == *name => drop(cells.insert(index, value)),
+                Some(index) => drop(cells.entry(index).or_insert(value)),
+                None if self.has_logged_ignored_field.swap(true, Ordering::Relaxed) => {}
+                None => {
+                    let (binding, table) = (&*self.binding, &self.name);
+                    tracing::warn!(binding, table, field = name, "fields that have no column are ignored");
+                }
+            }
+        }
+        cells
+    }
+
+    /// Checks that a row can be written, and returns the values of its key.
+    fn key_of(
+        &self,
+        all: &[Column],
+        key: &[usize],
+        cells: &BTreeMap<usize, &Argument>,
+    ) -> Result<Vec<String>, Failure> {
+        if cells.is_empty() {
+            return Err(Failure::permanent(format_args!(
+                "no field of the body is a column of the table {}",
+                self.name
+            )));
+        }
+        cells.iter().try_for_each(|(index, value)| value.check_unicode(&all[*index].name))?;
+        let value = |index: &usize| match cells.get(index) {
+            None | Some(Argument::Null) => {
+                Err(Failure::permanent(format_args!("the message has no value for the key `{}`", all[*index].name)))
+            }
+            // A value that is not text only ends its statement early.
+            Some(value) => Ok(value.text(ParameterForm::Scalar).ok().flatten().unwrap_or_default().into_owned()),
+        };
+        key.iter().filter(|index| !all[**index].is_generated).map(value).collect()
+    }
+}
+
+/// Finds a column by name, ignoring case if no name is exactly the same.
+fn column_index(all: &[Column], name: &str) -> Option<usize> {
+    let exact = all.iter().position(|column| column.name == name);
+    exact.or_else(|| all.iter().position(|column| column.name.eq_ignore_ascii_case(name)))
+}

@@ -1,0 +1,229 @@
+//! `storage.filesystem` as a target and as a source.
+
+use std::path::Path;
+use std::time::Duration;
+
+use kubemq_connectors::template::escape_path_segment;
+use kubemq_connectors::{Failure, FailureClass, Message, Request};
+use kubemq_drivers::targets::filesystem::KIND;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio_util::sync::CancellationToken;
+
+use crate::compliance::binding::{self, RunningBinding};
+use crate::kinds::{Channel, message, request, source, target};
+
+fn folder() -> (TempDir, String) {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().to_str().unwrap().to_owned();
+    (folder, path)
+}
+
+#[tokio::test]
+async fn requests_save_load_list_and_delete_files() {
+    let (folder, path) = folder();
+    let target = target("storage.filesystem", &[("base_path", &path)]).await.unwrap();
+    let file =
+        |method: &'static str| request(&[("method", method), ("path", "/a\\b"), ("filename", "c.txt")], b"\0data");
+    assert_eq!(target.execute(file("save")).await.unwrap().metadata["result"], "ok");
+    assert_eq!(std::fs::read(folder.path().join("a/b/c.txt")).unwrap(), b"\0data");
+    assert_eq!(target.execute(file("load")).await.unwrap().data.unwrap().as_ref(), b"\0data");
+    let list = target.execute(request(&[("method", "list"), ("filename", "any")], b"")).await.unwrap().data.unwrap();
+    let list: Value = serde_json::from_slice(&list).unwrap();
+    let names: Vec<&str> = list.as_array().unwrap().iter().map(|file| file["full_path"].as_str().unwrap()).collect();
+    assert_eq!(names, [path.clone(), format!("{path}/a"), format!("{path}/a/b"), format!("{path}/a/b/c.txt")]);
+    assert_eq!(list[3], json!({"name": "c.txt", "full_path": names[3], "size": 5, "is_dir": false}));
+    target.execute(file("delete")).await.unwrap();
+    let missing = target.execute(file("load")).await.unwrap_err();
+    assert!(missing.class() == FailureClass::Retryable && missing.to_string().starts_with("a/b/c.txt: "), "{missing}");
+}
+
+#[tokio::test]
+async fn no_path_escapes_the_folder() {
+    let ((folder, path), (outside, _)) = (folder(), folder());
+    std::fs::write(outside.path().join("secret"), "hidden").unwrap();
+    std::os::unix::fs::symlink(outside.path(), folder.path().join("link")).unwrap();
+    std::os::unix::fs::symlink(outside.path().join("secret"), folder.path().join("file")).unwrap();
+    let up = format!("../{}", outside.path().file_name().unwrap().to_str().unwrap());
+    let target = target("storage.filesystem", &[("base_path", &path)]).await.unwrap();
+    for (path, name) in [(up.as_str(), "secret"), ("link", "secret"), ("", "file"), ("a/../..", "x")] {
+        for method in ["load", "save", "delete"] {
+            let request = request(&[("method", method), ("path", path), ("filename", name)], b"changed");
+            // A symbolic link itself may be replaced or removed, but its target must be untouched.
+            if let Ok(response) = target.execute(request).await {
+                assert!(name == "file" && response.data.is_none(), "{method} {path}/{name}");
+            }
+        }
+    }
+    assert_eq!(std::fs::read(outside.path().join("secret")).unwrap(), b"hidden");
+    assert_eq!(std::fs::read_dir(outside.path()).unwrap().count(), 1);
+}
+
+#[tokio::test]
+async fn each_message_becomes_a_file() {
+    let (folder, path) = folder();
+    let target = target("storage.filesystem", &[("base_path", &path), ("filename", "{tags.region}/{message_id}.txt")])
+        .await
+        .unwrap();
+    for (region, file) in [("eu", "eu/m1.txt"), ("../..", "..%2F../m1.txt"), ("..", "%2E%2E/m1.txt"), ("", "%/m1.txt")]
+    {
+        let message = Message { tags: [("region".to_owned(), region.to_owned())].into(), ..message("m1", region) };
+        target.execute(Request::raw(message)).await.unwrap();
+        assert_eq!(std::fs::read_to_string(folder.path().join(file)).unwrap(), region);
+    }
+}
+
+/// Runs a source until `until` completes.
+async fn run(settings: &[(&str, &str)], channel: &Channel, until: impl Future<Output = ()>) -> Result<(), Failure> {
+    let settings: Vec<_> = [("scan_interval", "1")].into_iter().chain(settings.iter().copied()).collect();
+    let mut source = source("storage.filesystem", &settings).await?;
+    let stop = CancellationToken::new();
+    let running = source.run(channel.sink(), stop.clone());
+    let ending = async {
+        until.await;
+        stop.cancel();
+    };
+    tokio::join!(running, ending).0
+}
+
+async fn wait_until(condition: impl Fn() -> bool) {
+    for _ in 0..3000 {
+        if condition() {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("timed out waiting for the condition");
+}
+
+fn files(folder: &Path) -> usize {
+    std::fs::read_dir(folder).unwrap().count()
+}
+
+#[tokio::test]
+async fn files_are_ingested_when_complete_and_moved_when_stored() {
+    let ((folder, path), (backup, backup_path)) = (folder(), folder());
+    std::fs::create_dir(folder.path().join("a")).unwrap();
+    std::fs::write(folder.path().join("a/one.txt"), "one").unwrap();
+    let channel = Channel::default();
+    let slow = folder.path().join("slow.txt");
+    let writing = async {
+        // Keep writing for longer than two scans.
+        for _ in 0..15 {
+            let mut file = std::fs::File::options().create(true).append(true).open(&slow).unwrap();
+            std::io::Write::write_all(&mut file, b"piece ").unwrap();
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        channel.wait_for(2).await;
+        wait_until(|| !slow.exists()).await;
+    };
+    run(&[("folders", &path), ("backup_folder", &backup_path)], &channel, writing).await.unwrap();
+    let items = channel.items();
+    assert_eq!((items[0].data.as_ref(), items.len()), (&b"one"[..], 2));
+    assert_eq!(items[1].data.as_ref(), "piece ".repeat(15).as_bytes());
+    let metadata: Value = serde_json::from_str(&items[0].metadata).unwrap();
+    assert_eq!(metadata, json!({"path": "a", "filename": "one.txt"}));
+    assert_eq!(std::fs::read(backup.path().join("a/one.txt")).unwrap(), b"one");
+    assert_eq!(std::fs::read(backup.path().join("slow.txt")).unwrap().len(), 90);
+}
+
+#[tokio::test]
+async fn files_that_are_not_stored_stay_in_place() {
+    let (folder, path) = folder();
+    std::fs::write(folder.path().join("one"), "1").unwrap();
+    std::fs::write(folder.path().join("large"), "12345").unwrap();
+    std::os::unix::fs::symlink(folder.path().join("one"), folder.path().join("link")).unwrap();
+    let settings =
+        [("folders", path.as_str()), ("bucket_type", "minio"), ("bucket_name", "b"), ("max_file_bytes", "4")];
+    let channel = Channel::default();
+    channel.fail_with(Some(Failure::unavailable("no broker")));
+    let mut stopped = source("storage.filesystem", &[&settings[..], &[("scan_interval", "1")]].concat()).await.unwrap();
+    let failure = stopped.run(channel.sink(), CancellationToken::new()).await.unwrap_err();
+    assert_eq!(failure.class(), FailureClass::Unavailable);
+    assert_eq!(files(folder.path()), 3);
+    channel.fail_with(None);
+    run(&settings, &channel, wait_until(|| !folder.path().join("one").exists())).await.unwrap();
+    let body: Value = serde_json::from_slice(&channel.items()[0].data).unwrap();
+    assert_eq!(body, json!({"metadata": {"method": "put", "param1": "b", "param2": "one"}, "data": "MQ=="}));
+    assert_eq!((files(folder.path()), channel.items().len()), (2, 1));
+}
+
+#[tokio::test]
+async fn backup_folder_inside_a_watched_folder_is_rejected() {
+    let (folder, path) = folder();
+    let backup = folder.path().join("taken");
+    std::fs::create_dir(&backup).unwrap();
+    let settings = [("folders", path.as_str()), ("backup_folder", backup.to_str().unwrap())];
+    let failure = source("storage.filesystem", &settings).await.err().unwrap();
+    assert!(failure.class() == FailureClass::Permanent && failure.to_string().contains("backup_folder"), "{failure}");
+    assert_eq!(
+        source("storage.filesystem", &[("folders", "/no/such/folder")]).await.err().unwrap().class(),
+        FailureClass::Unavailable
+    );
+}
+
+#[tokio::test]
+async fn passes_the_binding_suite() {
+    let (folder, path) = folder();
+    let properties = vec![("base_path", path), ("filename", "{body.id}".to_owned())];
+    let read = async |id: &str| binding::text_of(&std::fs::read(folder.path().join(escape_path_segment(id))).ok()?);
+    binding::only_bad_messages_fail_and_order_is_kept(&KIND, &properties, None, &read).await;
+    binding::message_text_never_becomes_syntax(&KIND, &properties, &read).await;
+}
+
+#[tokio::test]
+async fn messages_with_the_same_name_are_collected_as_lines() {
+    let (folder, path) = folder();
+    let settings = [("filename", "{body.0}/all.jsonl"), ("format", "jsonl"), ("batch_max_age_seconds", "0")];
+    let properties = crate::compliance::extended(vec![("base_path", path)], &settings);
+    let messages = ["[\"a\",\n1]\n", r#"["b",2]"#, r#"["a",3]"#, "not JSON", r#"["a",4]"#, r#"["a",5]"#];
+    let binding = RunningBinding::start(&KIND, &properties, &messages.map(str::to_owned)).await;
+    binding.drained().await;
+    assert_eq!(binding.dead_letters(), ["not JSON"]);
+    let contents = |name: &str| {
+        let files = std::fs::read_dir(folder.path().join(name)).unwrap().map(|file| file.unwrap().path());
+        let files = files.inspect(|file| assert_eq!(file.extension().unwrap(), "jsonl"));
+        let mut contents: Vec<String> = files.map(|file| std::fs::read_to_string(file).unwrap()).collect();
+        contents.sort();
+        contents
+    };
+    assert_eq!(contents("a"), ["[\"a\", 1]\n[\"a\",3]\n", "[\"a\",4]\n[\"a\",5]\n"]);
+    assert_eq!(contents("b"), ["[\"b\",2]\n"]);
+}
+
+#[tokio::test]
+async fn replaced_folder_is_followed() {
+    let (parent, _) = folder();
+    let (current, old) = (parent.path().join("out"), parent.path().join("old"));
+    std::fs::create_dir(&current).unwrap();
+    let target =
+        target("storage.filesystem", &[("base_path", current.to_str().unwrap()), ("filename", "a")]).await.unwrap();
+    std::fs::rename(&current, &old).unwrap();
+    let failure = target.execute(Request::raw(message("m1", "x"))).await.unwrap_err();
+    assert_eq!(failure.class(), FailureClass::Unavailable, "{failure}");
+    std::fs::create_dir(&current).unwrap();
+    target.execute(Request::raw(message("m1", "x"))).await.unwrap();
+    assert_eq!((files(&current), files(&old)), (1, 0));
+}
+
+#[tokio::test]
+async fn backup_keeps_files_of_the_same_name() {
+    let ((folder, path), (backup, backup_path)) = (folder(), folder());
+    std::fs::write(backup.path().join("a.txt"), "earlier").unwrap();
+    std::fs::write(folder.path().join("a.txt"), "later").unwrap();
+    let settings = [("folders", path.as_str()), ("backup_folder", &backup_path)];
+    run(&settings, &Channel::default(), wait_until(|| files(folder.path()) == 0)).await.unwrap();
+    let read = |name| std::fs::read_to_string(backup.path().join(name)).unwrap();
+    assert_eq!([read("a.txt"), read("a-1.txt")], ["earlier", "later"]);
+}
+
+#[tokio::test]
+async fn error_names_the_file_that_is_in_the_place_of_a_folder() {
+    let (folder, path) = folder();
+    std::fs::write(folder.path().join("a"), "").unwrap();
+    for name in ["a/x", "a/b/x"] {
+        let target = target("storage.filesystem", &[("base_path", &path), ("filename", name)]).await.unwrap();
+        let failure = target.execute(Request::raw(message("m1", "x"))).await.unwrap_err();
+        assert_eq!(failure.to_string(), format!("{name}: `a` is a file, not a folder"));
+    }
+}

@@ -1,0 +1,118 @@
+//! `stores.mongodb` against FerretDB and MongoDB.
+
+use kubemq_connectors::Response;
+use kubemq_drivers::targets::mongodb::KIND;
+use serde_json::{Value, json};
+
+use crate::compliance;
+use crate::compliance::binding::{self, Store};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, message, request};
+use crate::servers::mongodb::{Mongodb, start_mongod};
+
+fn properties(port: u16) -> Properties {
+    [("host", format!("127.0.0.1:{port}")), ("database", "store".into()), ("collection", "orders".into())].into()
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn passes_the_compliance_suite() {
+    let server = Mongodb::start().await;
+    compliance::all(&Subject {
+        kind: &KIND,
+        server: server.process.port,
+        properties,
+        bad_credentials: None,
+        prepare: Vec::new(),
+        write: |bytes| request(&[("method", "set_by_key"), ("key", "a")], bytes),
+        read: Some(|| request(&[("method", "get_by_key"), ("key", "a")], b"")),
+        bytes: |response| response.data.clone().unwrap_or_default().to_vec(),
+        rejected: request(&[("method", "find"), ("filter", r#"{"a":{"$nonsense":1}}"#)], b""),
+    })
+    .await;
+    let untrusting: Properties =
+        properties(server.tls_port).into_iter().chain([("params", "?tls=true".into())]).collect();
+    let trusting = untrusting.iter().cloned().chain([("ca_cert", server.certificates.ca.clone())]).collect();
+    compliance::certificates_are_checked(&KIND, &TlsProperties { trusting, untrusting }).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn operations_match_kubemq() {
+    let server = Mongodb::start().await;
+    let target = connected(&KIND, &properties(server.process.port)).await;
+    let run = async |metadata: &[(&str, &str)], data: &str| -> Response {
+        target.execute(request(metadata, data.as_bytes())).await.unwrap_or_else(|error| panic!("{metadata:?}: {error}"))
+    };
+    let json =
+        |response: Response| serde_json::from_slice::<Value>(&response.data.expect("the response has data")).unwrap();
+    let id = json(run(&[("method", "insert")], r#"{"n":1}"#).await);
+    let filter = json!({"_id": {"$oid": id}}).to_string();
+    assert_eq!(json(run(&[("method", "find"), ("filter", &filter)], "").await), json!({"_id": id, "n": 1}));
+    let ids = json(run(&[("method", "insert_many")], r#"[{"_id":"b","n":2},{"_id":"c","n":2}]"#).await);
+    assert_eq!(ids, json!(["b", "c"]));
+    let two = ("filter", r#"{"n":2}"#);
+    assert_eq!(json(run(&[("method", "find_many"), two], "").await).as_array().unwrap().len(), 2);
+    let updated = run(&[("method", "update_many"), two], r#"{"x":true}"#).await;
+    assert_eq!(updated.metadata["modified_count"], "2");
+    assert_eq!(json(updated), Value::Null);
+    let upsert = [("method", "update"), ("filter", r#"{"_id":"d"}"#), ("set_upsert", "true")];
+    assert_eq!(json(run(&upsert, r#"{"n":3}"#).await), json!("d"));
+    let pipeline = r#"[{"$match":{"n":2}},{"$count":"found"}]"#;
+    assert_eq!(json(run(&[("method", "aggregate")], pipeline).await), json!([{"found":2}]));
+    let distinct = [("method", "distinct"), ("field_name", "n"), ("filter", r#"{"x":true}"#)];
+    assert_eq!(json(run(&distinct, "").await), json!([2]));
+    assert_eq!(run(&[("method", "delete"), two], "").await.metadata["deleted_count"], "1");
+    assert_eq!(run(&[("method", "delete_many"), two], "").await.metadata["deleted_count"], "1");
+    run(&[("method", "delete_by_key"), ("key", "d")], "").await;
+    assert_eq!(json(run(&[("method", "find_many"), ("filter", "{}")], "").await).as_array().unwrap().len(), 1);
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn each_message_becomes_a_document() {
+    let server = Mongodb::start().await;
+    let with = |method: &str| {
+        let more = [("key", "{message_id}".to_owned()), ("method", method.to_owned())];
+        properties(server.process.port).into_iter().chain(more).collect::<Properties>()
+    };
+    let set = connected(&KIND, &with("set")).await;
+    for _ in 0..2 {
+        set.execute(message("m1", br#"{"total":5}"#)).await.unwrap();
+    }
+    set.execute(message("m2", b"plain")).await.unwrap();
+    let get = connected(&KIND, &with("get")).await;
+    assert_eq!(get.execute(message("m1", b"")).await.unwrap().data.unwrap(), r#"{"_id":"m1","total":5}"#);
+    assert_eq!(get.execute(message("m2", b"")).await.unwrap().data.unwrap(), "plain");
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn passes_the_binding_suite() {
+    let server = Mongodb::start().await;
+    let requests = connected(&KIND, &properties(server.process.port)).await;
+    let store = Store {
+        kind: &KIND,
+        server: server.process.port,
+        properties: |port| extended(properties(port), &[("key", "{body.id}")]),
+        rejected: Some(r#"{"$set":{"text":"an update"},"id":"id-1"}"#),
+    };
+    let read = async |id: &str| {
+        binding::text_of(&requests.execute(request(&[("method", "get_by_key"), ("key", id)], b"")).await.ok()?.data?)
+    };
+    binding::all(&store, read, None).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn write_that_times_out_is_canceled() {
+    let (server, _folder) = start_mongod().await;
+    let patient = connected(&KIND, &properties(server.port)).await;
+    patient.execute(request(&[("method", "insert")], br#"{"_id":"a","n":18446744073709551615}"#)).await.unwrap();
+    let slow = |milliseconds: u32| json!({"$where": format!("sleep({milliseconds}) || true")}).to_string();
+    let hasty = connected(&KIND, &extended(properties(server.port), &[("timeout_seconds", "1")])).await;
+    hasty.execute(request(&[("method", "update"), ("filter", &slow(4000))], br#"{"n":0}"#)).await.unwrap_err();
+    // This read ends after the update would have.
+    patient.execute(request(&[("method", "find"), ("filter", &slow(4000))], b"")).await.unwrap();
+    let found = patient.execute(request(&[("method", "find"), ("filter", "{}")], b"")).await.unwrap();
+    assert_eq!(found.data.unwrap(), r#"{"_id":"a","n":{"$numberDecimal":"18446744073709551615"}}"#);
+}

@@ -1,0 +1,207 @@
+//! `stores.mysql` and the other kinds that use its protocol, against MariaDB.
+
+use kubemq_connectors::{FailureClass, Response, Target};
+use kubemq_drivers::targets::sql::{MYSQL, PERCONA, SINGLESTORE};
+use serde_json::{Value, json};
+
+use crate::compliance;
+use crate::compliance::binding::{self, Store};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, message, request};
+use crate::servers::mysql::Mysql;
+
+fn properties(port: u16) -> Properties {
+    vec![("connection", Mysql::address(port))]
+}
+
+fn rows(response: &Response) -> Value {
+    response.data.as_ref().map_or(Value::Null, |rows| serde_json::from_slice(rows).expect("rows are JSON"))
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn all_kinds_pass_the_compliance_suite() {
+    let server = Mysql::start().await;
+    for kind in [&MYSQL, &PERCONA, &SINGLESTORE] {
+        compliance::all(&Subject {
+            kind,
+            server: server.process.port,
+            properties,
+            bad_credentials: Some(|port| {
+                vec![("connection", format!("tester:wrong-password@(127.0.0.1:{port})/store"))]
+            }),
+            prepare: vec![request(
+                &[("method", "exec")],
+                b"create or replace table t (id int primary key, data longtext)",
+            )],
+            write: |bytes| {
+                use base64::Engine as _;
+                let text = base64::engine::general_purpose::STANDARD.encode(bytes);
+                request(&[("method", "exec")], format!("replace into t values (1, '{text}')").as_bytes())
+            },
+            read: Some(|| request(&[("method", "query")], b"select data from t")),
+            bytes: |response| {
+                use base64::Engine as _;
+                let text = rows(response)[0]["data"].as_str().expect("there is a row").to_owned();
+                base64::engine::general_purpose::STANDARD.decode(text).expect("valid base64")
+            },
+            rejected: request(&[("method", "query")], b"select * from missing"),
+        })
+        .await;
+    }
+    let address = format!("{}?tls=true", Mysql::address(server.process.port));
+    let untrusting = vec![("connection", address.clone())];
+    let trusting = vec![("connection", address), ("ca_cert", server.certificates.ca.clone())];
+    compliance::certificates_are_checked(&MYSQL, &TlsProperties { trusting, untrusting }).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn column_values_are_converted_without_loss() {
+    let server = Mysql::start().await;
+    let target = connected(&MYSQL, &properties(server.process.port)).await;
+    let create =
+        "create table v (a tinyint(1), b tinyint, c int, d bigint unsigned, e decimal(40,4), f double, g float,
+        h datetime(6), i date, j time, k year, l varchar(9), m varbinary(9), n bit(9), o enum('x','y'), p timestamp);
+        insert into v values (1, -5, 42, 18446744073709551615, 123456789012345678901234567890.1200, 0.1, 1.5,
+        '2020-01-02 03:04:05.678', '1969-07-20', '-100:00:01', 2020, 'ä', x'00ff', b'100000001', 'y', null)";
+    target.execute(request(&[("method", "exec")], create.as_bytes())).await.unwrap();
+    let response = target.execute(request(&[("method", "query")], b"select * from v")).await.unwrap();
+    let expected = r#"[{"a":true,"b":-5,"c":42,"d":18446744073709551615,"e":"123456789012345678901234567890.1200","f":0.1,"g":1.5,"h":"2020-01-02T03:04:05.678Z","i":"1969-07-20T00:00:00Z","j":"-100:00:01","k":2020,"l":"ä","m":"AP8=","n":257,"o":"y","p":null}]"#;
+    assert_eq!(response.data.unwrap(), expected);
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn values_are_never_interpreted_as_sql() {
+    let server = Mysql::start().await;
+    let requests = connected(&MYSQL, &properties(server.process.port)).await;
+    let run = async |metadata: &[(&str, &str)], sql: &str| requests.execute(request(metadata, sql.as_bytes())).await;
+    run(
+        &[("method", "exec")],
+        "create table orders (id varchar(40) primary key, body text, total decimal(10,2), raw blob)",
+    )
+    .await
+    .unwrap();
+    let mut binding = properties(server.process.port);
+    let insert = "INSERT IGNORE INTO orders VALUES (:message_id, :body, :body.total, :body)";
+    binding.push(("statement", insert.into()));
+    let target = connected(&MYSQL, &binding).await;
+    let body = r#"{"total":12.5,"text":"it's \"; drop table orders; --"}"#;
+    for affected in ["1", "0"] {
+        let done = target.execute(message("m1", body.as_bytes())).await.unwrap();
+        assert_eq!(done.metadata["rows_affected"], affected);
+    }
+    let parameters = json!({"body": body}).to_string();
+    let select = "select id, total from orders where body = :body";
+    let found = run(&[("method", "query"), ("parameters", &parameters)], select).await.unwrap();
+    assert_eq!(rows(&found), json!([{"id":"m1","total":"12.50"}]));
+    for level in ["read_uncommitted", "serializable"] {
+        let metadata = [("method", "transaction"), ("isolation_level", level)];
+        let half = run(&metadata, "delete from orders; insert into orders (id) values ('a'), ('a')").await.unwrap_err();
+        assert_eq!(half.class(), FailureClass::Retryable, "{half}");
+    }
+    assert_eq!(rows(&run(&[("method", "query")], "select count(*) as n from orders").await.unwrap()), json!([{"n":1}]));
+}
+
+async fn run(target: &dyn Target, method: &str, sql: &str) -> Value {
+    rows(&target.execute(request(&[("method", method)], sql.as_bytes())).await.expect(sql))
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn table_passes_the_binding_suite() {
+    let server = Mysql::start().await;
+    let requests = connected(&MYSQL, &properties(server.process.port)).await;
+    let table = "create table items (id varbinary(99) primary key, text varchar(20)) character set utf8mb4";
+    run(&*requests, "exec", table).await;
+    let store = Store {
+        kind: &MYSQL,
+        server: server.process.port,
+        properties: |port| extended(properties(port), &[("table", "items"), ("key", "id")]),
+        rejected: Some(r#"{"id":"x","text":"too long for its column"}"#),
+    };
+    let read = async |id: &str| {
+        let metadata = [("method", "query"), ("parameters", &json!({"id": id}).to_string())];
+        let found = requests.execute(request(&metadata, b"select text from items where id = :id")).await.unwrap();
+        rows(&found)[0]["text"].as_str().map(str::to_owned)
+    };
+    binding::all(&store, read, None).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn values_keep_their_types_and_a_timeout_cancels() {
+    let server = Mysql::start().await;
+    let with = |more| extended(properties(server.process.port), more);
+    let requests = connected(&MYSQL, &with(&[])).await;
+    let tables =
+        "create table t (paid boolean, big bigint unsigned, sum decimal(30,18), tiny tinyint(1) unsigned, at time);
+        create procedure slow() update t set big = 0 where sleep(20) = 0";
+    run(&*requests, "exec", tables).await;
+    let insert = [("statement", "INSERT INTO t VALUES (:body.paid, :body.big, 1 + :body.sum, 200, '-03:04:05')")];
+    let body = br#"{"paid":true,"big":18446744073709551615,"sum":0.234567890123456789}"#;
+    connected(&MYSQL, &with(&insert)).await.execute(message("m1", body)).await.unwrap();
+    let expected =
+        json!([{"paid": true, "big": u64::MAX, "sum": "1.234567890123456789", "tiny": 200, "at": "-03:04:05"}]);
+    assert_eq!(run(&*requests, "query", "select * from t").await, expected);
+
+    let slow = connected(&MYSQL, &with(&[("statement", "CALL slow()"), ("timeout_seconds", "1")])).await;
+    let failure = slow.execute(message("m2", b"")).await.unwrap_err();
+    assert!(failure.is_ambiguous(), "{failure}");
+    let running = "select id from information_schema.processlist where state = 'User sleep'";
+    assert_eq!(run(&*requests, "query", running).await, Value::Null);
+    assert_eq!(run(&*requests, "query", "select * from t").await, expected);
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn table_respects_its_indexes_engine_and_types() {
+    let server = Mysql::start().await;
+    let base = || properties(server.process.port);
+    let requests = connected(&MYSQL, &base()).await;
+    let tables = "create table users (id int, shop int, email varchar(9) unique, name text, primary key (id, shop));
+        create table single (id varchar(9) primary key, email varchar(9) unique);
+        create table loose (id int, n int, index (id));
+        create table isam (id int check (id <> 2)) engine=MyISAM;
+        create table typed (id int primary key, doc json, at datetime(3), day date, twice int as (id * 2))";
+    run(&*requests, "exec", tables).await;
+    let select = async |sql: &str| run(&*requests, "query", sql).await;
+    let body = |value: Value| message("m", value.to_string().as_bytes());
+
+    for (on_conflict, name) in [("ignore", "Ada"), ("update", "Eve")] {
+        let settings = [("table", "users"), ("key", "shop,id"), ("on_conflict", on_conflict)];
+        let target = connected(&MYSQL, &extended(base(), &settings)).await;
+        let user = |id: u32, name: &str| body(json!({"id": id, "shop": 1, "email": "a@x", "name": name}));
+        target.execute(user(1, "Ada")).await.unwrap();
+        target.execute(user(1, "Eve")).await.unwrap();
+        let failure = target.execute(user(2, "Bob")).await.unwrap_err();
+        assert!(failure.class() == FailureClass::Permanent && failure.to_string().contains("unique"), "{failure}");
+        assert_eq!(select("select id, name from users").await, json!([{"id": 1, "name": name}]));
+    }
+    let target = connected(&MYSQL, &extended(base(), &[("table", "single"), ("key", "id")])).await;
+    let batch = |rows: [(&str, &str); 2]| rows.map(|(id, email)| body(json!({"id": id, "email": email})));
+    for (rows, confirmed) in
+        [([("a", "1"), ("b", "2")], 2), ([("a", "3"), ("b", "4")], 2), ([("a", "5"), ("c", "4")], 0)]
+    {
+        assert_eq!(target.execute_batch(&batch(rows)).await.confirmed.len(), confirmed, "{rows:?}");
+    }
+    assert_eq!(select("select email from single order by id").await, json!([{"email": "3"}, {"email": "4"}]));
+
+    let target = connected(&MYSQL, &extended(base(), &[("table", "loose"), ("key", "id")])).await;
+    let failure = target.execute(body(json!({"id": 1}))).await.unwrap_err();
+    assert!(failure.class() == FailureClass::Unavailable && failure.to_string().contains("unique"), "{failure}");
+    run(&*requests, "exec", "create unique index once on loose (id)").await;
+    target.execute(body(json!({"id": 1}))).await.unwrap();
+
+    let target = connected(&MYSQL, &extended(base(), &[("table", "isam")])).await;
+    let outcome = target.execute_batch(&[0, 1, 2, 3].map(|id| body(json!({"id": id})))).await;
+    assert_eq!((outcome.confirmed.len(), select("select id from isam").await), (2, json!([{"id": 0}, {"id": 1}])));
+
+    let target = connected(&MYSQL, &extended(base(), &[("table", "typed"), ("key", "id")])).await;
+    let time = "2024-06-01T02:00:00.25+09:00";
+    target.execute(body(json!({"id": 1, "doc": "123", "at": time, "day": time, "twice": 7}))).await.unwrap();
+    assert_eq!(
+        select("select json_type(doc) as doc, at, day, twice from typed").await,
+        json!([{"doc": "STRING", "at": "2024-05-31T17:00:00.25Z", "day": "2024-06-01T00:00:00Z", "twice": 2}])
+    );
+}
