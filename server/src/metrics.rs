@@ -20,6 +20,7 @@ mod viewer;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kubemq_management::schedules::Schedules;
 use kubemq_node::maintenance::scrub::Scrubber;
 use kubemq_node::node::Node;
 use kubemq_node::session::Gateway;
@@ -53,6 +54,7 @@ pub struct Metrics {
 /// The components that metrics are read from.
 struct MetricSources {
     gateway: Gateway,
+    schedules: Schedules,
     raft: Raft,
     log: Log,
     index: IndexWriter,
@@ -75,6 +77,7 @@ impl Metrics {
     #[must_use]
     pub fn new(
         node: &Node,
+        schedules: Schedules,
         grpc: &grpc::GrpcOptions,
         lines: &LogBuffer,
         auth_failures: &AuthFailures,
@@ -82,6 +85,7 @@ impl Metrics {
     ) -> Self {
         let sources = MetricSources {
             gateway: node.gateway().clone(),
+            schedules,
             raft: node.raft().clone(),
             log: node.log().clone(),
             index: node.index().clone(),
@@ -120,7 +124,7 @@ impl Metrics {
                 let mut families = NodeStats::read(sources).await.families(&self.host);
                 families.extend(buffers::families(&sources.buffers()));
                 families.extend(sources.histograms());
-                families.extend(schedules::families(&sources.gateway));
+                families.extend(schedules::families(&sources.schedules));
                 families.extend(spans::families(&sources.spans));
                 families
             }

@@ -4,12 +4,12 @@
 //! |---|---|
 //! | `cluster/id` | The cluster's id |
 //! | `cluster/hold` | Exists while a restored cluster is on hold |
-//! | `jobs/…` | Running and ended jobs, see [`jobs`](crate::session::jobs) |
+//! | `jobs/…` | Running and ended jobs |
 //! | `members/ID/KIND` | What a member publishes about itself. The leader removes those of former members |
 //! | `bindings/NAME` | A binding that was defined through the API |
 //! | `rules/KIND/PATTERN` | A channel rule that was defined through the API |
 //! | `paused/BINDING` | Exists while the binding is paused |
-//! | `schedules/NAME` | A [schedule](crate::session::schedules) that was defined through the API |
+//! | `schedules/NAME` | A schedule that was defined through the API |
 //! | `schedule-pauses/NAME`, `schedule-progress/NAME` | That a schedule is paused, and its last tick |
 
 use std::collections::BTreeMap;
@@ -25,9 +25,9 @@ use crate::cluster::requests::AwaitEntry;
 use crate::replication::replica::{Replica, Unavailable};
 
 /// The document that holds the cluster's id.
-pub(crate) const CLUSTER_ID: &str = "cluster/id";
+pub const CLUSTER_ID: &str = "cluster/id";
 /// The document that exists while the cluster is on hold.
-pub(crate) const HOLD: &str = "cluster/hold";
+pub const HOLD: &str = "cluster/hold";
 /// The prefix of the members' own documents.
 const MEMBERS: &str = "members/";
 
@@ -55,7 +55,11 @@ pub enum CatalogError {
 pub struct Catalog(Replica);
 
 /// Returns the operation that writes `value` as JSON, or removes the document for `None`.
-pub(crate) fn put_operation<T: Serialize>(
+///
+/// # Errors
+///
+/// If the name is invalid or the value cannot be encoded.
+pub fn put_operation<T: Serialize>(
     name: &str,
     revision: Option<u64>,
     value: Option<&T>,
@@ -66,7 +70,7 @@ pub(crate) fn put_operation<T: Serialize>(
 }
 
 /// Decodes a document. Returns `None` if it is missing or has another shape.
-pub(crate) fn decode<T: DeserializeOwned>(documents: &Documents, name: &str) -> Option<T> {
+pub fn decode<T: DeserializeOwned>(documents: &Documents, name: &str) -> Option<T> {
     serde_json::from_slice(&documents.get(name)?.value).ok()
 }
 
@@ -111,7 +115,11 @@ impl Catalog {
     }
 
     /// Commits an operation that needs the catalog's protocol level. Returns once all reachable nodes have applied it.
-    pub(crate) async fn commit(&self, operation: &Operation) -> Result<Outcome, CatalogError> {
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::put`].
+    pub async fn commit(&self, operation: &Operation) -> Result<Outcome, CatalogError> {
         self.0.leadership().available().await?;
         if !self.is_enabled() {
             return Err(CatalogError::NotUpgraded);
@@ -139,7 +147,7 @@ impl Catalog {
     }
 
     /// Waits until this node is the leader and the cluster is not on hold, so that it may remove data.
-    pub(crate) async fn wait_until_active_leader(&self) {
+    pub async fn wait_until_active_leader(&self) {
         loop {
             self.0.leadership().wait_until_leader().await;
             if !self.is_on_hold() {
@@ -150,7 +158,7 @@ impl Catalog {
     }
 
     /// Waits until the documents satisfy a condition.
-    pub(crate) async fn wait_for(&self, condition: impl Fn(&Documents) -> bool + Send) {
+    pub async fn wait_for(&self, condition: impl Fn(&Documents) -> bool + Send) {
         if self.watch().wait_for(condition).await.is_err() {
             // The node has stopped, and its tasks are about to be dropped.
             std::future::pending::<()>().await;

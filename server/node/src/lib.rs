@@ -1,7 +1,7 @@
 //! A whole node without its network listeners: everything between a client's request and storage.
 //!
 //! Nothing here depends on sockets, real disks or the surrounding program. A process runs one node, and the simulation
-//! runs several.
+//! runs several. What only operators do, such as jobs, schedules and backups, is in `kubemq-management`.
 //!
 //! The modules are layers, listed here from the top. A module may use only the layers below its own, which
 //! `tests/layers` checks.
@@ -11,8 +11,7 @@
 //! | [`limits`] | Re-exports the fixed limits of all layers, for the manual |
 //! | [`node`] | Assembles, starts and stops a node, and serves the links that other nodes open |
 //! | [`kubemq`] | KubeMQ's stream protocols and message mapping |
-//! | [`session`] | What an authenticated caller can do, with every permission check |
-//! | [`backup`] | Saves, verifies and restores backups, and recovers from a lost majority |
+//! | [`session`] | Sending, receiving and settling for an authenticated caller, with every permission check |
 //! | [`maintenance`], [`pubsub`], [`membership`] | Background work; messages that bypass the log; founding and joining |
 //! | [`catalog`] | Replicated documents, with a watch |
 //! | [`replication`] | The outbox, the state machine, leader changes, and the local or remote leader |
@@ -20,7 +19,6 @@
 //! | `dispatch` | The [`Dispatcher`]: the replicated state with its deliveries, polls and groups. Its lock is private |
 //! | [`types`] | Small types that several layers share |
 
-pub mod backup;
 pub mod catalog;
 pub mod cluster;
 mod dispatch;
@@ -34,4 +32,4 @@ pub mod replication;
 pub mod session;
 pub mod types;
 
-pub use dispatch::{Dispatcher, View};
+pub use dispatch::{Dispatcher, Reserved, View};

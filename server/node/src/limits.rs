@@ -9,13 +9,6 @@ pub mod audit {
     pub use crate::maintenance::retention::MAX_AUDIT_BYTES;
 }
 
-pub mod browse {
-    pub use crate::session::browse::{MAX_LISTED_BODY_BYTES, MAX_MATCHES};
-    pub use crate::session::scan::{MAX_SCANNED_BYTES, MAX_SCANNED_MESSAGES, MAX_SCANS};
-    pub use crate::session::stored_message::MAX_TEXT_BYTES;
-    pub use crate::types::filter::{MAX_CONDITIONS, MAX_FILTER_BYTES};
-}
-
 pub mod clients {
     pub use crate::types::clients::MAX_IDLE_CHANNELS;
 }
@@ -28,16 +21,16 @@ pub mod downstream {
     pub use crate::kubemq::downstream::{MAX_OPEN_TRANSACTIONS, MAX_PENDING_GETS, MAX_PENDING_SETTLEMENTS};
 }
 
+pub mod filter {
+    pub use crate::types::filter::{MAX_CONDITIONS, MAX_FILTER_BYTES};
+}
+
 pub mod followers {
     pub use crate::cluster::followers::CLAIM_TIMEOUT;
 }
 
 pub mod in_flight {
     pub use crate::dispatch::in_flight::MAX_IN_FLIGHT;
-}
-
-pub mod jobs {
-    pub use crate::session::jobs::{MAX_ENDED_JOBS, MAX_JOB_SEQUENCES, MAX_RUNNING_JOBS};
 }
 
 pub mod lag {
@@ -101,14 +94,9 @@ pub mod routing {
 
 pub mod rules {
     pub use crate::dispatch::queue::MAX_SKIPPED_PER_TURN;
-    pub use crate::session::rules::MAX_STORED_RULES;
     pub use crate::types::rules::{
         MAX_BACKOFF, MAX_CACHED_CHANNELS, MAX_DEDUP_WINDOW, MAX_DELAY, MAX_FILE_RULES_BYTES, MAX_PATTERN_BYTES,
     };
-}
-
-pub mod schedules {
-    pub use crate::session::schedules::{MAX_SCHEDULE_BYTES, MAX_SCHEDULES};
 }
 
 pub mod scrub {

@@ -4,72 +4,40 @@
 //! simulation runs several.
 
 pub(crate) mod serve;
+mod start;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
-use kubemq_broker::{CATALOG_LEVEL, Documents, Limits, NEWEST_LEVEL, State};
+use kubemq_broker::{Limits, NEWEST_LEVEL};
 use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
 use kubemq_raft::network::{Call, Frame, Peers, Replies, StreamKind};
-use kubemq_raft::{Member, Node as Raft, PeerError, Store, TimeFile};
-use kubemq_runtime::sync::watch;
+use kubemq_raft::{Member, Node as Raft, PeerError};
+use kubemq_runtime::Runtime;
 use kubemq_runtime::task::AbortOnDrop;
-use kubemq_runtime::{OnFailure, Runtime};
 use kubemq_storage::fs::Disk;
 use kubemq_storage::index::IndexWriter;
 use kubemq_storage::log::Log;
-use kubemq_storage::snapshot::Snapshots;
-use parking_lot::Mutex;
 
 use self::serve::Server;
-use crate::catalog::Catalog;
-use crate::cluster::message::Hello;
-use crate::cluster::{FollowerRegistry, Links};
-use crate::dispatch::Dispatcher;
-use crate::maintenance::channel_limit::enforce_channel_limit;
-use crate::maintenance::drops::{log_drops, log_drops_periodically};
-use crate::maintenance::expiry::drop_expired_messages;
-use crate::maintenance::idle::delete_idle_channels;
-use crate::maintenance::keys::forget_expired_keys;
-use crate::maintenance::offsets::commit_offsets;
-use crate::maintenance::overflow::drop_overflow;
-use crate::maintenance::repair::repair_from_peers;
-use crate::maintenance::retention::{Retention, enforce_retention};
-use crate::maintenance::scrub::{ScrubOptions, Scrubber, scrub_periodically};
-use crate::maintenance::shared_retention::SharedRetention;
-use crate::maintenance::shared_rules;
-use crate::maintenance::timers::{release_when_due, wake_queues};
-use crate::membership::routes::Routes;
-use crate::membership::{ClusterSetup, Identity, Membership, Profile, Standing, level, new_node_id, profile};
-use crate::pubsub::{self, PubSub};
-use crate::replication::corruption::CorruptionTracker;
-use crate::replication::index_feed::IndexFeed;
-use crate::replication::index_memory::IndexMemory;
-use crate::replication::leader::{LeaderConnection, Local};
-use crate::replication::leadership::{LeaderRouting, Leadership};
-use crate::replication::machine::Machine;
-use crate::replication::outbox::Outbox;
-use crate::replication::replica::{Replica, ReplicaParts};
-use crate::session::jobs::run_jobs;
-use crate::session::schedules::{Schedule, publish_file_schedules, run_schedules};
-use crate::session::{Caller, Gateway, Session, Settings};
-use crate::types::access::Access;
+pub use self::start::{ExtraTasks, OpenedNode};
+use crate::maintenance::drops::log_drops;
+use crate::maintenance::retention::Retention;
+use crate::maintenance::scrub::{ScrubOptions, Scrubber};
+use crate::membership::{ClusterSetup, Membership, Profile};
+use crate::pubsub;
+use crate::replication::replica::Replica;
+use crate::session::{Caller, Gateway, Session};
 use crate::types::routing::Routing;
-use crate::types::rules::{Rule, Rules};
+use crate::types::rules::Rule;
 
 /// How long a stopping node waits for submitted operations to be committed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long a standalone node may take to replay its log.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// How long a standalone node waits for its protocol level to be raised before it serves anyway.
-const RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The settings of a node.
 #[derive(Clone, Debug)]
@@ -109,16 +77,12 @@ pub struct Options {
     pub index_goal_bytes: u64,
     /// The maximum memory for the state that channel rules add, in bytes.
     pub key_bytes: u64,
-    /// The channel rules of the configuration file at start-up. See [`Rules::set_file_rules`] for later changes.
+    /// The channel rules of the configuration file at start-up. [`Replica::rules`] takes later changes.
     pub rules: Vec<Rule>,
-    /// The schedules of the configuration file at start-up. See [`Gateway::set_file_schedules`] for later changes.
-    pub schedules: Vec<Schedule>,
     /// Whether clients can send one message to several channels, and the routing table.
     pub routing: Routing,
     /// The rate and frequency of scrubbing.
     pub scrub: ScrubOptions,
-    /// The access policy that the creators of jobs are subject to while their jobs run.
-    pub access: Access,
 }
 
 impl Options {
@@ -144,10 +108,8 @@ impl Options {
             index_goal_bytes: 128 << 20,
             key_bytes: 256 << 20,
             rules: Vec::new(),
-            schedules: Vec::new(),
             routing: Routing::default(),
             scrub: ScrubOptions::default(),
-            access: Access::default(),
         }
     }
 }
@@ -215,12 +177,8 @@ impl StartError {
 
 /// A running node.
 pub struct Node {
-    id: u64,
     gateway: Gateway,
-    raft: Raft,
-    log: Log,
     index: IndexWriter,
-    runtime: Runtime,
     endpoint: Endpoint,
     scrubber: Arc<Scrubber>,
     tasks: Vec<AbortOnDrop<()>>,
@@ -264,202 +222,6 @@ impl Endpoint {
 }
 
 impl Node {
-    /// Starts a node and recovers everything that it had acknowledged. A standalone node serves calls when this
-    /// returns, and a cluster member when [`Node::ready`] returns.
-    ///
-    /// # Errors
-    ///
-    /// [`StartError`] names what could not be opened.
-    pub fn start(options: Options, resources: NodeResources) -> BoxFuture<'static, Result<Self, StartError>> {
-        // Boxed, so that Raft is compiled once in this crate instead of in every crate that starts a node.
-        Box::pin(Self::start_on_runtime::<kubemq_raft::TokioRuntime>(options, resources))
-    }
-
-    /// Like [`Node::start`], but on the Raft runtime `R`.
-    ///
-    /// # Errors
-    ///
-    /// As [`Node::start`].
-    pub async fn start_on_runtime<R: kubemq_raft::AsyncRuntime>(
-        options: Options,
-        resources: NodeResources,
-    ) -> Result<Self, StartError> {
-        let NodeResources { runtime, disk, peers, index } = resources;
-        let storage_error = |cause| StartError::Storage { dir: options.data.clone(), cause };
-        let log = Log::open(Arc::clone(&disk), options.data.join("log"), options.log, &runtime);
-        let log = log.await.map_err(storage_error)?;
-        let known = log.state().node_id;
-        let id = match known {
-            Some(id) => id,
-            None => {
-                let id = options.id.unwrap_or_else(|| new_node_id(&runtime));
-                log.save_node_id(id).await.map_err(storage_error)?;
-                id
-            }
-        };
-        let snapshots = Snapshots::open(Arc::clone(&disk), options.data.join("snapshots"), &runtime).await;
-        let snapshots = snapshots.map_err(storage_error)?;
-        let setup = if let Formation::Discover(setup) = &options.formation { Some(setup.clone()) } else { None };
-        let identity = match &setup {
-            Some(setup) => setup.identity.clone(),
-            None => Identity::load(Arc::clone(&disk), options.data.clone(), &runtime).await.map_err(storage_error)?,
-        };
-        if log.state().last.is_none() {
-            // A node without a log belongs to no cluster.
-            identity.set_cluster_id(None).await.map_err(storage_error)?;
-        }
-        let standing = watch::channel(Standing::unchecked()).0;
-        let mut routes = None;
-        if let Some(setup) = &setup {
-            let loading = Routes::load(Arc::clone(&peers), identity.clone(), &setup.topology, standing.subscribe());
-            routes = Some(loading.await.map_err(storage_error)?);
-        }
-        let peers = routes.clone().map_or(peers, |routes| Arc::new(routes) as _);
-        let store = Store { log: log.clone(), snapshots, time: TimeFile::new(disk, options.data.join("CLOCK")) };
-
-        let dispatcher = Dispatcher::new(State::new(options.state));
-        let outbox_cell = Arc::new(OnceLock::new());
-        let feed = IndexFeed::new(index.clone());
-        let memory = IndexMemory::new(options.index_bytes, options.index_goal_bytes, options.key_bytes);
-        let rules = Rules::default();
-        rules.set_file_rules(options.rules);
-        let (publisher, documents) = watch::channel(Documents::default());
-        let machine = Machine {
-            dispatcher: dispatcher.clone(),
-            node: id,
-            outbox: Arc::clone(&outbox_cell),
-            feed: feed.clone(),
-            memory: memory.clone(),
-            rules: rules.clone(),
-            documents: publisher,
-        };
-        let is_standalone = matches!(options.formation, Formation::Standalone);
-        let mut settings = kubemq_raft::Options { node: id, ..options.raft };
-        if is_standalone {
-            // Without peers there are no heartbeats to send and no failover, so Raft need not wake up fifty times a
-            // second.
-            settings.heartbeat_interval = Duration::from_secs(1);
-            settings.election_timeout_min = Duration::from_secs(3);
-            settings.election_timeout_max = Duration::from_secs(5);
-        }
-        let raft =
-            kubemq_raft::start_on::<R>(settings, store, Box::new(machine), Arc::clone(&peers), runtime.clone()).await?;
-        let local = Arc::new(Local::new(dispatcher.clone(), raft.clone()));
-        let leader = LeaderConnection::new(Arc::clone(&local) as _);
-        let outbox = Outbox::new(leader.clone(), runtime.clock.clone(), runtime.random.branch("epochs"), id);
-        outbox_cell.set(Arc::downgrade(&outbox)).ok();
-        let pubsub = PubSub::new(&runtime, options.pubsub, rules.clone());
-        if !is_standalone {
-            pubsub.set_clustered(id);
-        }
-        let own = Hello { node: id, incarnation: runtime.random.branch("life").u64() };
-        let links = Links::new(own, Arc::clone(&peers), raft.clone(), Box::new(pubsub.clone()), runtime.clone());
-        let followers = FollowerRegistry::default();
-        let routing = LeaderRouting {
-            leader,
-            local: Arc::clone(&local),
-            links: links.clone(),
-            leader_link: Mutex::default(),
-            followers: followers.clone(),
-        };
-        let leadership =
-            Leadership::new(id, runtime.clock.clone(), raft.clone(), dispatcher.clone(), routing, Arc::clone(&outbox));
-        let replica = Replica::new(ReplicaParts {
-            node: id,
-            runtime: runtime.clone(),
-            raft: raft.clone(),
-            log: log.clone(),
-            dispatcher,
-            links: links.clone(),
-            outbox: Arc::clone(&outbox),
-            leadership,
-            memory: memory.clone(),
-            corruption: CorruptionTracker::default(),
-            documents,
-            rules,
-        });
-        let catalog = Catalog::new(&replica);
-        identity.set_level(catalog.documents().level());
-        let membership =
-            setup.zip(routes).map(|(setup, routes)| Membership::new(replica.clone(), setup, routes, standing));
-        let settings = Settings {
-            limits: options.queue,
-            routing: options.routing,
-            subscriptions: options.subscriptions,
-            compatibility: options.compatibility,
-        };
-        let gateway = Gateway::new(replica.clone(), pubsub, settings);
-        gateway.set_file_schedules(options.schedules);
-        let server = Server { gateway: gateway.clone(), leader: local, followers };
-        let scrubber = Arc::new(Scrubber::default());
-        let follow_leadership = {
-            let (replica, membership) = (replica.clone(), membership.clone());
-            async move {
-                match membership {
-                    Some(membership) => membership.follow_leadership().await,
-                    None => replica.leadership().follow_leadership().await,
-                }
-            }
-        };
-        let offset_ttl = options.retention.offset_ttl;
-        let retention = SharedRetention::new(options.retention);
-        let load_blocks = memory.clone().load_requested_blocks(replica.clone(), index.clone(), feed.clone());
-        let evict_blocks = memory.evict_cold_blocks(replica.clone(), index.clone());
-        let own =
-            |name, task: BoxFuture<'static, ()>| runtime.tasks.spawn(name, OnFailure::StopNode, task).abort_on_drop();
-        let spawn_optional =
-            |name, task: BoxFuture<'static, ()>| runtime.tasks.spawn(name, OnFailure::Log, task).abort_on_drop();
-        let mut tasks = vec![
-            own("outbox", Box::pin(outbox.send_batches())),
-            own("leadership", Box::pin(follow_leadership)),
-            own("links", Box::pin(links.maintain())),
-            own("timers", Box::pin(release_when_due(replica.clone()))),
-            own("wakeups", Box::pin(wake_queues(replica.clone()))),
-            own("overflow", Box::pin(drop_overflow(replica.clone()))),
-            own("keys", Box::pin(forget_expired_keys(replica.clone()))),
-            own("expiry", Box::pin(drop_expired_messages(replica.clone()))),
-            own("drops", Box::pin(log_drops_periodically(replica.clone()))),
-            own("channel-limit", Box::pin(enforce_channel_limit(replica.clone(), options.max_channels))),
-            own("offsets", Box::pin(commit_offsets(replica.clone(), offset_ttl))),
-            own("retention", Box::pin(enforce_retention(replica.clone(), retention.clone()))),
-            own("idle", Box::pin(delete_idle_channels(replica.clone(), retention.clone()))),
-            own("jobs", Box::pin(run_jobs(gateway.clone(), options.access))),
-            own("schedules", Box::pin(run_schedules(gateway.clone()))),
-            own("level", Box::pin(level::raise_level(replica.clone(), peers, options.protocol))),
-            own("identity", Box::pin(level::track_identity(replica.clone(), identity))),
-            spawn_optional(
-                "scrub",
-                Box::pin(scrub_periodically(replica.clone(), Arc::clone(&scrubber), options.scrub)),
-            ),
-            own("index-load", Box::pin(load_blocks)),
-            own("index-evict", Box::pin(evict_blocks)),
-            spawn_optional("index-feed", Box::pin(feed.maintain(replica.clone(), known.is_none()))),
-        ];
-        if !is_standalone {
-            tasks.extend([
-                spawn_optional("repair", Box::pin(repair_from_peers(replica.clone()))),
-                own("profile", Box::pin(profile::publish_and_compare(replica.clone(), options.profile))),
-                own("shared-rules", Box::pin(shared_rules::publish_and_compare(replica.clone()))),
-                own("shared-schedules", Box::pin(publish_file_schedules(gateway.clone()))),
-                own("shared-retention", Box::pin(retention.publish(replica))),
-                own("former-members", Box::pin(catalog.clone().remove_former_members())),
-            ]);
-        }
-        match options.formation {
-            Formation::Standalone => {
-                raft.start_standalone(RECOVERY_TIMEOUT).await?;
-                if options.protocol >= CATALOG_LEVEL {
-                    let raised = catalog.wait_for(|documents| level::is_raised_to(documents, options.protocol));
-                    runtime.clock.timeout(RAISE_TIMEOUT, raised).await.ok();
-                }
-            }
-            Formation::Bootstrap(members) if raft.status().voters.is_empty() => form(&raft, members).await?,
-            Formation::Bootstrap(_) | Formation::Join | Formation::Discover(_) => {}
-        }
-        let endpoint = Endpoint { raft: raft.clone(), links: server, membership };
-        Ok(Self { id, gateway, raft, log, index, runtime, endpoint, scrubber, tasks })
-    }
-
     /// Waits until this node can serve calls.
     pub async fn ready(&self) {
         self.replica().leadership().wait_until_serving().await;
@@ -480,7 +242,7 @@ impl Node {
     /// Returns the node's id.
     #[must_use]
     pub fn id(&self) -> u64 {
-        self.id
+        self.replica().node()
     }
 
     /// Returns the gateway, through which clients use the broker.
@@ -504,13 +266,13 @@ impl Node {
     /// Returns the Raft node.
     #[must_use]
     pub fn raft(&self) -> &Raft {
-        &self.raft
+        self.replica().raft()
     }
 
     /// Returns the log.
     #[must_use]
     pub fn log(&self) -> &Log {
-        &self.log
+        self.replica().log()
     }
 
     /// Returns the on-disk index.
@@ -527,35 +289,32 @@ impl Node {
 
     /// Stops the node after its clients have disconnected. Commits the submitted operations, transfers leadership and
     /// syncs the log.
-    pub async fn stop(self) {
+    pub fn stop(self) -> BoxFuture<'static, ()> {
+        Box::pin(self.drain_and_close())
+    }
+
+    async fn drain_and_close(self) {
         let replica = self.gateway.replica();
         // Without a leader nothing can be committed.
         if replica.outbox().is_open()
-            && self.runtime.clock.timeout(DRAIN_TIMEOUT, replica.outbox().idle()).await.is_err()
+            && replica.runtime().clock.timeout(DRAIN_TIMEOUT, replica.outbox().idle()).await.is_err()
         {
             tracing::warn!("stopping although some operations are not committed yet");
         }
         drop(self.tasks);
         log_drops(replica);
-        self.raft.shutdown().await;
-        if let Err(error) = self.log.close().await {
+        replica.raft().shutdown().await;
+        if let Err(error) = replica.log().close().await {
             tracing::error!(error = %kubemq_runtime::chain(&error), "the log did not close cleanly");
         }
         self.index.close().await;
     }
 }
 
-async fn form(raft: &Raft, members: BTreeMap<u64, Member>) -> Result<(), StartError> {
-    match raft.initialize(members).await {
-        // A peer initialized the same cluster first.
-        Err(kubemq_raft::Error::AlreadyFormed) => Ok(()),
-        formed => Ok(formed?),
-    }
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use kubemq_proto::kubemq::QueueMessage;
+    use kubemq_runtime::OnFailure;
     use kubemq_storage::fs::MemoryDisk;
     use kubemq_storage::index::{MemoryIndex, OpenOutcome};
 
@@ -637,7 +396,7 @@ pub(crate) mod tests {
                 assert!(!rejected || result.error == expected, "{result:?}");
                 return true;
             }
-            node.runtime.clock.sleep(Duration::from_millis(100)).await;
+            node.gateway().runtime().clock.sleep(Duration::from_millis(100)).await;
         }
         false
     }
@@ -693,7 +452,7 @@ pub(crate) mod tests {
         while node.session().kubemq().send(large.clone()).await.unwrap().is_error {
             let next = slow.next().expect("space is reclaimed before the last message is settled");
             held.ack(&[next]).await.unwrap();
-            node.runtime.clock.sleep(Duration::from_millis(100)).await;
+            node.gateway().runtime().clock.sleep(Duration::from_millis(100)).await;
         }
         drop(held);
         node.stop().await;
@@ -742,8 +501,11 @@ pub(crate) mod tests {
         let node = start(&MemoryDisk::default()).await;
         let session = node.session();
         let wanted = Take::new("q", 2, session.after(Duration::from_secs(30)));
-        let waiting =
-            node.runtime.tasks.spawn("poll", OnFailure::Log, async move { session.take(wanted).await.map(drop) });
+        let waiting = node
+            .gateway()
+            .runtime()
+            .tasks
+            .spawn("poll", OnFailure::Log, async move { session.take(wanted).await.map(drop) });
         node.session().kubemq().send(message("a")).await.unwrap();
         let waiting = waiting.abort_on_drop();
         drop(waiting);

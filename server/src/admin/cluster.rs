@@ -5,7 +5,9 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
-use kubemq_node::session::{AuditEvent, Session};
+use kubemq_management::audit::{self, AuditEvent};
+use kubemq_management::backup::end_hold;
+use kubemq_node::session::Session;
 use serde_json::{Map, Value, json};
 
 use super::access::{require_cluster_right, session};
@@ -47,7 +49,7 @@ pub(super) async fn change(
         Err(rejection) => return rejection.into_response(),
     };
     let Some(members) = members else {
-        let resumed = session.end_hold().await.map_err(|error| error.to_string());
+        let resumed = end_hold(&session).await.map_err(|error| error.to_string());
         return to_response(resumed.map(|was_on_hold| json!({"was_on_hold": was_on_hold})));
     };
     let details: Value = match serde_json::from_slice(kubemq_schema::file::bytes_without_bom(&body)) {
@@ -87,11 +89,11 @@ pub(super) async fn execute_audited(
     // A node cannot store a record after it has removed itself.
     let is_own_removal = matches!(&request, ControlRequest::Remove(remove) if members.is_own_name(&remove.member));
     if let Some(event) = event.take_if(|_| is_own_removal) {
-        session.audit(event).await;
+        audit::record(session, event).await;
     }
     let response = Box::pin(members.execute(request)).await?;
     if let Some(event) = event {
-        session.audit(event).await;
+        audit::record(session, event).await;
     }
     Ok(response)
 }

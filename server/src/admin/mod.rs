@@ -26,6 +26,7 @@ use kubemq_connectors::Engine;
 use kubemq_listener::body::{self, BodyLimits};
 use kubemq_listener::browser::LOCAL;
 use kubemq_listener::http::{self, Handler, Open, Server};
+use kubemq_management::Management;
 use kubemq_node::maintenance::retention::Retention;
 use kubemq_node::session::Gateway;
 use kubemq_node::types::log_limiter::LogLimiter;
@@ -45,6 +46,8 @@ use crate::peers::members::Members;
 /// The parts of the node that the API queries. Each is set once the node has started.
 #[derive(Clone, Default)]
 pub(crate) struct NodeHandles {
+    /// The management layer.
+    pub(crate) management: Arc<OnceLock<Management>>,
     /// The node's metrics.
     pub(crate) metrics: Arc<OnceLock<Metrics>>,
     /// The binding engine.
@@ -88,11 +91,13 @@ pub(crate) async fn serve(listener: TcpListener, admission: Arc<Admission>, hand
         (Box::new(io), handler)
     });
     let record_history = async {
-        if let Some(gateway) = shared.admission.serving().await {
+        if let Some(gateway) = shared.admission.serving().await
+            && let Some(management) = shared.handles.management.get()
+        {
             tokio::select! {
                 biased;
                 () = shared.admission.stopping() => {}
-                () = shared.history.clone().record(gateway) => {}
+                () = shared.history.clone().record(gateway, &management.reports) => {}
             }
         }
     };

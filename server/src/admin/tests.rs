@@ -31,17 +31,18 @@ async fn fetch(phase: &Phase, path: &str) -> (StatusCode, String) {
     (status, String::from_utf8(body.to_vec()).unwrap())
 }
 
-pub(super) async fn start(formation: Formation) -> Node {
+pub(super) async fn start(formation: Formation) -> (Node, Management) {
     let runtime = Runtime::real();
     let index = IndexWriter::start(|| Ok((MemoryIndex::default(), OpenOutcome::Fresh)), &runtime);
     let resources = NodeResources { runtime, disk: Arc::new(MemoryDisk::default()), peers: Arc::new(NoPeers), index };
-    Node::start(Options { formation, ..Options::new("/data") }, resources).await.unwrap()
+    let node = Node::open(Options { formation, ..Options::new("/data") }, resources).await.unwrap();
+    Management::start(node, kubemq_management::Options::default()).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_and_readiness_follow_the_phase() {
-    let leader = start(Formation::Standalone).await;
-    let joining = start(Formation::Join).await;
+    let (leader, _) = start(Formation::Standalone).await;
+    let (joining, _) = start(Formation::Join).await;
     leader.ready().await;
     let serving = Phase::Serving(leader.gateway().clone());
     let leaderless = Phase::Serving(joining.gateway().clone());

@@ -11,9 +11,10 @@ use std::time::Duration;
 use kubemq_connectors::config::api::{self, ApiBinding, InvalidField, Spec};
 use kubemq_connectors::engine::Phase;
 use kubemq_connectors::{Binding, Engine};
+use kubemq_management::audit::{self, AuditEvent};
 use kubemq_node::catalog::{Catalog, CatalogError};
 use kubemq_node::replication::replica::Replica;
-use kubemq_node::session::{AuditEvent, Session};
+use kubemq_node::session::Session;
 use kubemq_runtime::sync::watch;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -203,14 +204,14 @@ impl LocalBindings {
     ) -> Result<Value, TryError> {
         let event = AuditEvent::new("binding.try", format!("{DOCUMENTS}{name}"));
         if self.0.engine.running(name).is_some() {
-            session.audit(event).await;
+            audit::record(session, event).await;
             return Ok(self.0.engine.request(name, payload.as_bytes()).await);
         }
         let found = self.summarize(&self.report_of_all(members).await).into_iter().find(|binding| binding.name == name);
         let status = found.ok_or_else(|| TryError::NotFound(name.to_owned()))?.status;
         match members.zip(status.nodes.first()) {
             Some((members, node)) => {
-                session.audit(event).await;
+                audit::record(session, event).await;
                 cluster::try_binding(members, node, name, payload).await
             }
             None => {
@@ -291,7 +292,7 @@ impl LocalBindings {
                 cluster::pause_on_peers(members, name, is_paused).await,
             ) {
                 (true, _) | (_, Ok(true)) => {
-                    session.audit(event).await;
+                    audit::record(session, event).await;
                     Ok(())
                 }
                 (false, Ok(false)) => Err(not_found()),
@@ -302,7 +303,7 @@ impl LocalBindings {
         if !self.exists(name) && !self.is_paused(name) {
             return Err(not_found());
         }
-        session.put_document(&document, None, is_paused.then_some(&true), event).await?;
+        audit::put_document(session, &document, None, is_paused.then_some(&true), event).await?;
         self.apply_pauses();
         Ok(())
     }

@@ -15,7 +15,7 @@ use http_body_util::BodyExt as _;
 use kubemq_cli::client::Connection;
 use kubemq_cli::management::{self, Management};
 use kubemq_cli::output::{self, CommandOutcome, Failure, Format, Progress, units};
-use kubemq_node::backup::{self, Decoder, KindTotals, STALL_TIMEOUT, Summary};
+use kubemq_management::backup::{self, Decoder, KindTotals, STALL_TIMEOUT, Summary};
 use kubemq_runtime::chain;
 use serde_json::json;
 

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use kubemq_cli::output::{self, Failure};
-use kubemq_node::backup::Directory;
+use kubemq_management::backup::Directory;
 use kubemq_runtime::{OnFailure, Runtime, chain};
 use kubemq_storage::fs::RealDisk;
 use kubemq_storage::log;

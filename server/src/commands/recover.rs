@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use kubemq_cli::output::{self, CommandOutcome, Failure};
-use kubemq_node::backup::{self, Directory, Survivor};
+use kubemq_management::backup::{self, Directory, Survivor};
 use kubemq_node::membership::{Discovery as _, Identity, Topology};
 use kubemq_runtime::Runtime;
 use kubemq_wire::peers::{Sockets, versions};

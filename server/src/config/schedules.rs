@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kubemq_management::schedules::{Schedule, ScheduleError, ScheduleSpec, ScheduledMessage, check_file_schedules};
 use kubemq_node::session::Policy;
-use kubemq_node::session::schedules::{Schedule, ScheduleError, ScheduleSpec, ScheduledMessage, check_file_schedules};
 use kubemq_schema::quantities;
 use serde_json::{Map, Value};
 

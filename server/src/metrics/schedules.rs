@@ -1,13 +1,12 @@
 //! The metrics of schedules. They come from the catalog, so every node reports the same.
 
-use kubemq_node::session::Gateway;
-use kubemq_node::session::schedules::{ScheduleState, ScheduleView};
+use kubemq_management::schedules::{ScheduleState, ScheduleView, Schedules};
 use prometheus::proto::{MetricFamily, MetricType};
 
 use super::families::{family, metric};
 
-pub(super) fn families(gateway: &Gateway) -> Vec<MetricFamily> {
-    let all = gateway.schedules();
+pub(super) fn families(schedules: &Schedules) -> Vec<MetricFamily> {
+    let all = schedules.all();
     let gauges = |name: &str, help: &str, value: fn(&ScheduleView) -> Option<u64>| {
         let metrics = all.iter().filter_map(|view| {
             let schedule = &view.schedule;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kubemq_node::backup::{Directory, Survivor};
+use kubemq_management::backup::{Directory, Survivor};
 use kubemq_node::node::NodeResources;
 use kubemq_raft::Peers;
 use kubemq_runtime::{OnFailure, Runtime};

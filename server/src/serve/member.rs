@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use kubemq_management::Management;
 use kubemq_node::membership::{
     ClusterSetup, HEALTH_CORRUPT, HEALTH_MAY_HAVE_LOST_WRITES, Identity, Membership, Resync, Verdict,
 };
@@ -47,8 +48,9 @@ pub(super) async fn start(
     listener: TcpListener,
     environment: &NodeEnvironment,
     options: Options,
+    management: kubemq_management::Options,
     lost_power: bool,
-) -> Result<(Node, Member, RunningMarker), ServerError> {
+) -> Result<(Node, Management, Member, RunningMarker), ServerError> {
     let runtime = &environment.runtime;
     if cluster.protection == PeerAuth::Name {
         tracing::warn!(
@@ -69,9 +71,9 @@ pub(super) async fn start(
     let setup = ClusterSetup { topology, discovery: Arc::clone(&sockets) as _, identity };
     let mut options = Options { formation: Formation::Discover(setup), protocol, ..options };
     options.raft.may_lack_entries = lost_power;
-    let node = tokio::select! {
+    let (node, management) = tokio::select! {
         biased;
-        node = start_node(options, environment, &sockets) => node?,
+        node = start_node(options, management, environment, &sockets) => node?,
         () = peers::serve_during_startup(&listener, &sockets, runtime) => {
             return Err(ServerError::Task { task: "peers" });
         }
@@ -98,19 +100,22 @@ pub(super) async fn start(
             environment.mark_running().await?
         }
     };
-    Ok((node, member, running))
+    Ok((node, management, member, running))
 }
 
 /// Starts a node on the existing files. If they are corrupt, or the cluster moved on while this node may lack entries,
 /// the node restarts empty once the others have a leader. The old files are quarantined until it has resynced.
 async fn start_node(
     mut options: Options,
+    management: kubemq_management::Options,
     environment: &NodeEnvironment,
     sockets: &Arc<Sockets>,
-) -> Result<Node, ServerError> {
+) -> Result<(Node, Management), ServerError> {
+    let start =
+        async |options, resources| Management::start(Node::open(options, resources).await?, management.clone()).await;
     let resources = environment.resources(Arc::clone(sockets) as _, options.raft.may_lack_entries);
     let index = resources.index.clone();
-    let cause = match Node::start(options.clone(), resources).await {
+    let cause = match start(options.clone(), resources).await {
         Err(cause) if cause.is_corruption() || cause.is_left_behind() => cause,
         started => return Ok(started?),
     };
@@ -130,7 +135,7 @@ async fn start_node(
     sockets.wait_for_other_leader(health_problem).await;
     quarantine_files(environment, Keep::UntilResynced).await?;
     options.raft.may_lack_entries = false;
-    Ok(Node::start(options, environment.resources(Arc::clone(sockets) as _, true)).await?)
+    Ok(start(options, environment.resources(Arc::clone(sockets) as _, true)).await?)
 }
 
 /// Empties the data directory of a node that has stopped in order to resync.

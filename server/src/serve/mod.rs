@@ -22,6 +22,7 @@ mod warnings;
 use std::sync::Arc;
 
 use kubemq_listener::bind::listen;
+use kubemq_management::Management;
 use kubemq_node::membership::Verdict;
 use kubemq_node::node::Node;
 use kubemq_runtime::Runtime;
@@ -71,7 +72,7 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
 
     let environment = NodeEnvironment::new(&config, process.runtime.clone());
     let started = Box::pin(node::start(&config, cluster, &environment, &security, routing));
-    let StartedNode { node, member, data_dir, running } = tokio::select! {
+    let StartedNode { node, management, member, data_dir, running } = tokio::select! {
         biased;
         signal = signals.next() => {
             tracing::info!(signal, "stopped before the node was ready");
@@ -79,7 +80,7 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
         }
         started = started => started?,
     };
-    let traces = attach(&process, &node, member.as_ref(), &mut config, lines);
+    let traces = attach(&process, &node, management, member.as_ref(), &mut config, lines);
 
     let reason = match process.serve(&node, member.as_ref(), &mut signals).await {
         Ok(reason) => reason,
@@ -123,6 +124,7 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
 fn attach(
     process: &Process,
     node: &Node,
+    management: Management,
     member: Option<&Member>,
     config: &mut Config,
     lines: &LogBuffer,
@@ -131,7 +133,10 @@ fn attach(
     let security = &admission.security;
     let spans = Arc::<SpanCounters>::default();
     let traces = start_traces(config, node, &spans);
-    handles.metrics.get_or_init(|| Metrics::new(node, grpc_options, lines, security.failures(), spans));
+    let schedules = handles.management.get_or_init(|| management).schedules.clone();
+    handles
+        .metrics
+        .get_or_init(|| Metrics::new(node, schedules.clone(), grpc_options, lines, security.failures(), spans));
     let members = member.map(|member| member.members.clone());
     if let Some(members) = &members {
         admission.membership.get_or_init(|| members.membership().clone());
@@ -143,8 +148,7 @@ fn attach(
             .with_ports(security, grpc_options.ingest.clone());
     let rules = node.replica().rules().clone();
     std::mem::take(&mut config.rules).watch(node.replica(), move |reloaded| rules.set_file_rules(reloaded));
-    let gateway = node.gateway().clone();
-    std::mem::take(&mut config.schedules).watch(node.replica(), move |reloaded| gateway.set_file_schedules(reloaded));
+    std::mem::take(&mut config.schedules).watch(node.replica(), move |reloaded| schedules.set_file_schedules(reloaded));
     let bindings = std::mem::take(&mut config.bindings);
     let bindings = bindings::start(broker, bindings, node.replica(), members.clone());
     handles.engine.get_or_init(|| Arc::clone(bindings.engine()));

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use kubemq_management::Management;
 use kubemq_node::node::{Node, Options};
 use kubemq_node::types::routing::Routing;
 use kubemq_raft::network::NoPeers;
@@ -22,6 +23,7 @@ use crate::power::RunningMarker;
 /// A running node, and what it holds on its data directory.
 pub(super) struct StartedNode {
     pub(super) node: Node,
+    pub(super) management: Management,
     /// `None` for a standalone node.
     pub(super) member: Option<Member>,
     pub(super) data_dir: DataDir,
@@ -44,18 +46,22 @@ pub(super) async fn start(
     let OpenedDataDir { data_dir, is_in_cluster, lost_power } =
         opened.map_err(|_| ServerError::Task { task: "data-directory" })??;
 
-    let options = Options { access: security.access().clone(), routing, ..options(config, environment.data.clone()) };
+    let options = Options { routing, ..options(config, environment.data.clone()) };
+    let management =
+        kubemq_management::Options { access: security.access().clone(), schedules: config.schedules.items.clone() };
     let starting = Box::pin(async {
         if let Some((cluster, listener)) = cluster.filter(|_| is_in_cluster) {
             let options = Options { profile: profile::profile(config, &cluster.plan.name), ..options };
-            let (node, member, running) = member::start(cluster, listener, environment, options, lost_power).await?;
-            return Ok((node, Some(member), running));
+            let (node, management, member, running) =
+                member::start(cluster, listener, environment, options, management, lost_power).await?;
+            return Ok((node, management, Some(member), running));
         }
         let running = environment.mark_running().await?;
         // After a power loss, the index may refer to messages that were lost.
-        let node = Node::start(options, environment.resources(Arc::new(NoPeers), lost_power)).await?;
+        let node = Node::open(options, environment.resources(Arc::new(NoPeers), lost_power)).await?;
+        let (node, management) = Management::start(node, management).await?;
         node.ready().await;
-        Ok((node, None, running))
+        Ok((node, management, None, running))
     });
     let node = tokio::select! {
         biased;
@@ -63,11 +69,11 @@ pub(super) async fn start(
         started = starting => started,
     };
     // A failed task is the root cause, so report it rather than the errors that follow from it.
-    let (node, member, running) = match runtime.tasks.failure().now_or_never() {
+    let (node, management, member, running) = match runtime.tasks.failure().now_or_never() {
         Some(task) => Err(ServerError::Task { task }),
         None => node,
     }?;
-    Ok(StartedNode { node, member, data_dir, running })
+    Ok(StartedNode { node, management, member, data_dir, running })
 }
 
 fn options(config: &Config, data: PathBuf) -> Options {
@@ -91,7 +97,6 @@ fn options(config: &Config, data: PathBuf) -> Options {
         max_channels: Some(config.memory.max_channels.unwrap_or_else(|| memory::default_max_channels(index_bytes))),
         key_bytes: config.memory.key_bytes.unwrap_or(index_bytes),
         rules: config.rules.items.clone(),
-        schedules: config.schedules.items.clone(),
         index_goal_bytes: index_bytes / 2,
         scrub: config.scrub,
         ..Options::new(data)

@@ -20,6 +20,7 @@ const CRATES: &[&str] = &[
     "server",
     "server/broker",
     "server/cli",
+    "server/management",
     "server/node",
     "server/wire",
     "storage",

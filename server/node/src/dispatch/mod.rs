@@ -97,17 +97,18 @@ struct WaitingPoll {
     notify: Arc<Notify>,
 }
 
-/// A message that is reserved for one consumer: the location of its body, and its metadata.
+/// A message that is reserved for one consumer or was looked up: the location of its body, and its metadata.
 #[derive(Clone, Debug)]
-pub(crate) struct Reserved {
+pub struct Reserved {
     pub(crate) channel: ChannelId,
-    pub(crate) sequence: u64,
+    /// The position in the channel.
+    pub sequence: u64,
     pub(crate) entry: u64,
     pub(crate) part: u16,
     /// The size that the index accounts for it.
     pub(crate) bytes: u64,
     /// How many times it was delivered before.
-    pub(crate) receive_count: u32,
+    pub receive_count: u32,
     pub(crate) copy: Option<CopyMetadata>,
 }
 

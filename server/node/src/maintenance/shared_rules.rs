@@ -52,7 +52,7 @@ pub fn members_with_other_rules(replica: &Replica) -> Vec<u64> {
 }
 
 /// Returns the rules that are in force on this node, and then those on each member whose file differs.
-pub(crate) fn rules_of_members(replica: &Replica) -> Vec<Arc<RuleSet>> {
+pub fn rules_of_members(replica: &Replica) -> Vec<Arc<RuleSet>> {
     let own = replica.rules().current();
     let others = other_files(replica, &own).map(|(_, file)| Arc::new(own.with_file_rules(file)));
     [Arc::clone(&own)].into_iter().chain(others).collect()

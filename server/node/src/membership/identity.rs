@@ -23,12 +23,18 @@ const CLUSTER_ID_FILE: &str = "CLUSTER_ID";
 pub struct ClusterId(pub(crate) u64);
 
 impl ClusterId {
-    pub(crate) fn random(runtime: &Runtime) -> Self {
+    /// Returns a new id.
+    #[must_use]
+    pub fn random(runtime: &Runtime) -> Self {
         Self(runtime.random.branch("cluster id").u64())
     }
 
     /// Records this id in a data directory.
-    pub(crate) async fn write(self, disk: &dyn Disk, data: &Path) -> Result<(), Error> {
+    ///
+    /// # Errors
+    ///
+    /// If the file cannot be written.
+    pub async fn write(self, disk: &dyn Disk, data: &Path) -> Result<(), Error> {
         small::write(disk, data, CLUSTER_ID_FILE, format!("{self}\n")).await
     }
 }

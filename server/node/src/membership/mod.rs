@@ -95,7 +95,7 @@ impl fmt::Debug for ClusterSetup {
 }
 
 /// Returns a random node id.
-pub(crate) fn new_node_id(runtime: &Runtime) -> u64 {
+pub fn new_node_id(runtime: &Runtime) -> u64 {
     runtime.random.branch("node id").u64() >> 1 | 1
 }
 

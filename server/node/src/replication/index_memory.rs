@@ -100,7 +100,7 @@ impl IndexMemory {
     }
 
     /// Returns whether the index is at its limit.
-    pub(crate) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.0.is_full.load(Ordering::Relaxed)
     }
 

@@ -96,7 +96,7 @@ impl Leadership {
     }
 
     /// Waits until the leader connection was lost more than `losses` times. Cancel safe.
-    pub(crate) async fn lost_since(&self, losses: u64) {
+    pub async fn lost_since(&self, losses: u64) {
         loop {
             let lost = self.lost.notified();
             if self.losses() > losses {
@@ -130,7 +130,7 @@ impl Leadership {
     }
 
     /// Returns whether this node can serve calls now.
-    pub(crate) fn is_serving(&self) -> bool {
+    pub fn is_serving(&self) -> bool {
         *self.serving.borrow()
     }
 
@@ -159,11 +159,17 @@ impl Leadership {
         leading.wait_for(|leading| *leading).await.ok();
     }
 
-    pub(crate) fn is_leader(&self) -> bool {
+    /// Returns whether this node is the leader.
+    pub fn is_leader(&self) -> bool {
         *self.leading.borrow()
     }
 
-    pub(crate) async fn barrier(&self) -> Result<(), Unavailable> {
+    /// Waits until this node has applied every write that was acknowledged before this call.
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`] if no leader confirms the read.
+    pub async fn barrier(&self) -> Result<(), Unavailable> {
         let clock = &self.clock;
         let deadline = clock.now() + LEADER_TIMEOUT;
         loop {

@@ -26,7 +26,11 @@ pub struct IndexLookup<'a> {
 impl IndexLookup<'_> {
     /// Returns the sequence of the first event that was stored at or after `time`, or the channel's next sequence if
     /// there is none.
-    pub(crate) async fn first_event_from(self, channel: ChannelId, time: u64) -> Result<u64, Unavailable> {
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`] if the index or the log cannot be read.
+    pub async fn first_event_from(self, channel: ChannelId, time: u64) -> Result<u64, Unavailable> {
         let bracket = self.log.locate_time(time);
         let low = self.look_up(channel, |channel| channel.first_from_entry(bracket.before.unwrap_or(0))).await?;
         let high = match bracket.from {
@@ -66,7 +70,11 @@ impl IndexLookup<'_> {
 
     /// Returns up to `max` unsettled messages from sequence `from` on, including those in flight. An empty result means
     /// that there are none.
-    pub(crate) async fn messages(
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`] if an evicted index block cannot be loaded.
+    pub async fn messages(
         self,
         channel: ChannelId,
         from: u64,
@@ -77,12 +85,20 @@ impl IndexLookup<'_> {
     }
 
     /// Returns the unsettled message with this sequence.
-    pub(crate) async fn message(self, id: ChannelId, sequence: u64) -> Result<Option<Reserved>, Unavailable> {
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`] if an evicted index block cannot be loaded.
+    pub async fn message(self, id: ChannelId, sequence: u64) -> Result<Option<Reserved>, Unavailable> {
         self.look_up(id, |channel| channel.locate(sequence).map(|at| Reserved::new(id, sequence, &at))).await
     }
 
     /// Returns the next delayed messages of a channel. There may be none although the page has a successor.
-    pub(crate) async fn delayed(
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`] if an evicted index block cannot be loaded.
+    pub async fn delayed(
         self,
         channel: ChannelId,
         from: DelayedPosition,

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kubemq_broker::{Documents, State};
+use kubemq_broker::{ChannelId, Documents, State};
 use kubemq_raft::{ClockOffset, Node};
 use kubemq_runtime::sync::watch;
 use kubemq_runtime::{Runtime, UnixNanos};
-use kubemq_storage::log::Log;
+use kubemq_storage::log::{Log, PartRead};
 
 use super::corruption::CorruptionTracker;
 use super::index_memory::IndexMemory;
@@ -148,6 +148,12 @@ impl Replica {
         self.0.raft.time().offset()
     }
 
+    /// Returns the time that clients see, in nanoseconds since the Unix epoch.
+    #[must_use]
+    pub fn wall_time(&self) -> u64 {
+        self.offset().to_wall_time(self.time().0)
+    }
+
     /// Returns whether clients may be routed here: this node is the leader or is connected to it, and no repair is in
     /// progress.
     #[must_use]
@@ -167,8 +173,29 @@ impl Replica {
 
     /// Submits operations that are based on this node's view as the leader. They fail instead of being queued for
     /// another leader.
-    pub(crate) fn propose(&self, operations: Vec<Bytes>) -> Submitted {
+    pub fn propose(&self, operations: Vec<Bytes>) -> Submitted {
         self.0.outbox.submit(operations, COMMON, LeaderScope::Current)
+    }
+
+    /// Withholds messages from consumers until an operation removes them or [`Self::release`] is called. Returns those
+    /// that were ready, in their order, and how many of the others are in flight. Returns `None` unless this node leads.
+    #[must_use]
+    pub fn withhold(&self, queue: ChannelId, sequences: &[u64]) -> Option<(Vec<u64>, u64)> {
+        self.0.dispatcher.queues().reserve_for_settlement(self.0.node, queue, sequences)
+    }
+
+    /// Makes withheld messages available to consumers again.
+    pub fn release(&self, queue: ChannelId, sequences: &[u64]) {
+        self.0.leadership.leader().release(self.0.node, queue, &mut sequences.iter().copied());
+    }
+
+    /// Reads a message body from another node, because it is corrupt here. Returns `None` if no node has it.
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable::Unreadable`] if a node that may have a copy is unreachable.
+    pub async fn read_remote_copy(&self, entry: u64, part: u16) -> Result<Option<PartRead>, Unavailable> {
+        self.0.links.read_remote_part(entry, part).await.map_err(Unavailable::copy_unreachable)
     }
 
     /// Reads the replicated state, including every write that was acknowledged before this call.
@@ -181,7 +208,9 @@ impl Replica {
         Ok(self.0.dispatcher.read(read))
     }
 
-    pub(crate) fn log(&self) -> &Log {
+    /// Returns the log, which holds the message bodies.
+    #[must_use]
+    pub fn log(&self) -> &Log {
         &self.0.log
     }
 

@@ -32,8 +32,6 @@
 //! | subscribe to events | [`Session::subscribe_events`], [`Session::subscribe_stored`] |
 //! | request and respond | [`Session::request`], [`Session::subscribe_requests`], [`Session::respond`] |
 //! | manage channels | [`Session::create_channel`], [`Session::delete_channel`], [`Session::channels`] |
-//! | see the whole cluster | [`Session::inventory`], [`Session::clients`], [`Session::backlog`] |
-//! | operate the broker | [`Session::browse`], [`Session::start_job`], [`Session::reset_offset`], [`Session::audit`] |
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -149,18 +147,30 @@ impl Session {
     ///
     /// If the caller's credentials have expired, it authenticated as another client, or the policy does not allow the
     /// action.
-    pub(super) fn check(&self, client_id: &str, kind: Kind, channel: &str, action: Action) -> Result<(), Error> {
+    pub fn check(&self, client_id: &str, kind: Kind, channel: &str, action: Action) -> Result<(), Error> {
         self.check_credentials()?;
         self.authorize(client_id, kind, channel, action)
             .inspect_err(|error| self.log_denial(client_id, kind, channel, action, error))
     }
 
-    pub(super) fn authorize(&self, client_id: &str, kind: Kind, channel: &str, action: Action) -> Result<(), Error> {
+    fn authorize(&self, client_id: &str, kind: Kind, channel: &str, action: Action) -> Result<(), Error> {
         if self.caller.role == Role::ViewOnly {
             return Err(Error::ViewOnly);
         }
         let client = self.effective_client_id(client_id)?;
         if self.caller.access.allows(client, kind, channel, action) { Ok(()) } else { Err(Error::AccessDenied) }
+    }
+
+    /// Returns whether the caller may see that a channel exists, and its figures.
+    #[must_use]
+    pub fn may_see(&self, kind: Kind, channel: &str) -> bool {
+        self.caller.access.may_see(self.caller.identity.client().unwrap_or_default(), kind, channel)
+    }
+
+    /// Returns whether the caller may do `action` on a channel. Unlike an attempt, a denial is not logged.
+    #[must_use]
+    pub fn may(&self, kind: Kind, channel: &str, action: Action) -> bool {
+        self.authorize(self.caller.identity.client().unwrap_or_default(), kind, channel, action).is_ok()
     }
 
     /// Checks that the caller is an admin.
@@ -215,6 +225,12 @@ impl Session {
             let right = if action == Action::Read { "Read" } else { "Write" };
             tracing::warn!(client, channel, pattern = kind.name(), right, denials, %error, "access denied");
         }
+    }
+
+    /// Returns the gateway that this session belongs to.
+    #[must_use]
+    pub fn gateway(&self) -> &Gateway {
+        &self.gateway
     }
 
     /// Returns the node's clock, randomness and task spawner.

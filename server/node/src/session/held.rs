@@ -53,7 +53,7 @@ pub struct Delivery {
     /// The stored message, encoded without channel and attributes.
     pub message: Bytes,
     /// The location in the log.
-    pub(crate) stored: Stored,
+    pub stored: Stored,
 }
 
 impl Delivery {

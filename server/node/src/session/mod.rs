@@ -7,8 +7,8 @@
 //! Start reading in [`caller`], then [`take`] and [`held`].
 
 mod audit;
-pub(crate) mod browse;
 mod caller;
+mod channels;
 mod consumer;
 mod counters;
 mod deadline;
@@ -17,14 +17,11 @@ mod error;
 mod events;
 mod held;
 mod idempotency;
-pub mod inventory;
-pub mod jobs;
+mod inspect;
 pub mod lag;
-mod management;
-mod management_error;
 mod notices;
-pub mod offsets;
 mod permit;
+mod prepare;
 pub(crate) mod producer;
 pub mod publishing;
 mod receive;
@@ -33,15 +30,12 @@ mod relay;
 pub(crate) mod remote_events;
 mod remote_settlement;
 mod replace;
+mod report;
 mod requests;
 pub(crate) mod response_budget;
 pub(crate) mod response_limit;
-pub(crate) mod rules;
-pub mod scan;
-pub mod schedules;
 mod send;
 mod send_rules;
-pub(crate) mod stored_message;
 pub mod stream;
 pub mod subscription;
 pub(crate) mod take;
@@ -54,7 +48,6 @@ pub mod validate;
 
 use std::sync::{Arc, OnceLock};
 
-use kubemq_broker::Documents;
 use kubemq_proto::subscribe::CompatibilityMode;
 pub use kubemq_proto::subscribe::Position;
 use kubemq_proto::validate::QueueLimits;
@@ -77,8 +70,8 @@ use crate::types::routing::Routing;
 use crate::types::traffic::Traffic;
 
 pub use audit::{AuditEvent, AuditRecord};
-pub use browse::Browse;
 pub use caller::{Caller, Identity, Role, Session};
+pub use channels::{ChannelView, Channels, PubSubChannel};
 pub use consumer::{Consumer, Fetch};
 pub use counters::GatewayCounters;
 pub use deadline::Deadline;
@@ -86,18 +79,14 @@ pub use error::Error;
 pub use events::Subscription;
 pub use held::{Delivery, Destination, Held};
 pub use idempotency::IdempotencyKey;
-use inventory::reports::ReportCache;
-pub use management::{ChannelView, Channels, PubSubChannel};
-pub use management_error::ManagementError;
 use notices::Notices;
+pub use prepare::PendingSend;
 pub use producer::{Producer, Published, Receipt};
 pub use receive::{DeliveryBatch, Received};
 pub use relay::Relay;
 use response_budget::ResponseBudget;
 pub use response_budget::{MemoryReservation, Transfer};
 pub use response_limit::{DeferredAck, ObservedSizes, OversizeWatch, ResponseLimit};
-pub use rules::{RuleChange, RuleView};
-pub use stored_message::StoredMessage;
 pub use take::{Peeked, Take};
 use transactions::Transactions;
 
@@ -111,15 +100,11 @@ struct GatewayInner {
     notices: Notices,
     denials: LogLimiter,
     clients: Clients,
-    reports: ReportCache,
     pubsub: PubSub,
     limits: QueueLimits,
     response_budget: ResponseBudget,
     size_rejections: response_limit::SizeRejections,
     transactions: Transactions,
-    recent_reads: audit::RecentReads,
-    scan_slots: scan::ScanSlots,
-    schedules: schedules::Registry,
     tracer: OnceLock<traces::Tracer>,
     routing: Routing,
     /// Has a permit for each byte that copies of routed messages may use before they are submitted.
@@ -148,15 +133,11 @@ impl Gateway {
             counters: GatewayCounters::default(),
             denials: LogLimiter::default(),
             clients: Clients::default(),
-            reports: ReportCache::default(),
             pubsub,
             limits,
             response_budget,
             size_rejections: response_limit::SizeRejections::default(),
             transactions: Transactions::default(),
-            recent_reads: audit::RecentReads::default(),
-            scan_slots: scan::ScanSlots::default(),
-            schedules: schedules::Registry::default(),
             tracer: OnceLock::new(),
             routing,
             copy_memory: Arc::new(Semaphore::new(producer::fan_out::MAX_STAGED_COPY_BYTES)),
@@ -235,15 +216,5 @@ impl Gateway {
     #[must_use]
     pub fn counters(&self) -> &GatewayCounters {
         &self.0.counters
-    }
-
-    /// Returns the documents as of the last applied entry.
-    fn documents(&self) -> Documents {
-        self.replica().dispatcher().read(|state| state.documents().clone())
-    }
-
-    /// Returns the time that clients see, in nanoseconds since the Unix epoch.
-    fn wall_time(&self) -> u64 {
-        self.replica().offset().to_wall_time(self.replica().time().0)
     }
 }

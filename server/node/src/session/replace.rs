@@ -1,10 +1,10 @@
 //! Ack and send: removing a held message and storing another one in a single step.
 
-use kubemq_broker::{CATALOG_LEVEL, Kind, Operation};
+use kubemq_broker::{CATALOG_LEVEL, Kind};
 use kubemq_proto::validate::QueueLimits;
 
 use super::send_rules::limits_under;
-use super::{Enqueue, Error, Held, Producer, Published, Session};
+use super::{Enqueue, Error, Held, Published, Session};
 
 impl Session {
     /// Returns whether all members support [`Session::replace`].
@@ -25,11 +25,9 @@ impl Session {
     /// consumer has settled it after a failover.
     pub async fn replace(&self, held: &mut Held, sequence: u64, message: Enqueue) -> Published {
         let gateway = &self.gateway;
-        let mut producer = Producer::new(self);
-        producer.enqueue([message]);
-        let (operations, batch) = producer.take_batch();
-        let Some(publish) = operations.first().and_then(|publish| Operation::decode(publish).ok()) else {
-            return Published::only(batch.finish(gateway, Ok(Vec::new())));
+        let (publish, pending) = match self.prepare_send(Kind::Queue, message) {
+            Ok(prepared) => prepared,
+            Err(rejected) => return rejected,
         };
         gateway.wait_for_capacity().await;
         let outcomes = match gateway.replica().leadership().available().await {
@@ -39,6 +37,6 @@ impl Session {
         if outcomes.as_deref().is_ok_and(|outcomes| Error::first_of(outcomes).is_some()) {
             held.restore(&[sequence]);
         }
-        Published::only(batch.finish(gateway, outcomes))
+        pending.finish(gateway, outcomes)
     }
 }

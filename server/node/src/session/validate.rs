@@ -45,7 +45,11 @@ pub fn queue_destination(name: &str) -> Result<(), Error> {
 }
 
 /// Checks the name of a channel other than a queue that is created or deleted.
-pub(crate) fn channel_name(name: &str) -> Result<(), Error> {
+///
+/// # Errors
+///
+/// If the name is invalid.
+pub fn channel_name(name: &str) -> Result<(), Error> {
     stored_channel(name)?;
     require(!has_empty_token(name), Error::ChannelName)
 }

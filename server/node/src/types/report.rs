@@ -56,7 +56,8 @@ pub struct ChannelActivity {
 }
 
 impl ChannelActivity {
-    pub(crate) fn add(&mut self, other: &Self) {
+    /// Adds the figures of another node.
+    pub fn add(&mut self, other: &Self) {
         self.consumers += other.consumers;
         self.in_flight += other.in_flight;
         self.sent += other.sent;

@@ -1,7 +1,7 @@
 //! The audit trail.
 
 use kubemq_api::{AuditQuery, AuditRecord, Page};
-use kubemq_node::session::{self, AuditEvent};
+use kubemq_management::audit::{self, AuditEvent};
 
 use super::extract::{Json, Query};
 use super::routes::{Routes, routes};
@@ -24,9 +24,13 @@ pub(super) fn routes() -> Routes {
 ))]
 async fn list_audit_records(call: Call, Query(query): Query<AuditQuery>) -> Result<Json<Page<AuditRecord>>, Problem> {
     let (from, limit) = (browse::position(query.cursor.as_deref(), "cursor")?, page::limit(query.limit)?);
-    let found = call.session.audit_records(query.search.as_deref().unwrap_or_default(), from, limit).await?;
+    let found = call
+        .management
+        .browser
+        .audit_records(&call.session, query.search.as_deref().unwrap_or_default(), from, limit)
+        .await?;
     let items = found.items.into_iter().map(|(sequence, record)| {
-        let session::AuditRecord { time, actor, address, event: AuditEvent { action, target, details } } = record;
+        let audit::AuditRecord { time, actor, address, event: AuditEvent { action, target, details } } = record;
         AuditRecord { sequence, time, actor, address, action, target, details }
     });
     let next = found.next.map(|position| position.to_string());

@@ -6,8 +6,8 @@ use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt as _, stream};
-use kubemq_node::backup::{self, BackupError};
-use kubemq_node::session::AuditEvent;
+use kubemq_management::audit::{self, AuditEvent};
+use kubemq_management::backup::{self, BackupError};
 use kubemq_runtime::{OnFailure, chain};
 use tokio::sync::Semaphore;
 
@@ -54,7 +54,7 @@ async fn save_backup(call: Call) -> Result<Response, Problem> {
         Problem::unavailable(reason)
     };
     let (pieces, saving) = backup::save(replica).await.map_err(unavailable)?;
-    call.session.audit(AuditEvent::new("backup.save", "cluster")).await;
+    audit::record(&call.session, AuditEvent::new("backup.save", "cluster")).await;
     // This is a task of its own, so that it also ends when the response is dropped or never read.
     let finishing = async move {
         let saved = saving.await.unwrap_or(Err(BackupError::Canceled));

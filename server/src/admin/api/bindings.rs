@@ -10,7 +10,8 @@ use kubemq_broker::Documents;
 use kubemq_broker::limits::MAX_DOCUMENT_BYTES;
 use kubemq_connectors::config::api::InvalidField;
 use kubemq_connectors::engine::Phase;
-use kubemq_node::session::AuditEvent;
+use kubemq_management::audit::{self, AuditEvent};
+use kubemq_management::state::catch_up;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -116,7 +117,7 @@ async fn put_binding(
     if before.is_none_or(|before| Document::decode(before) != document) {
         let action = if before.is_none() { "binding.create" } else { "binding.update" };
         let event = AuditEvent::new(action, &key).with("spec", &document.spec);
-        call.session.put_document(&key, expected, Some(&document), event).await?;
+        audit::put_document(&call.session, &key, expected, Some(&document), event).await?;
     }
     let is_standalone = call.shared.handles.members.get().is_none();
     local.wait_for_effect(&name, local.catalog().documents().revision(&key), is_standalone).await;
@@ -150,7 +151,7 @@ async fn delete_binding(
     if dry_run {
         return Ok(Json(binding));
     }
-    call.session.put_document::<()>(&key, expected, None, AuditEvent::new("binding.delete", &key)).await?;
+    audit::put_document::<()>(&call.session, &key, expected, None, AuditEvent::new("binding.delete", &key)).await?;
     local.forget_pause(&name).await?;
     local.wait_for_effect(&name, 0, call.shared.handles.members.get().is_none()).await;
     Ok(Json(binding))
@@ -227,7 +228,7 @@ async fn begin_change(call: &Call) -> Result<&LocalBindings, Problem> {
 /// Returns all bindings that the caller may see, as one page.
 pub(super) async fn visible(call: &Call) -> Result<Page<Binding>, Problem> {
     let (local, members) = (local(call)?, call.shared.handles.members.get());
-    let (is_current, report) = tokio::join!(call.gateway.catch_up(), Box::pin(local.report_of_all(members)));
+    let (is_current, report) = tokio::join!(catch_up(&call.gateway), Box::pin(local.report_of_all(members)));
     let (mut items, viewer) = (local.summarize(&report), access::viewer(&call.shared, &call.parts));
     items.retain(|binding| local.is_visible(&binding.name, &viewer));
     if members.is_none() {
@@ -312,7 +313,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_number_and_size_of_bindings_are_limited() {
-        let node = crate::admin::tests::start(Formation::Standalone).await;
+        let (node, _) = crate::admin::tests::start(Formation::Standalone).await;
         node.ready().await;
         let (catalog, small) = (Catalog::new(node.replica()), Document::default());
         let names: Vec<String> = (0..MAX_API_BINDINGS).map(|number| format!("{number:MAX_NAME_BYTES$}")).collect();

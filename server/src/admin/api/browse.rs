@@ -3,8 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_api::{Browse, BrowsePage, BrowseStart, BrowseState, ChannelKind, Message};
-use kubemq_node::session::scan::{Position, Start};
-use kubemq_node::session::{self, StoredMessage};
+use kubemq_management::scan::{Position, Start, StoredMessage};
 use kubemq_node::types::filter::{Filter, FilterError};
 use serde::Deserialize;
 
@@ -43,7 +42,7 @@ async fn browse_messages(
             })?),
             (None, None) => Start::Edge,
         };
-    let browse = session::Browse {
+    let browse = kubemq_management::browse::Browse {
         start,
         reverse: request.reverse,
         is_delayed: request.state == BrowseState::Delayed,
@@ -51,7 +50,7 @@ async fn browse_messages(
         text: request.text,
         limit: request.limit,
     };
-    let page = call.session.browse(broker_kind(path.kind), &path.name, &browse).await?;
+    let page = call.management.browser.search(&call.session, broker_kind(path.kind), &path.name, &browse).await?;
     Ok(Json(BrowsePage {
         items: page.items.into_iter().map(describe).collect(),
         scanned: page.scanned,
@@ -82,7 +81,9 @@ struct MessagePath {
     responses((status = OK, body = Message)),
 ))]
 async fn get_message(call: Call, Path(path): Path<MessagePath>) -> Result<Json<Message>, Problem> {
-    Ok(Json(describe(call.session.stored_message(broker_kind(path.kind), &path.name, path.sequence).await?)))
+    Ok(Json(describe(
+        call.management.browser.message(&call.session, broker_kind(path.kind), &path.name, path.sequence).await?,
+    )))
 }
 
 /// Parses the `filter` of a request.
@@ -100,7 +101,7 @@ pub(super) fn position(cursor: Option<&str>, pointer: &str) -> Result<Option<Pos
 }
 
 fn describe(stored: StoredMessage) -> Message {
-    let session::Message { id, client, metadata, body, tags, .. } = stored.message;
+    let kubemq_node::session::Message { id, client, metadata, body, tags, .. } = stored.message;
     let text = std::str::from_utf8(&body).ok();
     Message {
         sequence: stored.sequence,

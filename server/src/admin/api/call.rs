@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
+use kubemq_management::Management;
 use kubemq_node::session::{Gateway, Role, Session};
 
 use super::Problem;
@@ -15,6 +16,7 @@ pub(in crate::admin) struct Call {
     /// The caller's session. It makes the permission checks.
     pub(in crate::admin) session: Session,
     pub(super) gateway: Gateway,
+    pub(in crate::admin) management: Management,
     /// The head of the request.
     pub(super) parts: Parts,
 }
@@ -25,8 +27,9 @@ impl FromRequestParts<Shared> for Call {
     async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Problem> {
         access::require_json(parts)?;
         let caller = access::caller(shared, parts)?;
-        let gateway = shared.gateway().ok_or_else(|| Problem::unavailable("the node is starting or stopping"))?;
-        Ok(Self { shared: shared.clone(), session: gateway.session(caller), gateway, parts: parts.clone() })
+        let serving = shared.gateway().zip(shared.handles.management.get().cloned());
+        let (gateway, management) = serving.ok_or_else(|| Problem::unavailable("the node is starting or stopping"))?;
+        Ok(Self { shared: shared.clone(), session: gateway.session(caller), gateway, management, parts: parts.clone() })
     }
 }
 
@@ -43,8 +46,7 @@ impl Call {
 
     /// Returns the broker's wall clock in nanoseconds since the Unix epoch.
     pub(in crate::admin) fn now(&self) -> u64 {
-        let replica = self.gateway.replica();
-        replica.offset().to_wall_time(replica.time().0)
+        self.gateway.replica().wall_time()
     }
 
     /// Returns the names of the members.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use kubemq_api::{Channel, ChannelKind, ChannelOrder, ChannelQuery, ChannelTotals, Page};
 use kubemq_broker::Kind;
-use kubemq_node::session::inventory::{ChannelFigures, Inventory};
+use kubemq_management::inventory::{ChannelFigures, Inventory};
 use kubemq_node::types::rules::DeadLetterQueues;
 
 use super::extract::{Json, Query, api_kind};
@@ -82,7 +82,7 @@ pub(super) struct ChannelsView {
 impl ChannelsView {
     pub(super) async fn new(call: &Call) -> Self {
         let binding_queues = call.shared.handles.bindings.get().map(LocalBindings::dead_letter_queues);
-        let inventory = call.session.inventory().await;
+        let inventory = call.management.reports.inventory(&call.session).await;
         let rule_queues = DeadLetterQueues::new(call.gateway.replica().rules().current());
         Self { inventory, binding_queues: binding_queues.unwrap_or_default(), rule_queues }
     }

@@ -7,6 +7,8 @@ use kubemq_api::{
     Backlog, BacklogQuery, ChannelClient, ChannelDetails, ChannelKind, ChannelSetting, ChannelSettings, Count,
 };
 use kubemq_broker::Kind;
+use kubemq_management::inventory;
+use kubemq_management::state::catch_up;
 use kubemq_node::maintenance::retention::RetentionLimits;
 use kubemq_node::session::Error;
 use kubemq_node::types::access::Action;
@@ -69,7 +71,8 @@ async fn consumers(call: &Call, kind: Kind, name: &str) -> Vec<ChannelClient> {
     if !call.is_admin() {
         return Vec::new();
     }
-    let (reports, names) = (call.session.clients().await.unwrap_or_default(), call.node_names());
+    let (reports, names) =
+        (call.management.reports.clients(&call.session).await.unwrap_or_default(), call.node_names());
     let mut consumers = Vec::new();
     for (node, report) in &reports.nodes {
         for client in &report.clients {
@@ -100,7 +103,7 @@ async fn get_settings(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<
     if !call.session.may_see(kind, &path.name) {
         return Err(Error::AccessDenied.into());
     }
-    let stale = !call.gateway.catch_up().await;
+    let stale = !catch_up(&call.gateway).await;
     Ok(Json(ChannelSettings { items: settings(&call, kind, &path.name), stale }))
 }
 
@@ -186,7 +189,7 @@ async fn get_backlog(
         }
         _ => return Err(Problem::invalid("kind", "only `queues` and `events_store` have a backlog")),
     }
-    Ok(Json(Backlog { backlog: call.session.backlog(broker_kind(path.kind), &path.name, group).await? }))
+    Ok(Json(Backlog { backlog: inventory::backlog(&call.session, broker_kind(path.kind), &path.name, group).await? }))
 }
 
 /// Creates a channel unless it exists. Unlike one that a send creates, it is never removed for being idle.
@@ -215,7 +218,7 @@ async fn create_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Sta
 async fn delete_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<Count>, Problem> {
     let kind = broker_kind(path.kind);
     call.require_leader().await?;
-    let before = call.session.inventory().await.channel(kind, &path.name);
+    let before = call.management.reports.inventory(&call.session).await.channel(kind, &path.name);
     call.session.delete_channel("", kind, &path.name).await?;
     Ok(Json(Count { count: before.map_or(0, |channel| channel.waiting + channel.totals.delayed) }))
 }

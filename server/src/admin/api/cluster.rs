@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use kubemq_api::{Cluster, ClusterChange, Member};
+use kubemq_management::backup::end_hold;
+use kubemq_management::inventory::Reports;
 use kubemq_node::catalog::Catalog;
-use kubemq_node::session::inventory::Reports;
 use serde::Deserialize;
 
 use super::extract::{Json, Path};
@@ -36,7 +37,7 @@ pub(super) fn routes() -> Routes {
     responses((status = OK, body = Cluster)),
 ))]
 async fn get_cluster(call: Call) -> Json<Cluster> {
-    let (inventory, status) = tokio::join!(call.session.inventory(), probe(&call));
+    let (inventory, status) = tokio::join!(call.management.reports.inventory(&call.session), probe(&call));
     Json(describe(&call, status, &inventory.reports, inventory.is_stale))
 }
 
@@ -142,7 +143,7 @@ async fn change_cluster(
     let ClusterChange { to, address, replaces, member } = arguments;
     let required = |pointer: &str, value: Option<String>| value.ok_or_else(|| Problem::invalid(pointer, "is required"));
     let request = match path.change {
-        Change::Resume => return Ok(call.session.end_hold().await.map(|_| StatusCode::NO_CONTENT)?),
+        Change::Resume => return Ok(end_hold(&call.session).await.map(|_| StatusCode::NO_CONTENT)?),
         Change::Snapshot => ControlRequest::Snapshot,
         Change::Transfer => {
             // Without a target, a follower would only confirm that it does not lead.

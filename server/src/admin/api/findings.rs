@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use kubemq_api::{ChannelKind, Cluster, Finding, FindingCode, Severity};
 use kubemq_broker::Kind;
+use kubemq_management::inventory::{ChannelFigures, Reports};
 use kubemq_node::catalog::Catalog;
 use kubemq_node::maintenance::shared_rules::members_with_other_rules;
-use kubemq_node::session::inventory::{ChannelFigures, Reports};
 use kubemq_schema::quantities::format_size;
 
 use super::Call;
@@ -100,7 +100,7 @@ pub(super) fn of_files(call: &Call, names: &NodeNames) -> Vec<Finding> {
         let advice = "Give all nodes the same rules: until then, a message's treatment depends on the node.";
         findings.push(finding(FindingCode::SettingsDiffer, Severity::Warning, summary, advice));
     }
-    let others = names.of_all(&call.gateway.members_with_other_schedules());
+    let others = names.of_all(&call.management.schedules.members_with_other_schedules());
     if !others.is_empty() {
         let (own, others) = (names.of(replica.node()), others.join(", "));
         let summary = format!("The `schedules` in the file of node {own} differ from those of {others}.");

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kubemq_api::Sample;
 use kubemq_broker::Kind;
-use kubemq_node::session::inventory::ChannelFigures;
+use kubemq_management::inventory::{ChannelFigures, ReportCache};
 use kubemq_node::session::{Caller, Gateway};
 use parking_lot::Mutex;
 
@@ -66,17 +66,17 @@ impl History {
     }
 
     /// Takes samples until the future is dropped.
-    pub(in crate::admin) async fn record(self, gateway: Gateway) {
+    pub(in crate::admin) async fn record(self, gateway: Gateway, reports: &ReportCache) {
         let (session, clock) = (gateway.session(Caller::default()), &gateway.runtime().clock);
         let (mut counters, mut reporting, mut sampled_at) = (Counters::new(), Vec::new(), clock.now());
         loop {
-            let inventory = session.inventory().await;
+            let inventory = reports.inventory(&session).await;
             let (nodes, now) = (Vec::from_iter(inventory.reports.nodes.keys().copied()), clock.now());
             let mut round = Round::new(&counters, self.0.lock().channels.keys().copied());
             inventory.for_each(|channel| round.add(&channel)).await;
             // Counters jump when this node catches up, and when another node's part comes or goes.
             if nodes == reporting && !inventory.is_stale {
-                let end = gateway.replica().offset().to_wall_time(gateway.replica().time().0);
+                let end = gateway.replica().wall_time();
                 self.0.lock().add(Interval { end, length: now.since(sampled_at) }, &mut round);
             }
             counters = round.into_counters();

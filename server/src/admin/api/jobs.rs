@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use kubemq_api::{DryRunQuery, Filter, Job, JobAction, JobPreview, JobState, NewJob, Page, PageQuery};
-use kubemq_node::session::jobs::{self, JobSpec};
+use kubemq_management::jobs::{self, JobSpec};
 use serde::Deserialize;
 
 use super::extract::{Json, Path, Query};
@@ -31,7 +31,7 @@ pub(super) fn routes() -> Routes {
 ))]
 async fn list_jobs(call: Call, Query(query): Query<PageQuery>) -> Result<Json<Page<Job>>, Problem> {
     let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
-    let (jobs, stale) = call.session.jobs().await;
+    let (jobs, stale) = jobs::list(&call.session).await;
     for job in jobs {
         pager.offer((u64::MAX - job.created_at, job.id.clone()), describe(job));
     }
@@ -60,10 +60,11 @@ async fn start_job(call: Call, Query(query): Query<DryRunQuery>, Json(new): Json
     };
     let spec = JobSpec { action, channel, to, filter: browse::filter(filter)?, text, sequences, limit, rate };
     if query.dry_run {
-        let jobs::JobPreview { count, is_exact, total } = call.session.preview_job(spec).await?;
+        let jobs::JobPreview { count, is_exact, total } =
+            jobs::preview(&call.management.scanner, &call.session, spec).await?;
         return Ok(Json(JobPreview { count, exact: is_exact, total }).into_response());
     }
-    Ok((StatusCode::CREATED, Json(describe(call.session.start_job(spec).await?))).into_response())
+    Ok((StatusCode::CREATED, Json(describe(jobs::start(&call.session, spec).await?))).into_response())
 }
 
 #[derive(Deserialize)]
@@ -83,7 +84,7 @@ struct JobPath {
     responses((status = OK, body = Job)),
 ))]
 async fn get_job(call: Call, Path(path): Path<JobPath>) -> Result<Json<Job>, Problem> {
-    Ok(Json(describe(call.session.job(&path.id).await?)))
+    Ok(Json(describe(jobs::get(&call.session, &path.id).await?)))
 }
 
 /// Cancels a job and returns its final counts. What it has done stays done. A job that has ended is unchanged.
@@ -96,7 +97,7 @@ async fn get_job(call: Call, Path(path): Path<JobPath>) -> Result<Json<Job>, Pro
     responses((status = OK, body = Job)),
 ))]
 async fn cancel_job(call: Call, Path(path): Path<JobPath>) -> Result<Json<Job>, Problem> {
-    Ok(Json(describe(call.session.cancel_job(&path.id).await?)))
+    Ok(Json(describe(jobs::cancel(&call.session, &path.id).await?)))
 }
 
 fn describe(job: jobs::Job) -> Job {

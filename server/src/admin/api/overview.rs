@@ -2,7 +2,7 @@
 
 use kubemq_api::{Overview, OverviewTotals};
 use kubemq_broker::Kind;
-use kubemq_node::session::inventory::ChannelFigures;
+use kubemq_management::inventory::ChannelFigures;
 
 use super::channel_list::ChannelsView;
 use super::extract::Json;

@@ -4,8 +4,9 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use kubemq_api::FieldError;
 use kubemq_broker::OperationError;
+use kubemq_management::ManagementError;
 use kubemq_node::catalog::CatalogError;
-use kubemq_node::session::{Error, ManagementError, Unavailable};
+use kubemq_node::session::{Error, Unavailable};
 
 use super::extract::Json;
 use crate::admin::access::{ADMIN_ADVICE, Denied, VIEW_ONLY_ADVICE};

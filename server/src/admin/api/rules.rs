@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::Response;
 use kubemq_api::{BindingOrigin, ChannelKind, DryRunQuery, NewRule, Page, Rule, RuleQuery, RuleStatus};
-use kubemq_node::session::RuleView;
+use kubemq_management::rules::{RuleView, change, list};
 use kubemq_node::types::rules::{self, RuleError};
 use serde::Deserialize;
 
@@ -43,7 +43,7 @@ struct RulePath {
 ))]
 async fn list_rules(call: Call, Query(query): Query<RuleQuery>) -> Result<Json<Page<Rule>>, Problem> {
     let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
-    let (views, stale) = call.session.rules().await;
+    let (views, stale) = list(&call.session).await;
     for rule in views.iter().map(|view| describe(&call, view)) {
         if query.kind.is_none_or(|kind| kind == rule.kind) {
             pager.offer((rule.kind, rule.pattern.clone()), rule);
@@ -62,7 +62,7 @@ async fn list_rules(call: Call, Query(query): Query<RuleQuery>) -> Result<Json<P
     responses((status = OK, body = Rule, headers(("ETag" = String, description = "The revision, if it has one.")))),
 ))]
 async fn get_rule(call: Call, Path(RulePath { kind, pattern }): Path<RulePath>) -> Result<Response, Problem> {
-    let (views, _) = call.session.rules().await;
+    let (views, _) = list(&call.session).await;
     let found = views.iter().find(|view| view.rule.kind() == broker_kind(kind) && view.rule.pattern() == pattern);
     let unknown = || Problem::not_found(format!("there is no rule for {} {pattern}", kind.name()));
     let rule = describe(&call, found.ok_or_else(unknown)?);
@@ -93,7 +93,7 @@ async fn put_rule(
     Query(DryRunQuery { dry_run }): Query<DryRunQuery>,
     Json(NewRule { spec }): Json<NewRule>,
 ) -> Result<Response, Problem> {
-    let change = call.session.change_rule(broker_kind(kind), &pattern).await?;
+    let change = change(&call.session, broker_kind(kind), &pattern).await?;
     let rule = rules::Rule::new(kind.name(), &pattern, spec.clone().into_iter().collect());
     let rule = rule.map_err(|RuleError { key, problem }| {
         if spec.contains_key(&key) {
@@ -130,7 +130,7 @@ async fn delete_rule(
     Path(RulePath { kind, pattern }): Path<RulePath>,
     Query(DryRunQuery { dry_run }): Query<DryRunQuery>,
 ) -> Result<Json<Rule>, Problem> {
-    let change = call.session.change_rule(broker_kind(kind), &pattern).await?;
+    let change = change(&call.session, broker_kind(kind), &pattern).await?;
     let rule = describe(&call, change.check_delete()?);
     let expected = expected_revision(&call, "rule", change.revision())?;
     if !dry_run {

@@ -6,8 +6,8 @@ use kubemq_api::{
     BindingOrigin, DryRunQuery, MessagePolicy, NewMessage, NewSchedule, Page, PageQuery, Schedule, ScheduleSpec,
     ScheduleState, ScheduleStatus,
 };
+use kubemq_management::schedules::{self as node, ScheduleError, ScheduleView, ScheduledMessage, format_tick};
 use kubemq_node::session::Policy;
-use kubemq_node::session::schedules::{self as node, ScheduleError, ScheduleView, ScheduledMessage, format_tick};
 use kubemq_node::types::access::Action;
 use serde::Deserialize;
 
@@ -46,7 +46,7 @@ struct SchedulePath {
 ))]
 async fn list_schedules(call: Call, Query(query): Query<PageQuery>) -> Result<Json<Page<Schedule>>, Problem> {
     let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
-    let (all, stale) = call.session.schedules().await;
+    let (all, stale) = call.management.schedules.list(&call.session).await;
     all.into_iter().for_each(|view| pager.offer(view.schedule.name().to_owned(), describe(&call, view)));
     Ok(Json(Page { stale, ..pager.finish() }))
 }
@@ -93,15 +93,15 @@ async fn put_schedule(
 ) -> Result<Response, Problem> {
     begin_change(&call).await?;
     let schedule = validate(&name, spec)?;
-    let preview = call.session.check_schedule(&schedule)?;
+    let preview = call.management.schedules.check(&call.session, &schedule)?;
     let (expected, is_new) =
         (expected_revision(&call, "schedule", preview.stored_revision)?, preview.stored_revision == 0);
     if dry_run {
         let preview = describe(&call, preview);
         return Ok(with_revision(StatusCode::OK, preview.revision, preview));
     }
-    if !call.gateway.schedules().iter().any(|current| current.schedule == schedule) {
-        call.session.put_schedule(&schedule, expected).await?;
+    if !call.management.schedules.all().iter().any(|current| current.schedule == schedule) {
+        call.management.schedules.put(&call.session, &schedule, expected).await?;
     }
     let stored = find(&call, &name).await?;
     Ok(with_revision(if is_new { StatusCode::CREATED } else { StatusCode::OK }, stored.revision, stored))
@@ -126,13 +126,13 @@ async fn delete_schedule(
     Query(DryRunQuery { dry_run }): Query<DryRunQuery>,
 ) -> Result<Json<Schedule>, Problem> {
     begin_change(&call).await?;
-    let view = call.session.schedule(&name).await?;
+    let view = call.management.schedules.get(&call.session, &name).await?;
     if view.stored_revision == 0 {
         return Err(node::defined_in_a_file(&name).into());
     }
     let expected = expected_revision(&call, "schedule", view.stored_revision)?;
     if !dry_run {
-        call.session.delete_schedule(&name, expected).await?;
+        call.management.schedules.delete(&call.session, &name, expected).await?;
     }
     Ok(Json(describe(&call, view)))
 }
@@ -150,7 +150,7 @@ async fn pause_schedule(
     call: Call,
     Path(SchedulePath { name }): Path<SchedulePath>,
 ) -> Result<Json<Schedule>, Problem> {
-    call.session.pause_schedule(&name, true).await?;
+    call.management.schedules.pause(&call.session, &name, true).await?;
     find(&call, &name).await.map(Json)
 }
 
@@ -167,7 +167,7 @@ async fn resume_schedule(
     call: Call,
     Path(SchedulePath { name }): Path<SchedulePath>,
 ) -> Result<Json<Schedule>, Problem> {
-    call.session.pause_schedule(&name, false).await?;
+    call.management.schedules.pause(&call.session, &name, false).await?;
     find(&call, &name).await.map(Json)
 }
 
@@ -178,7 +178,7 @@ async fn begin_change(call: &Call) -> Result<(), Problem> {
 }
 
 async fn find(call: &Call, name: &str) -> Result<Schedule, Problem> {
-    Ok(describe(call, call.session.schedule(name).await?))
+    Ok(describe(call, call.management.schedules.get(&call.session, name).await?))
 }
 
 fn validate(name: &str, spec: ScheduleSpec) -> Result<node::Schedule, Problem> {

@@ -3,7 +3,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_api::{ChannelKind, MessagePolicy, NewMessage, SentMessage};
-use kubemq_node::session::{AuditEvent, Enqueue, Error, Message, Policy};
+use kubemq_management::audit::{self, AuditEvent};
+use kubemq_node::session::{Enqueue, Error, Message, Policy};
 
 use super::extract::{ChannelPath, Json, Path, broker_kind};
 use super::routes::{Routes, routes};
@@ -73,7 +74,7 @@ async fn send_message(
     // The message may also be stored if its outcome is unknown.
     if matches!(published.result, Ok(_) | Err(Error::Unconfirmed)) {
         let id = &published.id[..published.id.floor_char_boundary(MAX_RECORDED_ID_BYTES)];
-        call.session.audit(event.with("id", id)).await;
+        audit::record(&call.session, event.with("id", id)).await;
     }
     published.result?;
     Ok(Json(SentMessage { id: published.id }))

@@ -3,7 +3,7 @@
 use kubemq_api::{
     ChannelKind, DryRunQuery, Offset, Page, PageQuery, Reset, ResetResult, ResetTarget, Subscriber, SubscriberType,
 };
-use kubemq_node::session::offsets::{self, ResetTo, SubscriberName};
+use kubemq_management::offsets::{self, ResetTo, SubscriberName};
 use serde::Deserialize;
 
 use super::extract::{ChannelPath, Json, Path, Query};
@@ -34,7 +34,7 @@ async fn list_subscribers(
 ) -> Result<Json<Page<Subscriber>>, Problem> {
     require_stored_events(path.kind)?;
     let after = page::decode_cursor(query.cursor.as_deref())?.map(|(is_group, name)| SubscriberName { is_group, name });
-    let found = call.session.subscribers(&path.name, after.as_ref(), page::limit(query.limit)?).await?;
+    let found = offsets::list(&call.session, &path.name, after.as_ref(), page::limit(query.limit)?).await?;
     let last = found.items.last().filter(|_| found.has_more);
     let next = last.map(|(last, ..)| page::encode_cursor(&(last.is_group, &last.name)));
     let items = found.items.into_iter().map(|(SubscriberName { is_group, name }, offset, members)| Subscriber {
@@ -106,7 +106,8 @@ async fn reset_subscriber(
         })?),
     };
     // Other routes take `dryRun` in the query. Ignoring it there would turn a dry run into a reset.
-    let (before, after) = call.session.reset_offset(&channel, &subscriber, to, reset.dry_run || query.dry_run).await?;
+    let (before, after) =
+        offsets::reset(&call.session, &channel, &subscriber, to, reset.dry_run || query.dry_run).await?;
     Ok(Json(ResetResult { before: describe(before), after: describe(after) }))
 }
 
@@ -125,7 +126,7 @@ async fn delete_subscriber(
     Query(query): Query<DryRunQuery>,
 ) -> Result<Json<Offset>, Problem> {
     let (channel, subscriber) = path.split()?;
-    Ok(Json(describe(call.session.delete_offset(&channel, &subscriber, query.dry_run).await?)))
+    Ok(Json(describe(offsets::delete(&call.session, &channel, &subscriber, query.dry_run).await?)))
 }
 
 fn require_stored_events(kind: ChannelKind) -> Result<(), Problem> {

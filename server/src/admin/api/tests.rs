@@ -69,13 +69,14 @@ struct Port {
 
 impl Port {
     async fn start(options: &auth::Options) -> Self {
-        let node = start(Formation::Standalone).await;
+        let (node, management) = start(Formation::Standalone).await;
         node.ready().await;
         let runtime = node.gateway().runtime().clone();
         let security = auth::start(options, &runtime).await.unwrap();
         let (_, phases) = watch::channel(Phase::Serving(node.gateway().clone()));
         let admission = grpc::new_admission(&grpc::GrpcOptions::default(), runtime, security, phases);
-        Self { router: crate::admin::routes(shared(Arc::clone(&admission), NodeHandles::default())), _node: node }
+        let handles = NodeHandles { management: Arc::new(management.into()), ..NodeHandles::default() };
+        Self { router: crate::admin::routes(shared(Arc::clone(&admission), handles)), _node: node }
     }
 
     /// Calls an operation and returns the status. An error must be a problem.

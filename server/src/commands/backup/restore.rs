@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kubemq_cli::output::{self, Failure, Format};
-use kubemq_node::backup::{self, Directory, Summary};
+use kubemq_management::backup::{self, Directory, Summary};
 use kubemq_node::membership::ClusterId;
 use kubemq_storage::fs::small;
 use serde_json::json;
@@ -39,7 +39,7 @@ pub(super) async fn run(file: PathBuf, directory: Directory, format: Format) -> 
 
 async fn restore(file: PathBuf, directory: Directory) -> Result<(Summary, ClusterId), Failure> {
     let Directory { disk, data, .. } = &directory;
-    let input = open(&file)?;
+    let mut input = open(&file)?;
     disk.create_dir_all(data).await.map_err(failure)?;
     require_empty(data)?;
     let _lock = DataDir::open_without_format(Arc::clone(disk), data.clone()).await.map_err(failure)?;
@@ -48,7 +48,7 @@ async fn restore(file: PathBuf, directory: Directory) -> Result<(Summary, Cluste
     let restoring = async {
         remove_contents(data).map_err(|error| failed(data, &error))?;
         small::write(&**disk, data, RESTORING_FILE, String::new()).await.map_err(failure)?;
-        let restored = backup::restore(input, &directory).await.map_err(|error| failed(&file, &error))?;
+        let restored = backup::restore(&mut input, &directory).await.map_err(|error| failed(&file, &error))?;
         data_dir::write_format(&**disk, data).await.map_err(failure)?;
         small::remove(&**disk, &data.join(RESTORING_FILE)).await.map_err(failure)?;
         Ok(restored)

@@ -18,7 +18,6 @@ use parking_lot::Mutex;
 
 use super::clients::CLIENT;
 use crate::disk::{DiskFaults, SimDisk};
-use crate::openraft_runtime::SimRuntime;
 use crate::world::{Order, Simulation};
 
 const SEGMENT_BYTES: u64 = 32 << 10;
@@ -89,7 +88,7 @@ fn run<T: Send + 'static, F: Future<Output = T> + Send>(
         let index = IndexWriter::start(|| Ok((MemoryIndex::new(), OpenOutcome::Fresh)), &runtime);
         let resources =
             NodeResources { runtime: runtime.clone(), disk: Arc::new(shared), peers: Arc::new(NoPeers), index };
-        let node = Node::start_on_runtime::<SimRuntime>(options, resources).await.unwrap();
+        let (node, _) = super::start_node(options, resources).await.unwrap();
         other.lock().calls = 0;
         script(Fixture { node, runtime, disk, other }).await
     });

@@ -30,8 +30,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
+use kubemq_management::Management;
 use kubemq_node::membership::{Membership, Verdict};
-use kubemq_node::node::{Formation, Node, NodeResources, Options};
+use kubemq_node::node::{Formation, Node, NodeResources, Options, StartError};
 use kubemq_node::types::routing::Routing;
 use kubemq_node::types::rules::Rule;
 use kubemq_proto::validate::QueueLimits;
@@ -92,6 +93,7 @@ impl Sizes {
 #[derive(Clone)]
 pub(crate) struct Running {
     node: Arc<Node>,
+    management: Management,
     runtime: Runtime,
     /// Set once the node has concluded that it cannot continue on its data directory.
     verdict: Arc<OnceLock<Verdict>>,
@@ -178,15 +180,15 @@ impl Program for Nodes {
             let Boot { runtime, disk, .. } = boot;
             let index = IndexWriter::start(|| Ok((MemoryIndex::new(), OpenOutcome::Fresh)), &runtime);
             let interfaces = NodeResources { runtime: runtime.clone(), disk: Arc::new(disk), peers, index };
-            let node = Node::start_on_runtime::<SimRuntime>(options, interfaces).await;
-            let node = node.map_err(|error| kubemq_runtime::chain(&error).to_string())?;
+            let node = start_node(options, interfaces).await;
+            let (node, management) = node.map_err(|error| kubemq_runtime::chain(&error).to_string())?;
             let verdict = Arc::new(OnceLock::new());
             if let Some(membership) = node.membership().cloned() {
                 let verdict = Arc::clone(&verdict);
                 let supervising = async move { verdict.set(membership.supervise().await).is_ok() };
                 drop(runtime.tasks.spawn("membership", OnFailure::StopNode, supervising));
             }
-            Ok(Running { node: Arc::new(node), runtime, verdict })
+            Ok(Running { node: Arc::new(node), management, runtime, verdict })
         })
     }
 
@@ -214,6 +216,12 @@ impl Program for Nodes {
             }
         })
     }
+}
+
+/// Starts a node with its management layer, as the server does.
+async fn start_node(options: Options, resources: NodeResources) -> Result<(Node, Management), StartError> {
+    let node = Node::open_with(kubemq_raft::start_on::<SimRuntime>, options, resources).await?;
+    Management::start(node, kubemq_management::Options::default()).await
 }
 
 /// The state shared by the scenario's tasks.

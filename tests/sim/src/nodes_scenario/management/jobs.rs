@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use kubemq_broker::{Kind, Operation, Outcome};
-use kubemq_node::session::jobs::{Job, JobAction, JobSpec, JobState};
-use kubemq_node::session::scan::Start;
-use kubemq_node::session::{AuditRecord, Browse, Dequeued, ManagementError, Message, Take};
+use kubemq_management::ManagementError;
+use kubemq_management::browse::Browse;
+use kubemq_management::jobs::{self, Job, JobAction, JobSpec, JobState};
+use kubemq_management::scan::Start;
+use kubemq_node::session::{AuditRecord, Dequeued, Message, Take};
 use parking_lot::Mutex;
 
 use super::super::clients::{CLIENT, Client};
@@ -67,7 +69,7 @@ pub(super) async fn run_rounds(client: Client) -> Vec<Round> {
 pub(super) async fn wait_until_ended(scenario: &Scenario) -> Result<Vec<Job>, String> {
     let world = scenario.cluster.world();
     for _ in 0..CONVERGENCE_TIMEOUT.as_secs() {
-        let jobs = scenario.read(|session| async move { Ok(session.jobs().await.0) }).await?;
+        let jobs = scenario.read(|session, _| async move { Ok(jobs::list(&session).await.0) }).await?;
         if jobs.iter().all(|job| job.finished_at.is_some()) {
             return Ok(jobs);
         }
@@ -101,7 +103,7 @@ impl Round {
         // A binding's dead letter has an origin only if that queue exists.
         let origins = (0..ORIGINS).filter(|_| self.action == JobAction::Redrive).map(|number| self.target(number));
         let origins: Vec<String> = origins.collect();
-        let sent = scenario.manage(client.node(), |session| async move {
+        let sent = scenario.manage(client.node(), |session, _| async move {
             for origin in origins {
                 session.create_channel("", Kind::Queue, &origin).await.ok()?;
             }
@@ -119,7 +121,7 @@ impl Round {
             rate: u32::try_from(30 + client.rng.below(100)).ok(),
             ..JobSpec::default()
         };
-        let started = scenario.manage(client.node(), |session| async move { session.start_job(spec).await });
+        let started = scenario.manage(client.node(), |session, _| async move { jobs::start(&session, spec).await });
         let Some(Ok(job)) = started.await else { return };
         self.is_started = true;
         let has_consumer = client.rng.below(3) == 0;
@@ -142,8 +144,8 @@ impl Round {
         while job.finished_at.is_none() && client.is_running() {
             client.sleep_up_to(600).await;
             let (id, cancels) = (job.id.clone(), client.rng.below(25) == 0);
-            let response = scenario.manage(client.node(), |session| async move {
-                if cancels { session.cancel_job(&id).await } else { session.job(&id).await }
+            let response = scenario.manage(client.node(), |session, _| async move {
+                if cancels { jobs::cancel(&session, &id).await } else { jobs::get(&session, &id).await }
             });
             let Some(Ok(current)) = response.await else { continue };
             if cancels && current.finished_at.is_none() {
@@ -159,7 +161,7 @@ impl Round {
         for _ in 0..4 {
             let (queue, consumed, acks) = (self.queue.clone(), Arc::clone(&consumed), client.rng.below(2) == 0);
             let hold_for = Duration::from_millis(client.rng.below(500));
-            let consuming = client.scenario.manage(client.node(), |session| async move {
+            let consuming = client.scenario.manage(client.node(), |session, _| async move {
                 let mut held = session.take(Take::new(queue, 12, session.after(Duration::ZERO))).await.ok()?;
                 let messages: Vec<Dequeued> = held.messages().ok()?;
                 session.runtime().clock.sleep(hold_for).await;
@@ -234,10 +236,10 @@ impl Scenario {
     /// Returns the numbers of the messages in a queue, which need not exist.
     async fn numbers_in(&self, queue: &str) -> Result<Vec<u64>, String> {
         let queue = queue.to_owned();
-        self.read(|session| async move {
+        self.read(|session, management| async move {
             let (mut browse, mut numbers) = (Browse::default(), Vec::new());
             loop {
-                let page = match session.browse(Kind::Queue, &queue, &browse).await {
+                let page = match management.browser.search(&session, Kind::Queue, &queue, &browse).await {
                     Err(ManagementError::NotFound(_)) => return Ok(numbers),
                     page => page?,
                 };
@@ -265,10 +267,10 @@ mod tests {
                     Message { client: "c".into(), channel: "q".into(), body: "x".into(), ..Message::default() };
                 for _ in 0..3 {
                     let (message, leader) = (message.clone(), scenario.leader().await?);
-                    let started = scenario.read(|session| async move {
+                    let started = scenario.read(|session, _| async move {
                         session.send_all(vec![message.into(); MESSAGES]).await;
                         let spec = JobSpec { action: JobAction::Delete, channel: "q".into(), ..JobSpec::default() };
-                        session.start_job(spec).await
+                        jobs::start(&session, spec).await
                     });
                     started.await?;
                     let successor = scenario.cluster.raft_id(leader % 3 + 1);

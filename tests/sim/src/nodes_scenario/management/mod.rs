@@ -10,7 +10,8 @@ mod schedules;
 use std::time::Duration;
 
 use futures_util::future::join5;
-use kubemq_node::session::{AuditRecord, Caller, ManagementError, Role, Session};
+use kubemq_management::{Management, ManagementError};
+use kubemq_node::session::{AuditRecord, Caller, Role, Session};
 use kubemq_runtime::OnFailure;
 
 use super::clients::Client;
@@ -75,7 +76,11 @@ async fn operate(scenario: Scenario, plan: FaultPlan) -> Result<String, String> 
     world.sleep(CALL_TIMEOUT).await;
 
     let jobs = jobs::wait_until_ended(&scenario).await?;
-    let trail = scenario.read(|session| async move { session.audit_records("", None, usize::MAX).await }).await?;
+    let trail = scenario
+        .read(
+            |session, management| async move { management.browser.audit_records(&session, "", None, usize::MAX).await },
+        )
+        .await?;
     let trail: Vec<AuditRecord> = trail.items.into_iter().map(|(_, record)| record).collect();
     for round in &job_rounds {
         round.check(&scenario, &jobs, &trail).await?;
@@ -90,17 +95,21 @@ async fn operate(scenario: Scenario, plan: FaultPlan) -> Result<String, String> 
 
 impl Scenario {
     /// Runs a request of an admin at `node`. Returns `None` if there was no response.
-    pub(super) async fn manage<T, F>(&self, node: usize, request: impl FnOnce(Session) -> F) -> Option<T>
+    pub(super) async fn manage<T, F>(&self, node: usize, request: impl FnOnce(Session, Management) -> F) -> Option<T>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
         let admin = Caller { role: Role::Admin, ..Caller::default() };
-        self.cluster.call(node, CALL_TIMEOUT, |running| request(running.node.gateway().session(admin))).await
+        self.cluster
+            .call(node, CALL_TIMEOUT, |running| {
+                request(running.node.gateway().session(admin), running.management.clone())
+            })
+            .await
     }
 
     /// Runs a request that must succeed, because there are no faults.
-    pub(super) async fn read<T, F>(&self, request: impl FnOnce(Session) -> F) -> Result<T, String>
+    pub(super) async fn read<T, F>(&self, request: impl FnOnce(Session, Management) -> F) -> Result<T, String>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, ManagementError>> + Send + 'static,

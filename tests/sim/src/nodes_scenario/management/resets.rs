@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use kubemq_broker::{Kind, Name, Operation, Start, SubscriberKey};
-use kubemq_node::session::offsets::{ResetTo, SubscriberName};
+use kubemq_management::offsets::{self, ResetTo, SubscriberName};
 use kubemq_node::session::{AuditRecord, Message, Position, Subscriber};
 use parking_lot::Mutex;
 
@@ -37,7 +37,7 @@ type Received = Arc<Mutex<BTreeMap<u64, u64>>>;
 /// Stores the events, before there are faults.
 pub(super) async fn fill(scenario: &Scenario) -> Result<(), String> {
     let event = Message { client: CLIENT.into(), channel: CHANNEL.into(), body: "x".into(), ..Message::default() };
-    let storing = scenario.read(|session| async move {
+    let storing = scenario.read(|session, _| async move {
         let stored = join_all((0..EVENTS).map(|_| session.store_event(event.clone()))).await;
         Ok(stored.into_iter().try_for_each(|stored| stored?.result.map(drop))?)
     });
@@ -68,7 +68,7 @@ async fn read(client: &Client, name: &SubscriberName, received: &Received, is_ov
         let subscriber = Subscriber { client: name.name.clone(), channel: CHANNEL.to_owned(), group };
         let (received, world) = (Arc::clone(received), client.scenario.cluster.world().clone());
         let lifetime = Duration::from_millis(200 + client.rng.below(2_000));
-        let reading = client.scenario.manage(client.node(), |session| async move {
+        let reading = client.scenario.manage(client.node(), |session, _| async move {
             let mut subscription = session.subscribe_stored(&subscriber, Position::First).await.ok()?;
             let (clock, started_at, deadline) = (&session.runtime().clock, world.now(), session.after(lifetime));
             while clock.now() < deadline {
@@ -93,8 +93,8 @@ async fn reset_and_check(client: &Client, subscriber: SubscriberName, received: 
         let reset = |channel, subscriber| Operation::ResetCursor { channel, subscriber, to: Some(Start::First) };
         submit_planted(client, &subscriber, reset).await
     } else {
-        let reset = scenario.manage(client.node(), |session| async move {
-            session.reset_offset(CHANNEL, &subscriber, ResetTo::Sequence(to), false).await
+        let reset = scenario.manage(client.node(), |session, _| async move {
+            offsets::reset(&session, CHANNEL, &subscriber, ResetTo::Sequence(to), false).await
         });
         matches!(reset.await, Some(Ok(_)))
     };
@@ -115,8 +115,8 @@ async fn reset_and_check(client: &Client, subscriber: SubscriberName, received: 
     }
     for _ in 0..4 {
         client.sleep_up_to(700).await;
-        let list =
-            scenario.manage(client.node(), |session| async move { session.subscribers(CHANNEL, None, 1000).await });
+        let list = scenario
+            .manage(client.node(), |session, _| async move { offsets::list(&session, CHANNEL, None, 1000).await });
         let Some(page) = list.await.and_then(Result::ok).filter(|page| !page.is_stale) else { continue };
         let offset =
             page.items.iter().find(|(name, ..)| *name == round.subscriber).map(|(_, offset, _)| offset.sequence);

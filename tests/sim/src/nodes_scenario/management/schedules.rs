@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use kubemq_broker::Kind;
+use kubemq_management::browse::Browse;
+use kubemq_management::scan::Start;
+use kubemq_management::schedules::{Schedule, ScheduleSpec, ScheduledMessage, format_tick};
 use kubemq_node::catalog::Catalog;
-use kubemq_node::session::Browse;
-use kubemq_node::session::scan::Start;
-use kubemq_node::session::schedules::{Schedule, ScheduleSpec, ScheduledMessage, format_tick};
 use serde_json::Value;
 
 use super::super::clients::Client;
@@ -43,9 +43,9 @@ pub(super) async fn define(scenario: &Scenario) -> Result<(), String> {
     }
     for channel in [STEADY, EDITED] {
         let schedule = schedule(channel, EVERY_MINUTE)?;
-        let defining = scenario.read(|session| async move {
-            session.put_schedule(&schedule, None).await?;
-            session.pause_schedule(schedule.name(), false).await
+        let defining = scenario.read(|session, management| async move {
+            management.schedules.put(&session, &schedule, None).await?;
+            management.schedules.pause(&session, schedule.name(), false).await
         });
         defining.await?;
     }
@@ -72,10 +72,10 @@ pub(super) async fn edit(client: Client) {
         client.sleep_up_to(2_000).await;
         let action = client.rng.below(6);
         let Ok(schedule) = schedule(EDITED, if action == 0 { "*/2 * * * *" } else { EVERY_MINUTE }) else { return };
-        let change = client.scenario.manage(client.node(), |session| async move {
+        let change = client.scenario.manage(client.node(), |session, management| async move {
             match action {
-                0 | 1 => session.put_schedule(&schedule, None).await.is_ok(),
-                _ => session.pause_schedule(schedule.name(), action == 2).await.is_ok(),
+                0 | 1 => management.schedules.put(&session, &schedule, None).await.is_ok(),
+                _ => management.schedules.pause(&session, schedule.name(), action == 2).await.is_ok(),
             }
         });
         change.await;
@@ -111,7 +111,8 @@ pub(super) async fn check(scenario: &Scenario, latest_before: u64) -> Result<usi
         if recent != expected.map(id) {
             return Err(format!("the ticks after the faults are {recent:?} instead of {:?}", expected.map(id)));
         }
-        let view = scenario.read(|session| async move { session.schedule(name).await }).await?;
+        let view =
+            scenario.read(|session, management| async move { management.schedules.get(&session, name).await }).await?;
         if view.last_tick.map(|due| format!("{name}@{}", format_tick(due))).as_ref() != ids.last() {
             return Err(format!("the last tick of {name} is {:?}, but its status is {view:?}", ids.last()));
         }
@@ -125,10 +126,11 @@ fn latest_wall_time(scenario: &Scenario) -> u64 {
 }
 
 async fn stored_ids(scenario: &Scenario, kind: Kind, channel: &'static str) -> Result<Vec<String>, String> {
-    let reading = scenario.read(|session| async move {
+    let reading = scenario.read(|session, management| async move {
         let (mut ids, mut start) = (Vec::new(), Start::Edge);
         loop {
-            let page = session.browse(kind, channel, &Browse { start, ..Browse::default() }).await?;
+            let page =
+                management.browser.search(&session, kind, channel, &Browse { start, ..Browse::default() }).await?;
             ids.extend(page.items.into_iter().map(|stored| stored.message.id));
             let Some(next) = page.next else { return Ok(ids) };
             start = Start::Position(next);

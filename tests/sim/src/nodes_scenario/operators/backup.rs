@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_node::backup::{self, Directory, Summary};
+use kubemq_management::backup::{self, Directory, Summary};
 use kubemq_storage::fs::MemoryDisk;
 
 use super::launch::Launch;
@@ -44,7 +44,7 @@ impl Operator {
         let (disk, runtime) = (MemoryDisk::new(), cluster.world().runtime(cluster.harness()));
         let log = kubemq_storage::log::Options { segment_bytes: cluster.program().sizes.segment, ..Default::default() };
         let directory = Directory { disk: Arc::new(disk.clone()), data: "data".into(), log, runtime };
-        let restored = Box::pin(backup::restore(&bytes[..], &directory)).await;
+        let restored = backup::restore(&mut &bytes[..], &directory).await;
         let (summary, _) = restored.map_err(|error| format!("a backup of node {node} cannot be restored: {error}"))?;
         self.applied.lock().check_digest(node, summary.header.entry, summary.header.digest)?;
 

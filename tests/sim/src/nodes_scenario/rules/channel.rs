@@ -89,7 +89,7 @@ impl Channel {
             ..Message::default()
         };
         let policy = Some(Policy { delay_seconds: draft.delay_seconds, ..Policy::default() });
-        let response = scenario.manage(node, |session| async move {
+        let response = scenario.manage(node, |session, _| async move {
             match kind {
                 Kind::Queue => session.send(Enqueue { policy, ..message.into() }).await.result,
                 _ => session.store_event(message).await.and_then(|published| published.result),

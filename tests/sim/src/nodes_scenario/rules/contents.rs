@@ -36,7 +36,7 @@ impl Scenario {
     pub(super) async fn stored_events(&self, channel: &'static str) -> Result<Vec<Message>, String> {
         let counts = self.read_each_state(|state| stored_count(state, Kind::EventsStore, channel));
         let count = counts.into_iter().max().unwrap_or(0);
-        let reading = self.read(move |session| async move {
+        let reading = self.read(move |session, _| async move {
             let subscriber = Subscriber { client: "final".into(), channel: channel.into(), group: String::new() };
             let mut subscription = session.subscribe_stored(&subscriber, Position::First).await?;
             let mut events = Vec::new();
@@ -84,7 +84,7 @@ impl Contents {
 
     async fn poll(&self, scenario: &Scenario, node: usize, max: usize) {
         let Self { queue, ids } = self.clone();
-        let polling = scenario.manage(node, move |session| async move {
+        let polling = scenario.manage(node, move |session, _| async move {
             let mut held = session.take(Take::new(queue, max, session.after(Duration::from_millis(200)))).await.ok()?;
             let messages: Vec<Dequeued> = held.messages().ok()?;
             ids.lock().extend(messages.into_iter().map(|dequeued| (dequeued.sequence, dequeued.message.id)));

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use kubemq_broker::Kind;
-use kubemq_node::session::Browse;
-use kubemq_node::session::scan::Start;
+use kubemq_management::browse::Browse;
+use kubemq_management::scan::Start;
 use serde_json::json;
 
 use super::super::clients::Client;
@@ -88,7 +88,13 @@ async fn stored_events(channel: &Channel) -> Result<BTreeMap<usize, u64>, String
     let reading = scenario.run_client(leader, Duration::from_secs(30), |context| async move {
         let (node, mut browse, mut stored) = (&context.running.node, Browse::default(), BTreeMap::new());
         loop {
-            let page = node.session().browse(Kind::EventsStore, name, &browse).await.ok()?;
+            let page = context
+                .running
+                .management
+                .browser
+                .search(&node.session(), Kind::EventsStore, name, &browse)
+                .await
+                .ok()?;
             for event in page.items {
                 let time = node.replica().offset().to_cluster_time(event.stored_at);
                 stored.insert(event.message.id.parse::<usize>().ok()?, time);

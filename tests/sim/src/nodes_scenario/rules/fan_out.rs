@@ -86,7 +86,7 @@ async fn send(stage: &Stage, client: Client, observed: &Mutex<Observed>) {
             Message { body: vec![7; bytes].into(), ..message(channel, &format!("{}.{batch}.{number}", client.number)) }
         };
         let (stage, messages) = (stage.clone(), (0..count).map(draw).collect());
-        let sent = client.scenario.manage(client.node(), |session| send_batch(stage, session, messages)).await;
+        let sent = client.scenario.manage(client.node(), |session, _| send_batch(stage, session, messages)).await;
         for Published { id, result } in sent.into_iter().flatten() {
             match result {
                 Err(Error::Unconfirmed) => {}
@@ -116,7 +116,7 @@ async fn send_batch(stage: Stage, session: Session, messages: Vec<Message>) -> V
 async fn listen(client: Client, observed: &Arc<Mutex<Observed>>) {
     while client.is_running() {
         let observed = Arc::clone(observed);
-        let listening = client.scenario.manage(client.node(), |session| async move {
+        let listening = client.scenario.manage(client.node(), |session, _| async move {
             let subscriber = Subscriber { client: CLIENT.into(), channel: EVENTS.into(), group: String::new() };
             let mut subscription = session.subscribe_events(&subscriber).await.ok()?;
             let (clock, deadline) = (&session.runtime().clock, session.after(Duration::from_secs(2)));

@@ -98,7 +98,7 @@ async fn run(stage: Stage) -> Result<String, String> {
     join3(Box::pin(publish(&client)), join_all(members), Box::pin(filters.watch_offset())).await;
     stage.calm().await?;
     let tail = (0..TAIL_EVENTS).map(|number| colored(STORED, &format!("tail.{number}"), "green")).collect();
-    scenario.manage(scenario.leader().await?, |session| send(session, tail, true)).await;
+    scenario.manage(scenario.leader().await?, |session, _| send(session, tail, true)).await;
     let stored = scenario.stored_events(STORED).await?;
     Box::pin(filters.read_to_the_end(&client, stored.len() as u64)).await?;
     let matching = filters.check_offsets(&stored)?;
@@ -112,7 +112,7 @@ async fn publish(client: &Client) {
         let colors = &COLORS[if client.rng.below(3) == 0 { 2 } else { 0 }..];
         let draw = |number| colored(STORED, &format!("{batch}.{number}"), colors[client.below(colors.len() as u64)]);
         let events = (0..1 + client.rng.below(12)).map(draw).collect();
-        client.scenario.manage(client.node(), |session| send(session, events, true)).await;
+        client.scenario.manage(client.node(), |session, _| send(session, events, true)).await;
         client.sleep_up_to(150).await;
     }
 }
@@ -149,7 +149,7 @@ impl Filters {
             return client.scenario.cluster.world().sleep(lifetime).await;
         }
         let (filters, rng) = (self.clone(), client.rng.clone());
-        let reading = client.scenario.manage(client.node(), move |mut session| async move {
+        let reading = client.scenario.manage(client.node(), move |mut session, _| async move {
             session.caller.connection = Connection::with_explicit_confirmation();
             let subscriber = Subscriber { client: CLIENT.into(), channel: STORED.into(), group: group.into() };
             let mut subscription = session.subscribe_stored(&subscriber, Position::First).await.ok()?;
@@ -223,7 +223,7 @@ async fn check_events(client: &Client) -> Result<(), String> {
     let (scenario, received) = (&client.scenario, Arc::<Mutex<BTreeMap<&'static str, Vec<String>>>>::default());
     let listen = |group: &'static str| {
         let received = Arc::clone(&received);
-        scenario.manage(client.node(), move |session| async move {
+        scenario.manage(client.node(), move |session, _| async move {
             let subscriber = Subscriber { client: CLIENT.into(), channel: EVENTS.into(), group: group.into() };
             let mut subscription = session.subscribe_events(&subscriber).await.ok()?;
             let (clock, deadline) = (&session.runtime().clock, session.after(Duration::from_secs(3)));
@@ -241,9 +241,9 @@ async fn check_events(client: &Client) -> Result<(), String> {
             if [WARM, ""].iter().all(|group| received.lock().contains_key(group)) {
                 break;
             }
-            scenario.manage(sender, |session| send(session, vec![colored(EVENTS, PROBE, "red")], false)).await;
+            scenario.manage(sender, |session, _| send(session, vec![colored(EVENTS, PROBE, "red")], false)).await;
         }
-        scenario.manage(sender, |session| send(session, sent.clone(), false)).await;
+        scenario.manage(sender, |session, _| send(session, sent.clone(), false)).await;
     };
     join(join_all([WARM, WARM, NOTHING, ""].map(listen)), Box::pin(sending)).await;
     for group in [WARM, NOTHING, ""] {

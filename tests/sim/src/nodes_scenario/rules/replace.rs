@@ -70,7 +70,8 @@ async fn run(stage: Stage) -> Result<String, String> {
 async fn produce(client: Client, confirmed: &Mutex<Confirmed>) {
     for batch in (0..).take_while(|_| client.is_running()) {
         let inputs: Vec<_> = (0..4).map(|number| message(INPUTS, &format!("{batch}.{number}")).into()).collect();
-        let sent = client.scenario.manage(client.node(), |session| async move { session.send_all(inputs).await }).await;
+        let sent =
+            client.scenario.manage(client.node(), |session, _| async move { session.send_all(inputs).await }).await;
         confirmed.lock().inputs.extend(sent.into_iter().flatten().filter(|it| it.result.is_ok()).map(|it| it.id));
         client.sleep_up_to(100).await;
     }

@@ -1,0 +1,145 @@
+//! Turns a backup, or the data directory of a surviving node, into the only member of a new cluster.
+//!
+//! The new cluster has a new id, and so has the node, so members of the old cluster can never work with it.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use kubemq_broker::{CATALOG_LEVEL, Operation};
+use kubemq_node::catalog::{CLUSTER_ID, HOLD, put_operation};
+use kubemq_node::membership::{ClusterId, new_node_id};
+use kubemq_raft::{Member, StoppedNode};
+use kubemq_runtime::Runtime;
+use kubemq_storage::LogId;
+use kubemq_storage::fs::Disk;
+use kubemq_storage::log::{self, Log};
+use kubemq_storage::snapshot::Snapshots;
+
+use super::check::CheckingReader;
+use super::format::{FormatError, Record};
+use super::{BackupError, Summary};
+
+/// A data directory on which no node runs.
+pub struct Directory {
+    /// Its file system.
+    pub disk: Arc<dyn Disk>,
+    /// Its path.
+    pub data: PathBuf,
+    /// The settings of its log.
+    pub log: log::Options,
+    /// Time, randomness and tasks.
+    pub runtime: Runtime,
+}
+
+impl Directory {
+    async fn open(&self) -> Result<StoppedNode, BackupError> {
+        let Self { disk, data, log, runtime } = self;
+        let log = Log::open(Arc::clone(disk), data.join("log"), *log, runtime).await?;
+        let snapshots = Snapshots::open(Arc::clone(disk), data.join("snapshots"), runtime).await?;
+        Ok(StoppedNode { log, snapshots })
+    }
+
+    /// Makes the node the only member of a new cluster, at `address`, and returns the cluster's id.
+    async fn found(&self, node: &StoppedNode, address: String, is_on_hold: bool) -> Result<ClusterId, BackupError> {
+        let id = ClusterId::random(&self.runtime);
+        let hold = is_on_hold.then(|| put_operation(HOLD, None, Some(&true)));
+        let puts = [put_operation(CLUSTER_ID, None, Some(&id))].into_iter().chain(hold).flatten();
+        let operations = [Operation::Raise { level: CATALOG_LEVEL }].into_iter().chain(puts);
+        let operations: Vec<Bytes> = operations.map(|operation| operation.to_bytes()).collect();
+        id.write(&*self.disk, &self.data).await?;
+        node.found_alone(new_node_id(&self.runtime), Member { address }, &operations).await?;
+        Ok(id)
+    }
+}
+
+/// Restores a backup into an empty directory, as a standalone node that is on hold. Returns what the backup holds and
+/// the new cluster id.
+///
+/// # Errors
+///
+/// [`BackupError`] if the backup fails [verification](super::verify) or cannot be written. The directory then holds
+/// partial files, which the caller must remove.
+pub fn restore<'a>(
+    input: &'a mut (dyn Read + Send),
+    directory: &'a Directory,
+) -> BoxFuture<'a, Result<(Summary, ClusterId), BackupError>> {
+    Box::pin(async move {
+        let node = directory.open().await?;
+        let restoring = async {
+            let summary = copy(input, &node).await?;
+            Ok((summary, directory.found(&node, String::new(), true).await?))
+        };
+        let restored: Result<_, BackupError> = restoring.await;
+        let closed = node.log.close().await;
+        let restored = restored?;
+        closed?;
+        Ok(restored)
+    })
+}
+
+/// Copies the state into a snapshot and the bodies into the log.
+async fn copy(input: impl Read + Send, node: &StoppedNode) -> Result<Summary, BackupError> {
+    let (mut reader, mut snapshot) = (CheckingReader::new(input), None);
+    while let Some(record) = reader.next_record()? {
+        match (record, &mut snapshot) {
+            (Record::Meta(meta), _) => snapshot = Some(node.snapshots.begin(meta).await?),
+            (Record::State(chunk), Some(snapshot)) => snapshot.push(chunk).await?,
+            (Record::Bodies(mut bodies), _) => {
+                bodies.retain(|body| !node.log.has_body(body.entry, body.part));
+                node.log.insert_bodies(bodies).await?;
+            }
+            (Record::Header(_) | Record::State(_), _) => {}
+        }
+    }
+    let summary = reader.finish()?;
+    node.continue_from(&snapshot.ok_or(FormatError::NotABackup)?.finish().await?).await?;
+    Ok(summary)
+}
+
+/// What a stopped node's log says about it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Survivor {
+    /// The node's id.
+    pub node: u64,
+    /// The last entry of its log.
+    pub last: Option<LogId>,
+    /// The members of its cluster.
+    pub members: BTreeMap<u64, Member>,
+}
+
+impl Survivor {
+    /// Reads a directory's log.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError`] if the log or the snapshot cannot be read.
+    pub fn read(directory: &Directory) -> BoxFuture<'_, Result<Self, BackupError>> {
+        Box::pin(async move {
+            let node = directory.open().await?;
+            let (state, members) = (node.log.state(), node.members().await);
+            node.log.close().await?;
+            Ok(Self { node: state.node_id.unwrap_or_default(), last: state.last, members: members? })
+        })
+    }
+}
+
+/// Commits a surviving node's whole log and makes it the only member of a new cluster. Returns the cluster's id.
+///
+/// # Errors
+///
+/// [`BackupError`] if the files cannot be read or written. It can then be called again.
+pub fn recover<'a>(directory: &'a Directory, survivor: &'a Survivor) -> BoxFuture<'a, Result<ClusterId, BackupError>> {
+    Box::pin(async move {
+        let node = directory.open().await?;
+        // The address is corrected at the next start if it is wrong. An empty one would mark a formerly standalone node,
+        // which waits for its peers.
+        let address = survivor.members.get(&survivor.node).map_or("unknown", |member| &member.address);
+        let founded = directory.found(&node, address.to_owned(), false).await;
+        node.log.close().await?;
+        founded
+    })
+}

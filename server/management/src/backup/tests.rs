@@ -1,0 +1,112 @@
+use std::sync::Arc;
+use std::time::Duration;
+
+use kubemq_node::node::Node;
+use kubemq_node::session::Take;
+use kubemq_proto::kubemq::{QueueMessage, QueueMessagePolicy};
+use kubemq_runtime::Runtime;
+use kubemq_storage::fs::MemoryDisk;
+
+use super::format::{Encoder, Record};
+use super::*;
+use crate::start::tests::{options, start};
+
+async fn send(node: &Node, channel: &str, body: &str, delay_seconds: i32) {
+    let policy = Some(QueueMessagePolicy { delay_seconds, ..QueueMessagePolicy::default() });
+    let (client_id, channel, body) = ("c".to_owned(), channel.to_owned(), body.to_owned().into());
+    let message = QueueMessage { client_id, channel, body, policy, ..QueueMessage::default() };
+    assert!(!node.session().kubemq().send(message).await.unwrap().is_error);
+}
+
+async fn bytes_of(node: &Node) -> Vec<u8> {
+    let (mut pieces, saving) = save(node.replica()).await.unwrap();
+    let mut all = Vec::new();
+    while let Some(piece) = pieces.recv().await {
+        all.extend(piece);
+    }
+    saving.await.unwrap().unwrap();
+    all
+}
+
+/// Returns a backup with one settled, one nacked, one waiting and one delayed message.
+async fn small_backup() -> Vec<u8> {
+    let (node, _) = start(&MemoryDisk::default()).await;
+    for body in ["settled", "nacked", "waiting"] {
+        send(&node, "q", body, 0).await;
+    }
+    send(&node, "q", "delayed", 3600).await;
+    let session = node.session();
+    let mut held = session.take(Take::new("q", 2, session.after(Duration::from_secs(30)))).await.unwrap();
+    held.ack(&[1]).await.unwrap();
+    held.nack(&[2]).await.unwrap();
+    drop(held);
+    let backup = bytes_of(&node).await;
+    node.stop().await;
+    backup
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_node_has_the_messages_a_new_id_and_is_on_hold() {
+    let (backup, disk) = (small_backup().await, MemoryDisk::default());
+    let (data, log) = (options().data, options().log);
+    let directory = Directory { disk: Arc::new(disk.clone()), data, log, runtime: Runtime::real() };
+    let (summary, id) = restore(&mut &backup[..], &directory).await.unwrap();
+    assert_eq!(summary.queues, KindTotals { channels: 1, messages: 3 });
+    assert!(summary.header.cluster_id.is_some_and(|old| old != id));
+
+    let (node, _) = start(&disk).await;
+    let again = verify(&bytes_of(&node).await[..]).unwrap();
+    assert_eq!((again.queues, again.header.cluster_id), (summary.queues, Some(id)));
+    let session = node.session();
+    let held = session.take(Take::new("q", 2, session.after(Duration::from_secs(30)))).await.unwrap();
+    let received: Vec<_> = held.deliveries.iter().map(|delivery| (delivery.sequence, delivery.receive_count)).collect();
+    assert_eq!(received, [(3, 1), (4, 2)]);
+    assert!(held.deliveries[1].message.windows(6).any(|text| text == b"nacked"));
+    assert_eq!((end_hold(&session).await, end_hold(&session).await), (Ok(true), Ok(false)));
+    drop(held);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_cut_flipped_bit_and_appended_byte_is_detected() {
+    let backup = small_backup().await;
+    assert_eq!(verify(&backup[..]).unwrap().bytes, backup.len() as u64);
+    let is_rejected = |bytes: &[u8]| {
+        let mut decoder = Decoder::default();
+        bytes.chunks(100).try_for_each(|piece| decoder.check(piece)).and_then(|()| decoder.finish()).is_err()
+    };
+    for at in 0..backup.len() {
+        let mut flipped = backup.clone();
+        flipped[at] ^= 1 << (at % 8);
+        assert!(is_rejected(&flipped) && is_rejected(&backup[..at]), "byte {at}");
+    }
+    assert!(is_rejected(&[&backup[..], b"\n"].concat()) && !is_rejected(&backup));
+    assert!(matches!(verify(&backup[..backup.len() - 1]), Err(BackupError::Format(FormatError::Truncated(_)))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missing_body_or_another_state_is_detected_despite_valid_checksums() {
+    let backup = small_backup().await;
+    let rewritten = |skipped_bodies: usize, digest_error: u64| {
+        let (mut decoder, mut encoder, mut header, mut out) =
+            (Decoder::default(), Encoder::default(), None, Vec::new());
+        decoder.push(&backup);
+        while let Some(record) = decoder.next_record().unwrap() {
+            match record {
+                Record::Header(read) => header = Some(Header { digest: read.digest ^ digest_error, ..read }),
+                Record::Meta(meta) => out.extend(encoder.start(header.as_ref().unwrap(), &meta)),
+                Record::State(chunk) => out.extend(encoder.state(&chunk)),
+                Record::Bodies(bodies) => {
+                    for body in &bodies[skipped_bodies..] {
+                        assert_eq!(encoder.body(body.entry, body.part, body.time, &body.bytes), None);
+                    }
+                }
+            }
+        }
+        out.extend(encoder.end());
+        verify(&out[..])
+    };
+    assert!(rewritten(0, 0).is_ok());
+    assert!(matches!(rewritten(1, 0), Err(BackupError::MissingBody { .. })));
+    assert!(matches!(rewritten(0, 1), Err(BackupError::Digest)));
+}

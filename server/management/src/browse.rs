@@ -1,0 +1,243 @@
+//! Browsing: reading the messages of a queue, stored events or the audit trail, without consuming them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kubemq_broker::{AUDIT_CHANNEL, AUDIT_ID, ChannelId, Kind};
+use kubemq_node::session::Session;
+use kubemq_node::types::access::Action;
+use kubemq_node::types::filter::Filter;
+use kubemq_runtime::Instant;
+use parking_lot::Mutex;
+
+use crate::audit::{self, AuditEvent, AuditRecord};
+use crate::error::ManagementError;
+use crate::scan::{Position, Scan, ScanPage, Scanner, Selector, Start, StoredMessage};
+use crate::state::{catch_up, channel_id};
+
+/// The max number of matches of one call.
+pub const MAX_MATCHES: usize = 100;
+/// The length at which a list cuts bodies.
+pub const MAX_LISTED_BODY_BYTES: usize = 4 << 10;
+/// A read that repeats an earlier one within this time gets no audit record of its own. Open dashboards poll.
+const REPEAT_WINDOW: Duration = Duration::from_secs(60);
+/// The max number of reads that are remembered for that. Further ones are recorded each time.
+const MAX_RECENT_READS: usize = 256;
+
+/// A search in a channel.
+#[derive(Clone, Debug, Default)]
+pub struct Browse {
+    /// Where to start.
+    pub start: Start,
+    /// Whether to go from newer messages to older ones.
+    pub reverse: bool,
+    /// Whether to search the delayed messages instead of the stored ones.
+    pub is_delayed: bool,
+    /// Conditions on tags and fields.
+    pub filter: Filter,
+    /// Text that the id, the metadata or the body must contain.
+    pub text: Option<String>,
+    /// The max number of matches; [`MAX_MATCHES`] by default and at most.
+    pub limit: Option<usize>,
+}
+
+/// Reads messages for operators, and records that in the audit trail. Clones share their state.
+#[derive(Clone)]
+pub struct Browser {
+    scanner: Scanner,
+    /// When each recent read was last recorded.
+    recent_reads: Arc<Mutex<BTreeMap<Vec<u8>, Instant>>>,
+}
+
+impl Browser {
+    pub(crate) fn new(scanner: Scanner) -> Self {
+        Self { scanner, recent_reads: Arc::default() }
+    }
+
+    /// Searches a channel. Messages in flight are included, and long bodies are cut.
+    ///
+    /// # Errors
+    ///
+    /// If the request is invalid, the caller may not read the channel, or the channel does not exist.
+    pub async fn search(
+        &self,
+        session: &Session,
+        kind: Kind,
+        name: &str,
+        browse: &Browse,
+    ) -> Result<ScanPage<StoredMessage>, ManagementError> {
+        let Browse { start, reverse, is_delayed, .. } = *browse;
+        let (channel, is_stale) = readable(session, kind, name).await?;
+        let selector = Selector::new(&browse.filter, browse.text.as_deref())?;
+        let limit = browse.limit.unwrap_or(MAX_MATCHES);
+        if !(1..=MAX_MATCHES).contains(&limit) {
+            return Err(ManagementError::invalid("/limit", format!("the limit must be from 1 to {MAX_MATCHES}")));
+        }
+        let scan = Scan { kind, channel, start, reverse, is_delayed, limit };
+        let page = self
+            .scanner
+            .scan(session.gateway(), name, scan, |stored| selector.matches(&stored).then(|| cut(stored)))
+            .await?;
+        if page.scanned > 0 {
+            let event = AuditEvent::on_channel("channel.browse", kind, name);
+            self.audit_read(session, event.with("filter", &browse.filter).with("text", &browse.text)).await;
+        }
+        Ok(ScanPage { is_stale, ..page })
+    }
+
+    /// Returns one message with its whole body.
+    ///
+    /// # Errors
+    ///
+    /// If the caller may not read the channel, or the channel does not hold the message.
+    pub async fn message(
+        &self,
+        session: &Session,
+        kind: Kind,
+        name: &str,
+        sequence: u64,
+    ) -> Result<StoredMessage, ManagementError> {
+        let (channel, _) = readable(session, kind, name).await?;
+        let gone = || {
+            let channel = format!("{}/{name}", kind.name());
+            ManagementError::NotFound(format!(
+                "{channel} has no message {sequence}; it may have been consumed or moved"
+            ))
+        };
+        let gateway = session.gateway();
+        let slot = self.scanner.slot(gateway).await?;
+        let location = gateway.replica().index().message(channel, sequence).await?.ok_or_else(gone)?;
+        let delivery = gateway.read_delivery(&location).await?.ok_or_else(gone)?;
+        let stored = StoredMessage::decode(gateway, kind, name, &delivery).ok_or_else(gone)?;
+        drop(slot);
+        self.audit_read(session, AuditEvent::on_channel("message.read", kind, name).with("sequence", sequence)).await;
+        Ok(stored)
+    }
+
+    /// Returns up to `limit` audit records with their sequences, the newest first. With `search`, only those that contain
+    /// this text in any case.
+    ///
+    /// # Errors
+    ///
+    /// If the caller is not an admin, or the trail cannot be read now.
+    pub async fn audit_records(
+        &self,
+        session: &Session,
+        search: &str,
+        from: Option<Position>,
+        limit: usize,
+    ) -> Result<ScanPage<(u64, AuditRecord)>, ManagementError> {
+        session.require_admin()?;
+        let is_stale = !catch_up(session.gateway()).await;
+        let search = search.to_lowercase();
+        let start = from.map_or(Start::Edge, Start::Position);
+        let scan = Scan { kind: Kind::EventsStore, channel: AUDIT_ID, start, reverse: true, is_delayed: false, limit };
+        let page = self.scanner.scan(session.gateway(), AUDIT_CHANNEL, scan, |stored| {
+            let record: AuditRecord = serde_json::from_slice(&stored.message.body).ok()?;
+            contains(&record, &search).then_some((stored.sequence?, record))
+        });
+        Ok(ScanPage { is_stale, ..page.await? })
+    }
+
+    /// Like [`audit::record`], but records the same read at most once a minute, and does not wait for a leader.
+    async fn audit_read(&self, session: &Session, event: AuditEvent) {
+        let record = session.audit_record("", event);
+        if !self.is_new_read(&record, session.runtime().clock.now()) {
+            return;
+        }
+        if session.gateway().replica().leadership().is_serving() {
+            audit::store(session, record).await
+        } else {
+            record.log()
+        }
+    }
+
+    /// Returns whether a read needs a record, and remembers that it gets one.
+    fn is_new_read(&self, record: &AuditRecord, now: Instant) -> bool {
+        let key = serde_json::to_vec(&(&record.actor, &record.address, &record.event)).unwrap_or_default();
+        let mut recent = self.recent_reads.lock();
+        recent.retain(|_, recorded| now.since(*recorded) < REPEAT_WINDOW);
+        let is_new = !recent.contains_key(&key);
+        if is_new && recent.len() < MAX_RECENT_READS {
+            recent.insert(key, now);
+        }
+        is_new
+    }
+}
+
+fn contains(record: &AuditRecord, lowercase: &str) -> bool {
+    let AuditEvent { action, target, details } = &record.event;
+    let has_text = |text: &str| text.to_lowercase().contains(lowercase);
+    [&record.actor, &record.address, action, target].into_iter().any(|text| has_text(text))
+        || details.values().any(|value| has_text(&value.to_string()))
+}
+
+/// Returns the id of a channel that the caller may read, and whether this node's state may be outdated.
+async fn readable(session: &Session, kind: Kind, name: &str) -> Result<(ChannelId, bool), ManagementError> {
+    session.check("", kind, name, Action::Read)?;
+    if !kind.is_stored() {
+        return Err(ManagementError::invalid("kind", "only `queues` and `events_store` keep their messages"));
+    }
+    let is_stale = !catch_up(session.gateway()).await;
+    Ok((channel_id(session, kind, name)?, is_stale))
+}
+
+/// Cuts a long body. A text is not cut within a character, so that it stays a text.
+fn cut(mut stored: StoredMessage) -> StoredMessage {
+    let body = &stored.message.body;
+    let mut end = body.len().min(MAX_LISTED_BODY_BYTES);
+    if end < body.len()
+        && let Err(error) = std::str::from_utf8(&body[..end])
+        && error.error_len().is_none()
+    {
+        end = error.valid_up_to();
+    }
+    // A slice would keep the whole message in memory.
+    stored.message.body = Bytes::copy_from_slice(&body[..end]);
+    stored
+}
+
+#[cfg(test)]
+mod tests {
+    use kubemq_node::session::Message;
+    use kubemq_storage::fs::MemoryDisk;
+
+    use super::*;
+    use crate::scan::{MAX_SCANNED_BYTES, MAX_SCANNED_MESSAGES, MAX_SCANS};
+    use crate::start::tests::start;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_search_does_bounded_work_and_continues_where_it_stopped() {
+        let (node, management) = start(&MemoryDisk::default()).await;
+        let session = node.session();
+        let large = 8 << 20;
+        for (queue, size, bound) in [("many", 1, MAX_SCANNED_MESSAGES), ("large", large, MAX_SCANNED_BYTES / large)] {
+            let message =
+                |body: Bytes| Message { client: "c".into(), channel: queue.into(), body, ..Message::default() };
+            let filler = message(vec![b'-'; size as usize].into());
+            session
+                .send_all((0..bound).map(|_| filler.clone()).chain([message("needle".into())]).map(Into::into))
+                .await;
+            let mut browse = Browse { text: Some("needle".to_owned()), ..Browse::default() };
+            let (mut scanned, mut found) = (0, Vec::new());
+            loop {
+                let page = management.browser.search(&session, Kind::Queue, queue, &browse).await.unwrap();
+                assert!(page.scanned <= bound, "{queue}: {}", page.scanned);
+                scanned += page.scanned;
+                found.extend(page.items.iter().map(|stored| stored.sequence));
+                let Some(next) = page.next else { break };
+                browse.start = Start::Position(next);
+            }
+            assert_eq!((scanned, found), (bound + 1, vec![Some(bound + 1)]), "{queue}");
+        }
+        let slots =
+            futures_util::future::join_all((0..MAX_SCANS).map(|_| management.scanner.slot(node.gateway()))).await;
+        let all = Browse::default();
+        let waiting = Box::pin(management.browser.search(&session, Kind::Queue, "many", &all));
+        assert!(session.runtime().clock.timeout(Duration::from_millis(50), waiting).await.is_err());
+        drop(slots);
+        node.stop().await;
+    }
+}

@@ -1,0 +1,268 @@
+//! One view of the whole cluster for operators, from any node.
+//!
+//! Replicated facts come from this node's own state, after a read barrier. The rest comes from the [`Reports`] of
+//! all nodes. Without a leader the view is still available, and marked as stale.
+
+mod reports;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use kubemq_broker::{Channel, ChannelId, Kind, Lookup, Name, SubscriberKey, Totals};
+use kubemq_node::session::{Error, Session};
+use kubemq_node::types::report::ChannelActivity;
+
+pub use self::reports::{ReportCache, Reports};
+use crate::state::catch_up;
+
+/// How many channels are copied at a time, so that a long list does not delay the entries that wait to be applied.
+const CHANNELS_PER_LOCK: usize = 1000;
+
+/// The channels that a caller may see, with their figures.
+pub struct Inventory {
+    session: Session,
+    /// Whether no leader confirmed that this node's state is current.
+    pub is_stale: bool,
+    /// The reports of the nodes.
+    pub reports: Reports,
+    /// The sums of those reports.
+    activity: BTreeMap<Kind, BTreeMap<Arc<str>, ChannelActivity>>,
+}
+
+/// A channel and its figures.
+#[derive(Clone, Debug)]
+pub struct ChannelFigures {
+    /// The kind.
+    pub kind: Kind,
+    /// The name.
+    pub name: Arc<str>,
+    /// The number of stored messages, including those in flight.
+    pub waiting: u64,
+    /// How many of them wait for their next delivery after a failed one.
+    pub backing_off: u64,
+    /// The size of the stored messages.
+    pub bytes: u64,
+    /// The counters of stored messages.
+    pub totals: Totals,
+    /// What the nodes report.
+    pub activity: ChannelActivity,
+    /// The first stored message.
+    pub oldest: Option<Oldest>,
+    /// The sequence of the last stored message.
+    pub last_sequence: Option<u64>,
+    /// Whether the first or the last message of a queue reached its receive limit in another queue.
+    pub has_dead_letters: bool,
+}
+
+/// The first message of a channel.
+#[derive(Clone, Copy, Debug)]
+pub struct Oldest {
+    /// The channel.
+    pub channel: ChannelId,
+    /// The sequence.
+    pub sequence: u64,
+    since: Since,
+}
+
+/// What the state knows about when a message was stored.
+#[derive(Clone, Copy, Debug)]
+enum Since {
+    /// It came with this log entry.
+    Entry(u64),
+    /// It was stored again at this time.
+    Time(u64),
+    /// Its index block is on disk.
+    Unknown,
+}
+
+impl ReportCache {
+    /// Returns the caller's view of the cluster.
+    pub async fn inventory(&self, session: &Session) -> Inventory {
+        let (is_current, reports) = tokio::join!(catch_up(session.gateway()), self.collect(session.gateway(), false));
+        let mut activity = BTreeMap::<Kind, BTreeMap<Arc<str>, ChannelActivity>>::new();
+        for channel in reports.nodes.values().flat_map(|report| &report.channels) {
+            activity
+                .entry(channel.kind)
+                .or_default()
+                .entry(channel.name.as_str().into())
+                .or_default()
+                .add(&channel.activity);
+        }
+        Inventory { session: session.clone(), is_stale: !is_current, reports, activity }
+    }
+
+    /// Returns the reports of all nodes, with their clients.
+    ///
+    /// # Errors
+    ///
+    /// If the caller is not an admin.
+    pub async fn clients(&self, session: &Session) -> Result<Reports, Error> {
+        session.require_admin()?;
+        Ok(self.collect(session.gateway(), true).await)
+    }
+}
+
+/// Returns a queue's unsettled messages, or the stored events that `group` has not received. A group without an
+/// offset has received none. A channel that does not exist has no backlog.
+///
+/// # Errors
+///
+/// If the caller may not see the channel.
+pub async fn backlog(session: &Session, kind: Kind, name: &str, group: Option<&str>) -> Result<u64, Error> {
+    if !session.may_see(kind, name) {
+        return Err(Error::AccessDenied);
+    }
+    let group = group.map(Name::new).transpose().map_err(|_| Error::GroupName)?;
+    catch_up(session.gateway()).await;
+    Ok(session.gateway().replica().dispatcher().read(|state| {
+        let Some(channel) = state.channel(kind, name) else { return 0 };
+        let offset = group.and_then(|group| channel.cursor(&SubscriberKey::group(&group))).unwrap_or(0);
+        channel.waiting().min(channel.next_sequence().saturating_sub(offset + 1))
+    }))
+}
+
+impl Inventory {
+    /// Returns one channel, if it exists and the caller may see it.
+    #[must_use]
+    pub fn channel(&self, kind: Kind, name: &str) -> Option<ChannelFigures> {
+        let dispatcher = self.session.gateway().replica().dispatcher();
+        let now = self.session.gateway().replica().time().0;
+        let stored = dispatcher.read(|state| state.channel(kind, name).map(|it| ChannelFigures::stored(it, now)));
+        let activity = self.activity_of(kind, name);
+        let figures = stored.or_else(|| activity.map(|_| ChannelFigures::unstored(kind, name.into())))?;
+        self.session.may_see(kind, name).then(|| ChannelFigures { activity: activity.unwrap_or_default(), ..figures })
+    }
+
+    /// Calls `visit` for each channel that the caller may see, in no particular order.
+    pub async fn for_each(&self, mut visit: impl FnMut(ChannelFigures) + Send) {
+        let dispatcher = self.session.gateway().replica().dispatcher();
+        let (mut from, mut visited) = (ChannelId(0), BTreeSet::new());
+        let mut visit_if_allowed = |figures: ChannelFigures| {
+            if self.session.may_see(figures.kind, &figures.name) {
+                visit(figures);
+            }
+        };
+        loop {
+            let now = self.session.gateway().replica().time().0;
+            let batch: Vec<ChannelFigures> = dispatcher.read(|state| {
+                let channels = state.channels_from(from).take(CHANNELS_PER_LOCK);
+                let channels = channels.inspect(|channel| from = ChannelId(channel.id().0 + 1));
+                channels.map(|channel| ChannelFigures::stored(channel, now)).collect()
+            });
+            let is_last = batch.len() < CHANNELS_PER_LOCK;
+            for mut figures in batch {
+                if let Some(activity) = self.activity_of(figures.kind, &figures.name) {
+                    figures.activity = activity;
+                    visited.insert((figures.kind, Arc::clone(&figures.name)));
+                }
+                visit_if_allowed(figures);
+            }
+            if is_last {
+                break;
+            }
+            tokio::task::yield_now().await;
+        }
+        // These have consumers or pub/sub traffic, but nothing was ever stored in them.
+        for (kind, channels) in &self.activity {
+            for (name, activity) in channels.iter().filter(|(name, _)| !visited.contains(&(*kind, Arc::clone(name)))) {
+                visit_if_allowed(ChannelFigures {
+                    activity: *activity,
+                    ..ChannelFigures::unstored(*kind, Arc::clone(name))
+                });
+            }
+        }
+    }
+
+    fn activity_of(&self, kind: Kind, name: &str) -> Option<ChannelActivity> {
+        self.activity.get(&kind)?.get(name).copied()
+    }
+
+    /// Returns a number that orders messages by age without reading the disk: about the log entry of their arrival.
+    #[must_use]
+    pub fn age_rank(&self, oldest: Oldest) -> u64 {
+        match oldest.since {
+            Since::Entry(entry) => entry,
+            Since::Time(time) => self.session.gateway().replica().log().locate_time(time).before.unwrap_or(0),
+            Since::Unknown => 0,
+        }
+    }
+
+    /// Returns when a message was stored in its channel, in nanoseconds since the Unix epoch. This may read the disk.
+    pub async fn stored_at(&self, oldest: Oldest) -> Option<u64> {
+        let replica = self.session.gateway().replica();
+        let time = match oldest.since {
+            Since::Time(time) => time,
+            Since::Entry(_) | Since::Unknown => {
+                replica.index().stored_at(oldest.channel, oldest.sequence).await.ok()??
+            }
+        };
+        Some(replica.offset().to_wall_time(time))
+    }
+}
+
+impl ChannelFigures {
+    fn unstored(kind: Kind, name: Arc<str>) -> Self {
+        Self {
+            kind,
+            name,
+            waiting: 0,
+            backing_off: 0,
+            bytes: 0,
+            totals: Totals::default(),
+            activity: ChannelActivity::default(),
+            oldest: None,
+            last_sequence: None,
+            has_dead_letters: false,
+        }
+    }
+
+    /// `now` is the cluster time.
+    fn stored(channel: &Channel, now: u64) -> Self {
+        let (first, last) = (channel.first_sequence(), channel.last_sequence());
+        let copy = |sequence: u64| channel.locate(sequence).found()?.copy;
+        let oldest = first.map(|sequence| {
+            let since = match channel.locate(sequence) {
+                Lookup::Found(location) => {
+                    location.copy.map_or(Since::Entry(location.entry), |copy| Since::Time(copy.time))
+                }
+                Lookup::Evicted(_) | Lookup::Missing => Since::Unknown,
+            };
+            Oldest { channel: channel.id(), sequence, since }
+        });
+        Self {
+            waiting: channel.waiting(),
+            backing_off: channel.backing_off(now),
+            bytes: channel.waiting_bytes(),
+            totals: *channel.totals(),
+            oldest,
+            last_sequence: last,
+            has_dead_letters: first.into_iter().chain(last).filter_map(copy).any(|copy| copy.rerouted_from.is_some()),
+            ..Self::unstored(channel.kind(), Arc::clone(channel.name()))
+        }
+    }
+
+    /// Returns the number of messages that were sent.
+    #[must_use]
+    pub fn sent(&self) -> u64 {
+        self.totals.sent + self.activity.sent
+    }
+
+    /// Returns the number of messages that were settled, or delivered to subscribers.
+    #[must_use]
+    pub fn delivered(&self) -> u64 {
+        self.totals.settled + self.activity.delivered
+    }
+
+    /// Returns the number of messages in flight. Reports may be a second old, so they count only up to the stored messages
+    /// that are not backing off.
+    #[must_use]
+    pub fn in_flight(&self) -> u64 {
+        self.activity.in_flight.min(self.waiting.saturating_sub(self.backing_off))
+    }
+
+    /// Returns the number of stored messages that are neither in flight nor backing off.
+    #[must_use]
+    pub fn ready(&self) -> u64 {
+        self.waiting.saturating_sub(self.backing_off) - self.in_flight()
+    }
+}

@@ -1,0 +1,53 @@
+//! Collects the reports of all nodes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kubemq_node::session::Gateway;
+use kubemq_node::types::report::NodeReport;
+use kubemq_runtime::Instant;
+use parking_lot::Mutex;
+
+/// How long another node may take to report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the reports of the other nodes are reused.
+const REPORT_TTL: Duration = Duration::from_secs(1);
+
+/// The reports of all nodes.
+#[derive(Clone, Debug, Default)]
+pub struct Reports {
+    /// The reports by node id.
+    pub nodes: BTreeMap<u64, Arc<NodeReport>>,
+    /// The ids of the nodes that did not respond.
+    pub missing: Vec<u64>,
+}
+
+/// The last reports of the other nodes with their time: without clients, and with them. Clones share them.
+#[derive(Clone, Default)]
+pub struct ReportCache(Arc<[Mutex<Option<Cached>>; 2]>);
+
+type Cached = (Instant, Reports);
+
+impl ReportCache {
+    /// Returns the reports of all nodes. Those of other nodes may be a second old.
+    pub(super) async fn collect(&self, gateway: &Gateway, with_clients: bool) -> Reports {
+        let clock = &gateway.runtime().clock;
+        let slot = &self.0[usize::from(with_clients)];
+        let cached = slot.lock().clone().filter(|(time, _)| clock.now().since(*time) < REPORT_TTL);
+        let mut reports = match cached {
+            Some((_, reports)) => reports,
+            None => {
+                let responses = gateway.remote_reports(with_clients, REPORT_TIMEOUT).await;
+                let reports = Reports {
+                    nodes: responses.received.into_iter().map(|(node, report)| (node, Arc::new(report))).collect(),
+                    missing: responses.missing.into_keys().collect(),
+                };
+                *slot.lock() = Some((clock.now(), reports.clone()));
+                reports
+            }
+        };
+        reports.nodes.insert(gateway.replica().node(), Arc::new(gateway.report(with_clients)));
+        reports
+    }
+}

@@ -1,0 +1,178 @@
+//! How jobs are stored in the catalog.
+//!
+//! | Document | Content |
+//! |---|---|
+//! | `jobs/running/QUEUE-ID` | A job that has not ended. Its name allows one job per queue |
+//! | `jobs/canceled/JOB-ID` | Exists from the moment a job is canceled until it has ended |
+//! | `jobs/ended/JOB-ID` | A job that has ended |
+//!
+//! A running job changes many times a second, so another node could never replace it by compare-and-set. That is why
+//! canceling is a document of its own.
+
+use kubemq_broker::{ChannelId, Documents, Name, Operation, OperationError, Step};
+use kubemq_node::types::filter::Filter;
+use serde::{Deserialize, Serialize};
+
+/// How many ended jobs are kept.
+pub const MAX_ENDED_JOBS: usize = 100;
+
+pub(super) const RUNNING: &str = "jobs/running/";
+const CANCELED: &str = "jobs/canceled/";
+const ENDED: &str = "jobs/ended/";
+
+/// The max number of old jobs that one chain removes. It is more than one because jobs may end at the same time.
+const MAX_REMOVALS: usize = 16;
+
+/// What a job does with each matching message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum JobAction {
+    /// Sends it again, to its origin by default, with its receive count reset and its policy restored.
+    #[default]
+    Redrive,
+    /// Moves it to another queue unchanged.
+    Move,
+    /// Deletes it.
+    Delete,
+}
+
+/// What was requested.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobSpec {
+    /// What to do.
+    pub action: JobAction,
+    /// The queue.
+    pub channel: String,
+    /// The target queue.
+    pub to: Option<String>,
+    /// Conditions on tags and fields.
+    pub filter: Filter,
+    /// Text that the id, the metadata or the body must contain.
+    pub text: Option<String>,
+    /// Only the messages with these sequences. In a stored job they are ascending.
+    pub sequences: Option<Vec<u64>>,
+    /// The max number of messages.
+    pub limit: Option<u64>,
+    /// The max number of messages per second.
+    pub rate: Option<u32>,
+}
+
+/// The state of a job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum JobState {
+    /// It is making progress.
+    Running,
+    /// It cannot go on now, for this reason, and will retry.
+    Waiting(String),
+    /// It has finished.
+    Done,
+    /// It was canceled.
+    Canceled,
+    /// It cannot finish, for this reason.
+    Failed(String),
+}
+
+/// A job and its progress. Times are nanoseconds since the Unix epoch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Job {
+    /// The id.
+    pub id: String,
+    /// What was requested.
+    pub spec: JobSpec,
+    /// The state.
+    pub state: JobState,
+    /// The name of the caller that started it, whose permissions count.
+    pub creator: String,
+    pub(super) creator_is_admin: bool,
+    /// When it was started.
+    pub created_at: u64,
+    /// When it ended.
+    pub finished_at: Option<u64>,
+    /// The number of messages to scan, as of the start.
+    pub total: u64,
+    /// The number of messages that were looked at.
+    pub scanned: u64,
+    /// The number of messages that were redriven, moved or deleted.
+    pub done: u64,
+    /// The number of matches that were in flight, unreadable or without a target.
+    pub skipped: u64,
+    /// The id of the queue.
+    pub(super) queue: u64,
+    /// The first sequence that is not scanned yet.
+    pub(super) next: u64,
+    /// The queue's last sequence at the start. The job does not chase a message that dies again.
+    pub(super) last: u64,
+}
+
+/// Returns the jobs that have not ended, each with the revision of its document.
+pub(super) fn running(documents: &Documents) -> impl Iterator<Item = (Job, u64)> {
+    list(documents, RUNNING)
+}
+
+/// Returns all jobs.
+pub(super) fn all(documents: &Documents) -> impl Iterator<Item = Job> {
+    running(documents).chain(list(documents, ENDED)).map(|(job, _)| job)
+}
+
+fn list<'a>(documents: &'a Documents, prefix: &'a str) -> impl Iterator<Item = (Job, u64)> {
+    let documents = documents.list(prefix);
+    documents.filter_map(|(_, document)| Some((serde_json::from_slice(&document.value).ok()?, document.revision)))
+}
+
+fn name(prefix: &str, id: impl std::fmt::Display) -> Result<Name, OperationError> {
+    Name::new(&format!("{prefix}{id}")).map_err(|_| OperationError::Name)
+}
+
+fn put(name: Name, revision: Option<u64>, value: Vec<u8>) -> Step {
+    Step::Run(Operation::Put { name, revision, value: value.into() })
+}
+
+impl Job {
+    pub(super) fn queue(&self) -> ChannelId {
+        ChannelId(self.queue)
+    }
+
+    /// Returns whether the job was canceled but has not ended yet.
+    pub(super) fn is_canceled(&self, documents: &Documents) -> bool {
+        documents.get(&format!("{CANCELED}{}", self.id)).is_some()
+    }
+
+    /// Returns the guards that hold if the job still has this revision and is not canceled.
+    pub(super) fn guards(&self, revision: u64) -> Result<Vec<Step>, OperationError> {
+        let unchanged = Step::Revision { name: name(RUNNING, self.queue)?, revision };
+        Ok(vec![unchanged, Step::Revision { name: name(CANCELED, &self.id)?, revision: 0 }])
+    }
+
+    /// Returns the step that replaces this revision of a running job, where 0 starts the job.
+    pub(super) fn save(&self, revision: u64) -> Result<Step, OperationError> {
+        let mut json = self.to_json()?;
+        // Progress is saved after the messages have moved, when a full catalog must no longer reject it. Padding the
+        // counters to their max length keeps the document from growing.
+        let spare_digits = |number: u64| (u64::MAX.ilog10() - number.max(1).ilog10()) as usize;
+        let padding: usize = [self.scanned, self.done, self.skipped, self.next].map(spare_digits).iter().sum();
+        json.resize(json.len() + padding, b' ');
+        Ok(put(name(RUNNING, self.queue)?, Some(revision), json))
+    }
+
+    /// Returns the step that sets or removes the mark that the job is canceled.
+    pub(super) fn mark_canceled(&self, is_canceled: bool) -> Result<Step, OperationError> {
+        Ok(put(name(CANCELED, &self.id)?, None, if is_canceled { b"true".into() } else { Vec::new() }))
+    }
+
+    /// Returns the chain that replaces this revision of a running job by its final state, and removes the oldest jobs.
+    pub(super) fn end(&self, revision: u64, documents: &Documents) -> Result<Operation, OperationError> {
+        let mut steps = vec![put(name(RUNNING, self.queue)?, Some(revision), Vec::new()), self.mark_canceled(false)?];
+        let mut ended: Vec<(u64, &str)> = documents.list(ENDED).map(|(id, job)| (job.revision, id)).collect();
+        ended.sort_unstable();
+        for (_, id) in ended.iter().take((ended.len() + 1).saturating_sub(MAX_ENDED_JOBS).min(MAX_REMOVALS)) {
+            steps.push(put(name(ENDED, id)?, None, Vec::new()));
+        }
+        steps.push(put(name(ENDED, &self.id)?, None, self.to_json()?));
+        Ok(Operation::Chain { steps })
+    }
+
+    fn to_json(&self) -> Result<Vec<u8>, OperationError> {
+        serde_json::to_vec(self).map_err(|_| OperationError::Malformed)
+    }
+}

@@ -1,0 +1,116 @@
+//! Decides what a job does with each message. The preview and the runner share this, so they count alike.
+
+use std::collections::BTreeMap;
+
+use kubemq_broker::{Kind, MoveItem};
+use kubemq_node::Reserved;
+use kubemq_node::session::{Gateway, Unavailable, validate};
+use kubemq_node::types::access::{Access, Action};
+
+use super::document::{Job, JobAction};
+use crate::error::ManagementError;
+use crate::scan::{Selector, StoredMessage};
+
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
+
+/// What a job does with one message.
+pub(super) enum Verdict {
+    /// The message does not match.
+    Ignore,
+    /// The message is unreadable, or has no target that the creator may write to.
+    Skip,
+    /// The message is deleted.
+    Delete,
+    /// The message goes to this queue.
+    Move(String, MoveItem),
+}
+
+/// See the module documentation.
+pub(super) struct Planner<'a> {
+    gateway: &'a Gateway,
+    access: &'a Access,
+    job: &'a Job,
+    selector: Selector,
+    /// Whether each origin so far is a valid target.
+    origins: BTreeMap<String, bool>,
+    /// The size of the messages that were read.
+    pub(super) bytes_read: u64,
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn new(gateway: &'a Gateway, access: &'a Access, job: &'a Job) -> Result<Self, ManagementError> {
+        let selector = Selector::new(&job.spec.filter, job.spec.text.as_deref())?;
+        Ok(Self { gateway, access, job, selector, origins: BTreeMap::new(), bytes_read: 0 })
+    }
+
+    /// Returns whether the job takes every message of its queue.
+    pub(super) fn takes_all(&self) -> bool {
+        let spec = &self.job.spec;
+        self.selector.is_empty() && spec.sequences.is_none() && (spec.to.is_some() || spec.action == JobAction::Delete)
+    }
+
+    /// Returns the queue for which the creator has lost a permission that the whole job needs, if there is one.
+    pub(super) fn denied_queue(&self) -> Option<&'a str> {
+        let spec = &self.job.spec;
+        let source = [Action::Read, Action::Write].map(|action| (spec.channel.as_str(), action));
+        let mut needed = source.into_iter().chain(spec.to.as_deref().map(|to| (to, Action::Write)));
+        needed.find(|(queue, action)| !self.allows(queue, *action)).map(|(queue, _)| queue)
+    }
+
+    fn allows(&self, queue: &str, action: Action) -> bool {
+        self.job.creator_is_admin || self.access.allows(&self.job.creator, Kind::Queue, queue, action)
+    }
+
+    /// Returns up to `max` of the job's messages from sequence `from` on. An empty result means that there are no more.
+    pub(super) async fn candidates(&self, from: u64, max: usize) -> Result<Vec<Reserved>, Unavailable> {
+        let (index, job) = (self.gateway.replica().index(), self.job);
+        let mut messages = Vec::new();
+        match &job.spec.sequences {
+            None => messages = index.messages(job.queue(), from, false, max).await?,
+            Some(sequences) => {
+                for sequence in sequences.iter().filter(|sequence| **sequence >= from) {
+                    if messages.len() == max {
+                        break;
+                    }
+                    messages.extend(index.message(job.queue(), *sequence).await?);
+                }
+            }
+        }
+        messages.retain(|message| message.sequence <= job.last);
+        Ok(messages)
+    }
+
+    pub(super) async fn judge(&mut self, message: &Reserved) -> Result<Verdict, Unavailable> {
+        let spec = &self.job.spec;
+        if spec.action == JobAction::Delete && self.selector.is_empty() {
+            return Ok(Verdict::Delete);
+        }
+        let Some(delivery) = self.gateway.read_delivery(message).await? else { return Ok(Verdict::Skip) };
+        self.bytes_read += delivery.message.len() as u64;
+        let Some(stored) = StoredMessage::decode(self.gateway, Kind::Queue, &spec.channel, &delivery) else {
+            return Ok(Verdict::Skip);
+        };
+        if !self.selector.matches(&stored) {
+            return Ok(Verdict::Ignore);
+        }
+        let (receive_count, expires_at) = match (spec.action, u64::from(stored.policy.expiration_seconds)) {
+            (JobAction::Delete, _) => return Ok(Verdict::Delete),
+            (JobAction::Move, _) => (message.receive_count, delivery.expires_at),
+            (JobAction::Redrive, 0) => (0, 0),
+            (JobAction::Redrive, ttl) => (0, self.gateway.replica().time().0 + ttl * NANOS_PER_SECOND),
+        };
+        let item = MoveItem { sequence: message.sequence, receive_count, expires_at, stored: Some(delivery.stored) };
+        let target = spec.to.clone().or_else(|| stored.origin.filter(|origin| self.is_target(origin)));
+        Ok(target.map_or(Verdict::Skip, |target| Verdict::Move(target, item)))
+    }
+
+    /// Returns whether the creator may send a dead letter back to `origin`. Any sender can set the tag that names it.
+    fn is_target(&mut self, origin: &str) -> bool {
+        if let Some(is_target) = self.origins.get(origin) {
+            return *is_target;
+        }
+        let is_target = validate::queue_destination(origin).is_ok() && self.allows(origin, Action::Write);
+        self.origins.insert(origin.to_owned(), is_target);
+        is_target
+    }
+}

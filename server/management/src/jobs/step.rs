@@ -1,0 +1,172 @@
+//! One step of a job: scan some messages, withhold the matches from consumers, and commit their move together with the
+//! job's progress.
+//!
+//! A step is one chain. Its guards check that the job and all of its messages are unchanged, so it either has exactly
+//! the effect that its progress says, or none.
+
+use std::collections::BTreeSet;
+
+use kubemq_broker::limits::MAX_CHAIN_STEPS;
+use kubemq_broker::{
+    ChannelId, DropReason, Kind, MoveItem, MoveMode, Name, Operation, OperationError, Outcome, Sequences, Step,
+};
+use kubemq_node::session::{Gateway, Unavailable};
+
+use super::document::{Job, JobAction, JobState};
+use super::plan::{Planner, Verdict};
+
+/// The max number of messages that one step scans.
+const MAX_STEP_MESSAGES: usize = 1000;
+/// A step ends after it has read this many bytes.
+const MAX_STEP_BYTES: u64 = 16 << 20;
+/// The max number of target queues of one step. Each needs a guard and a move, and four other steps are fixed.
+const MAX_TARGETS: usize = (MAX_CHAIN_STEPS - 4) / 2;
+/// A job with a rate spreads each second's messages over this many steps.
+const STEPS_PER_SECOND: u32 = 10;
+
+/// How a step ended.
+pub(super) enum Stepped {
+    /// It was committed, and moved or deleted this many messages.
+    Advanced(u64),
+    /// No messages are left.
+    Finished,
+    /// Nothing happened, or the outcome is unknown. The job's document has the result either way.
+    Retry,
+    /// The job cannot go on now, for this reason.
+    Blocked(String),
+}
+
+/// The messages that one step has scanned.
+#[derive(Default)]
+struct Batch {
+    /// The sequences of the matches, ascending.
+    matches: Vec<u64>,
+    targets: Vec<Target>,
+    scanned: u64,
+    skipped: u64,
+    /// The sequence after the last one that was scanned.
+    next: u64,
+    /// Whether a match takes more index memory as a copy than it does now.
+    grows_index: bool,
+}
+
+struct Target {
+    name: String,
+    /// `None` if the move creates the queue.
+    id: Option<ChannelId>,
+    items: Vec<MoveItem>,
+}
+
+/// Runs the next step of `job`, whose document has this `revision`. With `waits_for_in_flight`, the step does
+/// nothing if it would have to skip a message in flight.
+pub(super) async fn run(
+    gateway: &Gateway,
+    job: &Job,
+    revision: u64,
+    planner: Planner<'_>,
+    waits_for_in_flight: bool,
+) -> Stepped {
+    let replica = gateway.replica();
+    let batch = match scan_batch(gateway, job, planner).await {
+        Ok(batch) if batch.scanned == 0 => return Stepped::Finished,
+        Ok(batch) => batch,
+        Err(error @ Unavailable::Unreadable(_)) => return Stepped::Blocked(error.to_string()),
+        Err(_) => return Stepped::Retry,
+    };
+    if batch.grows_index && replica.index_memory().is_full() {
+        return Stepped::Blocked("the index memory is full: consume messages, or raise limits.index".to_owned());
+    }
+    let Some((reserved, in_flight)) = replica.withhold(job.queue(), &batch.matches) else { return Stepped::Retry };
+    if in_flight > 0 && waits_for_in_flight {
+        replica.release(job.queue(), &reserved);
+        return Stepped::Retry;
+    }
+    let progress = Job {
+        state: JobState::Running,
+        scanned: job.scanned + batch.scanned,
+        done: job.done + reserved.len() as u64,
+        skipped: job.skipped + batch.skipped + in_flight,
+        next: batch.next,
+        ..job.clone()
+    };
+    let outcomes = match chain(&progress, revision, batch.targets, &reserved) {
+        Ok(chain) => replica.propose(vec![chain.to_bytes()]).await,
+        Err(error) => Ok(vec![Outcome::Rejected(error)]),
+    };
+    match outcomes.as_deref() {
+        Ok([Outcome::Rejected(error)]) => {
+            replica.release(job.queue(), &reserved);
+            match error {
+                OperationError::Conflict => Stepped::Retry,
+                OperationError::TooManyChannels => Stepped::Blocked(
+                    "the target queue cannot be created: raise store.maxQueues, or delete channels".to_owned(),
+                ),
+                error => Stepped::Blocked(error.to_string()),
+            }
+        }
+        Ok(_) => Stepped::Advanced(reserved.len() as u64),
+        // As with a consumer's lost settlement, the messages are released once the chain can no longer be applied.
+        Err(_) => Stepped::Retry,
+    }
+}
+
+async fn scan_batch(gateway: &Gateway, job: &Job, mut planner: Planner<'_>) -> Result<Batch, Unavailable> {
+    let by_limit = job.spec.limit.map_or(u64::MAX, |limit| limit.saturating_sub(job.done));
+    let by_rate = job.spec.rate.map_or(u64::MAX, |rate| rate.div_ceil(STEPS_PER_SECOND).into());
+    let mut batch = Batch::default();
+    for message in planner.candidates(job.next, MAX_STEP_MESSAGES).await? {
+        if batch.matches.len() as u64 >= by_limit.min(by_rate) || planner.bytes_read >= MAX_STEP_BYTES {
+            break;
+        }
+        match planner.judge(&message).await? {
+            Verdict::Ignore => {}
+            Verdict::Skip => batch.skipped += 1,
+            Verdict::Delete => batch.matches.push(message.sequence),
+            Verdict::Move(name, item) => {
+                let Some(target) = target(gateway, &mut batch.targets, name) else { break };
+                target.items.push(item);
+                batch.matches.push(message.sequence);
+                batch.grows_index |= !message.is_copy();
+            }
+        }
+        batch.scanned += 1;
+        batch.next = message.sequence + 1;
+    }
+    Ok(batch)
+}
+
+/// Finds or adds a target. Returns `None` if it has to wait for the next step.
+fn target<'a>(gateway: &Gateway, targets: &'a mut Vec<Target>, name: String) -> Option<&'a mut Target> {
+    if let Some(index) = targets.iter().position(|target| target.name == name) {
+        return targets.get_mut(index);
+    }
+    let id = gateway.replica().dispatcher().read(|state| Some(state.channel(Kind::Queue, &name)?.id()));
+    // Creating a queue can fail, so only the first move of a chain may do it.
+    if targets.len() == MAX_TARGETS || (id.is_none() && !targets.is_empty()) {
+        return None;
+    }
+    targets.push(Target { name, id, items: Vec::new() });
+    targets.last_mut()
+}
+
+/// Returns the chain that moves or deletes the `reserved` messages, and saves `progress`.
+fn chain(progress: &Job, revision: u64, targets: Vec<Target>, reserved: &[u64]) -> Result<Operation, OperationError> {
+    let (from, sequences) = (progress.queue(), reserved.iter().copied().collect::<Sequences>());
+    let mut steps = progress.guards(revision)?;
+    steps.push(Step::Alive { channel: from, sequences: sequences.clone() });
+    // Without sequences, this guard only checks that the channel exists.
+    let exists = |target: &Target| Some(Step::Alive { channel: target.id?, sequences: Sequences::new() });
+    steps.extend(targets.iter().filter_map(exists));
+    if progress.spec.action == JobAction::Delete {
+        steps.push(Step::Run(Operation::Drop { channel: from, sequences, reason: DropReason::Purged }));
+    }
+    let mode = if progress.spec.action == JobAction::Redrive { MoveMode::Redrive } else { MoveMode::Transfer };
+    let reserved: BTreeSet<u64> = reserved.iter().copied().collect();
+    for Target { name, mut items, .. } in targets {
+        items.retain(|item| reserved.contains(&item.sequence));
+        let to = (Kind::Queue, Name::new(&name).map_err(|_| OperationError::Name)?);
+        steps.push(Step::Run(Operation::Move { from, to, mode, items }));
+    }
+    steps.push(progress.save(revision)?);
+    Ok(Operation::Chain { steps })
+}

@@ -1,0 +1,34 @@
+//! What operators do with a node. No message passes through this crate on its way from a sender to a consumer, so it is
+//! built without optimization.
+//!
+//! An operation takes the caller's [`Session`](kubemq_node::session::Session), which makes the permission checks. Most
+//! are plain functions. Those that need state of their own are methods of a part of [`Management`].
+//!
+//! The modules are layers, listed here from the top. A module may use only the layers below its own, which
+//! `tests/layers` checks.
+//!
+//! | Layer | Job |
+//! |---|---|
+//! | `start` | [`Management`]: starts a node together with this crate's background tasks |
+//! | [`backup`], [`jobs`] | Backups and recovery; redriving, moving or deleting the matching messages of a queue |
+//! | [`rules`], [`schedules`] | Listing and changing channel rules; messages that are sent at set times |
+//! | [`browse`], [`inventory`], [`offsets`] | Reading messages; the cluster's channels and clients; resetting offsets |
+//! | [`audit`], [`scan`] | Writing audit records; bounded searches in this node's log |
+//! | [`state`] | Reads this node's copy of the replicated state |
+//! | `error` | [`ManagementError`] |
+
+pub mod audit;
+pub mod backup;
+pub mod browse;
+mod error;
+pub mod inventory;
+pub mod jobs;
+pub mod offsets;
+pub mod rules;
+pub mod scan;
+pub mod schedules;
+mod start;
+pub mod state;
+
+pub use error::ManagementError;
+pub use start::{Management, Options};

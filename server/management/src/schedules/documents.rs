@@ -1,0 +1,85 @@
+//! What the catalog holds about schedules.
+
+use kubemq_broker::{Documents, Name, Operation, OperationError, Step};
+use kubemq_node::catalog::decode;
+use serde::{Deserialize, Serialize};
+
+use super::Schedule;
+
+/// The prefix of the definitions that were made through the API.
+pub(super) const DEFINITIONS: &str = "schedules/";
+/// The prefix of the documents that exist while a schedule is paused.
+pub(super) const PAUSES: &str = "schedule-pauses/";
+/// The prefix of the [`Progress`] documents.
+pub(super) const PROGRESS: &str = "schedule-progress/";
+
+/// A progress document is padded to this size, which is more than it needs without an error. So it never grows with a
+/// tick, and a full catalog cannot reject it after the tick's message was stored.
+const PADDED_PROGRESS_BYTES: usize = 112;
+
+/// How far a schedule has come. Only the leader writes it. Times are seconds since the Unix epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Progress {
+    /// The checksum of the timing that has been running since `last_due`, or `None` during a pause.
+    pub(super) timing: Option<u32>,
+    /// No tick at or before this time is sent. It never goes back.
+    pub(super) last_due: i64,
+    /// When the last tick that was sent was due.
+    pub(super) last_tick: Option<i64>,
+    /// Why the latest tick was rejected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) error: Option<String>,
+}
+
+impl Progress {
+    pub(super) fn read(documents: &Documents, name: &str) -> Option<Self> {
+        decode(documents, &format!("{PROGRESS}{name}"))
+    }
+
+    /// Returns whether the ticks since `last_due` count: the schedule was neither paused nor given another timing.
+    pub(super) fn is_running(&self, schedule: &Schedule) -> bool {
+        self.timing == Some(schedule.timing_checksum())
+    }
+
+    pub(super) fn save(&self, name: &str) -> Result<Step, OperationError> {
+        let mut json = serde_json::to_vec(self).map_err(|_| OperationError::Malformed)?;
+        json.resize(json.len().max(PADDED_PROGRESS_BYTES), b' ');
+        put(PROGRESS, name, None, json)
+    }
+}
+
+pub(super) fn is_paused(documents: &Documents, schedule: &Schedule) -> bool {
+    schedule.spec().paused || documents.get(&format!("{PAUSES}{}", schedule.name())).is_some()
+}
+
+/// Returns the step that writes a document, or removes it if `value` is empty.
+pub(super) fn put(prefix: &str, name: &str, revision: Option<u64>, value: Vec<u8>) -> Result<Step, OperationError> {
+    let name = Name::new(&format!("{prefix}{name}")).map_err(|_| OperationError::Name)?;
+    Ok(Step::Run(Operation::Put { name, revision, value: value.into() }))
+}
+
+/// Returns the steps that remove a schedule's pause and its progress.
+pub(super) fn forget(name: &str) -> Result<Vec<Step>, OperationError> {
+    [PAUSES, PROGRESS].into_iter().map(|prefix| put(prefix, name, None, Vec::new())).collect()
+}
+
+/// Returns the chain that runs `steps` only if all of a schedule's documents are still as in `documents`.
+pub(super) fn guarded(documents: &Documents, name: &str, steps: Vec<Step>) -> Result<Operation, OperationError> {
+    let guards = [DEFINITIONS, PAUSES, PROGRESS].into_iter().map(|prefix| {
+        let name = Name::new(&format!("{prefix}{name}")).map_err(|_| OperationError::Name)?;
+        Ok(Step::Revision { revision: documents.revision(name.as_str()), name })
+    });
+    Ok(Operation::Chain { steps: guards.chain(steps.into_iter().map(Ok)).collect::<Result<_, OperationError>>()? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_does_not_grow_with_a_tick() {
+        let largest = Progress { timing: Some(u32::MAX), last_due: i64::MIN, last_tick: Some(i64::MIN), error: None };
+        assert!(serde_json::to_vec(&largest).unwrap().len() <= PADDED_PROGRESS_BYTES);
+    }
+}

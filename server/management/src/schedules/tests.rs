@@ -1,0 +1,121 @@
+//! Schedules on a standalone node. Failovers and steps of the clock are covered by the system tests and the simulation.
+
+use futures_util::future::try_join_all;
+use kubemq_node::session::{Caller, Message, Role};
+use kubemq_node::types::rules::Rule;
+use kubemq_storage::fs::MemoryDisk;
+use serde_json::json;
+
+use super::documents::PROGRESS;
+use super::*;
+use crate::start::tests::start;
+
+/// Returns a schedule that is not due during a test, unless its progress is moved back.
+fn schedule(name: &str) -> Schedule {
+    let spec = json!({"cron": "0 0 29 2 *", "channel": "q", "message": {"body": "x", "tags": {"a": "b"}}});
+    Schedule::new(name, serde_json::from_value(spec).unwrap()).unwrap()
+}
+
+fn admin(gateway: &Gateway) -> Session {
+    gateway.session(Caller { role: Role::Admin, ..Caller::default() })
+}
+
+async fn wait_until(gateway: &Gateway, condition: impl Fn() -> bool) {
+    let clock = &gateway.runtime().clock;
+    let polling = async {
+        while !condition() {
+            clock.sleep(Duration::from_millis(2)).await;
+        }
+    };
+    clock.timeout(Duration::from_secs(60), polling).await.unwrap();
+}
+
+/// Makes it look as if the schedule had been running without a leader since 1970.
+async fn miss_ticks(gateway: &Gateway, schedule: &Schedule) {
+    let progress = Progress { timing: Some(schedule.timing_checksum()), ..Progress::default() };
+    Catalog::new(gateway.replica())
+        .put(&format!("{PROGRESS}{}", schedule.name()), None, Some(&progress))
+        .await
+        .unwrap();
+}
+
+fn stored(gateway: &Gateway) -> u64 {
+    gateway.replica().dispatcher().read(|state| state.channel(Kind::Queue, "q").map_or(0, |queue| queue.totals().sent))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rejected_tick_is_reported_and_sent_once_there_is_room() {
+    let (node, management) = start(&MemoryDisk::default()).await;
+    let (gateway, session, leap) = (node.gateway(), admin(node.gateway()), schedule("leap"));
+    let bound = json!({"maxMessages": 1}).as_object().cloned().unwrap();
+    node.replica().rules().set_file_rules(vec![Rule::new("queues", "q", bound).unwrap()]);
+    let filler = Message { client: "c".into(), channel: "q".into(), body: "x".into(), ..Message::default() };
+    session.send(filler.into()).await.result.unwrap();
+    management.schedules.put(&session, &leap, Some(0)).await.unwrap();
+    assert_eq!((management.schedules.all()[0].last_tick, stored(gateway)), (None, 1), "nothing is sent for the past");
+
+    miss_ticks(gateway, &leap).await;
+    wait_until(gateway, || management.schedules.all()[0].state == ScheduleState::Waiting("the queue is full".into()))
+        .await;
+    let due = management.schedules.all()[0].next_tick;
+    assert_eq!(due, leap.timing().latest(0, management.schedules.wall_seconds()));
+    session.purge("c", "q").await.unwrap();
+    wait_until(gateway, || management.schedules.all()[0].last_tick == due).await;
+    assert_eq!((&management.schedules.all()[0].state, stored(gateway)), (&ScheduleState::Active, 2));
+    let tick = management.browser.message(&session, Kind::Queue, "q", 2).await.unwrap().message;
+    assert_eq!(Message { channel: "q".into(), ..tick }, leap.message(due.unwrap()).message);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_fires_on_hold_and_a_removed_schedule_leaves_no_documents() {
+    let (node, management) = start(&MemoryDisk::default()).await;
+    let (gateway, catalog, leap) = (node.gateway(), Catalog::new(node.replica()), schedule("leap"));
+    catalog.put(HOLD, None, Some(&true)).await.unwrap();
+    management.schedules.set_file_schedules(vec![leap.clone()]);
+    miss_ticks(gateway, &leap).await;
+    gateway.runtime().clock.sleep(Duration::from_millis(200)).await;
+    assert!(
+        matches!(&management.schedules.all()[0].state, ScheduleState::Waiting(reason) if reason.contains("on hold"))
+    );
+    assert_eq!(stored(gateway), 0);
+    catalog.put::<()>(HOLD, None, None).await.unwrap();
+    wait_until(gateway, || stored(gateway) == 1).await;
+
+    management.schedules.pause(&admin(gateway), "leap", true).await.unwrap();
+    management.schedules.set_file_schedules(Vec::new());
+    wait_until(gateway, || catalog.documents().list("schedule").count() == 0).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_progress_of_a_schedule_that_only_a_newer_version_can_read_is_kept() {
+    let (node, _) = start(&MemoryDisk::default()).await;
+    let (gateway, catalog) = (node.gateway(), Catalog::new(node.replica()));
+    catalog.put("schedules/newer", None, Some(&json!({"cron": "every blue moon"}))).await.unwrap();
+    miss_ticks(gateway, &schedule("newer")).await;
+    miss_ticks(gateway, &schedule("removed")).await;
+    wait_until(gateway, || Progress::read(&applied_documents(gateway), "removed").is_none()).await;
+    assert!(Progress::read(&applied_documents(gateway), "newer").is_some());
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_number_and_size_of_schedules_are_limited() {
+    let (node, management) = start(&MemoryDisk::default()).await;
+    let (session, catalog) = (admin(node.gateway()), Catalog::new(node.replica()));
+    let all: Vec<Schedule> = (0..=MAX_SCHEDULES).map(|number| schedule(&format!("{number:064}"))).collect();
+    let (allowed, extra) = (&all[..MAX_SCHEDULES], &all[MAX_SCHEDULES]);
+    check_file_schedules(allowed).unwrap();
+    assert_eq!(check_file_schedules(&all).unwrap_err().0, MAX_SCHEDULES);
+    let checksums: registry::Checksums = allowed.iter().map(|it| (it.name().to_owned(), u32::MAX)).collect();
+    catalog.put("names", None, Some(&checksums)).await.expect("a node can publish the checksums of a whole file");
+
+    try_join_all(allowed.iter().map(|schedule| management.schedules.put(&session, schedule, None))).await.unwrap();
+    assert!(matches!(management.schedules.put(&session, extra, None).await, Err(ManagementError::Conflict(_))));
+    management.schedules.put(&session, &allowed[0], None).await.expect("a schedule can still be replaced");
+    let mut large = extra.spec().clone();
+    large.message.body = Some("x".repeat(MAX_SCHEDULE_BYTES));
+    assert_eq!(Schedule::new("large", large).unwrap_err().key, "message");
+    node.stop().await;
+}

@@ -1,0 +1,86 @@
+//! Starts a node together with its management layer.
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use kubemq_node::node::{ExtraTasks, Node, OpenedNode, StartError};
+use kubemq_node::types::access::Access;
+
+use crate::browse::Browser;
+use crate::inventory::ReportCache;
+use crate::jobs::run_jobs;
+use crate::scan::Scanner;
+use crate::schedules::{Schedule, Schedules};
+
+/// The settings of the management layer.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// The access policy that the creators of jobs are subject to while their jobs run.
+    pub access: Access,
+    /// The schedules of the configuration file at start-up. See [`Schedules::set_file_schedules`] for later changes.
+    pub schedules: Vec<Schedule>,
+}
+
+/// The state of one node's management layer. Clones share it.
+#[derive(Clone)]
+pub struct Management {
+    /// Limits the searches and job previews that run at the same time.
+    pub scanner: Scanner,
+    /// Reads messages and audit records.
+    pub browser: Browser,
+    /// Collects what the nodes report about their channels and clients.
+    pub reports: ReportCache,
+    /// The schedules.
+    pub schedules: Schedules,
+}
+
+impl Management {
+    /// Starts a node with the tasks that run jobs and schedules. They stop with the node.
+    ///
+    /// # Errors
+    ///
+    /// As [`OpenedNode::start`].
+    pub fn start(node: OpenedNode, options: Options) -> BoxFuture<'static, Result<(Node, Self), StartError>> {
+        let gateway = node.gateway().clone();
+        let schedules = Schedules::new(gateway.clone(), options.schedules);
+        let tasks = ExtraTasks {
+            always: vec![
+                ("jobs", run_jobs(gateway, options.access).boxed()),
+                ("schedules", schedules.clone().run().boxed()),
+            ],
+            in_cluster: vec![("shared-schedules", schedules.clone().publish_file().boxed())],
+        };
+        let scanner = Scanner::default();
+        let browser = Browser::new(scanner.clone());
+        let management = Self { scanner, browser, reports: ReportCache::default(), schedules };
+        Box::pin(async { Ok((node.start(tasks).await?, management)) })
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::sync::Arc;
+
+    use kubemq_node::node::{self, NodeResources};
+    use kubemq_raft::network::NoPeers;
+    use kubemq_runtime::Runtime;
+    use kubemq_storage::fs::MemoryDisk;
+    use kubemq_storage::index::{IndexWriter, MemoryIndex, OpenOutcome};
+
+    use super::*;
+
+    pub(crate) fn options() -> node::Options {
+        node::Options::new("/data")
+    }
+
+    /// Starts a standalone node in memory.
+    pub(crate) async fn start(disk: &MemoryDisk) -> (Node, Management) {
+        start_with(options(), Options::default(), disk).await
+    }
+
+    pub(crate) async fn start_with(node: node::Options, options: Options, disk: &MemoryDisk) -> (Node, Management) {
+        let runtime = Runtime::real();
+        let index = IndexWriter::start(|| Ok((MemoryIndex::default(), OpenOutcome::Fresh)), &runtime);
+        let resources = NodeResources { runtime, disk: Arc::new(disk.clone()), peers: Arc::new(NoPeers), index };
+        Management::start(Node::open(node, resources).await.unwrap(), options).await.unwrap()
+    }
+}

@@ -1,0 +1,32 @@
+//! Reads this node's copy of the replicated state.
+
+use std::time::Duration;
+
+use kubemq_broker::{AUDIT_ID, Channel, ChannelId, Documents, Kind};
+use kubemq_node::session::{Gateway, Session};
+
+use crate::error::ManagementError;
+
+/// How long a view waits for a read barrier before it counts as stale.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Waits briefly until this node's state has every acknowledged write. Returns whether it does.
+pub async fn catch_up(gateway: &Gateway) -> bool {
+    let leadership = gateway.replica().leadership();
+    let clock = &gateway.runtime().clock;
+    leadership.is_serving() && matches!(clock.timeout(BARRIER_TIMEOUT, leadership.barrier()).await, Ok(Ok(())))
+}
+
+/// Returns the documents as of the last applied entry.
+pub(crate) fn applied_documents(gateway: &Gateway) -> Documents {
+    gateway.replica().dispatcher().read(|state| state.documents().clone())
+}
+
+/// Returns the id of a channel. Only an admin finds the audit trail.
+pub(crate) fn channel_id(session: &Session, kind: Kind, name: &str) -> Result<ChannelId, ManagementError> {
+    let id = session.gateway().replica().dispatcher().read(|state| state.channel(kind, name).map(Channel::id));
+    if id == Some(AUDIT_ID) {
+        session.require_admin()?;
+    }
+    id.ok_or_else(|| ManagementError::no_channel(kind, name))
+}

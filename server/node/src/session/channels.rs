@@ -1,0 +1,280 @@
+//! Creating, deleting, listing and counting channels. A list reflects everything that was acknowledged before it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kubemq_broker::{Channel, ChannelId, Kind, Name, Operation, State, Totals};
+use kubemq_proto::validate::has_empty_token;
+
+use super::lag::{Lag, lags};
+use super::receive::RESPONSE_OVERHEAD_BYTES;
+use super::{AuditEvent, Error, Session, Unavailable, validate};
+use crate::pubsub::{ChannelCounters, OTHERS, Pattern, PubSub};
+use crate::types::access::Action;
+
+/// A channel that was used within this time counts as active.
+const ACTIVITY_WINDOW: Duration = Duration::from_secs(60);
+
+/// A list of channels of one kind. Each part is sorted by name.
+#[derive(Debug)]
+pub struct Channels {
+    /// Channels known from the replicated state, except those in `pubsub`.
+    pub stored: Vec<ChannelView>,
+    /// Channels of events, commands or queries that were used on any node.
+    pub pubsub: Vec<PubSubChannel>,
+}
+
+/// A copy of a channel's statistics from the replicated state.
+#[derive(Debug)]
+pub struct ChannelView {
+    /// The id.
+    pub id: ChannelId,
+    /// The name.
+    pub name: Arc<str>,
+    /// The counters since the channel was created.
+    pub totals: Totals,
+    /// The number of messages that the channel holds.
+    pub waiting: u64,
+    /// Their size.
+    pub waiting_bytes: u64,
+    /// The first sequence.
+    pub first: Option<u64>,
+    /// The last sequence.
+    pub last: Option<u64>,
+    /// When the channel was last used, in nanoseconds since the Unix epoch.
+    pub last_activity: u64,
+    /// Whether the channel is in use or was used recently. Only [`Session::channels`] sets this.
+    pub is_active: bool,
+    /// The number of consumers of a queue. Only [`Session::queues`] sets this.
+    pub consumers: usize,
+    /// The lag of the subscribers to stored events.
+    pub subscriber_lags: Vec<Lag>,
+}
+
+/// A channel whose messages are not stored.
+#[derive(Debug)]
+pub struct PubSubChannel {
+    /// The name.
+    pub name: Box<str>,
+    /// The counters, summed over all nodes that responded.
+    pub counters: ChannelCounters,
+    /// Whether the channel has subscribers or was used recently.
+    pub is_active: bool,
+}
+
+impl Session {
+    /// Creates a channel unless it exists.
+    ///
+    /// # Errors
+    ///
+    /// If the name is invalid, `client` may not write to the channel, or the change may not have been committed.
+    pub async fn create_channel(&self, client: &str, kind: Kind, name: &str) -> Result<(), Error> {
+        let channel = self.writable(client, kind, name)?;
+        self.commit(Operation::Create { kind, channel }.to_bytes()).await
+    }
+
+    /// Like [`Session::create_channel`], with an audit record. Applications create their channels at every start, so
+    /// only operators' calls are recorded.
+    ///
+    /// # Errors
+    ///
+    /// As [`Session::create_channel`].
+    pub async fn create_channel_audited(&self, kind: Kind, name: &str) -> Result<(), Error> {
+        let channel = self.writable("", kind, name)?;
+        self.gateway.replica().leadership().available().await?;
+        let event = AuditEvent::on_channel("channel.create", kind, name);
+        self.commit(self.with_record("", Operation::Create { kind, channel }, event)).await
+    }
+
+    /// Deletes a channel with its messages and counters, and records that in the audit trail.
+    ///
+    /// # Errors
+    ///
+    /// As [`Session::create_channel`].
+    pub async fn delete_channel(&self, client: &str, kind: Kind, name: &str) -> Result<(), Error> {
+        let channel = self.writable(client, kind, name)?;
+        self.gateway.replica().leadership().available().await?;
+        let event = self.removal_event("channel.delete", kind, name);
+        self.commit(self.with_record(client, Operation::Delete { kind, channel }, event)).await?;
+        if let Some(pattern) = pattern_of(kind) {
+            self.gateway.pubsub().forget(pattern, name);
+            PubSub::forget_remotely(self.gateway.replica().links(), pattern, name);
+        }
+        Ok(())
+    }
+
+    fn writable(&self, client: &str, kind: Kind, name: &str) -> Result<Name, Error> {
+        let channel = channel_name(kind, name)?;
+        self.check(client, kind, name, Action::Write)?;
+        Ok(channel)
+    }
+
+    /// Returns the audit event of a purge or a deletion, with the number of messages that the channel holds before it.
+    pub(super) fn removal_event(&self, action: &str, kind: Kind, name: &str) -> AuditEvent {
+        let messages =
+            self.gateway.replica().dispatcher().read(|state| state.channel(kind, name).map(Channel::waiting));
+        AuditEvent::on_channel(action, kind, name).with("messagesBefore", messages)
+    }
+
+    async fn commit(&self, operation: Bytes) -> Result<(), Error> {
+        let outcomes = self.gateway.replica().submit(vec![operation]).await?;
+        Error::first_of(&outcomes).map_or(Ok(()), Err)
+    }
+
+    /// Lists the channels of a kind that `client` may read or write and whose names pass `filter`.
+    ///
+    /// # Errors
+    ///
+    /// If the caller is another client, or the state cannot be read now.
+    pub async fn channels(&self, client: &str, kind: Kind, filter: impl Fn(&str) -> bool) -> Result<Channels, Error> {
+        let client = self.effective_client_id(client)?;
+        let is_listed = |name: &str| self.caller.access.may_see(client, kind, name) && filter(name);
+        let mut stored = self.channel_views(kind).await?;
+        let counters = match pattern_of(kind) {
+            Some(pattern) => self.pubsub_counters(pattern).await,
+            None => BTreeMap::new(),
+        };
+        let replica = self.gateway.replica();
+        let (now, wall) = (replica.time().0, self.runtime().clock.wall().0);
+        let is_recent = |now: u64, last: u64| now.saturating_sub(last) < nanos(ACTIVITY_WINDOW);
+        // A channel that was created but never used is only in the replicated state. A used one is known to the nodes
+        // on which it was used.
+        stored.retain(|channel| !counters.contains_key(&*channel.name) && is_listed(&channel.name));
+        for channel in &mut stored {
+            channel.is_active =
+                is_recent(now, channel.last_activity) || replica.dispatcher().view(|view| view.is_used(channel.id));
+            channel.last_activity = replica.offset().to_wall_time(channel.last_activity);
+        }
+        let pubsub = counters.into_iter().filter(|(name, _)| is_listed(name)).map(|(name, counters)| {
+            let is_active = counters.subscribers > 0 || is_recent(wall, counters.last_seen);
+            PubSubChannel { name, counters, is_active }
+        });
+        Ok(Channels { stored, pubsub: pubsub.collect() })
+    }
+
+    /// Returns how many messages of a listed queue are backing off.
+    pub(crate) fn backing_off(&self, queue: &ChannelView) -> u64 {
+        let (replica, now) = (self.gateway.replica(), self.gateway.replica().time().0);
+        replica.dispatcher().read(|state| state.channel_by_id(queue.id).map_or(0, |queue| queue.backing_off(now)))
+    }
+
+    /// Given the encoded sizes of the items of a list, returns how many of them fit into one response to the caller.
+    pub fn fitting_items(&self, sizes: impl ExactSizeIterator<Item = usize>) -> usize {
+        let max_message_bytes = self.limits().max_message_bytes as u64;
+        let largest = max_message_bytes - RESPONSE_OVERHEAD_BYTES.min(max_message_bytes / 2);
+        let (mut space, all) = (largest.min(self.caller.response_limit.safe_bytes()), sizes.len());
+        let fitting = sizes.map_while(|size| space.checked_sub(size as u64).map(|left| space = left)).count();
+        if fitting < all {
+            self.gateway.0.notices.cut_list(all, fitting);
+        }
+        fitting
+    }
+
+    /// Returns all channels of a kind in the replicated state, sorted by name.
+    async fn channel_views(&self, kind: Kind) -> Result<Vec<ChannelView>, Unavailable> {
+        let mut views: Vec<ChannelView> =
+            self.gateway.replica().read(|state| state.channels(kind).map(ChannelView::of).collect()).await?;
+        views.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        Ok(views)
+    }
+
+    /// Returns the counters of pub/sub channels, summed over all nodes. Wildcard patterns are left out.
+    async fn pubsub_counters(&self, pattern: Pattern) -> BTreeMap<Box<str>, ChannelCounters> {
+        let mut counters = self.gateway.pubsub().channel_counters(pattern).into_iter().collect();
+        self.gateway.pubsub().add_remote_counters(self.gateway.replica().links(), pattern, &mut counters).await;
+        counters.retain(|name, _| validate::channel_name(name).is_ok() && &**name != OTHERS);
+        counters
+    }
+
+    /// Returns the queues with these names in their order, or all queues by name. Queues that do not exist, or that the
+    /// caller may neither read nor write, are left out.
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`] when the state cannot be read now.
+    pub async fn queues(&self, names: Option<&[&str]>) -> Result<Vec<ChannelView>, Unavailable> {
+        let replica = self.gateway.replica();
+        let mut queues = match names {
+            None => self.channel_views(Kind::Queue).await?,
+            Some(names) => {
+                let named = |state: &State| {
+                    names.iter().filter_map(|name| state.channel(Kind::Queue, name)).map(ChannelView::of).collect()
+                };
+                replica.read(named).await?
+            }
+        };
+        let client = self.caller.identity.client().unwrap_or_default();
+        queues.retain(|queue| self.caller.access.may_see(client, Kind::Queue, &queue.name));
+        for queue in &mut queues {
+            queue.consumers = replica.dispatcher().view(|view| view.consumer_count(queue.id));
+            queue.last_activity = replica.offset().to_wall_time(queue.last_activity);
+        }
+        Ok(queues)
+    }
+}
+
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
+
+/// Returns the pub/sub pattern of a kind, or `None` if its messages are stored.
+fn pattern_of(kind: Kind) -> Option<Pattern> {
+    match kind {
+        Kind::Events => Some(Pattern::Events),
+        Kind::Commands => Some(Pattern::Commands),
+        Kind::Queries => Some(Pattern::Queries),
+        Kind::Queue | Kind::EventsStore => None,
+    }
+}
+
+fn channel_name(kind: Kind, name: &str) -> Result<Name, Error> {
+    let error = match kind {
+        Kind::Queue => {
+            validate::queue_name(name)?;
+            if has_empty_token(name) {
+                return Err(Error::QueueName);
+            }
+            Error::QueueName
+        }
+        Kind::EventsStore | Kind::Events | Kind::Commands | Kind::Queries => {
+            validate::channel_name(name)?;
+            Error::ChannelName
+        }
+    };
+    Name::new(name).map_err(|_| error)
+}
+
+impl ChannelView {
+    /// Copies a channel. Its `last_activity` is still in cluster time.
+    fn of(channel: &Channel) -> Self {
+        Self {
+            id: channel.id(),
+            name: Arc::clone(channel.name()),
+            totals: *channel.totals(),
+            waiting: channel.waiting(),
+            waiting_bytes: channel.waiting_bytes(),
+            first: channel.first_sequence(),
+            last: channel.last_sequence(),
+            last_activity: channel.last_activity(),
+            is_active: false,
+            consumers: 0,
+            subscriber_lags: lags(channel),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_checked_by_kind() {
+        assert_eq!(channel_name(Kind::Queue, "a*").err(), Some(Error::QueueName));
+        assert_eq!(channel_name(Kind::Queue, "a..b").err(), Some(Error::QueueName));
+        assert_eq!(channel_name(Kind::Events, "a*").err(), Some(Error::ChannelWildcard));
+        assert_eq!(channel_name(Kind::Commands, "").err(), Some(Error::ChannelName));
+        assert!(channel_name(Kind::EventsStore, "a/b:c").is_ok());
+    }
+}

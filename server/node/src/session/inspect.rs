@@ -1,0 +1,60 @@
+//! Reading stored messages without delivering them. The management layer checks permissions before it calls this.
+
+use kubemq_broker::{Delayed, Kind};
+use kubemq_proto::frame::Frame;
+use kubemq_storage::Error as StorageError;
+use prost::Message as _;
+
+use super::{Delivery, Encoded, Enqueue, Gateway, Unavailable};
+use crate::dispatch::Reserved;
+use crate::replication::corruption::Unreadable;
+use crate::types::codec::QueueRecord;
+
+impl Gateway {
+    /// Reads a message without changing anything, from another node if this node's copy is corrupt. Returns `None` if
+    /// no node can read it, or if it was removed in the meantime.
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`] if a later read may succeed.
+    pub async fn read_delivery(&self, message: &Reserved) -> Result<Option<Delivery>, Unavailable> {
+        // Retry once, because the message may have moved to another segment between the lookup and the read.
+        for _ in 0..2 {
+            match self.try_to_read(message).await {
+                Ok(delivery) => return Ok(Some(delivery)),
+                Err(Unreadable::Log(StorageError::Closed)) => return Err(Unavailable::NotLeader),
+                Err(cause) if !cause.is_permanent() => return Err(Unavailable::Unreadable(cause.to_string())),
+                Err(_) => {}
+            }
+        }
+        let copy = self.replica().read_remote_copy(message.entry, message.part).await?;
+        Ok(copy.and_then(|part| self.deliver(message, part.time, &part.bytes).ok()))
+    }
+}
+
+impl Delivery {
+    /// Decodes the message as it was sent to a channel. Returns `None` if it is malformed.
+    #[must_use]
+    pub fn as_sent(&self, kind: Kind, channel: &str) -> Option<Enqueue> {
+        let bytes = self.message.clone();
+        Some(match kind {
+            Kind::Queue => QueueRecord::decode(bytes).ok()?.into(),
+            _ => Encoded(Frame::stored_event(channel, 0, 0, bytes)).into_event().ok()?.message.into(),
+        })
+    }
+}
+
+impl Reserved {
+    /// Returns the location of a delayed message, which has no sequence yet.
+    #[must_use]
+    pub fn of_delayed(delayed: &Delayed) -> Self {
+        let Delayed { channel, entry, part, .. } = *delayed;
+        Self { channel, sequence: 0, entry, part, bytes: 0, receive_count: 0, copy: None }
+    }
+
+    /// Returns whether the message was stored again, by a nack for example.
+    #[must_use]
+    pub fn is_copy(&self) -> bool {
+        self.copy.is_some()
+    }
+}

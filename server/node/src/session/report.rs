@@ -1,0 +1,92 @@
+//! What this node reports about its clients and channels, and the requests for the other nodes' reports.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kubemq_broker::{Kind, SubscriberKey};
+
+use super::{Gateway, validate};
+use crate::cluster::request::Responses;
+use crate::cluster::requests::{CountMembers, ReadReport};
+use crate::pubsub::{OTHERS, Pattern};
+use crate::types::clients::UseView;
+use crate::types::report::{ChannelActivity, ChannelReport, ClientChannel, ClientReport, NodeReport};
+
+/// The max number of channels with consumers in one report, and the max number of channels of all its clients.
+const MAX_REPORTED_ROWS: usize = 20_000;
+
+impl Gateway {
+    /// Returns the [reports](Self::report) that the other nodes send within `timeout`.
+    pub async fn remote_reports(&self, with_clients: bool, timeout: Duration) -> Responses<NodeReport> {
+        self.replica().links().broadcast(&ReadReport { with_clients }).gather(&self.runtime().clock, timeout).await
+    }
+
+    /// Returns how many subscriptions each subscriber of a channel has open, on this node and on those that respond
+    /// within `timeout`.
+    pub async fn subscription_counts(&self, channel: &str, timeout: Duration) -> Responses<Vec<(SubscriberKey, u64)>> {
+        let replica = self.replica();
+        let broadcast = replica.links().broadcast(&CountMembers { channel: channel.to_owned() });
+        let mut counts = broadcast.gather(&self.runtime().clock, timeout).await;
+        counts.received.insert(replica.node(), replica.dispatcher().subscribers().member_counts(channel));
+        counts
+    }
+
+    /// Returns this node's report, with either its clients or its channels.
+    #[must_use]
+    pub fn report(&self, with_clients: bool) -> NodeReport {
+        let replica = self.replica();
+        NodeReport {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            disk_free: replica.log().free_bytes(),
+            is_disk_full: replica.log().is_nearly_full(),
+            is_index_full: replica.index_memory().is_full(),
+            is_full_of_keys: replica.index_memory().is_full_of_keys(),
+            channels: if with_clients { Vec::new() } else { self.channel_reports() },
+            clients: if with_clients { self.client_reports() } else { Vec::new() },
+        }
+    }
+
+    fn channel_reports(&self) -> Vec<ChannelReport> {
+        let mut consumed = BTreeMap::<(Kind, String), ChannelActivity>::new();
+        let now = self.runtime().clock.now();
+        for connection in self.0.clients.open() {
+            connection.visit(now, |UseView { subject, is_consuming, in_flight, .. }| {
+                if is_consuming && subject.kind.is_stored() && consumed.len() < MAX_REPORTED_ROWS {
+                    let activity = ChannelActivity { consumers: 1, in_flight, ..ChannelActivity::default() };
+                    consumed.entry((subject.kind, subject.channel.to_owned())).or_default().add(&activity);
+                }
+            });
+        }
+        let mut reports: Vec<ChannelReport> =
+            consumed.into_iter().map(|((kind, name), activity)| ChannelReport { kind, name, activity }).collect();
+        for pattern in Pattern::ALL {
+            // A subscription with a wildcard has counters too, but is not a channel.
+            let counters = self.pubsub().channel_counters(pattern).into_iter();
+            let channels = counters.filter(|(name, _)| validate::channel_name(name).is_ok() && &**name != OTHERS);
+            reports.extend(channels.map(|(name, counters)| ChannelReport {
+                kind: pattern.kind(),
+                name: name.into(),
+                activity: (&counters).into(),
+            }));
+        }
+        reports
+    }
+
+    fn client_reports(&self) -> Vec<ClientReport> {
+        let (mut reports, mut rows, now) = (Vec::new(), 0, self.runtime().clock.now());
+        for connection in self.0.clients.open() {
+            let mut by_client = BTreeMap::<String, Vec<ClientChannel>>::new();
+            connection.visit(now, |UseView { subject, sends, is_consuming: receives, in_flight }| {
+                if (sends || receives) && rows < MAX_REPORTED_ROWS {
+                    rows += 1;
+                    let (kind, name) = (subject.kind, subject.channel.to_owned());
+                    let channel = ClientChannel { kind, name, sends, receives, in_flight };
+                    by_client.entry(subject.client.to_owned()).or_default().push(channel);
+                }
+            });
+            let address = connection.address;
+            reports.extend(by_client.into_iter().map(|(client, channels)| ClientReport { client, address, channels }));
+        }
+        reports
+    }
+}
