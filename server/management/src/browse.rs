@@ -221,7 +221,8 @@ mod tests {
                 .send_all((0..bound).map(|_| filler.clone()).chain([message("needle".into())]).map(Into::into))
                 .await;
             let mut browse = Browse { text: Some("needle".to_owned()), ..Browse::default() };
-            let (mut scanned, mut found) = (0, Vec::new());
+            let mut scanned = 0;
+            let mut found = Vec::new();
             loop {
                 let page = management.browser.search(&session, Kind::Queue, queue, &browse).await.unwrap();
                 assert!(page.scanned <= bound, "{queue}: {}", page.scanned);

@@ -204,7 +204,8 @@ async fn find(
         return Err(CatalogError::NotUpgraded.into());
     }
     let found = replica.dispatcher().read(|state| {
-        let (channel, key) = (state.channel_by_id(id)?, subscriber.key()?);
+        let channel = state.channel_by_id(id)?;
+        let key = subscriber.key()?;
         let offset = Offset::new(channel, channel.cursor(&key)?);
         Some((id, key, offset))
     });

@@ -43,7 +43,8 @@ pub struct RuleChange<'a> {
 
 /// Returns the rules of all members, by kind and pattern.
 fn all_views(gateway: &Gateway) -> BTreeMap<(Kind, String), RuleView> {
-    let (sets, mut views) = (rules_of_members(gateway.replica()), BTreeMap::new());
+    let sets = rules_of_members(gateway.replica());
+    let mut views = BTreeMap::new();
     let scope = |rule: &Rule| (rule.kind(), rule.pattern().to_owned());
     for rule in sets.iter().flat_map(|set| set.file_rules()) {
         views.entry(scope(rule)).or_insert_with(|| {
@@ -158,7 +159,8 @@ impl RuleChange<'_> {
 }
 
 fn defined_in_a_file(rule: &Rule) -> ManagementError {
-    let (kind, pattern) = (rule.kind().name(), rule.pattern());
+    let kind = rule.kind().name();
+    let pattern = rule.pattern();
     ManagementError::Conflict(format!("the rule for {kind} {pattern} is in a node's configuration: change it there"))
 }
 
@@ -186,7 +188,9 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn the_number_and_size_of_stored_rules_are_limited() {
         let (node, _) = start(&MemoryDisk::default()).await;
-        let (session, catalog, first) = (admin(&node), Catalog::new(node.replica()), rule("0", "k"));
+        let session = admin(&node);
+        let catalog = Catalog::new(node.replica());
+        let first = rule("0", "k");
         let names: Vec<String> =
             (1..MAX_STORED_RULES).map(|n| Rule::document_name(Kind::Queue, &n.to_string())).collect();
         try_join_all(names.iter().map(|name| catalog.put(name, None, Some(first.spec())))).await.unwrap();

@@ -207,10 +207,12 @@ impl Catalog {
 
     /// While this node leads, removes the documents of nodes that are no longer members. Runs until the node stops.
     pub(crate) async fn remove_former_members(self) {
-        let (mut status, mut changes) = (self.0.raft().watch(), self.watch());
+        let mut status = self.0.raft().watch();
+        let mut changes = self.watch();
         loop {
             self.0.leadership().wait_until_leader().await;
-            let (members, documents) = (self.0.raft().status(), self.documents());
+            let members = self.0.raft().status();
+            let documents = self.documents();
             let is_former = |name: &str| {
                 let id = name.split('/').next().and_then(|id| id.parse().ok());
                 id.is_some_and(|id| members.member(id).is_none())
@@ -271,7 +273,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn an_operation_of_a_newer_program_stops_the_node() {
         let node = start(&MemoryDisk::default()).await;
-        let (replica, before) = (node.replica(), node.raft().digest());
+        let replica = node.replica();
+        let before = node.raft().digest();
         replica.submit(vec![Bytes::from_static(&[200, 1])]).forget();
         let runtime = replica.runtime();
         assert_eq!(runtime.clock.timeout(Duration::from_secs(60), runtime.tasks.failure()).await, Ok("apply"));

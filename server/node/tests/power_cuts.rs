@@ -293,7 +293,8 @@ async fn run_workload(harness: &Arc<Harness>) {
         next += MESSAGES_PER_STAGE;
         settle(harness, &node).await;
         // Traffic continues during the maintenance work.
-        let (traffic, last) = (AtomicBool::new(true), next - 1);
+        let traffic = AtomicBool::new(true);
+        let last = next - 1;
         let more = async {
             while traffic.load(Ordering::Relaxed) {
                 publish(harness, &node, next, 1).await;

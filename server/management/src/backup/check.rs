@@ -69,7 +69,8 @@ fn position(entry: u64, part: u16) -> u64 {
 
 impl<R: Read> CheckingReader<R> {
     pub(super) fn new(input: R) -> Self {
-        let (buffer, state) = (vec![0; BATCH_BYTES], SnapshotLoader::new(u64::MAX));
+        let buffer = vec![0; BATCH_BYTES];
+        let state = SnapshotLoader::new(u64::MAX);
         Self { input, buffer, decoder: Decoder::default(), header: None, state, bodies: Vec::new() }
     }
 
@@ -105,7 +106,8 @@ impl<R: Read> CheckingReader<R> {
     /// Makes the final check, after the last record has been read.
     pub(super) fn finish(mut self) -> Result<Summary, BackupError> {
         let bytes = self.decoder.finish()?;
-        let (header, state) = (self.header.ok_or(FormatError::NotABackup)?, self.state.finish()?);
+        let header = self.header.ok_or(FormatError::NotABackup)?;
+        let state = self.state.finish()?;
         if state.digest() != header.digest {
             return Err(BackupError::Digest);
         }
@@ -126,7 +128,8 @@ impl<R: Read> CheckingReader<R> {
                 }
             }
         }
-        let (queues, events_store) = (KindTotals::of(&state, Kind::Queue), KindTotals::of(&state, Kind::EventsStore));
+        let queues = KindTotals::of(&state, Kind::Queue);
+        let events_store = KindTotals::of(&state, Kind::EventsStore);
         Ok(Summary { header, bytes, queues, events_store })
     }
 }

@@ -200,8 +200,10 @@ impl Decoder {
             return if self.last_kind == END && !self.buffer.is_empty() { Err(corrupt) } else { Ok(None) };
         };
         let mut fields = header;
-        let (kind, length) = (fields.get_u8(), fields.get_u32_le() as usize);
-        let (header_checksum, checksum) = (fields.get_u32_le(), fields.get_u32_le());
+        let kind = fields.get_u8();
+        let length = fields.get_u32_le() as usize;
+        let header_checksum = fields.get_u32_le();
+        let checksum = fields.get_u32_le();
         let is_in_order = matches!(
             (self.last_kind, kind),
             (0, HEADER) | (HEADER, META) | (META | STATE, STATE) | (STATE | BODIES, BODIES | END)
@@ -213,7 +215,8 @@ impl Decoder {
             return Ok(None);
         }
         let payload = self.take(RECORD_HEADER_BYTES + length).slice(RECORD_HEADER_BYTES..);
-        (self.checksum, self.last_kind) = (crc32c::crc32c_append(self.checksum, &payload), kind);
+        self.checksum = crc32c::crc32c_append(self.checksum, &payload);
+        self.last_kind = kind;
         if self.checksum != checksum || (kind == END && !self.buffer.is_empty()) {
             return Err(corrupt);
         }
@@ -229,8 +232,10 @@ impl Decoder {
 fn decode_bodies(mut batch: Bytes) -> Option<Vec<Body>> {
     let mut bodies = Vec::new();
     while !batch.is_empty() {
-        let (entry, part) = (batch.try_get_u64_le().ok()?, batch.try_get_u16_le().ok()?);
-        let (time, length) = (batch.try_get_u64_le().ok()?, batch.try_get_u32_le().ok()? as usize);
+        let entry = batch.try_get_u64_le().ok()?;
+        let part = batch.try_get_u16_le().ok()?;
+        let time = batch.try_get_u64_le().ok()?;
+        let length = batch.try_get_u32_le().ok()? as usize;
         let bytes = (length <= batch.len()).then(|| batch.split_to(length))?;
         bodies.push(Body { entry, part, time, bytes });
     }

@@ -83,7 +83,8 @@ pub fn restore<'a>(
 
 /// Copies the state into a snapshot and the bodies into the log.
 async fn copy(input: impl Read + Send, node: &StoppedNode) -> Result<Summary, BackupError> {
-    let (mut reader, mut snapshot) = (CheckingReader::new(input), None);
+    let mut reader = CheckingReader::new(input);
+    let mut snapshot = None;
     while let Some(record) = reader.next_record()? {
         match (record, &mut snapshot) {
             (Record::Meta(meta), _) => snapshot = Some(node.snapshots.begin(meta).await?),
@@ -120,7 +121,8 @@ impl Survivor {
     pub fn read(directory: &Directory) -> BoxFuture<'_, Result<Self, BackupError>> {
         Box::pin(async move {
             let node = directory.open().await?;
-            let (state, members) = (node.log.state(), node.members().await);
+            let state = node.log.state();
+            let members = node.members().await;
             node.log.close().await?;
             Ok(Self { node: state.node_id.unwrap_or_default(), last: state.last, members: members? })
         })

@@ -32,7 +32,8 @@ pub async fn save(
     replica: &Replica,
 ) -> Result<(mpsc::Receiver<Bytes>, Task<Result<Header, BackupError>>), Unavailable> {
     let cluster_id = replica.read(|state| catalog::decode(state.documents(), CLUSTER_ID)).await?;
-    let (runtime, export) = (replica.runtime(), replica.raft().export());
+    let runtime = replica.runtime();
+    let export = replica.raft().export();
     let header = Header {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster_id,

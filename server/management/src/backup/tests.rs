@@ -13,7 +13,9 @@ use crate::start::tests::{options, start};
 
 async fn send(node: &Node, channel: &str, body: &str, delay_seconds: i32) {
     let policy = Some(QueueMessagePolicy { delay_seconds, ..QueueMessagePolicy::default() });
-    let (client_id, channel, body) = ("c".to_owned(), channel.to_owned(), body.to_owned().into());
+    let client_id = "c".to_owned();
+    let channel = channel.to_owned();
+    let body = body.to_owned().into();
     let message = QueueMessage { client_id, channel, body, policy, ..QueueMessage::default() };
     assert!(!node.session().kubemq().send(message).await.unwrap().is_error);
 }
@@ -47,8 +49,10 @@ async fn small_backup() -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_node_has_the_messages_a_new_id_and_is_on_hold() {
-    let (backup, disk) = (small_backup().await, MemoryDisk::default());
-    let (data, log) = (options().data, options().log);
+    let backup = small_backup().await;
+    let disk = MemoryDisk::default();
+    let data = options().data;
+    let log = options().log;
     let directory = Directory { disk: Arc::new(disk.clone()), data, log, runtime: Runtime::real() };
     let (summary, id) = restore(&mut &backup[..], &directory).await.unwrap();
     assert_eq!(summary.queues, KindTotals { channels: 1, messages: 3 });
@@ -88,8 +92,10 @@ async fn every_cut_flipped_bit_and_appended_byte_is_detected() {
 async fn a_missing_body_or_another_state_is_detected_despite_valid_checksums() {
     let backup = small_backup().await;
     let rewritten = |skipped_bodies: usize, digest_error: u64| {
-        let (mut decoder, mut encoder, mut header, mut out) =
-            (Decoder::default(), Encoder::default(), None, Vec::new());
+        let mut decoder = Decoder::default();
+        let mut encoder = Encoder::default();
+        let mut header = None;
+        let mut out = Vec::new();
         decoder.push(&backup);
         while let Some(record) = decoder.next_record().unwrap() {
             match record {

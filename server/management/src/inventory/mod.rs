@@ -136,7 +136,8 @@ impl Inventory {
     /// Calls `visit` for each channel that the caller may see, in no particular order.
     pub async fn for_each(&self, mut visit: impl FnMut(ChannelFigures) + Send) {
         let dispatcher = self.session.gateway().replica().dispatcher();
-        let (mut from, mut visited) = (ChannelId(0), BTreeSet::new());
+        let mut from = ChannelId(0);
+        let mut visited = BTreeSet::new();
         let mut visit_if_allowed = |figures: ChannelFigures| {
             if self.session.may_see(figures.kind, &figures.name) {
                 visit(figures);
@@ -218,7 +219,8 @@ impl ChannelFigures {
 
     /// `now` is the cluster time.
     fn stored(channel: &Channel, now: u64) -> Self {
-        let (first, last) = (channel.first_sequence(), channel.last_sequence());
+        let first = channel.first_sequence();
+        let last = channel.last_sequence();
         let copy = |sequence: u64| channel.locate(sequence).found()?.copy;
         let oldest = first.map(|sequence| {
             let since = match channel.locate(sequence) {

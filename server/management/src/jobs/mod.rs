@@ -54,7 +54,9 @@ pub async fn preview(scanner: &Scanner, session: &Session, spec: JobSpec) -> Res
         return Ok(JobPreview { count: total.min(limit), is_exact: true, total });
     }
     let _slot = scanner.slot(session.gateway()).await?;
-    let (deadline, mut from, mut count) = (session.after(SCAN_TIMEOUT), job.next, 0);
+    let deadline = session.after(SCAN_TIMEOUT);
+    let mut from = job.next;
+    let mut count = 0;
     loop {
         let messages = planner.candidates(from, BATCH_SIZE).await?;
         let Some(last) = messages.last() else { return Ok(JobPreview { count, is_exact: true, total }) };

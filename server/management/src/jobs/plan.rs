@@ -63,7 +63,8 @@ impl<'a> Planner<'a> {
 
     /// Returns up to `max` of the job's messages from sequence `from` on. An empty result means that there are no more.
     pub(super) async fn candidates(&self, from: u64, max: usize) -> Result<Vec<Reserved>, Unavailable> {
-        let (index, job) = (self.gateway.replica().index(), self.job);
+        let index = self.gateway.replica().index();
+        let job = self.job;
         let mut messages = Vec::new();
         match &job.spec.sequences {
             None => messages = index.messages(job.queue(), from, false, max).await?,

@@ -34,18 +34,21 @@ struct Schedule {
 
 /// Runs jobs until the node stops. `access` is the policy that their creators are subject to.
 pub(crate) async fn run_jobs(gateway: Gateway, access: Access) {
-    let (replica, clock) = (gateway.replica(), &gateway.runtime().clock);
+    let replica = gateway.replica();
+    let clock = &gateway.runtime().clock;
     let catalog = Catalog::new(replica);
     let mut changes = catalog.watch();
     loop {
         catalog.wait_until_active_leader().await;
-        let (losses, now) = (replica.leadership().losses(), clock.now());
+        let losses = replica.leadership().losses();
+        let now = clock.now();
         let resumed = Schedule { next_step: now, skips_from: now + HANDOVER_TIMEOUT };
         let mut schedules: BTreeMap<String, Schedule> =
             document::running(&applied_documents(&gateway)).map(|(job, _)| (job.id, resumed)).collect();
         while replica.leadership().is_leader() && replica.leadership().losses() == losses && !catalog.is_on_hold() {
             drop(changes.borrow_and_update());
-            let (documents, mut known) = (applied_documents(&gateway), std::mem::take(&mut schedules));
+            let documents = applied_documents(&gateway);
+            let mut known = std::mem::take(&mut schedules);
             for (job, revision) in document::running(&documents) {
                 let now = clock.now();
                 let mut schedule = known.remove(&job.id).unwrap_or(Schedule { next_step: now, skips_from: now });
@@ -68,8 +71,10 @@ pub(crate) async fn run_jobs(gateway: Gateway, access: Access) {
 
 /// Runs one step of a job, or ends it. Returns when its next step is due.
 async fn advance(gateway: &Gateway, access: &Access, job: &Job, revision: u64, waits_for_in_flight: bool) -> Instant {
-    let (replica, clock) = (gateway.replica(), &gateway.runtime().clock);
-    let (started, documents) = (clock.now(), applied_documents(gateway));
+    let replica = gateway.replica();
+    let clock = &gateway.runtime().clock;
+    let started = clock.now();
+    let documents = applied_documents(gateway);
     let state = match check(gateway, access, job, &documents) {
         Err(state) => state,
         Ok(planner) => match step::run(gateway, job, revision, planner, waits_for_in_flight).await {

@@ -151,7 +151,8 @@ fn target<'a>(gateway: &Gateway, targets: &'a mut Vec<Target>, name: String) -> 
 
 /// Returns the chain that moves or deletes the `reserved` messages, and saves `progress`.
 fn chain(progress: &Job, revision: u64, targets: Vec<Target>, reserved: &[u64]) -> Result<Operation, OperationError> {
-    let (from, sequences) = (progress.queue(), reserved.iter().copied().collect::<Sequences>());
+    let from = progress.queue();
+    let sequences = reserved.iter().copied().collect::<Sequences>();
     let mut steps = progress.guards(revision)?;
     steps.push(Step::Alive { channel: from, sequences: sequences.clone() });
     // Without sequences, this guard only checks that the channel exists.

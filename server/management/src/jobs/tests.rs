@@ -72,7 +72,8 @@ async fn a_redrive_writes_only_where_its_creator_may_and_ends_when_the_policy_do
         start_with(options(), crate::Options { access: access.clone(), ..Default::default() }, &MemoryDisk::default())
             .await;
     let caller = Caller { identity: Identity::of("c"), access: access.clone(), ..Caller::default() };
-    let (root, session) = (node.session(), node.gateway().session(caller));
+    let root = node.session();
+    let session = node.gateway().session(caller);
     let origins: Vec<String> = (0..40).map(|number| format!("own{number}")).chain(["foreign".to_owned()]).collect();
     fill(&root, origins.iter().map(|origin| message(origin, &[]))).await;
     let letter = |origin: &str| message("dead", &[("x-source", origin), ("x-error", "rejected")]);
@@ -112,7 +113,8 @@ async fn a_job_waits_until_its_target_can_be_created() {
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_are_bounded_and_wait_while_the_cluster_is_on_hold() {
     let (node, _) = start_node(&MemoryDisk::default()).await;
-    let (session, catalog) = (node.session(), Catalog::new(node.replica()));
+    let session = node.session();
+    let catalog = Catalog::new(node.replica());
     let delete = |number: usize| spec(JobAction::Delete, &format!("q{number}"), None);
     fill(&session, (0..=MAX_RUNNING_JOBS).map(|number| message(&format!("q{number}"), &[]))).await;
     let too_many = JobSpec { sequences: Some(vec![1; MAX_JOB_SEQUENCES + 1]), ..delete(0) };

@@ -136,7 +136,8 @@ impl Scanner {
         let _slot = self.slot(gateway).await?;
         let clock = &gateway.runtime().clock;
         let next = Some(first_position(gateway, scan).await?);
-        let (deadline, mut bytes) = (clock.now() + SCAN_TIMEOUT, 0);
+        let deadline = clock.now() + SCAN_TIMEOUT;
+        let mut bytes = 0;
         let mut page = ScanPage { items: Vec::new(), scanned: 0, next, is_stale: false };
         while let Some(from) = page.next.filter(|_| clock.now() < deadline) {
             let (candidates, after) = candidates(gateway, scan, from).await?;
@@ -192,7 +193,8 @@ async fn first_position(gateway: &Gateway, scan: Scan) -> Result<Position, Manag
 /// log's index of times, this also works for a queue that has gaps and copies.
 async fn first_stored_since(gateway: &Gateway, channel: ChannelId, time: u64) -> Result<u64, Unavailable> {
     let end = gateway.replica().dispatcher().read(|state| state.channel_by_id(channel).map(|it| it.next_sequence()));
-    let (mut low, mut high) = (1, end.unwrap_or(1));
+    let mut low = 1;
+    let mut high = end.unwrap_or(1);
     while low < high {
         let middle = low + (high - low) / 2;
         match gateway.replica().index().messages(channel, middle, false, 1).await?.first() {
@@ -212,7 +214,8 @@ async fn candidates(
     scan: Scan,
     from: Position,
 ) -> Result<(Vec<Candidate>, Option<Position>), Unavailable> {
-    let (Scan { channel, reverse, .. }, index) = (scan, gateway.replica().index());
+    let Scan { channel, reverse, .. } = scan;
+    let index = gateway.replica().index();
     match from {
         Position::Sequence(from) => {
             let messages = index.messages(channel, from, reverse, BATCH_SIZE).await?;

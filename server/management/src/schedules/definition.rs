@@ -149,7 +149,8 @@ impl Schedule {
 
     /// Returns the message of the tick that is due at this time.
     pub(super) fn message(&self, due: i64) -> Enqueue {
-        let (name, ScheduleSpec { channel, message, .. }) = (self.name(), self.spec());
+        let name = self.name();
+        let ScheduleSpec { channel, message, .. } = self.spec();
         let content = Message {
             id: format!("{name}@{}", format_tick(due)),
             client: format!("schedules-{name}"),

@@ -74,11 +74,14 @@ impl Schedules {
     /// Returns all schedules as this node knows them, by name.
     #[must_use]
     pub fn all(&self) -> Vec<ScheduleView> {
-        let (documents, now, mut files) = (applied_documents(&self.gateway), self.wall_seconds(), self.files());
+        let documents = applied_documents(&self.gateway);
+        let now = self.wall_seconds();
+        let mut files = self.files();
         let leader_file = self.gateway.replica().raft().status().leader.and_then(|leader| files.remove(&leader));
         let view = |(name, Defined { schedule, revision }): (String, Defined)| {
             let progress = Progress::read(&documents, &name).unwrap_or_default();
-            let (is_from_file, is_running) = (revision.is_none(), progress.is_running(&schedule));
+            let is_from_file = revision.is_none();
+            let is_running = progress.is_running(&schedule);
             let own_checksum = is_from_file.then(|| schedule.checksum());
             let waiting = |reason: &str| ScheduleState::Waiting(reason.to_owned());
             let state = if documents::is_paused(&documents, &schedule) {
@@ -136,7 +139,8 @@ impl Schedules {
     /// exceeds a limit.
     pub fn check(&self, session: &Session, schedule: &Schedule) -> Result<ScheduleView, ManagementError> {
         session.require_admin()?;
-        let (name, documents) = (schedule.name(), applied_documents(&self.gateway));
+        let name = schedule.name();
+        let documents = applied_documents(&self.gateway);
         if self.is_in_a_file(name) {
             return Err(defined_in_a_file(name));
         }
@@ -147,7 +151,8 @@ impl Schedules {
             )));
         }
         check_policy(session, schedule)?;
-        let (is_paused, progress) = (documents::is_paused(&documents, schedule), Progress::read(&documents, name));
+        let is_paused = documents::is_paused(&documents, schedule);
+        let progress = Progress::read(&documents, name);
         let Progress { last_due, last_tick, .. } = progress.unwrap_or_default();
         Ok(ScheduleView {
             schedule: schedule.clone(),
@@ -171,7 +176,8 @@ impl Schedules {
         revision: Option<u64>,
     ) -> Result<(), ManagementError> {
         let is_new = self.check(session, schedule)?.stored_revision == 0;
-        let (key, spec) = (format!("{DEFINITIONS}{}", schedule.name()), schedule.spec());
+        let key = format!("{DEFINITIONS}{}", schedule.name());
+        let spec = schedule.spec();
         let event = AuditEvent::new(if is_new { "schedule.create" } else { "schedule.update" }, &key);
         let event = event.with("cron", &spec.cron).with("zone", &spec.zone).with("paused", spec.paused);
         let event = event.with("kind", schedule.kind().name()).with("channel", &spec.channel);

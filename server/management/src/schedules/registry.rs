@@ -44,7 +44,8 @@ impl Registry {
 
     /// Returns all schedules by name. One in the file shadows one in the catalog.
     pub(super) fn all(&self, documents: &Documents) -> BTreeMap<String, Defined> {
-        let (mut all, mut stored) = (BTreeMap::new(), self.stored.lock());
+        let mut all = BTreeMap::new();
+        let mut stored = self.stored.lock();
         let mut known = std::mem::take(&mut *stored);
         for (name, document) in documents.list(DEFINITIONS) {
             let unchanged = known.remove(name).filter(|(revision, _)| *revision == document.revision);
@@ -102,7 +103,8 @@ impl Schedules {
 
     /// Keeps the checksums of this node's file published, until the node stops.
     pub(crate) async fn publish_file(self) {
-        let (catalog, mut file) = (Catalog::new(self.gateway.replica()), self.registry.watch_file());
+        let catalog = Catalog::new(self.gateway.replica());
+        let mut file = self.registry.watch_file();
         loop {
             drop(file.borrow_and_update());
             let checksums = self.registry.checksums();

@@ -26,9 +26,11 @@ impl Schedules {
     /// Fires schedules until the node stops.
     pub(crate) async fn run(self) {
         let gateway = &self.gateway;
-        let (replica, clock) = (gateway.replica(), &gateway.runtime().clock);
+        let replica = gateway.replica();
+        let clock = &gateway.runtime().clock;
         let catalog = Catalog::new(replica);
-        let (mut changes, mut file) = (catalog.watch(), self.registry.watch_file());
+        let mut changes = catalog.watch();
+        let mut file = self.registry.watch_file();
         let mut runner = Runner { session: gateway.session(Caller::default()), rejected: BTreeMap::new() };
         loop {
             catalog.wait_until_active_leader().await;
@@ -91,7 +93,9 @@ struct Proposal {
 impl Runner {
     fn plan(&mut self, source: &Schedules) -> Round {
         let gateway = &source.gateway;
-        let (documents, now, mut round) = (applied_documents(gateway), source.wall_seconds(), Round::default());
+        let documents = applied_documents(gateway);
+        let now = source.wall_seconds();
+        let mut round = Round::default();
         if documents.level() < CATALOG_LEVEL {
             return round;
         }
@@ -100,7 +104,8 @@ impl Runner {
         let schedules = source.registry.all(&documents);
         self.rejected.retain(|name, _| schedules.contains_key(name));
         for (name, defined) in &schedules {
-            let (schedule, known) = (&defined.schedule, Progress::read(&documents, name));
+            let schedule = &defined.schedule;
+            let known = Progress::read(&documents, name);
             let change = match self.rejected.get_mut(name).map(|rejection| rejection.unsaved.take()) {
                 Some(error) => {
                     // Check again when the backoff ends.
@@ -138,7 +143,8 @@ impl Runner {
         now: i64,
         next_due: &mut Option<i64>,
     ) -> Option<(Vec<Step>, Option<PendingSend>)> {
-        let (name, progress) = (schedule.name(), known.unwrap_or_default());
+        let name = schedule.name();
+        let progress = known.unwrap_or_default();
         let timing = (!documents::is_paused(documents, schedule)).then(|| schedule.timing_checksum());
         if progress.timing != timing {
             // The schedule is new, changed, paused or resumed. None of these sends a tick of the past.

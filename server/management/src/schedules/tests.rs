@@ -46,7 +46,9 @@ fn stored(gateway: &Gateway) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rejected_tick_is_reported_and_sent_once_there_is_room() {
     let (node, management) = start(&MemoryDisk::default()).await;
-    let (gateway, session, leap) = (node.gateway(), admin(node.gateway()), schedule("leap"));
+    let gateway = node.gateway();
+    let session = admin(node.gateway());
+    let leap = schedule("leap");
     let bound = json!({"maxMessages": 1}).as_object().cloned().unwrap();
     node.replica().rules().set_file_rules(vec![Rule::new("queues", "q", bound).unwrap()]);
     let filler = Message { client: "c".into(), channel: "q".into(), body: "x".into(), ..Message::default() };
@@ -70,7 +72,9 @@ async fn a_rejected_tick_is_reported_and_sent_once_there_is_room() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_fires_on_hold_and_a_removed_schedule_leaves_no_documents() {
     let (node, management) = start(&MemoryDisk::default()).await;
-    let (gateway, catalog, leap) = (node.gateway(), Catalog::new(node.replica()), schedule("leap"));
+    let gateway = node.gateway();
+    let catalog = Catalog::new(node.replica());
+    let leap = schedule("leap");
     catalog.put(HOLD, None, Some(&true)).await.unwrap();
     management.schedules.set_file_schedules(vec![leap.clone()]);
     miss_ticks(gateway, &leap).await;
@@ -91,7 +95,8 @@ async fn nothing_fires_on_hold_and_a_removed_schedule_leaves_no_documents() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_progress_of_a_schedule_that_only_a_newer_version_can_read_is_kept() {
     let (node, _) = start(&MemoryDisk::default()).await;
-    let (gateway, catalog) = (node.gateway(), Catalog::new(node.replica()));
+    let gateway = node.gateway();
+    let catalog = Catalog::new(node.replica());
     catalog.put("schedules/newer", None, Some(&json!({"cron": "every blue moon"}))).await.unwrap();
     miss_ticks(gateway, &schedule("newer")).await;
     miss_ticks(gateway, &schedule("removed")).await;
@@ -103,9 +108,11 @@ async fn the_progress_of_a_schedule_that_only_a_newer_version_can_read_is_kept()
 #[tokio::test(flavor = "multi_thread")]
 async fn the_number_and_size_of_schedules_are_limited() {
     let (node, management) = start(&MemoryDisk::default()).await;
-    let (session, catalog) = (admin(node.gateway()), Catalog::new(node.replica()));
+    let session = admin(node.gateway());
+    let catalog = Catalog::new(node.replica());
     let all: Vec<Schedule> = (0..=MAX_SCHEDULES).map(|number| schedule(&format!("{number:064}"))).collect();
-    let (allowed, extra) = (&all[..MAX_SCHEDULES], &all[MAX_SCHEDULES]);
+    let allowed = &all[..MAX_SCHEDULES];
+    let extra = &all[MAX_SCHEDULES];
     check_file_schedules(allowed).unwrap();
     assert_eq!(check_file_schedules(&all).unwrap_err().0, MAX_SCHEDULES);
     let checksums: registry::Checksums = allowed.iter().map(|it| (it.name().to_owned(), u32::MAX)).collect();

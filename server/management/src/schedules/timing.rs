@@ -53,7 +53,8 @@ impl Timing {
     /// Returns the latest tick that is later than `after` and not later than `now`.
     pub(super) fn latest(&self, after: i64, now: i64) -> Option<i64> {
         // A bisection with `next`, because searching backward is a separate algorithm that might disagree with it.
-        let (mut latest, mut upper) = (self.next(after).filter(|due| *due <= now)?, now);
+        let mut latest = self.next(after).filter(|due| *due <= now)?;
+        let mut upper = now;
         while latest < upper {
             let middle = latest + (upper - latest) / 2;
             match self.next(middle).filter(|due| *due <= now) {
@@ -81,7 +82,8 @@ mod tests {
 
     /// Returns the ticks from 00:00 to 03:00 UTC on a day. Checks that every second in between agrees with them.
     fn ticks(cron: &str, zone: &str, day: &str) -> String {
-        let (timing, start) = (Timing::new(cron, Some(zone)).unwrap(), at(&format!("{day}T00:00:00Z")) - 1);
+        let timing = Timing::new(cron, Some(zone)).unwrap();
+        let start = at(&format!("{day}T00:00:00Z")) - 1;
         let end = start + 1 + 3 * 3600;
         let all = std::iter::successors(timing.next(start), |due| timing.next(*due));
         let all: Vec<i64> = all.take_while(|due| *due <= end).collect();

@@ -50,7 +50,8 @@ impl FollowerRegistry {
     pub(crate) fn begin(&self, term: u64) {
         {
             let mut state = self.0.state.lock();
-            (state.term, state.last) = (Some(term), Some(term));
+            state.term = Some(term);
+            state.last = Some(term);
         }
         self.0.changed.notify_waiters();
     }
@@ -152,7 +153,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_leader_waits_for_the_claims_of_connected_followers() {
-        let (registry, clock) = (FollowerRegistry::default(), Clock::real());
+        let registry = FollowerRegistry::default();
+        let clock = Clock::real();
         registry.connected(2);
         registry.connected(3);
         assert!(registry.is_new(7));
@@ -181,7 +183,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_follower_registers_only_for_the_requested_term() {
-        let (registry, clock) = (FollowerRegistry::default(), Clock::real());
+        let registry = FollowerRegistry::default();
+        let clock = Clock::real();
         let long = Duration::from_secs(60);
         let mut registered = Box::pin(registry.wait_until_leader(7, long, &clock));
         assert!((&mut registered).now_or_never().is_none());

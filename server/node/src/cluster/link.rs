@@ -103,7 +103,8 @@ impl Link {
 
     /// Registers a new poll. Returns its id and the inbox for its messages.
     pub(crate) fn open_poll(&self) -> (u64, Arc<PollInbox>) {
-        let (poll_id, inbox) = (self.next_id(), Arc::new(PollInbox::default()));
+        let poll_id = self.next_id();
+        let inbox = Arc::new(PollInbox::default());
         match &mut *self.0.waiting.lock() {
             Some(waiting) => drop(waiting.polls.insert(poll_id, Arc::clone(&inbox))),
             None => inbox.notify.notify_one(),
@@ -114,7 +115,8 @@ impl Link {
     /// Joins a group member at the leader, which sends no more events than the member has credit for. The receiver
     /// closes when the link ends or the leader ends the subscription.
     pub(crate) fn join(&self, subscribe: Bytes) -> (u64, mpsc::UnboundedReceiver<Vec<StoredEvent>>) {
-        let (member, (sender, events)) = (self.next_id(), mpsc::unbounded_channel());
+        let member = self.next_id();
+        let (sender, events) = mpsc::unbounded_channel();
         if let Some(waiting) = &mut *self.0.waiting.lock() {
             waiting.members.insert(member, sender);
         }
@@ -288,7 +290,8 @@ impl Transport for Link {
     /// Queues the request at once, in order with everything else that is sent on this link.
     fn send(&self, request: EncodedRequest) -> PendingReply {
         let EncodedRequest { mut head, payloads } = request;
-        let (call, (sender, reply)) = (self.next_id(), oneshot::channel());
+        let call = self.next_id();
+        let (sender, reply) = oneshot::channel();
         if let Some(waiting) = &mut *self.0.waiting.lock() {
             waiting.replies.insert(call, sender);
         }

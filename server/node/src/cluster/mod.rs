@@ -88,7 +88,8 @@ impl Links {
         observer: Box<dyn LinkObserver>,
         runtime: Runtime,
     ) -> Self {
-        let (open, incarnations) = (watch::channel(BTreeMap::new()).0, watch::channel(BTreeMap::new()).0);
+        let open = watch::channel(BTreeMap::new()).0;
+        let incarnations = watch::channel(BTreeMap::new()).0;
         Self(Arc::new(LinksInner { own, peers, raft, observer, runtime, open, incarnations, exited: Mutex::default() }))
     }
 
@@ -228,7 +229,8 @@ impl Links {
     /// Handles direct evidence that a peer's process has exited. If the peer was the leader, starts an election without
     /// waiting for its lease to expire.
     fn on_peer_exit(&self, peer: &Peer) {
-        let (raft, leader) = (self.0.raft.clone(), peer.id);
+        let raft = self.0.raft.clone();
+        let leader = peer.id;
         if raft.status().leader != Some(leader) {
             return;
         }

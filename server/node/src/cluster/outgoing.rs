@@ -118,7 +118,9 @@ impl<T: LinkCodec> Unsent<T> {
         if self.is_closed {
             return None;
         }
-        let (mut messages, mut bodies, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut messages = Vec::new();
+        let mut bodies = Vec::new();
+        let mut bytes = 0;
         while bytes < MAX_FRAME_BYTES
             && let Some((message, payloads)) = self.messages.pop_front()
         {

@@ -100,7 +100,8 @@ pub struct Responses<T> {
 impl<R: Request + Clone> Broadcast<R> {
     /// Sends `request` to each node that has a connection.
     pub fn send(nodes: impl IntoIterator<Item = (u64, Option<R::Transport>)>, request: &R) -> Self {
-        let (mut calls, mut unconnected) = (Vec::new(), Vec::new());
+        let mut calls = Vec::new();
+        let mut unconnected = Vec::new();
         for (node, connection) in nodes {
             match connection {
                 Some(connection) => calls.push((node, connection.call(request.clone()))),

@@ -155,8 +155,8 @@ fn notifications() {
 
 #[test]
 fn messages_of_the_serving_node() {
-    let (messages, oversized) =
-        (vec![WireReserved::from(&reserved())], Some(Oversized { channel: 1, sequence: 2, bytes: 3 }));
+    let messages = vec![WireReserved::from(&reserved())];
+    let oversized = Some(Oversized { channel: 1, sequence: 2, bytes: 3 });
     let pubsub =
         PubSubBatch { pattern: 1, subject: "s".to_owned(), for_each: true, groups: vec!["g".to_owned()], count: 2 };
     check(ServerMessage::Hello(Hello { node: 1, incarnation: 2 }), "0a060a0408011002");

@@ -56,7 +56,9 @@ impl Drops {
     /// Returns how many messages were dropped for `reason` since the last call, and a summary by queue. Marks them as
     /// logged.
     pub(super) fn take_unreported(&mut self, reason: DropReason) -> Option<(u64, String)> {
-        let (mut all, mut unnamed, mut named) = (0, 0_u64, String::new());
+        let mut all = 0;
+        let mut unnamed = 0_u64;
+        let mut named = String::new();
         let counts = self.queues.iter_mut().map(|(queue, counts)| (queue, &mut counts[reason_index(reason)]));
         for (number, (queue, count)) in counts.filter(|(_, count)| count.reported < count.messages).enumerate() {
             let new = count.messages - count.reported;

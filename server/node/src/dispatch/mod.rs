@@ -287,7 +287,8 @@ impl Core {
         for watcher in dispatch.watchers.drain(..) {
             watcher.notify_one();
         }
-        let (mut position, now) = (0, self.dispatch.wakeups.now(self.state.time()));
+        let mut position = 0;
+        let now = self.dispatch.wakeups.now(self.state.time());
         while let Some(next) = dispatch.queue.get(position).copied() {
             let Some(poll) = self.dispatch.polls.get_mut(&next) else {
                 dispatch.queue.remove(position);
@@ -421,7 +422,8 @@ impl Core {
     /// Marks those of `sequences` that are ready as being settled at `gateway`. Returns them, and how many of the
     /// others are in flight or unreadable.
     fn reserve_for_settlement(&mut self, gateway: u64, id: ChannelId, sequences: &[u64]) -> (Vec<u64>, u64) {
-        let (channel, dispatch) = (self.state.channel_by_id(id), self.dispatch.channels.get(&id));
+        let channel = self.state.channel_by_id(id);
+        let dispatch = self.dispatch.channels.get(&id);
         let (ready, busy): (Vec<u64>, Vec<u64>) = sequences
             .iter()
             .filter(|sequence| channel.is_some_and(|channel| channel.is_unsettled(**sequence)))

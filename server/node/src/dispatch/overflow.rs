@@ -43,7 +43,8 @@ impl Core {
         let Some(channel) = self.state.channel_by_id(id).filter(|_| self.dispatch.is_delivering()) else {
             return Overflow { first_droppable: Some(from), ..overflow };
         };
-        let (dispatch, (mut messages, mut bytes)) = (self.dispatch.channels.get(&id), bounds.excess(channel));
+        let dispatch = self.dispatch.channels.get(&id);
+        let (mut messages, mut bytes) = bounds.excess(channel);
         let unsettled = std::iter::successors(channel.next_unsettled(from), |last| channel.next_unsettled(last + 1));
         for (visited, sequence) in unsettled.enumerate() {
             if visited == MAX_SKIPPED_PER_TURN {

@@ -73,7 +73,9 @@ impl ChannelDispatch {
 
     /// Starts again at the head of the queue.
     pub(super) fn rewind(&mut self) {
-        (self.cursor, self.lists, self.is_interrupted) = (0, None, false);
+        self.cursor = 0;
+        self.lists = None;
+        self.is_interrupted = false;
         self.released.clear();
         self.oversized.clear();
     }
@@ -123,7 +125,8 @@ impl ChannelDispatch {
         let is_scanned = want == 0
             || !channel.has_ordered()
             || self.lists.get_or_insert_default().scan_priorities(channel, MAX_SKIPPED_PER_TURN);
-        let (end, mut skipped) = (into.len() + want, 0);
+        let end = into.len() + want;
+        let mut skipped = 0;
         while into.len() < end {
             if !is_scanned || skipped == MAX_SKIPPED_PER_TURN {
                 self.is_interrupted = true;

@@ -65,7 +65,8 @@ impl Fixture {
     fn publish(&self, orders: impl IntoIterator<Item = DeliveryOrder>) {
         let publish = |order: DeliveryOrder| {
             let options = Some(Box::new(PublishOptions { order, ..PublishOptions::default() }));
-            let (channel, message) = (name(), Bytes::from_static(MESSAGE));
+            let channel = name();
+            let message = Bytes::from_static(MESSAGE);
             Operation::Publish { kind: Kind::Queue, channel, delay_ms: 0, expiration_ms: 0, options, message }
                 .to_bytes()
         };
@@ -166,11 +167,13 @@ fn the_key_of_a_dead_letter_is_dormant() {
 
 #[test]
 fn a_poll_without_a_wait_gets_past_a_blocked_key_with_a_backlog_of_several_turns() {
-    let (fixture, backlog) = (Fixture::new(), 2 * MAX_SKIPPED_PER_TURN + 10);
+    let fixture = Fixture::new();
+    let backlog = 2 * MAX_SKIPPED_PER_TURN + 10;
     fixture.publish([Key(1)]);
     assert_eq!(fixture.take(1), [1]);
     fixture.publish(std::iter::repeat_n(Key(1), backlog).chain([Key(2)]));
-    let (mut first, mut second) = (fixture.poll(), fixture.poll());
+    let mut first = fixture.poll();
+    let mut second = fixture.poll();
     assert!(first.next(1).is_empty() && second.next(1).is_empty());
     let mut turns = 0;
     while !is_woken(&first) {
@@ -203,7 +206,8 @@ fn a_waiting_poll_gets_a_message_when_its_backoff_ends() {
     let mut fixture = Fixture::new();
     fixture.publish([Arrival, Arrival]);
     assert_eq!(fixture.take(2), [1, 2]);
-    let (mut poll, signal) = (fixture.poll(), Arc::clone(&fixture.core.lock().dispatch.wakeups.signal));
+    let mut poll = fixture.poll();
+    let signal = Arc::clone(&fixture.core.lock().dispatch.wakeups.signal);
     assert!(poll.next(1).is_empty());
     for (sequence, delay_ms) in [(1, 900), (2, 300)] {
         fixture.fail(sequence, delay_ms);
@@ -258,7 +262,8 @@ fn overflow_takes_the_oldest_messages_except_dead_letters_and_those_in_flight() 
 
 #[test]
 fn overflow_continues_where_a_full_turn_ended() {
-    let (fixture, turn) = (Fixture::new(), MAX_SKIPPED_PER_TURN as u64);
+    let fixture = Fixture::new();
+    let turn = MAX_SKIPPED_PER_TURN as u64;
     fixture.publish(std::iter::repeat_n(Arrival, MAX_SKIPPED_PER_TURN + 5));
     let (dropped, next) = fixture.overflow(2, u64::MAX, 0);
     assert_eq!((dropped.len(), next), (MAX_SKIPPED_PER_TURN, Some(turn + 1)));
@@ -291,8 +296,10 @@ fn ready(messages: &BTreeMap<u64, Modeled>, now: u64) -> Vec<u64> {
 #[test]
 fn every_poll_gets_exactly_the_messages_that_are_ready() {
     for seed in 0..300 {
-        let (random, mut fixture) = (Random::from_seed(seed), Fixture::new());
-        let (mut messages, mut next) = (BTreeMap::<u64, Modeled>::new(), 1);
+        let random = Random::from_seed(seed);
+        let mut fixture = Fixture::new();
+        let mut messages = BTreeMap::<u64, Modeled>::new();
+        let mut next = 1;
         for step in 0..200 {
             let chosen = messages.keys().nth(random.below(messages.len() as u64 + 1) as usize).copied();
             let held = chosen.filter(|sequence| messages[sequence].is_held);
@@ -309,14 +316,17 @@ fn every_poll_gets_exactly_the_messages_that_are_ready() {
                     messages.remove(&sequence);
                 }
                 (6..9, _, Some(sequence)) => {
-                    let (delay_ms, message) = (random.below(3) * 10, messages.get_mut(&sequence).unwrap());
+                    let delay_ms = random.below(3) * 10;
+                    let message = messages.get_mut(&sequence).unwrap();
                     fixture.fail(sequence, delay_ms);
-                    (message.is_held, message.not_before) = (false, fixture.now + delay_ms * MILLISECOND);
+                    message.is_held = false;
+                    message.not_before = fixture.now + delay_ms * MILLISECOND;
                 }
                 (9, ..) if random.below(4) == 0 => fixture.lead_again(),
                 (9, ..) => fixture.advance(random.below(15)),
                 _ => {
-                    let (want, mut expected) = (1 + random.below(3) as usize, ready(&messages, fixture.now));
+                    let want = 1 + random.below(3) as usize;
+                    let mut expected = ready(&messages, fixture.now);
                     expected.truncate(want);
                     assert_eq!(fixture.take(want), expected, "seed {seed}, step {step}");
                     expected.iter().for_each(|sequence| messages.get_mut(sequence).unwrap().is_held = true);

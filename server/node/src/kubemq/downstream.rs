@@ -356,7 +356,8 @@ impl Downstream {
             return Some(self.error_response(response, &Rejection::QueueSubscribe));
         }
         let fetch = consumer.fetch(wanted.max, began + wanted.wait);
-        let (auto_ack, after) = (request.auto_ack, self.submitted);
+        let auto_ack = request.auto_ack;
+        let after = self.submitted;
         let get = Get {
             consumer,
             fetch,
@@ -390,7 +391,9 @@ impl Downstream {
     /// Releases the messages of a Get, which the client has not seen, and restarts it.
     fn restart(&mut self, mut get: Get) {
         get.response.messages.clear();
-        (get.held, get.memory, get.bytes) = Default::default();
+        get.held = None;
+        get.memory = MemoryReservation::default();
+        get.bytes = 0;
         self.begin(get);
     }
 
@@ -411,7 +414,9 @@ impl Downstream {
             Ok(batch) => {
                 batch.record_traffic(get.consumer.client());
                 get.bytes = batch.bytes;
-                (get.response.messages, get.memory, get.held) = (batch.messages, batch.memory, Some(batch.held));
+                get.response.messages = batch.messages;
+                get.memory = batch.memory;
+                get.held = Some(batch.held);
             }
             Err(error) => get.response = self.error_response(get.response, &error.into()),
         }
@@ -426,7 +431,8 @@ impl Downstream {
         if held.is_empty() {
             return;
         }
-        let (connection, clock) = (self.session.caller.connection.clone(), self.session.runtime().clock.clone());
+        let connection = self.session.caller.connection.clone();
+        let clock = self.session.runtime().clock.clone();
         let release = async move {
             if !connection.is_lost() && connection.is_over_network() {
                 clock.sleep(DISCONNECT_GRACE_PERIOD).await;

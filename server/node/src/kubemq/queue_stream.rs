@@ -41,7 +41,9 @@ where
 {
     let mut requests = requests.fuse();
     let sender = ResponseSender::new(responses, session.caller.stop.clone());
-    let (session, state, last) = (session.clone(), StreamState::Idle, RequestRef::default());
+    let session = session.clone();
+    let state = StreamState::Idle;
+    let last = RequestRef::default();
     let mut stream = QueueStream { session, sender, latencies, state, timer: None, oversize_watch: None, last };
     loop {
         let step = tokio::select! {
@@ -195,7 +197,8 @@ impl QueueStream {
         if !matches!(self.state, StreamState::Idle) {
             return self.send_error(ids, &Rejection::AlreadyActive).await;
         }
-        let (client_id, channel) = (request.client_id, request.channel);
+        let client_id = request.client_id;
+        let channel = request.channel;
         let consumer = match queue_source(&channel).and_then(|()| self.session.consumer(client_id.clone(), channel)) {
             Ok(consumer) => consumer,
             Err(error) => return self.send_error(ids, &error.into()).await,

@@ -128,7 +128,8 @@ impl Api<'_> {
         if messages.is_empty() {
             session.finish_cut_wait(min_end).await;
             if let Err(rejection) = check_empty(session, &consumer) {
-                (response.is_error, response.error) = (true, rejection.to_string());
+                response.is_error = true;
+                response.error = rejection.to_string();
             }
         }
         response.messages_received = i32::try_from(messages.len()).unwrap_or(i32::MAX);

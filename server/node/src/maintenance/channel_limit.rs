@@ -17,7 +17,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// While this node leads, keeps the limit at `configured` if there is one, and watches it. Runs until the node stops.
 pub(crate) async fn enforce_channel_limit(replica: Replica, configured: Option<u64>) {
-    let (clock, catalog) = (&replica.runtime().clock, Catalog::new(&replica));
+    let clock = &replica.runtime().clock;
+    let catalog = Catalog::new(&replica);
     let mut logged_at = None;
     loop {
         replica.leadership().wait_until_leader().await;

@@ -74,7 +74,8 @@ mod tests {
 
     #[test]
     fn the_idle_timeout_is_at_most_a_minute_near_the_channel_limit() {
-        let (day, second) = (Duration::from_secs(24 * 3600), Duration::from_secs(1));
+        let day = Duration::from_secs(24 * 3600);
+        let second = Duration::from_secs(1);
         let limits = Limits { channels: 100, ..Limits::default() };
         let rows = [
             (day, 0, day),

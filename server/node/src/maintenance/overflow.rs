@@ -36,7 +36,8 @@ pub(crate) async fn drop_overflow(replica: Replica) {
         if !replica.rules().are_supported() {
             continue;
         }
-        let (members, known) = (rules_of_members(&replica), std::mem::take(&mut starts));
+        let members = rules_of_members(&replica);
+        let known = std::mem::take(&mut starts);
         let mut next = Some(ChannelId::default());
         while let Some(first) = next {
             let exceeded;
@@ -81,7 +82,8 @@ fn bounds_of(members: &[Arc<RuleSet>], queue: &str) -> Option<Bounds> {
 /// Drops messages from sequence `start` on. Returns where the next check should start.
 async fn shrink(replica: &Replica, channel: ChannelId, bounds: Bounds, start: u64) -> u64 {
     let end = replica.dispatcher().read(|state| state.channel_by_id(channel).map_or(0, Channel::next_sequence));
-    let (mut from, mut first_droppable) = (start, None);
+    let mut from = start;
+    let mut first_droppable = None;
     for _ in 0..MAX_TURNS {
         let overflow = replica.dispatcher().queues().reserve_overflow(replica.node(), channel, bounds, from);
         first_droppable = first_droppable.or(overflow.first_droppable);

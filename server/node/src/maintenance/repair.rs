@@ -54,7 +54,9 @@ async fn repair(replica: &Replica, segments: &BTreeSet<u64>) -> Result<(), kubem
     if lost.is_empty() && is_purged() {
         return Ok(());
     }
-    let (raft, corruption, clock) = (replica.raft(), replica.corruption(), &replica.runtime().clock);
+    let raft = replica.raft();
+    let corruption = replica.corruption();
+    let clock = &replica.runtime().clock;
     tracing::error!(
         messages = lost.len(),
         "log segments are corrupt; this node will not vote or lead until it has repaired them from its peers"
@@ -98,11 +100,13 @@ impl Drop for RepairGuard<'_> {
 
 /// Reads all referenced parts in these segments. Returns the parts that are unreadable or in no file.
 async fn lost_parts(replica: &Replica, segments: &BTreeSet<u64>) -> Result<Vec<(u64, u16)>, kubemq_raft::Error> {
-    let (log, corrupt) = (replica.log(), segments.clone());
+    let log = replica.log();
+    let corrupt = segments.clone();
     let locator = log.clone();
     let referenced =
         replica.raft().fold_referenced_parts(BTreeSet::new(), move |found, PartRange { entry, first, count, .. }| {
-            let (mut part, end) = (u32::from(first), u32::from(first) + u32::from(count));
+            let mut part = u32::from(first);
+            let end = u32::from(first) + u32::from(count);
             while let Ok(next) = u16::try_from(part)
                 && part < end
             {
@@ -175,12 +179,15 @@ async fn fetch(replica: &Replica, parts: &[(u64, u16)]) -> Result<Fetched, Stora
         }
     };
     let mut responses = stream::iter(parts.to_vec()).map(request).buffered(MAX_CONCURRENT_FETCHES);
-    let (mut count, mut bodies, mut bytes) = (0, Vec::new(), 0);
+    let mut count = 0;
+    let mut bodies = Vec::new();
+    let mut bytes = 0;
     let mut reached_all = true;
     while let Some(response) = responses.next().await {
         reached_all &= response.is_ok();
         let Ok(Some(body)) = response else { continue };
-        (count, bytes) = (count + 1, bytes + body.bytes.len());
+        count += 1;
+        bytes += body.bytes.len();
         bodies.push(body);
         if bytes >= WRITE_BATCH_BYTES {
             replica.log().insert_bodies(std::mem::take(&mut bodies)).await?;

@@ -214,7 +214,8 @@ mod tests {
 
     #[test]
     fn the_audit_trail_has_its_own_retention() {
-        let (channel, message) = (Name::new(kubemq_broker::AUDIT_CHANNEL).unwrap(), vec![0; 1 << 20].into());
+        let channel = Name::new(kubemq_broker::AUDIT_CHANNEL).unwrap();
+        let message = vec![0; 1 << 20].into();
         let record = Operation::Publish {
             kind: Kind::EventsStore,
             channel,

@@ -190,7 +190,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn scrubbing_respects_the_rate_limit() {
         let node = crate::replication::corruption::tests::filled(&MemoryDisk::default()).await;
-        let (replica, clock) = (node.replica(), &node.replica().runtime().clock);
+        let replica = node.replica();
+        let clock = &node.replica().runtime().clock;
         let begin = clock.now();
         pass(replica, node.scrubber(), ScrubOptions { bytes_per_second: 256 << 10, ..ScrubOptions::default() })
             .await

@@ -43,7 +43,9 @@ impl SharedRetention {
     /// Returns the settings of all members, or `None` if nothing may be removed yet because some are unknown. Until all
     /// members are upgraded, only this node's settings count.
     pub(super) fn of_members(&mut self, replica: &Replica) -> Option<MemberSettings> {
-        let (catalog, status, now) = (Catalog::new(replica), replica.raft().status(), replica.runtime().clock.now());
+        let catalog = Catalog::new(replica);
+        let status = replica.raft().status();
+        let now = replica.runtime().clock.now();
         // A member whose settings are too large for a document publishes `null`.
         let mut others = catalog.of_members::<Option<Retention>>(DOCUMENT);
         others.remove(&status.node);
@@ -116,7 +118,8 @@ mod tests {
             Arc::new(RuleSet::default().with_file_rules(vec![rule]))
         };
         let age = |sets| MemberSettings(vec![Retention::default()], sets).limits_for("a").age.unwrap().as_secs() / 3600;
-        let (short, long) = (rules(serde_json::json!({"maxAge": "1h"})), rules(serde_json::json!({"maxAge": "90d"})));
+        let short = rules(serde_json::json!({"maxAge": "1h"}));
+        let long = rules(serde_json::json!({"maxAge": "90d"}));
         assert_eq!(age(vec![Arc::clone(&short)]), 1);
         assert_eq!(age(vec![short, Arc::default()]), 7 * 24);
         assert_eq!(age(vec![Arc::default(), long]), 90 * 24);

@@ -59,7 +59,8 @@ pub fn rules_of_members(replica: &Replica) -> Vec<Arc<RuleSet>> {
 }
 
 fn other_files<'a>(replica: &Replica, own: &'a RuleSet) -> impl Iterator<Item = (u64, Vec<Rule>)> + use<'a> {
-    let (node, own) = (replica.node(), own.file_rules());
+    let node = replica.node();
+    let own = own.file_rules();
     // The order of the rules in a file does not matter.
     let is_same =
         move |file: &[Rule]| file.len() == own.len() && (file == own || file.iter().all(|rule| own.contains(rule)));

@@ -61,7 +61,8 @@ impl Membership {
     ///
     /// [`ChangeError`] if the node must not join, or the change was not completed.
     pub async fn admit(&self, request: JoinRequest) -> Result<(), ChangeError> {
-        let (JoinRequest { node, address, is_replica }, status) = (request, self.status());
+        let JoinRequest { node, address, is_replica } = request;
+        let status = self.status();
         let same_role = if is_replica { &status.learners } else { &status.voters };
         if same_role.get(&node).is_some_and(|member| member.address == address) {
             self.0.routes.found(node, &address, &address);
@@ -111,7 +112,8 @@ impl Membership {
     /// [`ChangeError`] if the removal is unsafe, or was not completed.
     pub async fn remove(&self, member: u64) -> Result<(), ChangeError> {
         let _guard = self.lock().await?;
-        let (raft, status) = (self.0.replica.raft(), self.status());
+        let raft = self.0.replica.raft();
+        let status = self.status();
         if status.learners.contains_key(&member) {
             return Ok(raft.remove_learners(BTreeSet::from([member])).await?);
         }
@@ -148,7 +150,8 @@ impl Membership {
     /// Adds or moves the node that sent `report`. It catches up on most of the log as a learner before it becomes a
     /// voter, unless it is a replica.
     async fn add_member(&self, address: String, report: &Report, replaces: Option<u64>) -> Result<(), ChangeError> {
-        let (raft, status) = (self.0.replica.raft(), self.status());
+        let raft = self.0.replica.raft();
+        let status = self.status();
         let Report { node, is_replica, .. } = *report;
         if let Err(incompatible) = self.0.identity.check(report.version, report.cluster_id) {
             return Err(ChangeError::Incompatible(address, incompatible));

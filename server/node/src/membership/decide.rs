@@ -167,7 +167,8 @@ impl Situation<'_> {
     /// Decides for a node without a log. It joins any cluster among its peers. A new cluster is formed only if all
     /// nodes respond and all are empty, by the node whose name sorts first.
     pub(super) fn when_empty(&self, survey: &Survey) -> Decision {
-        let (name, address) = (self.topology.name.as_str(), self.topology.address());
+        let name = self.topology.name.as_str();
+        let address = self.topology.address();
         // If one peer runs on a wrong directory, prefer the cluster that expects this node, and then the larger one.
         let preference = |report: &Report| (report.lists_address(address), report.members.len(), report.leads);
         let established = survey.reports().filter(|(_, report)| report.is_established());
@@ -291,7 +292,8 @@ impl Situation<'_> {
         if foreign_nodes.iter().filter(is_listed_with_it).count() * 2 > self.topology.nodes.len() {
             return refuse(self.other_cluster(address, foreign));
         }
-        let (own, other) = (describe(self.own.cluster_id), describe(foreign.cluster_id));
+        let own = describe(self.own.cluster_id);
+        let other = describe(foreign.cluster_id);
         Decision::Wait(format!("this node belongs to cluster {own}, but the node at {address} to cluster {other}"))
     }
 

@@ -100,7 +100,8 @@ impl Identity {
     ///
     /// Fails on an I/O error.
     pub async fn load(disk: Arc<dyn Disk>, data: PathBuf, runtime: &Runtime) -> Result<Self, Error> {
-        let (runtime, process) = (runtime.clone(), runtime.random.branch("process").u64() | 1);
+        let process = runtime.random.branch("process").u64() | 1;
+        let runtime = runtime.clone();
         let identity =
             Self(Arc::new(Inner { disk, data, runtime, process, cluster_id: Mutex::default(), level: 0.into() }));
         // If the file is corrupt, the id is taken from the log again.

@@ -185,7 +185,8 @@ impl Membership {
 
     /// Waits until [`Self::is_admitted`] is true.
     pub async fn admitted(&self) {
-        let (mut status, mut standing) = (self.0.replica.raft().watch(), self.0.standing.subscribe());
+        let mut status = self.0.replica.raft().watch();
+        let mut standing = self.0.standing.subscribe();
         while !self.is_admitted() {
             let changed = tokio::select! {
                 biased;
@@ -201,7 +202,8 @@ impl Membership {
     /// Returns the name of each member that has published one, or whose address is configured here.
     #[must_use]
     pub fn names(&self) -> BTreeMap<u64, String> {
-        let (catalog, status) = (Catalog::new(&self.0.replica), self.status());
+        let catalog = Catalog::new(&self.0.replica);
+        let status = self.status();
         let name = |id: u64, address: &str| match catalog.of_member::<Profile>(id, profile::DOCUMENT) {
             Some(profile) => Some(profile.name),
             None => self.0.topology.name_at(address).map(str::to_owned),
@@ -242,7 +244,8 @@ impl Membership {
 
     /// Takes the node through its leader changes while it may serve clients. Runs until the node stops.
     pub(crate) async fn follow_leadership(self) {
-        let (leadership, mut standing) = (self.0.replica.leadership(), self.0.standing.subscribe());
+        let leadership = self.0.replica.leadership();
+        let mut standing = self.0.standing.subscribe();
         while standing.wait_for(Standing::may_serve).await.is_ok() {
             tokio::select! {
                 biased;

@@ -52,7 +52,8 @@ pub(super) fn differences(catalog: &Catalog) -> Vec<Difference> {
 pub(crate) async fn publish_and_compare(replica: Replica, own: Profile) {
     let catalog = Catalog::new(&replica);
     let compare = async {
-        let (mut changes, mut logged) = (catalog.watch(), Vec::new());
+        let mut changes = catalog.watch();
+        let mut logged = Vec::new();
         replica.leadership().wait_until_serving().await;
         loop {
             // The published profile may still be that of this node's previous start.

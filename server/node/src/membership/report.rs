@@ -121,7 +121,9 @@ impl Membership {
     /// Returns this node's response to a handshake.
     #[must_use]
     pub fn report(&self) -> Report {
-        let (replica, status, standing) = (&self.0.replica, self.status(), self.0.standing.borrow().clone());
+        let replica = &self.0.replica;
+        let status = self.status();
+        let standing = self.0.standing.borrow().clone();
         let last = replica.log().state().last;
         let leads = status.is_leader() && standing.stage == Stage::Cleared;
         let leader = status.leader.and_then(|leader| status.voters.get(&leader));

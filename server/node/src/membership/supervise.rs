@@ -72,7 +72,8 @@ impl Membership {
 
     /// Probes the configured nodes and the stored members.
     async fn survey(&self, situation: &Situation<'_>) -> Survey {
-        let (status, topology) = (self.status(), &self.0.topology);
+        let status = self.status();
+        let topology = &self.0.topology;
         let stored = status.members().map(|(_, member)| member.address.as_str());
         let addresses = stored.chain(topology.others().map(|(_, address)| address)).map(str::to_owned).collect();
         let may_dial = |address: &str| address != topology.address() && self.0.routes.may_dial(address);
@@ -135,8 +136,10 @@ impl<'a> Supervisor<'a> {
 
     /// Checks that the data directory fits the peers, before the node takes part in consensus.
     async fn check_directory(&mut self) -> Option<Verdict> {
-        let (membership, situation) = (self.membership, self.situation());
-        let (topology, routes) = (&membership.0.topology, &membership.0.routes);
+        let membership = self.membership;
+        let situation = self.situation();
+        let topology = &membership.0.topology;
+        let routes = &membership.0.routes;
         // An empty node keeps the list of old addresses: after a resync it replays memberships that name them.
         let stored = situation.stored_address()?;
         if situation.is_alone() {
@@ -165,7 +168,8 @@ impl<'a> Supervisor<'a> {
         }
         let started = self.clock.now();
         loop {
-            let (survey, situation) = (membership.survey(&self.situation()).await, self.situation());
+            let survey = membership.survey(&self.situation()).await;
+            let situation = self.situation();
             let decision = if situation.is_alone() {
                 situation.when_alone(&survey, self.clock.now().since(started) >= FOUNDING_GRACE_PERIOD)
             } else {
@@ -182,13 +186,15 @@ impl<'a> Supervisor<'a> {
 
     async fn stay_member(&mut self) -> Verdict {
         let membership = self.membership;
-        let (raft, routes) = (membership.0.replica.raft(), &membership.0.routes);
+        let raft = membership.0.replica.raft();
+        let routes = &membership.0.routes;
         let mut changes = raft.watch();
         loop {
             if let Err(error) = routes.save().await {
                 tracing::warn!(error = %chain(&error), "could not record which addresses must not be dialed");
             }
-            let (status, situation) = (raft.status(), self.situation());
+            let status = raft.status();
+            let situation = self.situation();
             let has_leader = status.quorum_contact || raft.heard_from_leader_within(LEADER_SILENCE);
             self.was_admitted |= has_leader && situation.has_joined;
             self.warn_about_silent_voters(&status);
@@ -217,7 +223,8 @@ impl<'a> Supervisor<'a> {
 
     /// Makes the log list this leader under its configured address and role.
     async fn correct_own_entry(&self, status: &Status) -> Decision {
-        let (raft, topology) = (self.membership.0.replica.raft(), &self.membership.0.topology);
+        let raft = self.membership.0.replica.raft();
+        let topology = &self.membership.0.topology;
         let result = match status.member(status.node) {
             Some(own) if own.address != topology.address() => {
                 raft.set_member_address(status.node, Member { address: topology.address().to_owned() }).await
@@ -231,7 +238,8 @@ impl<'a> Supervisor<'a> {
 
     /// Probes the peers, notes where members were found, and decides.
     async fn consult_peers(&self) -> Decision {
-        let (survey, situation) = (self.membership.survey(&self.situation()).await, self.situation());
+        let survey = self.membership.survey(&self.situation()).await;
+        let situation = self.situation();
         if !situation.own.is_member && situation.mismatches.is_empty() {
             return situation.when_empty(&survey);
         }
@@ -248,8 +256,10 @@ impl<'a> Supervisor<'a> {
 
     /// Carries out a decision. Returns the verdict once it is final.
     async fn carry_out(&mut self, decision: Decision) -> Option<Verdict> {
-        let (membership, now) = (self.membership, self.clock.now());
-        let (raft, topology) = (membership.0.replica.raft(), &membership.0.topology);
+        let membership = self.membership;
+        let now = self.clock.now();
+        let raft = membership.0.replica.raft();
+        let topology = &membership.0.topology;
         let resyncing_since = self.resyncing_since.take().unwrap_or(now);
         let reason = match decision {
             Decision::Stop(verdict @ Verdict::Refuse(_)) => {
@@ -270,7 +280,8 @@ impl<'a> Supervisor<'a> {
             }
             Decision::Proceed => None,
             Decision::Join(leader) => {
-                let (node, address) = (membership.0.replica.node(), topology.address().to_owned());
+                let node = membership.0.replica.node();
+                let address = topology.address().to_owned();
                 let request = JoinRequest { node, address, is_replica: topology.is_replica };
                 let ignored = || format!("the leader at {leader} has not added this node yet; its log says why");
                 let failure = membership.0.discovery.request_join(&leader, request).await.err();

@@ -350,7 +350,8 @@ mod tests {
     #[test]
     fn an_overflow_affects_only_the_slow_subscriber() {
         let budget = Budget::new(usize::MAX);
-        let (mut slow, mut quick) = (inbox(4096, &budget), inbox(4096, &budget));
+        let mut slow = inbox(4096, &budget);
+        let mut quick = inbox(4096, &budget);
         let mut dropped = 0;
         for number in 0..100 {
             dropped += give(&slow, [frame(number, 512)]).1;

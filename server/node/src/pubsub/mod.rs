@@ -224,7 +224,8 @@ impl PubSub {
             channel: subscribe.channel.as_str().into(),
             group: subscribe.group.as_str().into(),
         };
-        let (channel, group) = (subscribe.channel.clone(), subscribe.group.clone());
+        let channel = subscribe.channel.clone();
+        let group = subscribe.group.clone();
         let interest = self.0.interests.register(Interest { pattern: pattern.index(), channel, group, ends: false });
         self.routes(pattern).subscribe(owner, self.0.limits.subscriber_bytes, interest)
     }

@@ -113,9 +113,10 @@ mod tests {
 
     #[test]
     fn only_the_first_response_counts() {
-        let (pending, random) = (Pending::new(10), Random::from_seed(1));
-        let (mut one, mut two) =
-            (pending.register(&random, None, None).unwrap(), pending.register(&random, None, Some(0xab)).unwrap());
+        let pending = Pending::new(10);
+        let random = Random::from_seed(1);
+        let mut one = pending.register(&random, None, None).unwrap();
+        let mut two = pending.register(&random, None, Some(0xab)).unwrap();
         assert_ne!(one.token(), two.token());
         assert_eq!((node_of(one.token()), node_of(two.token())), (None, Some(0xab)));
         let token = one.token().to_owned();
@@ -129,7 +130,8 @@ mod tests {
 
     #[test]
     fn a_token_names_its_channel_and_its_node() {
-        let (pending, random) = (Pending::new(10), Random::from_seed(1));
+        let pending = Pending::new(10);
+        let random = Random::from_seed(1);
         for channel in [None, Some((Pattern::Queries, "a-1-b.beef")), Some((Pattern::Commands, "-"))] {
             for node in [None, Some(0xab)] {
                 let request = pending.register(&random, channel, node).unwrap();
@@ -140,7 +142,8 @@ mod tests {
 
     #[test]
     fn a_canceled_request_leaves_nothing_behind() {
-        let (pending, random) = (Pending::new(10), Random::from_seed(1));
+        let pending = Pending::new(10);
+        let random = Random::from_seed(1);
         let waiting = pending.register(&random, None, None).unwrap();
         let token = waiting.token().to_owned();
         drop(waiting);
@@ -150,7 +153,8 @@ mod tests {
 
     #[test]
     fn the_table_is_bounded() {
-        let (pending, random) = (Pending::new(3), Random::from_seed(1));
+        let pending = Pending::new(3);
+        let random = Random::from_seed(1);
         let all: Vec<PendingRequest> = std::iter::from_fn(|| pending.register(&random, None, None)).take(10).collect();
         assert_eq!(all.len(), 3);
         drop(all);

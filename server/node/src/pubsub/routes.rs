@@ -246,7 +246,8 @@ impl Route {
         filters: Option<&Filters>,
         runtime: &Runtime,
     ) -> u64 {
-        let (messages, time) = (count(frames.len()), runtime.clock.wall());
+        let messages = count(frames.len());
+        let time = runtime.clock.wall();
         self.counters.sent(messages, sent_bytes, time);
         if let Some(remote) = &self.remote {
             let dropped = remote.deliver(frames, filters, &self.random);
@@ -426,7 +427,8 @@ mod tests {
             let text = format!(r#"[{{"ClientID": "c", "Channel": "{channel}", "Events": true, "Read": true}}]"#);
             Policy::parse(&text, Matching::Whole).unwrap()
         };
-        let (node, access) = (Node::new(), Access::with_policy(policy("a|>")));
+        let node = Node::new();
+        let access = Access::with_policy(policy("a|>"));
         let mut all = node.subscribe_under(">", "", usize::MAX, access.clone());
         assert_eq!((node.send("a"), node.send("b")), (1, 0));
         access.replace(policy("b|>"));
@@ -460,7 +462,8 @@ mod tests {
     #[tokio::test]
     async fn a_member_that_is_behind_is_skipped() {
         let node = Node::new();
-        let (_stalled, mut quick) = (node.subscribe_with("a", "g", 200), node.subscribe("a", "g"));
+        let _stalled = node.subscribe_with("a", "g", 200);
+        let mut quick = node.subscribe("a", "g");
         for _ in 0..100 {
             node.send("a");
         }

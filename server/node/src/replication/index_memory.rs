@@ -197,7 +197,8 @@ impl IndexMemory {
                 match found.result {
                     Ok(()) => {
                         lost.clear();
-                        let (missing, blocks) = (missing.len(), found.blocks);
+                        let missing = missing.len();
+                        let blocks = found.blocks;
                         tracing::warn!(missing, blocks, "the on-disk index was missing blocks and was rebuilt");
                     }
                     Err(error) => {

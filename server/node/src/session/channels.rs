@@ -137,7 +137,8 @@ impl Session {
             None => BTreeMap::new(),
         };
         let replica = self.gateway.replica();
-        let (now, wall) = (replica.time().0, self.runtime().clock.wall().0);
+        let now = replica.time().0;
+        let wall = self.runtime().clock.wall().0;
         let is_recent = |now: u64, last: u64| now.saturating_sub(last) < nanos(ACTIVITY_WINDOW);
         // A channel that was created but never used is only in the replicated state. A used one is known to the nodes
         // on which it was used.
@@ -156,7 +157,8 @@ impl Session {
 
     /// Returns how many messages of a listed queue are backing off.
     pub(crate) fn backing_off(&self, queue: &ChannelView) -> u64 {
-        let (replica, now) = (self.gateway.replica(), self.gateway.replica().time().0);
+        let replica = self.gateway.replica();
+        let now = self.gateway.replica().time().0;
         replica.dispatcher().read(|state| state.channel_by_id(queue.id).map_or(0, |queue| queue.backing_off(now)))
     }
 
@@ -164,7 +166,8 @@ impl Session {
     pub fn fitting_items(&self, sizes: impl ExactSizeIterator<Item = usize>) -> usize {
         let max_message_bytes = self.limits().max_message_bytes as u64;
         let largest = max_message_bytes - RESPONSE_OVERHEAD_BYTES.min(max_message_bytes / 2);
-        let (mut space, all) = (largest.min(self.caller.response_limit.safe_bytes()), sizes.len());
+        let mut space = largest.min(self.caller.response_limit.safe_bytes());
+        let all = sizes.len();
         let fitting = sizes.map_while(|size| space.checked_sub(size as u64).map(|left| space = left)).count();
         if fitting < all {
             self.gateway.0.notices.cut_list(all, fitting);

@@ -68,7 +68,8 @@ impl Session {
     /// Call this when a wait that was requested until `end` has found nothing. If the caller's deadline cut the wait
     /// short, waits for the little time that is left until the deadline. Cancel safe.
     pub async fn finish_cut_wait(&self, end: Instant) {
-        let (deadline, clock) = (self.caller.deadline, &self.runtime().clock);
+        let deadline = self.caller.deadline;
+        let clock = &self.runtime().clock;
         let outlasts = deadline.expires_at().is_some_and(|expires_at| end > expires_at);
         if outlasts && clock.now() >= deadline.limit_wait(end, DELIVERY_MARGIN) {
             deadline.passed(clock).await;

@@ -273,7 +273,8 @@ impl Held {
     /// Acknowledges the messages, which removes them. Sequences that are not held are ignored.
     pub fn ack(&mut self, sequences: &[u64]) -> Submitted {
         self.spans.settle(sequences, "ack");
-        let (Some(channel), settled) = (self.channel_id, self.settle(sequences)) else {
+        let settled = self.settle(sequences);
+        let Some(channel) = self.channel_id else {
             return self.gateway.replica().submit(Vec::new());
         };
         let sequences = settled.iter().map(|message| message.sequence);
@@ -313,7 +314,8 @@ impl Held {
     /// Rejects the messages, which counts as a delivery. Depending on its policy and the queue's rules, each is
     /// dead-lettered, discarded or stored again at the tail. With a key or a backoff, it keeps its position instead.
     pub fn nack(&mut self, sequences: &[u64]) -> Submitted {
-        let (Some(channel), settled) = (self.channel_id, self.settle(sequences)) else {
+        let settled = self.settle(sequences);
+        let Some(channel) = self.channel_id else {
             return self.gateway.replica().submit(Vec::new());
         };
         let settings = self.settings();
@@ -333,7 +335,8 @@ impl Held {
     /// Counts a failed delivery, as when the consumer's connection broke. The messages keep their positions and are
     /// released after the commit, unless their policy dead-letters or discards them.
     pub fn abandon(&mut self, sequences: &[u64]) -> Submitted {
-        let (Some(channel), settled) = (self.channel_id, self.settle(sequences)) else {
+        let settled = self.settle(sequences);
+        let Some(channel) = self.channel_id else {
             return self.gateway.replica().submit(Vec::new());
         };
         let settings = self.settings();
@@ -401,7 +404,9 @@ impl Held {
         let rule_limit = settings.and_then(|settings| settings.max_receive_count).unwrap_or(u32::MAX);
         let rule_queue = settings.and_then(|settings| settings.dead_letter_queue.as_ref());
         let expiry_queue = settings.and_then(Settings::expiry_queue);
-        let (mut retry, mut expired, mut discarded) = (Vec::new(), Vec::new(), Vec::new());
+        let mut retry = Vec::new();
+        let mut expired = Vec::new();
+        let mut discarded = Vec::new();
         let mut dead: BTreeMap<Arc<str>, Vec<MoveItem>> = BTreeMap::new();
         for message in settled {
             let policy = self.policies.of(&message);
@@ -439,7 +444,8 @@ impl Held {
     /// Moves the messages to the queue `to` as new messages. It may be the queue that they came from.
     pub fn requeue(&mut self, sequences: &[u64], to: Destination<'_>) -> Submitted {
         self.spans.settle(sequences, "requeue");
-        let (Some(channel), settled) = (self.channel_id, self.settle(sequences)) else {
+        let settled = self.settle(sequences);
+        let Some(channel) = self.channel_id else {
             return self.gateway.replica().submit(Vec::new());
         };
         let now = self.gateway.replica().time().0;

@@ -94,7 +94,8 @@ impl Notices {
 
     /// Records an occurrence. If a line is due, returns the number of occurrences since the last one.
     fn count_to_log(&self, subject: Subject) -> Option<u64> {
-        let (mut subjects, now) = (self.subjects.lock(), self.clock.now());
+        let mut subjects = self.subjects.lock();
+        let now = self.clock.now();
         let Some((_, logged_at, count)) = subjects.iter_mut().find(|(other, ..)| *other == subject) else {
             subjects.push((subject, now, 0));
             return Some(1);

@@ -47,7 +47,9 @@ impl Session {
             }
         };
         let revocable = can_end.then(|| {
-            let (session, client, channel) = (self.clone(), client.to_owned(), channel.to_owned());
+            let session = self.clone();
+            let client = client.to_owned();
+            let channel = channel.to_owned();
             Box::new(Revocable { session, client, kind, channel, action, version, change: None })
         });
         Ok(Permit { revocable, consumer })
@@ -96,7 +98,8 @@ impl Revocable {
 }
 
 fn next_change(session: &Session, version: u64) -> BoxFuture<'static, ()> {
-    let (access, clock) = (session.caller.access.clone(), session.runtime().clock.clone());
+    let access = session.caller.access.clone();
+    let clock = session.runtime().clock.clone();
     let expires_at = session.caller.credentials_expire_at;
     Box::pin(async move {
         match expires_at {

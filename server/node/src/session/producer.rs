@@ -105,18 +105,17 @@ struct SubmittedMessage {
 
 impl<'a> Producer<'a> {
     pub(super) fn new(session: &'a Session) -> Self {
-        let (buffer, operations, batch, generated_id, copy_memory) = Default::default();
         Self {
             session,
-            buffer,
+            buffer: SharedBuffer::default(),
             publisher: None,
             resolved: None,
-            operations,
+            operations: Vec::new(),
             bytes: 0,
-            batch,
-            generated_id,
+            batch: Batch::default(),
+            generated_id: None,
             routed_index: None,
-            copy_memory,
+            copy_memory: Vec::new(),
         }
     }
 
@@ -174,7 +173,8 @@ impl<'a> Producer<'a> {
 
     /// Validates a queue message, and applies its queue's rules.
     fn plan_enqueue(&mut self, enqueue: &mut Enqueue) -> Result<PublishPlan, Error> {
-        let (session, call_key) = (self.session, self.call_key());
+        let session = self.session;
+        let call_key = self.call_key();
         let settings = self.settings(Kind::Queue, &enqueue.message.channel);
         let limits = settings.and_then(|settings| limits_under(settings, session.limits()));
         validate::queue_message(enqueue, limits.as_ref().unwrap_or(session.limits()))?;
@@ -225,7 +225,8 @@ impl<'a> Producer<'a> {
 
     pub(super) fn store_checked_event(&mut self, event: Message) {
         self.trace(Kind::EventsStore, &event);
-        let (gateway, call_key) = (&self.session.gateway, self.call_key());
+        let gateway = &self.session.gateway;
+        let call_key = self.call_key();
         let plan = self.settings(Kind::EventsStore, &event.channel).map_or(Ok(PublishPlan::default()), |settings| {
             gateway.apply_rules(settings, Kind::EventsStore, &event, call_key, PublishPlan::default())
         });
@@ -327,7 +328,8 @@ impl<'a> Producer<'a> {
 
     /// Returns the operations to submit and their pending results, and starts a new batch.
     pub(super) fn take_batch(&mut self) -> (Vec<Bytes>, Batch) {
-        (self.bytes, self.resolved) = (0, None);
+        self.bytes = 0;
+        self.resolved = None;
         self.copy_memory.clear();
         (std::mem::take(&mut self.operations), std::mem::take(&mut self.batch))
     }
@@ -341,7 +343,8 @@ impl Batch {
             Err(Unavailable::NotLeader) => Unavailable::NotLeader.into(),
             _ => Error::Unconfirmed,
         };
-        let (outcomes, offset) = (outcomes.unwrap_or_default(), gateway.replica().offset());
+        let outcomes = outcomes.unwrap_or_default();
+        let offset = gateway.replica().offset();
         self.sent.count_stored(&outcomes, offset);
         gateway.counters().count_rejected(Kind::Queue, Side::Send, self.rejected);
         for (position, waiting) in self.waiting.iter().enumerate() {
@@ -417,7 +420,8 @@ impl SharedBuffer {
         let options = plan.options.as_ref();
         let header =
             MAX_HEADER_BYTES + name.as_bytes().len() + options.map_or(0, |_| PublishOptions::MAX_ENCODED_BYTES);
-        let (need, mut own) = (header + message_bytes, BytesMut::new());
+        let need = header + message_bytes;
+        let mut own = BytesMut::new();
         let is_dedicated = need >= DEDICATED_BUFFER_THRESHOLD;
         if is_dedicated {
             own.reserve(need);
@@ -485,7 +489,8 @@ mod tests {
     async fn each_message_has_its_own_result() {
         let node = start(&MemoryDisk::default()).await;
         let mut bad = message(1);
-        (bad.message.channel, bad.message.id) = ("a b".to_owned(), "mine".to_owned());
+        bad.message.channel = "a b".to_owned();
+        bad.message.id = "mine".to_owned();
         let (operations, batch) = batch(&node.session(), vec![message(1), bad, message(1), message(1)]);
         assert_eq!(operations.len(), 3);
         // The third operation has no outcome.

@@ -332,7 +332,8 @@ mod tests {
     }
 
     fn message(number: usize, channel: &str) -> Message {
-        let (client, channel) = ("c".to_owned(), channel.to_owned());
+        let client = "c".to_owned();
+        let channel = channel.to_owned();
         Message { id: number.to_string(), client, channel, body: "x".into(), ..Message::default() }
     }
 

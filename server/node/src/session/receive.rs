@@ -43,7 +43,8 @@ impl Consumer {
     ///
     /// If the node shuts down, or the messages cannot be read now.
     pub async fn receive<M: From<Dequeued>>(&self, fetch: Fetch) -> Result<Received<M>, Error> {
-        let (caller, clock) = (&self.session.caller, &self.session.runtime().clock);
+        let caller = &self.session.caller;
+        let clock = &self.session.runtime().clock;
         let mut expired = 0;
         loop {
             let held = self.unless_stopped(self.take(fetch)).await?;
@@ -72,7 +73,8 @@ impl Consumer {
     ///
     /// If the node shuts down, or the messages cannot be read now.
     pub async fn peek<M: From<Dequeued>>(&self, fetch: Fetch) -> Result<Received<M>, Error> {
-        let (session, limit) = (&self.session, &self.session.caller.response_limit);
+        let session = &self.session;
+        let limit = &self.session.caller.response_limit;
         let mut peeked = self.unless_stopped(session.peek_as(self.client(), self.take_for(fetch))).await?;
         let bytes = peeked.deliveries.iter().map(|delivery| delivery.message.len() as u64).sum();
         let begin = || DeferredAck::begin(limit, bytes, &mut peeked.memory, &session.runtime().clock);

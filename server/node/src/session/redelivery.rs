@@ -33,7 +33,9 @@ impl Gateway {
         let submit =
             |(failure, sequences): (Operation, Sequences)| (replica.submit(vec![failure.to_bytes()]), sequences);
         let failures: Vec<(Submitted, Sequences)> = failures.into_iter().map(submit).collect();
-        let (others, gateway, (completion, submitted)) = (replica.submit(others), self.clone(), Submitted::pending());
+        let others = replica.submit(others);
+        let gateway = self.clone();
+        let (completion, submitted) = Submitted::pending();
         let release = async move {
             let mut results = Vec::new();
             for (failure, sequences) in failures {
@@ -82,7 +84,8 @@ impl Gateway {
             return Some(replica.propose(pieces.map(drop).collect()));
         };
         let moved = replica.propose(dead_letter_operations(replica, channel, &to, &expired));
-        let (gateway, (completion, submitted)) = (self.clone(), Submitted::pending());
+        let gateway = self.clone();
+        let (completion, submitted) = Submitted::pending();
         let release_if_rejected = async move {
             let result = moved.await;
             let is_rejected = result.as_deref().is_ok_and(|outcomes| Error::first_of(outcomes).is_some());

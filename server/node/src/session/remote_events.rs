@@ -114,7 +114,8 @@ async fn feed(replica: Replica, subscribe: bytes::Bytes, member: Arc<Member>, sh
         let (number, events) = link.join(subscribe.clone());
         shared.state.lock().taken = 0;
         let (before, taken) = member.switch_leader();
-        let (taken_earlier, stays_in_group) = (AtomicU64::new(before), AtomicBool::new(false));
+        let taken_earlier = AtomicU64::new(before);
+        let stays_in_group = AtomicBool::new(false);
         let registration =
             Registration { link, number, before, taken_earlier, stays_in_group, member: Arc::clone(&member) };
         registration.report(
@@ -189,8 +190,11 @@ async fn feed_from(
     mut events: mpsc::UnboundedReceiver<Vec<StoredEvent>>,
     shared: &Feed,
 ) {
-    let (clock, member) = (&replica.runtime().clock, &registration.member);
-    let (mut next_check, mut stalled, mut taken_before) = (clock.now() + REPORT_INTERVAL, 0, registration.before);
+    let clock = &replica.runtime().clock;
+    let member = &registration.member;
+    let mut next_check = clock.now() + REPORT_INTERVAL;
+    let mut stalled = 0;
+    let mut taken_before = registration.before;
     loop {
         tokio::select! {
             biased;

@@ -73,13 +73,16 @@ impl Gateway {
     }
 
     fn client_reports(&self) -> Vec<ClientReport> {
-        let (mut reports, mut rows, now) = (Vec::new(), 0, self.runtime().clock.now());
+        let mut reports = Vec::new();
+        let mut rows = 0;
+        let now = self.runtime().clock.now();
         for connection in self.0.clients.open() {
             let mut by_client = BTreeMap::<String, Vec<ClientChannel>>::new();
             connection.visit(now, |UseView { subject, sends, is_consuming: receives, in_flight }| {
                 if (sends || receives) && rows < MAX_REPORTED_ROWS {
                     rows += 1;
-                    let (kind, name) = (subject.kind, subject.channel.to_owned());
+                    let kind = subject.kind;
+                    let name = subject.channel.to_owned();
                     let channel = ClientChannel { kind, name, sends, receives, in_flight };
                     by_client.entry(subject.client.to_owned()).or_default().push(channel);
                 }

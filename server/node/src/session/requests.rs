@@ -71,7 +71,9 @@ impl Session {
         if let Some(cached) = self.gateway.pubsub().cached(&request) {
             return Ok(ResponseRecord { request_id: request.request_id, cache_hit: true, ..cached });
         }
-        let (channel, key, seconds) = (request.channel.clone(), request.cache_key.clone(), request.cache_ttl);
+        let channel = request.channel.clone();
+        let key = request.cache_key.clone();
+        let seconds = request.cache_ttl;
         let response = self.send_and_wait(pattern, request).await?;
         if response.executed && response.error.is_empty() {
             self.gateway.pubsub().cache_response(&channel, &key, &response, seconds);

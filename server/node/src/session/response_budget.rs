@@ -38,7 +38,10 @@ pub(super) struct BudgetExhausted(u64);
 
 impl ResponseBudget {
     pub(crate) fn new(max_bytes: u64) -> Self {
-        let (used, turn, freed, wanted) = (AtomicU64::new(0), Mutex::new(()), Notify::new(), Notify::new());
+        let used = AtomicU64::new(0);
+        let turn = Mutex::new(());
+        let freed = Notify::new();
+        let wanted = Notify::new();
         Self(Arc::new(BudgetState { max_bytes, used, turn, freed, contended: wanted }))
     }
 

@@ -213,7 +213,9 @@ impl DeferredAck {
     /// Starts a deferred ack for a response with `bytes` of messages. The memory reservation must stay with the
     /// response until it is written. Returns `None` for a client without a limit.
     pub fn begin(limit: &ResponseLimit, bytes: u64, memory: &mut MemoryReservation, clock: &Clock) -> Option<Self> {
-        let (observed, mut transferred, clock) = (limit.0.as_ref()?.observed.clone(), memory.watch(), clock.clone());
+        let observed = limit.0.as_ref()?.observed.clone();
+        let mut transferred = memory.watch();
+        let clock = clock.clone();
         let sizes = observed.clone();
         let read_by_client = Box::pin(async move {
             let is_complete = transferred.is_complete().await;
@@ -365,7 +367,8 @@ mod tests {
 
     #[test]
     fn recent_rejections_are_remembered_briefly() {
-        let (rejections, begin) = (SizeRejections::default(), Instant::default());
+        let rejections = SizeRejections::default();
+        let begin = Instant::default();
         for client in 0..=MAX_RECENT_REJECTIONS {
             rejections.record(&client.to_string(), 7, true, begin);
         }
@@ -376,7 +379,8 @@ mod tests {
 
     #[test]
     fn two_disconnects_during_a_response_count_as_a_rejection() {
-        let (rejections, begin) = (SizeRejections::default(), Instant::default());
+        let rejections = SizeRejections::default();
+        let begin = Instant::default();
         rejections.record("a", 7, false, begin);
         rejections.record("b", 7, false, begin);
         rejections.record("a", 8, false, begin);
@@ -387,7 +391,8 @@ mod tests {
 
     #[test]
     fn a_limit_inherited_from_another_connection_expires() {
-        let (observed, begin) = (ObservedSizes::default(), Instant::default());
+        let observed = ObservedSizes::default();
+        let begin = Instant::default();
         observed.inherit_rejection(7, begin);
         observed.expire_inherited(begin + INHERITED_LIMIT_TTL / 2);
         assert_eq!(observed.min_rejected(), Some(7));
@@ -401,7 +406,8 @@ mod tests {
 
     #[test]
     fn reports_are_rate_limited_per_queue() {
-        let (observed, begin) = (ObservedSizes::default(), Instant::default());
+        let observed = ObservedSizes::default();
+        let begin = Instant::default();
         assert!(
             observed.should_report("a", begin)
                 && !observed.should_report("a", begin)

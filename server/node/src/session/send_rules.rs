@@ -87,7 +87,8 @@ impl Gateway {
             let delay_key = settings.delay_key.as_ref().filter(|_| until_due.is_some() || !plan.delay.is_zero());
             options.delay_key = delay_key.and_then(|tag| tag.value(&message.tags)).map(key_hash);
             if !settings.drops_oldest {
-                (options.max_messages, options.max_bytes) = (settings.max_messages, settings.max_bytes);
+                options.max_messages = settings.max_messages;
+                options.max_bytes = settings.max_bytes;
             }
         }
         if options == PublishOptions::default() {
@@ -113,7 +114,7 @@ impl Gateway {
             .trim()
             .parse()
             .map_err(|_| invalid("is not an RFC 3339 time with an offset, such as 2030-01-31T09:00:00Z"))?;
-        let now = self.replica().offset().to_wall_time(self.replica().time().0);
+        let now = self.replica().wall_time();
         let nanos = (due.as_nanosecond() - i128::from(now)).max(0);
         let delay = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
         let max = settings.max_delay.map_or(self.limits().max_delay_seconds.unsigned_abs().into(), |max| max.as_secs());

@@ -409,7 +409,8 @@ impl StoredSubscription {
             self.is_lagging = false;
             return false;
         };
-        let (log, filter) = (self.gateway.replica().log(), self.filter());
+        let log = self.gateway.replica().log();
+        let filter = self.filter();
         let mut rest = ranges.as_slice();
         while let Some((range, later)) = rest.split_first()
             && let Some(parts) = log.cached_parts(range.entry, parts(range))
@@ -423,7 +424,9 @@ impl StoredSubscription {
         }
         if !rest.is_empty() {
             self.is_lagging = true;
-            let (replica, member, ranges) = (self.gateway.replica().clone(), Arc::clone(&self.member), rest.to_vec());
+            let replica = self.gateway.replica().clone();
+            let member = Arc::clone(&self.member);
+            let ranges = rest.to_vec();
             let channel = Arc::clone(&self.key.channel);
             self.reading = Some(Box::pin(async move {
                 for range in ranges {
@@ -507,8 +510,8 @@ async fn read_range(replica: &Replica, channel: &str, range: &MessageRange) -> R
             // it as missing.
             Err(StorageError::NotFound { .. }) => (0, None),
             Err(error) => {
-                let (cause, location) =
-                    (Unreadable::from(error), MessageLocation { channel, sequence, entry: range.entry, part });
+                let cause = Unreadable::from(error);
+                let location = MessageLocation { channel, sequence, entry: range.entry, part };
                 if !cause.is_permanent() {
                     return Err(Unavailable::Unreadable(cause.to_string()));
                 }
@@ -559,10 +562,12 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn read_ahead_is_bounded() {
         let node = start(&MemoryDisk::default()).await;
-        let (gateway, session) = (node.gateway(), node.session());
+        let gateway = node.gateway();
+        let session = node.session();
         let events = 3 * FETCH_SIZE.events;
         let store = (0..events).map(|_| {
-            let (client, channel) = ("c".to_owned(), "e".to_owned());
+            let client = "c".to_owned();
+            let channel = "e".to_owned();
             session.store_event(Message { client, channel, body: "x".into(), ..Message::default() })
         });
         assert!(join_all(store).await.into_iter().all(|stored| stored.unwrap().result.is_ok()));

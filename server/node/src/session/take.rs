@@ -124,11 +124,13 @@ impl Session {
     /// messages in `held` must then be discarded.
     async fn take_from_leader(&self, take: &Take, held: &mut Held) -> Result<bool, Unavailable> {
         let gateway = &self.gateway;
-        let (leader, node) = (gateway.replica().leadership().leader(), gateway.replica().node());
+        let leader = gateway.replica().leadership().leader();
+        let node = gateway.replica().node();
         let wanted =
             PollRequest { gateway: node, channel: take.channel.as_str().into(), max_bytes: take.max_message_bytes };
         let mut waiter = leader.open_poll(wanted);
-        let (clock, mut bytes) = (&gateway.runtime().clock, 0);
+        let clock = &gateway.runtime().clock;
+        let mut bytes = 0;
         while held.is_exclusive() {
             let want = take.max.saturating_sub(held.deliveries.len());
             if want == 0 {
@@ -187,7 +189,8 @@ impl Session {
 
     async fn peek_authorized(&self, take: Take) -> Result<Peeked, Unavailable> {
         let gateway = &self.gateway;
-        let (leader_deadline, mut expired) = (self.leader_deadline(take.deadline), 0);
+        let leader_deadline = self.leader_deadline(take.deadline);
+        let mut expired = 0;
         loop {
             if !gateway.wait_for_leader(leader_deadline).await {
                 return Ok(Peeked { expired, ..Peeked::default() });
@@ -322,7 +325,8 @@ impl Gateway {
                 reserved.messages.pop_front();
                 continue;
             };
-            let (channel, sequence) = (message.channel, message.sequence);
+            let channel = message.channel;
+            let sequence = message.sequence;
             let size = delivery.bytes(held.channel());
             let is_expired = delivery.has_expired(now);
             let length = delivery.message.len() as u64;
@@ -467,7 +471,8 @@ impl Drop for ReservedMessages<'_> {
         if self.messages.is_empty() && self.expired.is_empty() {
             return;
         }
-        let (leader, node) = (self.gateway.replica().leadership().leader(), self.gateway.replica().node());
+        let leader = self.gateway.replica().leadership().leader();
+        let node = self.gateway.replica().node();
         if let Some(channel) = self.channel {
             let own = self.messages.iter().filter(|message| message.channel == channel);
             leader.release(
@@ -496,9 +501,11 @@ mod tests {
         let mut options = options();
         options.queue.response_budget_bytes = 1_000_000;
         let node = start_with(options, &MemoryDisk::default()).await;
-        let (gateway, session) = (node.gateway(), node.session());
+        let gateway = node.gateway();
+        let session = node.session();
         let take = async |channel: &str, size: usize, max: usize| {
-            let (client, body) = ("c".to_owned(), vec![7; size].into());
+            let client = "c".to_owned();
+            let body = vec![7; size].into();
             let message = Message { client, channel: channel.to_owned(), body, ..Message::default() };
             session.send(message.into()).await.result.unwrap();
             let deadline = gateway.runtime().clock.now() + Duration::from_secs(3600);
@@ -520,7 +527,8 @@ mod tests {
     async fn a_take_without_a_leader_returns_empty_after_its_wait() {
         let node = start(&MemoryDisk::default()).await;
         node.ready().await;
-        let (session, clock) = (node.session(), &node.gateway().runtime().clock);
+        let session = node.session();
+        let clock = &node.gateway().runtime().clock;
         let take = |wait: u64| Take::new("q", 1, session.after(Duration::from_millis(wait)));
         node.replica().leadership().depose();
         for wait in [0, 600] {

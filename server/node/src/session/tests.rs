@@ -32,7 +32,8 @@ fn take_one(session: &Session) -> Take {
 /// Returns a node with one message in the queue `q`, and the sessions of its reader and its writer.
 async fn node_with_a_message() -> (Node, Session, Session) {
     let node = start(&MemoryDisk::default()).await;
-    let (reader, writer) = (session_of(&node, Identity::of("reader")), session_of(&node, Identity::of("writer")));
+    let reader = session_of(&node, Identity::of("reader"));
+    let writer = session_of(&node, Identity::of("writer"));
     writer.send(message("writer", "q").into()).await.result.unwrap();
     (node, reader, writer)
 }
@@ -200,8 +201,8 @@ async fn only_a_reader_of_the_channel_may_respond() {
         let access = Access::with_policy(policy_for("c"));
         node.gateway().session(Caller { identity: Identity::of(client), access, ..Caller::default() })
     };
-    let (own, subscriber) =
-        (session("c"), Subscriber { client: "c".into(), channel: "q".into(), group: String::new() });
+    let own = session("c");
+    let subscriber = Subscriber { client: "c".into(), channel: "q".into(), group: String::new() };
     let mut queries = own.subscribe_requests(RequestKind::Query, &subscriber).await.unwrap();
     let responding = async {
         let request = poll_fn(|cx| queries.poll_next(cx)).await.unwrap().into_request().unwrap();

@@ -199,7 +199,9 @@ mod tests {
 
     #[test]
     fn a_connection_forgets_idle_channels_but_not_its_deliveries() {
-        let (clients, registration, start) = (Clients::default(), Registration::default(), Instant::default());
+        let clients = Clients::default();
+        let registration = Registration::default();
+        let start = Instant::default();
         let activity = clients.activity(&registration, None);
         let mut gauge = InFlightGauge::new(Some(activity.record_receive(queue("orders"), start)));
         gauge.set(5);
@@ -214,7 +216,8 @@ mod tests {
 
     #[test]
     fn closed_connections_leave_nothing_behind() {
-        let (clients, open) = (Clients::default(), Registration::default());
+        let clients = Clients::default();
+        let open = Registration::default();
         clients.activity(&open, None);
         for _ in 0..1000 {
             clients.activity(&Registration::default(), None);

@@ -148,7 +148,8 @@ impl Connection {
     pub(crate) fn ping(&self) -> Option<u64> {
         let pings = self.0.pings.as_ref().filter(|pings| pings.should_send())?;
         let written = pings.written.load(Ordering::Relaxed);
-        let (now, due) = (pings.clock.now(), Instant::from_nanos(pings.due.load(Ordering::Relaxed)));
+        let now = pings.clock.now();
+        let due = Instant::from_nanos(pings.due.load(Ordering::Relaxed));
         if now + PING_BURST_ALLOWANCE < due {
             return None;
         }
@@ -346,7 +347,8 @@ mod tests {
             ping.into_iter().for_each(|number| connection.record_ping_ack(number));
             ping.is_some()
         });
-        let (pings, took) = (pings.count() as u128, clock.now().since(begin));
+        let pings = pings.count() as u128;
+        let took = clock.now().since(begin);
         let max = (PING_BURST_ALLOWANCE + took).as_nanos() / PING_INTERVAL.as_nanos() + 2;
         assert!(pings < 10_000 && pings <= max, "{pings} in {took:?}");
         assert!(tracker.request_confirmation(10_000) && connection.ping().is_some());
@@ -354,7 +356,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_rate_limited_ping_is_sent_later_without_further_writes() {
-        let ((connection, tracker), mut pinger) = (connected(), Pinger::default());
+        let (connection, tracker) = connected();
+        let mut pinger = Pinger::default();
         let burst = async {
             // More than two bursts of pings: the timeout polls once more when it expires, which allows one extra burst.
             for events in 1..=200 {

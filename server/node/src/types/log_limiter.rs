@@ -29,7 +29,8 @@ impl LogLimiter {
     pub fn admit(&self, now: Instant, event: &(impl Hash + ?Sized)) -> Option<u64> {
         let mut hasher = DefaultHasher::new();
         event.hash(&mut hasher);
-        let (hash, mut period) = (hasher.finish(), self.0.lock());
+        let hash = hasher.finish();
+        let mut period = self.0.lock();
         period.events += 1;
         if period.logged.is_empty() || now.since(period.start) >= LOG_INTERVAL {
             period.start = now;
@@ -49,7 +50,8 @@ mod tests {
 
     #[test]
     fn each_event_is_logged_once_per_interval_up_to_a_limit() {
-        let (limiter, now) = (LogLimiter::default(), Instant::default());
+        let limiter = LogLimiter::default();
+        let now = Instant::default();
         assert_eq!([0, 0, 0, 1].map(|event| limiter.admit(now, &event)), [Some(1), None, None, Some(3)]);
         assert_eq!((2..100).filter_map(|event| limiter.admit(now, &event)).count(), MAX_LOG_LINES - 2);
         assert_eq!(limiter.admit(now + LOG_INTERVAL, &0), Some(91));

@@ -68,7 +68,8 @@ impl Dispatcher {
         node: u64,
         observe: impl FnOnce(&State, &[Effect]),
     ) -> Vec<BatchResponse> {
-        let (mut responses, mut effects) = (Vec::new(), Vec::new());
+        let mut responses = Vec::new();
+        let mut effects = Vec::new();
         let mut core = self.0.lock();
         for entry in entries {
             let applied = apply_entry(&mut core.state, entry);
@@ -112,7 +113,8 @@ fn apply_entry(state: &mut State, entry: &CommittedEntry) -> kubemq_broker::Appl
     let mut batches = Vec::with_capacity(envelope.batches.len());
     for batch in &envelope.batches {
         let (own, others) = rest.split_at(usize::from(batch.operations).min(rest.len()));
-        let (origin, epoch) = (batch.origin.node, batch.origin.epoch);
+        let origin = batch.origin.node;
+        let epoch = batch.origin.epoch;
         batches.push(BatchView { origin, epoch, number: batch.number, first_part: first, operations: own });
         first = first.saturating_add(batch.operations);
         rest = others;

@@ -99,7 +99,8 @@ impl Queues<'_> {
         max: usize,
         now: u64,
     ) -> impl Future<Output = Vec<Reserved>> + use<> {
-        let (core, channel) = (Arc::clone(self.0), channel.to_owned());
+        let core = Arc::clone(self.0);
+        let channel = channel.to_owned();
         async move {
             loop {
                 let loaded = {

@@ -99,7 +99,8 @@ fn polls_wait_at_the_limit_and_are_served_in_turn() {
 #[test]
 fn a_corrupt_message_is_not_in_flight() {
     let fixture = QueueFixture::new(1, &["a", "b"]);
-    let (mut a, mut b) = (fixture.poll("a"), fixture.poll("b"));
+    let mut a = fixture.poll("a");
+    let mut b = fixture.poll("b");
     let held = a.next(1);
     assert!(b.next(1).is_empty());
     assert!(fixture.0.lock().mark_corrupt(&held[0], true));
@@ -110,7 +111,9 @@ fn a_corrupt_message_is_not_in_flight() {
 fn an_oversized_message_goes_to_a_consumer_that_accepts_it() {
     let fixture = QueueFixture::new(20, &["q"]);
     let poll_up_to = |max_bytes| poll(&fixture.0, "q", max_bytes);
-    let (mut small, mut waiting, mut late) = (poll_up_to(10), poll_up_to(10), poll_up_to(u64::MAX));
+    let mut small = poll_up_to(10);
+    let mut waiting = poll_up_to(10);
+    let mut late = poll_up_to(u64::MAX);
     let sequences = |messages: Vec<Reserved>| messages.iter().map(|message| message.sequence).collect::<Vec<_>>();
     let first = small.next(1);
     fixture.0.lock().skip_oversized(first[0].channel, first[0].sequence, 11);
@@ -130,7 +133,8 @@ fn an_oversized_message_goes_to_a_consumer_that_accepts_it() {
 #[test]
 fn a_new_leader_recounts_the_messages_in_flight() {
     let fixture = QueueFixture::new(4, &["a", "b"]);
-    let (mut a, mut b) = (fixture.poll("a"), fixture.poll("b"));
+    let mut a = fixture.poll("a");
+    let mut b = fixture.poll("b");
     let held = a.next(4);
     assert!(b.next(3).is_empty());
     fixture.0.lock().mark_settling(1, held[0].channel, held[..3].iter().map(|message| message.sequence));
@@ -180,7 +184,8 @@ fn a_get_does_not_scan_the_messages_in_flight() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_respects_the_in_flight_limit() {
     let node = start(&MemoryDisk::default()).await;
-    let (replica, session) = (node.replica(), node.session());
+    let replica = node.replica();
+    let session = node.session();
     replica.dispatcher().0.lock().dispatch.in_flight = InFlightLimit::with_max(3);
     for _ in 0..5 {
         let message =

@@ -96,15 +96,14 @@ pub(crate) enum Leave {
 
 impl Member {
     pub(super) fn new(id: u64, cursor_generation: u64, connection: Connection) -> Self {
-        let (window, is_reset, on_reset, is_remote) = Default::default();
         Self {
             id,
-            window,
+            window: Mutex::default(),
             arrivals: DeliveryTracker::new(connection),
             cursor_generation,
-            is_reset,
-            on_reset,
-            is_remote,
+            is_reset: AtomicBool::new(false),
+            on_reset: Default::default(),
+            is_remote: AtomicBool::new(false),
         }
     }
 

@@ -275,7 +275,8 @@ impl SubscriptionTable {
         let received = self.groups().filter_map(|(group, active)| {
             let members = active.members.values().filter(|member| include(member));
             let events: Vec<Span> = members.flat_map(|member| member.report_received()).collect();
-            let (channel, generation) = (active.position.as_ref()?.channel, active.generation);
+            let channel = active.position.as_ref()?.channel;
+            let generation = active.generation;
             Some(ReceivedEvents { channel, group: group.clone(), events, generation })
         });
         received.filter(|received| !received.events.is_empty()).collect()
@@ -412,9 +413,11 @@ impl Core {
     /// Checks the progress of all subscriptions and returns the offsets to commit; those of groups only on the leader.
     /// A connection that had events but consumed none since the last check releases its buffered events.
     pub(super) fn collect_offsets(&mut self) -> Vec<OffsetCommit> {
-        let (is_leader, mut commits) = (self.dispatch.is_delivering(), Vec::new());
+        let is_leader = self.dispatch.is_delivering();
+        let mut commits = Vec::new();
         for (channel, subscriptions) in &mut self.dispatch.subscriptions.channels {
-            let (mut instances, mut counts) = (Vec::new(), (0, 0));
+            let mut instances = Vec::new();
+            let mut counts = (0, 0);
             let mut rest = subscriptions.iter_mut().peekable();
             while let Some(((subscriber, _), active)) = rest.next() {
                 let (events, bytes) = active.check_progress();
@@ -471,7 +474,8 @@ impl ActiveSubscription {
     /// Checks the progress of the members. Returns how many events and bytes they consumed since the last check.
     fn check_progress(&mut self) -> (u64, u64) {
         let Some(position) = &mut self.position else { return (0, 0) };
-        let (released, mut counts) = (position.released.count(), (0, 0));
+        let released = position.released.count();
+        let mut counts = (0, 0);
         position.claim_checks_left = position.claim_checks_left.saturating_sub(1);
         if position.claim_checks_left == 0 {
             // The members that held these events did not rejoin.
@@ -518,7 +522,8 @@ fn offset_commit(
         return None;
     }
     for position in &mut positions {
-        (position.proposed, position.refresh) = (position.proposed.max(after), false);
+        position.proposed = position.proposed.max(after);
+        position.refresh = false;
     }
     let key = SubscriptionKey { channel: Arc::clone(channel), subscriber: subscriber.clone(), instance: 0 };
     let operation =
@@ -531,7 +536,8 @@ impl Position {
     /// `claimed`.
     fn starting_after(channel: ChannelId, after: u64, mut claimed: Spans) -> Self {
         claimed.remove((0, after + 1));
-        let (mut next, mut released) = (after + 1, Spans::default());
+        let mut next = after + 1;
+        let mut released = Spans::default();
         for (first, end) in claimed.iter() {
             released.add((next, first));
             next = end;
@@ -562,7 +568,8 @@ impl Position {
     /// if any, that must be loaded for the following events.
     fn take(&mut self, channel: &Channel, want: FetchLimit, window: &mut Window) -> (Vec<MessageRange>, Option<u64>) {
         let mut ranges = Vec::new();
-        let (mut events, mut bytes) = (want.events, want.bytes);
+        let mut events = want.events;
+        let mut bytes = want.bytes;
         while events > 0 && bytes > 0 {
             let released = self.released.pop_first();
             let (from, end) = released.unwrap_or((self.next, u64::MAX));

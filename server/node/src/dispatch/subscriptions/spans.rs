@@ -17,7 +17,8 @@ impl Spans {
         // Merge the spans that it overlaps or touches.
         while let Some((start, stop)) = self.last_from(end).filter(|(_, stop)| *stop >= first) {
             self.0.remove(&start);
-            (first, end) = (first.min(start), end.max(stop));
+            first = first.min(start);
+            end = end.max(stop);
         }
         self.0.insert(first, end);
     }
@@ -78,7 +79,8 @@ mod tests {
     #[test]
     fn spans_behave_like_a_set() {
         let random = Random::from_seed(7);
-        let (mut spans, mut set) = (Spans::default(), BTreeSet::new());
+        let mut spans = Spans::default();
+        let mut set = BTreeSet::new();
         for _ in 0..2_000 {
             let first = random.below(60);
             let span = (first, first + random.below(9));

@@ -142,7 +142,8 @@ fn a_read_of_revoked_events_is_discarded() {
 fn group_members_split_events_and_take_over_from_one_that_leaves() {
     let mut fixture = SubscriptionFixture::new(true);
     fixture.store(99);
-    let (one, two) = (fixture.join(), fixture.join());
+    let one = fixture.join();
+    let two = fixture.join();
     assert_eq!((fixture.assign(&one, 100), fixture.assign(&two, 100)), (50, 25));
     assert_eq!(take(&one, 10), (1..=10).collect::<Vec<_>>());
     assert_eq!(take(&two, 25), (51..=75).collect::<Vec<_>>());
@@ -160,7 +161,8 @@ fn group_members_split_events_and_take_over_from_one_that_leaves() {
 fn assignments_are_limited_in_a_group_with_several_members() {
     let mut fixture = SubscriptionFixture::new(true);
     fixture.store(999);
-    let (one, two) = (fixture.join(), fixture.join());
+    let one = fixture.join();
+    let two = fixture.join();
     assert_eq!((fixture.assign(&one, 1000), fixture.assign(&two, 1000)), (MAX_EVENTS_PER_TURN, MAX_EVENTS_PER_TURN));
 }
 
@@ -168,7 +170,8 @@ fn assignments_are_limited_in_a_group_with_several_members() {
 fn events_of_a_lost_member_are_read_again_by_the_others() {
     let mut fixture = SubscriptionFixture::new(true);
     fixture.store(3);
-    let (one, two) = (fixture.join(), fixture.join());
+    let one = fixture.join();
+    let two = fixture.join();
     fixture.assign(&one, 100);
     assert_eq!(take(&one, 2), [1, 2]);
     let commit = fixture.core.remove_member(&fixture.key, &one, Leave::Lost);
@@ -251,7 +254,8 @@ fn a_recreated_channel_is_read_from_its_start() {
     let member = fixture.join();
     fixture.assign(&member, 100);
     take(&member, 5);
-    let (kind, channel) = (Kind::EventsStore, Name::new("e").unwrap());
+    let kind = Kind::EventsStore;
+    let channel = Name::new("e").unwrap();
     fixture.apply(&[Operation::Delete { kind, channel }]);
     assert_eq!(fixture.assign(&member, 100), 0);
     fixture.store(2);
@@ -280,7 +284,8 @@ fn a_new_leader_assigns_only_events_that_no_member_has() {
     fixture.store(19);
     let subscriber = fixture.key.subscriber.clone();
     fixture.apply(&[Operation::OpenCursor { channel: Name::new("e").unwrap(), subscriber, start: Start::First }]);
-    let (one, other) = (fixture.join(), fixture.join());
+    let one = fixture.join();
+    let other = fixture.join();
     for (member, from) in [(&one, 1), (&other, 6), (&one, 11)] {
         (from..from + 3).for_each(|sequence| assert!(member.take_remote(sequence)));
     }
@@ -319,7 +324,8 @@ fn claims_survive_a_member_that_joins_while_the_leader_takes_over() {
     for has_joined in [false, true] {
         let mut fixture = SubscriptionFixture::new(true);
         fixture.store(5);
-        let (key, name) = (fixture.key.clone(), Name::new("e").unwrap());
+        let key = fixture.key.clone();
+        let name = Name::new("e").unwrap();
         let channel = fixture.core.state.channel(Kind::EventsStore, "e").unwrap().id();
         fixture.apply(&[Operation::OpenCursor {
             channel: name,
@@ -364,7 +370,8 @@ fn events_of_a_member_that_will_rejoin_stay_reserved_for_a_while() {
 #[test]
 fn a_reset_ends_the_subscriptions_and_voids_the_claims_of_the_previous_generation() {
     let mut fixture = SubscriptionFixture::new(true);
-    let (key, channel) = (fixture.key.clone(), fixture.core.state.channel(Kind::EventsStore, "e").unwrap().id());
+    let key = fixture.key.clone();
+    let channel = fixture.core.state.channel(Kind::EventsStore, "e").unwrap().id();
     let subscriber = key.subscriber.clone();
     fixture.store(9);
     let open =

@@ -28,9 +28,11 @@ fn slow_disk(runtime: &Runtime, is_slow: &Arc<AtomicBool>) -> Arc<dyn Disk> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reading_stops_at_the_limit_of_pending_settlements() {
-    let (runtime, is_slow) = (Runtime::real(), Arc::new(AtomicBool::new(false)));
+    let runtime = Runtime::real();
+    let is_slow = Arc::new(AtomicBool::new(false));
     let node = start_on(options(), slow_disk(&runtime, &is_slow)).await;
-    let (session, count) = (node.session(), MAX_PENDING_SETTLEMENTS + 100);
+    let session = node.session();
+    let count = MAX_PENDING_SETTLEMENTS + 100;
     let message =
         QueueMessage { client_id: "c".to_owned(), channel: "q".to_owned(), body: "x".into(), ..Default::default() };
     let batch = QueueMessagesBatchRequest { batch_id: "b".to_owned(), messages: vec![message; count] };
@@ -76,7 +78,8 @@ async fn reading_stops_at_the_limit_of_pending_settlements() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_get_runs_concurrently_with_earlier_acks_and_responds_after_them() {
-    let (runtime, is_slow) = (Runtime::real(), Arc::new(AtomicBool::new(false)));
+    let runtime = Runtime::real();
+    let is_slow = Arc::new(AtomicBool::new(false));
     let node = start_on(options(), slow_disk(&runtime, &is_slow)).await;
     fill(&node, "q", &[1, 2]).await;
     let (requests, receiver) = mpsc::channel(4);
@@ -145,7 +148,8 @@ enum End {
 
 /// Ends a stream while one message is being auto-acked and another Get is waiting.
 async fn ends_while_settling(end: End) {
-    let (runtime, is_slow) = (Runtime::real(), Arc::new(AtomicBool::new(false)));
+    let runtime = Runtime::real();
+    let is_slow = Arc::new(AtomicBool::new(false));
     let node = start_on(options(), slow_disk(&runtime, &is_slow)).await;
     fill(&node, "q", &[1]).await;
     is_slow.store(true, Ordering::Relaxed);
@@ -214,7 +218,9 @@ async fn auto_acked_messages_are_sent_however_the_stream_ends() {
 
 async fn fill(node: &Node, channel: &str, sizes: &[usize]) {
     for size in sizes {
-        let (client_id, channel, body) = ("c".to_owned(), channel.to_owned(), vec![7; *size].into());
+        let client_id = "c".to_owned();
+        let channel = channel.to_owned();
+        let body = vec![7; *size].into();
         let message = QueueMessage { client_id, channel, body, ..QueueMessage::default() };
         assert!(!node.session().kubemq().send(message).await.unwrap().is_error);
     }

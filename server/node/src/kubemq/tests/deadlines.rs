@@ -62,7 +62,8 @@ async fn messages_arrive_before_the_deadline_or_stay_in_the_queue() {
     let gateway = node.gateway();
     let second = Duration::from_secs(1);
     for round in 0..2 {
-        let (client_id, channel) = ("c".to_owned(), "q".to_owned());
+        let client_id = "c".to_owned();
+        let channel = "q".to_owned();
         let message = QueueMessage { client_id, channel, body: "x".into(), ..QueueMessage::default() };
         assert!(!node.session().kubemq().send(message).await.unwrap().is_error);
         let too_late = Err(Rejection::DeadlineExceeded.to_string());
@@ -77,7 +78,8 @@ async fn messages_arrive_before_the_deadline_or_stay_in_the_queue() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wait_that_outlasts_the_deadline_is_an_error() {
     let node = start(&MemoryDisk::default()).await;
-    let (gateway, timeout) = (node.gateway(), Duration::from_millis(200));
+    let gateway = node.gateway();
+    let timeout = Duration::from_millis(200);
     let too_late = Err(Rejection::DeadlineExceeded.to_string());
     assert_eq!(receive(gateway, timeout).await, too_late);
     assert_eq!(get(gateway, timeout, HOUR * 1000).await, too_late);

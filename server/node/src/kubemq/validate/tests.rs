@@ -285,7 +285,8 @@ fn step(kind: StreamRequestType) -> StreamQueueMessagesRequest {
 fn stream_receives_report_the_first_error() {
     let limits = QueueLimits::default();
     let good = || step(StreamRequestType::ReceiveMessage);
-    let (visibility, wait) = (Duration::from_secs(60), Duration::from_secs(1));
+    let visibility = Duration::from_secs(60);
+    let wait = Duration::from_secs(1);
     assert_eq!(stream(&good(), &limits), Ok(StreamStep::Receive { visibility, wait }));
     let rows = vec![
         (StreamQueueMessagesRequest { client_id: String::new(), ..good() }, Rejection::EmptyClientId),
@@ -547,7 +548,9 @@ fn stored_subscriptions_report_their_first_fault() {
     let long = "n".repeat(MAX_NAME_BYTES + 1);
     type Change = fn(&mut Subscribe);
     let mut wrong = Subscribe { events_store_type_data: 0, ..subscribe(0, 0) };
-    (wrong.client_id, wrong.channel, wrong.group) = (String::new(), String::new(), long.clone());
+    wrong.client_id = String::new();
+    wrong.channel = String::new();
+    wrong.group = long.clone();
     let steps: [(Rejection, Change); 10] = [
         (Rejection::EmptyClientId, |wrong| wrong.client_id = "a.b".to_owned()),
         (Rejection::StoreClientId, |wrong| wrong.client_id = "a-b".to_owned()),

@@ -30,7 +30,8 @@ fn foreign(node: u64, name: &str) -> Report {
 }
 
 fn standalone(node: u64, name: &str, contents: Contents) -> Report {
-    let (cluster_id, members) = (Some(ClusterId(100 + node)), vec![(node, String::new())]);
+    let cluster_id = Some(ClusterId(100 + node));
+    let members = vec![(node, String::new())];
     Report { cluster_id, members, stage: Stage::Founding(contents), ..member(node, name) }
 }
 
@@ -50,7 +51,8 @@ fn waits(decision: &Decision) -> bool {
 
 #[test]
 fn an_empty_node_forms_a_cluster_only_if_all_are_empty() {
-    let (first, last) = (topology("a"), topology("c"));
+    let first = topology("a");
+    let last = topology("c");
     let others = Survey([("B".to_owned(), Ok(empty(2, "b"))), ("C".to_owned(), Ok(empty(3, "c")))].into());
     assert!(matches!(situation(&first, empty(1, "a")).when_empty(&others), Decision::Form(all) if all.len() == 3));
     let mut with_data = others;
@@ -142,7 +144,8 @@ fn a_member_resyncs_only_once_the_others_have_a_leader() {
         mismatches: [(leader, mismatch)].into(),
         ..situation(&topology, member(3, "c"))
     };
-    let (led, leaderless) = (survey(Some(leading(member(1, "a"))), None), survey(Some(member(1, "a")), None));
+    let led = survey(Some(leading(member(1, "a"))), None);
+    let leaderless = survey(Some(member(1, "a")), None);
     assert_eq!(rejecting(1, Mismatch::Diverged).when_member(&led), resync(Resync::Diverged));
     assert_eq!(rejecting(2, Mismatch::LostEntries).when_member(&led), resync(Resync::Outdated));
     assert_eq!(rejecting(2, Mismatch::Diverged).when_member(&led), Decision::Join("A".to_owned()), "2 has diverged");

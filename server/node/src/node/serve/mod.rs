@@ -25,8 +25,8 @@ use prost::Message as _;
 
 use self::polls::{Credit, ServedPoll};
 use crate::cluster::message::{
-    GroupClaim, Hello, Interest, JoinFields, LinkMessage, MemberCredit, Messages, Notification, Oversized,
-    ServerMessage,
+    Claims, GroupClaim, Hello, Interest, JoinFields, LinkMessage, MemberCredit, Messages, Notification, Operations,
+    Oversized, ServerMessage,
 };
 use crate::cluster::requests::Incoming;
 use crate::cluster::{FollowerRegistry, Outgoing, outgoing};
@@ -66,7 +66,8 @@ impl Server {
     /// would have no effect. So they are released only once everything that was proposed so far is applied.
     fn release_after_commit(&self, follower: u64, settling: Vec<(ChannelId, Sequences)>) {
         let Some(&(channel, _)) = settling.first() else { return };
-        let (replica, leaderships) = (self.replica().clone(), self.replica().leadership().leaderships());
+        let replica = self.replica().clone();
+        let leaderships = self.replica().leadership().leaderships();
         let marker = replica.propose(vec![Operation::Ack { channel, sequences: Sequences::default() }.to_bytes()]);
         let release = async move {
             marker.await.ok();
@@ -165,27 +166,8 @@ impl ServedLink {
         let leader = Arc::clone(&self.server.leader);
         match notification {
             Notification::Hello(_) => {}
-            Notification::Batch(batch) => {
-                let origin = Origin { node, epoch: batch.epoch };
-                let (number, sender) = (batch.number, self.sender.clone());
-                let on_error = {
-                    let sender = sender.clone();
-                    Box::new(move |_| sender.send(ServerMessage::Rejected(number)))
-                };
-                let deadline =
-                    self.server.gateway.runtime().clock.now() + Duration::from_millis(batch.timeout_ms.into());
-                let batch = Batch { origin, number, operations: payloads.into() };
-                if leader.submit(batch, deadline, on_error).is_err() {
-                    sender.send(ServerMessage::Rejected(number));
-                }
-            }
-            Notification::Claims(claims) => {
-                let held = claims.held.into_iter().map(|held| (held.channel(), held.sequences)).collect();
-                let received = claims.received.into_iter().filter_map(GroupClaim::into_received).collect();
-                let settling = self.server.replica().dispatcher().failover().accept_claims(node, held, received);
-                self.server.release_after_commit(node, settling);
-                self.server.followers.claimed(node, claims.term);
-            }
+            Notification::Batch(batch) => self.submit(node, &batch, payloads),
+            Notification::Claims(claims) => self.accept_claims(node, claims),
             Notification::OpenPoll(poll) => {
                 let request = PollRequest { gateway: node, channel: poll.queue.into(), max_bytes: poll.max_bytes };
                 self.open_poll(poll.poll_id, request);
@@ -244,6 +226,26 @@ impl ServedLink {
                 }
             }
         }
+    }
+
+    /// Proposes a batch of the other node's outbox, and reports if it is rejected.
+    fn submit(&self, node: u64, header: &Operations, operations: Vec<Bytes>) {
+        let number = header.number;
+        let sender = self.sender.clone();
+        let on_error = Box::new(move |_| sender.send(ServerMessage::Rejected(number)));
+        let deadline = self.server.gateway.runtime().clock.now() + Duration::from_millis(header.timeout_ms.into());
+        let batch = Batch { origin: Origin { node, epoch: header.epoch }, number, operations: operations.into() };
+        if self.server.leader.submit(batch, deadline, on_error).is_err() {
+            self.sender.send(ServerMessage::Rejected(number));
+        }
+    }
+
+    fn accept_claims(&self, node: u64, claims: Claims) {
+        let held = claims.held.into_iter().map(|held| (held.channel(), held.sequences)).collect();
+        let received = claims.received.into_iter().filter_map(GroupClaim::into_received).collect();
+        let settling = self.server.replica().dispatcher().failover().accept_claims(node, held, received);
+        self.server.release_after_commit(node, settling);
+        self.server.followers.claimed(node, claims.term);
     }
 
     fn open_poll(&mut self, number: u64, request: PollRequest) {

@@ -56,8 +56,10 @@ impl ServedPoll {
     pub(super) async fn serve(self) {
         let leader = &self.server.leader;
         let mut poll = leader.open_poll(self.request.clone());
-        let (mut remaining, mut reported) = (0, None);
-        let (clock, mut leader_deadline) = (&self.server.gateway.runtime().clock, None);
+        let mut remaining = 0;
+        let mut reported = None;
+        let clock = &self.server.gateway.runtime().clock;
+        let mut leader_deadline = None;
         loop {
             match self.credit.take() {
                 None => return,

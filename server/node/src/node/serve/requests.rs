@@ -14,17 +14,19 @@ use crate::replication::leader::Leader as _;
 impl ServedLink {
     /// Starts a request at once, in order with the other messages of the link. Its response may come later.
     pub(super) fn handle(&mut self, incoming: Incoming) {
-        let (server, replica) = (&self.server, self.server.replica());
+        let server = &self.server;
+        let replica = self.server.replica();
         match incoming {
             Incoming::Register(register, responder) => {
-                let (followers, clock) = (server.followers.clone(), replica.runtime().clock.clone());
+                let followers = server.followers.clone();
+                let clock = replica.runtime().clock.clone();
                 self.respond(responder, async move {
                     followers.wait_until_leader(register.term, LEADERSHIP_TIMEOUT, &clock).await.then_some(())
                 });
             }
             Incoming::PeekQueue(peek, responder) => {
-                let (messages, dispatcher) =
-                    (server.leader.peek(&peek.queue, peek.from, peek.max), replica.dispatcher().clone());
+                let messages = server.leader.peek(&peek.queue, peek.from, peek.max);
+                let dispatcher = replica.dispatcher().clone();
                 let peeked = move |messages| Some(PeekedMessages { messages, applied: dispatcher.read(State::entry) });
                 self.respond(responder, messages.map(peeked));
             }
@@ -73,7 +75,8 @@ impl ServedLink {
         if self.waiting.len() >= MAX_WAITING {
             return self.sender.send(responder.reject());
         }
-        let (call, sender) = (responder.call(), self.sender.clone());
+        let call = responder.call();
+        let sender = self.sender.clone();
         let (responding, handle) = abortable(async move {
             match response.await {
                 Some(response) => sender.send(responder.respond(response)),

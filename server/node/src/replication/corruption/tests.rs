@@ -62,7 +62,8 @@ async fn waiting(node: &Node) -> u64 {
 
 /// Returns the file that holds the body of a message, and its offset in that file.
 async fn find(disk: &MemoryDisk, number: u64) -> (PathBuf, u64) {
-    let (dir, wanted) = (Path::new("/data/log"), format!("<message {number}>"));
+    let dir = Path::new("/data/log");
+    let wanted = format!("<message {number}>");
     for name in disk.list(dir).await.unwrap() {
         let path = dir.join(name);
         let file = disk.open(&path).await.unwrap();

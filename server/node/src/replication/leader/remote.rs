@@ -95,7 +95,8 @@ impl Leader for Remote {
 
     fn open_poll(&self, request: PollRequest) -> Box<dyn LeaderPoll> {
         let (number, inbox) = self.link.open_poll();
-        let (queue, max_bytes) = (request.channel.to_string(), request.max_bytes);
+        let queue = request.channel.to_string();
+        let max_bytes = request.max_bytes;
         self.link.notify(Notification::OpenPoll(OpenPoll { poll_id: number, queue, max_bytes }));
         Box::new(RemotePoll {
             link: self.link.clone(),
@@ -155,7 +156,8 @@ impl Leader for Remote {
 
     fn arrival(&self, channel: &str) -> BoxFuture<'static, ()> {
         let queue = channel.to_owned();
-        let (arrived, clock) = (self.link.call(AwaitArrival { queue }), self.clock.clone());
+        let arrived = self.link.call(AwaitArrival { queue });
+        let clock = self.clock.clone();
         Box::pin(async move {
             if arrived.await.is_err() {
                 // The leader is lost. Back off briefly, so that the caller's retry finds the next one.
@@ -195,7 +197,8 @@ impl RemotePoll {
     /// Processes the leader's responses since the last call.
     fn drain_inbox(&mut self) {
         for response in std::mem::take(&mut *self.inbox.served.lock()) {
-            (self.has_response, self.has_more) = (true, response.has_more);
+            self.has_response = true;
+            self.has_more = response.has_more;
             self.credit = self.credit.saturating_sub(response.messages.len());
             self.applied = self.applied.max(response.applied);
             self.reserved.extend(response.messages.into_iter().map(Reserved::from));

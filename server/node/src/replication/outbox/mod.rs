@@ -207,7 +207,8 @@ impl Outbox {
                 // the same epoch, our first batches would be mistaken for those and never be applied. A random step
                 // separates incarnations, which a clock cannot do because it can be set back. If the earlier
                 // incarnation drew a higher epoch, the state machine retires this one.
-                (inner.epoch, inner.next_number) = (Some(latest + 1 + self.random.below(MAX_EPOCH_STEP)), 1);
+                inner.epoch = Some(latest + 1 + self.random.below(MAX_EPOCH_STEP));
+                inner.next_number = 1;
                 inner.needs_new_epoch = false;
             }
             abandoned
@@ -528,7 +529,9 @@ impl Outbox {
             if inner.epoch != Some(epoch) {
                 return;
             }
-            (inner.is_open, inner.needs_new_epoch, inner.sent) = (false, true, 0);
+            inner.is_open = false;
+            inner.needs_new_epoch = true;
+            inner.sent = 0;
             inner.abandon_unconfirmed()
         };
         fail_all(unknown.into_iter().flat_map(|batch| batch.waiting), &Unavailable::Unknown);
@@ -705,14 +708,16 @@ impl OutboxInner {
 /// Returns how many of `operations` fit into one batch, at least one, and their bytes. An atomic group is never split:
 /// one that exceeds the byte limit gets a batch of its own, as a large operation does.
 fn first_chunk(operations: &[Bytes]) -> (usize, usize) {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     while let Some(first) = operations.get(count) {
         let end = (count + 1 + Operation::followers(first)).min(operations.len());
         let more = bytes + operations[count..end].iter().map(Bytes::len).sum::<usize>();
         if count > 0 && exceeds_limits(end, more) {
             break;
         }
-        (count, bytes) = (end, more);
+        count = end;
+        bytes = more;
     }
     (count, bytes)
 }

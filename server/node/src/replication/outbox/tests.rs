@@ -28,7 +28,8 @@ fn publish(bytes: usize) -> Bytes {
 async fn publishers_get_backpressure() {
     let node = start(&MemoryDisk::default()).await;
     node.ready().await;
-    let (clock, outbox) = (&node.replica().runtime().clock, node.replica().outbox());
+    let clock = &node.replica().runtime().clock;
+    let outbox = node.replica().outbox();
     for (operations, in_flight, batches) in [
         (vec![publish(1); MAX_OPERATIONS], DEEP_WINDOW, MAX_PENDING_OPERATIONS / MAX_OPERATIONS),
         (vec![publish(16 << 20)], WINDOW, MAX_PENDING_BYTES / (16 << 20)),
@@ -54,7 +55,8 @@ async fn publishers_get_backpressure() {
 
 /// Submits 100 operations one by one, and returns how many batches are then in flight.
 async fn small_batches_in_flight(node: &Node) -> usize {
-    let (clock, outbox) = (&node.replica().runtime().clock, node.replica().outbox());
+    let clock = &node.replica().runtime().clock;
+    let outbox = node.replica().outbox();
     let submit = |_| {
         let submitted = outbox.submit(vec![publish(1)], COMMON, LeaderScope::Any);
         outbox.advance();
@@ -85,7 +87,8 @@ async fn small_submissions_accumulate_behind_one_batch_when_commits_are_slow() {
     let disk = FaultyDisk::new(Arc::new(MemoryDisk::default()), Runtime::real().clock, decide);
     let node = start_on(options(), Arc::new(disk)).await;
     node.ready().await;
-    let (clock, outbox) = (&node.replica().runtime().clock, node.replica().outbox());
+    let clock = &node.replica().runtime().clock;
+    let outbox = node.replica().outbox();
     let learned = async {
         while outbox.inner.lock().commit_latency < SLOW_COMMIT_LATENCY {
             outbox.submit(vec![publish(1)], COMMON, LeaderScope::Any).await.unwrap();
@@ -122,7 +125,8 @@ async fn enough_for_a_batch_does_not_wait_for_more() {
 async fn concurrent_submissions_form_one_batch() {
     let node = start(&MemoryDisk::default()).await;
     node.ready().await;
-    let (tasks, clock) = (&node.replica().runtime().tasks, &node.replica().runtime().clock);
+    let tasks = &node.replica().runtime().tasks;
+    let clock = &node.replica().runtime().clock;
     let outbox = node.replica().outbox();
     let before = outbox.inner.lock().next_number;
     let submit =
@@ -145,7 +149,8 @@ async fn concurrent_submissions_form_one_batch() {
 async fn large_batches_go_one_after_another() {
     let node = start(&MemoryDisk::default()).await;
     node.ready().await;
-    let (clock, outbox) = (&node.replica().runtime().clock, node.replica().outbox());
+    let clock = &node.replica().runtime().clock;
+    let outbox = node.replica().outbox();
     for size in [40 << 20, MAX_UNCONFIRMED_BYTES + 1] {
         let submitted: Vec<_> = (0..4).map(|_| outbox.submit(vec![publish(size)], COMMON, LeaderScope::Any)).collect();
         outbox.advance();
@@ -162,7 +167,8 @@ async fn large_batches_go_one_after_another() {
 async fn queued_submissions_go_to_the_next_leader_unless_bound_to_the_last() {
     let node = start(&MemoryDisk::default()).await;
     node.ready().await;
-    let (clock, outbox) = (&node.replica().runtime().clock, node.replica().outbox());
+    let clock = &node.replica().runtime().clock;
+    let outbox = node.replica().outbox();
     let by_any = outbox.submit(vec![publish(1)], COMMON, LeaderScope::Any);
     let by_this = outbox.submit(vec![publish(1)], COMMON, LeaderScope::Current);
     node.replica().leadership().depose();
@@ -182,7 +188,8 @@ async fn queued_submissions_go_to_the_next_leader_unless_bound_to_the_last() {
 async fn batches_in_flight_during_a_failover_are_applied_once() {
     let node = start(&MemoryDisk::default()).await;
     node.ready().await;
-    let (clock, outbox) = (&node.replica().runtime().clock, node.replica().outbox());
+    let clock = &node.replica().runtime().clock;
+    let outbox = node.replica().outbox();
     let mut expected = 1;
     for _ in 0..50 {
         let submitted: Vec<_> =
@@ -222,7 +229,8 @@ async fn each_incarnation_draws_a_different_epoch() {
 async fn a_retired_epoch_is_followed_by_exactly_one_new_epoch() {
     let node = start(&MemoryDisk::default()).await;
     node.ready().await;
-    let (clock, outbox) = (&node.replica().runtime().clock, node.replica().outbox());
+    let clock = &node.replica().runtime().clock;
+    let outbox = node.replica().outbox();
     let epoch = || outbox.inner.lock().epoch.unwrap();
     let before = epoch();
     outbox.retire(before);

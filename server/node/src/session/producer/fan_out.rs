@@ -122,7 +122,8 @@ impl Producer<'_> {
             let gateway = &session.gateway;
             events.send(gateway, self.publisher.get_or_insert_with(|| gateway.pubsub().publisher()));
         } else {
-            let (result, first) = (self.batch.results.len(), self.operations.len());
+            let result = self.batch.results.len();
+            let first = self.operations.len();
             self.bytes += operations.iter().map(Bytes::len).sum::<usize>();
             self.operations.extend(operations);
             let operations = first..self.operations.len();
@@ -140,8 +141,8 @@ impl Session {
         let route = std::mem::take(&mut original.message.channel);
         original.message.tags.insert(ROUTED_TAG.to_owned(), "true".to_owned());
         let reject = |error: RouteError| {
-            let (rejected, error) =
-                (Rejected { channel: &route, client: &original.message.client, id }, Error::Route(error));
+            let rejected = Rejected { channel: &route, client: &original.message.client, id };
+            let error = Error::Route(error);
             self.gateway.0.notices.rejected_send(kind, &rejected, &error);
             self.count_rejected(kind, Side::Send);
             error
@@ -228,7 +229,9 @@ impl Batch {
             Ok(outcomes) => Ok(outcomes.get(range).unwrap_or_default().to_vec()),
             Err(unavailable) => Err(unavailable.clone()),
         };
-        let (mut publisher, mut others, mut next) = (gateway.pubsub().publisher(), Vec::new(), 0);
+        let mut publisher = gateway.pubsub().publisher();
+        let mut others = Vec::new();
+        let mut next = 0;
         for FanOut { result, operations, copies, primary, events } in std::mem::take(&mut self.fan_outs) {
             others.extend(part(next..operations.start).unwrap_or_default());
             next = operations.end;

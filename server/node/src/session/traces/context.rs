@@ -34,7 +34,10 @@ impl TraceContext {
             let is_lowercase_hex = field.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
             u128::from_str_radix(field, 16).ok().filter(|_| is_lowercase_hex)
         };
-        let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, u64::try_from(hex(16)?).ok()?, hex(2)?);
+        let version = hex(2)?;
+        let trace_id = hex(32)?;
+        let span_id = u64::try_from(hex(16)?).ok()?;
+        let flags = hex(2)?;
         // Later versions may append fields.
         if version == 0xff || (version == 0 && fields.next().is_some()) || trace_id == 0 || span_id == 0 {
             return None;
@@ -71,7 +74,8 @@ mod tests {
     const SPAN: &str = "00f067aa0ba902b7";
 
     fn context(is_sampled: bool, state: &str) -> Option<TraceContext> {
-        let (trace_id, span_id) = (0x0af7_6519_16cd_43dd_8448_eb21_1c80_319c, 0x00f0_67aa_0ba9_02b7);
+        let trace_id = 0x0af7_6519_16cd_43dd_8448_eb21_1c80_319c;
+        let span_id = 0x00f0_67aa_0ba9_02b7;
         Some(TraceContext { trace_id, span_id, is_sampled, state: state.to_owned() })
     }
 

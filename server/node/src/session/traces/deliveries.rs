@@ -97,7 +97,8 @@ impl Gateway {
         subscriber: &Subscriber,
     ) -> Option<Box<SubscriptionTracer>> {
         let tracer = self.tracer()?.clone();
-        let (client, group) = (bounded(&subscriber.client), bounded(&subscriber.group));
+        let client = bounded(&subscriber.client);
+        let group = bounded(&subscriber.group);
         Some(Box::new(SubscriptionTracer { tracer, kind, client, group }))
     }
 }
@@ -106,7 +107,8 @@ impl SubscriptionTracer {
     /// Records the delivery of a message, if it is traced.
     pub(in crate::session) fn delivered(&self, frame: &Frame) {
         if let Some(span) = self.span(frame) {
-            let (client, group) = (self.client.clone(), self.group.clone());
+            let client = self.client.clone();
+            let group = self.group.clone();
             self.tracer.sink.record(Box::new(Span { kind: Some(self.kind), client, group, ..span }));
         }
     }

@@ -114,7 +114,8 @@ impl Routing {
         if route.len() > MAX_SUBJECT_BYTES || segments(route).count() > MAX_DESTINATIONS {
             return Err(RouteError::TooLong);
         }
-        let (mut targets, mut unprefixed) = (Vec::<Target>::new(), None::<usize>);
+        let mut targets = Vec::<Target>::new();
+        let mut unprefixed = None::<usize>;
         let mut add = |kind: Option<Kind>, channel: String| {
             let target = Target { kind: kind.unwrap_or(own), channel };
             let index = targets.iter().position(|known| *known == target).unwrap_or(targets.len());

@@ -49,7 +49,9 @@ impl RouteTable {
     pub fn parse(text: &str) -> Result<Self, TableError> {
         let entries: Vec<Map<String, Value>> =
             serde_json::from_str(text).map_err(|error| TableError::Json(error.to_string()))?;
-        let (mut keys, mut routes, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut routes = Vec::new();
+        let mut warnings = Vec::new();
         for (number, entry) in (1..).zip(&entries) {
             let key = field(entry, "Key").ok_or(TableError::EmptyKey(number))?;
             let compiled = RegexBuilder::new(key).unicode(false).size_limit(MAX_COMPILED_BYTES).build();

@@ -21,7 +21,8 @@ impl DeadLetterQueues {
     /// Collects the names in the rules that are in force.
     #[must_use]
     pub fn new(rules: Arc<RuleSet>) -> Self {
-        let (mut names, mut templates) = (BTreeSet::new(), BTreeSet::new());
+        let mut names = BTreeSet::new();
+        let mut templates = BTreeSet::new();
         for value in rules.values_of("deadLetterQueue") {
             let name = value.as_str().map_or_else(|| value.to_string(), |name| name.trim().to_owned());
             match name.split_once(CHANNEL_PLACEHOLDER) {

@@ -177,7 +177,8 @@ impl Settings {
     /// Parses the setting `name` of the rule with this `kind` and `pattern`. The error says which values are allowed.
     pub(super) fn set(&mut self, kind: Kind, pattern: &Arc<str>, name: &str, value: &Value) -> Result<(), String> {
         let tag = || tag(value, pattern);
-        let (millisecond, second) = (Duration::from_millis(1), Duration::from_secs(1));
+        let millisecond = Duration::from_millis(1);
+        let second = Duration::from_secs(1);
         match name {
             "maxReceiveCount" => self.max_receive_count = u32::try_from(count(value, i32::MAX as u64)?).ok(),
             "deadLetterQueue" => self.dead_letter_queue = Some(dead_letter_queue(&text(value)?)?),
@@ -252,7 +253,8 @@ fn duration(value: &Value, allowed: RangeInclusive<Duration>) -> Result<Duration
     if text != "0" && text.parse::<f64>().is_ok() {
         return Err(format!("{text} needs a unit: ms, s, m, h or d"));
     }
-    let (min, days) = (allowed.start(), allowed.end().as_secs() / DAY.as_secs());
+    let min = allowed.start();
+    let days = allowed.end().as_secs() / DAY.as_secs();
     let duration = quantities::duration(&text, "seconds")
         .map_err(|_| format!("{text:?} is not a duration of up to {days}d, such as 90s, 15m, 12h or 1h30m"))?;
     if allowed.contains(&duration) { Ok(duration) } else { Err(format!("{text} is not between {min:?} and {days}d")) }
