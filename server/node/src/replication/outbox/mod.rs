@@ -283,11 +283,11 @@ impl Outbox {
 
     /// Fails all submissions and accepts no more.
     fn end(&self) {
-        let OutboxInner { mut pending, unconfirmed, .. } = std::mem::take(&mut *self.inner.lock());
+        let ended = OutboxInner { has_ended: true, ..OutboxInner::default() };
+        let OutboxInner { mut pending, unconfirmed, .. } = std::mem::replace(&mut *self.inner.lock(), ended);
         let pending = std::iter::from_fn(|| pending.pop()).map(|waiting| (waiting.operations.len(), waiting.responder));
         fail_all(pending, &Unavailable::NotLeader);
         fail_all(unconfirmed.into_iter().flat_map(|batch| batch.waiting), &Unavailable::Unknown);
-        self.inner.lock().has_ended = true;
         self.drained.notify_waiters();
         self.idle.notify_waiters();
     }

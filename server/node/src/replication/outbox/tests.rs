@@ -53,6 +53,27 @@ async fn publishers_get_backpressure() {
     node.stop().await;
 }
 
+#[tokio::test]
+async fn a_submission_made_while_the_outbox_ends_fails() {
+    /// Submits when it is woken, which happens while the outbox fails the earlier submissions.
+    struct Resubmit(Arc<Outbox>, Mutex<Option<Submitted>>);
+    impl std::task::Wake for Resubmit {
+        fn wake(self: Arc<Self>) {
+            *self.1.lock() = Some(self.0.submit(vec![publish(1)], COMMON, LeaderScope::Any));
+        }
+    }
+    let node = start(&MemoryDisk::default()).await;
+    let outbox = node.replica().outbox();
+    let resubmit = Arc::new(Resubmit(Arc::clone(outbox), Mutex::default()));
+    let waker = Arc::clone(&resubmit).into();
+    let mut first = outbox.submit(vec![publish(1)], COMMON, LeaderScope::Any);
+    assert!(first.poll_unpin(&mut std::task::Context::from_waker(&waker)).is_pending());
+    outbox.end();
+    let second = resubmit.1.lock().take().unwrap();
+    assert_eq!(second.now_or_never(), Some(Err(Unavailable::NotLeader)));
+    node.stop().await;
+}
+
 /// Submits 100 operations one by one, and returns how many batches are then in flight.
 async fn small_batches_in_flight(node: &Node) -> usize {
     let clock = &node.replica().runtime().clock;
