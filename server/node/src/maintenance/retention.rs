@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::shared_retention::SharedRetention;
 use crate::catalog::Catalog;
 use crate::replication::replica::{Replica, Unavailable};
+use crate::types::collect::CollectTree as _;
 use crate::types::wildcard;
 
 /// How often retention is enforced.
@@ -159,7 +160,7 @@ struct OldestEvents(BTreeMap<ChannelId, (u64, u64)>);
 
 impl OldestEvents {
     fn retain_only(&mut self, retained: &[RetainedChannel]) {
-        let ids: std::collections::BTreeSet<ChannelId> = retained.iter().map(|channel| channel.id).collect();
+        let ids: std::collections::BTreeSet<ChannelId> = retained.iter().map(|channel| channel.id).collect_tree();
         self.0.retain(|id, _| ids.contains(id));
     }
 

@@ -15,6 +15,7 @@ use kubemq_storage::log::{Log, ScrubCorruption, ScrubCursor, ScrubResult};
 use parking_lot::Mutex;
 
 use crate::replication::replica::Replica;
+use crate::types::collect::CollectTree as _;
 
 /// The delay before the first pass after start-up, unless the configured interval is shorter.
 const INITIAL_DELAY: Duration = Duration::from_secs(300);
@@ -137,7 +138,7 @@ async fn throttle(replica: &Replica, log: &Log, delay: Duration) {
 }
 
 async fn report(replica: &Replica, corruptions: Vec<ScrubCorruption>) {
-    let lost: BTreeSet<(u64, Option<u16>)> = corruptions.iter().filter_map(|corruption| corruption.lost).collect();
+    let lost: BTreeSet<(u64, Option<u16>)> = corruptions.iter().filter_map(|corruption| corruption.lost).collect_tree();
     let referenced = replica.raft().fold_referenced_parts(
         BTreeSet::new(),
         move |referenced, PartRange { entry, first, count, .. }| {

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use kubemq_raft::{Member, PeerError, Status};
 
 use super::{Incompatible, JoinRequest, Membership, Report, Stage};
+use crate::types::collect::CollectTree as _;
 
 /// How long an operator's change waits for the previous one to finish.
 const CHANGE_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -60,32 +61,34 @@ impl Membership {
     /// # Errors
     ///
     /// [`ChangeError`] if the node must not join, or the change was not completed.
-    pub async fn admit(&self, request: JoinRequest) -> Result<(), ChangeError> {
-        let JoinRequest { node, address, is_replica } = request;
-        let status = self.status();
-        let same_role = if is_replica { &status.learners } else { &status.voters };
-        if same_role.get(&node).is_some_and(|member| member.address == address) {
-            self.0.routes.found(node, &address, &address);
-            return Ok(());
-        }
-        if !status.is_leader() || !self.is_cleared() {
-            return Ok(());
-        }
-        let Ok(_guard) = self.0.change_lock.try_lock() else { return Ok(()) };
-        let report = self.0.discovery.probe(&address).await?;
-        if report.node != node {
-            return Err(
-                PeerError::Unreachable(format!("{address} leads to another node than the one that asked")).into()
-            );
-        }
-        // An unknown node with a log may join only if its join was interrupted. It has never served in that case.
-        let was_interrupted = report.cluster_id.is_none()
-            && !report.members.is_empty()
-            && (!report.lists(node) || status.members().any(|(id, _)| report.lists(id)));
-        if status.member(node).is_none() && report.is_member && !was_interrupted {
-            return Err(ChangeError::NotEmpty(address));
-        }
-        self.add_member(address, &report, None).await
+    pub fn admit(&self, request: JoinRequest) -> BoxFuture<'_, Result<(), ChangeError>> {
+        Box::pin(async move {
+            let JoinRequest { node, address, is_replica } = request;
+            let status = self.status();
+            let same_role = if is_replica { &status.learners } else { &status.voters };
+            if same_role.get(&node).is_some_and(|member| member.address == address) {
+                self.0.routes.found(node, &address, &address);
+                return Ok(());
+            }
+            if !status.is_leader() || !self.is_cleared() {
+                return Ok(());
+            }
+            let Ok(_guard) = self.0.change_lock.try_lock() else { return Ok(()) };
+            let report = self.0.discovery.probe(&address).await?;
+            if report.node != node {
+                return Err(
+                    PeerError::Unreachable(format!("{address} leads to another node than the one that asked")).into()
+                );
+            }
+            // An unknown node with a log may join only if its join was interrupted. It has never served in that case.
+            let was_interrupted = report.cluster_id.is_none()
+                && !report.members.is_empty()
+                && (!report.lists(node) || status.members().any(|(id, _)| report.lists(id)));
+            if status.member(node).is_none() && report.is_member && !was_interrupted {
+                return Err(ChangeError::NotEmpty(address));
+            }
+            self.add_member(address, &report, None).await
+        })
     }
 
     /// Adds the node at an address for an operator, optionally replacing a member. The node must be empty or have been
@@ -94,15 +97,17 @@ impl Membership {
     /// # Errors
     ///
     /// [`ChangeError`] if the node must not join, or the change was not completed.
-    pub async fn add(&self, address: String, replaces: Option<u64>) -> Result<(), ChangeError> {
-        let report = self.0.discovery.probe(&address).await?;
-        let is_former_member = report.cluster_id.is_some() && report.cluster_id == self.0.identity.cluster_id();
-        let is_known = self.status().member(report.node).is_some() || is_former_member;
-        if report.is_member && !is_known {
-            return Err(ChangeError::NotEmpty(address));
-        }
-        let _guard = self.lock().await?;
-        self.add_member(address, &report, replaces).await
+    pub fn add(&self, address: String, replaces: Option<u64>) -> BoxFuture<'_, Result<(), ChangeError>> {
+        Box::pin(async move {
+            let report = self.0.discovery.probe(&address).await?;
+            let is_former_member = report.cluster_id.is_some() && report.cluster_id == self.0.identity.cluster_id();
+            let is_known = self.status().member(report.node).is_some() || is_former_member;
+            if report.is_member && !is_known {
+                return Err(ChangeError::NotEmpty(address));
+            }
+            let _guard = self.lock().await?;
+            self.add_member(address, &report, replaces).await
+        })
     }
 
     /// Removes a member.
@@ -127,7 +132,7 @@ impl Membership {
     /// [`ChangeError`] if the removal is unsafe.
     pub async fn voters_without(&self, leaving: u64) -> Result<BTreeSet<u64>, ChangeError> {
         let status = self.status();
-        let voters: BTreeSet<u64> = status.voters.keys().copied().filter(|id| *id != leaving).collect();
+        let voters: BTreeSet<u64> = status.voters.keys().copied().filter(|id| *id != leaving).collect_tree();
         if voters.is_empty() {
             return Err(ChangeError::LastVoter);
         }
@@ -173,8 +178,8 @@ impl Membership {
         }
         tracing::info!(node, address = member.address, is_replica, ?replaced, "adding a node to the cluster");
         raft.add_learner(node, member, true).await?;
-        let before: BTreeSet<u64> = raft.status().voters.into_keys().collect();
-        let mut voters: BTreeSet<u64> = before.difference(&replaced).copied().collect();
+        let before: BTreeSet<u64> = raft.status().voters.into_keys().collect_tree();
+        let mut voters: BTreeSet<u64> = before.difference(&replaced).copied().collect_tree();
         if is_replica {
             voters.remove(&node);
         } else {
@@ -184,7 +189,7 @@ impl Membership {
             // A voter that becomes a replica stays in the cluster as a learner.
             raft.change_voters(voters, is_replica).await?;
         }
-        let stale: BTreeSet<u64> = raft.status().learners.into_keys().filter(|id| replaced.contains(id)).collect();
+        let stale: BTreeSet<u64> = raft.status().learners.into_keys().filter(|id| replaced.contains(id)).collect_tree();
         if stale.is_empty() { Ok(()) } else { Ok(raft.remove_learners(stale).await?) }
     }
 

@@ -10,6 +10,7 @@ use kubemq_raft::{Member, Mismatch};
 
 use super::survey::Survey;
 use super::{ClusterId, Contents, Report, Stage, Topology};
+use crate::types::collect::CollectTree as _;
 
 /// Why a node cannot continue on its data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -191,7 +192,7 @@ impl Situation<'_> {
         }
         let all = voters.iter().map(|(_, address, report)| (report.node, *address)).chain([(self.own.node, address)]);
         let members: BTreeMap<u64, Member> =
-            all.map(|(id, address)| (id, Member { address: address.into() })).collect();
+            all.map(|(id, address)| (id, Member { address: address.into() })).collect_tree();
         let has_every_node = self.topology.others().all(|(_, address)| survey.at(address).is_some());
         if members.len() <= voters.len() || !has_every_node {
             return Decision::Wait("two names refer to the same node".to_owned());

@@ -32,6 +32,7 @@ pub use self::report::{Contents, HEALTH_CORRUPT, HEALTH_MAY_HAVE_LOST_WRITES, Jo
 use self::routes::Routes;
 use crate::catalog::Catalog;
 use crate::replication::replica::Replica;
+use crate::types::collect::CollectTree as _;
 
 /// The configured nodes of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -208,7 +209,7 @@ impl Membership {
             Some(profile) => Some(profile.name),
             None => self.0.topology.name_at(address).map(str::to_owned),
         };
-        status.members().filter_map(|(id, member)| Some((id, name(id, &member.address)?))).collect()
+        status.members().filter_map(|(id, member)| Some((id, name(id, &member.address)?))).collect_tree()
     }
 
     /// Returns the settings in which the members differ.

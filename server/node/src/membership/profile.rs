@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::Catalog;
 use crate::replication::replica::Replica;
+use crate::types::collect::CollectTree as _;
 
 /// The kind of member document that holds a [`Profile`].
 pub(super) const DOCUMENT: &str = "profile";
@@ -44,7 +45,8 @@ pub(super) fn differences(catalog: &Catalog) -> Vec<Difference> {
             by_setting.entry(setting).or_default().insert(name.clone(), value);
         }
     }
-    let differing = by_setting.into_iter().filter(|(_, values)| values.values().collect::<BTreeSet<_>>().len() > 1);
+    let differing =
+        by_setting.into_iter().filter(|(_, values)| values.values().collect_tree::<BTreeSet<_>>().len() > 1);
     differing.map(|(setting, values)| Difference { setting, values }).collect()
 }
 

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use kubemq_broker::Kind;
 use kubemq_raft::{Error, Member, Status};
 use kubemq_runtime::{Clock, Instant, chain};
@@ -14,6 +15,7 @@ use super::startup::{MIN_LEADER_TENURE, RETRY_INTERVAL};
 use super::survey::Survey;
 use super::{Contents, JoinRequest, Membership, Report, Stage, Standing, Verdict};
 use crate::catalog::Catalog;
+use crate::types::collect::CollectTree as _;
 
 /// How long a member may hear nothing from a leader before it asks its peers. Also how often it checks that.
 const LEADER_SILENCE: Duration = Duration::from_secs(1);
@@ -33,21 +35,23 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(600);
 impl Membership {
     /// Makes this node a member and keeps it one. Returns only if the node cannot continue on its data directory; the
     /// caller must then stop it. The node serves no clients until this is polled.
-    pub async fn supervise(&self) -> Verdict {
-        let mut supervisor = Supervisor {
-            membership: self,
-            clock: &self.0.replica.runtime().clock,
-            was_admitted: false,
-            waiting: None,
-            resyncing_since: None,
-            leading_since: None,
-            silent_voters: BTreeSet::new(),
-        };
-        if let Some(verdict) = supervisor.check_directory().await {
-            return verdict;
-        }
-        self.update(|standing| *standing = Standing::default());
-        supervisor.stay_member().await
+    pub fn supervise(&self) -> BoxFuture<'_, Verdict> {
+        Box::pin(async move {
+            let mut supervisor = Supervisor {
+                membership: self,
+                clock: &self.0.replica.runtime().clock,
+                was_admitted: false,
+                waiting: None,
+                resyncing_since: None,
+                leading_since: None,
+                silent_voters: BTreeSet::new(),
+            };
+            if let Some(verdict) = supervisor.check_directory().await {
+                return verdict;
+            }
+            self.update(|standing| *standing = Standing::default());
+            supervisor.stay_member().await
+        })
     }
 
     /// Waits until the log lists this node under its configured address and role.
@@ -75,7 +79,7 @@ impl Membership {
         let status = self.status();
         let topology = &self.0.topology;
         let stored = status.members().map(|(_, member)| member.address.as_str());
-        let addresses = stored.chain(topology.others().map(|(_, address)| address)).map(str::to_owned).collect();
+        let addresses = stored.chain(topology.others().map(|(_, address)| address)).map(str::to_owned).collect_tree();
         let may_dial = |address: &str| address != topology.address() && self.0.routes.may_dial(address);
         // A member leaves other clusters alone, even if a peer runs on the directory of one.
         let is_relevant = |report: &Report| situation.is_alone() || situation.is_related(report);
@@ -163,7 +167,7 @@ impl<'a> Supervisor<'a> {
                     "all configured addresses differ from the stored ones, which will not be dialed"
                 );
                 let old = situation.own.members.iter().map(|(_, address)| address.clone());
-                routes.set_old(old.filter(|address| topology.name_at(address).is_none()).collect());
+                routes.set_old(old.filter(|address| topology.name_at(address).is_none()).collect_tree());
             }
         }
         let started = self.clock.now();
@@ -345,7 +349,7 @@ impl<'a> Supervisor<'a> {
         }
         let raft = self.membership.0.replica.raft();
         let others = status.voters.keys().copied().filter(|id| *id != status.node);
-        let silent: BTreeSet<u64> = others.filter(|id| !raft.responded_within(*id, VOTER_SILENCE)).collect();
+        let silent: BTreeSet<u64> = others.filter(|id| !raft.responded_within(*id, VOTER_SILENCE)).collect_tree();
         if !silent.is_subset(&self.silent_voters) {
             let names = self.membership.names();
             let name = |id: &u64| names.get(id).or(status.member(*id).map(|member| &member.address)).cloned();

@@ -13,6 +13,7 @@ use super::receive::RESPONSE_OVERHEAD_BYTES;
 use super::{AuditEvent, Error, Session, Unavailable, validate};
 use crate::pubsub::{ChannelCounters, OTHERS, Pattern, PubSub};
 use crate::types::access::Action;
+use crate::types::collect::CollectTree as _;
 
 /// A channel that was used within this time counts as active.
 const ACTIVITY_WINDOW: Duration = Duration::from_secs(60);
@@ -185,7 +186,7 @@ impl Session {
 
     /// Returns the counters of pub/sub channels, summed over all nodes. Wildcard patterns are left out.
     async fn pubsub_counters(&self, pattern: Pattern) -> BTreeMap<Box<str>, ChannelCounters> {
-        let mut counters = self.gateway.pubsub().channel_counters(pattern).into_iter().collect();
+        let mut counters = self.gateway.pubsub().channel_counters(pattern).into_iter().collect_tree();
         self.gateway.pubsub().add_remote_counters(self.gateway.replica().links(), pattern, &mut counters).await;
         counters.retain(|name, _| validate::channel_name(name).is_ok() && &**name != OTHERS);
         counters

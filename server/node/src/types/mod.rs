@@ -4,6 +4,7 @@ pub mod access;
 pub(crate) mod channel_counters;
 pub(crate) mod clients;
 pub mod codec;
+pub(crate) mod collect;
 pub mod connection;
 pub mod filter;
 pub mod log_limiter;

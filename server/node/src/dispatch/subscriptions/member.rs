@@ -102,7 +102,7 @@ impl Member {
             arrivals: DeliveryTracker::new(connection),
             cursor_generation,
             is_reset: AtomicBool::new(false),
-            on_reset: Default::default(),
+            on_reset: AtomicWaker::new(),
             is_remote: AtomicBool::new(false),
         }
     }

@@ -29,6 +29,7 @@ pub(crate) use self::resets::OpenedCursor;
 pub(crate) use self::spans::Span;
 use self::spans::Spans;
 use super::{Core, evicted};
+use crate::types::collect::CollectTree as _;
 use crate::types::connection::Connection;
 
 /// The number of checks after which events claimed under a previous leader are reassigned, if their member has not
@@ -481,7 +482,7 @@ impl ActiveSubscription {
             // The members that held these events did not rejoin.
             position.released.append(&mut position.claimed);
         }
-        let waiting: BTreeSet<u64> = self.waiting.iter().map(|(id, _)| *id).collect();
+        let waiting: BTreeSet<u64> = self.waiting.iter().map(|(id, _)| *id).collect_tree();
         for (id, member) in &self.members {
             let arrived = member.arrivals.delivered();
             let (events, bytes) =
