@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 /// Where a binding, a rule or a schedule is defined.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -71,10 +72,22 @@ pub struct NewBinding {
 }
 
 /// A test request. The target really executes it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct BindingTest {
     /// The request, as for `POST /bindings/request`.
-    pub payload: Value,
+    // It is kept as it was written, because encoding it again could change numbers.
+    #[cfg_attr(feature = "openapi", schema(value_type = Value))]
+    pub payload: Box<RawValue>,
+}
+
+/// One row for each binding on each node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct BindingRows {
+    /// The state and the masked configuration, as in `GET /bindings?scope=cluster`.
+    pub list: Vec<Value>,
+    /// The counters of the bindings that run, as in `GET /bindings/stats?scope=cluster`.
+    pub stats: Vec<Value>,
 }

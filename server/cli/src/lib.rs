@@ -10,6 +10,7 @@
 //! | `attach`, `browse`, `event_flags` | Subcommands and flags that they share |
 //! | [`jobs`], [`rules`], [`subscribers`], [`audit`], [`top`], [`contexts`], [`ping`] | The other commands |
 //! | [`channels`], `selection` | Listing channels and selecting messages, which other commands use too |
+//! | [`definitions`] | What the commands for rules, schedules and bindings share |
 //! | `session`, `reconnect`, `body` | A connected command, and the bodies that it sends |
 //! | [`client`], [`event_json`], `request_json`, `message_json` | The connections to a broker; how messages are printed |
 //! | [`queue_json`], [`flags`], [`output`] | The fields of queue messages; value parsers; output and exit codes |
@@ -21,6 +22,7 @@ mod browse;
 pub mod channels;
 pub mod client;
 pub mod contexts;
+pub mod definitions;
 mod event_flags;
 pub mod event_json;
 pub mod events;

@@ -7,7 +7,8 @@ use kubemq_api::{BindingOrigin, ChannelSettings, NewRule, Rule};
 use serde_json::{Value, json};
 
 use crate::client::Connection;
-use crate::management::{self, Management, Method, RequestError, encode};
+use crate::definitions::{self, Definition, Mode, ONLY_SHADOWED};
+use crate::management::{self, Management, RequestError, encode};
 use crate::output::{self, CommandOutcome, Failure};
 
 /// The kinds of channels that can have rules.
@@ -111,7 +112,7 @@ impl Rules {
         management::run(self.connection, async |broker| {
             match self.command {
                 RulesCommand::List { kind } => list(kind, broker).await?,
-                RulesCommand::Get(scope) => output::show(broker.output(), &broker.get::<Rule>(&scope.path()).await?)?,
+                RulesCommand::Get(scope) => scope.of(broker).show().await?,
                 RulesCommand::Set { scope, settings, dry_run } => scope.set(settings, dry_run, broker).await?,
                 RulesCommand::Unset { scope, names, dry_run } => scope.unset(&names, dry_run, broker).await?,
                 RulesCommand::Delete { scope, yes } => scope.delete(yes, broker).await?,
@@ -127,11 +128,7 @@ async fn list(kind: Option<String>, broker: &Management) -> Result<(), Failure> 
     let all: Vec<Rule> = broker.list(&format!("/api/v1/rules{query}"), usize::MAX).await?;
     let header = ["KIND", "PATTERN", "SOURCE", "STATE", "SETTINGS"];
     Ok(output::items(broker.output(), &all, &header, "there are no rules; see `kubemq rules set --help`", |rule| {
-        let source = match rule.source {
-            BindingOrigin::Api => "api",
-            BindingOrigin::File if rule.shadowed => "file (shadows api)",
-            BindingOrigin::File => "file",
-        };
+        let source = definitions::source(rule.source, rule.shadowed);
         [rule.kind.name(), &rule.pattern, source, &rule.status.state, &format_spec(&rule.spec)]
             .map(str::to_owned)
             .into()
@@ -149,12 +146,12 @@ async fn explain(kind: &str, channel: &str, broker: &Management) -> Result<(), F
 }
 
 impl Scope {
-    fn path(&self) -> String {
-        format!("/api/v1/rules/{}/{}", self.kind, encode(&self.pattern))
+    fn of<'a>(&self, broker: &'a Management) -> Definition<'a> {
+        Definition::new(broker, &format!("rules/{}", self.kind), &self.pattern)
     }
 
     async fn set(&self, settings: Vec<(String, Value)>, is_dry_run: bool, broker: &Management) -> Result<(), Failure> {
-        let before = match broker.get::<Rule>(&self.path()).await {
+        let before = match self.of(broker).get::<Rule>().await {
             Ok(rule) => rule,
             Err(RequestError::Rejected(problem)) if problem.status == 404 => Rule::default(),
             Err(error) => return Err(error.into()),
@@ -165,7 +162,7 @@ impl Scope {
     }
 
     async fn unset(&self, names: &[String], is_dry_run: bool, broker: &Management) -> Result<(), Failure> {
-        let before: Rule = broker.get(&self.path()).await?;
+        let before: Rule = self.of(broker).get().await?;
         let mut spec = before.spec.clone();
         if let Some(name) = names.iter().find(|name| !remove_from(&mut spec, name)) {
             let settings = format_spec(&before.spec);
@@ -179,7 +176,7 @@ impl Scope {
         if before.source == BindingOrigin::File && !before.spec.is_empty() {
             return Err(Failure::Failed(format!("the rule for {self} is in a node's configuration: change it there")));
         }
-        let (path, revision) = (format!("{}?dryRun={is_dry_run}", self.path()), Some(before.revision.unwrap_or(0)));
+        let mode = Mode { is_dry_run, revision: Some(before.revision.unwrap_or(0)) };
         let change = match before.revision {
             None => "created",
             Some(_) if spec.is_empty() => "deleted",
@@ -188,9 +185,9 @@ impl Scope {
         };
         let settings = if spec.is_empty() { "it has no settings left".to_owned() } else { format_spec(&spec) };
         let rule: Rule = if spec.is_empty() {
-            broker.send_if(Method::DELETE, &path, &json!({}), revision).await?
+            self.of(broker).delete(mode).await?
         } else {
-            broker.send_if(Method::PUT, &path, &NewRule { spec }, revision).await?
+            self.of(broker).put(&NewRule { spec }, mode).await?
         };
         let view = json!({"change": change, "dryRun": is_dry_run, "rule": rule});
         let remark = if is_dry_run { " (dry run)" } else { "" };
@@ -198,13 +195,13 @@ impl Scope {
     }
 
     async fn delete(&self, is_confirmed: bool, broker: &Management) -> Result<(), Failure> {
-        let rule: Rule = broker.send(Method::DELETE, &format!("{}?dryRun=true", self.path()), &json!({})).await?;
+        let rule: Rule = self.of(broker).delete(Mode::DRY_RUN).await?;
         let what = match rule.source {
             BindingOrigin::Api => format_spec(&rule.spec),
-            BindingOrigin::File => "only its unused definition; the one in a file stays".to_owned(),
+            BindingOrigin::File => ONLY_SHADOWED.to_owned(),
         };
         output::announce(&format!("This will delete the rule for {self} ({what})."), is_confirmed)?;
-        broker.send_if::<Rule>(Method::DELETE, &self.path(), &json!({}), rule.revision).await?;
+        self.of(broker).delete::<Rule>(Mode::at(rule.revision)).await?;
         let view = json!({"deleted": self.pattern, "kind": self.kind});
         Ok(output::result(broker.output(), &view, format_args!("{self} deleted"))?)
     }

@@ -11,8 +11,9 @@ use serde_json::json;
 
 use crate::body::{parse_tag, read_body};
 use crate::client::Connection;
+use crate::definitions::{self, Definition, Mode};
 use crate::flags::integer;
-use crate::management::{self, Management, Method, encode};
+use crate::management::{self, Management};
 use crate::output::{self, CommandOutcome, Failure, Format};
 
 /// Send messages at the times of a cron expression
@@ -113,9 +114,7 @@ impl Schedules {
         management::run(self.connection, async |broker| {
             match self.command.unwrap_or(SchedulesCommand::List) {
                 SchedulesCommand::List => list(&broker.list("/api/v1/schedules", usize::MAX).await?, broker.output())?,
-                SchedulesCommand::Show { name } => {
-                    output::show(broker.output(), &broker.get::<Schedule>(&path(&name)).await?)?;
-                }
+                SchedulesCommand::Show { name } => named(&name, broker).show().await?,
                 SchedulesCommand::Set(set) => set.run(broker).await?,
                 SchedulesCommand::Pause { name } => control(&name, "pause", broker).await?,
                 SchedulesCommand::Resume { name } => control(&name, "resume", broker).await?,
@@ -128,9 +127,8 @@ impl Schedules {
 
 impl Set {
     async fn run(&self, broker: &Management) -> Result<(), Failure> {
-        let (path, definition) =
-            (format!("{}?dryRun={}", path(&self.name), self.dry_run), NewSchedule { spec: self.spec()? });
-        let schedule: Schedule = broker.send(Method::PUT, &path, &definition).await?;
+        let mode = Mode { is_dry_run: self.dry_run, revision: None };
+        let schedule: Schedule = named(&self.name, broker).put(&NewSchedule { spec: self.spec()? }, mode).await?;
         let note = if self.dry_run { " This was a dry run." } else { "" };
         Ok(output::result(broker.output(), &schedule, format_args!("{}{note}", summary(&schedule)))?)
     }
@@ -163,19 +161,14 @@ impl Set {
     }
 }
 
-fn path(name: &str) -> String {
-    format!("/api/v1/schedules/{}", encode(name))
+fn named<'a>(name: &str, broker: &'a Management) -> Definition<'a> {
+    Definition::new(broker, "schedules", name)
 }
 
 fn list(schedules: &[Schedule], format: Format) -> std::io::Result<()> {
     let header = ["NAME", "STATE", "CRON", "ZONE", "CHANNEL", "LAST TICK", "NEXT TICK", "SOURCE", "ERROR"];
     output::items(format, schedules, &header, "there are no schedules", |schedule| {
         let Schedule { name, spec, source, shadowed, status, .. } = schedule;
-        let source = match source {
-            BindingOrigin::Api => "api",
-            BindingOrigin::File if *shadowed => "file (shadows api)",
-            BindingOrigin::File => "file",
-        };
         vec![
             name.clone(),
             state(status.state).to_owned(),
@@ -184,26 +177,25 @@ fn list(schedules: &[Schedule], format: Format) -> std::io::Result<()> {
             format!("{}/{}", spec.kind.name(), spec.channel),
             status.last_tick.clone().unwrap_or_default(),
             status.next_tick.clone().unwrap_or_default(),
-            source.to_owned(),
+            definitions::source(*source, *shadowed).to_owned(),
             status.error.clone().unwrap_or_default(),
         ]
     })
 }
 
 async fn control(name: &str, action: &str, broker: &Management) -> Result<(), Failure> {
-    let schedule: Schedule = broker.send(Method::POST, &format!("{}/{action}", path(name)), &json!({})).await?;
+    let schedule: Schedule = named(name, broker).post(action, &json!({})).await?;
     Ok(output::result(broker.output(), &schedule, summary(&schedule))?)
 }
 
 async fn delete(name: &str, is_confirmed: bool, broker: &Management) -> Result<(), Failure> {
-    let dry_run = format!("{}?dryRun=true", path(name));
-    let Schedule { spec, source, revision, .. } = broker.send(Method::DELETE, &dry_run, &json!({})).await?;
+    let Schedule { spec, source, revision, .. } = named(name, broker).delete(Mode::DRY_RUN).await?;
     let plan = match source {
         BindingOrigin::Api => format!("This will delete the schedule {name} ({} to {}).", spec.cron, spec.channel),
         BindingOrigin::File => format!("This will delete the unused definition of {name}; the one in a file stays."),
     };
     output::announce(&plan, is_confirmed)?;
-    broker.send_if::<Schedule>(Method::DELETE, &path(name), &json!({}), revision).await?;
+    named(name, broker).delete::<Schedule>(Mode::at(revision)).await?;
     Ok(output::result(broker.output(), &json!({"deleted": name}), format_args!("Schedule {name} is deleted."))?)
 }
 

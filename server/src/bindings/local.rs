@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kubemq_api::BindingRows;
 use kubemq_connectors::config::api::{self, ApiBinding, InvalidField, Spec};
 use kubemq_connectors::engine::Phase;
 use kubemq_connectors::{Binding, Engine};
@@ -142,6 +143,13 @@ impl LocalBindings {
     /// Returns whether a viewer may see a binding.
     pub(crate) fn is_visible(&self, name: &str, viewer: &Viewer) -> bool {
         viewer.may_see_binding(name, self.definitions().find(name))
+    }
+
+    /// Returns those rows of a report whose bindings a viewer may see.
+    pub(crate) fn visible_rows(&self, report: NodeBindings, viewer: &Viewer) -> BindingRows {
+        let is_visible = |row: &Value| self.is_visible(row["binding"].as_str().unwrap_or_default(), viewer);
+        let visible = |rows: Vec<Value>| rows.into_iter().filter(is_visible).collect();
+        BindingRows { list: visible(report.list), stats: visible(report.stats) }
     }
 
     /// Returns whether any member has a binding of this name, or the API has defined one.

@@ -3,12 +3,14 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use kubemq_api::{BindingRows, BindingTest};
 use kubemq_cli::client::Connection;
-use kubemq_cli::management::{self, Management, Method, encode};
+use kubemq_cli::definitions::Definition;
+use kubemq_cli::management::{self, Management, RequestError};
 use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
 use kubemq_connectors::describe::KindInfo;
+use kubemq_connectors::engine;
 use kubemq_drivers::catalog;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::settings;
@@ -18,6 +20,8 @@ mod define;
 
 /// The position of the column that `list` adds for a cluster. It follows the columns that scripts may count.
 const NODE_COLUMN: usize = 6;
+/// The statuses of a test request for which no target responded.
+const NOT_TRIED: [u16; 4] = [404, 409, 413, 504];
 
 /// Manage the bindings that connect channels to databases, caches and services
 #[derive(Debug, clap::Args)]
@@ -108,15 +112,14 @@ impl BindingsArguments {
         match command {
             BindingsCommand::Check { file } => match Configured::from_file(&file) {
                 Ok(bindings) => {
-                    let (file, problems) = (file.display().to_string(), crate::bindings::check(&bindings.all));
+                    let file = file.display().to_string();
+                    let problems = crate::bindings::check(&bindings.all);
                     let success = format!("{file}: {} bindings are valid", bindings.all.len());
                     output::finish(settings::conclude(&file, &bindings.warnings, &problems, &success, output))
                 }
                 Err(invalid) => settings::reject(&invalid, output),
             },
-            BindingsCommand::Kinds { reference: true, .. } => {
-                output::finish(print_line(catalog::reference().trim_end()))
-            }
+            BindingsCommand::Kinds { reference: true, .. } => output::finish(print_reference()),
             BindingsCommand::Kinds { kind, .. } => output::finish(kinds(kind.as_deref(), output)),
             command => {
                 management::run(connection, async |broker| command.execute(broker).await.map(|()| CommandOutcome::Done))
@@ -125,68 +128,69 @@ impl BindingsArguments {
     }
 }
 
-/// The body of `POST /bindings/request`.
-#[derive(serde::Serialize)]
-struct TargetRequest<'a> {
-    binding: &'a str,
-    /// Exactly as typed. Encoding it again could reorder keys or change numbers.
-    payload: &'a RawValue,
-}
-
 impl BindingsCommand {
-    /// Runs a subcommand that needs a running broker. Those that brokers without `/api/v1` support use its older routes.
+    /// Runs a subcommand that needs a running broker.
     async fn execute(&self, broker: &Management) -> Result<(), Failure> {
         match self {
-            Self::Show { name } => Ok(output::show(broker.output(), &broker.get::<Value>(&path(name)).await?)?),
+            Self::Show { name } => named(name, broker).show().await,
             Self::Apply { file, dry_run } => define::apply(&define::read(file)?, *dry_run, broker).await,
             Self::Delete { names, yes } => define::delete(names, *yes, broker).await,
-            Self::Try { name, request } => {
-                let payload = serde_json::from_str(request)
-                    .map_err(|error| Failure::Usage(format!("the request is not valid JSON: {error}")))?;
-                let request = TargetRequest { binding: name, payload };
-                let response: Value = broker.send(Method::POST, "/bindings/request", &request).await?;
-                output::show(broker.output(), &response)?;
-                let error = response["error"].as_str().filter(|error| !error.is_empty());
-                error.map_or(Ok(()), |error| Err(Failure::Failed(error.to_owned())))
-            }
-            Self::Pause { name } | Self::Resume { name } => {
-                let action = if matches!(self, Self::Pause { .. }) { "pause" } else { "resume" };
-                let path = format!("/bindings/{}/{action}", encode(name));
-                let response: Value = broker.send(Method::POST, &path, &json!({})).await?;
-                Ok(output::result(broker.output(), &response, format_args!("{name} is {action}d"))?)
-            }
-            Self::List | Self::Check { .. } | Self::Kinds { .. } => {
-                let bindings = broker.get("/bindings?scope=cluster").await?;
-                list(&bindings, &broker.get("/bindings/stats?scope=cluster").await?, broker.output()).map(drop)
-            }
+            Self::Try { name, request } => try_request(name, request, broker).await,
+            Self::Pause { name } => control(name, "pause", broker).await,
+            Self::Resume { name } => control(name, "resume", broker).await,
+            Self::List | Self::Check { .. } | Self::Kinds { .. } => Ok(list(&rows(broker).await?, broker.output())?),
         }
     }
 }
 
-/// Returns the path of a binding in the API.
-fn path(name: &str) -> String {
-    format!("/api/v1/bindings/{}", encode(name))
+fn named<'a>(name: &str, broker: &'a Management) -> Definition<'a> {
+    Definition::new(broker, "bindings", name)
 }
 
-fn print_line(text: &str) -> Result<CommandOutcome, Failure> {
-    output::line(text)?;
-    Ok(CommandOutcome::Done)
+async fn try_request(name: &str, request: &str, broker: &Management) -> Result<(), Failure> {
+    let payload = serde_json::from_str(request)
+        .map_err(|error| Failure::Usage(format!("the request is not valid JSON: {error}")))?;
+    let response = match named(name, broker).post("try", &BindingTest { payload }).await {
+        // A request that reached no target is printed in the same form as one that failed there.
+        Err(RequestError::Rejected(problem)) if NOT_TRIED.contains(&problem.status) => {
+            engine::error_response(&problem.detail)
+        }
+        response => response?,
+    };
+    output::show(broker.output(), &response)?;
+    let error = response["error"].as_str().filter(|error| !error.is_empty());
+    error.map_or(Ok(()), |error| Err(Failure::Failed(error.to_owned())))
 }
 
-fn list(bindings: &Value, stats: &Value, format: Format) -> Result<CommandOutcome, Failure> {
-    if format == Format::Json {
-        output::json(bindings)?;
-        return Ok(CommandOutcome::Done);
+async fn control(name: &str, action: &str, broker: &Management) -> Result<(), Failure> {
+    named(name, broker).post::<Value>(action, &json!({})).await?;
+    let view = json!({"binding": name, "paused": action == "pause"});
+    Ok(output::result(broker.output(), &view, format_args!("{name} is {action}d"))?)
+}
+
+async fn rows(broker: &Management) -> Result<BindingRows, RequestError> {
+    match broker.get("/api/v1/binding-rows").await {
+        // Version 0.3.0 has these rows only outside `/api/v1`.
+        Err(RequestError::Rejected(problem)) if problem.status == 404 => Ok(BindingRows {
+            list: broker.get("/bindings?scope=cluster").await?,
+            stats: broker.get("/bindings/stats?scope=cluster").await?,
+        }),
+        rows => rows,
     }
-    let (bindings, stats) = (bindings.as_array().map_or(&[][..], Vec::as_slice), stats.as_array());
+}
+
+fn list(BindingRows { list: bindings, stats }: &BindingRows, format: Format) -> std::io::Result<()> {
+    if format == Format::Json {
+        return output::json(bindings);
+    }
     if bindings.is_empty() {
-        return print_line("there are no bindings; `kubemq bindings kinds` lists the available sources and targets");
+        return output::line("there are no bindings; `kubemq bindings kinds` lists the available sources and targets");
     }
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let is_cluster = bindings.iter().any(|binding| binding["node"].is_string());
     let rows = bindings.iter().map(|binding| {
         let is_own = |other: &&Value| ["binding", "node"].iter().all(|key| other[key] == binding[key]);
-        let own = stats.and_then(|all| all.iter().find(is_own));
+        let own = stats.iter().find(is_own);
         let number = |name: &str| own.map_or(0, |own| own[name].as_u64().unwrap_or(0)).to_string();
         let mut row = vec![
             text(&binding["binding"]),
@@ -206,7 +210,11 @@ fn list(bindings: &Value, stats: &Value, format: Format) -> Result<CommandOutcom
     if is_cluster {
         header.insert(NODE_COLUMN, "NODE");
     }
-    output::table(&header, &rows.collect::<Vec<_>>())?;
+    output::table(&header, &rows.collect::<Vec<_>>())
+}
+
+fn print_reference() -> Result<CommandOutcome, Failure> {
+    output::line(catalog::reference().trim_end())?;
     Ok(CommandOutcome::Done)
 }
 

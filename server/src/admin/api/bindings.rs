@@ -5,7 +5,9 @@
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use kubemq_api::{Binding, BindingOrigin, BindingStatus, BindingTest, DryRunQuery, NewBinding, Page, PageQuery};
+use kubemq_api::{
+    Binding, BindingOrigin, BindingRows, BindingStatus, BindingTest, DryRunQuery, NewBinding, Page, PageQuery,
+};
 use kubemq_broker::Documents;
 use kubemq_broker::limits::MAX_DOCUMENT_BYTES;
 use kubemq_connectors::config::api::InvalidField;
@@ -27,6 +29,7 @@ use crate::bindings::{LocalBindings, PauseError, TryError};
 pub(super) fn routes() -> Routes {
     routes! {
         get "/bindings" => list_bindings,
+        get "/binding-rows" => list_binding_rows,
         get "/bindings/{name}" => get_binding,
         put "/bindings/{name}" => put_binding,
         delete "/bindings/{name}" => delete_binding,
@@ -57,6 +60,20 @@ async fn list_bindings(call: Call, Query(query): Query<PageQuery>) -> Result<Jso
     let Page { items, stale, missing, .. } = visible(&call).await?;
     items.into_iter().for_each(|binding| pager.offer(binding.name.clone(), binding));
     Ok(Json(Page { stale, missing, ..pager.finish() }))
+}
+
+/// Lists each binding once for every node that has it, with its state and counters there.
+#[cfg_attr(test, utoipa::path(
+    get,
+    path = "/binding-rows",
+    tag = "bindings",
+    security(("token" = ["view"])),
+    responses((status = OK, body = BindingRows)),
+))]
+async fn list_binding_rows(call: Call) -> Result<Json<BindingRows>, Problem> {
+    let local = local(&call)?;
+    let report = local.report_of_all(call.shared.handles.members.get()).await;
+    Ok(Json(local.visible_rows(report, &access::viewer(&call.shared, &call.parts))))
 }
 
 /// Returns a binding.
@@ -201,17 +218,15 @@ async fn try_binding(
     Json(BindingTest { payload }): Json<BindingTest>,
 ) -> Result<Json<Value>, Problem> {
     access::require_binding_right(&call.shared, &call.parts, &name)?;
-    Ok(Json(
-        local(&call)?
-            .try_request(&call.session, &name, &payload.to_string(), call.shared.handles.members.get())
-            .await?,
-    ))
+    let members = call.shared.handles.members.get();
+    Ok(Json(local(&call)?.try_request(&call.session, &name, payload.get(), members).await?))
 }
 
 async fn set_paused(call: &Call, name: &str, is_paused: bool) -> Result<Binding, Problem> {
     access::require_binding_right(&call.shared, &call.parts, name)?;
     local(call)?.pause(&call.session, name, is_paused, call.shared.handles.members.get()).await?;
-    find(call, name).await
+    // The change is made, even if the binding is gone and left only its pause, or if the caller may not see it.
+    Ok(find(call, name).await.unwrap_or_else(|_| Binding { name: name.to_owned(), ..Binding::default() }))
 }
 
 fn local(call: &Call) -> Result<&LocalBindings, Problem> {

@@ -4,12 +4,13 @@ use std::io::Read as _;
 use std::path::Path;
 
 use kubemq_api::{Binding, BindingOrigin, NewBinding};
-use kubemq_cli::management::{Management, Method, RequestError};
+use kubemq_cli::definitions::{Mode, ONLY_SHADOWED};
+use kubemq_cli::management::{Management, RequestError};
 use kubemq_cli::output::{self, Failure, Progress, units};
 use kubemq_schema::{Entry, Tree, file};
 use serde_json::{Map, Value, json};
 
-use super::path;
+use super::named;
 
 /// Reads the definitions in a bindings file, with their names. References are left for the broker to judge.
 pub(super) fn read(path: &Path) -> Result<Vec<(String, NewBinding)>, Failure> {
@@ -57,10 +58,12 @@ fn to_json(tree: &Tree) -> Result<Value, String> {
 /// Creates or replaces the bindings, once the broker has accepted all of them in a dry run.
 pub(super) async fn apply(all: &[(String, NewBinding)], is_dry_run: bool, broker: &Management) -> Result<(), Failure> {
     let existing: Vec<Binding> = broker.list("/api/v1/bindings", usize::MAX).await?;
-    let (mut progress, mut checked, mut rejected) = (Progress::default(), Vec::new(), 0);
+    let mut progress = Progress::default();
+    let mut checked = Vec::new();
+    let mut rejected = 0;
     for (index, (name, definition)) in all.iter().enumerate() {
         progress.show(format_args!("checking {name} ({} of {})", index + 1, all.len()));
-        let result = broker.send::<Binding>(Method::PUT, &format!("{}?dryRun=true", path(name)), definition).await;
+        let result = named(name, broker).put::<Binding>(definition, Mode::DRY_RUN).await;
         progress.clear();
         match result {
             Ok(binding) => checked.push(binding),
@@ -82,7 +85,7 @@ pub(super) async fn apply(all: &[(String, NewBinding)], is_dry_run: bool, broker
             Some(_) => "changed",
         };
         progress.show(format_args!("applying {name} ({} of {})", index + 1, all.len()));
-        let binding = if is_dry_run { checked } else { broker.send(Method::PUT, &path(name), definition).await? };
+        let binding = if is_dry_run { checked } else { named(name, broker).put(definition, Mode::at(None)).await? };
         progress.clear();
         let state = if is_dry_run { "dry run" } else { &binding.status.state };
         let reason = binding.status.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
@@ -96,18 +99,18 @@ pub(super) async fn apply(all: &[(String, NewBinding)], is_dry_run: bool, broker
 pub(super) async fn delete(names: &[String], is_confirmed: bool, broker: &Management) -> Result<(), Failure> {
     let mut plan = format!("This will delete {}:", units::count(names.len() as u64, "binding"));
     for name in names {
-        let binding: Binding = broker.send(Method::DELETE, &format!("{}?dryRun=true", path(name)), &json!({})).await?;
+        let binding: Binding = named(name, broker).delete(Mode::DRY_RUN).await?;
         let status = binding.status;
         plan += &match binding.source {
             BindingOrigin::Api => {
                 format!("\n  {name} ({} to {}, {})", status.source_kind, status.target_kind, status.state)
             }
-            BindingOrigin::File => format!("\n  {name} (only its unused definition; the one in a file stays)"),
+            BindingOrigin::File => format!("\n  {name} ({ONLY_SHADOWED})"),
         };
     }
     output::announce(&plan, is_confirmed)?;
     for name in names {
-        broker.send::<Binding>(Method::DELETE, &path(name), &json!({})).await?;
+        named(name, broker).delete::<Binding>(Mode::at(None)).await?;
         output::result(broker.output(), &json!({"deleted": name}), format_args!("{name} deleted"))?;
     }
     Ok(())

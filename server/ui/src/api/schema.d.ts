@@ -34,6 +34,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/binding-rows": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists each binding once for every node that has it, with its state and counters there. */
+        get: operations["list_binding_rows"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/bindings": {
         parameters: {
             query?: never;
@@ -614,6 +631,13 @@ export interface components {
          * @enum {string}
          */
         BindingOrigin: "file" | "api";
+        /** @description One row for each binding on each node. */
+        BindingRows: {
+            /** @description The state and the masked configuration, as in `GET /bindings?scope=cluster`. */
+            list: unknown[];
+            /** @description The counters of the bindings that run, as in `GET /bindings/stats?scope=cluster`. */
+            stats: unknown[];
+        };
         /** @description What a binding is doing. */
         BindingStatus: {
             /**
@@ -1900,6 +1924,34 @@ export interface operations {
                 };
                 content: {
                     "application/octet-stream": unknown;
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_binding_rows: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BindingRows"];
                 };
             };
             /** @description The request failed. */

@@ -1,0 +1,89 @@
+//! What the commands for rules, schedules and bindings have in common.
+
+use kubemq_api::BindingOrigin;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::management::{Management, Method, RequestError, encode};
+use crate::output::{self, Failure};
+
+/// Describes the deletion of a definition that a file shadows.
+pub const ONLY_SHADOWED: &str = "only its unused definition; the one in a file stays";
+
+/// One rule, schedule or binding of a broker. It need not exist. Each method fails as [`Management::get`] does.
+pub struct Definition<'a> {
+    broker: &'a Management,
+    path: String,
+}
+
+#[expect(clippy::missing_errors_doc, reason = "the type's documentation covers all methods")]
+impl<'a> Definition<'a> {
+    /// Names a definition in a list of the API, such as `schedules` or `rules/queues`.
+    #[must_use]
+    pub fn new(broker: &'a Management, list: &str, name: &str) -> Self {
+        Self { broker, path: format!("/api/v1/{list}/{}", encode(name)) }
+    }
+
+    pub(crate) async fn get<T: DeserializeOwned>(&self) -> Result<T, RequestError> {
+        self.broker.get(&self.path).await
+    }
+
+    /// Prints it as JSON.
+    pub async fn show(&self) -> Result<(), Failure> {
+        Ok(output::show(self.broker.output(), &self.get::<Value>().await?)?)
+    }
+
+    /// Creates or replaces it.
+    pub async fn put<T: DeserializeOwned>(&self, body: &impl Serialize, mode: Mode) -> Result<T, RequestError> {
+        self.change(Method::PUT, body, mode).await
+    }
+
+    /// Deletes it, and returns it as it was.
+    pub async fn delete<T: DeserializeOwned>(&self, mode: Mode) -> Result<T, RequestError> {
+        self.change(Method::DELETE, &json!({}), mode).await
+    }
+
+    /// Requests an action, such as `pause`.
+    pub async fn post<T: DeserializeOwned>(&self, action: &str, body: &impl Serialize) -> Result<T, RequestError> {
+        self.broker.send(Method::POST, &format!("{}/{action}", self.path), body).await
+    }
+
+    async fn change<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        body: &impl Serialize,
+        mode: Mode,
+    ) -> Result<T, RequestError> {
+        self.broker.send_if(method, &format!("{}?dryRun={}", self.path, mode.is_dry_run), body, mode.revision).await
+    }
+}
+
+/// How a change is made.
+#[derive(Clone, Copy, Debug)]
+pub struct Mode {
+    /// Whether the broker only checks it.
+    pub is_dry_run: bool,
+    /// The revision that the definition must still have, where 0 means that it must not exist.
+    pub revision: Option<u64>,
+}
+
+impl Mode {
+    /// Only checks the change.
+    pub const DRY_RUN: Self = Self { is_dry_run: true, revision: None };
+
+    /// Makes the change, provided that the definition still has this revision if there is one.
+    #[must_use]
+    pub fn at(revision: Option<u64>) -> Self {
+        Self { is_dry_run: false, revision }
+    }
+}
+
+/// Returns the `SOURCE` column of a list.
+pub(crate) fn source(origin: BindingOrigin, is_shadowed: bool) -> &'static str {
+    match origin {
+        BindingOrigin::Api => "api",
+        BindingOrigin::File if is_shadowed => "file (shadows api)",
+        BindingOrigin::File => "file",
+    }
+}
