@@ -17,7 +17,6 @@ pub struct Definition<'a> {
     path: String,
 }
 
-#[expect(clippy::missing_errors_doc, reason = "the type's documentation covers all methods")]
 impl<'a> Definition<'a> {
     /// Names a definition in a list of the API, such as `schedules` or `rules/queues`.
     #[must_use]

@@ -11,7 +11,8 @@
 //! |---|---|
 //! | `start` | [`Management`]: starts a node together with this crate's background tasks |
 //! | [`backup`], [`jobs`] | Backups and recovery; redriving, moving or deleting the matching messages of a queue |
-//! | [`rules`], [`schedules`] | Listing and changing channel rules; messages that are sent at set times |
+//! | [`rules`], [`schedules`] | Channel rules; messages that are sent at set times |
+//! | [`definitions`] | What rules, schedules and bindings share: files, the API, shadowing and comparison |
 //! | [`browse`], [`inventory`], [`offsets`] | Reading messages; the cluster's channels and clients; resetting offsets |
 //! | [`audit`], [`scan`] | Writing audit records; bounded searches in this node's log |
 //! | [`state`] | Reads this node's copy of the replicated state |
@@ -20,6 +21,7 @@
 pub mod audit;
 pub mod backup;
 pub mod browse;
+pub mod definitions;
 mod error;
 pub mod inventory;
 pub mod jobs;

@@ -1,204 +1,145 @@
-//! Listing and changing channel rules.
+//! Channel rules as [definitions](crate::definitions). A rule's name is `KIND/PATTERN`.
 //!
-//! A rule from the API is a catalog document. A rule for the same kind and pattern in any member's configuration file
-//! shadows it, and is never changed from here.
+//! The node itself holds the rules that are in force, because every send needs them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use kubemq_broker::Kind;
-use kubemq_broker::limits::MAX_DOCUMENT_BYTES;
-use kubemq_node::catalog::Catalog;
-use kubemq_node::maintenance::shared_rules::rules_of_members;
-use kubemq_node::session::{Error, Gateway, Session};
-use kubemq_node::types::rules::Rule;
+use kubemq_broker::RULES_LEVEL;
+use kubemq_node::replication::replica::Replica;
+use kubemq_node::session::Session;
+use kubemq_node::types::rules::{DOCUMENT_PREFIX, Rule};
+use serde::Deserialize as _;
+use serde_json::json;
 
-use crate::audit::{self, AuditEvent};
-use crate::error::ManagementError;
+use crate::definitions::{Definitions, Kind, Origin};
 use crate::state::catch_up;
 
 /// The max number of rules in the catalog. Each change of one makes every node check all of them again.
 pub const MAX_STORED_RULES: usize = 1000;
+/// How often a difference between the members' files is checked for the log.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A document is a rule's settings. A summary has the whole rules, because the leader applies other members' too.
+pub const RULES: Kind = Kind {
+    noun: "rule",
+    prefix: DOCUMENT_PREFIX,
+    pauses: None,
+    progress: None,
+    level: RULES_LEVEL,
+    max_stored: MAX_STORED_RULES,
+    advice_at_limit: "cover several channels with a pattern",
+    read_summary: |summary| {
+        Some(Vec::<Rule>::deserialize(summary).ok()?.iter().map(|rule| (name_of(rule), json!(rule))).collect())
+    },
+    audit: |event, spec| event.with("spec", spec),
+};
 
 /// A rule and where it is defined.
 #[derive(Clone, Debug)]
 pub struct RuleView {
     /// The rule: that of a file, if one has it.
     pub rule: Rule,
-    /// Whether a member's configuration file has it.
-    pub is_in_file: bool,
+    /// Where it comes from.
+    pub origin: Origin,
     /// Whether the members' files disagree about it.
     pub differs: bool,
-    /// The revision of the catalog's rule for this kind and pattern, if there is one.
-    pub revision: Option<u64>,
 }
 
-/// An admin's permission to change the rule for one kind and pattern.
-pub struct RuleChange<'a> {
-    session: &'a Session,
-    document: String,
-    stored_rules: usize,
-    /// The rule as it is now, if it exists.
-    pub current: Option<RuleView>,
+pub(crate) fn definitions(replica: &Replica) -> Definitions {
+    let rules = replica.rules().clone();
+    Definitions::new(&RULES, replica, move || json!(rules.current().file_rules()))
 }
 
-/// Returns the rules of all members, by kind and pattern.
-fn all_views(gateway: &Gateway) -> BTreeMap<(Kind, String), RuleView> {
-    let sets = rules_of_members(gateway.replica());
-    let mut views = BTreeMap::new();
-    let scope = |rule: &Rule| (rule.kind(), rule.pattern().to_owned());
-    for rule in sets.iter().flat_map(|set| set.file_rules()) {
-        views.entry(scope(rule)).or_insert_with(|| {
-            let differs = sets.len() > 1 && !sets.iter().all(|set| set.file_rules().contains(rule));
-            RuleView { rule: rule.clone(), is_in_file: true, differs, revision: None }
-        });
-    }
-    for (rule, revision) in sets.iter().take(1).flat_map(|own| own.stored_rules()) {
-        let stored = || RuleView { rule: rule.clone(), is_in_file: false, differs: false, revision: None };
-        views.entry(scope(rule)).or_insert_with(stored).revision = Some(*revision);
-    }
-    views
+fn name_of(rule: &Rule) -> String {
+    format!("{}/{}", rule.kind().name(), rule.pattern())
 }
 
 /// Returns the rules whose patterns the caller could see as the names of channels, and whether the list is stale.
-pub async fn list(session: &Session) -> (Vec<RuleView>, bool) {
+pub async fn list(rules: &Definitions, session: &Session) -> (BTreeMap<String, RuleView>, bool) {
     let is_stale = !catch_up(session.gateway()).await;
-    let views = all_views(session.gateway()).into_values();
-    (views.filter(|view| session.may_see(view.rule.kind(), view.rule.pattern())).collect(), is_stale)
+    let view = rules.view();
+    let current = session.gateway().replica().rules().current();
+    let in_files = view.names().into_iter().filter_map(|name| Rule::deserialize(view.entry(name)?).ok());
+    let mut all = BTreeMap::new();
+    // A file's rule comes later, and so replaces the stored one that it shadows.
+    for rule in current.stored_rules().iter().cloned().chain(in_files) {
+        if session.may_see(rule.kind(), rule.pattern()) {
+            let name = name_of(&rule);
+            let differs = !view.members_that_differ_on(&name).is_empty();
+            let origin = view.origin(&name);
+            all.insert(name, RuleView { rule, origin, differs });
+        }
+    }
+    (all, is_stale)
 }
 
-/// Begins a change of the rule for a kind and a pattern, on the cluster's current rules.
-///
-/// # Errors
-///
-/// If the caller is not an admin, there is no leader, or not all members are upgraded.
-pub async fn change<'a>(session: &'a Session, kind: Kind, pattern: &str) -> Result<RuleChange<'a>, ManagementError> {
-    session.require_admin()?;
-    let replica = session.gateway().replica();
-    replica.read(|_| ()).await?;
-    if !replica.rules().are_supported() {
-        return Err(Error::RulesNotSupported.into());
-    }
-    Ok(RuleChange {
-        session,
-        document: Rule::document_name(kind, pattern),
-        stored_rules: replica.rules().current().stored_rules().len(),
-        current: all_views(session.gateway()).remove(&(kind, pattern.to_owned())),
-    })
-}
-
-impl RuleChange<'_> {
-    /// Returns the revision of the rule in the catalog, or 0 if there is none.
-    #[must_use]
-    pub fn revision(&self) -> u64 {
-        self.current.as_ref().and_then(|view| view.revision).unwrap_or(0)
-    }
-
-    /// Checks that `rule`, which has this change's kind and pattern, could be stored.
-    ///
-    /// # Errors
-    ///
-    /// If a file has the rule, or a limit is reached.
-    pub fn check_put(&self, rule: &Rule) -> Result<(), ManagementError> {
-        match &self.current {
-            Some(view) if view.is_in_file => return Err(defined_in_a_file(&view.rule)),
-            None if self.stored_rules >= MAX_STORED_RULES => {
-                return Err(ManagementError::Conflict(format!(
-                    "there are already {MAX_STORED_RULES} rules from the API: delete one, or cover several channels \
-                     with a pattern"
-                )));
+/// Keeps this node's file published and logs differences, until the node stops.
+pub(crate) async fn publish_and_compare(rules: Definitions, replica: Replica) {
+    let publish = async {
+        loop {
+            let current = replica.rules().current();
+            tokio::select! {
+                biased;
+                () = replica.rules().replaced(&current) => {}
+                () = rules.publish_current_file() => {}
             }
-            _ => {}
         }
-        if serde_json::to_vec(rule.spec()).is_ok_and(|json| json.len() > MAX_DOCUMENT_BYTES) {
-            return Err(ManagementError::invalid("/spec", format!("is larger than {MAX_DOCUMENT_BYTES} bytes")));
+    };
+    let compare = async {
+        let mut logged = Vec::new();
+        loop {
+            replica.runtime().clock.sleep(CHECK_INTERVAL).await;
+            let members = rules.view().members_that_differ();
+            if !members.is_empty() && members != logged {
+                tracing::warn!(
+                    ?members,
+                    "other members have different `channels` rules in their configuration files, so messages are \
+                     treated differently depending on the node; give all members the same rules"
+                );
+            }
+            logged = members;
         }
-        Ok(())
-    }
-
-    /// Stores a rule unless it is unchanged, and returns its revision. With `expected`, the stored rule must still have
-    /// that revision, where 0 means that there must be none.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::check_put`], and if nothing was written or the outcome is unknown.
-    pub async fn put(&self, rule: &Rule, expected: Option<u64>) -> Result<u64, ManagementError> {
-        self.check_put(rule)?;
-        let action = match &self.current {
-            Some(view) if view.rule == *rule => return Ok(self.revision()),
-            Some(_) => "rule.update",
-            None => "rule.create",
-        };
-        let event = AuditEvent::new(action, &self.document).with("spec", rule.spec());
-        audit::put_document(self.session, &self.document, expected, Some(rule.spec()), event).await?;
-        Ok(Catalog::new(self.session.gateway().replica()).documents().revision(&self.document))
-    }
-
-    /// Checks that the rule could be deleted, and returns it.
-    ///
-    /// # Errors
-    ///
-    /// If it does not exist, or only a file has it.
-    pub fn check_delete(&self) -> Result<&RuleView, ManagementError> {
-        match &self.current {
-            Some(view) if view.revision.is_some() => Ok(view),
-            Some(view) => Err(defined_in_a_file(&view.rule)),
-            None => Err(ManagementError::NotFound("there is no rule for this kind and pattern".to_owned())),
-        }
-    }
-
-    /// Deletes the rule from the catalog, also if a file shadows it. `expected` is as for [`Self::put`].
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::check_delete`], and if nothing was written or the outcome is unknown.
-    pub async fn delete(&self, expected: Option<u64>) -> Result<(), ManagementError> {
-        self.check_delete()?;
-        let event = AuditEvent::new("rule.delete", &self.document);
-        Ok(audit::put_document::<()>(self.session, &self.document, expected, None, event).await?)
-    }
-}
-
-fn defined_in_a_file(rule: &Rule) -> ManagementError {
-    let kind = rule.kind().name();
-    let pattern = rule.pattern();
-    ManagementError::Conflict(format!("the rule for {kind} {pattern} is in a node's configuration: change it there"))
+    };
+    tokio::join!(publish, compare);
 }
 
 #[cfg(test)]
 mod tests {
     use futures_util::future::try_join_all;
     use kubemq_broker::CATALOG_LEVEL;
+    use kubemq_broker::limits::MAX_DOCUMENT_BYTES;
+    use kubemq_node::catalog::Catalog;
     use kubemq_node::node::{Node, Options};
-    use kubemq_node::session::{Caller, Role};
+    use kubemq_node::session::{Caller, Error, Role};
     use kubemq_storage::fs::MemoryDisk;
-    use serde_json::json;
+    use serde_json::Value;
 
     use super::*;
+    use crate::ManagementError;
     use crate::start::tests::{options, start, start_with};
 
     fn admin(node: &Node) -> Session {
         node.gateway().session(Caller { role: Role::Admin, ..Caller::default() })
     }
 
-    fn rule(pattern: &str, tag: &str) -> Rule {
-        let spec = json!({"orderBy": format!("tags.{tag}")});
-        Rule::new("queues", pattern, spec.as_object().unwrap().clone()).unwrap()
+    fn spec(tag: &str) -> Value {
+        json!({"orderBy": format!("tags.{tag}")})
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_number_and_size_of_stored_rules_are_limited() {
-        let (node, _) = start(&MemoryDisk::default()).await;
+        let (node, management) = start(&MemoryDisk::default()).await;
         let session = admin(&node);
         let catalog = Catalog::new(node.replica());
-        let first = rule("0", "k");
-        let names: Vec<String> =
-            (1..MAX_STORED_RULES).map(|n| Rule::document_name(Kind::Queue, &n.to_string())).collect();
-        try_join_all(names.iter().map(|name| catalog.put(name, None, Some(first.spec())))).await.unwrap();
-        let put = async |rule: Rule| change(&session, Kind::Queue, rule.pattern()).await?.put(&rule, None).await;
-        put(first).await.unwrap();
-        put(rule("0", "other")).await.expect("a rule can still be replaced");
-        assert!(matches!(put(rule("more", "k")).await, Err(ManagementError::Conflict(_))));
-        let large = put(rule("0", &"k".repeat(MAX_DOCUMENT_BYTES))).await;
+        let small = spec("k");
+        let keys: Vec<String> = (1..MAX_STORED_RULES).map(|number| RULES.key(&format!("queues/{number}"))).collect();
+        try_join_all(keys.iter().map(|key| catalog.put(key, None, Some(&small)))).await.unwrap();
+        let put = async |name: &str, tag: &str| management.rules.put(&session, name, &spec(tag), None).await;
+        put("queues/0", "k").await.unwrap();
+        put("queues/0", "other").await.expect("a rule can still be replaced");
+        assert!(matches!(put("queues/more", "k").await, Err(ManagementError::Conflict(_))));
+        let large = put("queues/0", &"k".repeat(MAX_DOCUMENT_BYTES)).await;
         assert!(matches!(large, Err(ManagementError::Invalid { field: "/spec", .. })));
         node.stop().await;
     }
@@ -208,7 +149,7 @@ mod tests {
         let (node, _) =
             start_with(Options { protocol: CATALOG_LEVEL, ..options() }, Default::default(), &MemoryDisk::default())
                 .await;
-        let error = change(&admin(&node), Kind::Queue, "q").await.err();
+        let error = RULES.begin_change(&admin(&node)).await.err();
         assert_eq!(error, Some(Error::RulesNotSupported.into()));
         node.stop().await;
     }

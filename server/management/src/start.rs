@@ -6,8 +6,10 @@ use kubemq_node::node::{ExtraTasks, Node, OpenedNode, StartError};
 use kubemq_node::types::access::Access;
 
 use crate::browse::Browser;
+use crate::definitions::Definitions;
 use crate::inventory::ReportCache;
 use crate::jobs::run_jobs;
+use crate::rules;
 use crate::scan::Scanner;
 use crate::schedules::{Schedule, Schedules};
 
@@ -16,7 +18,7 @@ use crate::schedules::{Schedule, Schedules};
 pub struct Options {
     /// The access policy that the creators of jobs are subject to while their jobs run.
     pub access: Access,
-    /// The schedules of the configuration file at start-up. See [`Schedules::set_file_schedules`] for later changes.
+    /// The schedules of the configuration file at start-up. See [`Schedules::file`] for later changes.
     pub schedules: Vec<Schedule>,
 }
 
@@ -29,6 +31,8 @@ pub struct Management {
     pub browser: Browser,
     /// Collects what the nodes report about their channels and clients.
     pub reports: ReportCache,
+    /// The channel rules.
+    pub rules: Definitions,
     /// The schedules.
     pub schedules: Schedules,
 }
@@ -41,17 +45,21 @@ impl Management {
     /// As [`OpenedNode::start`].
     pub fn start(node: OpenedNode, options: Options) -> BoxFuture<'static, Result<(Node, Self), StartError>> {
         let gateway = node.gateway().clone();
+        let rules = rules::definitions(gateway.replica());
         let schedules = Schedules::new(gateway.clone(), options.schedules);
         let tasks = ExtraTasks {
             always: vec![
-                ("jobs", run_jobs(gateway, options.access).boxed()),
+                ("jobs", run_jobs(gateway.clone(), options.access).boxed()),
                 ("schedules", schedules.clone().run().boxed()),
             ],
-            in_cluster: vec![("shared-schedules", schedules.clone().publish_file().boxed())],
+            in_cluster: vec![
+                ("shared-rules", rules::publish_and_compare(rules.clone(), gateway.replica().clone()).boxed()),
+                ("shared-schedules", schedules.definitions.clone().publish_file(schedules.file.subscribe()).boxed()),
+            ],
         };
         let scanner = Scanner::default();
         let browser = Browser::new(scanner.clone());
-        let management = Self { scanner, browser, reports: ReportCache::default(), schedules };
+        let management = Self { scanner, browser, reports: ReportCache::default(), rules, schedules };
         Box::pin(async { Ok((node.start(tasks).await?, management)) })
     }
 }

@@ -12,31 +12,23 @@ use kubemq_node::catalog::Catalog;
 use kubemq_runtime::Runtime;
 use kubemq_runtime::sync::watch;
 
+use super::definitions::BINDINGS;
 use crate::peers::liveness::{HEARTBEAT_INTERVAL, LEASE_DURATION};
 use crate::peers::members::Members;
 
 /// How long to wait before starting a binding that another member may still be running. By then, all members have the
 /// new list.
 pub(super) const HANDOVER_DELAY: Duration = Duration::from_millis(1500);
-/// The kind of member document that lists the names of the bindings in a node's files.
-pub(super) const FILE_NAMES_DOCUMENT: &str = "bindings";
 /// The kind of member document that lists the names of the bindings from the API that a node can run.
 pub(super) const API_NAMES_DOCUMENT: &str = "api-bindings";
 
 /// Returns the names of each member's bindings. A member that has published none is left out.
 pub(crate) fn published_names(catalog: &Catalog) -> BTreeMap<u64, BTreeSet<String>> {
-    let mut all: BTreeMap<u64, BTreeSet<String>> = catalog.of_members(FILE_NAMES_DOCUMENT);
+    let mut all: BTreeMap<u64, BTreeSet<String>> = catalog.of_members(BINDINGS.summary_document());
     for (member, names) in &mut all {
         names.extend(catalog.of_member::<Vec<String>>(*member, API_NAMES_DOCUMENT).unwrap_or_default());
     }
     all
-}
-
-/// Returns the names of the bindings in the files of all members, given this node's own bindings and its id.
-pub(super) fn file_names(catalog: &Catalog, own: &[Binding], node: u64) -> BTreeSet<String> {
-    let mut others: BTreeMap<u64, Vec<String>> = catalog.of_members(FILE_NAMES_DOCUMENT);
-    others.remove(&node);
-    others.into_values().flatten().chain(own.iter().map(|binding| binding.name.to_string())).collect()
 }
 
 /// Everything that the assignment depends on.
@@ -147,14 +139,16 @@ mod tests {
 
     #[test]
     fn bindings_are_balanced_and_only_those_of_a_lost_member_move() {
-        let (all, two) = ([11, 22, 33], [11, 33]);
+        let all = [11, 22, 33];
+        let two = [11, 33];
         let names: Vec<String> = (0..300).map(|number| format!("orders-{number}")).collect();
         for member in all {
             let own = names.iter().filter(|name| owner(name, all) == Some(member)).count();
             assert!((70..130).contains(&own), "{member} has {own} of 300");
         }
         for name in &names {
-            let (before, after) = (owner(name, all), owner(name, two));
+            let before = owner(name, all);
+            let after = owner(name, two);
             assert!(before == after || before == Some(22), "{name}");
         }
         assert_eq!(owner("a", []), None);

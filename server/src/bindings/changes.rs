@@ -4,11 +4,10 @@ use kubemq_broker::Documents;
 use kubemq_node::catalog::Catalog;
 use kubemq_runtime::sync::watch;
 
-use super::definitions::DOCUMENTS;
-use super::local::PAUSED;
+use super::definitions::{BINDINGS, PAUSED};
 
 /// The prefixes of the watched documents. The last two hold the hold and the names of each member's bindings.
-const WATCHED: [&str; 4] = [DOCUMENTS, PAUSED, "cluster/", "members/"];
+const WATCHED: [&str; 4] = [BINDINGS.prefix, PAUSED, "cluster/", "members/"];
 
 /// The protocol level, the number of watched documents and their newest revision. Every change alters one of them.
 type Version = (u32, usize, u64);

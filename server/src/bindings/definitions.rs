@@ -4,30 +4,44 @@
 //! others which definitions it can run, so that a binding is assigned only to a node that has what it needs. A file on
 //! any member shadows a document of the same name.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kubemq_broker::Documents;
+use kubemq_broker::{CATALOG_LEVEL, Documents};
 use kubemq_connectors::config::api::{self, ApiBinding, Spec};
 use kubemq_connectors::engine::Phase;
 use kubemq_connectors::{Binding, check};
+use kubemq_management::definitions::{Definitions, Kind, View};
 use kubemq_node::catalog::Catalog;
 use kubemq_node::replication::replica::Replica;
 use kubemq_runtime::sync::watch;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use super::assignment::file_names;
 use super::changes::Changes;
 use crate::config::watched::FILE_POLL_INTERVAL;
 
-/// The prefix of the documents.
-pub(crate) const DOCUMENTS: &str = "bindings/";
+/// The prefix of the documents that exist while a binding is paused.
+pub(super) const PAUSED: &str = "paused/";
 /// The max number of bindings from the API. Their names must fit into the one document in which a node lists them.
 pub(crate) const MAX_API_BINDINGS: usize = 500;
 
+/// A document is a [`Document`]. A summary lists the names in a node's files.
+pub(crate) const BINDINGS: Kind = Kind {
+    noun: "binding",
+    prefix: "bindings/",
+    pauses: Some(PAUSED),
+    progress: None,
+    level: CATALOG_LEVEL,
+    max_stored: MAX_API_BINDINGS,
+    advice_at_limit: "define this one in a file",
+    read_summary: |names| names.as_array()?.iter().map(|name| Some((name.as_str()?.to_owned(), Value::Null))).collect(),
+    audit: |event, document| event.with("spec", &document["spec"]),
+};
+
 /// The content of a document.
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Document {
     pub(crate) spec: Spec,
 }
@@ -39,9 +53,9 @@ impl Document {
     }
 }
 
-/// See the module documentation.
+/// The bindings as this node has last read them.
 #[derive(Default, PartialEq)]
-pub(super) struct Definitions {
+pub(super) struct Loaded {
     pub(super) files: Arc<[Binding]>,
     /// The documents that are not shadowed, by name. `None` until the node has caught up with the log.
     pub(super) api: Option<BTreeMap<String, Definition>>,
@@ -58,7 +72,7 @@ pub(super) struct Definition {
     has_secrets: bool,
 }
 
-impl Definitions {
+impl Loaded {
     pub(super) fn documents(&self) -> impl Iterator<Item = (&String, &Definition)> {
         self.api.iter().flatten()
     }
@@ -87,7 +101,7 @@ impl Definitions {
     fn load(Inputs { files, revisions }: Inputs, documents: &Documents, secrets: Option<&Path>) -> Self {
         let from_files: Vec<&Binding> = files.iter().collect();
         let read = |(name, revision): (String, u64)| {
-            let Document { spec } = Document::decode(documents.get(&format!("{DOCUMENTS}{name}"))?);
+            let Document { spec } = Document::decode(documents.get(&BINDINGS.key(&name))?);
             let definition = match api::read(&name, &spec, &kubemq_drivers::REGISTRY, secrets) {
                 Ok(ApiBinding { binding, missing_secrets, has_secrets }) => {
                     let conflict = check::route_conflict(&binding, &from_files).map(|text| (Phase::Invalid, text));
@@ -125,33 +139,36 @@ struct Inputs {
 }
 
 impl Inputs {
-    fn new(files: Arc<[Binding]>, documents: &Documents, shadowed: &BTreeSet<String>) -> Self {
-        let visible = documents.list(DOCUMENTS).filter(|(name, _)| !shadowed.contains(*name));
+    fn new(files: Arc<[Binding]>, view: &View) -> Self {
+        let visible = view.documents.list(BINDINGS.prefix).filter(|(name, _)| !view.origin(name).is_in_file);
         Self { files, revisions: visible.map(|(name, document)| (name.to_owned(), document.revision)).collect() }
     }
 }
 
 /// Publishes the definitions whenever a file, a document or a secret changes. Runs until the node stops.
 pub(super) async fn follow(
+    source: Definitions,
     mut files: watch::Receiver<Arc<[Binding]>>,
     secrets: Option<PathBuf>,
     replica: Replica,
-    definitions: watch::Sender<Arc<Definitions>>,
+    definitions: watch::Sender<Arc<Loaded>>,
 ) {
-    let (runtime, catalog) = (replica.runtime(), Catalog::new(&replica));
+    let runtime = replica.runtime();
     // Until the node has caught up, its documents may include a binding that was deleted.
     replica.leadership().wait_until_serving().await;
-    let (mut changes, mut loaded, mut next_poll) = (Changes::new(&catalog), None, runtime.clock.now());
+    let mut changes = Changes::new(&Catalog::new(&replica));
+    let mut loaded = None;
+    let mut next_poll = runtime.clock.now();
     loop {
-        let (documents, own) = (catalog.documents(), Arc::clone(&files.borrow_and_update()));
-        let shadowed = file_names(&catalog, &own, replica.node());
-        let inputs = Inputs::new(own, &documents, &shadowed);
+        let own = Arc::clone(&files.borrow_and_update());
+        let view = source.view();
+        let inputs = Inputs::new(own, &view);
         let before = Arc::clone(&definitions.borrow());
-        let polls = |all: &Definitions| secrets.is_some() && all.documents().any(|(_, it)| it.has_secrets);
+        let polls = |all: &Loaded| secrets.is_some() && all.documents().any(|(_, it)| it.has_secrets);
         if loaded.as_ref() != Some(&inputs) || polls(&before) && runtime.clock.now() >= next_poll {
             loaded = Some(inputs.clone());
             let directory = secrets.clone();
-            let load = move || Definitions::load(inputs, &documents, directory.as_deref());
+            let load = move || Loaded::load(inputs, &view.documents, directory.as_deref());
             let Ok(new) = runtime.tasks.spawn_blocking("binding-secrets", load).await else { return };
             next_poll = runtime.clock.now() + FILE_POLL_INTERVAL;
             if new != *before {

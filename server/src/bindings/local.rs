@@ -12,7 +12,8 @@ use kubemq_api::BindingRows;
 use kubemq_connectors::config::api::{self, ApiBinding, InvalidField, Spec};
 use kubemq_connectors::engine::Phase;
 use kubemq_connectors::{Binding, Engine};
-use kubemq_management::audit::{self, AuditEvent};
+use kubemq_management::audit;
+use kubemq_management::definitions::Definitions;
 use kubemq_node::catalog::{Catalog, CatalogError};
 use kubemq_node::replication::replica::Replica;
 use kubemq_node::session::Session;
@@ -20,16 +21,13 @@ use kubemq_runtime::sync::watch;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::assignment::file_names;
 use super::changes::Changes;
 use super::cluster;
-use super::definitions::{DOCUMENTS, Definitions};
+use super::definitions::{BINDINGS, Loaded, PAUSED};
 use crate::metrics::Viewer;
 use crate::peers::control::NodeBindings;
 use crate::peers::members::Members;
 
-/// The prefix of the documents that exist while a binding is paused.
-pub(super) const PAUSED: &str = "paused/";
 /// How long a change through the API waits for this node to act on it.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often it checks meanwhile.
@@ -43,7 +41,9 @@ struct Inner {
     engine: Arc<Engine>,
     catalog: Catalog,
     replica: Replica,
-    defined: watch::Receiver<Arc<Definitions>>,
+    file: watch::Receiver<Arc<[Binding]>>,
+    definitions: Definitions,
+    loaded: watch::Receiver<Arc<Loaded>>,
     secrets_directory: Option<PathBuf>,
     idle: Mutex<Vec<Idle>>,
     /// The pauses that are not in the catalog yet.
@@ -101,14 +101,19 @@ impl LocalBindings {
     pub(super) fn new(
         engine: Arc<Engine>,
         replica: Replica,
-        defined: watch::Receiver<Arc<Definitions>>,
+        file: watch::Receiver<Arc<[Binding]>>,
+        loaded: watch::Receiver<Arc<Loaded>>,
         secrets_directory: Option<PathBuf>,
     ) -> Self {
+        let current = file.clone();
+        let names = move || current.borrow().iter().map(|binding| &*binding.name).collect();
         Self(Arc::new(Inner {
             engine,
             catalog: Catalog::new(&replica),
+            definitions: Definitions::new(&BINDINGS, &replica, names),
             replica,
-            defined,
+            file,
+            loaded,
             secrets_directory,
             idle: Mutex::default(),
             paused_in_memory: Mutex::default(),
@@ -124,25 +129,30 @@ impl LocalBindings {
     /// Returns the dead-letter queues of this node's bindings, whether or not they run here.
     #[must_use]
     pub fn dead_letter_queues(&self) -> BTreeSet<String> {
-        self.definitions().all().map(|binding| binding.dead_letter_queue.clone()).collect()
+        self.loaded().all().map(|binding| binding.dead_letter_queue.clone()).collect()
     }
 
-    pub(crate) fn catalog(&self) -> &Catalog {
+    pub(super) fn catalog(&self) -> &Catalog {
         &self.0.catalog
     }
 
-    pub(super) fn definitions(&self) -> Arc<Definitions> {
-        Arc::clone(&self.0.defined.borrow())
+    pub(crate) fn definitions(&self) -> &Definitions {
+        &self.0.definitions
     }
 
-    /// Returns the names of the bindings in the files of all members.
-    pub(crate) fn file_names(&self) -> BTreeSet<String> {
-        file_names(&self.0.catalog, &self.definitions().files, self.0.replica.node())
+    fn loaded(&self) -> Arc<Loaded> {
+        Arc::clone(&self.0.loaded.borrow())
+    }
+
+    /// Returns one of this node's bindings. A file that was just reloaded counts at once, as it does for the origin.
+    pub(super) fn find(&self, name: &str) -> Option<Binding> {
+        let in_file = self.0.file.borrow().iter().find(|binding| &*binding.name == name).cloned();
+        in_file.or_else(|| self.loaded().find(name).cloned())
     }
 
     /// Returns whether a viewer may see a binding.
     pub(crate) fn is_visible(&self, name: &str, viewer: &Viewer) -> bool {
-        viewer.may_see_binding(name, self.definitions().find(name))
+        viewer.may_see_binding(name, self.find(name).as_ref())
     }
 
     /// Returns those rows of a report whose bindings a viewer may see.
@@ -152,31 +162,26 @@ impl LocalBindings {
         BindingRows { list: visible(report.list), stats: visible(report.stats) }
     }
 
-    /// Returns whether any member has a binding of this name, or the API has defined one.
-    pub(crate) fn exists(&self, name: &str) -> bool {
-        self.file_names().contains(name) || self.0.catalog.documents().get(&format!("{DOCUMENTS}{name}")).is_some()
-    }
-
-    pub(crate) fn is_paused(&self, name: &str) -> bool {
-        self.0.catalog.documents().get(&format!("{PAUSED}{name}")).is_some()
+    fn is_paused(&self, name: &str) -> bool {
+        BINDINGS.is_paused(&self.0.catalog.documents(), name)
     }
 
     /// Checks a definition from the API, without connecting to anything. This blocks.
     pub(crate) fn validate(&self, name: &str, spec: &Spec) -> Result<ApiBinding, Vec<InvalidField>> {
-        let (read, definitions) = (
-            api::read(name, spec, &kubemq_drivers::REGISTRY, self.0.secrets_directory.as_deref())?,
-            self.definitions(),
-        );
+        let read = api::read(name, spec, &kubemq_drivers::REGISTRY, self.0.secrets_directory.as_deref())?;
+        let definitions = self.loaded();
         let others: Vec<&Binding> = definitions.all().filter(|other| &*other.name != name).collect();
         let problems = read.check(spec, &others, &super::check::offline_broker());
         if problems.is_empty() { Ok(read) } else { Err(problems) }
     }
 
-    /// Waits briefly until this node has acted on a revision of a document, or on its removal for 0. So a caller can
-    /// use a route as soon as it has created it. A binding that still needs a node assigned is not waited for.
-    pub(crate) async fn wait_for_effect(&self, name: &str, revision: u64, is_standalone: bool) {
+    /// Waits briefly until this node has acted on a binding's current document, or on its removal. So a caller can use
+    /// a route as soon as it has created it. A binding that still needs a node assigned is not waited for.
+    pub(crate) async fn wait_for_effect(&self, name: &str, is_standalone: bool) {
+        let revision = self.0.definitions.view().origin(name).stored_revision;
         let has_effect = || {
-            let (definitions, running) = (self.definitions(), self.0.engine.running(name));
+            let definitions = self.loaded();
+            let running = self.0.engine.running(name);
             let Some(definition) = definitions.api.as_ref().and_then(|all| all.get(name)) else {
                 return revision == 0 && (running.is_none() || definitions.find(name).is_some());
             };
@@ -210,7 +215,7 @@ impl LocalBindings {
         payload: &str,
         members: Option<&Members>,
     ) -> Result<Value, TryError> {
-        let event = AuditEvent::new("binding.try", format!("{DOCUMENTS}{name}"));
+        let event = BINDINGS.event("try", name);
         if self.0.engine.running(name).is_some() {
             audit::record(session, event).await;
             return Ok(self.0.engine.request(name, payload.as_bytes()).await);
@@ -253,7 +258,7 @@ impl LocalBindings {
         for Idle { binding, reason, .. } in &*self.0.idle.lock() {
             report.list.push(row(&binding.name, Some(binding), "idle", reason));
         }
-        for (name, definition) in self.definitions().documents() {
+        for (name, definition) in self.loaded().documents() {
             if let Some((phase, reason)) = &definition.obstacle {
                 report.list.push(row(name, definition.binding.as_ref(), phase.name(), reason));
             }
@@ -292,26 +297,23 @@ impl LocalBindings {
     ) -> Result<(), PauseError> {
         let catalog = &self.0.catalog;
         let not_found = || PauseError::NotFound(name.to_owned());
-        let event =
-            AuditEvent::new(if is_paused { "binding.pause" } else { "binding.resume" }, format!("bindings/{name}"));
         if let Some(members) = members.filter(|_| !catalog.is_enabled()) {
             return match (
                 self.pause_in_memory(name, is_paused),
                 cluster::pause_on_peers(members, name, is_paused).await,
             ) {
                 (true, _) | (_, Ok(true)) => {
-                    audit::record(session, event).await;
+                    audit::record(session, BINDINGS.event(if is_paused { "pause" } else { "resume" }, name)).await;
                     Ok(())
                 }
                 (false, Ok(false)) => Err(not_found()),
                 (false, Err(reason)) => Err(PauseError::NotForwarded(name.to_owned(), reason)),
             };
         }
-        let document = format!("{PAUSED}{name}");
-        if !self.exists(name) && !self.is_paused(name) {
+        if !self.0.definitions.view().exists(name) && !self.is_paused(name) {
             return Err(not_found());
         }
-        audit::put_document(session, &document, None, is_paused.then_some(&true), event).await?;
+        BINDINGS.set_paused(session, name, is_paused).await?;
         self.apply_pauses();
         Ok(())
     }
@@ -328,31 +330,23 @@ impl LocalBindings {
         runs_here
     }
 
-    /// Removes the pause of a deleted binding, so that a later one of its name does not start paused.
-    pub(crate) async fn forget_pause(&self, name: &str) -> Result<(), CatalogError> {
-        if self.exists(name) || !self.is_paused(name) {
-            return Ok(());
-        }
-        self.0.catalog.put::<()>(&format!("{PAUSED}{name}"), None, None).await
-    }
-
     /// Tells the engine which bindings are paused.
     pub(super) fn apply_pauses(&self) {
         // The lock also keeps an older list from overwriting a newer one.
         let in_memory = self.0.paused_in_memory.lock();
-        let documents = self.0.catalog.documents();
-        let stored = documents.list(PAUSED).map(|(name, _)| name.to_owned());
-        // A deleted binding may lose its pause before this node has stopped it.
-        let (in_files, running) = (self.file_names(), self.0.engine.status().into_iter().map(|status| status.name));
-        let deleted =
-            running.filter(|name| !in_files.contains(name) && documents.get(&format!("{DOCUMENTS}{name}")).is_none());
+        let view = self.0.definitions.view();
+        let stored = view.documents.list(PAUSED).map(|(name, _)| name.to_owned());
+        // A deleted binding loses its pause before this node has stopped it.
+        let running = self.0.engine.status().into_iter().map(|status| status.name);
+        let deleted = running.filter(|name| !view.exists(name));
         self.0.engine.set_paused(stored.chain(in_memory.iter().cloned()).chain(deleted).collect());
     }
 
     /// Applies each change of the pauses, and moves those in memory to the catalog once there is one. Runs until the
     /// node stops.
     pub(super) async fn follow_pauses(self) {
-        let (catalog, mut changes) = (&self.0.catalog, Changes::new(&self.0.catalog));
+        let catalog = &self.0.catalog;
+        let mut changes = Changes::new(catalog);
         while changes.next().await {
             let unsaved = if catalog.is_enabled() { self.0.paused_in_memory.lock().clone() } else { BTreeSet::new() };
             for name in unsaved {

@@ -12,18 +12,19 @@ use kubemq_runtime::sync::watch;
 use super::LocalBindings;
 use super::assignment::{Assignment, HANDOVER_DELAY, Place, poll_live_members, published_names};
 use super::changes::Changes;
-use super::definitions::Definitions;
+use super::definitions::Loaded;
 use super::local::Idle;
 use crate::peers::members::Members;
 
 /// Applies each change of the configuration or the assignment, until the node stops.
 pub(super) async fn run(
     local: LocalBindings,
-    mut defined: watch::Receiver<Arc<Definitions>>,
+    mut defined: watch::Receiver<Arc<Loaded>>,
     replica: Replica,
     members: Option<Members>,
 ) {
-    let (runtime, catalog) = (replica.runtime(), Catalog::new(&replica));
+    let runtime = replica.runtime();
+    let catalog = Catalog::new(&replica);
     // A node that has never had a binding sends no heartbeats.
     if defined.wait_for(|definitions| definitions.runnable().next().is_some()).await.is_err() {
         return;
@@ -42,9 +43,12 @@ pub(super) async fn run(
         names: if members.is_some() { published_names(&catalog) } else { [].into() },
         is_on_hold: catalog.is_on_hold(),
     };
-    let (mut documents, mut previous, mut applied) = (Changes::new(&catalog), Assignment::default(), Arc::default());
+    let mut documents = Changes::new(&catalog);
+    let mut previous = Assignment::default();
+    let mut applied = Arc::default();
     loop {
-        let (definitions, assignment) = (Arc::clone(&defined.borrow_and_update()), current(&mut live));
+        let definitions = Arc::clone(&defined.borrow_and_update());
+        let assignment = current(&mut live);
         if assignment != previous || !Arc::ptr_eq(&definitions, &applied) {
             let all = || definitions.runnable();
             let is_here = |binding: &&Binding| assignment.place(binding) == Place::Here;
@@ -64,7 +68,8 @@ pub(super) async fn run(
             let here = all().filter(is_here).cloned().collect();
             local.engine().apply(here).await;
             local.set_idle(all().filter_map(|binding| idle(binding, &assignment, members.as_ref())).collect());
-            (previous, applied) = (assignment, definitions);
+            previous = assignment;
+            applied = definitions;
         }
         tokio::select! {
             biased;

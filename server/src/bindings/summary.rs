@@ -8,7 +8,7 @@ use kubemq_connectors::config::api::Spec;
 use kubemq_connectors::engine::Phase;
 use serde_json::{Value, json};
 
-use super::definitions::{DOCUMENTS, Document};
+use super::definitions::{BINDINGS, Document};
 use super::{LocalBindings, NodeBindings};
 
 /// The states of rows. If the nodes disagree, a binding has the first of their states.
@@ -24,9 +24,8 @@ struct Rows<'a> {
 impl LocalBindings {
     /// Returns all bindings, sorted by name, given the report of all nodes.
     pub(crate) fn summarize(&self, report: &NodeBindings) -> Vec<kubemq_api::Binding> {
-        let (definitions, documents, in_files) = (self.definitions(), self.catalog().documents(), self.file_names());
-        let names = in_files.iter().map(String::as_str).chain(documents.list(DOCUMENTS).map(|(name, _)| name));
-        let mut all: BTreeMap<&str, Rows<'_>> = names.map(|name| (name, Rows::default())).collect();
+        let view = self.definitions().view();
+        let mut all: BTreeMap<&str, Rows<'_>> = view.names().into_iter().map(|name| (name, Rows::default())).collect();
         for row in &report.list {
             // A node that has not published its names may still run bindings from files.
             if all.contains_key(text(row, "binding")) || !self.catalog().is_enabled() {
@@ -37,23 +36,24 @@ impl LocalBindings {
             all.entry(text(row, "binding")).and_modify(|rows| rows.stats.push(row));
         }
         let summarize = |(name, rows): (&str, Rows<'_>)| {
-            let (document, binding) = (documents.get(&format!("{DOCUMENTS}{name}")), definitions.find(name));
-            let effective = document.filter(|_| !in_files.contains(name));
-            let spec = match (effective, binding) {
+            let origin = view.origin(name);
+            let binding = self.find(name);
+            let effective = view.documents.get(&BINDINGS.key(name)).filter(|_| !origin.is_in_file);
+            let spec = match (effective, &binding) {
                 (Some(document), _) => Document::decode(document).spec,
                 (None, Some(binding)) => binding.masked_spec(),
                 (None, None) => rows.spec(name),
             };
-            let mut status = rows.status(binding);
-            if self.is_paused(name) {
+            let mut status = rows.status(binding.as_ref());
+            if BINDINGS.is_paused(&view.documents, name) {
                 Phase::Paused.name().clone_into(&mut status.state);
             }
             kubemq_api::Binding {
                 name: name.to_owned(),
                 spec,
                 source: if effective.is_some() { BindingOrigin::Api } else { BindingOrigin::File },
-                revision: effective.map(|document| document.revision),
-                shadowed: document.is_some() && effective.is_none(),
+                revision: origin.revision(),
+                shadowed: origin.is_shadowed(),
                 status,
             }
         };
@@ -98,7 +98,8 @@ impl Rows<'_> {
     fn spec(&self, name: &str) -> Spec {
         let endpoint = |role: &str| {
             let row = self.list.iter().find(|row| !row["source_config"].is_null())?;
-            let (kind, config) = (&row[format!("{role}_type")], &row[format!("{role}_config")]);
+            let kind = &row[format!("{role}_type")];
+            let config = &row[format!("{role}_config")];
             let key = if config.is_array() { "connections" } else { "properties" };
             Some((role.to_owned(), json!({"kind": kind, key: config})))
         };

@@ -10,10 +10,12 @@ use std::path::{Path, PathBuf};
 use kubemq_connectors::Binding;
 use kubemq_connectors::config;
 use kubemq_drivers::REGISTRY;
+use kubemq_node::replication::replica::Replica;
 use kubemq_schema::{Resolver, Tree, file};
 
 use super::key::Key;
 use super::load::{Origin, Problem, is_top_level_name};
+use super::reload::Reloader;
 use super::watched::WatchedFiles;
 use super::{Config, InvalidConfig, keys};
 
@@ -32,7 +34,7 @@ pub struct Bindings {
     inline: Vec<Tree>,
     environment: BTreeMap<String, String>,
     /// Every file that was read while loading.
-    pub(crate) watched: WatchedFiles,
+    watched: WatchedFiles,
 }
 
 impl std::fmt::Debug for Bindings {
@@ -50,14 +52,15 @@ impl Bindings {
         let inline = if is_in_file { Vec::new() } else { config.sections(&keys::BINDINGS).to_vec() };
         let directory = main.as_deref().and_then(Path::parent).map(Path::to_owned).unwrap_or_default();
         let text = |key: &Key| setting(key).map(|setting| setting.value.to_string()).unwrap_or_default();
-        let (extra_files, secrets) = (text(&keys::BINDING_FILES), text(&keys::SECRETS_DIRECTORY));
+        let extra_files = text(&keys::BINDING_FILES);
+        let secrets = text(&keys::SECRETS_DIRECTORY);
         // A relative path is tried against the working directory first, then against the configuration file's
         // directory.
         let locate = |path: &str| if Path::new(path).exists() { path.into() } else { directory.join(path) };
         let extra_files = extra_files.split(',').map(str::trim).filter(|path| !path.is_empty()).map(locate);
         let secrets_directory = (!secrets.is_empty()).then(|| locate(&secrets));
         let files = main.filter(|_| is_in_file).into_iter().chain(extra_files).collect();
-        Self { files, inline, secrets_directory, environment: environment.clone(), ..Self::default() }.reload()
+        Self { files, inline, secrets_directory, environment: environment.clone(), ..Self::default() }.load()
     }
 
     /// Loads the bindings in one file.
@@ -71,15 +74,24 @@ impl Bindings {
             Some((name.into_string().ok()?, text.into_string().ok()?))
         };
         let environment = environment.filter_map(text).collect();
-        Self { files: vec![path.to_owned()], environment, ..Self::default() }.reload()
+        Self { files: vec![path.to_owned()], environment, ..Self::default() }.load()
     }
 
-    /// Loads all bindings again.
-    ///
-    /// # Errors
-    ///
-    /// All errors found in the current files.
-    pub fn reload(&self) -> Result<Self, InvalidConfig> {
+    /// Starts a task that calls `apply` with the bindings after each valid change. It does not pass the current ones.
+    pub(crate) fn watch(mut self, replica: &Replica, apply: impl Fn(Vec<Binding>) + Send + 'static) {
+        let items = std::mem::take(&mut self.all);
+        let files = std::mem::take(&mut self.watched);
+        let load = move |files: &mut WatchedFiles| {
+            let new = self.load()?;
+            new.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+            *files = new.watched;
+            Ok(new.all)
+        };
+        Reloader { name: keys::BINDINGS.name, items, files, load }.start(replica, apply);
+    }
+
+    /// Reads the files and the inline bindings. An error lists all problems.
+    fn load(&self) -> Result<Self, InvalidConfig> {
         let mut new = Self { all: Vec::new(), warnings: Vec::new(), watched: WatchedFiles::default(), ..self.clone() };
         let mut problems = Vec::new();
         let texts = self.files.iter().map(|path| {
@@ -136,7 +148,8 @@ mod tests {
 
     #[test]
     fn example_of_each_kind_is_valid() {
-        let (query, echo) = (catalog::sources()[4], catalog::targets().into_iter().find(|it| it.name == "echo"));
+        let query = catalog::sources()[4];
+        let echo = catalog::targets().into_iter().find(|it| it.name == "echo");
         let sources = catalog::sources().into_iter().map(|about| (about, echo.unwrap()));
         let targets = catalog::targets().into_iter().map(|about| (query, about));
         for (source, target) in sources.chain(targets) {
@@ -147,8 +160,8 @@ mod tests {
 
     #[test]
     fn bindings_are_found_in_files_of_any_form() {
-        let (names, binding) =
-            ("name: a, source: {kind: queue, properties: {channel: c}}, target: {kind: echo}", "name: a");
+        let names = "name: a, source: {kind: queue, properties: {channel: c}}, target: {kind: echo}";
+        let binding = "name: a";
         for text in [format!("bindings: [{{{names}}}]\napiPort: 8080\n"), format!("Bindings:\n- {{{names}}}\n")] {
             assert_eq!(read(&text).map(|all| format!("name: {}", all[0].name)), Ok(binding.to_owned()), "{text}");
         }

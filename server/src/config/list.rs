@@ -1,29 +1,22 @@
-//! A top-level list of the configuration, such as `channels`, that is reloaded when its file changes.
-//!
-//! If the changed file is invalid, the current items stay in force. The error is logged, and published in the catalog so
-//! that every node's overview shows it.
+//! A top-level list of the configuration file, such as `channels`, whose items are checked one by one.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use kubemq_node::catalog::Catalog;
 use kubemq_node::replication::replica::Replica;
-use kubemq_runtime::OnFailure;
 use kubemq_schema::{Entry, Resolver, Tree};
 use serde_json::{Map, Value as Json};
 
-use super::key::{self, Key, Kind, Value};
+use super::InvalidConfig;
+use super::key::{self, Key, Value};
 use super::load::{self, Origin, Problem, RawConfig, Sources};
+use super::reload::Reloader;
 use super::watched::WatchedFiles;
-use super::{InvalidConfig, keys};
 
-/// The max length of a published reload error. The log has all of it.
-const MAX_PUBLISHED_ERROR_CHARS: usize = 1000;
 const NOT_UTF8: &str = "is not in UTF-8, save the file as UTF-8";
 
 /// What a [`FileList`] holds.
 pub trait ListItem: Clone + PartialEq + Send + Sync + 'static {
-    /// Returns the list's key, whose kind is [`Kind::Sections`].
+    /// Returns the list's key, whose kind is [`Sections`](key::Kind::Sections).
     fn key() -> &'static Key;
 
     /// Checks one item. Its references are resolved, and every scalar is a string, or null where a key has no value.
@@ -68,92 +61,38 @@ impl<T: ListItem> FileList<T> {
     pub(super) fn read(sources: &Sources, raw: &RawConfig) -> Result<Self, InvalidConfig> {
         // Keep to this file. If it were searched for again, its removal would look like an empty list.
         let file = raw.file.as_ref().map(PathBuf::from).filter(|path| path.is_file());
-        let (items, mut files) = (parse_list(raw)?, WatchedFiles::default());
+        let items = parse_list(raw)?;
+        let mut files = WatchedFiles::default();
         if let Some(file) = &file {
             files.add(raw.resolver.files_read().into_iter().chain([file.clone()]));
         }
         Ok(Self { items, sources: Sources { file, ..sources.clone() }, files })
     }
 
-    /// Reads the list again. After an error, the items are unchanged.
-    fn reload(&mut self) -> Result<(), InvalidConfig> {
-        self.files = WatchedFiles::default();
-        self.files.add(self.sources.file.clone());
-        let raw = load::load(&self.sources);
-        // An unknown key may be the list's own, misspelled, which must not remove all items.
-        if !raw.problems.is_empty() {
-            return Err(InvalidConfig { problems: raw.problems });
-        }
-        let items = parse_list(&raw);
-        self.files.add(raw.resolver.files_read());
-        self.items = items?;
-        Ok(())
-    }
-
     /// Starts a task that calls `apply` with the items after each valid change. It does not pass the current ones.
-    pub(crate) fn watch(self, replica: &Replica, apply: impl Fn(Vec<T>) + Send + Sync + 'static) {
-        let following = self.follow(replica.clone(), apply);
-        drop(replica.runtime().tasks.spawn(T::key().name, OnFailure::Log, following));
-    }
-
-    async fn follow(mut self, replica: Replica, apply: impl Fn(Vec<T>) + Send + Sync) {
-        let (name, catalog, mut error) = (T::key().name, Catalog::new(&replica), None::<String>);
-        loop {
-            tokio::select! {
-                biased;
-                () = self.files.changed(&replica.runtime().clock), if !self.files.is_empty() => {}
-                () = publish_error(&catalog, replica.node(), name, error.as_deref()) => {}
+    pub(crate) fn watch(self, replica: &Replica, apply: impl Fn(Vec<T>) + Send + 'static) {
+        let Self { items, sources, files } = self;
+        let load = move |files: &mut WatchedFiles| {
+            *files = WatchedFiles::default();
+            files.add(sources.file.clone());
+            let raw = load::load(&sources);
+            // An unknown key may be the list's own, misspelled, which must not remove all items.
+            if !raw.problems.is_empty() {
+                return Err(InvalidConfig { problems: raw.problems });
             }
-            let before = self.items.clone();
-            error = match self.reload() {
-                Ok(()) if self.items == before && error.is_none() => None,
-                Ok(()) => {
-                    apply(self.items.clone());
-                    tracing::info!("reloaded `{name}`: {} configured", self.items.len());
-                    None
-                }
-                Err(invalid) => {
-                    tracing::error!("cannot reload `{name}`; keeping the current ones: {invalid}");
-                    let first = invalid.problems.first().map(|it| format!("{}: {}", it.location, it.text));
-                    first.map(|text| text.chars().take(MAX_PUBLISHED_ERROR_CHARS).collect::<String>())
-                }
-            };
-        }
+            let items = parse_list(&raw);
+            files.add(raw.resolver.files_read());
+            items
+        };
+        Reloader { name: T::key().name, items, files, load }.start(replica, apply);
     }
-}
-
-/// Keeps this node's reload error published, or its absence. Never returns.
-async fn publish_error(catalog: &Catalog, node: u64, list: &str, error: Option<&str>) {
-    let kind = error_document(list);
-    if error.is_none() {
-        // A node that has never had an error writes nothing. One from before a restart may appear only as it catches up.
-        let mut documents = catalog.watch();
-        while catalog.of_member::<String>(node, &kind).is_none() {
-            if documents.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        }
-    }
-    catalog.keep_published(&kind, &error).await;
-}
-
-/// Returns why lists could not be reloaded, by node id and by the name of the list.
-pub(crate) fn reload_errors(catalog: &Catalog) -> BTreeMap<(u64, &'static str), String> {
-    let mut errors = BTreeMap::new();
-    for list in keys::all().filter(|key| matches!(key.kind, Kind::Sections)) {
-        let of_members = catalog.of_members::<String>(&error_document(list.name));
-        errors.extend(of_members.into_iter().map(|(node, error)| ((node, list.name), error)));
-    }
-    errors
-}
-
-fn error_document(list: &str) -> String {
-    format!("reload-error-{list}")
 }
 
 fn parse_list<T: ListItem>(raw: &RawConfig) -> Result<Vec<T>, InvalidConfig> {
     let Some(given) = raw.values.get(T::key().name) else { return Ok(Vec::new()) };
-    let (list, origin, resolver) = (T::key().name, &given.origin, &raw.resolver);
+    let list = T::key().name;
+    let origin = &given.origin;
+    let resolver = &raw.resolver;
     let problem = |index: usize, FieldError { key, line, text }| {
         let dot = if key.is_empty() { "" } else { "." };
         let line = line.filter(|_| matches!(origin, Origin::File(_))).map(|line| format!(" (line {line})"));
@@ -166,7 +105,8 @@ fn parse_list<T: ListItem>(raw: &RawConfig) -> Result<Vec<T>, InvalidConfig> {
             return Err(InvalidConfig { problems: vec![Problem { location: format!("`{list}` ({origin})"), text }] });
         }
     };
-    let (mut items, mut problems) = (Vec::new(), Vec::new());
+    let mut items = Vec::new();
+    let mut problems = Vec::new();
     for (index, section) in sections.iter().enumerate() {
         let parsed = to_object(section.entries(), resolver).and_then(|fields| {
             T::parse(fields).map_err(|(key, text)| FieldError { line: line_of(section, &key), key, text })

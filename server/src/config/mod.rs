@@ -41,6 +41,7 @@ pub mod list;
 mod load;
 mod log_level;
 mod near_miss;
+pub(crate) mod reload;
 pub(crate) mod retention;
 mod routing;
 mod rules;

@@ -148,7 +148,7 @@ fn attach(
             .with_ports(security, grpc_options.ingest.clone());
     let rules = node.replica().rules().clone();
     std::mem::take(&mut config.rules).watch(node.replica(), move |reloaded| rules.set_file_rules(reloaded));
-    std::mem::take(&mut config.schedules).watch(node.replica(), move |reloaded| schedules.set_file_schedules(reloaded));
+    std::mem::take(&mut config.schedules).watch(node.replica(), move |reloaded| schedules.file.send(reloaded));
     let bindings = std::mem::take(&mut config.bindings);
     let bindings = bindings::start(broker, bindings, node.replica(), members.clone());
     handles.engine.get_or_init(|| Arc::clone(bindings.engine()));

@@ -147,8 +147,12 @@ async fn changed_file_is_reloaded_unless_it_is_invalid() {
     })
     .await;
     assert_eq!(names(), ["asks", "works"]);
+    let api = kubemq_tests::api::Api::of(&server);
+    let is_reported = |overview: &Value| overview["problems"].to_string().contains("could not reload `bindings`");
+    api.get_when("/overview", is_reported).await;
     file.write(&ECHO.replace("name: works", "name: toils"));
     wait_for_names(&["asks", "toils"]).await;
+    api.get_when("/overview", |overview| !is_reported(overview)).await;
     client.send(message("jobs", "x")).await;
     client.take("done", 1).await;
 }
@@ -184,6 +188,8 @@ async fn bindings_are_managed_from_the_cli() {
     assert!(code == 0 && !text.contains("hidden"), "{text}");
     let (code, text) = run(&["try", "asks", r#"{"metadata": {"a": "b"}, "data": "eA=="}"#]).await;
     assert!(code == 0 && text.contains("\"x\""), "{text}");
+    let (code, text) = run(&["try", "asks", r#"{"metadata": {}, "data": [1.10]}"#]).await;
+    assert!(code == 0 && text.contains("[1.10]"), "numbers reach the target as they were written: {text}");
     let (code, text) = run(&["try", "none", "{}"]).await;
     assert!(code == 1 && text.contains("no such binding, none"), "{text}");
     assert_eq!(run(&["pause", "works"]).await.0, 0);

@@ -4,7 +4,7 @@ use kubemq_broker::{Documents, Name, Operation, OperationError, Step};
 use kubemq_node::catalog::decode;
 use serde::{Deserialize, Serialize};
 
-use super::Schedule;
+use super::{SCHEDULES, Schedule};
 
 /// The prefix of the definitions that were made through the API.
 pub(super) const DEFINITIONS: &str = "schedules/";
@@ -45,23 +45,13 @@ impl Progress {
     pub(super) fn save(&self, name: &str) -> Result<Step, OperationError> {
         let mut json = serde_json::to_vec(self).map_err(|_| OperationError::Malformed)?;
         json.resize(json.len().max(PADDED_PROGRESS_BYTES), b' ');
-        put(PROGRESS, name, None, json)
+        let name = Name::new(&format!("{PROGRESS}{name}")).map_err(|_| OperationError::Name)?;
+        Ok(Step::Run(Operation::Put { name, revision: None, value: json.into() }))
     }
 }
 
 pub(super) fn is_paused(documents: &Documents, schedule: &Schedule) -> bool {
-    schedule.spec().paused || documents.get(&format!("{PAUSES}{}", schedule.name())).is_some()
-}
-
-/// Returns the step that writes a document, or removes it if `value` is empty.
-pub(super) fn put(prefix: &str, name: &str, revision: Option<u64>, value: Vec<u8>) -> Result<Step, OperationError> {
-    let name = Name::new(&format!("{prefix}{name}")).map_err(|_| OperationError::Name)?;
-    Ok(Step::Run(Operation::Put { name, revision, value: value.into() }))
-}
-
-/// Returns the steps that remove a schedule's pause and its progress.
-pub(super) fn forget(name: &str) -> Result<Vec<Step>, OperationError> {
-    [PAUSES, PROGRESS].into_iter().map(|prefix| put(prefix, name, None, Vec::new())).collect()
+    schedule.spec().paused || SCHEDULES.is_paused(documents, schedule.name())
 }
 
 /// Returns the chain that runs `steps` only if all of a schedule's documents are still as in `documents`.

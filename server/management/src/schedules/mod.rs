@@ -15,16 +15,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::{CATALOG_LEVEL, Kind};
-use kubemq_node::catalog::{Catalog, CatalogError, HOLD};
+use kubemq_node::catalog::{Catalog, HOLD};
 use kubemq_node::session::{Error, Gateway, Session, validate};
+use kubemq_runtime::sync::watch;
+use parking_lot::Mutex;
 
 pub use self::definition::{
     MAX_SCHEDULE_BYTES, MAX_SCHEDULES, Schedule, ScheduleError, ScheduleSpec, ScheduledMessage, check_file_schedules,
 };
-use self::documents::{DEFINITIONS, PAUSES, Progress};
-use self::registry::{Defined, Registry};
+use self::documents::Progress;
+use self::registry::Parsed;
+pub use self::registry::SCHEDULES;
 pub use self::timing::format_tick;
-use crate::audit::{self, AuditEvent};
+use crate::definitions::{Definitions, Origin};
 use crate::error::ManagementError;
 use crate::state::{applied_documents, catch_up};
 
@@ -47,10 +50,8 @@ pub enum ScheduleState {
 pub struct ScheduleView {
     /// The definition that is in force on this node.
     pub schedule: Schedule,
-    /// Whether it is from the configuration file.
-    pub is_from_file: bool,
-    /// The revision of the definition in the catalog, which a file may shadow; 0 if there is none.
-    pub stored_revision: u64,
+    /// Where that definition comes from. This node knows only the checksums of other files, so they do not count.
+    pub origin: Origin,
     /// The state.
     pub state: ScheduleState,
     /// When the last tick that was sent was due.
@@ -62,35 +63,40 @@ pub struct ScheduleView {
 /// The schedules of one node. Clones share them.
 #[derive(Clone)]
 pub struct Schedules {
+    /// Their files and documents.
+    pub definitions: Definitions,
+    /// The schedules of the configuration file, which have passed [`check_file_schedules`].
+    pub file: watch::Sender<Vec<Schedule>>,
     gateway: Gateway,
-    registry: Arc<Registry>,
+    parsed: Arc<Mutex<Parsed>>,
 }
 
 impl Schedules {
     pub(crate) fn new(gateway: Gateway, file: Vec<Schedule>) -> Self {
-        Self { gateway, registry: Arc::new(Registry::new(file)) }
+        let (file, current) = watch::channel(file);
+        let definitions =
+            Definitions::new(&SCHEDULES, gateway.replica(), move || registry::summarize(&current.borrow()));
+        Self { definitions, file, gateway, parsed: Arc::default() }
     }
 
     /// Returns all schedules as this node knows them, by name.
     #[must_use]
     pub fn all(&self) -> Vec<ScheduleView> {
-        let documents = applied_documents(&self.gateway);
+        let view = self.definitions.view();
+        let documents = &view.documents;
         let now = self.wall_seconds();
-        let mut files = self.files();
-        let leader_file = self.gateway.replica().raft().status().leader.and_then(|leader| files.remove(&leader));
-        let view = |(name, Defined { schedule, revision }): (String, Defined)| {
-            let progress = Progress::read(&documents, &name).unwrap_or_default();
-            let is_from_file = revision.is_none();
+        let leader = self.gateway.replica().raft().status().leader;
+        let describe = |(name, schedule): (String, Schedule)| {
+            let progress = Progress::read(documents, &name).unwrap_or_default();
             let is_running = progress.is_running(&schedule);
-            let own_checksum = is_from_file.then(|| schedule.checksum());
             let waiting = |reason: &str| ScheduleState::Waiting(reason.to_owned());
-            let state = if documents::is_paused(&documents, &schedule) {
+            let state = if documents::is_paused(documents, &schedule) {
                 ScheduleState::Paused
             } else if documents.level() < CATALOG_LEVEL {
                 waiting("schedules start once all nodes are upgraded")
             } else if documents.get(HOLD).is_some() {
                 waiting("the cluster is on hold after a restore; run `kubemq cluster resume`")
-            } else if leader_file.as_ref().is_some_and(|file| file.get(&name).copied() != own_checksum) {
+            } else if leader.is_some_and(|leader| view.members_that_differ_on(&name).contains(&leader)) {
                 waiting("the leader's configuration file differs from this node's, and only the leader's counts")
             } else {
                 progress.error.filter(|_| is_running).map_or(ScheduleState::Active, ScheduleState::Waiting)
@@ -98,15 +104,14 @@ impl Schedules {
             let overdue = if is_running { schedule.timing().latest(progress.last_due, now) } else { None };
             let next_tick = overdue.or_else(|| schedule.timing().next(progress.last_due.max(now)));
             ScheduleView {
-                stored_revision: documents.revision(&format!("{DEFINITIONS}{name}")),
+                origin: Origin { is_in_file: view.own.contains_key(&name), ..view.origin(&name) },
                 next_tick: next_tick.filter(|_| state != ScheduleState::Paused),
                 last_tick: progress.last_tick,
                 schedule,
-                is_from_file,
                 state,
             }
         };
-        self.registry.all(&documents).into_iter().map(view).collect()
+        self.in_force(documents).into_iter().map(describe).collect()
     }
 
     fn wall_seconds(&self) -> i64 {
@@ -128,77 +133,27 @@ impl Schedules {
     /// If there is no such schedule for a channel that the caller may see.
     pub async fn get(&self, session: &Session, name: &str) -> Result<ScheduleView, ManagementError> {
         let view = self.list(session).await.0.into_iter().find(|view| view.schedule.name() == name);
-        view.ok_or_else(|| ManagementError::NotFound(format!("there is no schedule `{name}`")))
+        view.ok_or_else(|| SCHEDULES.not_found(name))
     }
 
-    /// Checks that the caller may store a schedule, and returns it as it would then be. The node must have caught up.
+    /// Checks a schedule against the limits of its channel, and returns it as it would be once it is stored.
     ///
     /// # Errors
     ///
-    /// If the caller is not an admin, a file has a schedule of this name, there are too many, or the message's policy
-    /// exceeds a limit.
-    pub fn check(&self, session: &Session, schedule: &Schedule) -> Result<ScheduleView, ManagementError> {
-        session.require_admin()?;
-        let name = schedule.name();
-        let documents = applied_documents(&self.gateway);
-        if self.is_in_a_file(name) {
-            return Err(defined_in_a_file(name));
-        }
-        let stored_revision = documents.revision(&format!("{DEFINITIONS}{name}"));
-        if stored_revision == 0 && documents.list(DEFINITIONS).count() >= MAX_SCHEDULES {
-            return Err(ManagementError::Conflict(format!(
-                "there are already {MAX_SCHEDULES} schedules from the API: delete one, or define this one in a file"
-            )));
-        }
-        check_policy(session, schedule)?;
-        let is_paused = documents::is_paused(&documents, schedule);
-        let progress = Progress::read(&documents, name);
-        let Progress { last_due, last_tick, .. } = progress.unwrap_or_default();
-        Ok(ScheduleView {
-            schedule: schedule.clone(),
-            is_from_file: false,
-            stored_revision,
-            state: if is_paused { ScheduleState::Paused } else { ScheduleState::Active },
-            last_tick,
-            next_tick: schedule.timing().next(last_due.max(self.wall_seconds())).filter(|_| !is_paused),
-        })
-    }
-
-    /// Creates or replaces a schedule. With `revision`, the stored one must have it, where 0 means that there is none.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::check`]; or if the change is rejected or its outcome is unknown.
-    pub async fn put(
+    /// If the message's policy exceeds a limit.
+    pub fn preview(
         &self,
         session: &Session,
-        schedule: &Schedule,
-        revision: Option<u64>,
-    ) -> Result<(), ManagementError> {
-        let is_new = self.check(session, schedule)?.stored_revision == 0;
-        let key = format!("{DEFINITIONS}{}", schedule.name());
-        let spec = schedule.spec();
-        let event = AuditEvent::new(if is_new { "schedule.create" } else { "schedule.update" }, &key);
-        let event = event.with("cron", &spec.cron).with("zone", &spec.zone).with("paused", spec.paused);
-        let event = event.with("kind", schedule.kind().name()).with("channel", &spec.channel);
-        audit::put_document(session, &key, revision, Some(spec), event).await?;
-        self.wait_for_leader_to_adopt(schedule).await;
-        Ok(())
-    }
-
-    /// Deletes a schedule from the catalog, also if a file shadows it. With `revision`, it must have that revision.
-    ///
-    /// # Errors
-    ///
-    /// If the caller is not an admin, or the change is rejected or its outcome is unknown.
-    pub async fn delete(&self, session: &Session, name: &str, revision: Option<u64>) -> Result<(), ManagementError> {
-        session.require_admin()?;
-        let mut steps = vec![documents::put(DEFINITIONS, name, revision, Vec::new()).map_err(CatalogError::from)?];
-        if !self.is_in_a_file(name) {
-            steps.extend(documents::forget(name).map_err(CatalogError::from)?);
-        }
-        audit::commit(session, steps, AuditEvent::new("schedule.delete", format!("{DEFINITIONS}{name}"))).await?;
-        Ok(())
+        schedule: Schedule,
+        origin: Origin,
+    ) -> Result<ScheduleView, ManagementError> {
+        check_policy(session, &schedule)?;
+        let documents = applied_documents(&self.gateway);
+        let is_paused = documents::is_paused(&documents, &schedule);
+        let Progress { last_due, last_tick, .. } = Progress::read(&documents, schedule.name()).unwrap_or_default();
+        let next_tick = schedule.timing().next(last_due.max(self.wall_seconds())).filter(|_| !is_paused);
+        let state = if is_paused { ScheduleState::Paused } else { ScheduleState::Active };
+        Ok(ScheduleView { schedule, origin, state, last_tick, next_tick })
     }
 
     /// Pauses or resumes a schedule, wherever it is defined.
@@ -208,23 +163,20 @@ impl Schedules {
     /// If the caller is not an admin, there is no such schedule, its definition keeps it paused, or the change is
     /// rejected or its outcome is unknown.
     pub async fn pause(&self, session: &Session, name: &str, is_paused: bool) -> Result<(), ManagementError> {
-        session.require_admin()?;
-        self.gateway.replica().leadership().barrier().await?;
+        SCHEDULES.begin_change(session).await?;
         let schedule = self.get(session, name).await?.schedule;
         if schedule.spec().paused && !is_paused {
             let advice = format!("the definition of the schedule `{name}` says `paused: true`: change it there");
             return Err(ManagementError::Conflict(advice));
         }
-        let action = if is_paused { "schedule.pause" } else { "schedule.resume" };
-        let event = AuditEvent::new(action, format!("{DEFINITIONS}{name}"));
-        audit::put_document(session, &format!("{PAUSES}{name}"), None, is_paused.then_some(&true), event).await?;
+        SCHEDULES.set_paused(session, name, is_paused).await?;
         self.wait_for_leader_to_adopt(&schedule).await;
         Ok(())
     }
 
     /// Waits briefly until the leader has recorded from when a changed schedule counts. From then on, an outage cannot
     /// make it lose its first tick.
-    async fn wait_for_leader_to_adopt(&self, schedule: &Schedule) {
+    pub async fn wait_for_leader_to_adopt(&self, schedule: &Schedule) {
         let catalog = Catalog::new(self.gateway.replica());
         let adopted = catalog.wait_for(|documents| {
             let is_running = Progress::read(documents, schedule.name()).is_some_and(|it| it.is_running(schedule));
@@ -248,10 +200,4 @@ fn check_policy(session: &Session, schedule: &Schedule) -> Result<(), Management
         };
         ManagementError::invalid(field, error.to_string())
     })
-}
-
-/// Returns the error for a change of a schedule that a file defines.
-#[must_use]
-pub fn defined_in_a_file(name: &str) -> ManagementError {
-    ManagementError::Conflict(format!("the schedule `{name}` is defined in a node's configuration: change it there"))
 }

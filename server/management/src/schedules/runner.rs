@@ -11,8 +11,8 @@ use kubemq_node::catalog::Catalog;
 use kubemq_node::session::{Caller, Error, PendingSend, Session};
 use kubemq_runtime::Instant;
 
-use super::documents::{self, DEFINITIONS, PAUSES, PROGRESS, Progress};
-use super::{Schedule, Schedules};
+use super::documents::{self, PAUSES, PROGRESS, Progress};
+use super::{SCHEDULES, Schedule, Schedules};
 use crate::state::applied_documents;
 
 /// The max sleep while a tick is pending. A sleep follows neither a step of the wall clock nor a suspended machine.
@@ -30,7 +30,7 @@ impl Schedules {
         let clock = &gateway.runtime().clock;
         let catalog = Catalog::new(replica);
         let mut changes = catalog.watch();
-        let mut file = self.registry.watch_file();
+        let mut file = self.file.subscribe();
         let mut runner = Runner { session: gateway.session(Caller::default()), rejected: BTreeMap::new() };
         loop {
             catalog.wait_until_active_leader().await;
@@ -101,10 +101,9 @@ impl Runner {
         }
         let instant = gateway.runtime().clock.now();
         self.rejected.retain(|_, rejection| instant < rejection.retry_at || rejection.unsaved.is_some());
-        let schedules = source.registry.all(&documents);
+        let schedules = source.in_force(&documents);
         self.rejected.retain(|name, _| schedules.contains_key(name));
-        for (name, defined) in &schedules {
-            let schedule = &defined.schedule;
+        for (name, schedule) in &schedules {
             let known = Progress::read(&documents, name);
             let change = match self.rejected.get_mut(name).map(|rejection| rejection.unsaved.take()) {
                 Some(error) => {
@@ -121,13 +120,9 @@ impl Runner {
         let known = documents.list(PROGRESS).chain(documents.list(PAUSES)).map(|(name, _)| name);
         let removed: BTreeSet<&str> = known.filter(|name| !schedules.contains_key(*name)).collect();
         if !removed.is_empty() {
-            let files = source.files();
-            let is_defined_elsewhere = |name: &str| {
-                files.values().any(|file| file.contains_key(name))
-                    || documents.revision(&format!("{DEFINITIONS}{name}")) > 0
-            };
-            for name in removed.into_iter().filter(|name| !is_defined_elsewhere(name)) {
-                let chain = documents::forget(name).and_then(|steps| documents::guarded(&documents, name, steps));
+            let view = source.definitions.view();
+            for name in removed.into_iter().filter(|name| !view.exists(name)) {
+                let chain = SCHEDULES.forget(name).and_then(|steps| documents::guarded(&documents, name, steps));
                 round.proposals.extend(chain.ok().map(|chain| Proposal { name: name.to_owned(), chain, tick: None }));
             }
         }

@@ -20,6 +20,12 @@ fn admin(gateway: &Gateway) -> Session {
     gateway.session(Caller { role: Role::Admin, ..Caller::default() })
 }
 
+async fn put(schedules: &Schedules, schedule: &Schedule, expected: Option<u64>) -> Result<(), ManagementError> {
+    schedules.definitions.put(&admin(&schedules.gateway), schedule.name(), &json!(schedule.spec()), expected).await?;
+    schedules.wait_for_leader_to_adopt(schedule).await;
+    Ok(())
+}
+
 async fn wait_until(gateway: &Gateway, condition: impl Fn() -> bool) {
     let clock = &gateway.runtime().clock;
     let polling = async {
@@ -53,7 +59,7 @@ async fn a_rejected_tick_is_reported_and_sent_once_there_is_room() {
     node.replica().rules().set_file_rules(vec![Rule::new("queues", "q", bound).unwrap()]);
     let filler = Message { client: "c".into(), channel: "q".into(), body: "x".into(), ..Message::default() };
     session.send(filler.into()).await.result.unwrap();
-    management.schedules.put(&session, &leap, Some(0)).await.unwrap();
+    put(&management.schedules, &leap, Some(0)).await.unwrap();
     assert_eq!((management.schedules.all()[0].last_tick, stored(gateway)), (None, 1), "nothing is sent for the past");
 
     miss_ticks(gateway, &leap).await;
@@ -76,7 +82,7 @@ async fn nothing_fires_on_hold_and_a_removed_schedule_leaves_no_documents() {
     let catalog = Catalog::new(node.replica());
     let leap = schedule("leap");
     catalog.put(HOLD, None, Some(&true)).await.unwrap();
-    management.schedules.set_file_schedules(vec![leap.clone()]);
+    management.schedules.file.send(vec![leap.clone()]);
     miss_ticks(gateway, &leap).await;
     gateway.runtime().clock.sleep(Duration::from_millis(200)).await;
     assert!(
@@ -87,7 +93,7 @@ async fn nothing_fires_on_hold_and_a_removed_schedule_leaves_no_documents() {
     wait_until(gateway, || stored(gateway) == 1).await;
 
     management.schedules.pause(&admin(gateway), "leap", true).await.unwrap();
-    management.schedules.set_file_schedules(Vec::new());
+    management.schedules.file.send(Vec::new());
     wait_until(gateway, || catalog.documents().list("schedule").count() == 0).await;
     node.stop().await;
 }
@@ -108,19 +114,18 @@ async fn the_progress_of_a_schedule_that_only_a_newer_version_can_read_is_kept()
 #[tokio::test(flavor = "multi_thread")]
 async fn the_number_and_size_of_schedules_are_limited() {
     let (node, management) = start(&MemoryDisk::default()).await;
-    let session = admin(node.gateway());
     let catalog = Catalog::new(node.replica());
     let all: Vec<Schedule> = (0..=MAX_SCHEDULES).map(|number| schedule(&format!("{number:064}"))).collect();
     let allowed = &all[..MAX_SCHEDULES];
     let extra = &all[MAX_SCHEDULES];
     check_file_schedules(allowed).unwrap();
     assert_eq!(check_file_schedules(&all).unwrap_err().0, MAX_SCHEDULES);
-    let checksums: registry::Checksums = allowed.iter().map(|it| (it.name().to_owned(), u32::MAX)).collect();
+    let checksums: serde_json::Value = allowed.iter().map(|it| (it.name().to_owned(), u32::MAX)).collect();
     catalog.put("names", None, Some(&checksums)).await.expect("a node can publish the checksums of a whole file");
 
-    try_join_all(allowed.iter().map(|schedule| management.schedules.put(&session, schedule, None))).await.unwrap();
-    assert!(matches!(management.schedules.put(&session, extra, None).await, Err(ManagementError::Conflict(_))));
-    management.schedules.put(&session, &allowed[0], None).await.expect("a schedule can still be replaced");
+    try_join_all(allowed.iter().map(|schedule| put(&management.schedules, schedule, None))).await.unwrap();
+    assert!(matches!(put(&management.schedules, extra, None).await, Err(ManagementError::Conflict(_))));
+    put(&management.schedules, &allowed[0], None).await.expect("a schedule can still be replaced");
     let mut large = extra.spec().clone();
     large.message.body = Some("x".repeat(MAX_SCHEDULE_BYTES));
     assert_eq!(Schedule::new("large", large).unwrap_err().key, "message");

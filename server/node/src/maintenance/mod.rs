@@ -12,5 +12,5 @@ pub(crate) mod repair;
 pub mod retention;
 pub mod scrub;
 pub(crate) mod shared_retention;
-pub mod shared_rules;
+mod shared_rules;
 pub(crate) mod timers;

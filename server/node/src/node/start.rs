@@ -35,7 +35,6 @@ use crate::maintenance::repair::repair_from_peers;
 use crate::maintenance::retention::enforce_retention;
 use crate::maintenance::scrub::scrub_periodically;
 use crate::maintenance::shared_retention::SharedRetention;
-use crate::maintenance::shared_rules;
 use crate::maintenance::timers::{release_when_due, wake_queues};
 use crate::membership::routes::Routes;
 use crate::membership::{Identity, Membership, Standing, level, new_node_id, profile};
@@ -336,7 +335,6 @@ impl OpenedNode {
             tasks.extend([
                 optional("repair", Box::pin(repair_from_peers(replica()))),
                 critical("profile", Box::pin(profile::publish_and_compare(replica(), options.profile.clone()))),
-                critical("shared-rules", Box::pin(shared_rules::publish_and_compare(replica()))),
             ]);
             tasks.extend(extra.in_cluster.into_iter().map(|(name, task)| critical(name, task)));
             tasks.extend([

@@ -8,22 +8,20 @@ use axum::response::Response;
 use kubemq_api::{
     Binding, BindingOrigin, BindingRows, BindingStatus, BindingTest, DryRunQuery, NewBinding, Page, PageQuery,
 };
-use kubemq_broker::Documents;
-use kubemq_broker::limits::MAX_DOCUMENT_BYTES;
-use kubemq_connectors::config::api::InvalidField;
+use kubemq_connectors::config::api::{InvalidField, Spec};
 use kubemq_connectors::engine::Phase;
-use kubemq_management::audit::{self, AuditEvent};
+use kubemq_management::definitions::{Definitions, Kind, Origin};
 use kubemq_management::state::catch_up;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::definitions::{self, Resource};
 use super::extract::{Json, Path, Query};
 use super::page::Pager;
-use super::revision::{expected_revision, with_revision};
 use super::routes::{Routes, routes};
 use super::{Call, Problem};
 use crate::admin::access;
-use crate::bindings::definitions::{DOCUMENTS, Document, MAX_API_BINDINGS};
+use crate::bindings::definitions::{BINDINGS, Document};
 use crate::bindings::{LocalBindings, PauseError, TryError};
 
 pub(super) fn routes() -> Routes {
@@ -86,7 +84,7 @@ async fn list_binding_rows(call: Call) -> Result<Json<BindingRows>, Problem> {
     responses((status = OK, body = Binding, headers(("ETag" = String, description = "The revision, if it has one.")))),
 ))]
 async fn get_binding(call: Call, Path(BindingPath { name }): Path<BindingPath>) -> Result<Response, Problem> {
-    Ok(with_etag(StatusCode::OK, find(&call, &name).await?))
+    definitions::get::<Binding>(&call, &name).await
 }
 
 /// Creates or replaces a binding. A changed binding restarts. One that a file defines is not changed: 409.
@@ -114,31 +112,9 @@ async fn put_binding(
     call: Call,
     Path(BindingPath { name }): Path<BindingPath>,
     Query(DryRunQuery { dry_run }): Query<DryRunQuery>,
-    Json(NewBinding { mut spec }): Json<NewBinding>,
+    Json(NewBinding { spec }): Json<NewBinding>,
 ) -> Result<Response, Problem> {
-    let local = begin_change(&call).await?;
-    if local.file_names().contains(&name) {
-        return Err(defined_in_a_file(&name));
-    }
-    let (key, documents) = (format!("{DOCUMENTS}{name}"), local.catalog().documents());
-    let (before, expected) = (documents.get(&key), expected_revision(&call, "binding", documents.revision(&key))?);
-    spec.entry("name".to_owned()).or_insert_with(|| name.as_str().into());
-    let document = Document { spec };
-    check_limits(&documents, &key, &document)?;
-    let status = validate(&call, &name, &document).await?;
-    if dry_run {
-        let (spec, revision) = (document.spec, before.map(|before| before.revision));
-        let binding = Binding { name, spec, source: BindingOrigin::Api, revision, shadowed: false, status };
-        return Ok(with_etag(StatusCode::OK, binding));
-    }
-    if before.is_none_or(|before| Document::decode(before) != document) {
-        let action = if before.is_none() { "binding.create" } else { "binding.update" };
-        let event = AuditEvent::new(action, &key).with("spec", &document.spec);
-        audit::put_document(&call.session, &key, expected, Some(&document), event).await?;
-    }
-    let is_standalone = call.shared.handles.members.get().is_none();
-    local.wait_for_effect(&name, local.catalog().documents().revision(&key), is_standalone).await;
-    Ok(with_etag(if before.is_none() { StatusCode::CREATED } else { StatusCode::OK }, find(&call, &name).await?))
+    definitions::put::<Binding>(&call, &name, spec, dry_run).await
 }
 
 /// Deletes a binding that the API has defined, also if a file shadows it. Its channels and offsets stay.
@@ -159,19 +135,7 @@ async fn delete_binding(
     Path(BindingPath { name }): Path<BindingPath>,
     Query(DryRunQuery { dry_run }): Query<DryRunQuery>,
 ) -> Result<Json<Binding>, Problem> {
-    let local = begin_change(&call).await?;
-    let (key, binding) = (format!("{DOCUMENTS}{name}"), find(&call, &name).await?);
-    if binding.source == BindingOrigin::File && !binding.shadowed {
-        return Err(defined_in_a_file(&name));
-    }
-    let expected = expected_revision(&call, "binding", local.catalog().documents().revision(&key))?;
-    if dry_run {
-        return Ok(Json(binding));
-    }
-    audit::put_document::<()>(&call.session, &key, expected, None, AuditEvent::new("binding.delete", &key)).await?;
-    local.forget_pause(&name).await?;
-    local.wait_for_effect(&name, 0, call.shared.handles.members.get().is_none()).await;
-    Ok(Json(binding))
+    definitions::delete(&call, &name, dry_run).await
 }
 
 /// Pauses a binding on all nodes, also across restarts. It finishes the messages in flight.
@@ -226,25 +190,20 @@ async fn set_paused(call: &Call, name: &str, is_paused: bool) -> Result<Binding,
     access::require_binding_right(&call.shared, &call.parts, name)?;
     local(call)?.pause(&call.session, name, is_paused, call.shared.handles.members.get()).await?;
     // The change is made, even if the binding is gone and left only its pause, or if the caller may not see it.
-    Ok(find(call, name).await.unwrap_or_else(|_| Binding { name: name.to_owned(), ..Binding::default() }))
+    Ok(Binding::find(call, name).await.unwrap_or_else(|_| Binding { name: name.to_owned(), ..Binding::default() }))
 }
 
 fn local(call: &Call) -> Result<&LocalBindings, Problem> {
     call.shared.handles.bindings.get().ok_or_else(|| Problem::unavailable("the node is starting"))
 }
 
-/// Checks that the caller may define bindings, and that this node knows the current ones.
-async fn begin_change(call: &Call) -> Result<&LocalBindings, Problem> {
-    access::require_admin(&call.shared, &call.parts)?;
-    call.gateway.replica().read(|_| ()).await?;
-    local(call)
-}
-
 /// Returns all bindings that the caller may see, as one page.
 pub(super) async fn visible(call: &Call) -> Result<Page<Binding>, Problem> {
-    let (local, members) = (local(call)?, call.shared.handles.members.get());
+    let local = local(call)?;
+    let members = call.shared.handles.members.get();
     let (is_current, report) = tokio::join!(catch_up(&call.gateway), Box::pin(local.report_of_all(members)));
-    let (mut items, viewer) = (local.summarize(&report), access::viewer(&call.shared, &call.parts));
+    let viewer = access::viewer(&call.shared, &call.parts);
+    let mut items = local.summarize(&report);
     items.retain(|binding| local.is_visible(&binding.name, &viewer));
     if members.is_none() {
         let node = call.node_names().of(call.gateway.replica().node());
@@ -253,26 +212,40 @@ pub(super) async fn visible(call: &Call) -> Result<Page<Binding>, Problem> {
     Ok(Page { items, next: None, total: None, stale: !is_current, missing: report.missing })
 }
 
-async fn find(call: &Call, name: &str) -> Result<Binding, Problem> {
-    let found = visible(call).await?.items.into_iter().find(|binding| binding.name == name);
-    found.ok_or_else(|| Problem::not_found(format!("there is no binding `{name}`")))
-}
+impl Resource for Binding {
+    const KIND: &'static Kind = &BINDINGS;
+    type Spec = Spec;
 
-fn check_limits(documents: &Documents, key: &str, document: &Document) -> Result<(), Problem> {
-    if documents.get(key).is_none() && documents.list(DOCUMENTS).count() >= MAX_API_BINDINGS {
-        return Err(Problem::conflict(format!(
-            "there are already {MAX_API_BINDINGS} bindings from the API: delete one, or define this one in a file"
-        )));
+    fn definitions(call: &Call) -> Result<&Definitions, Problem> {
+        Ok(local(call)?.definitions())
     }
-    if json!(document).to_string().len() > MAX_DOCUMENT_BYTES {
-        return Err(Problem::invalid("/spec", format!("is larger than {MAX_DOCUMENT_BYTES} bytes")));
+
+    async fn find(call: &Call, name: &str) -> Result<Self, Problem> {
+        let found = visible(call).await?.items.into_iter().find(|binding| binding.name == name);
+        Ok(found.ok_or_else(|| BINDINGS.not_found(name))?)
     }
-    Ok(())
+
+    async fn validate(call: &Call, name: &str, mut spec: Spec, origin: Origin) -> Result<(Value, Self), Problem> {
+        spec.entry("name".to_owned()).or_insert_with(|| name.into());
+        let status = check(call, name.to_owned(), spec.clone()).await?;
+        let document = json!(Document { spec: spec.clone() });
+        let revision = origin.revision();
+        Ok((
+            document,
+            Self { name: name.to_owned(), spec, source: BindingOrigin::Api, revision, shadowed: false, status },
+        ))
+    }
+
+    async fn wait_for_effect(call: &Call, name: &str) {
+        if let Ok(local) = local(call) {
+            local.wait_for_effect(name, call.shared.handles.members.get().is_none()).await;
+        }
+    }
 }
 
 /// Checks a definition, and returns the status with which it would start on this node.
-async fn validate(call: &Call, name: &str, document: &Document) -> Result<BindingStatus, Problem> {
-    let (local, name, spec) = (local(call)?.clone(), name.to_owned(), document.spec.clone());
+async fn check(call: &Call, name: String, spec: Spec) -> Result<BindingStatus, Problem> {
+    let local = local(call)?.clone();
     let checked = call.gateway.runtime().tasks.spawn_blocking("binding-check", move || local.validate(&name, &spec));
     let failed = |_| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "the check of the binding failed; see the log");
     let read = checked.await.map_err(failed)?.map_err(|fields| {
@@ -286,14 +259,6 @@ async fn validate(call: &Call, name: &str, document: &Document) -> Result<Bindin
         target_kind: read.binding.targets.first().map_or("", |end| end.kind.about().name).to_owned(),
         ..BindingStatus::default()
     })
-}
-
-fn with_etag(status: StatusCode, binding: Binding) -> Response {
-    with_revision(status, binding.revision, binding)
-}
-
-fn defined_in_a_file(name: &str) -> Problem {
-    Problem::conflict(format!("the binding `{name}` is defined in a node's configuration: change it there"))
 }
 
 impl From<PauseError> for Problem {
@@ -320,26 +285,30 @@ impl From<TryError> for Problem {
 #[cfg(test)]
 mod tests {
     use futures_util::future::try_join_all;
+    use kubemq_broker::limits::MAX_DOCUMENT_BYTES;
     use kubemq_connectors::config::api::MAX_NAME_BYTES;
     use kubemq_node::catalog::Catalog;
     use kubemq_node::node::Formation;
 
     use super::*;
+    use crate::bindings::definitions::MAX_API_BINDINGS;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_number_and_size_of_bindings_are_limited() {
         let (node, _) = crate::admin::tests::start(Formation::Standalone).await;
         node.ready().await;
-        let (catalog, small) = (Catalog::new(node.replica()), Document::default());
+        let catalog = Catalog::new(node.replica());
+        let definitions = Definitions::new(&BINDINGS, node.replica(), || json!([]));
+        let small = Document::default();
         let names: Vec<String> = (0..MAX_API_BINDINGS).map(|number| format!("{number:MAX_NAME_BYTES$}")).collect();
         catalog.put("names", None, Some(&names)).await.expect("a node can publish the names of all bindings");
-        let keys: Vec<String> = (0..MAX_API_BINDINGS).map(|number| format!("{DOCUMENTS}{number}")).collect();
+        let keys: Vec<String> = (0..MAX_API_BINDINGS).map(|number| BINDINGS.key(&number.to_string())).collect();
         try_join_all(keys[1..].iter().map(|key| catalog.put(key, None, Some(&small)))).await.unwrap();
-        check_limits(&catalog.documents(), &keys[0], &small).unwrap();
+        definitions.check_put("0").unwrap();
         catalog.put(&keys[0], None, Some(&small)).await.unwrap();
-        check_limits(&catalog.documents(), &keys[0], &small).expect("a binding can still be replaced");
-        assert!(check_limits(&catalog.documents(), "bindings/more", &small).is_err());
+        definitions.check_put("0").expect("a binding can still be replaced");
+        assert!(definitions.check_put("more").is_err());
         let large = Document { spec: [("name".to_owned(), "x".repeat(MAX_DOCUMENT_BYTES).into())].into() };
-        assert!(check_limits(&catalog.documents(), &keys[0], &large).is_err());
+        assert!(Kind::check_size(&json!(large)).is_err());
     }
 }

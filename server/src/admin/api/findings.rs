@@ -6,14 +6,13 @@ use kubemq_api::{ChannelKind, Cluster, Finding, FindingCode, Severity};
 use kubemq_broker::Kind;
 use kubemq_management::inventory::{ChannelFigures, Reports};
 use kubemq_node::catalog::Catalog;
-use kubemq_node::maintenance::shared_rules::members_with_other_rules;
 use kubemq_schema::quantities::format_size;
 
 use super::Call;
 use super::call::NodeNames;
 use super::channel_list::ChannelsView;
 use super::cluster::HEALTHY;
-use crate::config::list::reload_errors;
+use crate::config::reload::reload_errors;
 
 /// The max number of channels or bindings that are named for one kind of problem.
 const MAX_SUBJECTS: usize = 5;
@@ -45,7 +44,8 @@ pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames
         findings.push(Finding { subject: Some(member.name.clone()), ..found });
     }
     for (node, report) in &reports.nodes {
-        let (name, free_space) = (names.of(*node), "Grow its disk, or consume or purge the largest channels.");
+        let name = names.of(*node);
+        let free_space = "Grow its disk, or consume or purge the largest channels.";
         let (severity, summary, advice) = match report.disk_free {
             _ if report.is_disk_full => {
                 (Severity::Error, format!("Node {name} rejects sends: its disk is full."), free_space)
@@ -84,28 +84,37 @@ pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames
 /// Reports configuration files that could not be reloaded, and members whose files have other rules or schedules
 /// than this node's.
 pub(super) fn of_files(call: &Call, names: &NodeNames) -> Vec<Finding> {
-    let (replica, mut findings) = (call.gateway.replica(), Vec::new());
+    let replica = call.gateway.replica();
+    let mut findings = Vec::new();
     for ((node, list), error) in reload_errors(&Catalog::new(replica)).into_iter().take(MAX_SUBJECTS) {
+        let name = names.of(node);
         // The error may quote any part of the file.
-        let (name, cause) = (names.of(node), if call.is_admin() { error.as_str() } else { "see its log" });
+        let cause = if call.is_admin() { error.as_str() } else { "see its log" };
         let summary = format!("Node {name} could not reload `{list}` and keeps the earlier ones: {cause}.");
         let advice = "Correct the file; the node reloads it by itself, and would not restart with it.";
         let found = finding(FindingCode::ReloadFailed, Severity::Warning, summary, advice);
         findings.push(Finding { subject: Some(name), ..found });
     }
-    let others = names.of_all(&members_with_other_rules(replica));
-    if !others.is_empty() {
-        let (own, others) = (names.of(replica.node()), others.join(", "));
-        let summary = format!("The `channels` rules in the file of node {own} differ from those of {others}.");
-        let advice = "Give all nodes the same rules: until then, a message's treatment depends on the node.";
-        findings.push(finding(FindingCode::SettingsDiffer, Severity::Warning, summary, advice));
-    }
-    let others = names.of_all(&call.management.schedules.members_with_other_schedules());
-    if !others.is_empty() {
-        let (own, others) = (names.of(replica.node()), others.join(", "));
-        let summary = format!("The `schedules` in the file of node {own} differ from those of {others}.");
-        let advice = "Give all nodes the same schedules: until then, only those in the leader's file fire.";
-        findings.push(finding(FindingCode::SettingsDiffer, Severity::Warning, summary, advice));
+    // The members' bindings may differ, because that is how a binding is placed on certain nodes.
+    let compared = [
+        (
+            &call.management.rules,
+            "`channels` rules",
+            "Give all nodes the same rules: until then, a message's treatment depends on the node.",
+        ),
+        (
+            &call.management.schedules.definitions,
+            "`schedules`",
+            "Give all nodes the same schedules: until then, only those in the leader's file fire.",
+        ),
+    ];
+    for (definitions, list, advice) in compared {
+        let others = names.of_all(&definitions.view().members_that_differ()).join(", ");
+        if !others.is_empty() {
+            let own = names.of(replica.node());
+            let summary = format!("The {list} in the file of node {own} differ from those of {others}.");
+            findings.push(finding(FindingCode::SettingsDiffer, Severity::Warning, summary, advice));
+        }
     }
     findings
 }

@@ -1,15 +1,18 @@
 //! Channel rules: listing them, and changing them at run time.
 
-use axum::http::StatusCode;
+use std::collections::BTreeMap;
+
 use axum::response::Response;
-use kubemq_api::{BindingOrigin, ChannelKind, DryRunQuery, NewRule, Page, Rule, RuleQuery, RuleStatus};
-use kubemq_management::rules::{RuleView, change, list};
+use kubemq_api::{ChannelKind, DryRunQuery, NewRule, Page, Rule, RuleQuery, RuleStatus};
+use kubemq_management::definitions::{Definitions, Kind, Origin};
+use kubemq_management::rules::{RULES, RuleView, list};
 use kubemq_node::types::rules::{self, RuleError};
 use serde::Deserialize;
+use serde_json::{Value, json};
 
-use super::extract::{Json, Path, Query, api_kind, broker_kind};
+use super::definitions::{self, Resource};
+use super::extract::{Json, Path, Query, api_kind};
 use super::page::Pager;
-use super::revision::{expected_revision, with_revision};
 use super::routes::{Routes, routes};
 use super::{Call, Problem};
 
@@ -32,6 +35,12 @@ struct RulePath {
     pattern: String,
 }
 
+impl RulePath {
+    fn name(&self) -> String {
+        format!("{}/{}", self.kind.name(), self.pattern)
+    }
+}
+
 /// Lists the rules of all nodes, by kind and pattern.
 #[cfg_attr(test, utoipa::path(
     get,
@@ -43,8 +52,8 @@ struct RulePath {
 ))]
 async fn list_rules(call: Call, Query(query): Query<RuleQuery>) -> Result<Json<Page<Rule>>, Problem> {
     let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
-    let (views, stale) = list(&call.session).await;
-    for rule in views.iter().map(|view| describe(&call, view)) {
+    let (views, stale) = list(&call.management.rules, &call.session).await;
+    for rule in views.values().map(|view| describe(&call, view)) {
         if query.kind.is_none_or(|kind| kind == rule.kind) {
             pager.offer((rule.kind, rule.pattern.clone()), rule);
         }
@@ -61,12 +70,8 @@ async fn list_rules(call: Call, Query(query): Query<RuleQuery>) -> Result<Json<P
     security(("token" = ["view"])),
     responses((status = OK, body = Rule, headers(("ETag" = String, description = "The revision, if it has one.")))),
 ))]
-async fn get_rule(call: Call, Path(RulePath { kind, pattern }): Path<RulePath>) -> Result<Response, Problem> {
-    let (views, _) = list(&call.session).await;
-    let found = views.iter().find(|view| view.rule.kind() == broker_kind(kind) && view.rule.pattern() == pattern);
-    let unknown = || Problem::not_found(format!("there is no rule for {} {pattern}", kind.name()));
-    let rule = describe(&call, found.ok_or_else(unknown)?);
-    Ok(with_revision(StatusCode::OK, rule.revision, rule))
+async fn get_rule(call: Call, Path(path): Path<RulePath>) -> Result<Response, Problem> {
+    definitions::get::<Rule>(&call, &path.name()).await
 }
 
 /// Creates or replaces a rule. All reachable nodes apply it before the response. One from a file is not changed: 409.
@@ -89,27 +94,11 @@ async fn get_rule(call: Call, Path(RulePath { kind, pattern }): Path<RulePath>) 
 ))]
 async fn put_rule(
     call: Call,
-    Path(RulePath { kind, pattern }): Path<RulePath>,
+    Path(path): Path<RulePath>,
     Query(DryRunQuery { dry_run }): Query<DryRunQuery>,
     Json(NewRule { spec }): Json<NewRule>,
 ) -> Result<Response, Problem> {
-    let change = change(&call.session, broker_kind(kind), &pattern).await?;
-    let rule = rules::Rule::new(kind.name(), &pattern, spec.clone().into_iter().collect());
-    let rule = rule.map_err(|RuleError { key, problem }| {
-        if spec.contains_key(&key) {
-            Problem::invalid(format!("/spec/{}", key.replace('~', "~0").replace('/', "~1")), problem)
-        } else if spec.is_empty() && key != "kind" {
-            Problem::invalid("/spec", problem)
-        } else {
-            Problem::invalid(key, problem)
-        }
-    })?;
-    change.check_put(&rule)?;
-    let expected = expected_revision(&call, "rule", change.revision())?;
-    let revision = if dry_run { change.revision() } else { change.put(&rule, expected).await? };
-    let status = if change.current.is_none() && !dry_run { StatusCode::CREATED } else { StatusCode::OK };
-    let view = RuleView { rule, is_in_file: false, differs: false, revision: (revision > 0).then_some(revision) };
-    Ok(with_revision(status, view.revision, describe(&call, &view)))
+    definitions::put::<Rule>(&call, &path.name(), spec, dry_run).await
 }
 
 /// Deletes a rule that the API has defined, also if a file shadows it. Stored messages keep their keys and priorities.
@@ -127,20 +116,43 @@ async fn put_rule(
 ))]
 async fn delete_rule(
     call: Call,
-    Path(RulePath { kind, pattern }): Path<RulePath>,
+    Path(path): Path<RulePath>,
     Query(DryRunQuery { dry_run }): Query<DryRunQuery>,
 ) -> Result<Json<Rule>, Problem> {
-    let change = change(&call.session, broker_kind(kind), &pattern).await?;
-    let rule = describe(&call, change.check_delete()?);
-    let expected = expected_revision(&call, "rule", change.revision())?;
-    if !dry_run {
-        change.delete(expected).await?;
+    definitions::delete(&call, &path.name(), dry_run).await
+}
+
+impl Resource for Rule {
+    const KIND: &'static Kind = &RULES;
+    type Spec = BTreeMap<String, Value>;
+
+    fn definitions(call: &Call) -> Result<&Definitions, Problem> {
+        Ok(&call.management.rules)
     }
-    Ok(Json(rule))
+
+    async fn find(call: &Call, name: &str) -> Result<Self, Problem> {
+        let (views, _) = list(&call.management.rules, &call.session).await;
+        Ok(describe(call, views.get(name).ok_or_else(|| RULES.not_found(name))?))
+    }
+
+    async fn validate(call: &Call, name: &str, spec: Self::Spec, origin: Origin) -> Result<(Value, Self), Problem> {
+        let (kind, pattern) = name.split_once('/').unwrap_or_default();
+        let rule = rules::Rule::new(kind, pattern, spec.clone().into_iter().collect());
+        let rule = rule.map_err(|RuleError { key, problem }| {
+            if spec.contains_key(&key) {
+                Problem::invalid(format!("/spec/{}", key.replace('~', "~0").replace('/', "~1")), problem)
+            } else if spec.is_empty() && key != "kind" {
+                Problem::invalid("/spec", problem)
+            } else {
+                Problem::invalid(key, problem)
+            }
+        })?;
+        Ok((json!(rule.spec()), describe(call, &RuleView { rule, origin, differs: false })))
+    }
 }
 
 fn describe(call: &Call, view: &RuleView) -> Rule {
-    let RuleView { rule, is_in_file, differs, revision } = view;
+    let RuleView { rule, origin, differs } = view;
     let (state, error) = if !call.gateway.replica().rules().are_supported() {
         ("waiting", Some("not all nodes are upgraded, so sends that need the rule are rejected"))
     } else if *differs {
@@ -152,9 +164,9 @@ fn describe(call: &Call, view: &RuleView) -> Rule {
         kind: api_kind(rule.kind()),
         pattern: rule.pattern().to_owned(),
         spec: rule.spec().clone().into_iter().collect(),
-        source: if *is_in_file { BindingOrigin::File } else { BindingOrigin::Api },
-        revision: revision.filter(|_| !is_in_file),
-        shadowed: *is_in_file && revision.is_some(),
+        source: definitions::source(*origin),
+        revision: origin.revision(),
+        shadowed: origin.is_shadowed(),
         status: RuleStatus { state: state.to_owned(), error: error.map(str::to_owned) },
     }
 }

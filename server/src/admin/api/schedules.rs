@@ -1,19 +1,22 @@
 //! Schedules: listing them, defining them at run time, and pausing them.
 
-use axum::http::StatusCode;
 use axum::response::Response;
 use kubemq_api::{
-    BindingOrigin, DryRunQuery, MessagePolicy, NewMessage, NewSchedule, Page, PageQuery, Schedule, ScheduleSpec,
-    ScheduleState, ScheduleStatus,
+    DryRunQuery, MessagePolicy, NewMessage, NewSchedule, Page, PageQuery, Schedule, ScheduleSpec, ScheduleState,
+    ScheduleStatus,
 };
-use kubemq_management::schedules::{self as node, ScheduleError, ScheduleView, ScheduledMessage, format_tick};
+use kubemq_management::definitions::{Definitions, Kind, Origin};
+use kubemq_management::schedules::{
+    self as node, SCHEDULES, ScheduleError, ScheduleView, ScheduledMessage, format_tick,
+};
 use kubemq_node::session::Policy;
 use kubemq_node::types::access::Action;
 use serde::Deserialize;
+use serde_json::{Value, json};
 
+use super::definitions::{self, Resource};
 use super::extract::{Json, Path, Query, api_kind};
 use super::page::Pager;
-use super::revision::{expected_revision, with_revision};
 use super::routes::{Routes, routes};
 use super::{Call, Problem, send};
 
@@ -61,8 +64,7 @@ async fn list_schedules(call: Call, Query(query): Query<PageQuery>) -> Result<Js
     responses((status = OK, body = Schedule, headers(("ETag" = String, description = "The revision, if it has one.")))),
 ))]
 async fn get_schedule(call: Call, Path(SchedulePath { name }): Path<SchedulePath>) -> Result<Response, Problem> {
-    let schedule = find(&call, &name).await?;
-    Ok(with_revision(StatusCode::OK, schedule.revision, schedule))
+    definitions::get::<Schedule>(&call, &name).await
 }
 
 /// Creates or replaces a schedule. It never fires for the past. One that a file defines is not changed: 409.
@@ -91,20 +93,7 @@ async fn put_schedule(
     Query(DryRunQuery { dry_run }): Query<DryRunQuery>,
     Json(NewSchedule { spec }): Json<NewSchedule>,
 ) -> Result<Response, Problem> {
-    begin_change(&call).await?;
-    let schedule = validate(&name, spec)?;
-    let preview = call.management.schedules.check(&call.session, &schedule)?;
-    let (expected, is_new) =
-        (expected_revision(&call, "schedule", preview.stored_revision)?, preview.stored_revision == 0);
-    if dry_run {
-        let preview = describe(&call, preview);
-        return Ok(with_revision(StatusCode::OK, preview.revision, preview));
-    }
-    if !call.management.schedules.all().iter().any(|current| current.schedule == schedule) {
-        call.management.schedules.put(&call.session, &schedule, expected).await?;
-    }
-    let stored = find(&call, &name).await?;
-    Ok(with_revision(if is_new { StatusCode::CREATED } else { StatusCode::OK }, stored.revision, stored))
+    definitions::put::<Schedule>(&call, &name, spec, dry_run).await
 }
 
 /// Deletes a schedule that the API has defined, also if a file shadows it. The messages that it has sent stay.
@@ -125,16 +114,7 @@ async fn delete_schedule(
     Path(SchedulePath { name }): Path<SchedulePath>,
     Query(DryRunQuery { dry_run }): Query<DryRunQuery>,
 ) -> Result<Json<Schedule>, Problem> {
-    begin_change(&call).await?;
-    let view = call.management.schedules.get(&call.session, &name).await?;
-    if view.stored_revision == 0 {
-        return Err(node::defined_in_a_file(&name).into());
-    }
-    let expected = expected_revision(&call, "schedule", view.stored_revision)?;
-    if !dry_run {
-        call.management.schedules.delete(&call.session, &name, expected).await?;
-    }
-    Ok(Json(describe(&call, view)))
+    definitions::delete(&call, &name, dry_run).await
 }
 
 /// Pauses a schedule, also across restarts. The ticks during the pause are not sent later.
@@ -151,7 +131,7 @@ async fn pause_schedule(
     Path(SchedulePath { name }): Path<SchedulePath>,
 ) -> Result<Json<Schedule>, Problem> {
     call.management.schedules.pause(&call.session, &name, true).await?;
-    find(&call, &name).await.map(Json)
+    Schedule::find(&call, &name).await.map(Json)
 }
 
 /// Resumes a paused schedule. If its definition says `paused`: 409.
@@ -168,20 +148,35 @@ async fn resume_schedule(
     Path(SchedulePath { name }): Path<SchedulePath>,
 ) -> Result<Json<Schedule>, Problem> {
     call.management.schedules.pause(&call.session, &name, false).await?;
-    find(&call, &name).await.map(Json)
+    Schedule::find(&call, &name).await.map(Json)
 }
 
-/// Checks that the caller may define schedules, and that this node knows the current ones.
-async fn begin_change(call: &Call) -> Result<(), Problem> {
-    call.session.require_admin()?;
-    Ok(call.gateway.replica().read(|_| ()).await?)
+impl Resource for Schedule {
+    const KIND: &'static Kind = &SCHEDULES;
+    type Spec = ScheduleSpec;
+
+    fn definitions(call: &Call) -> Result<&Definitions, Problem> {
+        Ok(&call.management.schedules.definitions)
+    }
+
+    async fn find(call: &Call, name: &str) -> Result<Self, Problem> {
+        Ok(describe(call, call.management.schedules.get(&call.session, name).await?))
+    }
+
+    async fn validate(call: &Call, name: &str, spec: Self::Spec, origin: Origin) -> Result<(Value, Self), Problem> {
+        let preview = call.management.schedules.preview(&call.session, parse(name, spec)?, origin)?;
+        Ok((json!(preview.schedule.spec()), describe(call, preview)))
+    }
+
+    async fn wait_for_effect(call: &Call, name: &str) {
+        let schedules = &call.management.schedules;
+        if let Some(view) = schedules.all().iter().find(|view| view.schedule.name() == name) {
+            schedules.wait_for_leader_to_adopt(&view.schedule).await;
+        }
+    }
 }
 
-async fn find(call: &Call, name: &str) -> Result<Schedule, Problem> {
-    Ok(describe(call, call.management.schedules.get(&call.session, name).await?))
-}
-
-fn validate(name: &str, spec: ScheduleSpec) -> Result<node::Schedule, Problem> {
+fn parse(name: &str, spec: ScheduleSpec) -> Result<node::Schedule, Problem> {
     let ScheduleSpec { cron, zone, kind, channel, message, paused } = spec;
     let NewMessage { id, metadata, tags, body, body_base64, policy } = message;
     if id.is_some() {
@@ -196,7 +191,7 @@ fn validate(name: &str, spec: ScheduleSpec) -> Result<node::Schedule, Problem> {
 }
 
 fn describe(call: &Call, view: ScheduleView) -> Schedule {
-    let ScheduleView { schedule, is_from_file, stored_revision, state, last_tick, next_tick } = view;
+    let ScheduleView { schedule, origin, state, last_tick, next_tick } = view;
     let node::ScheduleSpec { cron, zone, channel, message, paused, .. } = schedule.spec().clone();
     let may_read = call.session.may(schedule.kind(), &channel, Action::Read);
     let message = if may_read { describe_message(message) } else { NewMessage::default() };
@@ -208,9 +203,9 @@ fn describe(call: &Call, view: ScheduleView) -> Schedule {
     Schedule {
         name: schedule.name().to_owned(),
         spec: ScheduleSpec { cron, zone, kind: api_kind(schedule.kind()), channel, message, paused },
-        source: if is_from_file { BindingOrigin::File } else { BindingOrigin::Api },
-        revision: Some(stored_revision).filter(|revision| *revision > 0 && !is_from_file),
-        shadowed: is_from_file && stored_revision > 0,
+        source: definitions::source(origin),
+        revision: origin.revision(),
+        shadowed: origin.is_shadowed(),
         status: ScheduleStatus {
             state,
             last_tick: last_tick.map(format_tick),

@@ -23,8 +23,8 @@ type Cache = BTreeMap<Box<str>, Option<Arc<Settings>>>;
 #[derive(Debug, Default)]
 pub struct RuleSet {
     file: Vec<Rule>,
-    /// The rules in the catalog, with their revisions.
-    stored: Vec<(Rule, u64)>,
+    /// The rules in the catalog.
+    stored: Vec<Rule>,
     /// The revision of every rule document, including any that this version cannot read.
     revisions: Vec<u64>,
     /// The file's rules and the stored ones that they do not shadow. A rule wins over those after it.
@@ -56,8 +56,8 @@ pub fn check_file_rules(rules: &[Rule]) -> Result<(), (usize, String)> {
 }
 
 impl RuleSet {
-    fn new(file: Vec<Rule>, stored: Vec<(Rule, u64)>, revisions: Vec<u64>) -> Self {
-        let mut in_force: Vec<Rule> = file.iter().chain(stored.iter().map(|(rule, _)| rule)).cloned().collect();
+    fn new(file: Vec<Rule>, stored: Vec<Rule>, revisions: Vec<u64>) -> Self {
+        let mut in_force: Vec<Rule> = file.iter().chain(&stored).cloned().collect();
         // The sort is stable, so a file's rule stays ahead of the stored one that it shadows.
         in_force.sort_by(|a, b| (a.kind(), precedence(a.pattern())).cmp(&(b.kind(), precedence(b.pattern()))));
         in_force.dedup_by(|later, earlier| later.has_same_scope(earlier));
@@ -84,7 +84,7 @@ impl RuleSet {
             if rule.is_none() {
                 tracing::warn!(rule = name, "ignoring a stored rule that this version cannot read; upgrade this node");
             }
-            Some((rule?, document.revision))
+            rule
         });
         Some(Self::new(self.file.clone(), stored.collect(), revisions))
     }
@@ -99,9 +99,9 @@ impl RuleSet {
         &self.file
     }
 
-    /// Returns the rules in the catalog with their revisions, including those that a file's rule shadows.
+    /// Returns the rules in the catalog, including those that a file's rule shadows.
     #[must_use]
-    pub fn stored_rules(&self) -> &[(Rule, u64)] {
+    pub fn stored_rules(&self) -> &[Rule] {
         &self.stored
     }
 

@@ -4,11 +4,13 @@
 use std::time::Duration;
 
 use kubemq_broker::Kind;
+use kubemq_management::ManagementError;
 use kubemq_management::browse::Browse;
 use kubemq_management::scan::Start;
-use kubemq_management::schedules::{Schedule, ScheduleSpec, ScheduledMessage, format_tick};
+use kubemq_management::schedules::{Schedule, ScheduleSpec, ScheduledMessage, Schedules, format_tick};
 use kubemq_node::catalog::Catalog;
-use serde_json::Value;
+use kubemq_node::session::Session;
+use serde_json::{Value, json};
 
 use super::super::clients::Client;
 use super::{CALL_TIMEOUT, Scenario};
@@ -34,6 +36,13 @@ fn schedule((name, kind): (&str, Kind), cron: &str) -> Result<Schedule, String> 
     Schedule::new(name, spec).map_err(|error| error.to_string())
 }
 
+/// Stores a schedule even if it is unchanged, and on a node that may not have caught up.
+async fn put(schedules: &Schedules, session: &Session, schedule: &Schedule) -> Result<(), ManagementError> {
+    schedules.definitions.put(session, schedule.name(), &json!(schedule.spec()), None).await?;
+    schedules.wait_for_leader_to_adopt(schedule).await;
+    Ok(())
+}
+
 /// Gives both schedules their normal definitions and resumes them. There must be no faults.
 pub(super) async fn define(scenario: &Scenario) -> Result<(), String> {
     let cluster = &scenario.cluster;
@@ -44,7 +53,7 @@ pub(super) async fn define(scenario: &Scenario) -> Result<(), String> {
     for channel in [STEADY, EDITED] {
         let schedule = schedule(channel, EVERY_MINUTE)?;
         let defining = scenario.read(|session, management| async move {
-            management.schedules.put(&session, &schedule, None).await?;
+            put(&management.schedules, &session, &schedule).await?;
             management.schedules.pause(&session, schedule.name(), false).await
         });
         defining.await?;
@@ -74,7 +83,7 @@ pub(super) async fn edit(client: Client) {
         let Ok(schedule) = schedule(EDITED, if action == 0 { "*/2 * * * *" } else { EVERY_MINUTE }) else { return };
         let change = client.scenario.manage(client.node(), |session, management| async move {
             match action {
-                0 | 1 => management.schedules.put(&session, &schedule, None).await.is_ok(),
+                0 | 1 => put(&management.schedules, &session, &schedule).await.is_ok(),
                 _ => management.schedules.pause(&session, schedule.name(), action == 2).await.is_ok(),
             }
         });

@@ -1,0 +1,92 @@
+//! Reloads the rules, the schedules or the bindings when their files change.
+//!
+//! If a changed file is invalid, the current items stay in force. The error is logged, and published in the catalog so
+//! that every node's overview shows it.
+
+use std::collections::BTreeMap;
+
+use kubemq_node::catalog::Catalog;
+use kubemq_node::replication::replica::Replica;
+use kubemq_runtime::OnFailure;
+
+use super::key::Kind;
+use super::watched::WatchedFiles;
+use super::{InvalidConfig, keys};
+
+/// The max length of a published reload error. The log has all of it.
+const MAX_PUBLISHED_ERROR_CHARS: usize = 1000;
+
+/// A top-level list of the configuration, and how to read it again.
+pub(super) struct Reloader<T, F> {
+    pub(super) name: &'static str,
+    pub(super) items: Vec<T>,
+    pub(super) files: WatchedFiles,
+    /// Reads the items, and updates the files to watch.
+    pub(super) load: F,
+}
+
+impl<T, F> Reloader<T, F>
+where
+    T: Clone + PartialEq + Send + 'static,
+    F: Fn(&mut WatchedFiles) -> Result<Vec<T>, InvalidConfig> + Send + 'static,
+{
+    pub(super) fn start(self, replica: &Replica, apply: impl Fn(Vec<T>) + Send + 'static) {
+        drop(replica.runtime().tasks.spawn("reload", OnFailure::Log, self.follow(replica.clone(), apply)));
+    }
+
+    async fn follow(mut self, replica: Replica, apply: impl Fn(Vec<T>)) {
+        let name = self.name;
+        let catalog = Catalog::new(&replica);
+        let mut error = None::<String>;
+        loop {
+            tokio::select! {
+                biased;
+                () = self.files.changed(&replica.runtime().clock), if !self.files.is_empty() => {}
+                () = publish_error(&catalog, replica.node(), name, error.as_deref()) => {}
+            }
+            error = match (self.load)(&mut self.files) {
+                Ok(items) if items == self.items && error.is_none() => None,
+                Ok(items) => {
+                    self.items = items;
+                    apply(self.items.clone());
+                    tracing::info!("reloaded `{name}`: {} configured", self.items.len());
+                    None
+                }
+                Err(invalid) => {
+                    tracing::error!("cannot reload `{name}`; keeping the current ones: {invalid}");
+                    let first = invalid.problems.first().map(|it| format!("{}: {}", it.location, it.text));
+                    first.map(|text| text.chars().take(MAX_PUBLISHED_ERROR_CHARS).collect::<String>())
+                }
+            };
+        }
+    }
+}
+
+/// Keeps this node's reload error published, or its absence. Never returns.
+async fn publish_error(catalog: &Catalog, node: u64, list: &str, error: Option<&str>) {
+    let kind = error_document(list);
+    if error.is_none() {
+        // A node that has never had an error writes nothing. One from before a restart may appear only as it catches up.
+        let mut documents = catalog.watch();
+        while catalog.of_member::<String>(node, &kind).is_none() {
+            if documents.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+    catalog.keep_published(&kind, &error).await;
+}
+
+/// Returns why lists could not be reloaded, by node id and by the name of the list.
+pub(crate) fn reload_errors(catalog: &Catalog) -> BTreeMap<(u64, &'static str), String> {
+    let mut errors = BTreeMap::new();
+    for list in keys::all().filter(|key| matches!(key.kind, Kind::Sections)) {
+        let of_members = catalog.of_members::<String>(&error_document(list.name));
+        errors.extend(of_members.into_iter().map(|(node, error)| ((node, list.name), error)));
+    }
+    errors
+}
+
+fn error_document(list: &str) -> String {
+    format!("reload-error-{list}")
+}
