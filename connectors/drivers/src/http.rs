@@ -190,6 +190,12 @@ pub(crate) fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, UNSAFE).to_string()
 }
 
+/// Like [`percent_encode`], but keeps the slashes.
+#[cfg(feature = "aws")]
+pub(crate) fn percent_encode_path(path: &str) -> String {
+    path.split('/').map(percent_encode).collect::<Vec<_>>().join("/")
+}
+
 /// Adds name-value pairs to headers, replacing existing values.
 ///
 /// # Errors

@@ -3,19 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use jiff::Timestamp;
 use kubemq_connectors::Failure;
+use percent_encoding::percent_decode_str;
 use reqwest::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName, HeaderValue, LOCATION};
-use reqwest::{Client, StatusCode, Url};
-use rusty_s3::actions::{ListObjectsV2, ListObjectsV2Response, PutObject};
-use rusty_s3::{Bucket, Credentials, Method, S3Action, UrlStyle, signing};
+use reqwest::{Client, Method, StatusCode, Url};
 
-use crate::cloud::aws;
-use crate::http;
-use crate::http::Reply;
+use crate::cloud::{aws, xml};
+use crate::http::{self, Reply, percent_encode, percent_encode_path};
 
-/// How long a presigned URL is valid.
-const SIGNATURE_TTL: Duration = Duration::from_secs(300);
 /// Maximum size of a response other than an object. It allows for a listing of a thousand keys of a thousand characters
 /// each.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
@@ -34,11 +29,96 @@ const TRANSIENT_ERROR_CODES: &[&str] = &[
 pub(crate) struct S3 {
     client: Client,
     endpoint: Url,
-    style: UrlStyle,
-    region: String,
-    credentials: aws::Credentials,
+    /// Whether a bucket is named in the host instead of the path. Amazon wants that, and few other services support it.
+    uses_virtual_hosts: bool,
+    signer: aws::Signer,
     /// Whether the binding names the bucket, so that no message is at fault if it is missing.
     pub(crate) has_fixed_bucket: bool,
+}
+
+/// A bucket with a valid name.
+pub(crate) struct Bucket {
+    pub(crate) name: String,
+    /// Its path ends with a slash.
+    url: Url,
+}
+
+impl Bucket {
+    /// Returns the URL of an object.
+    ///
+    /// # Errors
+    ///
+    /// A permanent failure if the URL would refer to the bucket itself or to another object.
+    pub(crate) fn object_url(&self, key: &str) -> Result<Url, Failure> {
+        if key.is_empty() || key.split('/').any(|name| matches!(name, "." | "..")) {
+            return Err(Failure::permanent(format_args!(
+                "`{key}` is not a valid object key: it is empty or has a `.` or `..` segment"
+            )));
+        }
+        let mut url = self.url.clone();
+        url.set_path(&format!("{}{}", self.url.path(), percent_encode_path(key)));
+        Ok(url)
+    }
+
+    /// Returns the URL of a listing. Parameters without a value are omitted.
+    fn listing_url(&self, parameters: &[(&str, &str)]) -> Url {
+        let mut query = "list-type=2&encoding-type=url".to_owned();
+        for (name, value) in parameters.iter().filter(|(_, value)| !value.is_empty()) {
+            query.push_str(&format!("&{name}={}", percent_encode(value)));
+        }
+        let mut url = self.url.clone();
+        url.set_query(Some(&query));
+        url
+    }
+}
+
+/// A page of a bucket's objects.
+pub(crate) struct Listing {
+    pub(crate) objects: Vec<Object>,
+    /// The token for the next page, unless this is the last.
+    pub(crate) next_token: Option<String>,
+}
+
+/// An object in a listing.
+pub(crate) struct Object {
+    pub(crate) key: String,
+    /// With its quotes.
+    pub(crate) etag: Option<String>,
+    pub(crate) last_modified: Option<String>,
+    pub(crate) size: Option<u64>,
+    pub(crate) storage_class: Option<String>,
+}
+
+impl Listing {
+    fn parse(document: &[u8]) -> Option<Self> {
+        let root = xml::parse(document).ok().filter(|root| root.name == "ListBucketResult")?;
+        let token = root.child_text("NextContinuationToken").filter(|token| !token.is_empty());
+        let next_token = match root.child_text("IsTruncated") {
+            // Following the token of a complete listing would start it again.
+            Some("false" | "0") => None,
+            Some(_) => Some(token?),
+            None => token,
+        };
+        let is_encoded = root.child_text("EncodingType") == Some("url");
+        let object = |element: &xml::Element| {
+            let text = |name| element.child_text(name).map(str::to_owned);
+            let key = text("Key")?;
+            Some(Object {
+                key: if is_encoded { decode_key(&key).unwrap_or(key) } else { key },
+                etag: text("ETag"),
+                last_modified: text("LastModified"),
+                size: element.child_text("Size").map(str::parse).transpose().ok()?,
+                storage_class: text("StorageClass"),
+            })
+        };
+        let objects = root.children("Contents").map(object).collect::<Option<_>>()?;
+        Some(Self { objects, next_token: next_token.map(str::to_owned) })
+    }
+}
+
+/// Amazon and MinIO encode a key as in a form, where `+` is a space.
+fn decode_key(key: &str) -> Option<String> {
+    percent_decode_str(&key.replace('+', " ")).decode_utf8().ok().map(String::from)
 }
 
 /// A response from the service.
@@ -71,14 +151,18 @@ impl S3 {
         credentials: aws::Credentials,
         timeout: Duration,
     ) -> Result<Self, Failure> {
-        // Amazon wants virtual-hosted URLs, which few other services support.
-        let style = if endpoint.is_some() { UrlStyle::Path } else { UrlStyle::VirtualHost };
+        let uses_virtual_hosts = endpoint.is_none();
         let amazon = format!("https://s3.{region}.amazonaws.com");
         let endpoint = endpoint.unwrap_or(&amazon);
         let url = Url::parse(endpoint).ok().filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
-        let endpoint = url.ok_or_else(|| Failure::permanent("`endpoint` or `region` does not form a valid URL"))?;
+        let mut endpoint = url.ok_or_else(|| Failure::permanent("`endpoint` or `region` does not form a valid URL"))?;
+        // The HTTP client would send a login in a header, which S3 rejects beside a signed query.
+        endpoint.set_username("").and_then(|()| endpoint.set_password(None)).ok();
+        endpoint.set_query(None);
+        endpoint.set_fragment(None);
         let client = http::build(http::client(timeout))?;
-        Ok(Self { client, endpoint, style, region: region.to_owned(), credentials, has_fixed_bucket: false })
+        let signer = aws::Signer::for_s3(credentials, region);
+        Ok(Self { client, endpoint, uses_virtual_hosts, signer, has_fixed_bucket: false })
     }
 
     /// Returns a bucket by name.
@@ -87,64 +171,39 @@ impl S3 {
     ///
     /// A permanent failure if the name is not a valid bucket name.
     pub(crate) fn bucket(&self, name: &str) -> Result<Bucket, Failure> {
-        let is_name = |name: &str| {
-            name.len() >= 3
-                && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
-                && !name.contains("..")
-        };
+        let invalid = || Failure::permanent(format_args!("`{name}` is not a valid bucket name"));
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        if name.len() < 3 || !name.bytes().all(is_allowed) || name.contains("..") {
+            return Err(invalid());
+        }
+        let mut url = self.endpoint.clone();
         // Wildcard certificates cover only one label, so a name with dots needs path-style URLs.
-        let style = if name.contains('.') { UrlStyle::Path } else { self.style };
-        let bucket =
-            is_name(name).then(|| Bucket::new(self.endpoint.clone(), style, name.to_owned(), self.region.clone()));
-        bucket
-            .and_then(Result::ok)
-            .ok_or_else(|| Failure::permanent(format_args!("`{name}` is not a valid bucket name")))
-    }
-
-    async fn credentials(&self) -> Result<Credentials, Failure> {
-        let current = self.credentials.get().await?;
-        Ok(match current.session_token {
-            Some(token) => Credentials::new_with_token(current.access_key_id, current.secret_access_key, token),
-            None => Credentials::new(current.access_key_id, current.secret_access_key),
-        })
-    }
-
-    fn list_buckets_url(&self, credentials: &Credentials) -> Url {
-        signing::sign(
-            &Timestamp::now(),
-            Method::Get,
-            self.endpoint.clone(),
-            credentials.key(),
-            credentials.secret(),
-            credentials.token(),
-            &self.region,
-            SIGNATURE_TTL.as_secs(),
-            std::iter::empty(),
-            std::iter::empty(),
-        )
+        if self.uses_virtual_hosts && !name.contains('.') {
+            let host = format!("{name}.{}", url.host_str().unwrap_or_default());
+            // A host is converted to lower case, which would name another bucket.
+            if url.set_host(Some(&host)).is_err() || url.host_str() != Some(&host) {
+                return Err(invalid());
+            }
+        } else {
+            let prefix = self.endpoint.path();
+            url.set_path(&format!("{}/{name}/", prefix.strip_suffix('/').unwrap_or(prefix)));
+        }
+        Ok(Bucket { name: name.to_owned(), url })
     }
 
     /// Checks that the service accepts the credentials, and has the bucket if one is given. The credentials need not
     /// permit a listing.
     pub(crate) async fn probe(&self, bucket: Option<&Bucket>) -> Result<(), Failure> {
-        let credentials = self.credentials().await?;
-        let url = bucket.map_or_else(
-            || self.list_buckets_url(&credentials),
-            |bucket| {
-                let mut action = bucket.list_objects_v2(Some(&credentials));
-                action.with_max_keys(1);
-                action.sign(SIGNATURE_TTL)
-            },
-        );
-        let response = self.client.get(url).send().await.map_err(http::transport_failure)?;
+        let url = bucket.map_or_else(|| self.endpoint.clone(), |bucket| bucket.listing_url(&[("max-keys", "1")]));
+        let response = self.send(Method::GET, url, HeaderMap::new(), Bytes::new()).await?;
         let reply = Reply::read(response, MAX_RESPONSE_BYTES).await?;
         if element(&text_of(&reply), "Code") == "AccessDenied" { Ok(()) } else { self.check(&reply) }
     }
 
+    /// Returns the name and the creation time of each bucket.
     pub(crate) async fn buckets(&self) -> Result<Vec<(String, String)>, Failure> {
-        let url = self.list_buckets_url(&self.credentials().await?);
-        let response = self.call(Method::Get, url, HeaderMap::new(), Bytes::new(), None).await?;
-        let text = String::from_utf8_lossy(&response.body).into_owned();
+        let response = self.call(Method::GET, self.endpoint.clone(), Bytes::new()).await?;
+        let text = String::from_utf8_lossy(&response.body);
         let buckets = text.split("<Bucket>").skip(1);
         Ok(buckets
             .map(|bucket| (element(bucket, "Name").to_owned(), element(bucket, "CreationDate").to_owned()))
@@ -153,21 +212,24 @@ impl S3 {
 
     /// Creates a bucket in this region.
     pub(crate) async fn create(&self, bucket: &Bucket) -> Result<S3Response, Failure> {
-        let credentials = self.credentials().await?;
-        let action = bucket.create_bucket(&credentials);
-        let body = action.body();
-        self.send_action(&action, body.into()).await
+        let body = match self.signer.region() {
+            // Amazon rejects the name of its default region.
+            "us-east-1" => String::new(),
+            region => format!(
+                "<CreateBucketConfiguration xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\
+                 <LocationConstraint>{}</LocationConstraint></CreateBucketConfiguration>",
+                quick_xml::escape::escape(region)
+            ),
+        };
+        self.call(Method::PUT, bucket.url.clone(), body.into()).await
     }
 
     pub(crate) async fn delete_bucket(&self, bucket: &Bucket) -> Result<S3Response, Failure> {
-        let credentials = self.credentials().await?;
-        self.send_action(&bucket.delete_bucket(&credentials), Bytes::new()).await
+        self.call(Method::DELETE, bucket.url.clone(), Bytes::new()).await
     }
 
     pub(crate) async fn exists(&self, bucket: &Bucket) -> Result<bool, Failure> {
-        let credentials = self.credentials().await?;
-        let url = bucket.head_bucket(Some(&credentials)).sign(SIGNATURE_TTL);
-        let response = self.client.head(url).send().await.map_err(http::transport_failure)?;
+        let response = self.send(Method::HEAD, bucket.url.clone(), HeaderMap::new(), Bytes::new()).await?;
         match response.status() {
             StatusCode::NOT_FOUND => Ok(false),
             // A HEAD response has no body that gives the reason.
@@ -177,52 +239,35 @@ impl S3 {
     }
 
     /// Lists up to a thousand objects, continuing from `token`.
-    pub(crate) async fn list(
-        &self,
-        bucket: &Bucket,
-        prefix: &str,
-        token: Option<&str>,
-    ) -> Result<ListObjectsV2Response, Failure> {
-        let credentials = self.credentials().await?;
-        let mut action = bucket.list_objects_v2(Some(&credentials));
-        if !prefix.is_empty() {
-            action.with_prefix(prefix);
-        }
-        if let Some(token) = token {
-            action.with_continuation_token(token);
-        }
-        let response = self.send_action(&action, Bytes::new()).await?;
-        let read = std::str::from_utf8(&response.body).ok().and_then(|text| ListObjectsV2::parse_response(text).ok());
-        read.ok_or_else(|| Failure::unavailable("the service's response is not a valid object listing"))
+    pub(crate) async fn list(&self, bucket: &Bucket, prefix: &str, token: Option<&str>) -> Result<Listing, Failure> {
+        let url = bucket.listing_url(&[("prefix", prefix), ("continuation-token", token.unwrap_or_default())]);
+        let response = self.call(Method::GET, url, Bytes::new()).await?;
+        Listing::parse(&response.body)
+            .ok_or_else(|| Failure::unavailable("the service's response is not a valid object listing"))
     }
 
     /// Returns an object, or fails if it exceeds the size limit.
     pub(crate) async fn get(&self, bucket: &Bucket, key: &str, max_bytes: usize) -> Result<S3Response, Failure> {
-        let credentials = self.credentials().await?;
-        let url = bucket.get_object(Some(&credentials), validate_key(key)?).sign(SIGNATURE_TTL);
-        self.call(Method::Get, url, HeaderMap::new(), Bytes::new(), Some(max_bytes)).await
+        let response = self.send(Method::GET, bucket.object_url(key)?, HeaderMap::new(), Bytes::new()).await?;
+        self.read(response, Some(max_bytes)).await
     }
 
     /// Returns an object's ETag.
     pub(crate) async fn etag(&self, bucket: &Bucket, key: &str) -> Result<String, Failure> {
-        let credentials = self.credentials().await?;
-        Ok(self.send_action(&bucket.head_object(Some(&credentials), validate_key(key)?), Bytes::new()).await?.etag())
+        Ok(self.call(Method::HEAD, bucket.object_url(key)?, Bytes::new()).await?.etag())
     }
 
     pub(crate) async fn put(&self, bucket: &Bucket, key: &str, data: Bytes) -> Result<S3Response, Failure> {
-        let credentials = self.credentials().await?;
-        self.send_action(&bucket.put_object(Some(&credentials), validate_key(key)?), data).await
+        self.call(Method::PUT, bucket.object_url(key)?, data).await
     }
 
     /// Copies an object. `source` is the URL-encoded `BUCKET/KEY`.
     pub(crate) async fn copy(&self, bucket: &Bucket, key: &str, source: &str) -> Result<S3Response, Failure> {
-        let credentials = self.credentials().await?;
-        let mut action = PutObject::new(bucket, Some(&credentials), validate_key(key)?);
-        action.headers_mut().insert("x-amz-copy-source", source);
-        let url = action.sign(SIGNATURE_TTL);
+        let url = bucket.object_url(key)?;
         let mut headers = HeaderMap::new();
         http::add(&mut headers, [("x-amz-copy-source", source)])?;
-        let response = self.call(Method::Put, url, headers, Bytes::new(), None).await?;
+        let response = self.send(Method::PUT, url, headers, Bytes::new()).await?;
+        let response = self.read(response, None).await?;
         // A copy that fails late reports the error in the body of a success response.
         let text = String::from_utf8_lossy(&response.body);
         if text.contains("<Error>") {
@@ -233,29 +278,31 @@ impl S3 {
 
     /// Deletes an object. A missing object is not an error.
     pub(crate) async fn delete(&self, bucket: &Bucket, key: &str) -> Result<(), Failure> {
-        let credentials = self.credentials().await?;
-        self.send_action(&bucket.delete_object(Some(&credentials), validate_key(key)?), Bytes::new()).await.map(drop)
+        self.call(Method::DELETE, bucket.object_url(key)?, Bytes::new()).await.map(drop)
     }
 
-    async fn send_action<'a, A: S3Action<'a>>(&self, action: &A, body: Bytes) -> Result<S3Response, Failure> {
-        self.call(A::METHOD, action.sign(SIGNATURE_TTL), HeaderMap::new(), body, None).await
+    async fn call(&self, method: Method, url: Url, body: Bytes) -> Result<S3Response, Failure> {
+        let response = self.send(method, url, HeaderMap::new(), body).await?;
+        self.read(response, None).await
     }
 
-    /// Makes a call. If `max_object_bytes` is given it reads an object, which stays exactly as it was stored.
-    async fn call(
+    /// Signs and sends a request.
+    async fn send(
         &self,
         method: Method,
         url: Url,
         mut headers: HeaderMap,
         body: Bytes,
-        max_object_bytes: Option<usize>,
-    ) -> Result<S3Response, Failure> {
+    ) -> Result<reqwest::Response, Failure> {
+        let url = self.signer.presign(&method, url, &headers).await?;
         if !body.is_empty() {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         }
-        let method = reqwest::Method::from_bytes(method.to_str().as_bytes()).map_err(Failure::permanent)?;
-        let call = http::request(&self.client, method, url, headers, body);
-        let response = call.send().await.map_err(http::transport_failure)?;
+        http::request(&self.client, method, url, headers, body).send().await.map_err(http::transport_failure)
+    }
+
+    /// Reads and checks a response. With `max_object_bytes` it is an object, which stays exactly as it was stored.
+    async fn read(&self, response: reqwest::Response, max_object_bytes: Option<usize>) -> Result<S3Response, Failure> {
         let max_object_bytes = max_object_bytes.filter(|_| response.status().is_success());
         let reply = match max_object_bytes {
             Some(max_bytes) => {
@@ -301,16 +348,6 @@ fn text_of(reply: &Reply) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(reply.body.as_deref().unwrap_or_default())
 }
 
-/// Rejects keys that cannot be part of a URL, because they would refer to the bucket itself or to another object.
-fn validate_key(key: &str) -> Result<&str, Failure> {
-    if key.is_empty() || key.split('/').any(|name| matches!(name, "." | "..")) {
-        return Err(Failure::permanent(format_args!(
-            "`{key}` is not a valid object key: it is empty or has a `.` or `..` segment"
-        )));
-    }
-    Ok(key)
-}
-
 /// Formats a response's error as Amazon's own tools do.
 fn error_message(text: &str) -> String {
     match element(text, "Code") {
@@ -331,8 +368,13 @@ mod tests {
     use super::*;
 
     fn s3() -> S3 {
-        S3::new(Some("http://127.0.0.1:1/"), "eu-west-1", aws::Credentials::fixed("a", "b", None), SIGNATURE_TTL)
-            .unwrap()
+        S3::new(
+            Some("http://127.0.0.1:1/"),
+            "eu-west-1",
+            aws::Credentials::fixed("a", "b", None),
+            Duration::from_secs(1),
+        )
+        .unwrap()
     }
 
     #[test]
@@ -340,12 +382,40 @@ mod tests {
         for invalid in ["", "ab", "../other", "a/b", "a..b", "bucket?x"] {
             assert!(s3().bucket(invalid).is_err(), "{invalid}");
         }
-        assert_eq!(s3().bucket("orders").unwrap().base_url().as_str(), "http://127.0.0.1:1/orders/");
+        let bucket = s3().bucket("orders").unwrap();
+        assert_eq!(bucket.url.as_str(), "http://127.0.0.1:1/orders/");
         for invalid in ["", "..", "a/../b", "./a"] {
-            assert!(validate_key(invalid).is_err(), "{invalid}");
+            assert!(bucket.object_url(invalid).is_err(), "{invalid}");
         }
-        assert!(validate_key("a/b..c/.d").is_ok());
-        assert_eq!(s3().bucket("orders").unwrap().object_url("..\n/\\?#").path(), "/orders/..%0A/%5C%3F%23");
+        assert!(bucket.object_url("a/b..c/.d").is_ok());
+        assert_eq!(bucket.object_url("..\n/\\?#").unwrap().path(), "/orders/..%0A/%5C%3F%23");
+    }
+
+    #[test]
+    fn amazon_has_the_bucket_in_the_host_unless_it_has_dots() {
+        let credentials = aws::Credentials::fixed("a", "b", None);
+        let amazon = S3::new(None, "eu-west-1", credentials, Duration::from_secs(1)).unwrap();
+        assert_eq!(amazon.bucket("orders").unwrap().url.as_str(), "https://orders.s3.eu-west-1.amazonaws.com/");
+        assert_eq!(amazon.bucket("a.b").unwrap().url.as_str(), "https://s3.eu-west-1.amazonaws.com/a.b/");
+        assert!(amazon.bucket("Orders").is_err());
+    }
+
+    #[test]
+    fn listings_are_decoded_and_never_end_early() {
+        let parse =
+            |content: &str| Listing::parse(format!("<ListBucketResult>{content}</ListBucketResult>").as_bytes());
+        let contents = "<Contents><Key>a+b%2B</Key><ETag>&quot;e&quot;</ETag><Size>7</Size></Contents>\
+                        <Contents><Key>c</Key></Contents>";
+        let objects = parse(&format!("{contents}<EncodingType>url</EncodingType>")).unwrap().objects;
+        assert_eq!(objects.iter().map(|object| object.key.as_str()).collect::<Vec<_>>(), ["a b+", "c"]);
+        assert_eq!((objects[0].etag.as_deref(), objects[0].size), (Some("\"e\""), Some(7)));
+        assert_eq!(parse(contents).unwrap().objects[0].key, "a+b%2B");
+
+        let token = "<NextContinuationToken>t</NextContinuationToken>";
+        assert_eq!(parse(&format!("<IsTruncated>true</IsTruncated>{token}")).unwrap().next_token.unwrap(), "t");
+        assert_eq!(parse(&format!("<IsTruncated>false</IsTruncated>{token}")).unwrap().next_token, None);
+        assert!(parse("<IsTruncated>true</IsTruncated>").is_none());
+        assert!(Listing::parse(b"<html></html>").is_none());
     }
 
     #[test]

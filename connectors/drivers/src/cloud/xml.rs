@@ -1,23 +1,34 @@
-//! Converts the XML responses of AWS and Azure to JSON.
+//! Reads the XML responses of AWS and Azure.
 
 use kubemq_connectors::Failure;
 use quick_xml::Reader;
 use quick_xml::escape::resolve_predefined_entity;
 use quick_xml::events::Event;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::invalid_response;
 
 const MAX_DEPTH: usize = 32;
 
+/// An element of a document, without its attributes and its namespace.
 #[derive(Default)]
-struct Element {
-    name: String,
-    text: String,
-    children: Vec<(String, Value)>,
+pub(crate) struct Element {
+    pub(crate) name: String,
+    pub(crate) text: String,
+    children: Vec<Element>,
 }
 
 impl Element {
+    /// Returns the children with this name.
+    pub(crate) fn children<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Self> {
+        self.children.iter().filter(move |child| child.name == name)
+    }
+
+    /// Returns the text of the first child with this name.
+    pub(crate) fn child_text<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        self.children(name).next().map(|child| child.text.as_str())
+    }
+
     /// Without a schema, a list is recognized by its names: `<Topics><member>`, `<Tags><Tag>` or an empty `<Tags>`.
     fn into_value(self) -> Value {
         let is_singular = self.name.ends_with("ss") || self.name.ends_with("us");
@@ -25,16 +36,21 @@ impl Element {
         let is_item = |name: &str| name == "member" || stem.is_some_and(|stem| name.ends_with(stem));
         if self.children.is_empty() && (stem.is_none() || !self.text.trim().is_empty()) {
             Value::String(self.text)
-        } else if self.children.iter().all(|(name, _)| is_item(name)) {
-            self.children.into_iter().map(|(_, value)| value).collect()
+        } else if self.children.iter().all(|child| is_item(&child.name)) {
+            self.children.into_iter().map(Self::into_value).collect()
         } else {
-            Value::Object(Map::from_iter(self.children))
+            Value::Object(self.children.into_iter().map(|child| (child.name.clone(), child.into_value())).collect())
         }
     }
 }
 
 /// Returns the content of a document's root element. All scalars are strings.
 pub(crate) fn to_json(document: &[u8]) -> Result<Value, Failure> {
+    parse(document).map(Element::into_value)
+}
+
+/// Returns a document's root element.
+pub(crate) fn parse(document: &[u8]) -> Result<Element, Failure> {
     let mut reader = Reader::from_str(std::str::from_utf8(document).map_err(invalid_response)?);
     reader.config_mut().expand_empty_elements = true;
     let (mut parents, mut current) = (Vec::new(), Element::default());
@@ -48,9 +64,9 @@ pub(crate) fn to_json(document: &[u8]) -> Result<Value, Failure> {
             Event::End(_) => {
                 let child = std::mem::replace(&mut current, parents.pop().unwrap_or_default());
                 if parents.is_empty() {
-                    return Ok(child.into_value());
+                    return Ok(child);
                 }
-                current.children.push((child.name.clone(), child.into_value()));
+                current.children.push(child);
             }
             Event::Text(text) => current.text.push_str(&text),
             Event::CData(text) => current.text.push_str(&text),

@@ -7,13 +7,12 @@ use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use kubemq_connectors::{Failure, Field, KindInfo, OnError, Sink, Source, SourceKind, Values};
 use kubemq_runtime::Clock;
-use rusty_s3::Bucket;
 use tokio_util::sync::CancellationToken;
 
 use super::file;
-use crate::cloud::aws::{Credentials, credentials};
-use crate::s3::S3;
-use crate::targets::s3::{amazon_client, endpoint_url};
+use crate::cloud::aws::credentials;
+use crate::s3::{Bucket, S3};
+use crate::targets::s3::{amazon_client, minio_client};
 
 /// Maximum number of objects that are remembered because they cannot be deleted. Further ones are ingested again.
 const MAX_REMEMBERED_OBJECTS: usize = 100_000;
@@ -62,13 +61,7 @@ pub const MINIO: SourceKind = SourceKind {
     open: |settings| {
         async move {
             let values = &settings.values;
-            let credentials = Credentials::fixed(values.text("access_key_id"), values.text("secret_access_key"), None);
-            let s3 = S3::new(
-                Some(&endpoint_url(values)),
-                values.text("region"),
-                credentials,
-                values.seconds("timeout_seconds"),
-            )?;
+            let s3 = minio_client(values)?;
             Ok(Box::new(S3Source::new(s3, values)?) as Box<dyn Source>)
         }
         .boxed()
@@ -148,7 +141,7 @@ impl S3Source {
         let mut token = None;
         while !stop.is_cancelled() {
             let page = self.s3.list(&self.bucket, prefix, token.as_deref()).await?;
-            let objects = page.contents.into_iter().map(|object| {
+            let objects = page.objects.into_iter().map(|object| {
                 (
                     object.key,
                     object.etag.unwrap_or_default().trim_matches('"').to_owned(),
@@ -167,7 +160,7 @@ impl S3Source {
                 self.settled.extend(settled);
             }
             outcome?;
-            token = page.next_continuation_token;
+            token = page.next_token;
             if token.is_none() {
                 break;
             }
@@ -189,8 +182,8 @@ impl S3Source {
         }
         let object = self.s3.get(&self.bucket, key, self.max_object_bytes).await?;
         let fetched_etag = object.etag();
-        let id = format!("s3:{}:{key}:{fetched_etag}", self.bucket.name());
-        sink.deliver(file::item(&self.form, self.bucket.name(), key, object.body, id)).await?;
+        let id = format!("s3:{}:{key}:{fetched_etag}", self.bucket.name);
+        sink.deliver(file::item(&self.form, &self.bucket.name, key, object.body, id)).await?;
         if self.s3.etag(&self.bucket, key).await? != fetched_etag {
             // The object was overwritten in the meantime. The new version is ingested too.
             return Ok(false);

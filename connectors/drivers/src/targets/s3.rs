@@ -10,11 +10,10 @@ use kubemq_connectors::{
     BatchOutcome, Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Target, TargetKind,
     Values,
 };
-use rusty_s3::Bucket;
 use serde_json::{Value, json};
 
 use crate::cloud::aws::{Credentials, credentials};
-use crate::s3::S3;
+use crate::s3::{Bucket, S3};
 use crate::targets::lines::{self, Collector};
 
 /// Maximum number of objects in one listing.
@@ -66,13 +65,7 @@ pub const MINIO: TargetKind = TargetKind {
     connect: |settings| {
         async move {
             let values = &settings.values;
-            let credentials = Credentials::fixed(values.text("access_key_id"), values.text("secret_access_key"), None);
-            let s3 = S3::new(
-                Some(&endpoint_url(values)),
-                values.text("region"),
-                credentials,
-                values.seconds("timeout_seconds"),
-            )?;
+            let s3 = minio_client(values)?;
             Ok(Box::new(S3Target::new(s3, values, ApiFlavor::Minio)?) as Box<dyn Target>)
         }
         .boxed()
@@ -120,14 +113,16 @@ pub const AWS: TargetKind = TargetKind {
     },
 };
 
-/// Returns the full URL of a service that is configured as `HOST:PORT`.
-pub(crate) fn endpoint_url(values: &Values) -> String {
+/// Creates a client for MinIO from the settings, where the service is a URL or `HOST:PORT`.
+pub(crate) fn minio_client(values: &Values) -> Result<S3, Failure> {
     let endpoint = values.text("endpoint");
-    match (endpoint.contains("://"), values.flag("use_ssl")) {
+    let url = match (endpoint.contains("://"), values.flag("use_ssl")) {
         (true, _) => endpoint.to_owned(),
         (false, true) => format!("https://{endpoint}"),
         (false, false) => format!("http://{endpoint}"),
-    }
+    };
+    let credentials = Credentials::fixed(values.text("access_key_id"), values.text("secret_access_key"), None);
+    S3::new(Some(&url), values.text("region"), credentials, values.seconds("timeout_seconds"))
 }
 
 /// Creates an Amazon S3 client from the settings.
@@ -239,7 +234,7 @@ impl S3Target {
         let (mut objects, mut token) = (Vec::new(), None);
         loop {
             let page = self.s3.list(bucket, "", token.as_deref()).await?;
-            objects.extend(page.contents.into_iter().map(|object| {
+            objects.extend(page.objects.into_iter().map(|object| {
                 json!({
                     "name": object.key,
                     "etag": object.etag.unwrap_or_default().trim_matches('"'),
@@ -252,7 +247,7 @@ impl S3Target {
             if objects.len() > MAX_LISTED_OBJECTS {
                 return Err(Failure::permanent(format_args!("the bucket has more than {MAX_LISTED_OBJECTS} objects")));
             }
-            token = page.next_continuation_token;
+            token = page.next_token;
             if token.is_none() {
                 return Ok(Response::with_data(Value::Array(objects).to_string()));
             }
@@ -291,14 +286,14 @@ impl S3Target {
         match operation {
             "upload_item" => {
                 let put = self.s3.put(bucket, key, data).await?;
-                let location = bucket.object_url(key);
+                let location = bucket.object_url(key)?;
                 let result =
                     json!({"Location": location.as_str(), "VersionID": null, "UploadID": "", "ETag": put.etag()});
                 Ok(Response::with_data(result.to_string()))
             }
             "get_item" => {
                 let object = self.s3.get(bucket, key, self.max_object_bytes).await?;
-                Ok(Response::with_data(object.body).with_metadata("bucket", bucket.name()).with_metadata("key", key))
+                Ok(Response::with_data(object.body).with_metadata("bucket", &bucket.name).with_metadata("key", key))
             }
             "copy_item" => self.s3.copy(bucket, key, values.text("copy_source")).await.map(|_| Response::done()),
             _ => self.s3.delete(bucket, key).await.map(|()| Response::done()),
@@ -307,7 +302,7 @@ impl S3Target {
 
     async fn list_page(&self, bucket: &Bucket, token: Option<&str>) -> Result<Value, Failure> {
         let page = self.s3.list(bucket, "", token).await?;
-        let contents = page.contents.into_iter().map(|object| {
+        let contents = page.objects.into_iter().map(|object| {
             json!({
                 "Key": object.key,
                 "ETag": object.etag,
@@ -318,22 +313,22 @@ impl S3Target {
         });
         let contents = Value::from_iter(contents);
         Ok(json!({
-            "Name": bucket.name(),
+            "Name": bucket.name,
             "KeyCount": contents.as_array().map(Vec::len),
             "Contents": contents,
-            "IsTruncated": page.next_continuation_token.is_some(),
-            "NextContinuationToken": page.next_continuation_token,
+            "IsTruncated": page.next_token.is_some(),
+            "NextContinuationToken": page.next_token,
         }))
     }
 
     async fn delete_all(&self, bucket: &Bucket) -> Result<(), Failure> {
         loop {
             let page = self.s3.list(bucket, "", None).await?;
-            if page.contents.is_empty() {
+            if page.objects.is_empty() {
                 return Ok(());
             }
             let mut deleted = FuturesUnordered::new();
-            for object in &page.contents {
+            for object in &page.objects {
                 if deleted.len() == DELETE_CONCURRENCY {
                     deleted.try_next().await?;
                 }

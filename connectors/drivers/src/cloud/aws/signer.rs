@@ -1,16 +1,63 @@
-//! Signs requests and login tokens with AWS Signature Version 4.
+//! AWS Signature Version 4, for every kind that calls AWS: signed requests, presigned URLs and login tokens.
+
+use std::time::Duration;
 
 use kubemq_connectors::Failure;
-use reqsign::aws::{Credential, EMPTY_STRING_SHA256, PercentEncodingMode, RequestSigner};
+use percent_encoding::percent_decode_str;
+use reqsign::aws::{Credential, EMPTY_STRING_SHA256};
 use reqsign::hash::{hex_hmac_sha256, hex_sha256, hmac_sha256};
 use reqsign::time::Timestamp;
-use reqsign::{Context, SignRequest as _};
-use reqwest::Request;
-use reqwest::header::CONTENT_LENGTH;
+use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderMap};
+use reqwest::{Method, Request, Url};
 
 use super::Credentials;
-use crate::cloud;
-use crate::http::{self, percent_encode};
+use crate::http::{self, percent_encode, percent_encode_path};
+
+const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+const SESSION_TOKEN_HEADER: &str = "x-amz-security-token";
+/// How long a login token is valid.
+const TOKEN_TTL: Duration = Duration::from_secs(900);
+/// How long a presigned URL is valid.
+const URL_TTL: Duration = Duration::from_secs(300);
+
+/// The parts of a request that a signature covers.
+struct CanonicalRequest<'a> {
+    method: &'a str,
+    /// Percent-encoded.
+    path: &'a str,
+    /// Not encoded, in any order.
+    query: Vec<(String, String)>,
+    /// With lowercase names, in any order.
+    headers: Vec<(&'a str, &'a str)>,
+    payload_hash: &'a str,
+}
+
+impl CanonicalRequest<'_> {
+    fn query(&self) -> String {
+        let encode = |(name, value): &(String, String)| (percent_encode(name), percent_encode(value));
+        let mut pairs: Vec<_> = self.query.iter().map(encode).collect();
+        pairs.sort_unstable();
+        pairs.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&")
+    }
+
+    fn sorted_headers(&self) -> Vec<(&str, &str)> {
+        let mut headers = self.headers.clone();
+        headers.sort_unstable();
+        headers
+    }
+
+    fn header_names(&self) -> String {
+        self.sorted_headers().iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";")
+    }
+
+    fn hash(&self) -> String {
+        let mut text = format!("{}\n{}\n{}\n", self.method, self.path, self.query());
+        for (name, value) in self.sorted_headers() {
+            text.push_str(&format!("{name}:{}\n", value.split_ascii_whitespace().collect::<Vec<_>>().join(" ")));
+        }
+        hex_sha256(format!("{text}\n{}\n{}", self.header_names(), self.payload_hash).as_bytes())
+    }
+}
 
 /// Signs for one service in one region.
 #[derive(Clone)]
@@ -31,53 +78,97 @@ impl Signer {
         Ok(Self { credentials, service: service.to_owned(), region: region.to_owned() })
     }
 
+    /// Signs for S3. Compatible services choose their own names for regions, so any name is accepted.
+    pub(crate) fn for_s3(credentials: Credentials, region: &str) -> Self {
+        Self { credentials, service: "s3".to_owned(), region: region.to_owned() }
+    }
+
+    pub(crate) fn region(&self) -> &str {
+        &self.region
+    }
+
     /// Returns the host name of the service in the region.
     pub(crate) fn host(&self) -> String {
         let suffix = if self.region.starts_with("cn-") { ".cn" } else { "" };
         format!("{}.{}.amazonaws.com{suffix}", self.service, self.region)
     }
 
+    /// Adds a signature of the URL, the headers and the body to a request's headers.
     pub(crate) async fn sign(&self, request: &mut Request) -> Result<(), Failure> {
-        let credential = self.credentials.get().await?;
-        // Only S3 accepts an unsigned body, which is the library's default.
+        self.sign_at(&self.credentials.get().await?, request, Timestamp::now())
+    }
+
+    fn sign_at(&self, credential: &Credential, request: &mut Request, now: Timestamp) -> Result<(), Failure> {
+        let host = authority(request.url());
+        let date = now.format_iso8601();
         let hash = hex_sha256(request.body().and_then(reqwest::Body::as_bytes).unwrap_or_default());
-        http::add(request.headers_mut(), [("x-amz-content-sha256", hash.as_str())])?;
-        let mut parts = cloud::parts(request)?;
-        // OpenSearch Serverless rejects a signature that covers the length.
-        let length = parts.headers.remove(CONTENT_LENGTH).map(|length| (CONTENT_LENGTH, length));
-        RequestSigner::new(&self.service, &self.region)
-            .with_percent_encoding_mode(PercentEncodingMode::Double)
-            .sign_request(&Context::new(), &mut parts, Some(&credential), None)
-            .await
-            .map_err(|error| cloud::context::failure("AWS", &error))?;
-        parts.headers.extend(length);
-        *request.headers_mut() = parts.headers;
+        let added = [("host", host.as_str()), ("x-amz-date", &date), ("x-amz-content-sha256", &hash)];
+        let token = session_token(credential).map(|token| (SESSION_TOKEN_HEADER, token));
+        http::add(request.headers_mut(), added.into_iter().chain(token))?;
+        let canonical = CanonicalRequest {
+            method: request.method().as_str(),
+            // Every service but S3 encodes the path a second time.
+            path: &percent_encode_path(request.url().path()),
+            query: query_pairs(request.url()),
+            headers: signed_headers(request.headers()),
+            payload_hash: &hash,
+        };
+        let authorization = format!(
+            "{ALGORITHM} Credential={}, SignedHeaders={}, Signature={}",
+            self.key_with_scope(credential, now),
+            canonical.header_names(),
+            self.signature(credential, &canonical, now, &date)
+        );
+        http::add(request.headers_mut(), [(AUTHORIZATION.as_str(), authorization.as_str())])?;
+        for name in [AUTHORIZATION.as_str(), SESSION_TOKEN_HEADER] {
+            request.headers_mut().get_mut(name).into_iter().for_each(|value| value.set_sensitive(true));
+        }
         Ok(())
     }
 
-    /// Returns a presigned URL without its scheme, which RDS accepts as a password for 15 minutes.
+    /// Adds a signature to the query of a URL for S3. It covers `headers`, but not the body.
+    pub(crate) async fn presign(&self, method: &Method, url: Url, headers: &HeaderMap) -> Result<Url, Failure> {
+        let credential = self.credentials.get().await?;
+        Ok(self.presign_at(&credential, method, url, headers, Timestamp::now(), URL_TTL))
+    }
+
+    fn presign_at(
+        &self,
+        credential: &Credential,
+        method: &Method,
+        mut url: Url,
+        headers: &HeaderMap,
+        now: Timestamp,
+        ttl: Duration,
+    ) -> Url {
+        let host = authority(&url);
+        let mut canonical = CanonicalRequest {
+            method: method.as_str(),
+            path: url.path(),
+            query: query_pairs(&url),
+            headers: signed_headers(headers),
+            payload_hash: "UNSIGNED-PAYLOAD",
+        };
+        canonical.headers.push(("host", &host));
+        let query = self.signed_query(credential, canonical, now, ttl);
+        url.set_query(Some(&query));
+        url
+    }
+
+    /// Returns a presigned URL without its scheme, which RDS and MSK accept as a password.
     pub(crate) async fn token(&self, host: &str, parameters: &[(&str, &str)]) -> Result<String, Failure> {
         Ok(self.token_at(&self.credentials.get().await?, host, parameters, Timestamp::now()))
     }
 
-    /// The library presigns only as S3 expects it, with an unsigned body.
     fn token_at(&self, credential: &Credential, host: &str, parameters: &[(&str, &str)], now: Timestamp) -> String {
-        let (scope, date) = (format!("{}/{}", credential.access_key_id, self.scope(now)), now.format_iso8601());
-        let mut pairs = vec![
-            ("X-Amz-Algorithm", "AWS4-HMAC-SHA256"),
-            ("X-Amz-Credential", scope.as_str()),
-            ("X-Amz-Date", date.as_str()),
-            ("X-Amz-Expires", "900"),
-            ("X-Amz-SignedHeaders", "host"),
-        ];
-        pairs.extend(credential.session_token.as_deref().map(|token| ("X-Amz-Security-Token", token)));
-        pairs.extend_from_slice(parameters);
-        pairs.sort_unstable();
-        let query: Vec<String> =
-            pairs.iter().map(|(name, value)| format!("{name}={}", percent_encode(value))).collect();
-        let query = query.join("&");
-        let canonical = format!("GET\n/\n{query}\nhost:{host}\n\nhost\n{EMPTY_STRING_SHA256}");
-        format!("{host}/?{query}&X-Amz-Signature={}", self.signature(credential, &canonical, now))
+        let canonical = CanonicalRequest {
+            method: "GET",
+            path: "/",
+            query: parameters.iter().map(|(name, value)| pair(name, value)).collect(),
+            headers: vec![("host", host)],
+            payload_hash: EMPTY_STRING_SHA256,
+        };
+        format!("{host}/?{}", self.signed_query(credential, canonical, now, TOKEN_TTL))
     }
 
     /// Returns the response to the login challenge of Amazon Keyspaces.
@@ -86,34 +177,90 @@ impl Signer {
     }
 
     fn keyspaces_login_at(&self, credential: &Credential, nonce: &str, now: Timestamp) -> String {
-        let (key, date) = (&credential.access_key_id, format!("{}.000Z", &now.format_rfc3339_zulu()[..19]));
-        let canonical = format!(
-            "PUT\n/authenticate\nX-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={key}%2F{}&X-Amz-Date={}&\
-             X-Amz-Expires=900\nhost:cassandra\n\nhost\n{}",
-            percent_encode(&self.scope(now)),
-            percent_encode(&date),
-            hex_sha256(nonce.as_bytes())
-        );
-        let signature = self.signature_dated(credential, &canonical, now, &date);
-        let token = credential.session_token.as_ref().map(|token| format!(",session_token={token}"));
-        format!("signature={signature},access_key={key},amzdate={date}{}", token.unwrap_or_default())
+        let date = format!("{}.000Z", &now.format_rfc3339_zulu()[..19]);
+        let canonical = CanonicalRequest {
+            method: "PUT",
+            path: "/authenticate",
+            query: self.parameters(credential, now, &date, TOKEN_TTL),
+            headers: vec![("host", "cassandra")],
+            payload_hash: &hex_sha256(nonce.as_bytes()),
+        };
+        let signature = self.signature(credential, &canonical, now, &date);
+        let token = session_token(credential).map(|token| format!(",session_token={token}")).unwrap_or_default();
+        format!("signature={signature},access_key={},amzdate={date}{token}", credential.access_key_id)
     }
 
-    fn scope(&self, now: Timestamp) -> String {
-        format!("{}/{}/{}/aws4_request", now.format_date(), self.region, self.service)
+    /// Returns the request's query with its signature.
+    fn signed_query(
+        &self,
+        credential: &Credential,
+        mut request: CanonicalRequest<'_>,
+        now: Timestamp,
+        ttl: Duration,
+    ) -> String {
+        let date = now.format_iso8601();
+        request.query.extend(self.parameters(credential, now, &date, ttl));
+        request.query.push(pair("X-Amz-SignedHeaders", &request.header_names()));
+        request.query.extend(session_token(credential).map(|token| pair("X-Amz-Security-Token", token)));
+        format!("{}&X-Amz-Signature={}", request.query(), self.signature(credential, &request, now, &date))
     }
 
-    fn signature(&self, credential: &Credential, canonical_request: &str, now: Timestamp) -> String {
-        self.signature_dated(credential, canonical_request, now, &now.format_iso8601())
+    /// Returns the parameters that every signed query has.
+    fn parameters(&self, credential: &Credential, now: Timestamp, date: &str, ttl: Duration) -> Vec<(String, String)> {
+        vec![
+            pair("X-Amz-Algorithm", ALGORITHM),
+            pair("X-Amz-Credential", &self.key_with_scope(credential, now)),
+            pair("X-Amz-Date", date),
+            pair("X-Amz-Expires", &ttl.as_secs().to_string()),
+        ]
+    }
+
+    fn key_with_scope(&self, credential: &Credential, now: Timestamp) -> String {
+        format!("{}/{}", credential.access_key_id, self.scope(now).join("/"))
+    }
+
+    fn scope(&self, now: Timestamp) -> [String; 4] {
+        [now.format_date(), self.region.clone(), self.service.clone(), "aws4_request".to_owned()]
     }
 
     /// `date` is `now` as the service wants it written.
-    fn signature_dated(&self, credential: &Credential, canonical_request: &str, now: Timestamp, date: &str) -> String {
-        let (scope, secret) = (self.scope(now), format!("AWS4{}", credential.secret_access_key));
-        let key = scope.split('/').fold(secret.into_bytes(), |key, part| hmac_sha256(&key, part.as_bytes()));
-        let hash = hex_sha256(canonical_request.as_bytes());
-        hex_hmac_sha256(&key, format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{hash}").as_bytes())
+    fn signature(&self, credential: &Credential, request: &CanonicalRequest<'_>, now: Timestamp, date: &str) -> String {
+        let scope = self.scope(now);
+        let secret = format!("AWS4{}", credential.secret_access_key);
+        let key = scope.iter().fold(secret.into_bytes(), |key, part| hmac_sha256(&key, part.as_bytes()));
+        hex_hmac_sha256(&key, format!("{ALGORITHM}\n{date}\n{}\n{}", scope.join("/"), request.hash()).as_bytes())
     }
+}
+
+fn pair(name: &str, value: &str) -> (String, String) {
+    (name.to_owned(), value.to_owned())
+}
+
+/// A service rejects an empty token.
+fn session_token(credential: &Credential) -> Option<&str> {
+    credential.session_token.as_deref().filter(|token| !token.is_empty())
+}
+
+/// Returns the value of the `Host` header for a URL.
+fn authority(url: &Url) -> String {
+    let host = url.host_str().unwrap_or_default();
+    url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"))
+}
+
+/// Decodes a query. Unlike in a form, `+` is not a space.
+fn query_pairs(url: &Url) -> Vec<(String, String)> {
+    let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let pairs = url.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+    pairs
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+        .map(|(name, value)| (decode(name), decode(value)))
+        .collect()
+}
+
+/// Returns all headers but the length, because OpenSearch Serverless rejects a signature that covers it.
+fn signed_headers(headers: &HeaderMap) -> Vec<(&str, &str)> {
+    let signed = headers.iter().filter(|(name, _)| **name != CONTENT_LENGTH);
+    signed.map(|(name, value)| (name.as_str(), std::str::from_utf8(value.as_bytes()).unwrap_or_default())).collect()
 }
 
 #[cfg(test)]
@@ -148,27 +295,66 @@ mod tests {
         );
     }
 
-    /// The library's clock cannot be set. So `signature` is checked against the case `post-vanilla` of Amazon's test
-    /// suite, and the library against `signature`.
+    /// The example in Amazon's documentation of query string authentication.
     #[tokio::test]
-    async fn request_signature_matches_the_published_vector() {
-        let (signer, credential) = signer("wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY", "service").await;
-        let headers = "host:example.amazonaws.com\nx-amz-date:20150830T123600Z\n\nhost;x-amz-date";
-        let (vanilla, then) = (format!("POST\n/\n\n{headers}\n{EMPTY_STRING_SHA256}"), "2015-08-30T12:36:00Z");
-        let expected = "5da7c1a2acd57cee7505fc6676e4e544621c30862966e37dddb68e92efbe5d6b";
-        assert_eq!(signer.signature(&credential, &vanilla, then.parse().unwrap()), expected);
-
-        let url = "http://127.0.0.1:1/a%3Ab?x=1%202".parse().unwrap();
-        let mut request = cloud::request(reqwest::Method::POST, url, &[], "body".into()).unwrap();
-        signer.sign(&mut request).await.unwrap();
-        let header = |name: &str| request.headers()[name].to_str().unwrap();
-        let (date, hash) = (header("x-amz-date"), hex_sha256(b"body"));
-        let canonical = format!(
-            "POST\n/a%253Ab\nx=1%202\nhost:127.0.0.1:1\nx-amz-content-sha256:{hash}\nx-amz-date:{date}\n\n\
-             host;x-amz-content-sha256;x-amz-date\n{hash}"
+    async fn presigned_url_matches_the_published_vector() {
+        let credentials = Credentials::fixed("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", None);
+        let credential = credentials.get().await.unwrap();
+        let url = Signer::for_s3(credentials, "us-east-1").presign_at(
+            &credential,
+            &Method::GET,
+            "https://examplebucket.s3.amazonaws.com/test.txt".parse().unwrap(),
+            &HeaderMap::new(),
+            "2013-05-24T00:00:00Z".parse().unwrap(),
+            Duration::from_secs(86_400),
         );
-        let signature = signer.signature(&credential, &canonical, date.parse().unwrap());
-        assert!(header("authorization").ends_with(&signature), "{}", header("authorization"));
-        assert_eq!(header("content-length"), "4");
+        assert!(url.as_str().ends_with("=aeeed9bbccd4d02ee5c0109b86d86835f995330da4c265957d157751f604d404"), "{url}");
+    }
+
+    /// The case `post-vanilla` of Amazon's test suite.
+    #[tokio::test]
+    async fn signature_matches_the_published_vector() {
+        let (signer, credential) = signer("wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY", "service").await;
+        let date = "20150830T123600Z";
+        let request = CanonicalRequest {
+            method: "POST",
+            path: "/",
+            query: Vec::new(),
+            headers: vec![("x-amz-date", date), ("host", "example.amazonaws.com")],
+            payload_hash: EMPTY_STRING_SHA256,
+        };
+        assert_eq!(
+            signer.signature(&credential, &request, "2015-08-30T12:36:00Z".parse().unwrap(), date),
+            "5da7c1a2acd57cee7505fc6676e4e544621c30862966e37dddb68e92efbe5d6b"
+        );
+    }
+
+    /// The library that provides the credentials also has a signer, which serves as an independent reference.
+    #[tokio::test]
+    async fn requests_are_signed_as_the_library_signs_them() {
+        use reqsign::SignRequest as _;
+        use reqsign::aws::{PercentEncodingMode, RequestSigner};
+
+        let reference = RequestSigner::new("es", "us-east-1").with_percent_encoding_mode(PercentEncodingMode::Double);
+        for (url, token) in [
+            ("http://127.0.0.1:1/a%3Ab?x=1%202", None),
+            ("https://example.com:443/_search/a,b*/?q=a+b&pretty&a-b=2&a=1&a=0", Some("session/token=")),
+            ("http://[::1]:1", None),
+        ] {
+            let credentials = Credentials::fixed("akid", "secret", token);
+            let credential = credentials.get().await.unwrap();
+            let headers = [("content-type", "application/json"), ("x-amz-target", "Service.Action")];
+            let mut request =
+                crate::cloud::request(Method::POST, url.parse().unwrap(), &headers, "body".into()).unwrap();
+            let mut expected = crate::cloud::parts(&request).unwrap();
+            expected.headers.remove(CONTENT_LENGTH);
+            http::add(&mut expected.headers, [("x-amz-content-sha256", hex_sha256(b"body").as_str())]).unwrap();
+            reference.sign_request(&reqsign::Context::new(), &mut expected, Some(&credential), None).await.unwrap();
+
+            let now = expected.headers["x-amz-date"].to_str().unwrap().parse().unwrap();
+            Signer::new(credentials, "es", "us-east-1").unwrap().sign_at(&credential, &mut request, now).unwrap();
+            assert_eq!(request.headers_mut().remove(CONTENT_LENGTH).unwrap(), "4");
+            assert_eq!(*request.headers(), expected.headers, "{url}");
+        }
     }
 }
