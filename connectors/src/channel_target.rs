@@ -175,7 +175,8 @@ impl Channel {
     /// Sends a one-way message to the channels that do not have it yet.
     async fn send(&self, mut request: Request, progress: &mut Progress) -> Result<Response, Failure> {
         let key = request.metadata.remove(IDEMPOTENCY_KEY_TAG).unwrap_or_default();
-        let (is_external, mut duplicates) = (request.message.channel.is_empty(), 0);
+        let is_external = request.message.channel.is_empty();
+        let mut duplicates = 0;
         let policy = self.policy(&request)?;
         let mut response = response_for(&policy);
         let names = self.names.get(progress.steps..).unwrap_or_default();
@@ -197,7 +198,8 @@ impl Channel {
 
     /// Sends messages to a queue of the local broker with one commit.
     async fn enqueue_all(&self, name: &Template, requests: &[Request]) -> Vec<Result<Response, Failure>> {
-        let (mut messages, mut sent) = (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
+        let mut messages = Vec::with_capacity(requests.len());
+        let mut sent = Vec::with_capacity(requests.len());
         let prepare = |(index, request): (usize, &Request)| {
             let policy = self.policy(request)?.into_owned();
             let mut response = response_for(&policy);
@@ -351,7 +353,8 @@ mod tests {
             let tags = tags.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
             Request::raw(Message { body: body.into(), tags, ..Message::default() })
         };
-        let (to, looped) = (("to", "orders"), (path::TAG, "here/orders"));
+        let to = ("to", "orders");
+        let looped = (path::TAG, "here/orders");
         let batch = [request("a", &[to]), request("b", &[]), request("c", &[to, looped]), request("d", &[to])];
         let classes = async || -> Vec<_> {
             queue.execute_unordered(&batch).await.into_iter().map(|result| Some(result.err()?.class())).collect()

@@ -14,7 +14,8 @@ tokio::task_local! {
 
 /// Returns what would prevent these bindings from running, as far as it shows without connecting to anything.
 pub fn problems(bindings: &[Binding], local_broker: &Arc<dyn LocalBroker>) -> Vec<String> {
-    let (mut all, mut earlier) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut earlier = Vec::new();
     for binding in bindings {
         let describe = |EndpointProblem { role, index, text }| match role {
             Role::Source => format!("source {}: {text}", binding.sources[index].kind.about().name),
@@ -94,7 +95,8 @@ pub(crate) fn bound_to_itself(binding: &Binding) -> Option<String> {
     let pairs = binding.sources.iter().flat_map(|source| binding.targets.iter().map(move |target| (source, target)));
     pairs.into_iter().find_map(|(source, target)| {
         let (SourceType::Channel(from), TargetType::Channel(to)) = (source.kind, target.kind) else { return None };
-        let (channel, target) = (source.values.text("channel"), &target.values);
+        let channel = source.values.text("channel");
+        let target = &target.values;
         let mut names = if target.has("channels") { target.list("channels") } else { Vec::new() };
         names.extend(target.optional("channel"));
         let is_same = from == to

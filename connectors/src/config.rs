@@ -13,11 +13,12 @@ pub use self::file::{File, read_file};
 use self::problem::{Location, Problem};
 use self::secrets::Secrets;
 use crate::binding::{self, Binding, BindingEndpoint, Order, SourceType, TargetType};
-use crate::describe::{KindInfo, Placement};
+use crate::describe::Placement;
 use crate::engine::PROPERTY_FIELDS;
-use crate::{Field, OnError, Registry, Values, secret};
+use crate::{Field, OnError, Registry, Values};
 
 pub mod api;
+mod endpoints;
 mod file;
 mod problem;
 mod secrets;
@@ -84,8 +85,15 @@ impl<'a> ConfigReader<'a> {
         self.report(Location::Key(line), what, "");
     }
 
+    /// Returns a parsed value, or records its error at the key in `line`.
+    fn or_report<T>(&mut self, parsed: Result<T, String>, line: usize) -> Option<T> {
+        parsed.map_err(|problem| self.problem(line, problem)).ok()
+    }
+
     fn report(&mut self, location: Location, what: impl std::fmt::Display, hint: &str) {
-        let (context, text, hint) = (self.context.clone(), what.to_string(), hint.to_owned());
+        let context = self.context.clone();
+        let text = what.to_string();
+        let hint = hint.to_owned();
         self.problems.push(Problem { context, location, text, hint });
     }
 
@@ -113,7 +121,6 @@ impl<'a> ConfigReader<'a> {
             }
         };
         self.context = format!("binding `{name}`");
-        let context = self.context.clone();
         for names in [&["name"][..], &["properties"], &["source", "sources"], &["target", "targets"]] {
             self.reject_repeated(entries, names);
         }
@@ -127,27 +134,13 @@ impl<'a> ConfigReader<'a> {
         let mut raw_settings = binding::RawSettings(vec![own_raw, properties_raw]);
         let sources =
             self.endpoints(entries, "source", "sources", &mut raw_settings, Registry::source, SourceType::about);
-        self.context.clone_from(&context);
         let targets =
             self.endpoints(entries, "target", "targets", &mut raw_settings, Registry::target, TargetType::about);
-        self.context = context;
         let (own, properties) = own.zip(properties)?;
-        let order = match order(own.text("order")) {
-            Ok(order) => order,
-            Err(problem) => {
-                self.problem(line_of(entries, "order"), problem);
-                None
-            }
-        };
-        let on_error = match sources.first().map(|end| on_error(own.text("on_error"), &end.kind)) {
-            Some(Ok(on_error)) => on_error,
-            Some(Err(problem)) => {
-                self.problem(line_of(entries, "on_error"), problem);
-                OnError::default()
-            }
-            None => OnError::default(),
-        };
         let concurrency = own.has("concurrency").then(|| own.count("concurrency"));
+        let order = self.or_report(order(own.text("order")), line_of(entries, "order")).flatten();
+        let on_error = sources.first().map(|end| on_error(own.text("on_error"), &end.kind));
+        let on_error = on_error.and_then(|parsed| self.or_report(parsed, line_of(entries, "on_error")));
         if order == Some(Order::Strict) && concurrency.is_some_and(|concurrency| concurrency > 1) {
             self.problem(
                 line_of(entries, "concurrency"),
@@ -158,14 +151,12 @@ impl<'a> ConfigReader<'a> {
         if self.problems.len() > before {
             return None;
         }
-        let dead_letter_queue = own.text("dead_letter_queue");
         Some(Binding {
-            dead_letter_queue: if dead_letter_queue.is_empty() {
-                default_dead_letter_queue(&name)
-            } else {
-                dead_letter_queue.to_owned()
+            dead_letter_queue: match own.text("dead_letter_queue") {
+                "" => default_dead_letter_queue(&name),
+                queue => queue.to_owned(),
             },
-            on_error,
+            on_error: on_error.unwrap_or_default(),
             max_receive_count: u32::try_from(own.number("max_receive_count")).unwrap_or(1),
             name: name.into(),
             sources,
@@ -187,115 +178,6 @@ impl<'a> ConfigReader<'a> {
             );
         }
         (!text.is_empty()).then_some(if text == "every_node" { Placement::EveryNode } else { Placement::OneNode })
-    }
-
-    /// Parses the sources or the targets: either one with `properties`, or several of one kind under `connections`.
-    fn endpoints<K: Copy>(
-        &mut self,
-        entries: &[Entry],
-        singular: &str,
-        plural: &str,
-        raw_settings: &mut binding::RawSettings,
-        kind: fn(&Registry, &str) -> Result<K, String>,
-        about: fn(&K) -> &'static KindInfo,
-    ) -> Vec<BindingEndpoint<K>> {
-        let Some(entry) = find_entry(entries, singular).or_else(|| find_entry(entries, plural)) else {
-            let location = Location::MissingBeside(line_of(entries, "name"), singular.to_owned());
-            self.report(location, format_args!("`{singular}` is missing"), "");
-            return Vec::new();
-        };
-        let Tree::Section(end) = &entry.tree else {
-            self.problem(entry.line, format_args!("`{singular}` must be a section with `kind` and `properties`"));
-            return Vec::new();
-        };
-        for entry in end {
-            if !is_one_of(&entry.name, &["kind", "name", "properties", "connections"]) {
-                let Entry { name, line, .. } = entry;
-                self.problem(
-                    *line,
-                    format_args!("unknown key `{name}` in `{singular}`; settings belong under `properties`"),
-                );
-            }
-        }
-        for name in ["kind", "properties", "connections"] {
-            self.reject_repeated(end, &[name]);
-        }
-        let name = match find_entry(end, "kind").map(|entry| &entry.tree) {
-            Some(Tree::Value(kind)) if !kind.trim().is_empty() => kind.trim(),
-            _ => {
-                let location = Location::MissingBelow(entry.line, "kind".to_owned());
-                self.report(location, format_args!("binding {singular} error, kind cannot be empty"), "");
-                return Vec::new();
-            }
-        };
-        let kind = match kind(self.registry, name) {
-            Ok(kind) => kind,
-            Err(problem) => {
-                self.problem(line_of(end, "kind"), format_args!("{singular} {problem}"));
-                return Vec::new();
-            }
-        };
-        let about = about(&kind);
-        if let Some(restriction) = api::restriction(about, None).filter(|_| self.is_from_api()) {
-            self.problem(line_of(end, "kind"), restriction);
-            return Vec::new();
-        }
-        let context = std::mem::take(&mut self.context);
-        self.context = format!("{context}, {singular} {}", about.name);
-        let connections = self.connections(end, plural);
-        let mut ends = Vec::with_capacity(connections.len());
-        for connection in connections {
-            let missing = |name: &str| match connection.first() {
-                Some(first) => Location::MissingBeside(first.line, name.to_owned()),
-                None => Location::MissingBelow(entry.line, format!("properties/{name}")),
-            };
-            let (mut texts, values) = self.values(&connection, &missing, &[about.fields], about.ignored, &[]);
-            let mut shown = binding::masked(about.fields, &texts);
-            if self.is_from_api() {
-                self.restrict(about, &connection, &mut shown);
-            }
-            texts.insert("kind".to_owned(), about.name.to_owned());
-            raw_settings.0.push(texts);
-            ends.extend(values.map(|values| BindingEndpoint { kind, values, masked: shown }));
-        }
-        self.context = context;
-        ends
-    }
-
-    /// Reports the properties that the API does not accept, and masks those that come from a secret.
-    fn restrict(&mut self, kind: &KindInfo, properties: &[Entry], shown: &mut BTreeMap<String, String>) {
-        for Entry { name, line, tree } in properties {
-            if let Some(restriction) = api::restriction(kind, Some(name)) {
-                self.problem(*line, restriction);
-            }
-            if secrets::is_referred_to(tree) {
-                shown.insert(name.to_ascii_lowercase(), secret::MASK.to_owned());
-            }
-        }
-    }
-
-    /// Returns the settings of each connection of a source or target.
-    fn connections(&mut self, end: &[Entry], plural: &str) -> Vec<Vec<Entry>> {
-        let properties = self.section(end, "properties");
-        let Some(Entry { line, tree, .. }) = find_entry(end, "connections") else { return vec![properties] };
-        for Entry { name, line, .. } in &properties {
-            self.problem(
-                *line,
-                format_args!("`{name}` in `properties` does not apply to `connections`: set it in each connection"),
-            );
-        }
-        match tree {
-            Tree::List(items) if !items.is_empty() => {
-                if items.iter().any(|item| matches!(item, Tree::Value(_) | Tree::List(_))) {
-                    self.problem(*line, "each item of `connections` must be a section");
-                }
-                items.iter().map(|item| item.entries().to_vec()).collect()
-            }
-            _ => {
-                self.problem(*line, format_args!("binding {plural} error, no connections found"));
-                Vec::new()
-            }
-        }
     }
 
     /// Reports a key that is given more than once, under any of its names.
@@ -430,7 +312,8 @@ fn order(text: &str) -> Result<Option<Order>, String> {
 
 /// Parses `on_error`. The error lists the values that this kind of source supports.
 fn on_error(configured: &str, kind: &SourceType) -> Result<OnError, String> {
-    let (name, all) = (kind.about().name, kind.on_error());
+    let name = kind.about().name;
+    let all = kind.on_error();
     match all.iter().find(|option| configured.is_empty() || option.name() == configured) {
         Some(found) => Ok(*found),
         None if configured.is_empty() => Ok(OnError::default()),

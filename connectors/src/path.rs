@@ -17,7 +17,8 @@ type Tags = BTreeMap<String, String>;
 /// Returns whether a message must be dropped instead of being sent to the channel `next`.
 pub(crate) fn has_looped(message: &Message, next: &str) -> bool {
     let Some(path) = message.tags.get(TAG) else { return false };
-    let (channel, message_id) = (&message.channel, &message.id);
+    let channel = &message.channel;
+    let message_id = &message.id;
     if path.split(',').count() > MAX_HOPS {
         tracing::warn!(channel, message_id, "message has crossed too many brokers and is dropped; check for a loop");
         return true;

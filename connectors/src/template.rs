@@ -110,7 +110,8 @@ impl MessagePart {
 
 /// Returns the JSON text at a path of member names and array indexes.
 fn field<'a>(body: &'a [u8], path: &[String]) -> Result<Option<&'a str>, serde_json::Error> {
-    let (mut json, mut found) = (body, None);
+    let mut json = body;
+    let mut found = None;
     for name in path {
         let inner = match json.trim_ascii_start().first() {
             Some(b'{') => serde_json::from_slice::<BTreeMap<String, &RawValue>>(json)?.remove(name),
@@ -121,7 +122,8 @@ fn field<'a>(body: &'a [u8], path: &[String]) -> Result<Option<&'a str>, serde_j
             _ => serde_json::from_slice::<&RawValue>(json).map(|_| None)?,
         };
         let Some(inner) = inner else { return Ok(None) };
-        (json, found) = (inner.get().as_bytes(), Some(inner.get()));
+        json = inner.get().as_bytes();
+        found = Some(inner.get());
     }
     Ok(found)
 }
@@ -152,7 +154,9 @@ impl Template {
     ///
     /// A permanent failure if a brace is unmatched or a placeholder is unknown.
     pub fn parse(text: &str) -> Result<Self, Failure> {
-        let (mut pieces, mut literal, mut rest) = (Vec::new(), String::new(), text);
+        let mut pieces = Vec::new();
+        let mut literal = String::new();
+        let mut rest = text;
         while let Some(at) = rest.find(['{', '}']) {
             literal.push_str(&rest[..at]);
             let brace = &rest[at..=at];

@@ -50,12 +50,15 @@ impl Values {
 
     /// Returns the values that were set explicitly, for [`import`](Self::import) in another process.
     pub(crate) fn export(&self) -> BTreeMap<String, String> {
-        self.explicit.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect()
+        let mut exported = BTreeMap::new();
+        exported.extend(self.explicit.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
+        exported
     }
 
     /// Restores exported values, which are already validated and normalized.
     pub(crate) fn import(fields: &[Field], mut exported: BTreeMap<String, String>) -> Self {
-        let explicit = fields.iter().filter_map(|field| Some((field.name, exported.remove(field.name)?))).collect();
+        let mut explicit = BTreeMap::new();
+        explicit.extend(fields.iter().filter_map(|field| Some((field.name, exported.remove(field.name)?))));
         Self { explicit, fields: fields.into() }
     }
 

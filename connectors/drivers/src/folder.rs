@@ -104,7 +104,8 @@ impl Folder {
 
     /// Moves a file to the same path in another folder. If that name is taken, it gets a number, as in `a-1.txt`.
     pub(crate) async fn move_to(&self, path: PathBuf, to: &Self) -> Result<(), Failure> {
-        let (to, random) = (Arc::clone(&to.root), self.random.u64());
+        let to = Arc::clone(&to.root);
+        let random = self.random.u64();
         self.run_blocking(path, move |dir, path| {
             let to = Dir::open_ambient_dir(to, ambient_authority())?;
             if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {

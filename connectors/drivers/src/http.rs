@@ -60,7 +60,8 @@ pub(crate) fn request(
 
 /// Classifies a call that got no response. The URL is omitted because it may contain a password.
 pub(crate) fn transport_failure(error: reqwest::Error) -> Failure {
-    let (is_invalid_request, is_unreachable) = (error.is_builder(), error.is_connect());
+    let is_invalid_request = error.is_builder();
+    let is_unreachable = error.is_connect();
     let address = error.url().and_then(|url| Some(format!("{}:{}", url.host_str()?, url.port_or_known_default()?)));
     let text = chain(&error.without_url()).to_string();
     let text = address.map_or_else(|| text.clone(), |address| format!("{address}: {text}"));
@@ -83,7 +84,8 @@ pub(crate) struct Reply {
 impl Reply {
     /// Reads a response, and decompresses it if it is gzip-encoded. The size limit applies before and after that.
     pub(crate) async fn read(response: reqwest::Response, max_bytes: usize) -> Result<Self, Failure> {
-        let (status, mut headers) = (response.status(), response.headers().clone());
+        let status = response.status();
+        let mut headers = response.headers().clone();
         let mut body = read(response, max_bytes).await?;
         let encoding = headers.get(CONTENT_ENCODING).map(HeaderValue::as_bytes).unwrap_or_default();
         let is_gzip = encoding.eq_ignore_ascii_case(b"gzip") || encoding.eq_ignore_ascii_case(b"x-gzip");

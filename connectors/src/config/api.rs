@@ -55,12 +55,14 @@ pub fn read(
     secrets_directory: Option<&Path>,
 ) -> Result<ApiBinding, Vec<InvalidField>> {
     check_name(name, spec).map_err(|text| vec![InvalidField { pointer: "/name".to_owned(), text }])?;
-    let (mut pointers, name) = (Pointers::default(), ("name".to_owned(), Value::from(name)));
+    let mut pointers = Pointers::default();
+    let name = ("name".to_owned(), Value::from(name));
     let others = spec.iter().filter(|(key, _)| **key != name.0);
     let tree = pointers.section("", [(&name.0, &name.1)].into_iter().chain(others));
     let secrets = Secrets::new(secrets_directory);
     let mut reader = ConfigReader::new(registry, Origin::Api(&secrets));
-    let (binding, problems) = (reader.binding(&tree), reader.problems);
+    let binding = reader.binding(&tree);
+    let problems = reader.problems;
     let Some(binding) = binding else {
         return Err(problems.into_iter().map(|problem| pointers.locate(problem)).collect());
     };
@@ -139,7 +141,8 @@ struct Pointers(Vec<String>);
 impl Pointers {
     fn section<'a>(&mut self, pointer: &str, pairs: impl Iterator<Item = (&'a String, &'a Value)>) -> Tree {
         let entry = |(name, value): (&String, &Value)| {
-            let (pointer, line) = (format!("{pointer}/{}", name.replace('~', "~0").replace('/', "~1")), self.0.len());
+            let pointer = format!("{pointer}/{}", name.replace('~', "~0").replace('/', "~1"));
+            let line = self.0.len();
             self.0.push(pointer.clone());
             Entry { name: name.clone(), line, tree: self.tree(&pointer, value) }
         };

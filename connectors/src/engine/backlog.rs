@@ -29,7 +29,9 @@ pub(super) struct Volume {
 
 impl<P: Payload> Backlog<P> {
     pub(super) fn new(order: Order, batching: Batching) -> Self {
-        let (waiting, backing_off, busy_keys) = (VecDeque::new(), BTreeMap::new(), BTreeMap::new());
+        let waiting = VecDeque::new();
+        let backing_off = BTreeMap::new();
+        let busy_keys = BTreeMap::new();
         Self { order, batching, waiting, waiting_bytes: 0, backing_off, busy_keys }
     }
 
@@ -90,7 +92,9 @@ impl<P: Payload> Backlog<P> {
         if self.order == Order::Strict && !self.busy_keys.is_empty() || self.collects_until(now).is_some() {
             return None;
         }
-        let (mut jobs, mut bytes, mut index) = (Vec::new(), 0, 0);
+        let mut jobs = Vec::new();
+        let mut bytes = 0;
+        let mut index = 0;
         let mut max_messages = self.batching.max_messages;
         while let Some(job) = self.waiting.get(index).filter(|_| jobs.len() < max_messages) {
             if job.ordering_key(&self.order).is_some_and(|key| self.busy_keys.contains_key(key)) {

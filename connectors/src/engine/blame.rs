@@ -31,7 +31,8 @@ pub(super) struct Stall {
 impl Evidence {
     pub(super) fn record_confirmation(&mut self, request: u64) {
         self.last_confirmed = self.last_confirmed.max(Some(request));
-        (self.accepts_others, self.failed_trials) = (true, 0);
+        self.accepts_others = true;
+        self.failed_trials = 0;
     }
 
     /// Records a failure of a message that has been a suspect since some request, or of one that has not. Returns since

@@ -106,7 +106,8 @@ impl Breaker {
             _ => self.backoff.next_delay(),
         };
         let probe_at = (now + delay).max(self.not_before.unwrap_or(now));
-        let (target, state) = (Arc::clone(&self.target), Arc::clone(&self.state));
+        let target = Arc::clone(&self.target);
+        let state = Arc::clone(&self.state);
         let mut backoff = self.backoff.clone();
         let recovery = async move {
             tokio::time::sleep_until(probe_at).await;

@@ -90,7 +90,8 @@ impl SourceContext {
             ..Message::default()
         };
         if let Err(error) = self.broker.send(self.pattern, response, &Policy::default()).await {
-            let (binding, channel) = (&*self.binding.name, &self.response_channel);
+            let binding = &*self.binding.name;
+            let channel = &self.response_channel;
             tracing::warn!(binding, channel, %error, "could not send to the response channel; the response is dropped");
         }
     }
@@ -99,7 +100,8 @@ impl SourceContext {
     pub(super) async fn send_until_stored(&self, pattern: Pattern, message: Message, policy: &Policy) {
         let mut backoff = reconnect_backoff(Duration::from_millis(200));
         while let Err(error) = self.broker.send(pattern, message.clone(), policy).await {
-            let (binding, channel) = (&*self.binding.name, &message.channel);
+            let binding = &*self.binding.name;
+            let channel = &message.channel;
             tracing::error!(binding, channel, %error, "cannot store the message; retrying, and the source message stays in its channel until then");
             tokio::time::sleep(backoff.next_delay()).await;
         }
@@ -133,7 +135,8 @@ impl StoredMessage {
     /// its own receive limit applies.
     pub(super) fn new(context: &Arc<SourceContext>, delivery: Delivery) -> (Self, RetryRule) {
         let Delivery { message, receive_count, policy, expires_at } = delivery;
-        let (binding, has_own_queue) = (&context.binding, !policy.dead_letter_queue.is_empty());
+        let binding = &context.binding;
+        let has_own_queue = !policy.dead_letter_queue.is_empty();
         let own_limit = Some(policy.max_receive_count).filter(|limit| has_own_queue && *limit > 0);
         let rule = RetryRule {
             on_error: if has_own_queue { OnError::DeadLetter } else { binding.on_error },

@@ -76,7 +76,8 @@ impl Payload for PendingItem {
 ///
 /// [`Failure`] if the source cannot continue.
 pub(super) async fn forward(mut source: Box<dyn Source>, intake: Intake) -> Result<(), Failure> {
-    let (stop, intake) = (intake.stop.clone(), Arc::new(intake));
+    let stop = intake.stop.clone();
+    let intake = Arc::new(intake);
     if intake.kind.on_error.is_empty() {
         // The sender of each item is waiting, and decides itself whether to retry.
         let sink = Sink::new(move |item| Arc::clone(&intake).execute(request(item)).boxed());
@@ -92,7 +93,8 @@ pub(super) async fn forward(mut source: Box<dyn Source>, intake: Intake) -> Resu
     let sink = Sink::new(move |item| {
         let key = rules.ordering_key.and_then(|key_of| key_of(&item));
         let is_tombstone = rules.is_tombstone.is_some_and(|is_tombstone| is_tombstone(&item));
-        let (request, (verdict, outcome)) = (request(item), oneshot::channel());
+        let request = request(item);
+        let (verdict, outcome) = oneshot::channel();
         let message = Arc::clone(&request.message);
         // If the scheduler is gone, the item is dropped, which the receiver reports.
         items.send(PendingItem { request, key, is_tombstone, verdict }).ok();
@@ -130,7 +132,8 @@ impl Intake {
         let resumes_in_order = concurrency == 1 || binding.order.is_none() && binding.concurrency.is_none();
         let schedule = Schedule { batching: self.chain.batching(&order), order, concurrency, resumes_in_order };
         let mut scheduler = Scheduler::new(&binding.name, &self.chain, &self.state, schedule);
-        let (mut arrived, mut is_stopping) = (Vec::<PendingItem>::new(), false);
+        let mut arrived = Vec::<PendingItem>::new();
+        let mut is_stopping = false;
         let mut stopped = std::pin::pin!(self.stop.cancelled());
         loop {
             if is_stopping {
@@ -178,7 +181,9 @@ impl Intake {
     }
 
     async fn give_up(&self, message: &Message, failure: &Failure, attempts: u32) -> Result<(), Failure> {
-        let (binding, id, reason) = (&*self.binding.name, &message.id, failure.to_string());
+        let binding = &*self.binding.name;
+        let id = &message.id;
+        let reason = failure.to_string();
         if self.binding.on_error == OnError::Skip {
             tracing::warn!(binding, id, reason, "item failed at the target and is dropped");
         } else {

@@ -89,7 +89,8 @@ impl Engine {
         if *has_stopped {
             return;
         }
-        let (mut kept, mut new) = (Vec::new(), Vec::new());
+        let mut kept = Vec::new();
+        let mut new = Vec::new();
         let mut previous = std::mem::take(&mut *self.lock());
         for binding in bindings {
             match previous.iter().position(|running| *running.worker.binding == binding) {

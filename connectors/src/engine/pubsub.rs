@@ -54,7 +54,8 @@ async fn handle(context: Arc<SourceContext>, IncomingMessage { message, reply_to
     let Some(reply_to) = reply_to else {
         let result = result.await;
         if let Err(error) = &result {
-            let (binding, id) = (&context.binding, &message.id);
+            let binding = &context.binding;
+            let id = &message.id;
             context.metrics.count_dead_letter();
             if binding.on_error == OnError::DeadLetter {
                 tracing::warn!(

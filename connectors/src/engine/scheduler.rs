@@ -112,7 +112,8 @@ impl<P: Payload> Scheduler<P> {
     /// among them. They are sent once [`advance`](Self::advance) is called.
     pub(super) fn start_requests(&mut self) -> bool {
         self.wake_at = None;
-        let (now, mut has_batch) = (Instant::now(), false);
+        let now = Instant::now();
+        let mut has_batch = false;
         while self.has_capacity() {
             let Some(mut jobs) = self.next_batch(now) else {
                 self.wake_at = self.backlog.next_deadline(now);
@@ -217,7 +218,8 @@ impl<P: Payload> Scheduler<P> {
 
     /// Holds messages for which the target was unavailable.
     fn stall(&mut self, mut jobs: Vec<Job<P>>, failure: &Failure) {
-        let (is_ambiguous, is_trial) = (failure.is_ambiguous(), self.breaker.is_half_open());
+        let is_ambiguous = failure.is_ambiguous();
+        let is_trial = self.breaker.is_half_open();
         let stall = Stall { is_ambiguous, is_trial, next_request: self.next_request };
         self.breaker.record_outage(failure);
         match jobs.as_mut_slice() {
@@ -239,7 +241,8 @@ impl<P: Payload> Scheduler<P> {
     fn reject(&mut self, mut job: Job<P>, failure: Failure) {
         job.failures = job.failures.saturating_add(1);
         let is_final = failure.class() == FailureClass::Permanent || job.attempts() >= job.rule.max_attempts;
-        let (binding, id) = (&*self.binding, &job.payload.message().id);
+        let binding = &*self.binding;
+        let id = &job.payload.message().id;
         if is_final && matches!(job.rule.on_error, OnError::Skip | OnError::DeadLetter) {
             if self.breaker.is_closed() {
                 self.state.set_target_healthy(format!("gave up on the last message (id {id}): {failure}"));
@@ -284,7 +287,8 @@ async fn attempt<P: Payload>(chain: Arc<Chain>, number: u64, mut jobs: Vec<Job<P
 
 /// Moves the failed messages of an unordered batch to its end, so that no confirmed one is sent again.
 fn confirmed_first<P>(jobs: &mut Vec<Job<P>>, results: Vec<Result<Response, Failure>>) -> BatchOutcome {
-    let (mut outcome, mut results) = (BatchOutcome::confirmed(Vec::with_capacity(jobs.len())), results.into_iter());
+    let mut outcome = BatchOutcome::confirmed(Vec::with_capacity(jobs.len()));
+    let mut results = results.into_iter();
     let has_failed = |job: &mut Job<P>| match results.next() {
         Some(Ok(response)) => {
             outcome.confirmed.push(response);

@@ -73,7 +73,8 @@ impl Settler {
             self.done.push(sequence);
             return;
         }
-        let (context, response) = (Arc::clone(context), response.to_json());
+        let context = Arc::clone(context);
+        let response = response.to_json();
         self.in_flight.push(
             async move {
                 if !context.response_channel.is_empty() {
@@ -92,15 +93,19 @@ impl Settler {
 
     /// Gives up on a message: dead-letters it, or drops it if `on_error` is `skip`.
     pub(super) fn give_up(&mut self, job: Job<StoredMessage>, failure: &Failure) {
-        let (context, reason) = (Arc::clone(&self.context), failure.to_string());
+        let context = Arc::clone(&self.context);
+        let reason = failure.to_string();
         context.metrics.count_dead_letter();
-        let (attempts, on_error, stored) = (job.attempts(), job.rule.on_error, job.payload);
+        let attempts = job.attempts();
+        let on_error = job.rule.on_error;
+        let stored = job.payload;
         let queue = match on_error {
             OnError::Skip => None,
             _ if stored.policy.dead_letter_queue.is_empty() => Some(context.binding.dead_letter_queue.clone()),
             _ => Some(stored.policy.dead_letter_queue.clone()),
         };
-        let (binding, id) = (&*context.binding.name, &stored.message.id);
+        let binding = &*context.binding.name;
+        let id = &stored.message.id;
         match &queue {
             Some(queue) => tracing::warn!(
                 binding,
@@ -130,7 +135,8 @@ impl Settler {
     /// Returns a failed message for redelivery after a delay, or at once if the binding stops. This counts against its
     /// receive limit.
     pub(super) fn nack(&mut self, sequence: u64, delay: Duration) {
-        let (consumer, stop) = (Arc::clone(&self.consumer), self.stop.clone());
+        let consumer = Arc::clone(&self.consumer);
+        let stop = self.stop.clone();
         self.in_flight.push(
             async move {
                 stop.run_until_cancelled(tokio::time::sleep(delay)).await;
@@ -151,8 +157,9 @@ impl Settler {
             return;
         }
         self.commits += 1;
-        let (consumer, context, done) =
-            (Arc::clone(&self.consumer), Arc::clone(&self.context), std::mem::take(&mut self.done));
+        let consumer = Arc::clone(&self.consumer);
+        let context = Arc::clone(&self.context);
+        let done = std::mem::take(&mut self.done);
         self.in_flight.push(
             async move {
                 let min_interval = tokio::time::sleep(MIN_COMMIT_INTERVAL);

@@ -56,15 +56,19 @@ struct Inner {
 impl State {
     pub(super) fn set(&self, phase: Phase, reason: String) {
         let mut inner = self.0.lock();
-        (inner.phase, inner.reason) = (phase, reason);
+        inner.phase = phase;
+        inner.reason = reason;
     }
 
     /// Begins a run with this many sources. The reason why the previous run failed stays until all of them are open.
     pub(super) fn begin_run(&self, sources: usize) {
         let mut inner = self.0.lock();
-        (inner.unopened_sources, inner.target, inner.has_sent_request) = (sources, None, false);
+        inner.unopened_sources = sources;
+        inner.target = None;
+        inner.has_sent_request = false;
         if inner.phase != Phase::Waiting {
-            (inner.phase, inner.reason) = (Phase::Starting, String::new());
+            inner.phase = Phase::Starting;
+            inner.reason = String::new();
         }
     }
 
@@ -72,7 +76,8 @@ impl State {
         let mut inner = self.0.lock();
         inner.unopened_sources = inner.unopened_sources.saturating_sub(1);
         if inner.unopened_sources == 0 {
-            (inner.phase, inner.reason) = (Phase::Running, String::new());
+            inner.phase = Phase::Running;
+            inner.reason = String::new();
         }
     }
 
@@ -111,7 +116,8 @@ impl State {
 
     fn set_target(&self, health: Result<String, String>) {
         let mut inner = self.0.lock();
-        (inner.target, inner.has_sent_request) = (Some(health), true);
+        inner.target = Some(health);
+        inner.has_sent_request = true;
     }
 
     pub(super) fn current(&self) -> (Phase, String) {

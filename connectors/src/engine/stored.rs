@@ -54,7 +54,8 @@ pub(super) async fn forward(
     if fetching.is_explicit && batching.max_age.is_zero() {
         batching.max_messages = batching.max_messages.min(fetching.batch_size);
     }
-    let (order, concurrency) = (context.order.clone(), context.concurrency);
+    let order = context.order.clone();
+    let concurrency = context.concurrency;
     let schedule = Schedule { order, concurrency, batching, resumes_in_order: concurrency == 1 };
     let mut pipeline = Pipeline {
         context: Arc::clone(context),

@@ -151,7 +151,8 @@ impl Worker {
         *self.chain.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&chain));
         // When one source ends, the others finish their in-flight work, and then all restart.
         let sources = session.child_token();
-        let (chain, sources) = (&chain, &sources);
+        let chain = &chain;
+        let sources = &sources;
         let forwarding = join_all((0..binding.sources.len()).map(|index| async move {
             let result = self.forward(index, chain, sources).await;
             // The failures of the others only follow from the first.
@@ -187,7 +188,8 @@ impl Worker {
 
     fn settings(&self, values: &Values) -> Settings {
         let local_broker = Some(Arc::clone(&self.local_broker));
-        let (binding, on_error) = (Arc::clone(&self.binding.name), self.binding.on_error);
+        let binding = Arc::clone(&self.binding.name);
+        let on_error = self.binding.on_error;
         let siblings = crate::Siblings::of(values, self.binding.sources.iter().map(|source| &source.values))
             .or_else(|| crate::Siblings::of(values, self.binding.targets.iter().map(|target| &target.values)))
             .unwrap_or_default();

@@ -79,7 +79,8 @@ impl Link {
     /// Fails all current and future calls.
     pub(super) fn close(&self, failure: &Failure) {
         let mut state = self.state.lock();
-        (state.failure, state.output) = (Some(failure.clone()), BytesMut::new());
+        state.failure = Some(failure.clone());
+        state.output = BytesMut::new();
         for (_, caller) in state.callers.drain() {
             caller.send(Err(failure.clone())).ok();
         }
@@ -128,7 +129,8 @@ impl Link {
         mut reader: impl AsyncRead + Unpin,
         handle: impl Fn(Body) -> BoxFuture<'static, Reply>,
     ) -> io::Result<()> {
-        let (mut input, mut handlers) = (BytesMut::new(), FuturesUnordered::new());
+        let mut input = BytesMut::new();
+        let mut handlers = FuturesUnordered::new();
         let mut aborts = HashMap::<u64, AbortHandle>::new();
         loop {
             while let Some(Frame { id, body }) = take_frame(&mut input)? {
@@ -189,7 +191,8 @@ mod tests {
 
     /// Returns a link whose calls `handle` serves.
     fn connected(handle: impl Fn(Body) -> BoxFuture<'static, Reply> + Send + 'static) -> Arc<Link> {
-        let ((near, far), link) = (UnixStream::pair().unwrap(), Arc::new(Link::default()));
+        let (near, far) = UnixStream::pair().unwrap();
+        let link = Arc::new(Link::default());
         tokio::spawn(async move { Link::default().run(far, handle).await });
         let running = Arc::clone(&link);
         tokio::spawn(async move { running.run(near, |_| pending().boxed()).await });
@@ -221,7 +224,8 @@ mod tests {
 
     #[tokio::test]
     async fn dropped_call_is_canceled_in_the_other_process() {
-        let (started, dropped) = (CancellationToken::new(), CancellationToken::new());
+        let started = CancellationToken::new();
+        let dropped = CancellationToken::new();
         let tokens = (started.clone(), dropped.clone());
         let link = connected(move |_| {
             let guard = tokens.1.clone().drop_guard();
@@ -234,7 +238,8 @@ mod tests {
 
     #[tokio::test]
     async fn closing_fails_current_and_later_calls() {
-        let (link, failure) = (connected(|_| pending().boxed()), Failure::unavailable("crashed"));
+        let link = connected(|_| pending().boxed());
+        let failure = Failure::unavailable("crashed");
         let (current, ()) = tokio::join!(biased; link.call(Body::Probe(())), async { link.close(&failure) });
         assert_eq!(current.unwrap_err(), failure);
         assert_eq!(link.call(Body::Probe(())).await.unwrap_err(), failure);

@@ -36,7 +36,8 @@ impl Process {
     ) -> Result<Self, Failure> {
         let (mut child, socket) = spawn()
             .map_err(|error| Failure::unavailable(format_args!("cannot start a process for `{kind}`: {error}")))?;
-        let (link, stop) = (Arc::new(Link::default()), CancellationToken::new());
+        let link = Arc::new(Link::default());
+        let stop = CancellationToken::new();
         let process = Self { link: Arc::clone(&link), _stop: stop.clone().drop_guard() };
         tokio::spawn(async move {
             stop.run_until_cancelled(link.run(socket, handle)).await;

@@ -53,7 +53,8 @@ impl Log {
     }
 
     pub(super) fn write(&self, summary: &RequestSummary, result: Result<&Response, &Failure>) {
-        let (binding, request) = (&*self.binding, &summary.metadata);
+        let binding = &*self.binding;
+        let request = &summary.metadata;
         match result {
             Err(error) => {
                 tracing::error!(

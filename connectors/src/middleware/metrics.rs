@@ -115,7 +115,9 @@ impl InFlightRequest {
         requests: &[Request],
         results: impl Iterator<Item = Result<&'a Response, &'a Failure>>,
     ) {
-        let (metrics, mut confirmed, mut is_outage) = (&self.metrics, 0, false);
+        let metrics = &self.metrics;
+        let mut confirmed = 0;
+        let mut is_outage = false;
         for (request, result) in requests.iter().zip(results) {
             match result {
                 Ok(response) => {

@@ -153,9 +153,11 @@ mod tests {
         until: u32,
     ) -> (Result<Response, Failure>, u32, Duration) {
         let values = Values::check(&[FIELDS, super::super::rate_limit::FIELDS], settings.iter().copied()).unwrap();
-        let (target, begin) = (FailingTarget(class, until, AtomicU32::new(0)), Instant::now());
+        let target = FailingTarget(class, until, AtomicU32::new(0));
+        let begin = Instant::now();
         let retry = Retry::new(&values);
-        let (mut progress, rate) = (Progress::default(), RateLimit::new(&values));
+        let mut progress = Progress::default();
+        let rate = RateLimit::new(&values);
         let result = retry.run(Request::default(), &mut progress, &Metrics::default(), &rate, &target).await;
         (result, target.2.into_inner(), begin.elapsed())
     }

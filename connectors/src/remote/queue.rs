@@ -179,7 +179,8 @@ impl Drop for Queue {
 
 fn delivery(message: QueueMessage) -> Delivery {
     let QueueMessage { message_id, client_id, channel, metadata, body, tags, attributes, policy, .. } = message;
-    let (attributes, policy) = (attributes.unwrap_or_default(), policy.unwrap_or_default());
+    let attributes = attributes.unwrap_or_default();
+    let policy = policy.unwrap_or_default();
     let number = |number: i32| u32::try_from(number).unwrap_or(0);
     Delivery {
         message: Message {

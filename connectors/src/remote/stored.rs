@@ -73,7 +73,9 @@ impl EventStream {
             if is_same_broker {
                 return Ok(events);
             }
-            let (binding, address, channel) = (&*remote.binding, &remote.address, &subscription.channel);
+            let binding = &*remote.binding;
+            let address = &remote.address;
+            let channel = &subscription.channel;
             tracing::warn!(binding, address, channel, "remote broker was set up again; reading it from its start");
             saved.rewind().await?;
         }

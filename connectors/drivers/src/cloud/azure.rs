@@ -201,8 +201,8 @@ mod tests {
             (413, "RequestBodyTooLarge", [Permanent, Permanent]),
             (503, "ServerBusy", [Unavailable, Unavailable]),
         ] {
-            let (status, body) =
-                (reqwest::StatusCode::from_u16(status).unwrap(), format!("<Error><Code>{code}</Code></Error>").into());
+            let status = reqwest::StatusCode::from_u16(status).unwrap();
+            let body = format!("<Error><Code>{code}</Code></Error>").into();
             let reply = Reply { status, headers: Default::default(), body };
             assert_eq!(
                 [ChosenBy::Message, ChosenBy::Binding].map(|by| failure(&reply, by).class()),

@@ -44,7 +44,8 @@ impl Batches {
     {
         let key = |message: &Arc<Message>| Arc::as_ptr(message).addr();
         let count = {
-            let (mut succeeded, messages) = (self.succeeded.lock(), messages.iter().take(entries.len()));
+            let mut succeeded = self.succeeded.lock();
+            let messages = messages.iter().take(entries.len());
             let earlier: Vec<Response> =
                 messages.clone().map_while(|message| Some(succeeded.remove(&key(message))?.1)).collect();
             if !earlier.is_empty() {
@@ -121,9 +122,12 @@ mod tests {
 
     #[tokio::test]
     async fn entries_behind_a_rejected_one_are_sent_once() {
-        let (batches, sent, entries) = (Batches::default(), Mutex::new(Vec::new()), ["a", "bad", "b", "bad", "c", "d"]);
+        let batches = Batches::default();
+        let sent = Mutex::new(Vec::new());
+        let entries = ["a", "bad", "b", "bad", "c", "d"];
         let messages = entries.map(|_| Arc::<Message>::default());
-        let (messages, mut next) = (messages.each_ref(), 0);
+        let messages = messages.each_ref();
+        let mut next = 0;
         while next < entries.len() {
             let end = entries.len().min(next + 5);
             let call = |some: Vec<&&'static str>| {

@@ -49,10 +49,12 @@ impl HttpSend for System {
     async fn http_send(&self, request: Request<Bytes>) -> reqsign::Result<Response<Bytes>> {
         let request = reqwest::Request::try_from(request).map_err(|error| unexpected(error.without_url()))?;
         let response = self.0.execute(request).await.map_err(|error| unexpected(http::transport_failure(error)))?;
-        let (status, headers) = (response.status(), response.headers().clone());
+        let status = response.status();
+        let headers = response.headers().clone();
         let body = http::read(response, MAX_RESPONSE_BYTES).await.map_err(unexpected)?;
         let mut response = Response::new(body.ok_or_else(|| unexpected("the response is too large"))?);
-        (*response.status_mut(), *response.headers_mut()) = (status, headers);
+        *response.status_mut() = status;
+        *response.headers_mut() = headers;
         Ok(response)
     }
 }

@@ -66,7 +66,8 @@ impl LeaseSource {
                 outcomes = join_all(items.into_iter().map(|item| sink.deliver(item))) => outcomes,
                 never = self.keep_leased(&receipts) => match never {},
             };
-            let (mut stored, mut rejected) = (Vec::new(), Vec::new());
+            let mut stored = Vec::new();
+            let mut rejected = Vec::new();
             for (receipt, outcome) in receipts.into_iter().zip(outcomes) {
                 if outcome.is_ok() { stored.push(receipt) } else { rejected.push(receipt) }
             }
@@ -99,7 +100,8 @@ impl Source for LeaseSource {
 
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         // If one receiver fails, the others finish their batches first.
-        let (this, stop) = (&*self, stop.child_token());
+        let this = &*self;
+        let stop = stop.child_token();
         let receivers =
             (0..this.receivers).map(|_| async { this.consume(&sink, &stop).await.inspect_err(|_| stop.cancel()) });
         join_all(receivers).await.into_iter().collect()

@@ -54,7 +54,8 @@ impl Reply {
 /// Sends a request and reads the response, whatever its status.
 pub(crate) async fn send(client: &Client, request: Request) -> Result<Reply, Failure> {
     let response = client.execute(request).await.map_err(http::transport_failure)?;
-    let (status, headers) = (response.status(), response.headers().clone());
+    let status = response.status();
+    let headers = response.headers().clone();
     let body = http::read(response, MAX_RESPONSE_BYTES).await?;
     Ok(Reply { status, headers, body: body.ok_or_else(|| Failure::permanent("the response is larger than 100 MiB"))? })
 }
@@ -75,7 +76,8 @@ pub(crate) fn request(method: Method, url: Url, headers: &[(&str, &str)], body: 
 fn parts(request: &Request) -> Result<Parts, Failure> {
     let (mut parts, ()) = axum::http::Request::new(()).into_parts();
     parts.uri = request.url().as_str().parse().map_err(|_| Failure::permanent("the URL is too long or invalid"))?;
-    (parts.method, parts.headers) = (request.method().clone(), request.headers().clone());
+    parts.method = request.method().clone();
+    parts.headers = request.headers().clone();
     Ok(parts)
 }
 

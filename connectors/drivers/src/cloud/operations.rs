@@ -215,7 +215,8 @@ impl Target for OperationTarget {
             Some(mapping) => mapping.call(&request)?,
             None => {
                 let (method, values) = request.operation(self.operations, &[])?;
-                let (chosen_by, sender_is_waiting) = (ChosenBy::Message, sender_is_waiting(&request));
+                let chosen_by = ChosenBy::Message;
+                let sender_is_waiting = sender_is_waiting(&request);
                 let Request { data, message: carrier, .. } = request;
                 Call { method, values, data, message: None, carrier, chosen_by, sender_is_waiting }
             }

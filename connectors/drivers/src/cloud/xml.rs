@@ -53,7 +53,8 @@ pub(crate) fn to_json(document: &[u8]) -> Result<Value, Failure> {
 pub(crate) fn parse(document: &[u8]) -> Result<Element, Failure> {
     let mut reader = Reader::from_str(std::str::from_utf8(document).map_err(invalid_response)?);
     reader.config_mut().expand_empty_elements = true;
-    let (mut parents, mut current) = (Vec::new(), Element::default());
+    let mut parents = Vec::new();
+    let mut current = Element::default();
     loop {
         match reader.read_event().map_err(invalid_response)? {
             Event::Start(_) if parents.len() == MAX_DEPTH => return Err(invalid_response("it is nested too deeply")),

@@ -53,8 +53,10 @@ pub(crate) async fn run<F: Feed>(
         let size = item.data.len();
         (receipt, size, sink.deliver(item).await.map(drop))
     };
-    let (mut bytes, mut window) = (0_usize, 1);
-    let (mut end, mut stopped) = (None, pin!(stop.cancelled()));
+    let mut bytes = 0_usize;
+    let mut window = 1;
+    let mut end = None;
+    let mut stopped = pin!(stop.cancelled());
     loop {
         if in_flight.is_empty()
             && let Some(end) = end

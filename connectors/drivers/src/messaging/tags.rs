@@ -86,16 +86,20 @@ fn repetition(name: &str) -> Option<(&str, usize)> {
 
 /// Formats a time as the metadata of KubeMQ's connectors does: `2025-03-01 09:30:00.25 +0000 UTC`.
 pub(crate) fn go_time(milliseconds: i64) -> String {
-    let (days, in_day) = (milliseconds.div_euclid(86_400_000), milliseconds.rem_euclid(86_400_000));
+    let days = milliseconds.div_euclid(86_400_000);
+    let in_day = milliseconds.rem_euclid(86_400_000);
     // Convert days to a date, using years that start in March so that the leap day comes last.
     let shifted = days + 719_468;
-    let (era, of_era) = (shifted.div_euclid(146_097), shifted.rem_euclid(146_097));
+    let era = shifted.div_euclid(146_097);
+    let of_era = shifted.rem_euclid(146_097);
     let year_of_era = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
     let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let from_march = (5 * of_year + 2) / 153;
-    let (day, month) = (of_year - (153 * from_march + 2) / 5 + 1, (from_march + 2) % 12 + 1);
+    let day = of_year - (153 * from_march + 2) / 5 + 1;
+    let month = (from_march + 2) % 12 + 1;
     let year = era * 400 + year_of_era + i64::from(month <= 2);
-    let (seconds, fraction) = (in_day / 1000, in_day % 1000);
+    let seconds = in_day / 1000;
+    let fraction = in_day % 1000;
     let fraction = if fraction == 0 { String::new() } else { format!(".{fraction:03}") };
     format!(
         "{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}{} +0000 UTC",

@@ -113,7 +113,8 @@ impl ActiveMqSource {
 
     async fn subscribe(settings: Settings, conversion: Conversion) -> Result<Self, Failure> {
         let values = &settings.values;
-        let (destination, max_in_flight) = (values.text("destination"), values.count(MAX_INFLIGHT.name));
+        let destination = values.text("destination");
+        let max_in_flight = values.count(MAX_INFLIGHT.name);
         let (sender, messages) = mpsc::channel(max_in_flight);
         let client = StompClient::connect(&settings, sender).await?;
         let mut subscription = Frame::new("SUBSCRIBE")
@@ -158,7 +159,8 @@ impl ActiveMqSource {
         if !may_lack_content(message) {
             return false;
         }
-        let (binding, id) = (&*self.settings.binding, message.header("message-id"));
+        let binding = &*self.settings.binding;
+        let id = message.header("message-id");
         let rejects = self.settings.values.text("empty_messages") == "reject";
         if rejects {
             tracing::warn!(binding, id, "empty message or StreamMessage; sending it to ActiveMQ's dead-letter queue");

@@ -192,7 +192,8 @@ fn initial_filter(values: &Values) -> Result<String, Failure> {
 
 impl EventHub {
     async fn open(settings: &Settings) -> Result<Self, Failure> {
-        let (values, mut filter) = (&settings.values, initial_filter(&settings.values)?);
+        let values = &settings.values;
+        let mut filter = initial_filter(&settings.values)?;
         let (endpoint, name) = EVENT_HUBS.read(values, "")?;
         let group = format!("{name}/ConsumerGroups/{}", values.text("consumer_group"));
         let checkpoint = Checkpoint::new(settings, &endpoint.host, &format!("{group}/{}", values.text("partition_id")));
@@ -208,7 +209,8 @@ impl EventHub {
         if ids.is_empty() {
             return Err(cloud::invalid_response("it lists no partitions"));
         }
-        let (saved, created_at) = (checkpoint.load().await?.unwrap_or_default(), description["created_at"].clone());
+        let saved = checkpoint.load().await?.unwrap_or_default();
+        let created_at = description["created_at"].clone();
         let mut offsets = BTreeMap::<String, String>::new();
         match saved.parse::<Json>() {
             Ok(mut state) if state["created_at"] == created_at => {
@@ -232,7 +234,8 @@ impl EventHub {
         }
         let mut progress = Progress { checkpoint, created_at, offsets: Arc::new(Mutex::new(offsets.clone())), saved };
         progress.save().await?;
-        let (max_in_flight, mut partitions) = (values.count(MAX_INFLIGHT.name), Vec::new());
+        let max_in_flight = values.count(MAX_INFLIGHT.name);
+        let mut partitions = Vec::new();
         for id in ids {
             let value = Value::String(offsets.get(id).map_or_else(|| filter.clone(), |offset| after_offset(offset)));
             let selector = Described { descriptor: Descriptor::Name(SELECTOR.into()), value };
@@ -303,8 +306,11 @@ impl Source for EventHub {
 
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         // If one partition fails, the others finish their events first.
-        let (Self { hub, partitions, progress, max_in_flight }, stop) = (self, stop.child_token());
-        let (sink, stop, max_in_flight) = (&sink, &stop, *max_in_flight);
+        let Self { hub, partitions, progress, max_in_flight } = self;
+        let stop = stop.child_token();
+        let sink = &sink;
+        let stop = &stop;
+        let max_in_flight = *max_in_flight;
         let mut feeds = Vec::new();
         for partition in partitions.iter_mut() {
             feeds.push(

@@ -32,7 +32,8 @@ pub(crate) async fn ingest_all<F: std::fmt::Debug, T: Future<Output = Result<boo
     stop: &CancellationToken,
     ingest: impl Fn(&F) -> T,
 ) -> (Vec<F>, Result<(), Failure>) {
-    let (mut settled, mut outcome) = (Vec::new(), Ok(()));
+    let mut settled = Vec::new();
+    let mut outcome = Ok(());
     let abort = stop.child_token();
     let results = stream::iter(files).take_until(abort.cancelled()).map(|file| {
         let ingesting = ingest(&file);

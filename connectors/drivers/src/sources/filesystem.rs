@@ -118,13 +118,15 @@ impl FilesystemSource {
     /// Scans the folders and returns the files that are unchanged since the last scan, oldest first.
     async fn scan(&mut self) -> Result<Vec<(FileKey, FileVersion)>, Failure> {
         let mut found = BTreeMap::new();
-        let (mut ready, mut unreadable) = (Vec::new(), BTreeSet::new());
+        let mut ready = Vec::new();
+        let mut unreadable = BTreeSet::new();
         for (index, (name, folder)) in self.folders.iter().enumerate() {
             let files = folder.list(PathBuf::new()).await?;
             unreadable
                 .extend(files.iter().filter(|file| file.is_unreadable).map(|file| Path::new(name).join(&file.path)));
             for FolderEntry { path, metadata, .. } in files.into_iter().filter(|file| file.metadata.is_file()) {
-                let (file_key, state) = ((index, path), state(&metadata));
+                let file_key = (index, path);
+                let state = state(&metadata);
                 let before = self.seen.remove(&file_key).filter(|seen| seen.state == state);
                 if before.as_ref().is_some_and(|seen| !seen.is_settled) {
                     ready.push((file_key.clone(), state));
@@ -135,14 +137,16 @@ impl FilesystemSource {
         for folder in unreadable.difference(&self.unreadable) {
             tracing::warn!(folder = %folder.display(), "subfolder is not readable and is skipped");
         }
-        (self.seen, self.unreadable) = (found, unreadable);
+        self.seen = found;
+        self.unreadable = unreadable;
         ready.sort_by(|(a, (_, a_time)), (b, (_, b_time))| (a_time, a).cmp(&(b_time, b)));
         Ok(ready)
     }
 
     /// Delivers a file, then deletes or moves it. Returns whether it needs no more processing unless it changes.
     async fn ingest(&self, sink: &Sink, file_key: &FileKey, before: FileVersion) -> Result<bool, Failure> {
-        let ((name, folder), path) = (&self.folders[file_key.0], &file_key.1);
+        let (name, folder) = &self.folders[file_key.0];
+        let path = &file_key.1;
         let shown = Path::new(name).join(path);
         let shown = shown.display();
         if before.0 > self.max_file_bytes {
@@ -179,7 +183,9 @@ impl Source for FilesystemSource {
             let ready = self.scan().await?;
             let this = &*self;
             let (settled, outcome) = file::ingest_all(ready, self.concurrency, &stop, |(file_key, state)| {
-                let (sink, file_key, state) = (sink.clone(), file_key.clone(), *state);
+                let sink = sink.clone();
+                let file_key = file_key.clone();
+                let state = *state;
                 async move { this.ingest(&sink, &file_key, state).await }
             })
             .await;

@@ -170,7 +170,8 @@ impl KafkaSource {
                 tracing::warn!(binding, topic, "Kafka topic does not exist; it will be consumed once it is created");
             }
         }
-        (source.known_topics, source.connection) = (existing, Some((consumer, events)));
+        source.known_topics = existing;
+        source.connection = Some((consumer, events));
         Ok(source)
     }
 
@@ -208,7 +209,8 @@ impl KafkaSource {
         for ticker in [&mut commit, &mut discovery] {
             ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         }
-        let (mut subscribed, mut failing_since) = (BTreeSet::new(), None);
+        let mut subscribed = BTreeSet::new();
+        let mut failing_since = None;
         loop {
             tokio::select! {
                 biased;
@@ -271,7 +273,8 @@ impl Source for KafkaSource {
 
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         let values = &self.settings.values;
-        let (is_mapped, max_in_flight) = (values.flag(DYNAMIC_MAPPING.name), values.count(MAX_INFLIGHT.name));
+        let is_mapped = values.flag(DYNAMIC_MAPPING.name);
+        let max_in_flight = values.count(MAX_INFLIGHT.name);
         let sink = if values.text("tombstones") == "skip" { record::skipping_tombstones(sink) } else { sink };
         let options = DeliveryOptions { sink, is_mapped, max_in_flight };
         let mut rejoins = 0;
@@ -280,7 +283,8 @@ impl Source for KafkaSource {
                 Some(connection) => connection,
                 None => Consumer::connect(&self.settings).await?,
             };
-            let (mut assignment, joined_at) = (Assignment::new(consumer.clone(), options.clone()), Instant::now());
+            let mut assignment = Assignment::new(consumer.clone(), options.clone());
+            let joined_at = Instant::now();
             let ended = stop.run_until_cancelled(self.consume(&consumer, &mut events, &mut assignment)).await;
             assignment.remove(&assignment.partitions()).await;
             drop((assignment, consumer));

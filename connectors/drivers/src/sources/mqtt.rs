@@ -103,7 +103,8 @@ const STARTED: &str = "started:";
 impl MqttSource {
     async fn open(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
-        let (topic, max_in_flight) = (values.text("topic"), values.count(MAX_INFLIGHT.name));
+        let topic = values.text("topic");
+        let max_in_flight = values.count(MAX_INFLIGHT.name);
         let is_at_least_once = values.number("qos") > 0;
         let persistent_window = is_at_least_once.then(|| u16::try_from(max_in_flight).unwrap_or(u16::MAX));
         let options = mqtt::options(settings, persistent_window)?;
@@ -229,8 +230,9 @@ impl Feed for MqttSource {
 #[async_trait]
 impl Source for MqttSource {
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
-        let (max_in_flight, recorder, progress) =
-            (self.max_in_flight, self.recorder.take(), Arc::clone(&self.progress));
+        let max_in_flight = self.max_in_flight;
+        let recorder = self.recorder.take();
+        let progress = Arc::clone(&self.progress);
         let recording = async {
             if let Some((checkpoint, topic)) = &recorder
                 && let Err(error) = record(checkpoint, topic, &progress).await

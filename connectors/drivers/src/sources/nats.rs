@@ -87,7 +87,8 @@ impl NatsSource {
     async fn open(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
         let connection = nats::connect(settings, REQUEST_TIMEOUT).await?;
-        let (client, subject) = (connection.client.clone(), values.text("subject"));
+        let client = connection.client.clone();
+        let subject = values.text("subject");
         let wants_jetstream = values.has(jetstream::FIELD.name).then(|| values.flag(jetstream::FIELD.name));
         let streams = match wants_jetstream {
             Some(false) => Vec::new(),
@@ -161,7 +162,8 @@ fn consume_error(subject: &str, reason: impl std::fmt::Display) -> Failure {
 /// Creates or updates the source's durable consumer on a stream, and starts pulling from it.
 async fn consume(connection: &NatsConnection, settings: &Settings, stream: String) -> Result<pull::Stream, Failure> {
     let values = &settings.values;
-    let (subject, max_in_flight) = (values.text("subject"), values.count(MAX_INFLIGHT.name));
+    let subject = values.text("subject");
+    let max_in_flight = values.count(MAX_INFLIGHT.name);
     let config = pull::Config {
         durable_name: Some(consumer_name(connection, settings, &stream).await?),
         deliver_policy: if values.text("deliver") == "all" { DeliverPolicy::All } else { DeliverPolicy::New },
@@ -181,7 +183,8 @@ async fn consume(connection: &NatsConnection, settings: &Settings, stream: Strin
 /// Chooses the consumer's name. Sources of one binding that have different subjects need different consumers. A source
 /// keeps the consumer that it has when other sources are added or removed, because that holds its position.
 async fn consumer_name(connection: &NatsConnection, settings: &Settings, stream: &str) -> Result<String, Failure> {
-    let (values, siblings) = (&settings.values, &settings.siblings);
+    let values = &settings.values;
+    let siblings = &settings.siblings;
     let subject = values.text("subject");
     // A name may not contain dots, spaces or slashes.
     let sanitize = |c: char| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' };
@@ -202,7 +205,8 @@ async fn consumer_name(connection: &NatsConnection, settings: &Settings, stream:
 
 /// Returns the filter subject of a consumer. Returns `None` if it does not exist, or if this user may not inspect it.
 async fn filter_of(connection: &NatsConnection, stream: &str, consumer: &str) -> Result<Option<String>, Failure> {
-    let (request, started) = (format!("$JS.API.CONSUMER.INFO.{stream}.{consumer}"), Instant::now());
+    let request = format!("$JS.API.CONSUMER.INFO.{stream}.{consumer}");
+    let started = Instant::now();
     let failure = |reason: &dyn std::fmt::Display| {
         Failure::unavailable(format_args!("cannot look up the NATS consumer `{consumer}`: {reason}"))
     };

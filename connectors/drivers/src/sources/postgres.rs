@@ -94,7 +94,8 @@ type Receipt = (String, String);
 impl Outbox {
     async fn open(values: &Values) -> Result<Self, Failure> {
         let statement_timeout = values.seconds("timeout_seconds");
-        let (options, timeout) = (postgres_options(values)?, statement_timeout + CANCEL_TIMEOUT);
+        let options = postgres_options(values)?;
+        let timeout = statement_timeout + CANCEL_TIMEOUT;
         check::before_connecting()?;
         let mut connection = within(timeout, PgConnection::connect_with(&options).boxed()).await?;
         let limit = format!("SET statement_timeout = {}", statement_timeout.as_millis());
@@ -123,7 +124,8 @@ impl Outbox {
 
 /// Returns the statements that read pending rows, and that delete or mark sent ones.
 fn statements(values: &Values) -> (String, String) {
-    let (table, id) = (values.text("table"), values.text("id_column"));
+    let table = values.text("table");
+    let id = values.text("id_column");
     let column = |name: &str| values.optional(name).map_or_else(|| "NULL".to_owned(), |name| format!("outbox.{name}"));
     let body = if values.has("body_column") { column("body_column") } else { "row_to_json(outbox.*)".to_owned() };
     let (pending, change) = match values.optional("sent_column") {
@@ -155,9 +157,11 @@ impl Table {
     /// Returns the first pending rows.
     async fn read(&mut self, limit: usize) -> Result<Vec<(Item, Receipt)>, Failure> {
         let query = sqlx::query(AssertSqlSafe(self.select.clone())).bind(i64::try_from(limit).unwrap_or(i64::MAX));
-        let (mut rows, name) = (self.connection.fetch(query), &self.name);
+        let mut rows = self.connection.fetch(query);
+        let name = &self.name;
         let reading = async move {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
+            let mut batch = Vec::new();
+            let mut bytes = 0;
             while let Some(row) = rows.try_next().await? {
                 if bytes < MAX_BATCH_BYTES {
                     let item = item(name, &row)?;
@@ -212,7 +216,8 @@ impl Table {
 
 fn item(table: &str, row: &PgRow) -> Result<Item, sqlx::Error> {
     let text = |index: usize| row.try_get::<Option<String>, _>(index).map(Option::unwrap_or_default);
-    let (id, body) = (text(2)?, row.try_get::<Option<Vec<u8>>, _>(3)?.unwrap_or_default());
+    let id = text(2)?;
+    let body = row.try_get::<Option<Vec<u8>>, _>(3)?.unwrap_or_default();
     let mut tags = tags(&text(4)?);
     tags.extend([("postgres.table".to_owned(), table.to_owned()), ("postgres.id".to_owned(), id.clone())]);
     Ok(Item {
@@ -256,7 +261,9 @@ impl Source for Outbox {
 
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         // Each of the two ends the other, and the rows in flight are settled first.
-        let (notified, stop, timeout) = (Notify::new(), stop.child_token(), self.table.timeout);
+        let notified = Notify::new();
+        let stop = stop.child_token();
+        let timeout = self.table.timeout;
         let relaying = async { self.table.relay(&sink, &notified, &stop).await.inspect_err(|_| stop.cancel()) };
         let listening = async {
             let Some(listener) = &mut self.listener else { return Ok(()) };

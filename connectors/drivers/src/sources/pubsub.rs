@@ -88,7 +88,8 @@ impl Subscription {
 
     fn item(&self, received: ReceivedMessage) -> (Item, String) {
         let message = received.message.unwrap_or_default();
-        let (id, key) = (&message.message_id, &message.ordering_key);
+        let id = &message.message_id;
+        let key = &message.ordering_key;
         let time = message.publish_time.unwrap_or_default();
         let milliseconds = time.seconds.saturating_mul(1000).saturating_add(i64::from(time.nanos) / 1_000_000);
         let published = Timestamp::from_millisecond(milliseconds).ok().map(|time| time.to_string()).unwrap_or_default();

@@ -142,7 +142,8 @@ async fn consume(
 
 impl RabbitMqSource {
     async fn open(settings: &Settings) -> Result<Self, Failure> {
-        let (values, url) = (&settings.values, rabbitmq::url(settings)?);
+        let values = &settings.values;
+        let url = rabbitmq::url(settings)?;
         let address = format!("{}:{}/{}", url.authority.host, url.authority.port, url.vhost);
         let checkpoint = Checkpoint::new(settings, &address, values.text("queue"));
         let start = match checkpoint.load().await?.and_then(|offset| offset.parse().ok()) {
@@ -171,7 +172,8 @@ impl RabbitMqSource {
     }
 
     fn item(&self, delivery: Delivery) -> Item {
-        let (exchange, key) = (delivery.exchange.as_str(), delivery.routing_key.as_str());
+        let exchange = delivery.exchange.as_str();
+        let key = delivery.routing_key.as_str();
         let channel = match (self.is_mapped, exchange) {
             (false, _) => String::new(),
             (true, "") => key.to_owned(),

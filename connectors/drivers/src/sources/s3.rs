@@ -11,8 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::file;
 use crate::cloud::aws::credentials;
-use crate::s3::{Bucket, S3};
-use crate::targets::s3::{amazon_client, minio_client};
+use crate::s3::{Bucket, S3, minio};
 
 /// Maximum number of objects that are remembered because they cannot be deleted. Further ones are ingested again.
 const MAX_REMEMBERED_OBJECTS: usize = 100_000;
@@ -35,11 +34,11 @@ pub const MINIO: SourceKind = SourceKind {
         name: "storage.minio",
         about: "Ingests the objects that appear in a bucket of MinIO or another S3-compatible service.",
         fields: &[
-            Field::text("endpoint", "the service's address, as HOST:PORT").required().example("localhost:9000"),
-            Field::flag("use_ssl", "whether to use TLS").default("true"),
-            Field::text("access_key_id", "the access key id").required().example("minio"),
-            Field::text("secret_access_key", "the secret access key").required().secret().example("minio-secret"),
-            Field::text("region", "the region that requests are signed for").default("us-east-1"),
+            minio::ENDPOINT,
+            minio::USE_SSL,
+            minio::KEY,
+            minio::SECRET,
+            minio::REGION,
             Field::text("bucket_name", "the bucket").required().example("incoming"),
             FOLDERS,
             file::BUCKET_TYPE_FIELD,
@@ -61,7 +60,7 @@ pub const MINIO: SourceKind = SourceKind {
     open: |settings| {
         async move {
             let values = &settings.values;
-            let s3 = minio_client(values)?;
+            let s3 = minio::client(values)?;
             Ok(Box::new(S3Source::new(s3, values)?) as Box<dyn Source>)
         }
         .boxed()
@@ -98,7 +97,7 @@ pub const AWS: SourceKind = SourceKind {
     open: |settings| {
         async move {
             let values = &settings.values;
-            Ok(Box::new(S3Source::new(amazon_client(values)?, values)?) as Box<dyn Source>)
+            Ok(Box::new(S3Source::new(S3::amazon(values)?, values)?) as Box<dyn Source>)
         }
         .boxed()
     },
@@ -152,7 +151,8 @@ impl S3Source {
             let found = objects.filter(|object| !object.0.ends_with('/') && !self.settled.contains(object)).collect();
             let this = &*self;
             let (settled, outcome) = file::ingest_all(found, self.concurrency, stop, |object: &ListedObject| {
-                let (sink, object) = (sink.clone(), object.clone());
+                let sink = sink.clone();
+                let object = object.clone();
                 async move { this.ingest(&sink, &object).await }
             })
             .await;

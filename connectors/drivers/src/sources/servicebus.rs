@@ -50,7 +50,8 @@ async fn open(settings: Settings) -> Result<Box<dyn Source>, Failure> {
 }
 
 fn item(address: &str, message: AmqpMessage, lock_token: String) -> Item {
-    let (properties, header) = (message::properties(&message), message.header.clone().unwrap_or_default());
+    let properties = message::properties(&message);
+    let header = message.header.clone().unwrap_or_default();
     let text = |name: &str| properties.get(name).map_or("", String::as_str);
     let metadata = json!({
         "id": text("message_id"),

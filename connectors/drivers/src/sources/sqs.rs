@@ -85,7 +85,8 @@ impl SqsQueue {
         let input = json!({"Entries": aws::numbered(entries)});
         let output = self.call(action, input).await?;
         if let Some(failed) = output["Failed"].get(0) {
-            let (code, reason) = (text(&failed["Code"]), text(&failed["Message"]));
+            let code = text(&failed["Code"]);
+            let reason = text(&failed["Message"]);
             tracing::warn!(action, code, reason, "SQS rejected a receipt; its message may be delivered twice");
         }
         Ok(())

@@ -77,7 +77,8 @@ struct Amqp {
 impl Amqp {
     fn new(values: Values) -> Result<Self, Failure> {
         let address = values.optional("address").map(Template::parse).transpose()?;
-        let (chosen_by, timeout) = (ChosenBy::of(&values, &["address"]), values.seconds(CONFIRM_TIMEOUT_FIELD.name));
+        let chosen_by = ChosenBy::of(&values, &["address"]);
+        let timeout = values.seconds(CONFIRM_TIMEOUT_FIELD.name);
         let publisher = Publisher::new(Endpoint::read(&values)?, amqp::capabilities(&values), chosen_by, timeout);
         Ok(Self { publisher, address, values })
     }

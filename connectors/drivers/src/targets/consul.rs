@@ -85,8 +85,8 @@ impl Consul {
         let scheme =
             if values.flag("tls") || has_certificate || values.text("scheme") == "https" { "https" } else { "http" };
         let url = if address.contains("://") { address.to_owned() } else { format!("{scheme}://{address}") };
-        let (base, mut client) =
-            (cloud::parse_url("address", &url)?, http::client(values.seconds(cloud::TIMEOUT.name)));
+        let base = cloud::parse_url("address", &url)?;
+        let mut client = http::client(values.seconds(cloud::TIMEOUT.name));
         if base.scheme() == "https" {
             client = client.tls_backend_preconfigured(tls::config(values)?);
         }
@@ -123,7 +123,8 @@ impl Consul {
     }
 
     async fn read(&self, call: &Call) -> Result<Response, Failure> {
-        let (is_list, flag) = (call.method == "list", |is_set: bool| if is_set { "true" } else { "" });
+        let is_list = call.method == "list";
+        let flag = |is_set: bool| if is_set { "true" } else { "" };
         let key = call.text(if is_list { "prefix" } else { KEY.name });
         let [stale, consistent] = [STALE, CONSISTENT].map(|field| flag(call.values.flag(field.name)));
         let url = self.key_url(key, &[("recurse", flag(is_list)), ("stale", stale), ("consistent", consistent)])?;

@@ -195,7 +195,8 @@ impl Elasticsearch {
             // Single writes need other permissions, so they are worth a try.
             return Err(Failure::retryable("the user may not send bulk requests"));
         }
-        let (results, mut confirmed) = (parse_response(&reply)?, Vec::with_capacity(ids.len()));
+        let results = parse_response(&reply)?;
+        let mut confirmed = Vec::with_capacity(ids.len());
         for (id, item) in ids.iter().zip(results["items"].as_array().into_iter().flatten()) {
             let Some(result) = item.get("index").or_else(|| item.get("delete")) else { break };
             if result.get("error").is_some() || !result["result"].is_string() {

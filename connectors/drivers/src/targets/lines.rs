@@ -58,7 +58,8 @@ impl Collector {
                  collected, and a unique suffix is added"
             )));
         }
-        let (max_bytes, max_age) = (values.count(MAX_BYTES.name), values.seconds(MAX_AGE.name));
+        let max_bytes = values.count(MAX_BYTES.name);
+        let max_age = values.seconds(MAX_AGE.name);
         let batching = Batching { max_messages: MAX_MESSAGES, max_bytes, max_age };
         Ok(Some(Self { name: name.clone(), batching, random: Random::from_system() }))
     }

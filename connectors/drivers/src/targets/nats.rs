@@ -101,11 +101,13 @@ impl Nats {
     async fn connect(settings: &Settings) -> Result<Self, Failure> {
         let values = settings.values.clone();
         let template = |name| values.optional(name).map(Template::parse).transpose();
-        let (subject, deduplicate_by) = (template("subject")?, template("deduplicate_by")?);
+        let subject = template("subject")?;
+        let deduplicate_by = template("deduplicate_by")?;
         let timeout = values.seconds(CONFIRM_TIMEOUT_FIELD.name);
         // Longer than `within_timeout`, which must be the one that notices a silent server.
         let connection = nats::connect(settings, 2 * timeout).await?;
-        let (chosen_by, finder) = (ChosenBy::of(&values, &["subject"]), StreamFinder::new(timeout));
+        let chosen_by = ChosenBy::of(&values, &["subject"]);
+        let finder = StreamFinder::new(timeout);
         Ok(Self { connection, values, subject, chosen_by, deduplicate_by, finder, stream_cache: Mutex::default() })
     }
 
@@ -137,7 +139,8 @@ impl Nats {
 
     /// Publishes to a stream and waits for its acknowledgement.
     async fn store(&self, subject: &str, headers: HeaderMap, data: Bytes) -> Result<Response, Failure> {
-        let (request, started) = (async_nats::Request::new().headers(headers).payload(data), Instant::now());
+        let request = async_nats::Request::new().headers(headers).payload(data);
+        let started = Instant::now();
         let response = tokio::select! {
             biased;
             response = self.connection.client.send_request(subject.to_owned(), request) => response,
@@ -172,7 +175,8 @@ impl Nats {
         data: Bytes,
         is_cache_miss: bool,
     ) -> Result<(), Failure> {
-        let (connect_count, started) = (self.connection.connect_count(), Instant::now());
+        let connect_count = self.connection.connect_count();
+        let started = Instant::now();
         self.connection.client.publish_with_headers(subject.to_owned(), headers, data).await.map_err(|error| {
             let text = format!("cannot publish the message to `{subject}`: {error}");
             match error.kind() {

@@ -125,7 +125,8 @@ impl RabbitMq {
         let values = &self.settings.values;
         let (_, request) = body::read(request, values.text(body::MODE.name))?;
         let write = |template: &Template| template.render(&request.message, str::to_owned);
-        let (exchange, routing_key) = (write(&route.0)?, write(&route.1)?);
+        let exchange = write(&route.0)?;
+        let routing_key = write(&route.1)?;
         let mut properties = properties::from_tags(&request.message.tags)?;
         if properties.delivery_mode().is_none() {
             properties = properties.with_delivery_mode(if values.flag("persistent") { 2 } else { 1 });

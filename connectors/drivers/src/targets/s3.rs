@@ -12,8 +12,8 @@ use kubemq_connectors::{
 };
 use serde_json::{Value, json};
 
-use crate::cloud::aws::{Credentials, credentials};
-use crate::s3::{Bucket, S3};
+use crate::cloud::aws::credentials;
+use crate::s3::{Bucket, S3, minio};
 use crate::targets::lines::{self, Collector};
 
 /// Maximum number of objects in one listing.
@@ -38,11 +38,11 @@ pub const MINIO: TargetKind = TargetKind {
         name: "storage.minio",
         about: "Stores objects in MinIO or another S3-compatible service.",
         fields: &[
-            Field::text("endpoint", "the service's address, as HOST:PORT").required().example("localhost:9000"),
-            Field::flag("use_ssl", "whether to use TLS").default("true"),
-            Field::text("access_key_id", "the access key id").required().example("minio"),
-            Field::text("secret_access_key", "the secret access key").required().secret().example("minio-secret"),
-            Field::text("region", "the region that requests are signed for").default("us-east-1"),
+            minio::ENDPOINT,
+            minio::USE_SSL,
+            minio::KEY,
+            minio::SECRET,
+            minio::REGION,
             BUCKET,
             KEY,
             lines::FORMAT,
@@ -65,7 +65,7 @@ pub const MINIO: TargetKind = TargetKind {
     connect: |settings| {
         async move {
             let values = &settings.values;
-            let s3 = minio_client(values)?;
+            let s3 = minio::client(values)?;
             Ok(Box::new(S3Target::new(s3, values, ApiFlavor::Minio)?) as Box<dyn Target>)
         }
         .boxed()
@@ -106,30 +106,12 @@ pub const AWS: TargetKind = TargetKind {
     connect: |settings| {
         async move {
             let values = &settings.values;
-            let s3 = amazon_client(values)?;
+            let s3 = S3::amazon(values)?;
             Ok(Box::new(S3Target::new(s3, values, ApiFlavor::Amazon)?) as Box<dyn Target>)
         }
         .boxed()
     },
 };
-
-/// Creates a client for MinIO from the settings, where the service is a URL or `HOST:PORT`.
-pub(crate) fn minio_client(values: &Values) -> Result<S3, Failure> {
-    let endpoint = values.text("endpoint");
-    let url = match (endpoint.contains("://"), values.flag("use_ssl")) {
-        (true, _) => endpoint.to_owned(),
-        (false, true) => format!("https://{endpoint}"),
-        (false, false) => format!("http://{endpoint}"),
-    };
-    let credentials = Credentials::fixed(values.text("access_key_id"), values.text("secret_access_key"), None);
-    S3::new(Some(&url), values.text("region"), credentials, values.seconds("timeout_seconds"))
-}
-
-/// Creates an Amazon S3 client from the settings.
-pub(crate) fn amazon_client(values: &Values) -> Result<S3, Failure> {
-    let credentials = Credentials::read(values)?;
-    S3::new(values.optional("endpoint"), values.text("region"), credentials, values.seconds("timeout_seconds"))
-}
 
 const MINIO_BUCKET: Field = Field::text("param1", "the bucket").required().example("orders");
 const MINIO_OBJECT: &[Field] = &[MINIO_BUCKET, Field::text("param2", "the object key").required().example("a.txt")];
@@ -231,7 +213,8 @@ impl S3Target {
     }
 
     async fn list_objects(&self, bucket: &Bucket) -> Result<Response, Failure> {
-        let (mut objects, mut token) = (Vec::new(), None);
+        let mut objects = Vec::new();
+        let mut token = None;
         loop {
             let page = self.s3.list(bucket, "", token.as_deref()).await?;
             objects.extend(page.objects.into_iter().map(|object| {

@@ -22,7 +22,8 @@ fn queue(port: u16, name: &str) -> Properties {
 #[ignore = "needs a real server: tests/services"]
 async fn passes_the_compliance_and_binding_suites() {
     let server = Artemis::start().await;
-    let (kind, port) = (&targets::amqp::KIND, server.process.port);
+    let kind = &targets::amqp::KIND;
+    let port = server.process.port;
     let subject = Subject {
         kind,
         server: port,

@@ -29,7 +29,8 @@ async fn post(port: u16, service: &str, headers: &[(&str, &str)], body: String) 
     request = request.header("authorization", format!("AWS4-HMAC-SHA256 {scope}, SignedHeaders=host, Signature=0"));
     let response = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value)).send().await;
     let response = response.unwrap();
-    let (status, text) = (response.status(), response.text().await.unwrap());
+    let status = response.status();
+    let text = response.text().await.unwrap();
     assert!(status.is_success(), "{text}");
     text
 }
@@ -69,7 +70,8 @@ fn column(list: &Value, name: &str) -> Value {
 #[ignore = "needs an emulator: tests/services"]
 async fn sqs_target() {
     let moto = with_queue().await;
-    let (port, queue) = (moto.port, format!("queue={QUEUE}"));
+    let port = moto.port;
+    let queue = format!("queue={QUEUE}");
     let requests = connected(&sqs::KIND, &aws(port)).await;
     let sent = respond(&*requests, &format!("{queue} delay=0 tags={{\"a\":\"b\"}}"), "now").await;
     respond(&*requests, &queue, "after KubeMQ's default delay").await;
@@ -123,7 +125,8 @@ async fn sqs_source() {
 #[ignore = "needs an emulator: tests/services"]
 async fn signatures_are_accepted_by_another_implementation() {
     let moto = with_queue().await;
-    let (port, user) = (moto.port, ("UserName", "app"));
+    let port = moto.port;
+    let user = ("UserName", "app");
     let policy = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"*","Resource":"*"}]}"#;
     form(port, "iam", &[("Action", "CreateUser"), user]).await;
     form(port, "iam", &[("Action", "PutUserPolicy"), user, ("PolicyName", "all"), ("PolicyDocument", policy)]).await;
@@ -146,7 +149,8 @@ async fn signatures_are_accepted_by_another_implementation() {
 #[ignore = "needs an emulator: tests/services"]
 async fn dynamodb_works() {
     let moto = Emulator::aws().await;
-    let (port, target) = (moto.port, connected(&dynamodb::KIND, &aws(moto.port)).await);
+    let port = moto.port;
+    let target = connected(&dynamodb::KIND, &aws(moto.port)).await;
     let table = json!({
         "TableName": "orders", "BillingMode": "PAY_PER_REQUEST", "Tags": null,
         "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
@@ -177,7 +181,8 @@ async fn dynamodb_works() {
 #[ignore = "needs an emulator: tests/services"]
 async fn sns_and_eventbridge_work() {
     let moto = with_queue().await;
-    let (port, queue_arn) = (moto.port, "arn:aws:sqs:us-east-1:123456789012:orders");
+    let port = moto.port;
+    let queue_arn = "arn:aws:sqs:us-east-1:123456789012:orders";
     let target = connected(&sns::KIND, &aws(port)).await;
     assert_eq!(run(&*target, "list_topics", "").await["Topics"], json!([]));
     assert_eq!(run(&*target, "create_topic topic=orders", r#"{"DisplayName": "Orders"}"#).await["TopicArn"], TOPIC);
@@ -231,7 +236,8 @@ async fn sns_and_eventbridge_work() {
 #[ignore = "needs an emulator: tests/services"]
 async fn kinesis_and_cloudwatch_work() {
     let moto = Emulator::aws().await;
-    let (port, target) = (moto.port, connected(&kinesis::KIND, &aws(moto.port)).await);
+    let port = moto.port;
+    let target = connected(&kinesis::KIND, &aws(moto.port)).await;
     run(&*target, "create_stream stream_name=orders", "").await;
     assert_eq!(run(&*target, "list_streams", "").await["StreamNames"], json!(["orders"]));
     let arn = "stream_arn=arn:aws:kinesis:us-east-1:123456789012:stream/orders";
@@ -253,7 +259,8 @@ async fn kinesis_and_cloudwatch_work() {
     compliance::all(&subject(&kinesis::KIND, port, aws, write, call("list_shards stream_name=missing", ""))).await;
     run(&*target, "delete_stream stream_name=orders", "").await;
 
-    let (target, stream) = (connected(&logs::KIND, &aws(port)).await, "log_group_name=shop log_stream_name=orders");
+    let target = connected(&logs::KIND, &aws(port)).await;
+    let stream = "log_group_name=shop log_stream_name=orders";
     run(&*target, "create_log_group log_group_name=shop", r#"{"team": "a"}"#).await;
     run(&*target, &format!("create_log_event_stream {stream}"), "").await;
     let groups = run(&*target, "describe_log_group log_group_prefix=sh", "").await;
@@ -309,7 +316,8 @@ async fn lambda_athena_and_redshift_work() {
     let write = |_: &[u8]| call("list_data_catalogs", "");
     compliance::all(&subject(&athena::KIND, port, aws, write, call("query catalog=c", ""))).await;
 
-    let (target, name) = (connected(&redshift::KIND, &aws(port)).await, ("ClusterIdentifier", "shop"));
+    let target = connected(&redshift::KIND, &aws(port)).await;
+    let name = ("ClusterIdentifier", "shop");
     let login = [("MasterUsername", "admin"), ("MasterUserPassword", "Password1"), ("NodeType", "dc2.large")];
     form(port, "redshift", &[&[("Action", "CreateCluster"), name], &login[..]].concat()).await;
     form(port, "redshift", &[("Action", "CreateClusterSnapshot"), name, ("SnapshotIdentifier", "s")]).await;

@@ -63,7 +63,8 @@ async fn logs_in_with_a_new_token(kind: &TargetKind, port: u16, ca: &str, admin:
 #[ignore = "needs a real server: tests/services"]
 async fn rds_postgres_gets_a_token_for_each_connection() {
     let server = Postgres::start(false).await;
-    let (port, ca) = (server.process.port, &server.certificates.ca);
+    let port = server.process.port;
+    let ca = &server.certificates.ca;
     let admin = connected(&POSTGRES, &vec![("connection", Postgres::url(port))]).await;
     respond(&*admin, "exec", "CREATE USER app").await;
     logs_in_with_a_new_token(&RDS_POSTGRES, port, ca, &*admin, "ALTER USER app PASSWORD", "postgres").await;
@@ -73,7 +74,8 @@ async fn rds_postgres_gets_a_token_for_each_connection() {
 #[ignore = "needs a real server: tests/services"]
 async fn rds_mysql_gets_a_token_for_each_connection() {
     let server = Mysql::start().await;
-    let (port, ca) = (server.process.port, &server.certificates.ca);
+    let port = server.process.port;
+    let ca = &server.certificates.ca;
     let admin = connected(&MYSQL, &vec![("connection", Mysql::address(port))]).await;
     respond(&*admin, "exec", "CREATE USER app@'127.0.0.1' IDENTIFIED BY 'other'").await;
     let alter = "ALTER USER app@'127.0.0.1' IDENTIFIED BY";
@@ -88,7 +90,8 @@ async fn domain(method: Method, uri: Uri, headers: HeaderMap, body: Bytes) -> (S
     };
     let (names, given) = rest.split_once(", Signature=").unwrap();
     let signed: Vec<String> = names.split(';').map(|name| format!("{name}:{}\n", header(name))).collect();
-    let (path, query) = (uri.path().replace('%', "%25"), uri.query().unwrap_or_default());
+    let path = uri.path().replace('%', "%25");
+    let query = uri.query().unwrap_or_default();
     let canonical = format!("{method}\n{path}\n{query}\n{}\n{names}\n{}", signed.concat(), hex_sha256(&body));
     let created = json!({"index": {"result": "created"}});
     match uri.path() {
@@ -112,7 +115,8 @@ async fn opensearch_requests_are_signed() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async { axum::serve(listener, axum::Router::new().fallback(domain)).await });
-    let (kind, url) = (&elasticsearch::KIND, format!("endpoint=http://127.0.0.1:{port}"));
+    let kind = &elasticsearch::KIND;
+    let url = format!("endpoint=http://127.0.0.1:{port}");
     let target = connected(kind, &opensearch(port)).await;
     let echoed = run(&*target, &format!("PUT {url}/i/_doc/a%20b?refresh=true json={{}}"), "").await;
     assert_eq!(echoed["request"], "PUT /i/_doc/a%20b?refresh=true {}");

@@ -76,7 +76,8 @@ async fn blobs_work() {
     let properties =
         |port| mapped(account(port), "upload", &json!({"service_url": container(port), "file_name": "{body.id}"}));
     let read = async |id: &str| {
-        let (url, name) = (container(port), escape_path_segment(id));
+        let url = container(port);
+        let name = escape_path_segment(id);
         let get = request(&[("method", "get"), ("service_url", &url), ("file_name", &name)], b"");
         binding::text_of(&target.execute(get).await.ok()?.data?)
     };
@@ -87,7 +88,8 @@ async fn blobs_work() {
 #[ignore = "needs an emulator: tests/services"]
 async fn queues_work() {
     let azurite = Emulator::azure("queue").await;
-    let (port, target) = (azurite.port, connected(&queue::KIND, &account(azurite.port)).await);
+    let port = azurite.port;
+    let target = connected(&queue::KIND, &account(azurite.port)).await;
     respond(&*target, r#"create queue_name=orders queue_metadata={"team":"x"}"#, "").await;
     assert_eq!(run(&*target, "peek queue_name=orders", "").await, json!([]));
     respond(&*target, "push queue_name=orders", r#""first""#).await;

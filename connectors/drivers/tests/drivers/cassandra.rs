@@ -112,7 +112,8 @@ async fn types_are_exact(admin: &dyn Target) {
     respond(admin, "exec", "CREATE TYPE shop.point (x int, y int)").await;
     let definitions = each(&|index, typ, _| format!("c{index} {typ}"));
     respond(admin, "exec", &format!("CREATE TABLE shop.types ({definitions}, PRIMARY KEY (c10))")).await;
-    let (names, placeholders) = (each(&|index, _, _| format!("c{index}")), each(&|index, _, _| format!(":c{index}")));
+    let names = each(&|index, _, _| format!("c{index}"));
+    let placeholders = each(&|index, _, _| format!(":c{index}"));
     let row = format!("{{{}}}", each(&|index, _, json| format!("\"c{index}\":{json}")));
     let insert = format!("INSERT INTO shop.types ({names}) VALUES ({placeholders})");
     admin.execute(request(&[("method", "exec"), ("parameters", &row)], insert.as_bytes())).await.unwrap();
@@ -180,7 +181,8 @@ async fn missing_table_is_an_outage_and_counters_count_once(admin: &dyn Target, 
 }
 
 async fn keyspaces_signs_its_login_and_verifies_the_name(admin: &dyn Target, server: &Cassandra) {
-    let (port, ca) = (server.process.port, ("ca_cert", server.ca.as_str()));
+    let port = server.process.port;
+    let ca = ("ca_cert", server.ca.as_str());
     let encrypted =
         TlsProperties { trusting: extended(node(port), &[ca]), untrusting: extended(node(port), &[("tls", "true")]) };
     compliance::certificates_are_checked(&KIND, &encrypted).await;

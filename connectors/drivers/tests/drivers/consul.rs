@@ -25,7 +25,8 @@ fn value(response: &Response) -> Vec<u8> {
 #[ignore = "needs a real server: tests/services"]
 async fn passes_the_compliance_suite() {
     let consul = Emulator::consul().await;
-    let (port, target) = (consul.port, connected(&KIND, &agent(consul.port)).await);
+    let port = consul.port;
+    let target = connected(&KIND, &agent(consul.port)).await;
     for key in ["a/1", "ab"] {
         respond(&*target, "put", &json!({"Key": key, "Value": "eA==", "Flags": 7}).to_string()).await;
     }

@@ -56,7 +56,8 @@ fn catalog_examples_are_accepted() {
 /// Regenerates any stale page and then fails.
 #[test]
 fn catalog_pages_are_up_to_date() {
-    let (mut stale, mut kinds) = (Vec::new(), 0);
+    let mut stale = Vec::new();
+    let mut kinds = 0;
     for (path, text) in catalog::files() {
         kinds += text.matches("\n### ").count();
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(&path);

@@ -40,7 +40,8 @@ async fn requests_save_load_list_and_delete_files() {
 
 #[tokio::test]
 async fn no_path_escapes_the_folder() {
-    let ((folder, path), (outside, _)) = (folder(), folder());
+    let (outside, _) = folder();
+    let (folder, path) = folder();
     std::fs::write(outside.path().join("secret"), "hidden").unwrap();
     std::os::unix::fs::symlink(outside.path(), folder.path().join("link")).unwrap();
     std::os::unix::fs::symlink(outside.path().join("secret"), folder.path().join("file")).unwrap();
@@ -102,7 +103,8 @@ fn files(folder: &Path) -> usize {
 
 #[tokio::test]
 async fn files_are_ingested_when_complete_and_moved_when_stored() {
-    let ((folder, path), (backup, backup_path)) = (folder(), folder());
+    let (backup, backup_path) = folder();
+    let (folder, path) = folder();
     std::fs::create_dir(folder.path().join("a")).unwrap();
     std::fs::write(folder.path().join("a/one.txt"), "one").unwrap();
     let channel = Channel::default();
@@ -194,7 +196,8 @@ async fn messages_with_the_same_name_are_collected_as_lines() {
 #[tokio::test]
 async fn replaced_folder_is_followed() {
     let (parent, _) = folder();
-    let (current, old) = (parent.path().join("out"), parent.path().join("old"));
+    let current = parent.path().join("out");
+    let old = parent.path().join("old");
     std::fs::create_dir(&current).unwrap();
     let target =
         target("storage.filesystem", &[("base_path", current.to_str().unwrap()), ("filename", "a")]).await.unwrap();
@@ -208,7 +211,8 @@ async fn replaced_folder_is_followed() {
 
 #[tokio::test]
 async fn backup_keeps_files_of_the_same_name() {
-    let ((folder, path), (backup, backup_path)) = (folder(), folder());
+    let (backup, backup_path) = folder();
+    let (folder, path) = folder();
     std::fs::write(backup.path().join("a.txt"), "earlier").unwrap();
     std::fs::write(folder.path().join("a.txt"), "later").unwrap();
     let settings = [("folders", path.as_str()), ("backup_folder", &backup_path)];

@@ -25,7 +25,8 @@ fn project(port: u16) -> Properties {
 #[ignore = "needs an emulator: tests/services"]
 async fn pubsub_works_in_both_directions() {
     let emulator = Emulator::pubsub().await;
-    let (port, proxy) = (emulator.port, FaultProxy::to(emulator.port).await);
+    let port = emulator.port;
+    let proxy = FaultProxy::to(emulator.port).await;
     let broker = Broker {
         target: &pubsub::KIND,
         target_properties: extended(project(port), &[("topic_id", "orders")]),
@@ -56,7 +57,8 @@ async fn pubsub_works_in_both_directions() {
 #[ignore = "needs an emulator: tests/services"]
 async fn storage_works() {
     let emulator = Emulator::cloud_storage().await;
-    let (port, target) = (emulator.port, connected(&storage::KIND, &endpoint(emulator.port)).await);
+    let port = emulator.port;
+    let target = connected(&storage::KIND, &endpoint(emulator.port)).await;
     for line in [
         "create_bucket bucket=orders project_id=shop",
         "create_bucket bucket=archive project_id=shop location=EU storage_class=STANDARD",
@@ -93,7 +95,8 @@ async fn bigtable_works() {
         extended(project(port), &[("instance", "main")])
     }
     let emulator = Emulator::bigtable().await;
-    let (port, target) = (emulator.port, connected(&bigtable::KIND, &instance(emulator.port)).await);
+    let port = emulator.port;
+    let target = connected(&bigtable::KIND, &instance(emulator.port)).await;
     let value = |cell: &Value| reqsign::hash::base64_decode(cell["Value"].as_str().unwrap()).unwrap();
     run(&*target, "create_table table_name=orders", "").await;
     run(&*target, "create_column_family table_name=orders column_family=f", "").await;

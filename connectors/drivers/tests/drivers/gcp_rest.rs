@@ -35,9 +35,11 @@ fn claims(token: &str) -> Value {
 
 impl Google {
     fn respond(&mut self, method: &str, uri: &Uri, headers: &HeaderMap, bytes: &[u8]) -> (u16, Value) {
-        let (path, body) = (uri.path().split('/').skip(1).collect::<Vec<_>>(), serde_json::from_slice(bytes));
+        let path = uri.path().split('/').skip(1).collect::<Vec<_>>();
+        let body = serde_json::from_slice(bytes);
         let query: BTreeMap<_, _> = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).collect();
-        let (body, page): (Value, _) = (body.unwrap_or_default(), query.get("pageToken").map(|token| &**token));
+        let body: Value = body.unwrap_or_default();
+        let page = query.get("pageToken").map(|token| &**token);
         let origin = format!("http://{}", headers["host"].to_str().unwrap());
         let function = |name: &str| {
             let uri = (name != "on-event").then(|| format!("{origin}/run/{name}"));
@@ -133,9 +135,10 @@ impl Google {
 }
 
 async fn start() -> (u16, Arc<Mutex<Google>>) {
-    let (listener, google) =
-        (tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<Mutex<Google>>::default());
-    let (port, shared) = (listener.local_addr().unwrap().port(), Arc::clone(&google));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let google = Arc::<Mutex<Google>>::default();
+    let port = listener.local_addr().unwrap().port();
+    let shared = Arc::clone(&google);
     let handler = move |method: Method, uri: Uri, headers: HeaderMap, body: Bytes| {
         let (status, output) = shared.lock().unwrap().respond(method.as_str(), &uri, &headers, &body);
         std::future::ready((StatusCode::from_u16(status).unwrap(), output.to_string()))
@@ -169,9 +172,11 @@ async fn big_query_runs_requests() {
     respond(&*target, &format!("delete_table {table}"), "").await;
     respond(&*target, "delete_data_set dataset_id=sales", "").await;
 
-    let (query, types) = ("SELECT @at, @ids, @message_id, @s, 'a@b'", json!({"at": "DATE"}).to_string());
+    let query = "SELECT @at, @ids, @message_id, @s, 'a@b'";
+    let types = json!({"at": "DATE"}).to_string();
     let properties = mapped(project(port), "query", &json!({"query": query, "parameter_types": types}));
-    let (queries, mut ids) = (connected(&bigquery::KIND, &properties).await, Vec::new());
+    let queries = connected(&bigquery::KIND, &properties).await;
+    let mut ids = Vec::new();
     for _ in 0..2 {
         let response = queries.execute(message("m", br#"{"s": "'; --", "ids": [1, 2.5], "unused": 1}"#)).await;
         let rows = r#"[{"n":9007199254740993,"r":[{"t":"1970-01-01T00:00:01.5Z"}]},{"n":null,"r":[]}]"#;
@@ -183,7 +188,8 @@ async fn big_query_runs_requests() {
         "name": "ids", "parameterType": {"type": "ARRAY", "arrayType": {"type": "FLOAT64"}},
         "parameterValue": {"arrayValues": [{"value": "1"}, {"value": "2.5"}]},
     });
-    let (at, id) = (scalar("at", "DATE", None), scalar("message_id", "STRING", Some("m")));
+    let at = scalar("at", "DATE", None);
+    let id = scalar("message_id", "STRING", Some("m"));
     assert_eq!(last_body("queries")["queryParameters"], json!([at, array, id, scalar("s", "STRING", Some("'; --"))]));
     assert!(ids[0] == ids[1] && last_body("queries")["query"] == query);
 

@@ -18,7 +18,8 @@ fn member(port: u16) -> Properties {
 #[ignore = "needs a real server: tests/services"]
 async fn passes_the_compliance_suite() {
     let server = Hazelcast::start().await;
-    let (port, broken) = (server.process.port, FaultProxy::to(server.process.port).await);
+    let port = server.process.port;
+    let broken = FaultProxy::to(server.process.port).await;
     broken.break_connections();
     let target = connected(
         &KIND,

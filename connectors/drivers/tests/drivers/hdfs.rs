@@ -92,7 +92,8 @@ async fn operations_work_as_in_kubemq(target: &dyn Target, port: u16) {
     };
     // Other clients have lost or changed these characters, on the way to the DataNode too.
     let name = "a+b%20c;d=ä&?#";
-    let (folder, path) = (format!("/names/{name}"), format!("/names/{name}/{name}"));
+    let folder = format!("/names/{name}");
+    let path = format!("/names/{name}/{name}");
     respond(target, &format!("write_file file_path={path} file_mode=0640"), "old").await;
     assert!(failure(&format!("write_file file_path={path}")).await.contains("FileAlreadyExists"));
     assert_eq!(respond(target, &format!("read_file file_path={path}"), "").await.data.unwrap(), "old");

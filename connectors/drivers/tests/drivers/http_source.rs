@@ -26,8 +26,10 @@ impl Binding {
             .chain(settings.iter().copied())
             .collect();
         let mut source = source("http", &settings).await.unwrap();
-        let (channel, stop) = (Channel::default(), CancellationToken::new());
-        let (sink, token) = (channel.sink(), stop.clone());
+        let channel = Channel::default();
+        let stop = CancellationToken::new();
+        let sink = channel.sink();
+        let token = stop.clone();
         let task = tokio::spawn(async move { source.run(sink, token).await });
         for _ in 0..500 {
             if task.is_finished() || tokio::net::TcpStream::connect(&listen).await.is_ok() {

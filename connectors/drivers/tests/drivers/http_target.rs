@@ -256,9 +256,11 @@ async fn openfaas_functions_are_invoked() {
 #[tokio::test]
 #[ignore = "waits for outages: tests/services"]
 async fn passes_the_binding_suite() {
-    let (stored, is_busy) = (Arc::new(Mutex::new(BTreeMap::new())), Arc::new(AtomicBool::new(false)));
+    let stored = Arc::new(Mutex::new(BTreeMap::new()));
+    let is_busy = Arc::new(AtomicBool::new(false));
     let put = {
-        let (stored, is_busy) = (Arc::clone(&stored), Arc::clone(&is_busy));
+        let stored = Arc::clone(&stored);
+        let is_busy = Arc::clone(&is_busy);
         move |Path(id): Path<String>, body: Bytes| async move {
             match binding::text_of(&body) {
                 _ if is_busy.load(Ordering::Relaxed) => StatusCode::SERVICE_UNAVAILABLE,
@@ -301,7 +303,8 @@ async fn empty_body_has_a_length_and_gzip_is_unpacked() {
 async fn oauth2_token_is_reused_until_it_is_rejected() {
     // The number of tokens issued, and the oldest that is still valid.
     let tokens = Arc::new((AtomicUsize::new(0), AtomicUsize::new(0)));
-    let (issuing, checking) = (Arc::clone(&tokens), Arc::clone(&tokens));
+    let issuing = Arc::clone(&tokens);
+    let checking = Arc::clone(&tokens);
     let issue = move |headers: HeaderMap, form: String| async move {
         // `id:s%26`
         if headers["authorization"] != "Basic aWQ6cyUyNg==" || form != "grant_type=client_credentials&scope=a+b" {

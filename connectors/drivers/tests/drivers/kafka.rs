@@ -246,7 +246,8 @@ impl Admin {
 #[ignore = "needs a real server: tests/services"]
 async fn source_follows_changes_of_its_topic() {
     let server = Kafka::start().await;
-    let (port, options) = (server.process.port, AdminOptions::new());
+    let port = server.process.port;
+    let options = AdminOptions::new();
     let admin = Admin::of(port);
     let newest = [("initial_offset", "newest"), ("assignment_strategy", "cooperative-sticky")];
     let mut source = RunningSource::open(&sources::kafka::KIND, &source_properties(port, "later", &newest)).await;
@@ -384,7 +385,9 @@ async fn group_shares_partitions_and_misses_no_record() {
     let mut seen: BTreeSet<u32> = BTreeSet::new();
     let mut first = RunningSource::open(&sources::kafka::KIND, &from).await;
     let mut second = RunningSource::open(&sources::kafka::KIND, &from).await;
-    let (mut sent, mut by_first, mut by_second) = (0, 0, 0);
+    let mut sent = 0;
+    let mut by_first = 0;
+    let mut by_second = 0;
     // The server decides when a member gets its partitions, so keep producing until both members have received records.
     let both = async {
         while seen.len() < sent as usize || by_first == 0 || by_second == 0 {

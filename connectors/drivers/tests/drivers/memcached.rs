@@ -54,7 +54,8 @@ async fn connections_can_use_tls() {
 #[tokio::test]
 #[ignore = "needs a real server: tests/services"]
 async fn keys_are_spread_over_hosts() {
-    let (one, two) = (Memcached::start().await, Memcached::start().await);
+    let one = Memcached::start().await;
+    let two = Memcached::start().await;
     let both = format!("127.0.0.1:{}, 127.0.0.1:{}", one.process.port, two.process.port);
     let set = connected(&KIND, &vec![("hosts", both), ("key", "k{body}".into())]).await;
     for number in 0..50 {
@@ -65,7 +66,8 @@ async fn keys_are_spread_over_hosts() {
     let mut on_first = 0;
     for number in 0..50 {
         let get = request(&[("method", "get"), ("key", &format!("k{number}"))], b"");
-        let (from_first, from_second) = (first.execute(get.clone()).await, second.execute(get).await);
+        let from_first = first.execute(get.clone()).await;
+        let from_second = second.execute(get).await;
         assert_ne!(from_first.is_ok(), from_second.is_ok(), "k{number} is on exactly one host");
         on_first += usize::from(from_first.is_ok());
     }

@@ -147,7 +147,8 @@ async fn many_messages_with_qos_2_all_arrive() {
 #[ignore = "needs a real server: tests/services"]
 async fn session_has_only_the_current_topic_and_does_not_repeat_retained_messages() {
     for version in ["3.1.1", "5"] {
-        let (server, queues) = (Mosquitto::start().await, Queues::default());
+        let server = Mosquitto::start().await;
+        let queues = Queues::default();
         let port = server.process.port;
         let to = properties(port, &[("topic", "{body}"), ("retain", "true"), ("client_id", "out")]);
         let target = connected(&targets::mqtt::KIND, &to).await;

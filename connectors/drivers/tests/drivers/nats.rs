@@ -206,7 +206,8 @@ async fn sources_of_one_binding_keep_their_own_consumers() {
     let server = Nats::start().await;
     let port = server.process.port;
     create_stream(port, "shop.>").await;
-    let (kind, client) = (&sources::nats::KIND, client(port).await);
+    let kind = &sources::nats::KIND;
+    let client = client(port).await;
     let open = async |subject: &str, others: &[&str]| {
         let of = |subject: &str| properties(port, &[("subject", subject)]);
         let others = others.iter().map(|other| brokers::values(kind, &of(other))).collect();

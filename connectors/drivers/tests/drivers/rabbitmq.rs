@@ -149,8 +149,8 @@ async fn stream_resumes_at_its_saved_offset(port: u16, channel: &Channel) {
     arguments.insert("x-queue-type".into(), AMQPValue::LongString("stream".into()));
     let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
     channel.queue_declare("flow".into(), durable, arguments).await.unwrap();
-    let (target, queues) =
-        (connected(&targets::rabbitmq::KIND, &properties(port, &[("routing_key", "flow")])).await, Queues::default());
+    let target = connected(&targets::rabbitmq::KIND, &properties(port, &[("routing_key", "flow")])).await;
+    let queues = Queues::default();
     let from = properties(port, &[("queue", "flow"), ("stream_start", "first")]);
     for round in [["a", "b", "c"], ["d", "e", "f"]] {
         for body in round {
@@ -216,7 +216,8 @@ async fn unroutable_message_fails() {
 async fn passes_the_binding_suite() {
     let server = RabbitMq::start().await;
     let (_connection, channel) = declare(server.process.port, &["canary"]).await;
-    let (name, fanout) = (|| "canary".into(), lapin::ExchangeKind::Fanout);
+    let name = || "canary".into();
+    let fanout = lapin::ExchangeKind::Fanout;
     channel.exchange_declare(name(), fanout, Default::default(), FieldTable::default()).await.unwrap();
     channel.queue_bind(name(), name(), name(), Default::default(), FieldTable::default()).await.unwrap();
     let route = Route {

@@ -106,7 +106,8 @@ async fn passes_the_binding_suite() {
 #[tokio::test]
 #[ignore = "needs a real server: tests/services"]
 async fn name_is_resolved_again_when_the_primary_becomes_a_replica() {
-    let (old, new) = (Redis::start().await, Redis::start().await);
+    let old = Redis::start().await;
+    let new = Redis::start().await;
     let proxy = FaultProxy::to(old.process.port).await;
     let target = connected(&KIND, &extended(properties(proxy.port), &[("key", "{body}")])).await;
     target.execute(message("m1", b"before")).await.unwrap();
@@ -162,7 +163,8 @@ async fn keys_are_spread_over_a_cluster() {
     }
     let cluster = extended(properties(nodes[0].process.port), &[("mode", "cluster")]);
     let requests = connected(&KIND, &cluster).await;
-    let (messages, read) = (extended(cluster, &[("key", "{body.id}")]), async |id: &str| read(&*requests, id).await);
+    let messages = extended(cluster, &[("key", "{body.id}")]);
+    let read = async |id: &str| read(&*requests, id).await;
     binding::only_bad_messages_fail_and_order_is_kept(&KIND, &messages, None, &read).await;
     assert!(nodes.iter().all(|node| node.command("dbsize") != "0"));
     for key in ["a", "b"] {

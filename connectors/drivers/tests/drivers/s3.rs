@@ -79,7 +79,8 @@ async fn passes_the_compliance_suite() {
 async fn operations_of_both_kinds_work() {
     let server = SeaweedFs::start().await;
     let port = server.process.port;
-    let (minio_target, aws_target) = (connected(&MINIO, &minio(port)).await, connected(&AWS, &aws(port)).await);
+    let minio_target = connected(&MINIO, &minio(port)).await;
+    let aws_target = connected(&AWS, &aws(port)).await;
     bucket(&*minio_target, "orders").await;
     let execute = async |target: &dyn Target, metadata: &[(&str, &str)], data: &[u8]| {
         let response =
@@ -135,7 +136,8 @@ async fn messages_round_trip_through_objects() {
     settings.extend([("bucket_name", "orders".into()), ("folders", "in".into()), ("scan_interval", "1".into())]);
     let settings: Vec<(&str, &str)> = settings.iter().map(|(name, value)| (*name, value.as_str())).collect();
     let mut source = kinds::source("storage.minio", &settings).await.unwrap();
-    let (channel, stop) = (Channel::default(), CancellationToken::new());
+    let channel = Channel::default();
+    let stop = CancellationToken::new();
     let ending = async {
         let items = channel.wait_for(3).await;
         stop.cancel();

@@ -26,7 +26,8 @@ impl Source for Burst {
     async fn run(&mut self, sink: Sink, _: CancellationToken) -> Result<(), Failure> {
         let mut deliveries = Vec::new();
         for body in &self.0 {
-            let (id, tags) = (Some(format!("id-{body}")), vec![("key".to_owned(), body[..1].to_owned())]);
+            let id = Some(format!("id-{body}"));
+            let tags = vec![("key".to_owned(), body[..1].to_owned())];
             deliveries.push(sink.deliver(Item { data: body.clone().into(), id, tags, ..Item::default() }));
         }
         let results = join_all(deliveries).await;
@@ -52,11 +53,14 @@ async fn deliver_with(
     rules: ItemRules,
     is_target_local: bool,
 ) -> Outcomes {
-    let (worker, target) = (&harness.worker, Arc::clone(&harness.target) as Arc<dyn Target>);
+    let worker = &harness.worker;
+    let target = Arc::clone(&harness.target) as Arc<dyn Target>;
     let binding = Arc::new(Binding { on_error, ..(*worker.binding).clone() });
-    let (metrics, state) = (Arc::clone(&worker.metrics), Arc::clone(&worker.state));
+    let metrics = Arc::clone(&worker.metrics);
+    let state = Arc::clone(&worker.state);
     let chain = Arc::new(Chain::new(&binding.name, &binding.properties, Arc::clone(&metrics), target));
-    let (broker, stop) = (Arc::new(harness.memory.clone()), harness.stop.clone());
+    let broker = Arc::new(harness.memory.clone());
+    let stop = harness.stop.clone();
     let outcomes = Arc::default();
     let source = Burst(bodies.iter().map(|body| (*body).to_owned()).collect(), Arc::clone(&outcomes), rules);
     let intake = Intake { binding, kind: &KIND, chain, metrics, state, broker, stop, is_target_local };
@@ -66,8 +70,8 @@ async fn deliver_with(
 
 #[tokio::test(start_paused = true)]
 async fn rejected_item_follows_on_error() {
-    let (retryable, permanent): (ResponseScript, ResponseScript) =
-        (|_, _| Err(Failure::retryable("no")), |_, _| Err(Failure::permanent("no")));
+    let retryable: ResponseScript = |_, _| Err(Failure::retryable("no"));
+    let permanent: ResponseScript = |_, _| Err(Failure::permanent("no"));
     for (on_error, script, attempts, outcome, dead_letters) in [
         (OnError::Block, retryable, 1, Some(FailureClass::Retryable), 0),
         (OnError::Requeue, permanent, 1, Some(FailureClass::Permanent), 0),
@@ -142,7 +146,8 @@ async fn items_keep_the_order_of_their_key_by_default() {
 async fn items_form_unordered_batches_only_if_they_have_no_order() {
     let script: ResponseScript =
         |body, _| if body == "a2" { Err(Failure::permanent("no")) } else { Ok(Response::done()) };
-    let (memory, bodies) = (MemoryBroker::default, ["a1", "a2", "b1", "a3"]);
+    let memory = MemoryBroker::default;
+    let bodies = ["a1", "a2", "b1", "a3"];
     for (is_target_local, batches, expected) in [(true, &[4][..], "a1 a2 b1 a3 a2"), (false, &[], "a1 b1 a2 a3")] {
         let harness = Harness::batching(memory(), "queue", &[], SECOND, script, Batching::WAITING);
         harness.target.is_unordered.store(true, Ordering::Relaxed);

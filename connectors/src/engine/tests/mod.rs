@@ -160,7 +160,8 @@ impl Harness {
         let metrics = Arc::clone(&worker.metrics);
         let chain = Chain::new(&binding.name, &binding.properties, metrics, Arc::clone(&target) as Arc<dyn Target>);
         let forwarding = {
-            let (worker, stop) = (Arc::clone(&worker), stop.clone());
+            let worker = Arc::clone(&worker);
+            let stop = stop.clone();
             async move { worker.forward(0, &Arc::new(chain), &stop).await }
         };
         Self { memory, target, worker, stop, task: tokio::spawn(forwarding) }

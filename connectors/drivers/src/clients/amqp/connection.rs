@@ -51,8 +51,10 @@ impl Connection {
     }
 
     async fn handshake(endpoint: &Endpoint, socket: Box<dyn Stream>) -> Result<Self, Failure> {
-        let (closed, id) = (CancellationToken::new(), format!("kubemq-{}", &cloud::random_id()?[..16]));
-        let (stream, guard) = (closable(socket, closed.clone()), closed.clone().drop_guard());
+        let closed = CancellationToken::new();
+        let id = format!("kubemq-{}", &cloud::random_id()?[..16]);
+        let stream = closable(socket, closed.clone());
+        let guard = closed.clone().drop_guard();
         let builder = fe2o3_amqp::Connection::builder()
             .container_id(id.clone())
             .hostname(endpoint.virtual_host.as_deref().unwrap_or(&endpoint.host))
@@ -118,7 +120,8 @@ impl Drop for Connection {
 fn closable(socket: Box<dyn Stream>, closed: CancellationToken) -> DuplexStream {
     let (outer, inner) = duplex(BUFFER_BYTES);
     tokio::spawn(async move {
-        let ((from_server, mut to_server), (mut from_client, to_client)) = (split(socket), split(inner));
+        let (from_server, mut to_server) = split(socket);
+        let (mut from_client, to_client) = split(inner);
         tokio::select! {
             biased;
             () = closed.cancelled() => {}
@@ -177,9 +180,11 @@ mod tests {
 
     #[tokio::test]
     async fn the_library_gets_only_checked_frames() {
-        let ((mut server, socket), closed) = (duplex(BUFFER_BYTES), CancellationToken::new());
+        let (mut server, socket) = duplex(BUFFER_BYTES);
+        let closed = CancellationToken::new();
         let mut library = closable(Box::new(socket), closed.clone());
-        let (heartbeat, too_large) = ([0, 0, 0, 8, 2, 0, 0, 0], [0x7f, 0, 0, 0, 2, 0, 0, 0]);
+        let heartbeat = [0, 0, 0, 8, 2, 0, 0, 0];
+        let too_large = [0x7f, 0, 0, 0, 2, 0, 0, 0];
         server.write_all(&[heartbeat, too_large].concat()).await.unwrap();
         server.shutdown().await.unwrap();
         let mut received = Vec::new();

@@ -79,9 +79,12 @@ impl Consumer {
         let context = format!("cannot receive from `{address}`");
         let (receiver, session) =
             within_timeout(attaching.boxed()).await.map_err(|failure| failure.with_context(&context))?;
-        let ((arrivals, deliveries), (settlements, settled)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let (arrivals, deliveries) = mpsc::unbounded_channel();
+        let (settlements, settled) = mpsc::unbounded_channel();
         let mut link = Link { receiver, session, arrivals, settled, max_in_flight, in_flight: 0 };
-        let (connection, stop, mut task) = (Arc::clone(connection), CancellationToken::new(), JoinSet::new());
+        let connection = Arc::clone(connection);
+        let stop = CancellationToken::new();
+        let mut task = JoinSet::new();
         let stopped = stop.clone();
         task.spawn(async move {
             let locks = Locks::default();
@@ -225,8 +228,8 @@ impl QueueSource {
         settings: &Settings,
         to_item: ToItem,
     ) -> Result<Box<dyn Source>, Failure> {
-        let (address, max_in_flight) =
-            (source.address.clone().unwrap_or_default(), settings.values.count(MAX_INFLIGHT.name));
+        let address = source.address.clone().unwrap_or_default();
+        let max_in_flight = settings.values.count(MAX_INFLIGHT.name);
         let connection = Arc::new(Connection::open(endpoint).await?);
         let subscription = Subscription { source, properties: Fields::new(), is_presettled: false, max_in_flight };
         let consumer = Consumer::attach(&connection, subscription).await?;

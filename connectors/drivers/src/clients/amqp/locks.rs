@@ -61,7 +61,8 @@ impl Locks {
 
     /// Returns the locks that are due, and schedules their next renewal.
     fn take_due(&self) -> Vec<Uuid> {
-        let (now, mut due) = (Instant::now(), Vec::new());
+        let now = Instant::now();
+        let mut due = Vec::new();
         for (token, lock) in self.0.lock().iter_mut().filter(|(_, lock)| lock.due_at <= now) {
             lock.due_at = now + lock.interval;
             due.push(token.clone());

@@ -41,7 +41,8 @@ impl Reply {
 impl Management {
     pub(crate) async fn attach(connection: &Connection, node: &str) -> Result<Self, Failure> {
         let attaching = async {
-            let (mut session, reply_to) = (connection.session().await?, format!("kubemq-{}", cloud::random_id()?));
+            let mut session = connection.session().await?;
+            let reply_to = format!("kubemq-{}", cloud::random_id()?);
             let sender = Sender::attach(&mut session, format!("{reply_to}-requests"), node).await;
             let sender = sender.map_err(|error| errors::sender_attach(&error, ChosenBy::Binding))?;
             let builder = Receiver::builder().name(reply_to.clone()).source(node).target(reply_to.clone());

@@ -160,7 +160,8 @@ fn parse_id(text: &str, kind: Option<&str>) -> MessageId {
 
 /// Returns a message's standard properties that are set.
 pub(crate) fn properties(message: &AmqpMessage) -> BTreeMap<&'static str, String> {
-    let (header, all) = (message.header.clone().unwrap_or_default(), message.properties.clone().unwrap_or_default());
+    let header = message.header.clone().unwrap_or_default();
+    let all = message.properties.clone().unwrap_or_default();
     let (id, id_type) = all.message_id.as_ref().map(id_text).unzip();
     let (correlation_id, correlation_id_type) = all.correlation_id.as_ref().map(id_text).unzip();
     let pairs = [

@@ -33,7 +33,8 @@ pub(super) async fn copy_checked(
     mut library: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
     let mut server = BufReader::with_capacity(BUFFER_BYTES, server);
-    let (mut checker, mut frame) = (Checker::default(), Vec::new());
+    let mut checker = Checker::default();
+    let mut frame = Vec::new();
     loop {
         let mut header = [0; HEADER_BYTES];
         server.read_exact(&mut header).await?;

@@ -52,7 +52,8 @@ impl Assignment {
 
     /// Starts delivering a partition.
     pub(crate) fn add(&mut self, name: TopicPartition) -> Result<(), Failure> {
-        let (durable, stop) = (DurableOffset::default(), CancellationToken::new());
+        let durable = DurableOffset::default();
+        let stop = CancellationToken::new();
         let partition =
             Partition::new(name.clone(), self.consumer.reader(&name)?, durable.clone(), self.options.clone());
         let task = Some(tokio::spawn(partition.forward(stop.clone())));

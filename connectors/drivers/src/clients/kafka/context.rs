@@ -36,9 +36,17 @@ impl<R> Context<R> {
     pub(super) async fn new(settings: &Settings, gate: Gate, role: R) -> Result<Self, Failure> {
         let values = &settings.values;
         let tokens = if config::uses_oauth(values) { Some(Tokens::fetch(values).await?) } else { None };
-        let (binding, login_failed) = (Arc::clone(&settings.binding), CancellationToken::new());
-        let (last_error, last_rejection) = Default::default();
-        Ok(Self { role, gate, binding, tokens, last_error, last_rejection, login_failed })
+        let binding = Arc::clone(&settings.binding);
+        let login_failed = CancellationToken::new();
+        Ok(Self {
+            role,
+            gate,
+            binding,
+            tokens,
+            last_error: Mutex::default(),
+            last_rejection: Mutex::default(),
+            login_failed,
+        })
     }
 
     pub(super) fn record_rejection(&self, reason: &Failure) {

@@ -91,9 +91,11 @@ impl Gate {
         };
         // The library writes an IPv6 address with or without brackets.
         let (host, port) = address.rsplit_once(':')?;
-        let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?);
+        let host = host.trim_matches(['[', ']']).to_owned();
+        let port = port.parse().ok()?;
         let (started_at, result) = earlier.unwrap_or_else(|| {
-            let ((sender, result), checking) = (sync_channel(1), check(host, port, self.tls.clone()));
+            let (sender, result) = sync_channel(1);
+            let checking = check(host, port, self.tls.clone());
             self.runtime.spawn(async move { sender.send(checking.await).is_ok() });
             (Instant::now(), result)
         });
@@ -161,7 +163,8 @@ async fn request_versions(host: &str, port: u16, tls: Tls) -> Result<Vec<u8>, Fa
     let exchange = async {
         stream.write_all(&REQUEST).await?;
         stream.flush().await?;
-        let (size, mut response) = (stream.read_u32().await?, Vec::new());
+        let size = stream.read_u32().await?;
+        let mut response = Vec::new();
         if size <= MAX_RESPONSE_BYTES {
             response.resize(size as usize, 0);
             stream.read_exact(&mut response).await?;

@@ -104,7 +104,8 @@ fn prepare(client: &Client, topic: &str, initial: Start, checks_range: bool) -> 
     if !checks_range && committed.len() == all.len() {
         return Ok(());
     }
-    let (oldest, ends) = (look_up(client, &online, Offset::Beginning)?, look_up(client, &online, Offset::End)?);
+    let oldest = look_up(client, &online, Offset::Beginning)?;
+    let ends = look_up(client, &online, Offset::End)?;
     let at_time = match initial {
         Start::Time(time) => look_up(client, &online, Offset::Offset(time))?,
         _ => Offsets::new(),

@@ -57,8 +57,10 @@ impl<R: Records> Partition<R> {
     /// Delivers records until `stop` is canceled. A failed record is retried and blocks those behind it. Leaving the
     /// group instead would trigger a rebalance and fix nothing.
     pub(crate) async fn forward(mut self, stop: CancellationToken) -> Result<(), Interruption> {
-        let (backoff, options) = (Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF), self.options.clone());
-        let (mut attempts, mut failed_at) = (0_u32, None);
+        let backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
+        let options = self.options.clone();
+        let mut attempts = 0_u32;
+        let mut failed_at = None;
         loop {
             let Err(failure) = feed::run(&mut self, options.max_in_flight, &options.sink, &stop).await else {
                 return Ok(());
@@ -69,7 +71,8 @@ impl<R: Records> Partition<R> {
             if stop.is_cancelled() {
                 return Ok(());
             }
-            let ((topic, partition), offset) = (&self.name, self.waiting.front().map(|record| record.offset));
+            let (topic, partition) = &self.name;
+            let offset = self.waiting.front().map(|record| record.offset);
             tracing::warn!(
                 topic,
                 partition,
@@ -134,9 +137,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn failed_record_blocks_later_records() {
-        let (tries, stop) = (Arc::new(Mutex::new(Vec::new())), CancellationToken::new());
+        let tries = Arc::new(Mutex::new(Vec::new()));
+        let stop = CancellationToken::new();
         let sink = Sink::new({
-            let (tries, stop) = (tries.clone(), stop.clone());
+            let tries = tries.clone();
+            let stop = stop.clone();
             move |item: Item| {
                 let id = item.id.unwrap();
                 let mut tries = tries.lock();
@@ -148,8 +153,8 @@ mod tests {
                 async move { if is_rejected { Err(Failure::retryable("full")) } else { Ok(Response::done()) } }.boxed()
             }
         });
-        let (durable, options) =
-            (DurableOffset::default(), DeliveryOptions { sink, is_mapped: false, max_in_flight: 4 });
+        let durable = DurableOffset::default();
+        let options = DeliveryOptions { sink, is_mapped: false, max_in_flight: 4 };
         Partition::new(("t".into(), 0), 0..50_i64, durable.clone(), options).forward(stop).await.unwrap();
         assert_eq!(*durable.lock(), Some(50));
         let tries = tries.lock();

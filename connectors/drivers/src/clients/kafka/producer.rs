@@ -118,7 +118,8 @@ impl Producer {
     }
 
     async fn fetch_metadata(&self) -> Result<(), Failure> {
-        let (client, timeout) = (Arc::clone(self.client()?), self.timeout.min(REQUEST_TIMEOUT));
+        let client = Arc::clone(self.client()?);
+        let timeout = self.timeout.min(REQUEST_TIMEOUT);
         // Asking for one topic could create it.
         blocking(move || client.client().fetch_metadata(None, timeout).map(drop).map_err(Failure::unavailable)).await
     }
@@ -153,7 +154,8 @@ impl Producer {
         }
         let _shared = self.batching.read().await;
         let pending: Vec<_> = records.iter().map(|(topic, record)| enqueue(client, topic, record)).collect();
-        let (deadline, mut outcomes) = (self.deadline(), Vec::with_capacity(records.len()));
+        let deadline = self.deadline();
+        let mut outcomes = Vec::with_capacity(records.len());
         // The last report usually comes last, so waiting for it first saves a wake-up for each of the others.
         for (index, enqueued) in pending.into_iter().enumerate().rev() {
             let report = report_by(deadline, enqueued).await;

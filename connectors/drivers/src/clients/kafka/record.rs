@@ -70,8 +70,9 @@ impl Record {
 /// Converts a record to an item.
 pub(crate) fn item(topic: &str, partition: i32, record: &Record, is_mapped: bool) -> Item {
     let time = tags::go_time(record.timestamp);
-    let (quoted, partition, offset) =
-        (Value::from(topic).to_string(), partition.to_string(), record.offset.to_string());
+    let quoted = Value::from(topic).to_string();
+    let partition = partition.to_string();
+    let offset = record.offset.to_string();
     // Joining allocates once, whereas `format!` grows its string several times.
     let id = ["kafka", topic, &partition, &offset].join(":");
     let metadata = [
@@ -232,7 +233,8 @@ mod tests {
             let record = Record { key: key.map(Bytes::from_static), ..Record::default() };
             ordering_key(&item(topic, partition, &record, false))
         };
-        let (text, binary) = (Some(&b"a"[..]), Some(&b"\xff"[..]));
+        let text = Some(&b"a"[..]);
+        let binary = Some(&b"\xff"[..]);
         let keys = [key("t", 0, text), key("t", 0, binary), key("t", 1, text), key("u", 0, text), key("t", 0, text)];
         assert_eq!(keys.into_iter().map(Option::unwrap).collect::<BTreeSet<_>>().len(), 4);
         assert_eq!(key("t", 0, None), None);

@@ -104,7 +104,8 @@ mod tests {
         });
         let id = |values: &Values| {
             let siblings = Siblings::of(values, all.iter()).unwrap();
-            let (values, on_error) = (values.clone(), OnError::default());
+            let values = values.clone();
+            let on_error = OnError::default();
             client_id(&Settings { binding: "in".into(), values, on_error, local_broker: None, siblings })
         };
         let [first, second, third, elsewhere] = all.each_ref().map(id);

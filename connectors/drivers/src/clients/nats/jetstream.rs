@@ -48,7 +48,8 @@ impl StreamFinder {
     ///
     /// Fails as unavailable if JetStream exists but cannot tell, for example without a quorum.
     pub(crate) async fn streams_of(&self, connection: &NatsConnection, subject: &str) -> Result<Vec<String>, Failure> {
-        let (started, connect_count) = (Instant::now(), connection.connect_count());
+        let started = Instant::now();
+        let connect_count = connection.connect_count();
         if self.absence.lock().is_some_and(|(time, count)| count == connect_count && time.elapsed() < ABSENCE_TTL) {
             return Ok(Vec::new());
         }

@@ -81,7 +81,8 @@ pub(crate) async fn connect(settings: &Settings, request_timeout: Duration) -> R
         .ping_interval(PING_INTERVAL)
         .subscription_capacity(SUBSCRIPTION_CAPACITY)
         .event_callback({
-            let (binding, denials) = (settings.binding.clone(), denials.clone());
+            let binding = settings.binding.clone();
+            let denials = denials.clone();
             move |event| {
                 handle_event(&binding, &denials, event);
                 std::future::ready(())
@@ -162,7 +163,8 @@ impl NatsConnection {
     /// Returns once the server has processed everything sent before. It sends a message to this client's own inbox. If
     /// that is not permitted, the server's error serves as the response.
     pub(crate) async fn round_trip(&self) -> Result<(), Failure> {
-        let (inbox, started) = (self.client.new_inbox(), Instant::now());
+        let inbox = self.client.new_inbox();
+        let started = Instant::now();
         let echo = self.client.send_request(inbox.clone(), Request::new().inbox(inbox.clone()));
         tokio::select! {
             biased;

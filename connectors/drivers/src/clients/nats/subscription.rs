@@ -108,7 +108,8 @@ impl Subscription {
     where
         F: Future<Output = Result<(), Failure>> + Send + 'static,
     {
-        let ((sender, messages), closing) = (mpsc::channel(capacity.max(1)), CancellationToken::new());
+        let (sender, messages) = mpsc::channel(capacity.max(1));
+        let closing = CancellationToken::new();
         let receiving = receive(sender.clone(), closing.clone());
         let task = tokio::spawn(async move {
             let ended = tokio::select! {

@@ -42,7 +42,8 @@ impl Publisher {
         let connection = super::connect(settings).await?;
         // Leave room for channels that are still closing.
         let channels = (usize::from(connection.configuration().channel_max()) / 2).clamp(1, MAX_CHANNELS);
-        let (idle_channels, is_abandoned) = (Mutex::default(), AtomicBool::new(false));
+        let idle_channels = Mutex::default();
+        let is_abandoned = AtomicBool::new(false);
         Ok(Self { connection, idle_channels, permits: Semaphore::new(channels), is_abandoned })
     }
 

@@ -72,7 +72,8 @@ fn routing(mut payload: &mut [u8]) -> Option<()> {
     take(&mut payload, BASIC_DELIVER.len())?;
     let _consumer_tag = take_short(&mut payload)?;
     let _delivery_tag_and_redelivered = take(&mut payload, 9)?;
-    let (exchange, routing_key) = (take_short(&mut payload)?, take_short(&mut payload)?);
+    let exchange = take_short(&mut payload)?;
+    let routing_key = take_short(&mut payload)?;
     replace_invalid(exchange);
     replace_invalid(routing_key);
     Some(())
@@ -82,7 +83,9 @@ fn routing(mut payload: &mut [u8]) -> Option<()> {
 fn content_header(mut payload: &mut [u8]) -> Option<Vec<u8>> {
     let class_and_body_size = take(&mut payload, 12)?;
     let mut flags = u16::from_be_bytes(<[u8; 2]>::try_from(&*take(&mut payload, 2)?).ok()?);
-    let (mut before, mut after, mut moved) = (Vec::new(), Vec::new(), Vec::new());
+    let mut before = Vec::new();
+    let mut after = Vec::new();
+    let mut moved = Vec::new();
     let mut headers: &[u8] = &[];
     for (index, property) in PROPERTIES.iter().enumerate() {
         let flag = 1 << (15 - index);

@@ -30,7 +30,8 @@ pub(super) fn text(frame: &Frame) -> String {
 
 /// Classifies the ERROR frame that responds to a request.
 pub(super) fn classify(frame: &Frame, chosen_by: ChosenBy) -> Failure {
-    let (text, body) = (text(frame), String::from_utf8_lossy(&frame.body));
+    let text = text(frame);
+    let body = String::from_utf8_lossy(&frame.body);
     // Only the exception's class counts. The rest of the body can quote the message.
     let class = body.split([':', '\n']).next().unwrap_or_default().trim();
     let is_one_of = |names: &[&str]| {

@@ -92,7 +92,8 @@ impl StompClient {
         let tls = is_encrypted.then(|| tls::config(values)).transpose()?.map(Arc::new);
         let (read, mut write) = tokio::io::split(stream::connect(&host, port, tls.as_ref()).await?);
         let mut read = BufReader::new(read);
-        let (own_ms, broker_ms) = (HEARTBEAT_INTERVAL.as_millis(), BROKER_HEARTBEAT_INTERVAL.as_millis());
+        let own_ms = HEARTBEAT_INTERVAL.as_millis();
+        let broker_ms = BROKER_HEARTBEAT_INTERVAL.as_millis();
         let mut connect_frame = Frame::new("CONNECT")
             .with("accept-version", "1.2")
             .with("host", "/")
@@ -202,76 +203,17 @@ fn silence_timeout(connected: &Frame) -> Duration {
 
 /// Writes and reads frames until either direction closes, then notifies all waiting callers.
 async fn serve(
-    mut read: BufReader<impl AsyncRead + Unpin>,
-    mut write: impl AsyncWrite + Unpin,
+    read: BufReader<impl AsyncRead + Unpin>,
+    write: impl AsyncWrite + Unpin,
     mut frames: mpsc::Receiver<Vec<u8>>,
     messages: mpsc::Sender<Frame>,
     receipts: Arc<Mutex<Receipts>>,
     silence_timeout: Duration,
 ) {
-    let writing = async {
-        loop {
-            match timeout(HEARTBEAT_INTERVAL / 2, frames.recv()).await {
-                Ok(Some(frame)) => write.write_all(&frame).await?,
-                Ok(None) => return std::io::Result::Ok(()),
-                Err(_) => write.write_all(b"\n").await?,
-            }
-            write.flush().await?;
-        }
-    };
-    let reading = async {
-        loop {
-            let timed_out = || std::io::Error::from(std::io::ErrorKind::TimedOut);
-            if let Some(b'\n' | b'\r') =
-                timeout(silence_timeout, read.fill_buf()).await.map_err(|_| timed_out())??.first()
-            {
-                read.consume(1);
-                continue;
-            }
-            let frame = timeout(FRAME_TIMEOUT, Frame::read(&mut read)).await.map_err(|_| timed_out())??;
-            let receipt_id = frame.header("receipt-id");
-            if receipt_id.is_some_and(|id| receipts.lock().overdue.remove(id).is_some()) {
-                continue;
-            }
-            let receipt = receipt_id.and_then(|id| receipts.lock().waiting.remove(id));
-            let response = match frame.command.as_str() {
-                "MESSAGE" => {
-                    if messages.send(frame).await.is_err() {
-                        tracing::trace!("ActiveMQ message arrived after the consumer stopped; it will be redelivered");
-                    }
-                    continue;
-                }
-                "ERROR" => Err(frame),
-                _ => Ok(()),
-            };
-            match (receipt, response) {
-                (Some(sender), response) => {
-                    if sender.send(response).is_err() {
-                        tracing::trace!("ActiveMQ receipt arrived after its caller stopped waiting");
-                    }
-                }
-                (None, Err(frame)) => {
-                    let mut receipts = receipts.lock();
-                    let reason = format!("ActiveMQ closed the connection: {}", error::text(&frame));
-                    receipts.close_reason = Some(Failure::unavailable(reason));
-                    // If only one request is pending, the error must refer to it.
-                    if receipts.waiting.len() == 1
-                        && receipts.overdue.is_empty()
-                        && let Some((_, sender)) = receipts.waiting.drain().next()
-                        && sender.send(Err(frame)).is_err()
-                    {
-                        tracing::trace!("ActiveMQ error arrived after its caller stopped waiting");
-                    }
-                    return Ok(());
-                }
-                (None, Ok(())) => {}
-            }
-        }
-    };
     let end = tokio::select! {
         biased;
-        end = writing => end,
-        end = reading => end,
+        end = write_frames(write, &mut frames) => end,
+        end = read_frames(read, &messages, &receipts, silence_timeout) => end,
     };
     if let Err(error) = end {
         let reason = Failure::unavailable(format_args!("the connection to ActiveMQ broke: {error}"));
@@ -279,6 +221,73 @@ async fn serve(
     }
     frames.close();
     receipts.lock().waiting.clear();
+}
+
+/// Writes frames, and heartbeats between them.
+async fn write_frames(mut write: impl AsyncWrite + Unpin, frames: &mut mpsc::Receiver<Vec<u8>>) -> std::io::Result<()> {
+    loop {
+        match timeout(HEARTBEAT_INTERVAL / 2, frames.recv()).await {
+            Ok(Some(frame)) => write.write_all(&frame).await?,
+            Ok(None) => return Ok(()),
+            Err(_) => write.write_all(b"\n").await?,
+        }
+        write.flush().await?;
+    }
+}
+
+/// Passes messages to the consumer and receipts to their callers, until the broker reports an error of the connection.
+async fn read_frames(
+    mut read: BufReader<impl AsyncRead + Unpin>,
+    messages: &mpsc::Sender<Frame>,
+    receipts: &Mutex<Receipts>,
+    silence_timeout: Duration,
+) -> std::io::Result<()> {
+    loop {
+        let timed_out = || std::io::Error::from(std::io::ErrorKind::TimedOut);
+        if let Some(b'\n' | b'\r') = timeout(silence_timeout, read.fill_buf()).await.map_err(|_| timed_out())??.first()
+        {
+            read.consume(1);
+            continue;
+        }
+        let frame = timeout(FRAME_TIMEOUT, Frame::read(&mut read)).await.map_err(|_| timed_out())??;
+        let receipt_id = frame.header("receipt-id");
+        if receipt_id.is_some_and(|id| receipts.lock().overdue.remove(id).is_some()) {
+            continue;
+        }
+        let receipt = receipt_id.and_then(|id| receipts.lock().waiting.remove(id));
+        let response = match frame.command.as_str() {
+            "MESSAGE" => {
+                if messages.send(frame).await.is_err() {
+                    tracing::trace!("ActiveMQ message arrived after the consumer stopped; it will be redelivered");
+                }
+                continue;
+            }
+            "ERROR" => Err(frame),
+            _ => Ok(()),
+        };
+        match (receipt, response) {
+            (Some(sender), response) => {
+                if sender.send(response).is_err() {
+                    tracing::trace!("ActiveMQ receipt arrived after its caller stopped waiting");
+                }
+            }
+            (None, Err(frame)) => {
+                let mut receipts = receipts.lock();
+                let reason = format!("ActiveMQ closed the connection: {}", error::text(&frame));
+                receipts.close_reason = Some(Failure::unavailable(reason));
+                // If only one request is pending, the error must refer to it.
+                if receipts.waiting.len() == 1
+                    && receipts.overdue.is_empty()
+                    && let Some((_, sender)) = receipts.waiting.drain().next()
+                    && sender.send(Err(frame)).is_err()
+                {
+                    tracing::trace!("ActiveMQ error arrived after its caller stopped waiting");
+                }
+                return Ok(());
+            }
+            (None, Ok(())) => {}
+        }
+    }
 }
 
 /// Amazon MQ has only TLS ports, and KubeMQ's configuration files name its brokers without a scheme.

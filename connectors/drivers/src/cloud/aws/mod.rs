@@ -76,7 +76,8 @@ impl Client {
         remove_nulls(&mut input);
         match protocol {
             Protocol::Json(version, prefix) => {
-                let (format, target) = (format!("application/x-amz-json-{version}"), format!("{prefix}.{action}"));
+                let format = format!("application/x-amz-json-{version}");
+                let target = format!("{prefix}.{action}");
                 let request = post(&[("content-type", &format), ("x-amz-target", &target)], input.to_string())?;
                 self.send(request, chosen_by).await?.json()
             }

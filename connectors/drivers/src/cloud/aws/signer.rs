@@ -276,7 +276,8 @@ mod tests {
     #[tokio::test]
     async fn rds_token_matches_the_published_vector() {
         let (signer, credential) = signer("secret", "rds-db").await;
-        let (host, now) = ("prod-instance.us-east-1.rds.amazonaws.com:3306", "2024-08-26T22:00:00Z".parse().unwrap());
+        let host = "prod-instance.us-east-1.rds.amazonaws.com:3306";
+        let now = "2024-08-26T22:00:00Z".parse().unwrap();
         let token = signer.token_at(&credential, host, &[("Action", "connect"), ("DBUser", "peccy")], now);
         assert!(token.starts_with(&format!("{host}/?Action=connect&DBUser=peccy&X-Amz-Algorithm=")), "{token}");
         assert!(token.ends_with("=dd0cba843009474347af724090233265628ace491ea17ce3eb3da098b983ad89"), "{token}");
@@ -286,7 +287,8 @@ mod tests {
     #[tokio::test]
     async fn keyspaces_login_matches_the_published_vector() {
         let credentials = Credentials::fixed("UserID-1", "UserSecretKey-1", Some("t"));
-        let (credential, now) = (credentials.get().await.unwrap(), "2020-06-09T22:41:51Z".parse().unwrap());
+        let credential = credentials.get().await.unwrap();
+        let now = "2020-06-09T22:41:51Z".parse().unwrap();
         let signer = Signer::new(credentials, "cassandra", "us-west-2").unwrap();
         assert_eq!(
             signer.keyspaces_login_at(&credential, "91703fdc2ef562e19fbdab0f58e42fe5", now),

@@ -113,7 +113,8 @@ mod tests {
         let pod = [("AZURE_FEDERATED_TOKEN_FILE", "/token"), ("AZURE_TENANT_ID", "t"), ("AZURE_CLIENT_ID", "c")];
         let machine = [("AZURE_IMDS_ENDPOINT", "http://127.0.0.1:1/token")];
         for variables in [&pod[..], &machine] {
-            let (issuer, end) = (Issuer::default(), Timestamp::now().as_second() + 3600);
+            let issuer = Issuer::default();
+            let end = Timestamp::now().as_second() + 3600;
             let secret = Secret::entra(issuer.context(variables, "pod-token"), "servicebus.azure.net");
             let claims = Claims { audience: String::new(), secret };
             assert!(claims.token().await.is_err());

@@ -69,9 +69,11 @@ impl Client {
         let mut client = tonic::client::Grpc::new(channel).max_decoding_message_size(cloud::MAX_RESPONSE_BYTES);
         let calling = Box::pin(async move {
             client.ready().await.map_err(|error| Status::unavailable(chain(&error).to_string()))?;
-            let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::<Q, R>::default());
+            let path = PathAndQuery::from_static(path);
+            let codec = ProstCodec::<Q, R>::default();
             let mut stream = client.server_streaming(request, path, codec).await?.into_inner();
-            let (mut responses, mut bytes) = (Vec::new(), 0);
+            let mut responses = Vec::new();
+            let mut bytes = 0;
             while let Some(response) = stream.message().await? {
                 bytes += response.encoded_len() + size_of::<R>();
                 if bytes > cloud::MAX_RESPONSE_BYTES {

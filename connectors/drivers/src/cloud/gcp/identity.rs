@@ -52,7 +52,8 @@ impl IdTokens {
         // The audience of a Cloud Run service is its origin. Elsewhere the path names the function.
         let path = if url.domain().is_some_and(|host| host.ends_with(".run.app")) { "" } else { url.path() };
         let audience = format!("{}{}", url.origin().ascii_serialization(), path.trim_end_matches('/'));
-        let (mut tokens, now) = (self.tokens.lock().await, Timestamp::now().as_second());
+        let mut tokens = self.tokens.lock().await;
+        let now = Timestamp::now().as_second();
         if let Some((token, _)) = tokens.get(&audience).filter(|(_, end)| *end > now + REFRESH_MARGIN_SECONDS) {
             return Ok(Some(token.clone()));
         }
@@ -79,7 +80,8 @@ impl IdTokens {
                     "iss": key["client_email"], "sub": key["client_email"], "aud": url, "target_audience": audience,
                     "iat": now, "exp": now + 3600,
                 });
-                let (header, pem) = (json!({"alg": "RS256", "typ": "JWT"}), key["private_key"].as_str());
+                let header = json!({"alg": "RS256", "typ": "JWT"});
+                let pem = key["private_key"].as_str();
                 let assertion = reqsign::jwt::encode_rs256_pem(&header, &claims, pem.unwrap_or_default().as_bytes());
                 let grant = percent_encode("urn:ietf:params:oauth:grant-type:jwt-bearer");
                 let form = format!("grant_type={grant}&assertion={}", assertion.map_err(failure)?);
@@ -130,7 +132,8 @@ mod tests {
     #[tokio::test]
     async fn workload_identity_is_cached_for_each_audience_and_goes_only_to_google() {
         for (lifetime, expected_requests) in [(3600, 2), (60, 3)] {
-            let (issuer, claims) = (Issuer::default(), json!({"exp": Timestamp::now().as_second() + lifetime}));
+            let issuer = Issuer::default();
+            let claims = json!({"exp": Timestamp::now().as_second() + lifetime});
             *issuer.response.lock() = Some(format!("h.{}.s", URL_SAFE_NO_PAD.encode(claims.to_string())));
             let context = issuer.context(&[("GCE_METADATA_HOST", "127.0.0.1:1")], "");
             let tokens = IdTokens::new(&Values::check(&[&[CREDENTIALS]], []).unwrap(), context).unwrap();

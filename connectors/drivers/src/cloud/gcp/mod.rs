@@ -78,8 +78,8 @@ impl Access {
             }
             None if is_google => {
                 // A key file that cannot be read must not be replaced by another identity.
-                let (chain, has_file) =
-                    (DefaultCredentialProvider::builder(), context.env_var("GOOGLE_APPLICATION_CREDENTIALS"));
+                let chain = DefaultCredentialProvider::builder();
+                let has_file = context.env_var("GOOGLE_APPLICATION_CREDENTIALS");
                 let has_file = has_file.is_some_and(|path| !path.is_empty());
                 let chain = if has_file { chain.no_well_known().no_vm_metadata() } else { chain };
                 Some(Signer::new(context, chain.build(), requests))

@@ -41,13 +41,15 @@ impl Client {
         body: String,
         chosen_by: ChosenBy,
     ) -> Result<Value, Failure> {
-        let (url, headers) = (cloud::join(&self.access.endpoint, path, query)?, [("content-type", "application/json")]);
+        let url = cloud::join(&self.access.endpoint, path, query)?;
+        let headers = [("content-type", "application/json")];
         self.send(cloud::request(method, url, &headers, Bytes::from(body))?, chosen_by).await?.json()
     }
 
     /// Returns the items in the member `list` of all pages.
     pub(crate) async fn list(&self, path: &[&str], list: &str, chosen_by: ChosenBy) -> Result<Vec<Value>, Failure> {
-        let (mut items, mut token) = (Vec::new(), String::new());
+        let mut items = Vec::new();
+        let mut token = String::new();
         for _ in 0..MAX_PAGES {
             let page = self.json(Method::GET, path, &[("pageToken", &token)], String::new(), chosen_by).await?;
             items.extend(page[list].as_array().into_iter().flatten().cloned());
@@ -61,7 +63,8 @@ impl Client {
 }
 
 fn failure(reply: &Reply, chosen_by: ChosenBy) -> Failure {
-    let (document, body) = (reply.json().unwrap_or_default(), String::from_utf8_lossy(&reply.body));
+    let document = reply.json().unwrap_or_default();
+    let body = String::from_utf8_lossy(&reply.body);
     let message = cloud::excerpt(document["error"]["message"].as_str().unwrap_or(&body));
     let text = format!("the service responded with {}: {message}", reply.status);
     let reason = document["error"]["errors"][0]["reason"].as_str().unwrap_or_default();

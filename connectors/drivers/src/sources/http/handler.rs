@@ -177,7 +177,8 @@ impl RouteHandler {
     /// means never.
     fn receipt(&self, id: &str, response: &Response) -> Value {
         let seconds = |name: &str| response.metadata.get(name).and_then(|text| text.parse().ok()).unwrap_or(0);
-        let (delay, expiration): (u64, u64) = (seconds("delay_seconds"), seconds("expiration_seconds"));
+        let delay: u64 = seconds("delay_seconds");
+        let expiration: u64 = seconds("expiration_seconds");
         let sent = self.config.runtime.clock.wall();
         let after = |seconds: u64, is_set: bool| if is_set { (sent + Duration::from_secs(seconds)).0 } else { 0 };
         json!({

@@ -112,9 +112,11 @@ impl Listener {
             tls: tls.clone().map(|tls| Arc::new(tls) as _),
             ..Options::new("http-source-connection")
         };
-        let (stop, is_closed) = (CancellationToken::new(), CancellationToken::new());
+        let stop = CancellationToken::new();
+        let is_closed = CancellationToken::new();
         // Wakes those waiting for the port to close, however the task ends.
-        let (stopped, closed) = (stop.clone().cancelled_owned(), is_closed.clone().drop_guard());
+        let stopped = stop.clone().cancelled_owned();
+        let closed = is_closed.clone().drop_guard();
         let listener = Arc::new(Self { tls, handlers: Mutex::default(), stop, is_closed });
         let server = Server { listener: socket, options, is_grpc: false, open: Arc::clone(&listener).connections() };
         let runtime = Runtime::real();
@@ -128,10 +130,12 @@ impl Listener {
     /// Returns the function that sets up each connection.
     fn connections(self: Arc<Self>) -> Open {
         Arc::new(move |stream, peer| {
-            let (listener, caller) = (Arc::clone(&self), peer.address.to_canonical());
+            let listener = Arc::clone(&self);
+            let caller = peer.address.to_canonical();
             let certificate = peer.certificate.as_ref().map(client_name);
             let handler: Handler = Box::new(move |request: http::Request| {
-                let (listener, certificate) = (Arc::clone(&listener), certificate.clone());
+                let listener = Arc::clone(&listener);
+                let certificate = certificate.clone();
                 Box::pin(async move { listener.dispatch(request.map(Body::new), caller, certificate).await })
             });
             (Box::new(stream), handler)
@@ -141,7 +145,8 @@ impl Listener {
     /// Dispatches a request to the handler with the most specific matching route.
     async fn dispatch(&self, request: Request, caller: IpAddr, certificate: Option<Arc<str>>) -> Response {
         let (head, body) = request.into_parts();
-        let (host, path) = (browser::host(&head).unwrap_or_default(), head.uri.path());
+        let host = browser::host(&head).unwrap_or_default();
+        let path = head.uri.path();
         let (handler, allowed_methods) = {
             let handlers = self.handlers.lock();
             let mut matching: Vec<_> = handlers

@@ -107,7 +107,8 @@ mod tests {
 
     #[test]
     fn admits_a_burst_and_then_the_steady_rate() {
-        let (rate, start) = (rate(10.0), Clock::real().now());
+        let rate = rate(10.0);
+        let start = Clock::real().now();
         let admitted =
             (0..200).filter(|n| rate.try_acquire("a", start + Duration::from_millis(5 * n)).wait.is_zero()).count();
         assert!((58..=62).contains(&admitted), "{admitted}");
@@ -116,7 +117,8 @@ mod tests {
 
     #[test]
     fn rejection_reports_when_to_retry() {
-        let (rate, start) = (rate(1.0), Clock::real().now());
+        let rate = rate(1.0);
+        let start = Clock::real().now();
         assert!(rate.try_acquire("a", start).wait.is_zero());
         let rejected = rate.try_acquire("a", start);
         assert_eq!(rejected.wait, Duration::from_millis(20));
@@ -125,7 +127,8 @@ mod tests {
 
     #[test]
     fn callers_beyond_the_limit_share_a_bucket() {
-        let (rate, start) = (rate(1.0), Clock::real().now());
+        let rate = rate(1.0);
+        let start = Clock::real().now();
         for caller in 0..MAX_CALLERS {
             rate.try_acquire(&caller.to_string(), start);
         }

@@ -67,7 +67,8 @@ impl Recorder {
             "none" => MetadataForm::None,
             _ => MetadataForm::Raw,
         };
-        let (maps_path, accepts_policy_headers) = (values.flag("dynamic_mapping"), values.flag("policy_headers"));
+        let maps_path = values.flag("dynamic_mapping");
+        let accepts_policy_headers = values.flag("policy_headers");
         Ok(Self { metadata, tags, maps_path, accepts_policy_headers, secrets })
     }
 

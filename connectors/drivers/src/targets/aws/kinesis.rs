@@ -100,11 +100,13 @@ fn action(call: &Call) -> Result<Action, Failure> {
             ("PutRecords", json!({"Records": records.collect::<Value>()}))
         }
         "get_shard_iterator" => {
-            let (shard, start) = (call.text("shard_id"), call.text("shard_iterator_type"));
+            let shard = call.text("shard_id");
+            let start = call.text("shard_iterator_type");
             ("GetShardIterator", json!({"ShardId": shard, "ShardIteratorType": start}))
         }
         _ => {
-            let (iterator, limit) = (call.text("shard_iterator_id"), call.values.number("limit"));
+            let iterator = call.text("shard_iterator_id");
+            let limit = call.values.number("limit");
             ("GetRecords", json!({"ShardIterator": iterator, "Limit": limit}))
         }
     };

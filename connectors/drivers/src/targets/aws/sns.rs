@@ -103,7 +103,8 @@ fn action(call: &Call) -> Result<Action, Failure> {
             ("Subscribe", input)
         }
         _ => {
-            let (target, phone) = (call.given("target_arn"), call.given("phone_number"));
+            let target = call.given("target_arn");
+            let phone = call.given("phone_number");
             if [topic, target, phone].iter().flatten().count() != 1 {
                 return Err(Failure::permanent("set exactly one of `topic`, `target_arn` and `phone_number`"));
             }

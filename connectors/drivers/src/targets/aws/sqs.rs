@@ -94,7 +94,8 @@ impl Sqs {
         if values.text("queue").ends_with(".fifo") && !values.has(GROUP_ID.name) {
             return Err(Failure::permanent("a FIFO queue needs `message_group_id`, such as `{channel}`"));
         }
-        let (client, chosen_by) = (Client::new("sqs", &values, Duration::ZERO)?, ChosenBy::of(&values, &["queue"]));
+        let client = Client::new("sqs", &values, Duration::ZERO)?;
+        let chosen_by = ChosenBy::of(&values, &["queue"]);
         Ok(Self { client, batches: Default::default(), values, chosen_by, templates })
     }
 

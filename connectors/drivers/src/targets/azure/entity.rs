@@ -130,7 +130,8 @@ impl Entity {
     /// Sends the first messages, as many as one batch can hold, and returns how many. The service stores all or none.
     async fn send_some(&self, messages: &[AmqpMessage]) -> Result<usize, Failure> {
         let Some(first) = messages.first() else { return Ok(0) };
-        let (mut sections, mut bytes) = (Vec::new(), 0);
+        let mut sections = Vec::new();
+        let mut bytes = 0;
         for message in messages.iter().take_while(|other| messages.len() > 1 && partition(other) == partition(first)) {
             let encoded = serde_amqp::to_vec(&Serializable(message)).map_err(Failure::permanent)?;
             bytes += encoded.len() + SECTION_BYTES;

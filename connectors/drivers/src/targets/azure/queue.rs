@@ -98,7 +98,8 @@ impl Queues {
         for message in list.as_array().into_iter().flatten() {
             let text = |name: &str| message[name].as_str().unwrap_or_default();
             if call.method == "pop" {
-                let (path, query) = (["messages", text("MessageId")], [("popreceipt", text("PopReceipt"))]);
+                let path = ["messages", text("MessageId")];
+                let query = [("popreceipt", text("PopReceipt"))];
                 match self.send(call, Method::DELETE, &path, &query, String::new()).await {
                     Err(failure) if messages.is_empty() => return Err(failure),
                     // The deleted messages must still reach the sender. The others become visible again.

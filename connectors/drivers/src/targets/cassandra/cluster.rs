@@ -35,7 +35,8 @@ pub(super) fn builder(values: &Values) -> Result<SessionBuilder, Failure> {
     let mut builder = SessionBuilder::new()
         .connection_timeout(values.seconds(CONNECT_TIMEOUT.name))
         .fetch_full_schema_metadata(false);
-    let (hosts, default_port) = (values.list(HOSTS.name), u16::try_from(values.number("port")).unwrap_or_default());
+    let hosts = values.list(HOSTS.name);
+    let default_port = u16::try_from(values.number("port")).unwrap_or_default();
     if hosts.is_empty() {
         return Err(Failure::permanent("`hosts` is empty"));
     }
@@ -94,7 +95,8 @@ impl Cluster {
         };
         let timeout = values.seconds(TIMEOUT.name);
         let profile = ExecutionProfile::builder().request_timeout(Some(timeout)).serial_consistency(Some(serial));
-        let (mut default_table, mut schema) = (None, Vec::new());
+        let mut default_table = None;
+        let mut schema = Vec::new();
         if let (Some(keyspace), Some(table)) =
             (values.optional(DEFAULT_KEYSPACE.name), values.optional(DEFAULT_TABLE.name))
         {

@@ -82,7 +82,9 @@ mod tests {
     fn errors_are_classified() {
         let attempt = |code, message: &str| RequestAttemptError::DbError(code, message.to_owned());
         let server = |code| ExecutionError::from(attempt(code, ""));
-        let (consistency, received, required) = (Consistency::All, 0, 1);
+        let consistency = Consistency::All;
+        let received = 0;
+        let required = 1;
         let first_attempt = attempt(DbError::Invalid, "table a does not exist");
         let full =
             "Guardrail replica_disk_usage violated: Write request failed because disk usage exceeds failure threshold";

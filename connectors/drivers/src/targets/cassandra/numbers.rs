@@ -33,11 +33,13 @@ pub(super) fn format(unscaled: &[u8], scale: i32) -> Option<String> {
     if unscaled.len() > MAX_DIGITS {
         return None;
     }
-    let (mut magnitude, is_negative) = (unscaled.to_vec(), unscaled.first().is_some_and(|first| *first >= 0x80));
+    let mut magnitude = unscaled.to_vec();
+    let is_negative = unscaled.first().is_some_and(|first| *first >= 0x80);
     if is_negative {
         negate(&mut magnitude);
     }
-    let (sign, digits) = (if is_negative { "-" } else { "" }, BigNum::from_slice(&magnitude).ok()?.to_dec_str().ok()?);
+    let sign = if is_negative { "-" } else { "" };
+    let digits = BigNum::from_slice(&magnitude).ok()?.to_dec_str().ok()?;
     let digits: &str = &digits;
     Some(match usize::try_from(scale) {
         Ok(0) => format!("{sign}{digits}"),

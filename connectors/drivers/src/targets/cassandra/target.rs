@@ -144,8 +144,9 @@ impl Cassandra {
 
     /// Returns all rows as JSON, or with `prefers_value` only the first row's blob `value` if it has one.
     async fn run(&self, call: &Call<'_>, prefers_value: bool) -> Result<Response, Failure> {
-        let (mut all, mut next, started_at) =
-            (Rows::default(), Some(PagingState::start()), tokio::time::Instant::now());
+        let mut all = Rows::default();
+        let mut next = Some(PagingState::start());
+        let started_at = tokio::time::Instant::now();
         while let Some(start) = next {
             if started_at.elapsed() > self.cluster.timeout + self.cluster.connect_timeout {
                 return Err(Failure::retryable("reading all rows takes too long: set `page_size` or a `LIMIT`"));
@@ -225,7 +226,8 @@ impl Cassandra {
             Some(Ok(bytes)) => PagingState::new_from_raw_bytes(bytes),
             Some(Err(_)) => return Err(Failure::permanent("`next_token` is not the token of a response")),
         };
-        let ((page, next), mut found) = (self.page(&call, start).await?, Rows::default());
+        let (page, next) = self.page(&call, start).await?;
+        let mut found = Rows::default();
         page.map_or(Ok(()), |page| rows::add(&mut found, &page))?;
         let response = or_empty(Response { data: found.finish(), ..done() });
         Ok(match next.as_ref().and_then(PagingState::as_bytes_slice) {
@@ -253,7 +255,8 @@ impl Cassandra {
             let is_new = |row: &&Bound| partitions.insert(prepared.compute_partition_key(*row).ok());
             rows.truncate(rows.iter().take_while(is_new).count());
         }
-        let (session, has_failed) = (&connection.session, &AtomicBool::new(false));
+        let session = &connection.session;
+        let has_failed = &AtomicBool::new(false);
         let mut writes = Vec::with_capacity(rows.len());
         for row in rows {
             let mut prepared = prepared.clone();

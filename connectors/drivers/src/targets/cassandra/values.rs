@@ -74,7 +74,8 @@ fn convert(argument: &Argument, typ: &ColumnType<'_>) -> Result<Option<CqlValue>
             )
         }
         ColumnType::UserDefinedType { definition, .. } => {
-            let (mut given, mut fields) = (fields()?, Vec::new());
+            let mut given = fields()?;
+            let mut fields = Vec::new();
             for (name, typ) in &definition.field_types {
                 let value = given.remove(&**name).map(|json| nested(json, typ)).transpose()?;
                 fields.push((name.to_string(), value.flatten()));

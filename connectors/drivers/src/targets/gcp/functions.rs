@@ -103,13 +103,14 @@ impl Functions {
 
     /// Returns the project, the location and the name of a request's function.
     fn function(&self, request: &Request) -> Result<[String; 3], Failure> {
-        let (project, location) = (self.values.text("project_id"), self.values.text("location"));
+        let project = self.values.text("project_id");
+        let location = self.values.text("location");
         if let Some(name) = &self.name {
             return Ok([project.to_owned(), location.to_owned(), name.render(&request.message, str::to_owned)?]);
         }
         let given = request.values(&[REQUEST])?;
-        let (project, location) =
-            (given.optional("project").unwrap_or(project), given.optional("location").unwrap_or(location));
+        let project = given.optional("project").unwrap_or(project);
+        let location = given.optional("location").unwrap_or(location);
         Ok([project, location, given.text("name")].map(str::to_owned))
     }
 
@@ -155,7 +156,8 @@ impl Functions {
             &[],
         )?;
         url.set_path(&format!("{}:call", url.path()));
-        let (headers, body) = ([("content-type", "application/json")], json!({"data": data}).to_string());
+        let headers = [("content-type", "application/json")];
+        let body = json!({"data": data}).to_string();
         let request = cloud::request(Method::POST, url, &headers, body.into())?;
         let output = self.client.send(request, self.chosen_by).await?.json()?;
         match text(&output["error"]) {

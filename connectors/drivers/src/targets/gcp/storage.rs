@@ -86,7 +86,8 @@ impl Storage {
     }
 
     async fn list(&self, bucket: &str, prefix: &str) -> Result<Response, Failure> {
-        let (mut objects, mut token) = (Vec::new(), String::new());
+        let mut objects = Vec::new();
+        let mut token = String::new();
         for _ in 0..MAX_PAGES {
             let page =
                 self.api(Method::GET, &[bucket, "o"], &[("prefix", prefix), ("pageToken", &token)]).await?.json()?;
@@ -102,7 +103,8 @@ impl Storage {
 
     /// Copies an object. A large one takes several calls.
     async fn copy(&self, from: [&str; 2], to: [&str; 2]) -> Result<(), Failure> {
-        let (path, mut token) = ([from[0], "o", from[1], "rewriteTo", "b", to[0], "o", to[1]], String::new());
+        let path = [from[0], "o", from[1], "rewriteTo", "b", to[0], "o", to[1]];
+        let mut token = String::new();
         for _ in 0..MAX_PAGES {
             let progress = self.api(Method::POST, &path, &[("rewriteToken", &token)]).await?.json()?;
             if progress["done"] == true {
@@ -130,14 +132,16 @@ fn attributes(object: &Value) -> Value {
 #[async_trait]
 impl Service for Storage {
     async fn call(&self, call: &Call) -> Result<Response, Failure> {
-        let (bucket, object) = (call.text(BUCKET.name), call.given(OBJECT.name).unwrap_or_default());
+        let bucket = call.text(BUCKET.name);
+        let object = call.given(OBJECT.name).unwrap_or_default();
         let post = |path: &[&str], query: &[(&str, &str)], body: Bytes| {
             let url = cloud::join(&self.0.access.endpoint, path, query)?;
             cloud::request(Method::POST, url, &[("content-type", http::content_type(&body))], body)
         };
         match call.method {
             "create_bucket" => {
-                let (class, location) = (call.given("storage_class"), call.given("location"));
+                let class = call.given("storage_class");
+                let location = call.given("location");
                 let body = json!({"name": bucket, "storageClass": class, "location": location}).to_string();
                 let request = post(&["storage", "v1", "b"], &[("project", call.text("project_id"))], body.into())?;
                 self.0.send(request, ChosenBy::Message).await?;

@@ -103,7 +103,8 @@ impl Client {
     }
 
     async fn connect(&self) -> Result<Connection, Failure> {
-        let (first, mut errors) = (self.preferred.load(Ordering::Relaxed), Vec::new());
+        let first = self.preferred.load(Ordering::Relaxed);
+        let mut errors = Vec::new();
         for index in (first..self.members.len()).chain(0..first) {
             let (host, port) = &self.members[index];
             match timeout(self.timeout, self.log_in(host, *port)).await {
@@ -124,7 +125,8 @@ impl Client {
         };
         let mut stream = stream::connect(host, port, self.tls.as_ref()).await?;
         stream.write_all(PREAMBLE).await.map_err(|error| failed(&error))?;
-        let (mut connection, mut id) = (Connection { stream: BufReader::new(stream), partitions: 1 }, [0; 16]);
+        let mut connection = Connection { stream: BufReader::new(stream), partitions: 1 };
+        let mut id = [0; 16];
         self.random.fill(&mut id);
         let command = Command::authenticate(&self.cluster, self.login.each_ref().map(Option::as_deref), id, &self.name);
         let results = connection.exchange(&[command]).await.map_err(|error| failed(&error))?;

@@ -88,7 +88,8 @@ struct Hazelcast {
 impl Hazelcast {
     fn new(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
-        let (map, mapping) = (values.optional(MAP.name).map(str::to_owned), KeyMapping::read(values)?);
+        let map = values.optional(MAP.name).map(str::to_owned);
+        let mapping = KeyMapping::read(values)?;
         if mapping.is_some() && map.is_none() {
             return Err(Failure::permanent("`key` needs `map_name`"));
         }

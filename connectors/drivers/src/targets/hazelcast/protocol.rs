@@ -86,7 +86,8 @@ pub(super) fn invalid() -> Error {
 /// The hash that assigns a serialized key to a partition: MurmurHash3 with Hazelcast's seed.
 fn partition_hash(key: &[u8]) -> i32 {
     let scramble = |block: u32| block.wrapping_mul(0xcc9e_2d51).rotate_left(15).wrapping_mul(0x1b87_3593);
-    let (content, mut hash) = (&key[8..], 0x0100_0193_u32);
+    let content = &key[8..];
+    let mut hash = 0x0100_0193_u32;
     for block in content.chunks(4) {
         hash ^= scramble(block.iter().rev().fold(0, |word, byte| word << 8 | u32::from(*byte)));
         if block.len() == 4 {
@@ -192,7 +193,8 @@ pub(super) struct Reply {
 
 impl Reply {
     pub(super) async fn read(input: &mut (impl AsyncRead + Unpin)) -> Result<Self> {
-        let (mut frames, mut total) = (Vec::new(), 0);
+        let mut frames = Vec::new();
+        let mut total = 0;
         loop {
             let length = (input.read_u32_le().await? as usize).checked_sub(FRAME_HEADER_BYTES).ok_or_else(invalid)?;
             let flags = input.read_u16_le().await?;
@@ -217,7 +219,8 @@ impl Reply {
         }
         let mut frames = frames.into_iter();
         let first = frames.next().flatten().ok_or_else(invalid)?;
-        let (kind, id) = (i32::from_le_bytes(at(&first, 0)?), u64::from_le_bytes(at(&first, 4)?));
+        let kind = i32::from_le_bytes(at(&first, 0)?);
+        let id = u64::from_le_bytes(at(&first, 4)?);
         Ok(Self { kind, id, first, frames: frames.collect() })
     }
 

@@ -103,7 +103,8 @@ impl Client {
     }
 
     async fn ask_active(&self, method: &Method, path: &Path, query: &[(&str, &str)]) -> Result<(Url, Reply), Failure> {
-        let (first, count) = (self.active.load(Ordering::Relaxed), self.name_nodes.len());
+        let first = self.active.load(Ordering::Relaxed);
+        let count = self.name_nodes.len();
         let segments: Vec<&str> = ["webhdfs", "v1"].into_iter().chain(path.0.iter().map(String::as_str)).collect();
         let query = [query, &[(self.login.0, self.login.1.as_str())]].concat();
         let mut errors = Vec::new();

@@ -127,7 +127,8 @@ impl Hdfs {
 
     /// With `renameoptions`, a failure is an exception with its reason instead of the result `false`.
     async fn rename(&self, from: &Path, to: &Path, overwrites: bool) -> Result<(), Failure> {
-        let (to, options) = (to.to_string(), if overwrites { "OVERWRITE" } else { "NONE" });
+        let to = to.to_string();
+        let options = if overwrites { "OVERWRITE" } else { "NONE" };
         let query = [("op", "RENAME"), ("destination", to.as_str()), ("renameoptions", options)];
         let reply = self.client.call(Method::PUT, from, &query, None).await?;
         // HttpFS ignores the options.

@@ -66,8 +66,9 @@ impl TokenSource {
         if let Some(missing) = ["token_url", "client_id", "client_secret"].iter().find(|name| !values.has(name)) {
             return Err(Failure::permanent(format_args!("`auth_type: oauth2` needs `{missing}`")));
         }
-        let (id, secret, scope) =
-            (values.text("client_id"), values.text("client_secret"), values.list("scopes").join(" "));
+        let id = values.text("client_id");
+        let secret = values.text("client_secret");
+        let scope = values.list("scopes").join(" ");
         let mut credentials = ClientCredentials::new(values.text("token_url"), id, secret, &scope)
             .ok_or_else(|| Failure::permanent("`token_url` is not a valid http:// or https:// URL"))?;
         credentials.parameters.extend(values.map("token_parameters"));

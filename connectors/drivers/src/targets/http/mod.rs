@@ -143,7 +143,8 @@ impl Http {
         http::set_content_type(&mut sent, &data);
         let mut may_renew = !sent.contains_key(AUTHORIZATION);
         loop {
-            let (authorization, mut all) = (self.auth.header(&self.client).await?, sent.clone());
+            let authorization = self.auth.header(&self.client).await?;
+            let mut all = sent.clone();
             if let Some(authorization) = &authorization {
                 all.entry(AUTHORIZATION).or_insert_with(|| authorization.clone());
             }

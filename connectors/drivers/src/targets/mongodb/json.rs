@@ -30,7 +30,10 @@ pub(super) fn parse(json: &[u8]) -> Result<Option<Bson>, Failure> {
 
 /// Rewrites the numbers that the JSON parser could round as extended JSON. The text must be valid JSON.
 fn with_exact_numbers(json: &str) -> Result<Cow<'_, str>, Failure> {
-    let (bytes, mut rewritten, mut copied, mut at) = (json.as_bytes(), String::new(), 0, 0);
+    let bytes = json.as_bytes();
+    let mut rewritten = String::new();
+    let mut copied = 0;
+    let mut at = 0;
     while let Some(first) = bytes.get(at) {
         let start = at;
         at += 1;

@@ -210,7 +210,8 @@ impl Mongodb {
 
     async fn execute_request(&self, request: &Request, session: &mut ClientSession) -> Result<Response, Failure> {
         let (operation, values) = request.operation(KIND.operations, &[])?;
-        let (collection, data) = (&self.collection, &request.data);
+        let collection = &self.collection;
+        let data = &request.data;
         let filter = || match values.optional("filter") {
             Some(filter) => document(filter.as_bytes(), "`filter`"),
             None => Ok(Document::new()),
@@ -247,7 +248,8 @@ impl Mongodb {
                 with_value(ids.into_iter().map(|(_, id)| id).collect::<Vec<_>>().into())
             }),
             "update" | "update_many" => {
-                let (filter, change) = (filter()?, doc! { "$set": document(data, "`data`")? });
+                let filter = filter()?;
+                let change = doc! { "$set": document(data, "`data`")? };
                 let update = match operation {
                     "update" => collection.update_one(filter, change),
                     _ => collection.update_many(filter, change),

@@ -205,10 +205,12 @@ impl Connector {
     where
         F: Future<Output = Result<T, Failure>>,
     {
-        let (mut used, mut unanswered) = (None, None);
+        let mut used = None;
+        let mut unanswered = None;
         let attempt = async {
             let current = self.get().await?;
-            (used, unanswered) = (Some(current.number), current.identity);
+            used = Some(current.number);
+            unanswered = current.identity;
             let result = work(current.connection).await;
             unanswered = None;
             result
@@ -233,7 +235,8 @@ impl Connector {
     where
         F: Future<Output = Result<T, Failure>>,
     {
-        let (was_connected, started_at) = (self.current.lock().is_some(), Instant::now());
+        let was_connected = self.current.lock().is_some();
+        let started_at = Instant::now();
         let failure = match self.run(&work).await {
             Err(failure) if needs_new_connection(&failure) => failure,
             result => return result,
@@ -273,7 +276,8 @@ impl Connector {
             Some(idle) => Current { confirmed_at: Instant::now(), ..idle },
             None => {
                 *count += 1;
-                let (mut connection, mut identity) = (self.connect().await?, None);
+                let mut connection = self.connect().await?;
+                let mut identity = None;
                 if let Connection::Server(server) = &mut connection {
                     let abandoned = self.abandoned.lock().clone();
                     if let Some(abandoned) = abandoned {

@@ -160,7 +160,9 @@ async fn send(mut connection: Connection, command: &Cmd) -> Result<(), Failure> 
 
 /// Returns a value, and its version if it is a hash that has one. Both key types are queried concurrently.
 async fn get(mut connection: Connection, key: &str) -> Result<Response, Failure> {
-    let (hash, plain, mut second) = (Cmd::hmget(key, &["data", "version"]), Cmd::get(key), connection.clone());
+    let hash = Cmd::hmget(key, &["data", "version"]);
+    let plain = Cmd::get(key);
+    let mut second = connection.clone();
     let (hash, plain) = tokio::join!(
         hash.query_async::<(Option<Vec<u8>>, Option<String>)>(&mut connection),
         plain.query_async::<Option<Vec<u8>>>(&mut second)
@@ -266,8 +268,9 @@ impl Target for Redis {
             Ok(writes) => writes,
             Err(failure) => return BatchOutcome::first_failed(failure),
         };
-        let (mut pipeline, mut confirmed, mut keys) =
-            (Pipeline::with_capacity(writes.len()), Vec::new(), BTreeSet::new());
+        let mut pipeline = Pipeline::with_capacity(writes.len());
+        let mut confirmed = Vec::new();
+        let mut keys = BTreeSet::new();
         pipeline.ignore_errors();
         for (key, action) in writes {
             // A redirect within the cluster could reorder two writes of one key.

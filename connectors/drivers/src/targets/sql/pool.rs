@@ -47,7 +47,8 @@ pub(super) struct Lease<'a> {
 impl Pool {
     /// Creates a pool, which connects on the first request.
     pub(super) fn new(database: Box<dyn Database>, values: &Values) -> Self {
-        let (idle, lifetime) = (Arc::default(), values.seconds("connection_max_lifetime_seconds"));
+        let idle = Arc::default();
+        let lifetime = values.seconds("connection_max_lifetime_seconds");
         let mut expiry = JoinSet::new();
         expiry.spawn(close_expired(Arc::clone(&idle), lifetime));
         let permits = Semaphore::new(values.count("max_open_connections"));
@@ -82,7 +83,8 @@ impl Pool {
             }
             tokio::time::sleep(CONNECT_BACKOFF).await;
         };
-        let (address, cause) = (self.database.address(), describe_error(&error));
+        let address = self.database.address();
+        let cause = describe_error(&error);
         Err(Failure::unavailable(format_args!("cannot connect to the database at {address}: {cause}")))
     }
 

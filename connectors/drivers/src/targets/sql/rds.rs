@@ -87,13 +87,16 @@ fn login(values: &Values, scheme: &str, parameters: &str) -> Result<(Values, Pas
     let signer = Signer::new(Credentials::read(values)?, "rds-db", values.text(aws::REGION.name))?;
     let default_port = u16::try_from(values.number("db_port")).unwrap_or_default();
     let (host, port) = stream::address(values.text("end_point"), default_port)?;
-    let (address, user) = (format!("{host}:{port}"), values.text("db_user").to_owned());
+    let address = format!("{host}:{port}");
+    let user = values.text("db_user").to_owned();
     let database = percent_encode(values.text("db_name"));
     let url = format!("{scheme}://{}@{address}/{database}?{parameters}", percent_encode(&user));
     let pairs = [("connection", url.as_str()), (CA.name, values.text(CA.name))];
     let connection = Values::check(&[&[Field::text("connection", ""), CA]], pairs)?;
     let tokens: PasswordSource = Box::new(move || {
-        let (signer, address, user) = (signer.clone(), address.clone(), user.clone());
+        let signer = signer.clone();
+        let address = address.clone();
+        let user = user.clone();
         async move {
             let token = signer.token(&address, &[("Action", "connect"), ("DBUser", &user)]).await;
             token.map_err(|failure| std::io::Error::other(failure).into())

@@ -24,7 +24,9 @@ pub(super) async fn run(
     progress: &mut Progress,
 ) -> Result<Output, ScriptError> {
     let is_resumable = statements.len() > 1 && statements.iter().all(|statement| is_independent(statement.sql, quotes));
-    let (mut output, mut is_in_transaction, mut has_taken_effect) = (Output::default(), false, false);
+    let mut output = Output::default();
+    let mut is_in_transaction = false;
+    let mut has_taken_effect = false;
     for (index, statement) in statements.iter().enumerate().skip(progress.steps) {
         if let Err(error) = session.run(statement, &mut output).await {
             return Err(ScriptError { error: error.at(index, statements.len()), is_final: has_taken_effect });

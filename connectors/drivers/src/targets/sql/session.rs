@@ -94,7 +94,8 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(connection: Box<dyn Connection>, timeout: Duration) -> Self {
-        let (now, descriptions) = (Instant::now(), BTreeMap::new());
+        let now = Instant::now();
+        let descriptions = BTreeMap::new();
         Self {
             connection,
             opened_at: now,
@@ -117,7 +118,8 @@ impl Session {
 
     pub(super) async fn clear_descriptions(&mut self) -> Result<(), StatementError> {
         self.descriptions.clear();
-        (self.schema, self.described_at) = (None, None);
+        self.schema = None;
+        self.described_at = None;
         Ok(within(self.timeout, self.connection.clear_statements()).await?)
     }
 

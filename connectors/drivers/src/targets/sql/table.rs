@@ -143,7 +143,9 @@ impl Table {
         let conflicts_only_on_key = self.check_key(schema, &key)?;
         // Without a rollback, the retry of a failed statement would repeat the rows before the bad one.
         let max_rows = if schema.is_transactional { rows.len() } else { 1 };
-        let (mut present, mut values, mut seen_keys) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut present = Vec::new();
+        let mut values = Vec::new();
+        let mut seen_keys = BTreeSet::new();
         for row in rows.iter().take(max_rows) {
             let cells = self.cells(all, row);
             let row_key = match self.key_of(all, &key, &cells) {
@@ -184,7 +186,8 @@ impl Table {
                 Some(index) => drop(cells.entry(index).or_insert(value)),
                 None if self.has_logged_ignored_field.swap(true, Ordering::Relaxed) => {}
                 None => {
-                    let (binding, table) = (&*self.binding, &self.name);
+                    let binding = &*self.binding;
+                    let table = &self.name;
                     tracing::warn!(binding, table, field = name, "fields that have no column are ignored");
                 }
             }

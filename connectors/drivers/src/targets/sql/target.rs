@@ -52,7 +52,8 @@ impl Sql {
         operations: &'static [Operation],
         database: Box<dyn Database>,
     ) -> Result<Box<dyn Target>, Failure> {
-        let (values, quotes) = (&settings.values, database.quotes());
+        let values = &settings.values;
+        let quotes = database.quotes();
         let configured: Vec<ConfiguredStatement> = statements(values.text("statement"), quotes)
             .into_iter()
             .map(|sql| {
@@ -179,7 +180,8 @@ impl Sql {
         data: &'a [u8],
         parameters: Option<&str>,
     ) -> Result<Vec<Statement<'a>>, Failure> {
-        let (quotes, returns_rows) = (self.pool.database.quotes(), operation == "query");
+        let quotes = self.pool.database.quotes();
+        let returns_rows = operation == "query";
         let text = std::str::from_utf8(data).map_err(|_| Failure::permanent("the statement is not valid UTF-8"))?;
         let texts = if returns_rows {
             Some(text.trim().trim_end_matches(';')).filter(|text| !text.is_empty()).into_iter().collect()
@@ -213,7 +215,8 @@ impl Sql {
             Ok(lease) => lease,
             Err(failure) => return BatchOutcome::failed(failure),
         };
-        let (mut written, mut rejection) = (0, None);
+        let mut written = 0;
+        let mut rejection = None;
         let mut result = lease.session.expire_schema_for(|schema| Table::unknown_fields(schema, rows)).await;
         let started_at = tokio::time::Instant::now();
         // Rows that do not fit in the time of one statement wait for the next batch.

@@ -84,7 +84,8 @@ fn line(text: &str) -> usize {
 }
 
 fn comment(text: &str, nests: bool) -> usize {
-    let (mut at, mut depth) = (2, 1);
+    let mut at = 2;
+    let mut depth = 1;
     while depth > 0 {
         let Some(next) = text.as_bytes()[at..].windows(2).position(|two| two == b"*/" || (nests && two == b"/*"))
         else {
@@ -98,7 +99,9 @@ fn comment(text: &str, nests: bool) -> usize {
 
 /// Splits SQL into trimmed, non-empty statements.
 pub(super) fn statements(text: &str, quotes: Quotes) -> Vec<&str> {
-    let (mut found, mut from, mut at) = (Vec::new(), 0, 0);
+    let mut found = Vec::new();
+    let mut from = 0;
+    let mut at = 0;
     while at < text.len() {
         let end = quotes.end(text, at);
         if end > at {
@@ -131,10 +134,12 @@ fn starts_block(statement: &str) -> bool {
 
 /// Returns a statement's keywords and unquoted names, and the dialect's symbols, such as the `@` before a variable.
 pub(in crate::targets) fn words(statement: &str, quotes: Quotes) -> impl Iterator<Item = &str> {
-    let (bytes, mut at) = (statement.as_bytes(), 0);
+    let bytes = statement.as_bytes();
+    let mut at = 0;
     std::iter::from_fn(move || {
         while at < bytes.len() {
-            let (start, end) = (at, quotes.end(statement, at));
+            let start = at;
+            let end = quotes.end(statement, at);
             if end > at {
                 at = end;
             } else if is_word(bytes[at]) {
@@ -214,7 +219,10 @@ impl Placeholders {
     /// Finds a statement's placeholders: a colon followed by a name, outside literals and comments. `::` is not a
     /// placeholder.
     pub(in crate::targets) fn parse(statement: &str, quotes: Quotes) -> Self {
-        let (mut between, mut names, mut from, mut at) = (Vec::new(), Vec::new(), 0, 0);
+        let mut between = Vec::new();
+        let mut names = Vec::new();
+        let mut from = 0;
+        let mut at = 0;
         let bytes = statement.as_bytes();
         while at < bytes.len() {
             let end = quotes.end(statement, at);

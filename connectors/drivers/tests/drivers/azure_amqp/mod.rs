@@ -36,11 +36,13 @@ async fn passes_the_suites(
     source: &'static SourceKind,
     properties: fn(u16) -> Properties,
 ) {
-    let (first, second) = (Namespace::start(1).await, Namespace::start(1).await);
+    let first = Namespace::start(1).await;
+    let second = Namespace::start(1).await;
     let too_large = request(&[], &vec![b'x'; MAX_MESSAGE_BYTES]);
     let subject = subject(target, first.port, properties, |bytes| request(&[], bytes), too_large);
     let subject = Subject { bad_credentials: Some(|port| entity(port, "canary", "wrong-password")), ..subject };
-    let (rejected, templates) = (Rejected::Body(MAX_MESSAGE_BYTES), &[Templated::other("partition_key")]);
+    let rejected = Rejected::Body(MAX_MESSAGE_BYTES);
+    let templates = &[Templated::other("partition_key")];
     let route = Route { target, source, server: second.port, to: properties, from: properties, rejected, templates };
     let proxy = FaultProxy::to(second.port).await;
     tokio::join!(Box::pin(compliance::all(&subject)), Box::pin(binding::all(&route, &proxy)));
@@ -87,7 +89,8 @@ async fn locks_and_tokens_outlast_an_outage_of_the_target() {
 #[ignore = "waits through outages: tests/services"]
 async fn service_bus_handles_idle_links_throttling_and_large_batches() {
     let namespace = Namespace::start(1).await;
-    let (target, source) = (&servicebus::KIND, &sources::servicebus::KIND);
+    let target = &servicebus::KIND;
+    let source = &sources::servicebus::KIND;
     let properties = queue(namespace.port);
     let broker = Broker { target, target_properties: properties.clone(), source, source_properties: properties };
     brokers::without_a_crash(&broker).await;
@@ -120,7 +123,8 @@ async fn service_bus_handles_idle_links_throttling_and_large_batches() {
 #[tokio::test]
 #[ignore = "waits through outages: tests/services"]
 async fn event_hub_offsets_survive_restarts() {
-    let (namespace, local) = (Namespace::start(2).await, Queues::default());
+    let namespace = Namespace::start(2).await;
+    let local = Queues::default();
     let properties = extended(hub(namespace.port), &[("receive_type", "latest_offset")]);
     let open = async || {
         let local = Arc::new(local.clone());
@@ -164,7 +168,8 @@ async fn event_hub_offsets_survive_restarts() {
     source.stop().await;
     {
         let mut state = namespace.state();
-        (state.partitions, state.created_at) = (vec![Vec::new()], 1);
+        state.partitions = vec![Vec::new()];
+        state.created_at = 1;
     }
     send("new").await;
     let mut source = open().await;

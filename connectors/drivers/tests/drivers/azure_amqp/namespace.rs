@@ -62,7 +62,8 @@ impl Namespace {
         tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
                 shared.state().connections += 1;
-                let (namespace, id) = (shared.clone(), shared.state().connections);
+                let namespace = shared.clone();
+                let id = shared.state().connections;
                 tokio::spawn(async move {
                     namespace.serve(socket, Peer { id, ..Peer::default() }).await.ok();
                     let mut state = namespace.state();
@@ -216,7 +217,8 @@ impl Peer {
     }
 
     fn attach(&mut self, state: &State, channel: u16, attach: Attach) {
-        let (is_receiver, handle) = (attach.role == Role::Receiver, attach.handle.0);
+        let is_receiver = attach.role == Role::Receiver;
+        let handle = attach.handle.0;
         let address = match (is_receiver, attach.target.as_deref()) {
             (false, Some(TargetArchetype::Target(target))) => target.address.clone(),
             _ => attach.source.as_ref().unwrap().address.clone(),
@@ -255,7 +257,8 @@ impl Peer {
         let more = transfer.more;
         link.partial.get_or_insert((transfer, Vec::new())).1.extend(payload);
         let Some((first, bytes)) = link.partial.take_if(|_| !more) else { return };
-        let (message, address) = (decode(&bytes), link.address.clone());
+        let message = decode(&bytes);
+        let address = link.address.clone();
         let mut outcome = DeliveryState::Accepted(Accepted {});
         if address.ends_with("$cbs") || address.ends_with("$management") {
             let response = self.manage(state, &address, &message);
@@ -268,7 +271,9 @@ impl Peer {
         } else {
             state.store(&address, &message, message.clone());
         }
-        let (role, first, state) = (Role::Receiver, first.delivery_id.unwrap(), Some(outcome));
+        let role = Role::Receiver;
+        let first = first.delivery_id.unwrap();
+        let state = Some(outcome);
         self.send(channel, &Disposition { role, first, last: None, settled: true, state, batchable: false });
     }
 
@@ -317,7 +322,8 @@ impl Peer {
 
     /// Sends a message on a channel's link, and returns its delivery id.
     fn send_message(&mut self, channel: u16, tag: Vec<u8>, settled: bool, message: &AmqpMessage) -> u32 {
-        let (link, id) = (self.links.get_mut(&(channel, true)).unwrap(), self.delivery_ids[&channel]);
+        let link = self.links.get_mut(&(channel, true)).unwrap();
+        let id = self.delivery_ids[&channel];
         link.sent += 1;
         self.delivery_ids.insert(channel, id + 1);
         let bytes = serde_amqp::to_vec(&Serializable(message)).unwrap();
@@ -368,7 +374,8 @@ impl Peer {
         let is_free = |queued: &Queued| link.address == "canary" && queued.lock.is_none_or(|(_, end)| end <= now());
         let (sequence, queued) = state.queue.iter_mut().find(|(_, queued)| is_free(queued))?;
         let end = now() + LOCK_MILLISECONDS;
-        (queued.lock, queued.deliveries) = (Some((self.id, end)), queued.deliveries + 1);
+        queued.lock = Some((self.id, end));
+        queued.deliveries += 1;
         annotate(&mut queued.message, "x-opt-locked-until", Timestamp::from(end).into());
         // The first three fields of a GUID are little-endian.
         let tag = [&sequence.to_le_bytes()[..], &[2, 1, 4, 3], &[5; 8]].concat();

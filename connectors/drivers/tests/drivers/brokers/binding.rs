@@ -131,7 +131,8 @@ async fn message_text_never_becomes_syntax(route: &Route<'_>, templated: &Templa
     let properties = extended((route.to)(route.server), &[(property, template)]);
     let binding = RunningBinding::start(route.target, &properties, &messages).await;
     binding.drained().await;
-    let (dead_letters, last) = (binding.dead_letters(), &messages[messages.len() - 1]);
+    let dead_letters = binding.dead_letters();
+    let last = &messages[messages.len() - 1];
     assert!(!dead_letters.contains(last), "{property}: the harmless message failed");
     let arrives = |body: &&String| if selects_destination { *body == last } else { !dead_letters.contains(body) };
     let expected: Vec<String> = messages.iter().filter(arrives).cloned().collect();
@@ -150,7 +151,8 @@ async fn hostile_tags_do_not_stop_the_binding(route: &Route<'_>, source: &mut Ru
         }
     }
     binding.drained().await;
-    let (dead_letters, last) = (binding.dead_letters(), messages[messages.len() - 1].clone());
+    let dead_letters = binding.dead_letters();
+    let last = messages[messages.len() - 1].clone();
     messages.retain(|body| !dead_letters.contains(body));
     assert_eq!(deduplicated(source.receive_until(&last).await), messages);
     binding.stop().await;

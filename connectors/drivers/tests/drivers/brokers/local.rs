@@ -88,7 +88,8 @@ struct Consumer {
 #[async_trait]
 impl StoredConsumer for Consumer {
     async fn receive(&self, max_messages: usize, _: Duration) -> Result<Vec<Delivery>, Failure> {
-        let (messages, mut held) = (self.queues.0.lock().unwrap(), self.held.lock().unwrap());
+        let messages = self.queues.0.lock().unwrap();
+        let mut held = self.held.lock().unwrap();
         let new = messages.values().filter(|message| message.channel == self.channel && held.insert(message.sequence));
         Ok(new.take(max_messages).map(|message| Delivery { message: message.clone(), ..Delivery::default() }).collect())
     }

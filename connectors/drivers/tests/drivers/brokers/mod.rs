@@ -55,12 +55,15 @@ impl RunningSource {
 
     /// Opens a source with adjusted settings.
     pub async fn with(kind: &'static SourceKind, properties: &Properties, adjust: impl FnOnce(&mut Settings)) -> Self {
-        let (binding, values, on_error) = ("test".into(), values(kind, properties), OnError::default());
+        let binding = "test".into();
+        let values = values(kind, properties);
+        let on_error = OnError::default();
         let mut settings = Settings { binding, values, on_error, local_broker: None, siblings: Default::default() };
         adjust(&mut settings);
         let mut source = retry_while_unavailable(async || (kind.open)(settings.clone()).await).await;
         let (sender, items) = mpsc::unbounded_channel();
-        let (accepts, stop) = (Arc::new(AtomicBool::new(true)), CancellationToken::new());
+        let accepts = Arc::new(AtomicBool::new(true));
+        let stop = CancellationToken::new();
         let was_rejected = AtomicBool::new(false);
         let (is_holding, holding) = watch::channel(false);
         let sink = Sink::new({

@@ -73,7 +73,8 @@ pub fn request(metadata: &[(&str, &str)], data: &[u8]) -> Request {
 /// Builds a request from a plain message.
 pub fn message(id: &str, body: &[u8]) -> Request {
     let tags = [("region".to_owned(), "eu".to_owned())].into();
-    let (channel, body) = ("orders".to_owned(), body.to_vec().into());
+    let channel = "orders".to_owned();
+    let body = body.to_vec().into();
     Request::raw(Message { id: id.to_owned(), channel, sequence: 7, body, tags, ..Message::default() })
 }
 

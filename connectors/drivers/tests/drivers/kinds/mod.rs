@@ -3,36 +3,32 @@
 use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, Item, Message, OnError, Request, Response, Settings, Sink, Source, Target, Values};
+use kubemq_connectors::{
+    Failure, Item, KindInfo, Message, OnError, Request, Response, Settings, Sink, Source, Target, Values,
+};
 use kubemq_drivers::REGISTRY;
 use tokio::sync::Notify;
 
 /// Connects a target of this kind.
 pub(crate) async fn target(kind: &str, settings: &[(&str, &str)]) -> Result<Box<dyn Target>, Failure> {
     let kind = REGISTRY.targets.built.iter().find(|known| known.about.name == kind).expect("the kind exists");
-    let values = Values::check(&[kind.about.fields], settings.iter().copied())?;
-    (kind.connect)(Settings {
-        binding: "test".into(),
-        values,
-        on_error: OnError::default(),
-        local_broker: None,
-        siblings: Default::default(),
-    })
-    .await
+    (kind.connect)(standalone(&kind.about, settings)?).await
 }
 
 /// Opens a source of this kind.
 pub(crate) async fn source(kind: &str, settings: &[(&str, &str)]) -> Result<Box<dyn Source>, Failure> {
     let kind = REGISTRY.sources.built.iter().find(|known| known.about.name == kind).expect("the kind exists");
-    let values = Values::check(&[kind.about.fields], settings.iter().copied())?;
-    (kind.open)(Settings {
+    (kind.open)(standalone(&kind.about, settings)?).await
+}
+
+fn standalone(about: &KindInfo, settings: &[(&str, &str)]) -> Result<Settings, Failure> {
+    Ok(Settings {
         binding: "test".into(),
-        values,
+        values: Values::check(&[about.fields], settings.iter().copied())?,
         on_error: OnError::default(),
         local_broker: None,
         siblings: Default::default(),
     })
-    .await
 }
 
 /// A request whose sender waits for the response.

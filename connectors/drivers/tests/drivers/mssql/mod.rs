@@ -84,7 +84,8 @@ async fn statement_gets_typed_parameters_and_a_missing_table_is_an_outage() {
     let failure = with("INSERT INTO missing VALUES (:body)").await.execute(message("m", body)).await.unwrap_err();
     assert_eq!(failure.class(), FailureClass::Unavailable, "{failure}");
 
-    let (procedure, logins) = (with("EXEC note :body").await, server.state.lock().logins.len());
+    let procedure = with("EXEC note :body").await;
+    let logins = server.state.lock().logins.len();
     for _ in 0..3 {
         procedure.execute(message("m", body)).await.unwrap();
     }
@@ -101,11 +102,10 @@ async fn deadlock_is_retried_and_the_isolation_level_ends_with_its_transaction()
         "UPDATE contended",
     )
     .await;
-    let (begin, reset) = (
-        "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; BEGIN TRANSACTION",
-        "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
-    );
-    let (update, rollback) = ("UPDATE contended", "IF @@TRANCOUNT > 0 ROLLBACK");
+    let begin = "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; BEGIN TRANSACTION";
+    let reset = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED";
+    let update = "UPDATE contended";
+    let rollback = "IF @@TRANCOUNT > 0 ROLLBACK";
     assert_eq!(server.take_log(), [begin, update, rollback, reset, rollback, begin, update, "COMMIT", reset]);
 }
 
@@ -126,7 +126,8 @@ async fn timeout_cancels_and_only_an_outage_costs_the_connection() {
 
 #[tokio::test]
 async fn connection_is_encrypted_and_follows_a_redirect() {
-    let (gateway, node) = (StandIn::start(), StandIn::start());
+    let gateway = StandIn::start();
+    let node = StandIn::start();
     gateway.state.lock().redirect = Some(node.port);
     connected(&AZURE_SQL, &with_options(gateway.port, "")).await;
     assert_eq!(node.state.lock().logins.pop(), Some(("localhost\\node7".to_owned(), true)));

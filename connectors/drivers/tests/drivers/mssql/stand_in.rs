@@ -39,8 +39,10 @@ pub struct StandIn {
 
 impl StandIn {
     pub fn start() -> Self {
-        let (listener, folder) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
-        let (port, certificates) = (listener.local_addr().unwrap().port(), Certificates::new(folder.path()));
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let certificates = Certificates::new(folder.path());
         let chain = vec![CertificateDer::from_pem_file(&certificates.certificate).unwrap()];
         let tls = ServerConfig::builder_with_provider(Arc::new(kubemq_listener::tls::crypto_provider()));
         let tls = tls.with_protocol_versions(&[&rustls::version::TLS12]).unwrap().with_no_client_auth();
@@ -50,7 +52,8 @@ impl StandIn {
         let shared = Arc::clone(&state);
         std::thread::spawn(move || {
             for socket in listener.incoming().flatten() {
-                let (tls, state) = (Arc::clone(&tls), Arc::clone(&shared));
+                let tls = Arc::clone(&tls);
+                let state = Arc::clone(&shared);
                 std::thread::spawn(move || serve(socket, tls, &state));
             }
         });
@@ -95,7 +98,8 @@ fn text(cell: &Cell) -> &str {
 }
 
 fn describe(sql: &str, parameters: &[Cell]) -> Option<Tokens> {
-    let (tokens, subject) = (Tokens::default(), parameters.first().map_or("", text));
+    let tokens = Tokens::default();
+    let subject = parameters.first().map_or("", text);
     let column = |name: &str, type_name: &str| vec![name.into(), type_name.into(), Cell::Bit(name == "serial")];
     let tokens = if sql.contains("sp_describe") && subject.contains("missing") {
         return Some(tokens.error(208, 16));

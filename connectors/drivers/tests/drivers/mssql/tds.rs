@@ -38,7 +38,8 @@ impl From<&str> for Cell {
 }
 
 pub fn read(input: &mut dyn Transport) -> Result<(u8, Vec<u8>)> {
-    let (mut header, mut message) = ([0; 8], Vec::new());
+    let mut header = [0; 8];
+    let mut message = Vec::new();
     while header[1] & 1 == 0 {
         input.read_exact(&mut header)?;
         let start = message.len();
@@ -49,7 +50,8 @@ pub fn read(input: &mut dyn Transport) -> Result<(u8, Vec<u8>)> {
 }
 
 pub fn write(output: &mut dyn Transport, kind: u8, message: &[u8]) -> Result<()> {
-    let (packets, mut bytes) = (message.chunks(4088), Vec::new());
+    let packets = message.chunks(4088);
+    let mut bytes = Vec::new();
     let last = packets.len() - 1;
     for (index, packet) in packets.enumerate() {
         bytes.put_slice(&[kind, u8::from(index == last)]);
@@ -75,7 +77,8 @@ pub fn accept(mut socket: TcpStream, tls: Arc<ServerConfig>) -> Result<(Box<dyn 
     let mut session = ServerConnection::new(tls).unwrap();
     while session.is_handshaking() {
         let (_, records) = read(&mut socket)?;
-        let (mut records, mut response) = (&records[..], Vec::new());
+        let mut records = &records[..];
+        let mut response = Vec::new();
         while !records.is_empty() {
             session.read_tls(&mut records)?;
             session.process_new_packets().map_err(std::io::Error::other)?;
@@ -133,7 +136,8 @@ fn parameter(rest: &mut &[u8]) -> Cell {
         0xa5 | 0xe7 => {}
         other => panic!("unexpected type {other:#x}"),
     }
-    let (is_chunked, mut bytes) = (rest.get_u16_le() == 0xffff, Vec::new());
+    let is_chunked = rest.get_u16_le() == 0xffff;
+    let mut bytes = Vec::new();
     rest.advance(if kind == 0xe7 { 5 } else { 0 } + if is_chunked { 8 } else { 0 });
     loop {
         let length = if is_chunked { rest.get_u32_le() as usize } else { rest.get_u16_le().into() };

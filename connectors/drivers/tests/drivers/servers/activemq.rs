@@ -24,10 +24,14 @@ impl ActiveMq {
 
     /// Starts a server.
     pub async fn start() -> Self {
-        let (folder, port, tls_port, home) = (folder(), free_port(), free_port(), installed("activemq"));
+        let folder = folder();
+        let port = free_port();
+        let tls_port = free_port();
+        let home = installed("activemq");
         let certificates = Certificates::new(folder.path());
         let data = folder.path().to_owned();
-        let (key_store, trust_store) = (data.join("own.p12"), data.join("trusted.p12"));
+        let key_store = data.join("own.p12");
+        let trust_store = data.join("trusted.p12");
         run(Command::new("openssl")
             .args(["pkcs12", "-export", "-passout", "pass:secret", "-in"])
             .arg(&certificates.certificate)

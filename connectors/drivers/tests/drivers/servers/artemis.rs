@@ -24,8 +24,12 @@ impl Artemis {
 
     /// Starts a server.
     pub async fn start() -> Self {
-        let (folder, port, tls_port, home) = (folder(), free_port(), free_port(), installed("artemis"));
-        let (certificates, data) = (Certificates::new(folder.path()), folder.path().to_owned());
+        let folder = folder();
+        let port = free_port();
+        let tls_port = free_port();
+        let home = installed("artemis");
+        let certificates = Certificates::new(folder.path());
+        let data = folder.path().to_owned();
         run(Command::new("openssl")
             .args(["pkcs12", "-export", "-passout", "pass:secret", "-out", "own.p12", "-in"])
             .arg(&certificates.certificate)

@@ -17,12 +17,16 @@ pub struct Cassandra {
 impl Cassandra {
     /// Starts a server.
     pub async fn start() -> Self {
-        let (folder, port, home) = (folder(), free_port(), installed("cassandra"));
-        let (data, certificates) = (folder.path().to_owned(), Certificates::new(folder.path()));
+        let folder = folder();
+        let port = free_port();
+        let home = installed("cassandra");
+        let data = folder.path().to_owned();
+        let certificates = Certificates::new(folder.path());
         let pem = [&certificates.key, &certificates.certificate]
             .map(|path| std::fs::read_to_string(path).expect("it exists"));
         std::fs::write(data.join("node.pem"), pem.concat()).expect("the folder is writable");
-        let (path, gossip) = (data.display(), free_port());
+        let path = data.display();
+        let gossip = free_port();
         let settings = format!(
             "{}storage_port: {gossip}\nnative_transport_port: {port}\n\
              seed_provider: [{{class_name: org.apache.cassandra.locator.SimpleSeedProvider, \

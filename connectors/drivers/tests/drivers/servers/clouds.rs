@@ -26,8 +26,11 @@ impl Emulator {
 
     /// `arguments` are separated by spaces, and have `PORT` for the port.
     async fn start(server: &str, program: &str, arguments: &str) -> Self {
-        let (folder, port, program) = (folder(), free_port(), installed(server).join(program));
-        let (arguments, home) = (arguments.replace("PORT", &port.to_string()), Path::to_owned(folder.path()));
+        let folder = folder();
+        let port = free_port();
+        let program = installed(server).join(program);
+        let arguments = arguments.replace("PORT", &port.to_string());
+        let home = Path::to_owned(folder.path());
         let process = Process::start(folder.path(), port, move || {
             let mut command = Command::new(&program);
             command.current_dir(&home).args(arguments.split(' ')).env("AWS_EC2_METADATA_DISABLED", "true");
@@ -68,7 +71,8 @@ impl Emulator {
 
     /// Starts a Consul server that requires a token, and accepts values of 2 MB.
     pub async fn consul() -> Self {
-        let (lan, server) = (free_port(), free_port());
+        let lan = free_port();
+        let server = free_port();
         let arguments = format!(
             "agent -dev -bind 127.0.0.1 -client 127.0.0.1 -http-port PORT -dns-port -1 -grpc-port -1 -serf-wan-port -1 \
              -serf-lan-port {lan} -server-port {server} -hcl disable_update_check=true \

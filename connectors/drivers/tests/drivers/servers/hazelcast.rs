@@ -14,8 +14,10 @@ pub struct Hazelcast {
 impl Hazelcast {
     /// Starts a server.
     pub async fn start() -> Self {
-        let (folder, port) = (folder(), free_port());
-        let (data, file) = (folder.path().to_owned(), folder.path().join("hazelcast.yaml"));
+        let folder = folder();
+        let port = free_port();
+        let data = folder.path().to_owned();
+        let file = folder.path().join("hazelcast.yaml");
         // By default it listens on every address, looks for other members and reports to its vendor.
         let settings = format!(
             "hazelcast:\n  \

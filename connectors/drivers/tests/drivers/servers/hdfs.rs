@@ -18,8 +18,11 @@ pub struct Hdfs {
 impl Hdfs {
     /// Starts the servers. Writes fail until the DataNode has registered.
     pub async fn start() -> Self {
-        let (folders, http_port, data_port) = ([folder(), folder()], free_port(), free_port());
-        let (data, address) = (folders[0].path().to_owned(), |port: u16| format!("127.0.0.1:{port}"));
+        let folders = [folder(), folder()];
+        let http_port = free_port();
+        let data_port = free_port();
+        let data = folders[0].path().to_owned();
+        let address = |port: u16| format!("127.0.0.1:{port}");
         let settings = [
             ("fs.defaultFS", format!("hdfs://{}", address(free_port()))),
             ("hadoop.tmp.dir", data.display().to_string()),

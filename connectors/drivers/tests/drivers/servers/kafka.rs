@@ -45,14 +45,19 @@ impl Kafka {
 
     async fn with(proxy_port: u16, is_like_msk: bool) -> Self {
         let proxied_port = free_port();
-        let (folder, home, port) = (folder(), installed("kafka"), free_port());
-        let (control_port, sasl_port, tls_port) = (free_port(), free_port(), free_port());
+        let folder = folder();
+        let home = installed("kafka");
+        let port = free_port();
+        let control_port = free_port();
+        let sasl_port = free_port();
+        let tls_port = free_port();
         let certificates = Certificates::new(folder.path());
         let read = |path| std::fs::read_to_string(path).expect("the file was just written");
         let pair = read(&certificates.key) + &read(&certificates.certificate);
         std::fs::write(folder.path().join("pair.pem"), pair).expect("the folder is writable");
         let module = "org.apache.kafka.common.security";
-        let (data, password) = (folder.path().display(), Self::PASSWORD);
+        let data = folder.path().display();
+        let password = Self::PASSWORD;
         let mut config = format!(
             "process.roles=broker,controller\n\
              node.id=1\n\

@@ -48,7 +48,8 @@ impl FaultProxy {
                 let State { server, accepted: number, .. } = *states.borrow();
                 states.send_modify(|state| state.accepted += 1);
                 let Ok(server) = TcpStream::connect(("127.0.0.1", server)).await else { continue };
-                let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
+                let (from_client, to_client) = client.into_split();
+                let (from_server, to_server) = server.into_split();
                 tokio::spawn(forward(from_client, to_server, states.subscribe(), number, false));
                 tokio::spawn(forward(from_server, to_client, states.subscribe(), number, true));
             }

@@ -26,7 +26,8 @@ impl Memcached {
     }
 
     async fn with(is_encrypted: bool) -> Self {
-        let (folder, port) = (folder(), free_port());
+        let folder = folder();
+        let port = free_port();
         let certificates = Certificates::new(folder.path());
         let pairs = [
             ("ssl_chain_cert", &certificates.certificate),

@@ -19,9 +19,12 @@ pub struct Mongodb {
 impl Mongodb {
     /// Starts a server.
     pub async fn start() -> Self {
-        let (folder, port, tls_port) = (folder(), free_port(), free_port());
+        let folder = folder();
+        let port = free_port();
+        let tls_port = free_port();
         let certificates = Certificates::new(folder.path());
-        let (certificate, key) = (certificates.certificate.clone(), certificates.key.clone());
+        let certificate = certificates.certificate.clone();
+        let key = certificates.key.clone();
         let data = folder.path().to_owned();
         let process = Process::start(folder.path(), port, move || {
             let mut command = unprivileged(&installed("mongodb").join("mongodb"));
@@ -37,7 +40,8 @@ impl Mongodb {
 
 /// Starts MongoDB itself, without authentication, for what FerretDB lacks.
 pub async fn start_mongod() -> (Process, TempDir) {
-    let (folder, port) = (folder(), free_port());
+    let folder = folder();
+    let port = free_port();
     let data = folder.path().to_owned();
     let process = Process::start(folder.path(), port, move || {
         let mut command = unprivileged(&installed("mongod").join("bin/mongod"));

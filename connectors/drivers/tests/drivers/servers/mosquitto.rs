@@ -22,7 +22,9 @@ impl Mosquitto {
 
     /// Starts a server.
     pub async fn start() -> Self {
-        let (folder, port, tls_port) = (folder(), free_port(), free_port());
+        let folder = folder();
+        let port = free_port();
+        let tls_port = free_port();
         let certificates = Certificates::new(folder.path());
         let passwords = folder.path().join("passwords");
         run(debian("mosquitto", "usr/bin/mosquitto_passwd")

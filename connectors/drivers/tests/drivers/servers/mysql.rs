@@ -20,9 +20,12 @@ impl Mysql {
 
     /// Starts a server with a database named `store`.
     pub async fn start() -> Self {
-        let (folder, port, home) = (folder(), free_port(), installed("mariadb").join("usr"));
+        let folder = folder();
+        let port = free_port();
+        let home = installed("mariadb").join("usr");
         let certificates = Certificates::new(folder.path());
-        let (data, socket) = (folder.path().join("data"), folder.path().join("socket"));
+        let data = folder.path().join("data");
+        let socket = folder.path().join("socket");
         let common = vec![
             "--no-defaults".to_owned(),
             format!("--basedir={}", home.display()),
@@ -42,7 +45,8 @@ impl Mysql {
              create user if not exists tester@'%' identified by '{password}';\ngrant all on *.* to tester@'%';\n"
         );
         std::fs::write(&init_file, sql).expect("the folder is writable");
-        let (certificate, key) = (certificates.certificate.clone(), certificates.key.clone());
+        let certificate = certificates.certificate.clone();
+        let key = certificates.key.clone();
         let ca = certificates.ca_file.clone();
         let process = Process::start(folder.path(), port, move || {
             let mut command = debian("mariadb", "usr/sbin/mariadbd");

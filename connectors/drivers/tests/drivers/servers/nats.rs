@@ -35,7 +35,8 @@ impl Nats {
 
     /// The user `restricted` may use only the subjects under `orders`, and receive responses.
     async fn with(more: &str) -> Self {
-        let (folder, port) = (folder(), free_port());
+        let folder = folder();
+        let port = free_port();
         let certificates = Certificates::new(folder.path());
         let password = Self::PASSWORD;
         let config = format!(

@@ -14,12 +14,14 @@ pub struct Nginx {
 impl Nginx {
     /// Starts a server. `http` returns the contents of the `http` block, given the port to listen on.
     pub async fn start(http: impl FnOnce(u16) -> String) -> Self {
-        let (folder, port) = (folder(), free_port());
+        let folder = folder();
+        let port = free_port();
         let kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
         let temporary = kinds.map(|kind| format!("{kind}_temp_path {kind};")).concat();
         // Without a master process, no worker outlives a kill.
         let main = "daemon off; master_process off; pid nginx.pid; events {}";
-        let (prefix, file) = (folder.path().to_owned(), folder.path().join("nginx.conf"));
+        let prefix = folder.path().to_owned();
+        let file = folder.path().join("nginx.conf");
         std::fs::write(&file, format!("{main} http {{ access_log off; {temporary} {} }}", http(port)))
             .expect("the configuration can be written");
         let process = Process::start(folder.path(), port, move || {

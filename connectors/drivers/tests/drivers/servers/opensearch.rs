@@ -14,7 +14,9 @@ pub struct OpenSearch {
 impl OpenSearch {
     /// Starts a server.
     pub async fn start() -> Self {
-        let (folder, port, home) = (folder(), free_port(), installed("opensearch"));
+        let folder = folder();
+        let port = free_port();
+        let home = installed("opensearch");
         let data = folder.path().to_owned();
         let process = Process::start(folder.path(), port, move || {
             let mut command = unprivileged("java".as_ref());

@@ -15,8 +15,10 @@ pub struct PgBouncer {
 impl PgBouncer {
     /// Starts a pooler in front of a server, with further lines of settings.
     pub async fn start(server: &Postgres, settings: &str) -> Self {
-        let (folder, port) = (folder(), free_port());
-        let (users, file) = (folder.path().join("users"), folder.path().join("pgbouncer.ini"));
+        let folder = folder();
+        let port = free_port();
+        let users = folder.path().join("users");
+        let file = folder.path().join("pgbouncer.ini");
         std::fs::write(&users, format!("\"postgres\" \"{}\"\n", Postgres::PASSWORD)).expect("the folder is writable");
         let text = format!(
             "[databases]\npostgres = host=127.0.0.1 port={}\n\

@@ -22,15 +22,18 @@ impl Postgres {
 
     /// Starts a server. With fsync, committed data also survives a crash of the machine, but the server is slower.
     pub async fn start(with_fsync: bool) -> Self {
-        let (folder, port) = (folder(), free_port());
+        let folder = folder();
+        let port = free_port();
         let certificates = Certificates::new(folder.path());
-        let (data, password) = (folder.path().join("data"), folder.path().join("password"));
+        let data = folder.path().join("data");
+        let password = folder.path().join("password");
         std::fs::write(&password, Self::PASSWORD).expect("the folder is writable");
         run(debian("postgres", &format!("{}/initdb", Self::PROGRAMS))
             .args(["-U", "postgres", "-A", "scram-sha-256", "-N", "--locale=C.UTF-8", "-E", "UTF8", "-D"])
             .arg(&data)
             .arg(format!("--pwfile={}", password.display())));
-        let (certificate, key) = (certificates.certificate.clone(), certificates.key.clone());
+        let certificate = certificates.certificate.clone();
+        let key = certificates.key.clone();
         let process = Process::start(folder.path(), port, move || {
             let mut command = debian("postgres", &format!("{}/postgres", Self::PROGRAMS));
             command.arg("-D").arg(&data).args(["-p", &port.to_string()]);

@@ -24,7 +24,9 @@ pub struct RabbitMq {
 impl RabbitMq {
     /// Starts a server.
     pub async fn start() -> Self {
-        let (folder, port, tls_port) = (folder(), free_port(), free_port());
+        let folder = folder();
+        let port = free_port();
+        let tls_port = free_port();
         let certificates = Certificates::new(folder.path());
         let home: PathBuf = folder.path().to_owned();
         let config = format!(
@@ -37,7 +39,8 @@ impl RabbitMq {
         std::fs::write(home.join("rabbitmq.conf"), config).expect("the folder is writable");
         std::fs::write(home.join("plugins"), "[].").expect("the folder is writable");
         let programs = installed("rabbitmq").join("usr/lib");
-        let (mapper_port, node_port) = (free_port().to_string(), free_port().to_string());
+        let mapper_port = free_port().to_string();
+        let node_port = free_port().to_string();
         let set_environment = {
             let programs = programs.clone();
             move |command: &mut Command| {

@@ -27,10 +27,14 @@ impl Redis {
 
     /// Starts a server with a configuration file and further arguments.
     pub async fn with(configuration: &str, arguments: &'static [&str]) -> Self {
-        let (folder, port, tls_port) = (folder(), free_port(), free_port());
+        let folder = folder();
+        let port = free_port();
+        let tls_port = free_port();
         let certificates = Certificates::new(folder.path());
-        let (data, ca) = (folder.path().to_owned(), certificates.ca_file.clone());
-        let (certificate, key) = (certificates.certificate.clone(), certificates.key.clone());
+        let data = folder.path().to_owned();
+        let ca = certificates.ca_file.clone();
+        let certificate = certificates.certificate.clone();
+        let key = certificates.key.clone();
         let file = folder.path().join("redis.conf");
         std::fs::write(&file, configuration).expect("the folder is writable");
         grant_access(&file);

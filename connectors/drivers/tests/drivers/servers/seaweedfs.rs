@@ -21,7 +21,8 @@ impl SeaweedFs {
 
     /// Starts a server. It listens a few seconds before it accepts writes.
     pub async fn start() -> Self {
-        let (folder, port) = (folder(), free_port());
+        let folder = folder();
+        let port = free_port();
         let identities = serde_json::json!({"identities": [{
             "name": "test",
             "credentials": [{"accessKey": Self::KEY, "secretKey": Self::SECRET}],

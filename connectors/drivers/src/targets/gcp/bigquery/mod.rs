@@ -107,7 +107,8 @@ enum Inserted {
 
 impl BigQuery {
     fn new(values: &Values) -> Result<Self, Failure> {
-        let (project, timeout) = (values.text(gcp::PROJECT.name).to_owned(), values.seconds(cloud::TIMEOUT.name));
+        let project = values.text(gcp::PROJECT.name).to_owned();
+        let timeout = values.seconds(cloud::TIMEOUT.name);
         Ok(Self { client: Client::new("bigquery", values)?, project, timeout })
     }
 
@@ -121,7 +122,8 @@ impl BigQuery {
     }
 
     async fn query(&self, call: &Call) -> Result<Response, Failure> {
-        let (deadline, wait) = (Instant::now() + self.timeout, MAX_POLL_WAIT.min(self.timeout / 2).as_millis() as u64);
+        let deadline = Instant::now() + self.timeout;
+        let wait = MAX_POLL_WAIT.min(self.timeout / 2).as_millis() as u64;
         let input = json!({
             "query": call.text("query"),
             "useLegacySql": false,
@@ -136,8 +138,10 @@ impl BigQuery {
         });
         let mut page = self.api(call, Method::POST, &["queries"], input.to_string()).await?;
         let job = page["jobReference"].clone();
-        let (id, location) = (job["jobId"].as_str().unwrap_or_default(), job["location"].as_str().unwrap_or_default());
-        let (path, wait) = (self.path(&["queries", id]), wait.to_string());
+        let id = job["jobId"].as_str().unwrap_or_default();
+        let location = job["location"].as_str().unwrap_or_default();
+        let path = self.path(&["queries", id]);
+        let wait = wait.to_string();
         let query = [("location", location), ("timeoutMs", &wait), ("formatOptions.useInt64Timestamp", "true")];
         while page["jobComplete"] != true {
             if id.is_empty() {
@@ -149,7 +153,8 @@ impl BigQuery {
             tokio::time::sleep(MIN_POLL_INTERVAL).await;
             page = self.client.json(Method::GET, &path, &query, String::new(), call.chosen_by).await?;
         }
-        let (schema, affected) = (page["schema"].clone(), page["numDmlAffectedRows"].as_str().map(str::to_owned));
+        let schema = page["schema"].clone();
+        let affected = page["numDmlAffectedRows"].as_str().map(str::to_owned);
         let mut rows = String::new();
         for _ in 0..MAX_PAGES {
             for row in page["rows"].as_array().into_iter().flatten() {
@@ -173,7 +178,8 @@ impl BigQuery {
 
     /// Cancels a job that has timed out, and returns the failure for it.
     async fn cancel(&self, id: &str, location: &str) -> Failure {
-        let (path, query) = (self.path(&["jobs", id, "cancel"]), [("location", location)]);
+        let path = self.path(&["jobs", id, "cancel"]);
+        let query = [("location", location)];
         if let Err(error) = self.client.json(Method::POST, &path, &query, String::new(), ChosenBy::Message).await {
             tracing::warn!(job = id, %error, "cannot cancel a BigQuery job that has timed out");
         }
@@ -218,7 +224,8 @@ fn rows(call: &Call) -> Result<Vec<String>, Failure> {
     let expected = "a JSON object, or an array of them";
     let rows: Vec<Option<Box<RawValue>>> =
         if call.data.trim_ascii_start().starts_with(b"[") { call.json(expected)? } else { vec![call.json(expected)?] };
-    let (id, mut entries) = (call.stable_id()?, Vec::new());
+    let id = call.stable_id()?;
+    let mut entries = Vec::new();
     for (index, row) in rows.iter().flatten().enumerate() {
         if !row.get().starts_with('{') {
             return Err(Failure::permanent(format_args!("`data` is not {expected}")));
@@ -245,8 +252,8 @@ fn inserted(rows: &[String]) -> Response {
 #[async_trait]
 impl Service for BigQuery {
     async fn call(&self, call: &Call) -> Result<Response, Failure> {
-        let (dataset, table) =
-            (call.given(DATASET.name).unwrap_or_default(), call.given(TABLE.name).unwrap_or_default());
+        let dataset = call.given(DATASET.name).unwrap_or_default();
+        let table = call.given(TABLE.name).unwrap_or_default();
         let table_path = ["datasets", dataset, "tables", table];
         match call.method {
             "query" => return self.query(call).await,
@@ -311,7 +318,8 @@ impl Service for BigQuery {
     }
 
     async fn probe(&self) -> Result<(), Failure> {
-        let (path, query) = (self.path(&["datasets"]), [("maxResults", "1")]);
+        let path = self.path(&["datasets"]);
+        let query = [("maxResults", "1")];
         cloud::probed(self.client.json(Method::GET, &path, &query, String::new(), ChosenBy::Message).await)
     }
 }

@@ -22,7 +22,8 @@ pub(super) fn parameters(call: &Call) -> Result<Vec<Value>, Failure> {
     names.dedup();
     // KubeMQ ignores the data of a query, and an `@` may also be part of a literal.
     let members: BTreeMap<String, &RawValue> = serde_json::from_slice(&call.data).unwrap_or_default();
-    let (types, id) = (call.values.map("parameter_types"), json!(call.carrier.id).to_string());
+    let types = call.values.map("parameter_types");
+    let id = json!(call.carrier.id).to_string();
     let mut parameters = Vec::new();
     for name in names {
         let stated = types.get(name).map(String::as_str);
@@ -65,7 +66,8 @@ fn scalar<'a>(name: &str, json: &str, stated: Option<&'a str>) -> Result<(&'a st
 
 /// Turns the numbers in valid JSON that BigQuery would round into strings, which it converts exactly.
 pub(super) fn quote_long_numbers(json: &str) -> String {
-    let (mut output, mut rest) = (String::with_capacity(json.len()), json);
+    let mut output = String::with_capacity(json.len());
+    let mut rest = json;
     while let Some(start) = rest.find(|letter: char| matches!(letter, '"' | '-' | '0'..='9')) {
         output.push_str(&rest[..start]);
         rest = &rest[start..];

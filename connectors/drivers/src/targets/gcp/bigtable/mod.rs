@@ -112,7 +112,8 @@ impl Bigtable {
     }
 
     async fn write(&self, call: &Call, entries: Vec<RowEntry>) -> Result<Results, Failure> {
-        let (table, chosen_by) = (self.table(call)?, call.chosen_by);
+        let table = self.table(call)?;
+        let chosen_by = call.chosen_by;
         let route =
             Route { path: "/google.bigtable.v2.Bigtable/MutateRows", resource: ("table_name", &table), chosen_by };
         let mut results: Results = vec![Err(cloud::invalid_response("a row has no result")); entries.len()];
@@ -135,7 +136,8 @@ impl Bigtable {
             Some(key) => vec![key.to_owned()],
             None => call.json::<Option<_>>("a JSON array of row keys")?.unwrap_or_default(),
         };
-        let (table, chosen_by) = (self.table(call)?, call.chosen_by);
+        let table = self.table(call)?;
+        let chosen_by = call.chosen_by;
         let route =
             Route { path: "/google.bigtable.v2.Bigtable/ReadRows", resource: ("table_name", &table), chosen_by };
         let request = ReadRowsRequest {
@@ -153,7 +155,8 @@ impl Bigtable {
         let route = |path: &'static str| Route { path, resource: ("name", &name), chosen_by: call.chosen_by };
         match call.method {
             "create_table" => {
-                let (parent, table_id) = (self.instance.clone(), call.text(TABLE.name).to_owned());
+                let parent = self.instance.clone();
+                let table_id = call.text(TABLE.name).to_owned();
                 let route = route("/google.bigtable.admin.v2.BigtableTableAdmin/CreateTable");
                 let route = Route { resource: ("parent", &self.instance), ..route };
                 self.admin.call(route, CreateTableRequest { parent, table_id, table: Some(()) }).await
@@ -183,7 +186,8 @@ fn entry(call: &Call, mut columns: Columns) -> Result<RowEntry, Failure> {
     let row_key =
         row_key.filter(|key| !key.is_empty()).ok_or_else(|| Failure::permanent("missing set_row_key value"))?;
     let mutation = |(column_qualifier, value): (String, Box<RawValue>)| {
-        let (family_name, value) = (call.text(FAMILY.name).to_owned(), value.get().to_owned());
+        let family_name = call.text(FAMILY.name).to_owned();
+        let value = value.get().to_owned();
         Mutation { set_cell: Some(SetCell { family_name, column_qualifier, timestamp_micros: SERVER_TIME, value }) }
     };
     if columns.is_empty() {
@@ -194,17 +198,22 @@ fn entry(call: &Call, mut columns: Columns) -> Result<RowEntry, Failure> {
 
 /// Assembles rows in KubeMQ's format: the cells of each column family.
 fn rows(chunks: impl Iterator<Item = CellChunk>) -> Vec<Value> {
-    let (mut rows, mut row) = (Vec::new(), BTreeMap::<String, Vec<Value>>::new());
-    let (mut key, mut family, mut qualifier) = (Vec::new(), String::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut row = BTreeMap::<String, Vec<Value>>::new();
+    let mut key = Vec::new();
+    let mut family = String::new();
+    let mut qualifier = Vec::new();
     // The timestamp and the value of a cell that continues.
     let mut partial: Option<(i64, Vec<u8>)> = None;
     for chunk in chunks {
         if chunk.reset_row {
-            (row, partial) = (BTreeMap::new(), None);
+            row = BTreeMap::new();
+            partial = None;
             continue;
         }
         key = if chunk.row_key.is_empty() { key } else { chunk.row_key };
-        (family, qualifier) = (chunk.family_name.unwrap_or(family), chunk.qualifier.unwrap_or(qualifier));
+        family = chunk.family_name.unwrap_or(family);
+        qualifier = chunk.qualifier.unwrap_or(qualifier);
         let (timestamp, mut value) = partial.take().unwrap_or((chunk.timestamp_micros, Vec::new()));
         value.extend(chunk.value);
         if chunk.value_size > 0 {

@@ -40,7 +40,9 @@ pub(super) fn begin(isolation_level: Option<&str>) -> String {
 
 pub(super) async fn connect(login: &Login, timeout: Duration) -> Result<Box<dyn Connection>, sqlx::Error> {
     // Each connection starts at the configured server, because a redirect leads to a node that may be replaced.
-    let (mut config, mut host, mut port) = (login.config.clone(), login.host.clone(), login.port);
+    let mut config = login.config.clone();
+    let mut host = login.host.clone();
+    let mut port = login.port;
     if let Some(tokens) = &login.tokens {
         config.authentication(AuthMethod::aad_token(tokens.get().await.map_err(std::io::Error::other)?));
     }
@@ -50,7 +52,8 @@ pub(super) async fn connect(login: &Login, timeout: Duration) -> Result<Box<dyn 
         match Box::pin(Client::connect(config.clone(), socket.compat_write())).await {
             Err(tiberius::error::Error::Routing { host: server, port: new_port }) => {
                 // The login needs the name of the instance as well.
-                (host, port) = (server.split('\\').next().unwrap_or_default().to_owned(), new_port);
+                host = server.split('\\').next().unwrap_or_default().to_owned();
+                port = new_port;
                 config.host(server);
                 config.port(port);
                 if !login.has_certificate_name {
@@ -117,7 +120,8 @@ impl MssqlConnection {
 
     /// Returns the rows of a query about the schema.
     pub(super) async fn ask(&mut self, sql: &str, parameter: &str) -> Result<Vec<Row>, sqlx::Error> {
-        let (mut query, mut rows) = (Query::new(sql), Vec::new());
+        let mut query = Query::new(sql);
+        let mut rows = Vec::new();
         query.bind(parameter);
         let mut keep = |row| {
             rows.push(row);
@@ -214,7 +218,8 @@ impl Connection for MssqlConnection {
         arguments: &[Argument],
         rows: Option<&mut Rows>,
     ) -> Result<u64, sqlx::Error> {
-        let (sql, mut parameters) = (&*statement.sql, Vec::with_capacity(arguments.len()));
+        let sql = &*statement.sql;
+        let mut parameters = Vec::with_capacity(arguments.len());
         for (argument, form) in arguments.iter().zip(statement.parameter_forms.iter()) {
             parameters.push(values::parameter(argument, *form)?);
         }

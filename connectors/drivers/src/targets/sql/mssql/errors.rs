@@ -39,7 +39,8 @@ pub(super) fn convert(error: tiberius::error::Error) -> sqlx::Error {
     use tiberius::error::Error::{Conversion, Encoding, Io, Server, Utf8, Utf16};
     match error {
         Server(token) => {
-            let (number, message) = (token.code(), format!("{} (error {})", token.message(), token.code()));
+            let number = token.code();
+            let message = format!("{} (error {})", token.message(), token.code());
             sqlx::Error::Database(Box::new(ServerError { number, message, cause: cause(number, token.class()) }))
         }
         Io { kind, message } => std::io::Error::new(kind, message).into(),

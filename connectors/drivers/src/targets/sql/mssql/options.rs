@@ -57,7 +57,8 @@ fn parse_url(text: &str) -> Result<Options, &'static str> {
 /// Parses `name=value;…`. A value may be in quotes, or in the ODBC format in braces, whose closing one is escaped by
 /// doubling it.
 fn parse_pairs(text: &str) -> Result<Options, &'static str> {
-    let (mut options, odbc) = (Options::new(), text.strip_prefix("odbc:"));
+    let mut options = Options::new();
+    let odbc = text.strip_prefix("odbc:");
     let mut rest = odbc.unwrap_or(text);
     loop {
         rest = rest.trim_start_matches([';', ' ', '\n']);
@@ -66,7 +67,8 @@ fn parse_pairs(text: &str) -> Result<Options, &'static str> {
         }
         let pair = rest.split_once('=').filter(|(name, _)| !name.contains(';'));
         let (name, after) = pair.ok_or("it is neither a sqlserver:// URL nor of the form name=value;name=value")?;
-        let (after, mut value) = (after.trim_start(), String::new());
+        let after = after.trim_start();
+        let mut value = String::new();
         let quote = match (after.chars().next(), odbc) {
             (Some('{'), Some(_)) => '}',
             (Some(quote @ ('"' | '\'')), None) => quote,
@@ -90,43 +92,69 @@ fn parse_pairs(text: &str) -> Result<Options, &'static str> {
     }
 }
 
+/// Returns the first option with one of these names, unless it is empty.
+fn option<'a>(options: &'a Options, names: &[&str]) -> Option<&'a str> {
+    names.iter().find_map(|name| options.get(*name)).map(String::as_str).filter(|it| !it.is_empty())
+}
+
+fn word(options: &Options, names: &[&str]) -> Option<String> {
+    option(options, names).map(key)
+}
+
+fn is_on(options: &Options, names: &[&str]) -> Option<bool> {
+    word(options, names).map(|value| matches!(&*value, "1" | "sspi" | "true" | "yes"))
+}
+
 fn login(options: &Options, ca_cert: Option<&str>) -> Result<Login, &'static str> {
-    let get = |names: &[&str]| {
-        names.iter().find_map(|name| options.get(*name)).map(String::as_str).filter(|it| !it.is_empty())
-    };
-    let word = |names: &[&str]| get(names).map(key);
-    let is_on = |names: &[&str]| word(names).map(|value| matches!(&*value, "1" | "sspi" | "true" | "yes"));
-    let server = get(&["server", "datasource", "address", "addr"]).ok_or("it names no server")?;
-    let server = server.strip_prefix("tcp:").unwrap_or(server);
-    let (server, port) = server.split_once(',').map_or((server, get(&["port"])), |(server, port)| (server, Some(port)));
-    let (host, port) = match (server.split_once('\\'), port) {
-        (Some(_), None) => return Err("a named instance needs its port, because SQL Server Browser is not asked"),
-        (named, port) => (named.map_or(server, |(host, _)| host), port.unwrap_or("1433")),
-    };
-    let host = if matches!(host, "." | "(local)") { "localhost" } else { host.trim_matches(['[', ']', ' ']) };
-    let port = port.trim().parse().map_err(|_| "the port is not a valid port number")?;
-    if is_on(&["integratedsecurity", "trusted_connection"]) == Some(true) {
+    let (host, port) = host_and_port(options)?;
+    if is_on(options, &["integratedsecurity", "trusted_connection"]) == Some(true) {
         return Err("Windows authentication is not supported; use a SQL login");
     }
-    if get(&["certificate"]).is_some() {
+    if option(options, &["certificate"]).is_some() {
         return Err("put the certificate in `ca_cert` instead of naming its file");
     }
 
     let mut config = Config::new();
     config.host(host);
     config.port(port);
-    config.application_name(get(&["appname", "applicationname"]).unwrap_or("kubemq"));
-    config.readonly(word(&["applicationintent"]).as_deref() == Some("readonly"));
+    config.application_name(option(options, &["appname", "applicationname"]).unwrap_or("kubemq"));
+    config.readonly(word(options, &["applicationintent"]).as_deref() == Some("readonly"));
     config.lossy_utf16_decoding(true);
     // The pool and the connection have their own timeouts, and only they cancel a statement.
     config.handshake_timeout(None);
     config.command_timeout(None);
-    get(&["database", "initialcatalog"]).into_iter().for_each(|database| config.database(database));
-    let certificate_name = get(&["hostnameincertificate"]);
+    option(options, &["database", "initialcatalog"]).into_iter().for_each(|database| config.database(database));
+    let certificate_name = option(options, &["hostnameincertificate"]);
     certificate_name.into_iter().for_each(|name| config.hostname_in_certificate(name));
 
     let is_azure = host.to_ascii_lowercase().ends_with(&format!(".{AZURE}"));
-    let (level, verifies) = match word(&["encrypt"]).as_deref() {
+    let is_verified = set_encryption(&mut config, options, ca_cert, is_azure)?;
+    let tokens = set_authentication(&mut config, options, is_azure && is_verified)?;
+    Ok(Login { config, host: host.to_owned(), port, has_certificate_name: certificate_name.is_some(), tokens })
+}
+
+fn host_and_port(options: &Options) -> Result<(&str, u16), &'static str> {
+    let server = option(options, &["server", "datasource", "address", "addr"]).ok_or("it names no server")?;
+    let server = server.strip_prefix("tcp:").unwrap_or(server);
+    let (server, port) =
+        server.split_once(',').map_or((server, option(options, &["port"])), |(server, port)| (server, Some(port)));
+    let (host, port) = match (server.split_once('\\'), port) {
+        (Some(_), None) => return Err("a named instance needs its port, because SQL Server Browser is not asked"),
+        (named, port) => (named.map_or(server, |(host, _)| host), port.unwrap_or("1433")),
+    };
+    let host = if matches!(host, "." | "(local)") { "localhost" } else { host.trim_matches(['[', ']', ' ']) };
+    let port = port.trim().parse().map_err(|_| "the port is not a valid port number")?;
+    Ok((host, port))
+}
+
+/// Returns whether the connection is encrypted and the server is verified.
+fn set_encryption(
+    config: &mut Config,
+    options: &Options,
+    ca_cert: Option<&str>,
+    is_azure: bool,
+) -> Result<bool, &'static str> {
+    let (level, verifies) = match word(options, &["encrypt"]).as_deref() {
         None => (EncryptionLevel::Required, is_azure),
         Some("1" | "mandatory" | "true" | "yes") => (EncryptionLevel::Required, true),
         Some("strict") => (EncryptionLevel::Strict, true),
@@ -135,7 +163,7 @@ fn login(options: &Options, ca_cert: Option<&str>) -> Result<Login, &'static str
         Some(_) => return Err("`encrypt` is not one of: true, strict, false, disable"),
     };
     config.encryption(level);
-    let verifies = is_on(&["trustservercertificate"]).map_or(verifies || ca_cert.is_some(), |trusts| !trusts);
+    let verifies = is_on(options, &["trustservercertificate"]).map_or(verifies || ca_cert.is_some(), |trusts| !trusts);
     match ca_cert {
         Some(_) if !verifies => return Err("`TrustServerCertificate` contradicts `ca_cert`"),
         Some(pem) if openssl::x509::X509::from_pem(pem.as_bytes()).is_err() => {
@@ -145,12 +173,23 @@ fn login(options: &Options, ca_cert: Option<&str>) -> Result<Login, &'static str
         None if verifies => {}
         None => config.trust_cert(),
     }
+    Ok(verifies && level != EncryptionLevel::NotSupported)
+}
 
-    let user = get(&["userid", "uid", "user"]);
-    let tokens = match word(&["fedauth", "authentication"]).as_deref() {
+/// Returns the source of tokens, if the login needs one.
+fn set_authentication(
+    config: &mut Config,
+    options: &Options,
+    is_verified_azure: bool,
+) -> Result<Option<Tokens>, &'static str> {
+    let user = option(options, &["userid", "uid", "user"]);
+    Ok(match word(options, &["fedauth", "authentication"]).as_deref() {
         None | Some("sqlpassword") => {
             let user = user.ok_or("it names no user")?;
-            config.authentication(AuthMethod::sql_server(user, get(&["password", "pwd"]).unwrap_or_default()));
+            config.authentication(AuthMethod::sql_server(
+                user,
+                option(options, &["password", "pwd"]).unwrap_or_default(),
+            ));
             None
         }
         Some(
@@ -160,7 +199,7 @@ fn login(options: &Options, ca_cert: Option<&str>) -> Result<Login, &'static str
             | "activedirectoryworkloadidentity",
         ) => {
             // Whatever receives the token can use it.
-            if !is_azure || !verifies || level == EncryptionLevel::NotSupported {
+            if !is_verified_azure {
                 return Err("`fedauth` needs a server in database.windows.net, with TLS and a verified certificate");
             }
             if user.is_some() {
@@ -169,8 +208,7 @@ fn login(options: &Options, ca_cert: Option<&str>) -> Result<Login, &'static str
             Some(Tokens::new(AZURE).map_err(|_| "cannot create the client for Azure's tokens")?)
         }
         Some(_) => return Err("the only supported `fedauth` is ActiveDirectoryDefault"),
-    };
-    Ok(Login { config, host: host.to_owned(), port, has_certificate_name: certificate_name.is_some(), tokens })
+    })
 }
 
 #[cfg(test)]
@@ -187,10 +225,8 @@ mod tests {
     #[test]
     fn all_formats_are_parsed() {
         let url = "sqlserver://u:%C3%A4%3B%7D%22@h:1434/instance?database=d";
-        let (ado, odbc) = (
-            "Server=tcp:h,1434; User ID=u;Password=\"ä;}\"\"\";",
-            "odbc:server=h\\a;port=1434;uid=u;password={ä;}}\"}",
-        );
+        let ado = "Server=tcp:h,1434; User ID=u;Password=\"ä;}\"\"\";";
+        let odbc = "odbc:server=h\\a;port=1434;uid=u;password={ä;}}\"}";
         for (text, options) in [(url, parse_url(url)), (ado, parse_pairs(ado)), (odbc, parse_pairs(odbc))] {
             assert_eq!(options.unwrap()["password"], "ä;}\"", "{text}");
             assert_eq!(read(text).unwrap().config.get_addr(), "h:1434", "{text}");

@@ -33,8 +33,8 @@ pub(super) async fn read_parameters(
 
 pub(super) async fn read_table(connection: &mut MssqlConnection, table: &str) -> Result<TableSchema, sqlx::Error> {
     let column = |row: &Row| {
-        let (type_name, is_set) =
-            (type_name(row, "system_type_name"), |flag: &str| row.try_get(flag) == Ok(Some(true)));
+        let type_name = type_name(row, "system_type_name");
+        let is_set = |flag: &str| row.try_get(flag) == Ok(Some(true));
         Column {
             name: text(row, "name").to_owned(),
             form: form(type_name),

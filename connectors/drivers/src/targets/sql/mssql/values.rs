@@ -44,7 +44,8 @@ pub(super) fn parameter(argument: &Argument, form: ParameterForm) -> Result<Colu
 /// Converts a time with an offset, which the server would drop or reject.
 fn utc(text: &str) -> Option<DateTime2> {
     let elapsed = Offset::UTC.to_datetime(text.parse().ok()?).duration_since(YEAR_1);
-    let (ticks, ticks_per_day) = (u64::try_from(elapsed.as_nanos() / 100).ok()?, SECONDS_PER_DAY as u64 * 10_000_000);
+    let ticks = u64::try_from(elapsed.as_nanos() / 100).ok()?;
+    let ticks_per_day = SECONDS_PER_DAY as u64 * 10_000_000;
     Some(DateTime2::new(Date::new(u32::try_from(ticks / ticks_per_day).ok()?), Time::new(ticks % ticks_per_day, 7)))
 }
 
@@ -55,7 +56,8 @@ pub(super) fn json(column: &Column, value: &ColumnData<'_>) -> Result<String, sq
         let local = i64::try_from(nanoseconds).ok().and_then(|nanoseconds| {
             start.checked_add(SignedDuration::from_secs(seconds) + SignedDuration::from_nanos(nanoseconds)).ok()
         });
-        let (minutes, sign) = (offset_minutes.unsigned_abs(), if offset_minutes < 0 { '-' } else { '+' });
+        let minutes = offset_minutes.unsigned_abs();
+        let sign = if offset_minutes < 0 { '-' } else { '+' };
         let zone = if minutes == 0 { "Z".to_owned() } else { format!("{sign}{:02}:{:02}", minutes / 60, minutes % 60) };
         let formatted = local.map(|local| text(&format!("{local}{zone}")));
         formatted.ok_or_else(|| sqlx::Error::Decode(format!("the time in `{}` is out of range", column.name()).into()))

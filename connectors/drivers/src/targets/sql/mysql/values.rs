@@ -39,7 +39,8 @@ pub(super) fn json(row: &MySqlRow, column: &MySqlColumn) -> Result<String, sqlx:
         }
         "DATETIME" | "TIMESTAMP" => {
             let time = row.try_get_unchecked::<PrimitiveDateTime, _>(index)?;
-            let (date, (hour, minute, second, micros)) = (time.date(), time.as_hms_micro());
+            let date = time.date();
+            let (hour, minute, second, micros) = time.as_hms_micro();
             let fraction = format!(".{micros:06}");
             let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
             text(&format!("{date}T{hour:02}:{minute:02}:{second:02}{fraction}Z"))

@@ -217,7 +217,8 @@ impl Connection for PostgresConnection {
         arguments: &[Argument],
         rows: Option<&mut Rows>,
     ) -> Result<u64, sqlx::Error> {
-        let (sql, is_simple) = (&*statement.sql, rows.is_none() && arguments.is_empty());
+        let sql = &*statement.sql;
+        let is_simple = rows.is_none() && arguments.is_empty();
         let mut is_pinned = false;
         if let Some(local_timeout) = &self.local_timeout {
             if let Some(control) = transaction_control(sql, Quotes::Postgres) {

@@ -65,7 +65,8 @@ pub(super) fn read(values: &Values) -> Result<Options, Failure> {
     } else {
         (PgConnectOptions::new_without_pgpass(), pairs(text).map_err(|error| invalid(&error))?)
     };
-    let (mut mode, mut must_be_writable) = (None, false);
+    let mut mode = None;
+    let mut must_be_writable = false;
     for (name, value) in pairs {
         options = match name.as_str() {
             "host" if value.starts_with('/') => options.socket(value),
@@ -132,12 +133,15 @@ fn settings(text: &str) -> Result<Vec<(String, String)>, &'static str> {
 
 /// Parses `name=value name='other value'`.
 fn pairs(text: &str) -> Result<Vec<(String, String)>, &'static str> {
-    let (mut pairs, mut rest) = (Vec::new(), text);
+    let mut pairs = Vec::new();
+    let mut rest = text;
     while !rest.is_empty() {
         let (name, after) =
             rest.split_once('=').ok_or("it is neither a URL nor a list of pairs such as `host=localhost`")?;
         let after = after.trim_start();
-        let (quoted, mut value, mut end) = (after.starts_with('\''), String::new(), after.len());
+        let quoted = after.starts_with('\'');
+        let mut value = String::new();
+        let mut end = after.len();
         let mut characters = after.char_indices().skip(usize::from(quoted));
         while let Some((at, character)) = characters.next() {
             match character {

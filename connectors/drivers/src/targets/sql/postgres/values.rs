@@ -99,7 +99,8 @@ fn write(kind: &PgTypeInfo, value: &mut ValueReader<'_>) -> Result<String, Strin
         },
         "TIME" => text(&format!("0000-01-01T{}Z", time_of_day(value.i64()?))),
         "TIMETZ" => {
-            let (micros, west) = (value.i64()?, value.i32()?);
+            let micros = value.i64()?;
+            let west = value.i32()?;
             let sign = if west > 0 { '-' } else { '+' };
             let minutes = west.abs() / 60;
             text(&format!("0000-01-01T{}{sign}{:02}:{:02}", time_of_day(micros), minutes / 60, minutes % 60))
@@ -158,7 +159,8 @@ fn elements(element: &PgTypeInfo, lengths: &[usize], value: &mut ValueReader<'_>
 
 /// Reads a decimal: groups of four digits, of which `weight + 1` come before the decimal point.
 fn numeric(value: &mut ValueReader<'_>) -> Result<String, String> {
-    let (count, weight) = (value.i16()?, i32::from(value.i16()?));
+    let count = value.i16()?;
+    let weight = i32::from(value.i16()?);
     let sign = u16::from_be_bytes(value.array()?);
     let scale = usize::try_from(value.i16()?).unwrap_or(0);
     match sign {
@@ -203,7 +205,9 @@ fn time_of_day(micros: i64) -> String {
 
 /// Formats an interval as PostgreSQL does: `1 year 2 mons 3 days 04:05:06`.
 fn interval(value: &mut ValueReader<'_>) -> Result<String, String> {
-    let (micros, days, months) = (value.i64()?, value.i32()?, value.i32()?);
+    let micros = value.i64()?;
+    let days = value.i32()?;
+    let months = value.i32()?;
     let mut parts: Vec<String> = [(months / 12, "year"), (months % 12, "mon"), (days, "day")]
         .into_iter()
         .filter(|(count, _)| *count != 0)

@@ -1,9 +1,11 @@
 //! A client for S3 and S3-compatible services.
 
+pub(crate) mod minio;
+
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_connectors::Failure;
+use kubemq_connectors::{Failure, Values};
 use percent_encoding::percent_decode_str;
 use reqwest::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName, HeaderValue, LOCATION};
 use reqwest::{Client, Method, StatusCode, Url};
@@ -145,7 +147,7 @@ impl S3Response {
 
 impl S3 {
     /// `endpoint` is the service's full URL, or `None` for Amazon's endpoint in the region.
-    pub(crate) fn new(
+    fn new(
         endpoint: Option<&str>,
         region: &str,
         credentials: aws::Credentials,
@@ -163,6 +165,12 @@ impl S3 {
         let client = http::build(http::client(timeout))?;
         let signer = aws::Signer::for_s3(credentials, region);
         Ok(Self { client, endpoint, uses_virtual_hosts, signer, has_fixed_bucket: false })
+    }
+
+    /// Creates a client for Amazon S3 from the settings.
+    pub(crate) fn amazon(values: &Values) -> Result<Self, Failure> {
+        let credentials = aws::Credentials::read(values)?;
+        Self::new(values.optional("endpoint"), values.text("region"), credentials, values.seconds("timeout_seconds"))
     }
 
     /// Returns a bucket by name.
@@ -306,7 +314,8 @@ impl S3 {
         let max_object_bytes = max_object_bytes.filter(|_| response.status().is_success());
         let reply = match max_object_bytes {
             Some(max_bytes) => {
-                let (status, headers) = (response.status(), response.headers().clone());
+                let status = response.status();
+                let headers = response.headers().clone();
                 Reply { status, headers, body: http::read(response, max_bytes).await? }
             }
             None => Reply::read(response, MAX_RESPONSE_BYTES).await?,
