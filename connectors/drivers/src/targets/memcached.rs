@@ -45,7 +45,7 @@ pub const KIND: TargetKind = TargetKind {
                 .aliases(&["default_timeout_seconds"])
                 .default("1"),
             #[cfg(feature = "messaging")]
-            Field::flag("tls", "whether to use TLS; any of the following settings also enables it"),
+            Field::flag("tls", "whether to use TLS; `ca_cert`, a client certificate or `insecure` also enables it"),
             #[cfg(feature = "messaging")]
             tls::CA_CERT,
             #[cfg(feature = "messaging")]

@@ -11,8 +11,11 @@ use crate::cloud::azure::claims::{Claims, Secret};
 use crate::cloud::context;
 use crate::messaging::tls;
 
-pub(crate) const CONNECTION_STRING: Field =
-    Field::text("connection_string", "the connection string from the Azure portal, instead of the next three").secret();
+pub(crate) const CONNECTION_STRING: Field = Field::text(
+    "connection_string",
+    "the connection string from the Azure portal, instead of `end_point` and the access key with its name",
+)
+.secret();
 pub(crate) const END_POINT: Field =
     Field::text("end_point", "the namespace, as sb://NAME.servicebus.windows.net; amqp://HOST:PORT has no TLS");
 pub(crate) const KEY_NAME: Field = Field::text("shared_access_key_name", "the name of the shared access policy");

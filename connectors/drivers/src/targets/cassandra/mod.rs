@@ -48,7 +48,10 @@ pub const KIND: TargetKind = TargetKind {
             keys::METHOD,
             keys::VALUE,
             keys::TTL,
-            Field::flag("tls", "whether to use TLS; any of the following five settings also enables it"),
+            Field::flag(
+                "tls",
+                "whether to use TLS; `ca_cert`, a client certificate, `insecure` or `server_name` also enables it",
+            ),
             CA_CERT,
             CLIENT_CERTIFICATE,
             CLIENT_KEY,

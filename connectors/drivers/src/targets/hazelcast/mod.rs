@@ -44,7 +44,7 @@ pub const KIND: TargetKind = TargetKind {
                 "what a Java client reads a written value as: `byte[]`, `String` or `HazelcastJsonValue`",
             )
             .default("bytes"),
-            Field::flag("ssl", "whether to use TLS; any of the following four settings also enables it")
+            Field::flag("ssl", "whether to use TLS; `ca_cert`, a client certificate or `insecure` also enables it")
                 .aliases(&["tls"]),
             tls::CA_CERT,
             tls::CLIENT_CERTIFICATE,
