@@ -10,7 +10,7 @@ mod kafka;
 mod load;
 mod meter;
 mod nats;
-#[path = "../../../../server/cli/src/bench/process.rs"]
+#[path = "../../../../server/load/src/process.rs"]
 #[allow(dead_code, unreachable_pub, reason = "shared with another program, which uses more of it")]
 mod process;
 mod rabbitmq;
