@@ -176,7 +176,7 @@ fn run_seeds(remainder: u64) {
     for seed in (first..first + lists).filter(is_ours) {
         let result = catch_unwind(AssertUnwindSafe(|| run(seed, false)));
         if let Err(failure) = result {
-            eprintln!("replay: KUBEMQ_SEED={seed} tests/run unit random_operations --nocapture");
+            eprintln!("replay: KUBEMQ_SEED={seed} tests/run models random_operations --nocapture");
             std::panic::resume_unwind(failure);
         }
     }
