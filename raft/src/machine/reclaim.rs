@@ -215,8 +215,8 @@ impl SparseSegment {
         if !is_partial {
             log.remove_segments(vec![*segment]).await?;
         }
-        let (segment, runs, bytes) = (segment.number, referenced.len(), segment.bytes);
-        tracing::debug!(segment, runs, bytes, is_partial, "segment compacted");
+        let runs = referenced.len();
+        tracing::debug!(segment = segment.number, runs, bytes = segment.bytes, is_partial, "segment compacted");
         Ok(())
     }
 }

@@ -461,7 +461,8 @@ async fn a_snapshot_fails_and_purges_nothing_if_the_previous_one_is_corrupt() {
     cluster.write(0..20).await;
     node.snapshot().await.unwrap();
     cluster.write((0..300).map(|n| 100 + n % 20)).await;
-    let (purged, segments) = (node.status().purged, cluster.running[&1].log.segments().len());
+    let purged = node.status().purged;
+    let segments = cluster.running[&1].log.segments().len();
     assert!(segments > 2);
     toggle_snapshot_corruption(&cluster, 1, 1);
     for _ in 0..2 {

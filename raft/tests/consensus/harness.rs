@@ -69,7 +69,9 @@ impl Restorer for RecorderRestorer {
             state.evicted.insert(chunk.get_u64_le());
             return Ok(());
         }
-        let (time, time_regressed, digest) = (chunk.get_u64_le(), chunk.get_u8() == 1, chunk.get_u64_le());
+        let time = chunk.get_u64_le();
+        let time_regressed = chunk.get_u8() == 1;
+        let digest = chunk.get_u64_le();
         let mut state = RecordedState { time, time_regressed, digest, ..RecordedState::default() };
         while chunk.has_remaining() {
             state.order.push(chunk.get_u64_le());
@@ -186,7 +188,9 @@ impl<T: Send> StateWalker<T> for MergingWalker<T> {
         self.fed += 1;
         // The first chunk is the header.
         if self.fed > 1 {
-            let (key, entry, part) = (chunk.get_u64_le(), chunk.get_u64_le(), chunk.get_u16_le());
+            let key = chunk.get_u64_le();
+            let entry = chunk.get_u64_le();
+            let part = chunk.get_u16_le();
             self.found = self.evicted.remove(&key).then(|| (self.make_item)(key, entry, part));
         }
     }

@@ -263,7 +263,8 @@ impl Channel {
         }
         let receive_count = self.failed_deliveries.get(sequence);
         if let Some(copy) = self.copies.find(sequence) {
-            let (entry, part) = (copy.body.entry(), copy.body.part());
+            let entry = copy.body.entry();
+            let part = copy.body.part();
             let receive_count = receive_count.saturating_add(copy.receive_count);
             return Lookup::Found(Location {
                 entry,
@@ -552,7 +553,8 @@ impl Channel {
     /// set are inconsistent.
     pub(crate) fn finish_restore(&mut self) -> Option<()> {
         let waiting: u64 = self.unsettled_ranges(1, self.next).map(|(first, end)| end - first).sum();
-        let (mut in_runs, mut bytes) = (0_u64, 0_u64);
+        let mut in_runs = 0_u64;
+        let mut bytes = 0_u64;
         let mut sealed = self.runs.sealed().peekable();
         while let Some((first, block)) = sealed.next() {
             // Settling relies on this invariant: within a block's sequence range, every unsettled message is either in

@@ -58,7 +58,8 @@ impl SealedTimers {
     fn new(timers: &TimerBlock) -> Self {
         let dues = || timers.iter().map(|timer| timer.due);
         let last = timers.last().map_or(Reference::default(), |timer| timer.body);
-        let (earliest, latest) = (dues().min().unwrap_or_default(), dues().max().unwrap_or_default());
+        let earliest = dues().min().unwrap_or_default();
+        let latest = dues().max().unwrap_or_default();
         Self { timers: None, last, earliest, latest, released: Vec::new(), checksum: encode_timer_block(timers).1 }
     }
 

@@ -189,7 +189,8 @@ pub(super) async fn list(
     kinds: &[Kind],
     filter: &str,
 ) -> Result<CommandOutcome, Failure> {
-    let (mut rows, mut subscribers) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut subscribers = Vec::new();
     for kind in kinds {
         let body = fetch_list(client, runtime, &connection.client_id(), *kind, filter).await?;
         if connection.output == Format::Json {

@@ -139,7 +139,8 @@ impl Set {
 fn list(all: &Contexts, format: Format) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for (name, Context { addresses, management, client_id, credentials }) in &all.contexts {
-        let (is_current, has) = (all.current.as_ref() == Some(name), credentials.kinds());
+        let is_current = all.current.as_ref() == Some(name);
+        let has = credentials.kinds();
         if format == Format::Json {
             output::json(&json!({
                 "name": name, "current": is_current, "addresses": addresses, "management": management,

@@ -104,7 +104,9 @@ async fn save(management: &Management, path: &Path, keep: Option<NonZeroUsize>) 
     let mut body = management.download("/api/v1/backup").await?;
     let incomplete = |why: String| Failure::Failed(format!("the backup was not saved: {why}; see the node's log"));
     let stalled = |_| incomplete(format!("the node sent nothing for {} s", IDLE_TIMEOUT.as_secs()));
-    let (mut decoder, mut progress, mut received) = (Decoder::default(), Progress::default(), 0);
+    let mut decoder = Decoder::default();
+    let mut progress = Progress::default();
+    let mut received = 0;
     while let Some(frame) = runtime.clock.timeout(IDLE_TIMEOUT, body.frame()).await.map_err(stalled)? {
         let frame = frame.map_err(|status| incomplete(format!("the download was cut off ({})", status.message())))?;
         let bytes = frame.into_data().unwrap_or_default();
@@ -146,7 +148,8 @@ fn show(summary: &Summary, format: Format) -> std::io::Result<()> {
     }
     let Summary { header, bytes, queues, events_store } = summary;
     let cluster = header.cluster_id.map(|id| format!(" from cluster {id}")).unwrap_or_default();
-    let (time, version) = (to_timestamp(header.saved_at), &header.version);
+    let time = to_timestamp(header.saved_at);
+    let version = &header.version;
     output::line(format_args!("the backup is intact: {bytes} bytes, saved at {time}{cluster} by kubemq {version}"))?;
     let row = |kind: &str, totals: &KindTotals| {
         vec![kind.to_owned(), totals.channels.to_string(), totals.messages.to_string()]

@@ -48,7 +48,8 @@ impl DedupKeys {
 
     /// Starts the window of a key that is new or has expired.
     pub(crate) fn record(&mut self, channel: ChannelId, key: KeyHash, start: u64, window_ms: u64) {
-        let (key, length_ms) = ((key, channel), u32::try_from(window_ms).unwrap_or(u32::MAX));
+        let key = (key, channel);
+        let length_ms = u32::try_from(window_ms).unwrap_or(u32::MAX);
         if self.insert(key, Window { start, length_ms }) {
             // The replaced window may have been the shard's earliest.
             self.retain(key.shard(), |_, window| start < window.end());
@@ -67,7 +68,8 @@ impl DedupKeys {
     }
 
     fn retain(&mut self, shard: u16, keep: impl Fn(ChannelId, Window) -> bool) {
-        let (counts, mut earliest) = (Arc::make_mut(&mut self.counts), None::<u64>);
+        let counts = Arc::make_mut(&mut self.counts);
+        let mut earliest = None::<u64>;
         self.windows.retain(shard, |(_, channel), window| {
             let is_kept = keep(*channel, *window);
             if is_kept {

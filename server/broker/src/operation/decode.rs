@@ -106,13 +106,15 @@ impl Operation {
             MOVE_CURSOR => {
                 let channel = take_id(&mut rest)?;
                 let subscriber = SubscriberKey::decode(&mut rest)?;
-                let (after, events, bytes) =
-                    (take_number(&mut rest)?, take_number(&mut rest)?, take_number(&mut rest)?);
+                let after = take_number(&mut rest)?;
+                let events = take_number(&mut rest)?;
+                let bytes = take_number(&mut rest)?;
                 let generation = if version < MOVE_CURSOR_VERSION { 0 } else { take_number(&mut rest)? };
                 Self::MoveCursor { channel, subscriber, after, events, bytes, generation }
             }
             RESET_CURSOR => {
-                let (channel, subscriber) = (take_id(&mut rest)?, SubscriberKey::decode(&mut rest)?);
+                let channel = take_id(&mut rest)?;
+                let subscriber = SubscriberKey::decode(&mut rest)?;
                 let to = match take_byte(&mut rest)? {
                     0 => None,
                     tag => Some(Start::decode(tag, take_number(&mut rest)?)?),
@@ -213,7 +215,8 @@ fn decode_defer(from: &mut Bytes) -> Result<Operation, DecodeError> {
     }
     let mut items = Vec::with_capacity((count as usize).min(from.len() / 3));
     for _ in 0..count {
-        let (sequence, deliveries) = (take_number(from)?, take_number_u32(from)?);
+        let sequence = take_number(from)?;
+        let deliveries = take_number_u32(from)?;
         items.push(Deferral { sequence, deliveries, delay_ms: take_number(from)? });
     }
     Ok(Operation::Defer { channel, items })
@@ -250,7 +253,8 @@ fn take_scheduled(from: &mut Bytes) -> Result<Option<Scheduled>, DecodeError> {
     match take_byte(from)? {
         0 => Ok(None),
         1 => {
-            let (channel, expiration) = (take_id(from)?, Expiration(take_number_u32(from)?));
+            let channel = take_id(from)?;
+            let expiration = Expiration(take_number_u32(from)?);
             Ok(Some(Scheduled { channel, expiration, bytes: take_number_u32(from)? }))
         }
         _ => Err(DecodeError::Number),

@@ -156,7 +156,8 @@ impl Channel {
     /// Returns the initial cursor for a start position: the sequence just before the first event to deliver.
     #[must_use]
     pub fn initial_cursor(&self, start: Start) -> u64 {
-        let (first, next) = (self.settled.floor(), self.next_sequence());
+        let first = self.settled.floor();
+        let next = self.next_sequence();
         let begin = match start {
             Start::New => next,
             Start::First => first,

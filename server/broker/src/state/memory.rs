@@ -29,7 +29,8 @@ pub(crate) struct ChannelMemory {
 
 impl ChannelMemory {
     pub(crate) fn of(channel: &Channel) -> Self {
-        let (sealed, copies) = (channel.runs.evictable_bytes(), channel.copy_bytes());
+        let sealed = channel.runs.evictable_bytes();
+        let copies = channel.copy_bytes();
         Self { total: channel.index_bytes(), sealed, copies, keyed: channel.key_bytes() }
     }
 

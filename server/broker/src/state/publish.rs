@@ -48,7 +48,8 @@ impl State {
         message: Incoming<'_>,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        let (Destination { kind, name }, time) = (message.to, context.time);
+        let Destination { kind, name } = message.to;
+        let time = context.time;
         if let Some(first) = self.admit(message, time)? {
             return Ok(Outcome::Duplicate { time: first });
         }
@@ -115,7 +116,8 @@ impl State {
         self.documents.require(RULES_LEVEL)?;
         let members = following.get(..usize::from(count)).ok_or(OperationError::Malformed)?;
         let members: Vec<Operation> = members.iter().map(Operation::decode).collect::<Result<_, _>>()?;
-        let (mut destinations, mut new_channels) = (Vec::with_capacity(members.len()), 0);
+        let mut destinations = Vec::with_capacity(members.len());
+        let mut new_channels = 0;
         for member in &members {
             let message = Incoming::of(member).ok_or(OperationError::Malformed)?;
             let Destination { kind, name } = message.to;

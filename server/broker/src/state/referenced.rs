@@ -151,7 +151,8 @@ impl ReferenceWalk {
         let Some((number, bucket)) = self.state.timers.bucket_from(from_bucket) else {
             return Ok((WalkStage::Done, false));
         };
-        let (bucket, from) = (Arc::clone(bucket), if number == from_bucket { from } else { start });
+        let bucket = Arc::clone(bucket);
+        let from = if number == from_bucket { from } else { start };
         let Some((first, block)) = bucket.sealed_from(from).next() else {
             self.list_timers(bucket.open_unreleased());
             let next = number.checked_add(1).map_or(WalkStage::Done, |next| WalkStage::Timers(next, start));

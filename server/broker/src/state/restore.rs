@@ -208,7 +208,9 @@ fn read_header(header: &mut Bytes) -> Result<(u8, State), RestoreError> {
         // Skip the index size limit, which used to be part of the state.
         number()?;
     }
-    let (origins, entry, time) = (number()?, number()?, number()?);
+    let origins = number()?;
+    let entry = number()?;
+    let time = number()?;
     let mut state = State::new(Limits { channels, origins });
     if version > WITHOUT_CATALOG {
         match take_number_u32(header).map_err(unreadable)? {
@@ -298,8 +300,10 @@ impl PartialState {
         let channel = match building.channel.take() {
             Some(channel) => channel,
             None => {
-                let (full, partial) = (std::mem::take(&mut building.full), std::mem::take(&mut building.partial));
-                let (floor, next) = (building.header.floor, building.header.next);
+                let full = std::mem::take(&mut building.full);
+                let partial = std::mem::take(&mut building.partial);
+                let floor = building.header.floor;
+                let next = building.header.next;
                 let settled = Settled::restore(floor, next, partial, full);
                 let settled = settled.ok_or(RestoreError::Inconsistent("a settled set is not in canonical form"))?;
                 Channel::restore(&building.header, settled)
@@ -328,7 +332,9 @@ impl PartialState {
         let sweep_times: Vec<(u64, u64)> = copies.iter().map(|copy| (copy.sequence, copy.sweep_at())).collect();
         let has_expiry_lists = self.version > WITHOUT_EXPIRIES;
         let channel = self.channel().ok()?;
-        let (id, next, is_queue) = (channel.id(), channel.next_sequence(), channel.kind() == Kind::Queue);
+        let id = channel.id();
+        let next = channel.next_sequence();
+        let is_queue = channel.kind() == Kind::Queue;
         channel.copies.restore_block(copies, next)?;
         for (sequence, at) in sweep_times.into_iter().filter(|(_, at)| !has_expiry_lists && is_queue && *at > 0) {
             self.state.expiries.add(id, sequence, at);
@@ -494,7 +500,8 @@ fn read_generations(record: &mut Bytes, channel: &mut Channel) -> Option<()> {
 
 fn read_failed_deliveries(record: &mut Bytes, channel: &mut Channel) -> Option<()> {
     for _ in 0..take_number(record).ok()? {
-        let (sequence, deliveries) = (take_number(record).ok()?, take_number_u32(record).ok()?);
+        let sequence = take_number(record).ok()?;
+        let deliveries = take_number_u32(record).ok()?;
         if deliveries == 0 || !channel.is_unsettled(sequence) || channel.failed_deliveries.get(sequence) > 0 {
             return None;
         }
@@ -505,7 +512,8 @@ fn read_failed_deliveries(record: &mut Bytes, channel: &mut Channel) -> Option<(
 
 fn read_backoffs(record: &mut Bytes, channel: &mut Channel) -> Option<()> {
     for _ in 0..take_number(record).ok()? {
-        let (sequence, not_before) = (take_number(record).ok()?, take_number(record).ok()?);
+        let sequence = take_number(record).ok()?;
+        let not_before = take_number(record).ok()?;
         if not_before == 0 || !channel.is_unsettled(sequence) || channel.not_before(sequence) > 0 {
             return None;
         }
@@ -518,7 +526,8 @@ fn read_expiries(record: &mut Bytes, expiries: &mut Expiries) -> Option<()> {
     let at = ExpiryKey { minute: take_number(record).ok()?, channel: ChannelId(take_number(record).ok()?) };
     at.minute.checked_mul(BUCKET_NANOS)?;
     for _ in 0..take_number(record).ok()? {
-        let (first, count) = (take_number(record).ok()?, take_number_u32(record).ok()?);
+        let first = take_number(record).ok()?;
+        let count = take_number_u32(record).ok()?;
         expiries.restore(at, Expiring { first, count, second: take_number_u32(record).ok()? })?;
     }
     Some(())
@@ -533,7 +542,8 @@ pub(crate) fn read_runs(record: &mut Bytes, version: u8) -> Option<(Seal, Vec<Ru
     };
     let count = usize::try_from(take_number(record).ok()?).ok().filter(|count| *count <= RUNS_PER_BLOCK)?;
     let mut runs = Vec::with_capacity(count);
-    let (mut end, mut entry) = (0_u64, 0_u64);
+    let mut end = 0_u64;
+    let mut entry = 0_u64;
     for _ in 0..count {
         let first_sequence = end.checked_add(take_number(record).ok()?)?;
         entry = entry.checked_add(take_number(record).ok()?)?;
@@ -553,7 +563,8 @@ pub(crate) fn read_timers(record: &mut Bytes) -> Option<(u64, bool, RestoredTime
     let begin = bucket.checked_mul(BUCKET_NANOS)?;
     let count = usize::try_from(take_number(record).ok()?).ok().filter(|count| *count <= TIMERS_PER_BLOCK)?;
     let mut timers = Vec::with_capacity(count);
-    let (mut body, mut channel) = (0_u64, 0);
+    let mut body = 0_u64;
+    let mut channel = 0;
     for _ in 0..count {
         let due = begin.checked_add(take_number(record).ok()?)?;
         body = body.checked_add(take_number(record).ok()?)?;

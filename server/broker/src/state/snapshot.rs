@@ -290,7 +290,9 @@ impl SnapshotChunks {
     }
 
     fn header(&mut self) {
-        let (limits, entry, time) = (self.state.limits, self.state.entry, self.state.time);
+        let limits = self.state.limits;
+        let entry = self.state.entry;
+        let time = self.state.time;
         let level = Some(self.state.documents.level()).filter(|level| *level >= CATALOG_LEVEL);
         self.record(HEADER, |out| {
             out.put_slice(MAGIC);
@@ -433,7 +435,8 @@ impl SnapshotChunks {
         let Some((number, bucket)) = self.state.timers.bucket_from(from_bucket) else {
             return Ok((Stage::Expiries(ExpiryKey::default(), 0), false));
         };
-        let (bucket, from) = (Arc::clone(bucket), if number == from_bucket { from } else { start });
+        let bucket = Arc::clone(bucket);
+        let from = if number == from_bucket { from } else { start };
         let Some((first, block)) = bucket.sealed_from(from).next() else {
             let (open, released) = bucket.open();
             if !open.is_empty() {
@@ -560,7 +563,8 @@ fn put_timers(out: &mut BytesMut, bucket: u64, is_sealed: bool, timers: &[Timer]
     out.put_u8(u8::from(is_sealed));
     put_number(out, bucket);
     put_number(out, timers.len() as u64);
-    let (mut body, mut channel) = (0, 0);
+    let mut body = 0;
+    let mut channel = 0;
     for timer in timers {
         put_number(out, timer.due - bucket * BUCKET_NANOS);
         put_number(out, timer.body.word() - body);

@@ -103,7 +103,8 @@ impl Timers {
             let to = Reference::from_word(if *minute == high.minute { high.arrival } else { u64::MAX });
             bucket.blocks(from, to).map(|block| (*minute, block))
         });
-        let (mut page, mut visited) = (DelayedPage::default(), 0);
+        let mut page = DelayedPage::default();
+        let mut visited = 0;
         while let Some((minute, block)) = if reverse { blocks.next_back() } else { blocks.next() } {
             let position = |body: Reference| DelayedPosition { minute, arrival: body.word() };
             let Some(timers) = block.timers.filter(|_| visited < max_blocks) else {

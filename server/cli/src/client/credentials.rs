@@ -76,7 +76,8 @@ impl Credentials {
 
     /// Takes what is not set here from `other`.
     pub(crate) fn or(self, other: Self) -> Self {
-        let (token, ca) = (self.token.or(other.token), self.ca.or(other.ca));
+        let token = self.token.or(other.token);
+        let ca = self.ca.or(other.ca);
         Self { token, ca, cert: self.cert.or(other.cert), key: self.key.or(other.key) }
     }
 

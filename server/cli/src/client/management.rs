@@ -167,8 +167,9 @@ impl Management {
     ///
     /// As [`Self::get`].
     pub async fn list<T: DeserializeOwned>(&self, path: &str, max: usize) -> Result<Vec<T>, RequestError> {
-        let (mut items, mut cursor, separator) =
-            (Vec::new(), String::new(), if path.contains('?') { '&' } else { '?' });
+        let mut items = Vec::new();
+        let mut cursor = String::new();
+        let separator = if path.contains('?') { '&' } else { '?' };
         loop {
             let limit = (max - items.len()).min(MAX_PAGE_ITEMS);
             let page: Page<T> = self.get(&format!("{path}{separator}limit={limit}{cursor}")).await?;
@@ -219,7 +220,8 @@ impl Management {
             State { connected: Some(connected), .. } => return Ok(connected.clone()),
             State { first, .. } => *first,
         };
-        let (connection, context) = (&self.connection, self.connection.context()?);
+        let connection = &self.connection;
+        let context = self.connection.context()?;
         let default = [DEFAULT_ADDRESS.to_owned()];
         let (addresses, is_direct) = match (&context.management[..], &context.addresses[..]) {
             ([], []) => (&default[..], true),

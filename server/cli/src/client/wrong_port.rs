@@ -21,7 +21,8 @@ pub(super) async fn diagnose(runtime: &Runtime, uri: &Uri) -> Option<String> {
     if uri.scheme_str() == Some("https") {
         return None;
     }
-    let (host, port) = (uri.host()?, uri.port_u16()?);
+    let host = uri.host()?;
+    let port = uri.port_u16()?;
     let head = runtime.clock.timeout(PROBE_TIMEOUT, head(host, port)).await.ok()?.ok()?;
     advice(&head, host, port)
 }

@@ -23,7 +23,8 @@ pub(super) fn routes() -> Routes {
     responses((status = OK, body = Page<AuditRecord>)),
 ))]
 async fn list_audit_records(call: Call, Query(query): Query<AuditQuery>) -> Result<Json<Page<AuditRecord>>, Problem> {
-    let (from, limit) = (browse::position(query.cursor.as_deref(), "cursor")?, page::limit(query.limit)?);
+    let from = browse::position(query.cursor.as_deref(), "cursor")?;
+    let limit = page::limit(query.limit)?;
     let found = call
         .management
         .browser

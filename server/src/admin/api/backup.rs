@@ -43,7 +43,8 @@ pub(super) fn routes() -> Routes {
 ))]
 async fn save_backup(call: Call) -> Result<Response, Problem> {
     call.session.require_admin()?;
-    let (shared, replica) = (call.shared.clone(), call.gateway.replica());
+    let shared = call.shared.clone();
+    let replica = call.gateway.replica();
     let busy = |_| {
         let reason = format!("this node is already saving {MAX_BACKUPS} backups; try again when one has finished");
         Problem::new(StatusCode::TOO_MANY_REQUESTS, reason)

@@ -38,7 +38,8 @@ pub(super) fn routes() -> Routes {
 ))]
 async fn list_channels(call: Call, Query(query): Query<ChannelQuery>) -> Result<Json<Page<Channel>>, Problem> {
     let mut pager = Pager::<(u64, Arc<str>, ChannelKind), _>::new(query.limit, query.cursor.as_deref())?;
-    let (view, search) = (ChannelsView::new(&call).await, query.search.unwrap_or_default().to_lowercase());
+    let view = ChannelsView::new(&call).await;
+    let search = query.search.unwrap_or_default().to_lowercase();
     let inventory = &view.inventory;
     let select = |channel: ChannelFigures| {
         let kind = api_kind(channel.kind);
@@ -96,7 +97,8 @@ impl ChannelsView {
     }
 
     async fn describe_all(&self, call: &Call, channels: Vec<ChannelFigures>) -> Vec<Channel> {
-        let (clock, deadline) = (&call.gateway.runtime().clock, call.session.after(READ_TIMEOUT));
+        let clock = &call.gateway.runtime().clock;
+        let deadline = call.session.after(READ_TIMEOUT);
         let describe = |channel: ChannelFigures| async move {
             let oldest_at = clock.timeout_at(deadline, self.oldest_at(&channel)).await.ok().flatten();
             self.describe(&channel, oldest_at)

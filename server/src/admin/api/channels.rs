@@ -44,7 +44,8 @@ pub(super) fn routes() -> Routes {
     responses((status = OK, body = ChannelDetails)),
 ))]
 async fn get_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<ChannelDetails>, Problem> {
-    let (kind, name) = (broker_kind(path.kind), path.name.as_str());
+    let kind = broker_kind(path.kind);
+    let name = path.name.as_str();
     if !call.session.may_see(kind, name) {
         return Err(Error::AccessDenied.into());
     }
@@ -71,8 +72,8 @@ async fn consumers(call: &Call, kind: Kind, name: &str) -> Vec<ChannelClient> {
     if !call.is_admin() {
         return Vec::new();
     }
-    let (reports, names) =
-        (call.management.reports.clients(&call.session).await.unwrap_or_default(), call.node_names());
+    let reports = call.management.reports.clients(&call.session).await.unwrap_or_default();
+    let names = call.node_names();
     let mut consumers = Vec::new();
     for (node, report) in &reports.nodes {
         for client in &report.clients {
@@ -115,7 +116,8 @@ fn settings(call: &Call, kind: Kind, name: &str) -> Vec<ChannelSetting> {
         rule: format!("rule {}", rule.pattern()),
         pattern: Some(rule.pattern().to_owned()),
     });
-    let (mut settings, mut limits): (Vec<_>, _) = (from_rules.collect(), limits(call, kind, name));
+    let mut settings: Vec<_> = from_rules.collect();
+    let mut limits = limits(call, kind, name);
     limits.retain(|limit| settings.iter().all(|setting| setting.name != limit.name));
     settings.append(&mut limits);
     settings
@@ -142,7 +144,8 @@ fn limits(call: &Call, kind: Kind, name: &str) -> Vec<ChannelSetting> {
         }
         Kind::EventsStore => {
             let retention = &call.shared.setup.retention;
-            let (RetentionLimits { age, events, bytes }, rule) = (retention.limits_for(name), retention.rule_for(name));
+            let RetentionLimits { age, events, bytes } = retention.limits_for(name);
+            let rule = retention.rule_for(name);
             let origin = |is_set: fn(&RetentionLimits) -> bool, key: &str| match rule {
                 Some((pattern, limits)) if is_set(limits) => format!("store.retention: {pattern}"),
                 _ => key.to_owned(),

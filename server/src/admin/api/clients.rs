@@ -24,7 +24,8 @@ pub(super) fn routes() -> Routes {
     responses((status = OK, body = Page<Client>)),
 ))]
 async fn list_clients(call: Call, Query(query): Query<ClientQuery>) -> Result<Json<Page<Client>>, Problem> {
-    let (reports, names) = (call.management.reports.clients(&call.session).await?, call.node_names());
+    let reports = call.management.reports.clients(&call.session).await?;
+    let names = call.node_names();
     let mut pager = Pager::<(String, u64, usize), Client>::new(query.limit, query.cursor.as_deref())?;
     let search = query.search.unwrap_or_default().to_lowercase();
     for (node, report) in &reports.nodes {

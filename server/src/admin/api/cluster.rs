@@ -49,7 +49,8 @@ pub(super) async fn probe(call: &Call) -> Option<ClusterStatus> {
 
 /// Describes the cluster. Without a `status` it goes by this node's log and by which nodes reported.
 pub(super) fn describe(call: &Call, status: Option<ClusterStatus>, reports: &Reports, is_stale: bool) -> Cluster {
-    let (membership, catalog) = (call.shared.handles.members.get(), Catalog::new(call.gateway.replica()));
+    let membership = call.shared.handles.members.get();
+    let catalog = Catalog::new(call.gateway.replica());
     let status = status.unwrap_or_else(|| local_status(call, reports));
     let member = |member: MemberStatus| {
         let report = member.node.parse().ok().and_then(|node| reports.nodes.get(&node));
@@ -81,7 +82,8 @@ pub(super) fn describe(call: &Call, status: Option<ClusterStatus>, reports: &Rep
 }
 
 fn local_status(call: &Call, reports: &Reports) -> ClusterStatus {
-    let (raft, names) = (call.gateway.replica().raft().status(), call.node_names());
+    let raft = call.gateway.replica().raft().status();
+    let names = call.node_names();
     let members = raft.members().map(|(id, member)| {
         let role = match (raft.leader == Some(id), raft.voters.contains_key(&id)) {
             (true, _) => "leader",

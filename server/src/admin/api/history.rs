@@ -67,11 +67,15 @@ impl History {
 
     /// Takes samples until the future is dropped.
     pub(in crate::admin) async fn record(self, gateway: Gateway, reports: &ReportCache) {
-        let (session, clock) = (gateway.session(Caller::default()), &gateway.runtime().clock);
-        let (mut counters, mut reporting, mut sampled_at) = (Counters::new(), Vec::new(), clock.now());
+        let session = gateway.session(Caller::default());
+        let clock = &gateway.runtime().clock;
+        let mut counters = Counters::new();
+        let mut reporting = Vec::new();
+        let mut sampled_at = clock.now();
         loop {
             let inventory = reports.inventory(&session).await;
-            let (nodes, now) = (Vec::from_iter(inventory.reports.nodes.keys().copied()), clock.now());
+            let nodes = Vec::from_iter(inventory.reports.nodes.keys().copied());
+            let now = clock.now();
             let mut round = Round::new(&counters, self.0.lock().channels.keys().copied());
             inventory.for_each(|channel| round.add(&channel)).await;
             // Counters jump when this node catches up, and when another node's part comes or goes.
@@ -178,7 +182,8 @@ impl Series {
     fn samples(&self) -> Vec<Sample> {
         let sample = |(interval, activity): &(Interval, Activity)| {
             let rate = |count: u64| (count as f64 / interval.length.as_secs_f64() * 100.0).round() / 100.0;
-            let (sent, delivered) = (rate(activity.sent), rate(activity.delivered));
+            let sent = rate(activity.sent);
+            let delivered = rate(activity.delivered);
             Sample { time: time::format(interval.end), sent, delivered, backlog: activity.backlog }
         };
         self.0.iter().map(sample).collect()
@@ -205,7 +210,8 @@ mod tests {
 
     #[test]
     fn a_deleted_channel_does_not_lower_the_rate() {
-        let (mut all, mut counters) = (AllSeries::default(), Counters::new());
+        let mut all = AllSeries::default();
+        let mut counters = Counters::new();
         sample(&mut all, &mut counters, [(2, 1000), (1, 10)]);
         sample(&mut all, &mut counters, [(1, 30), (3, 5)]);
         assert_eq!(all.broker.samples().iter().map(|sample| sample.sent).collect::<Vec<_>>(), [101.0, 2.5]);
@@ -214,7 +220,8 @@ mod tests {
 
     #[test]
     fn history_keeps_an_hour_of_the_busiest_channels() {
-        let (mut all, mut counters) = (AllSeries::default(), Counters::new());
+        let mut all = AllSeries::default();
+        let mut counters = Counters::new();
         for round in 1..=400 {
             sample(&mut all, &mut counters, (1..=300).map(|key| (key, key * round)));
         }

@@ -27,7 +27,8 @@ pub(super) fn routes() -> Routes {
 async fn get_overview(call: Call) -> Json<Overview> {
     let (view, status, bindings) =
         tokio::join!(ChannelsView::new(&call), cluster::probe(&call), findings::of_bindings(&call));
-    let (mut totals, mut suspects) = (OverviewTotals::default(), Suspects::default());
+    let mut totals = OverviewTotals::default();
+    let mut suspects = Suspects::default();
     let count = |channel: ChannelFigures| {
         let holds_dead_letters = view.holds_dead_letters(&channel);
         add(&mut totals, &channel, holds_dead_letters);
@@ -35,7 +36,9 @@ async fn get_overview(call: Call) -> Json<Overview> {
     };
     view.inventory.for_each(count).await;
 
-    let (reports, stale, names) = (&view.inventory.reports, view.inventory.is_stale, call.node_names());
+    let reports = &view.inventory.reports;
+    let stale = view.inventory.is_stale;
+    let names = call.node_names();
     let cluster = cluster::describe(&call, status, reports, stale);
     let mut problems = findings::of_cluster(&cluster, reports, &names);
     problems.extend(findings::of_files(&call, &names));

@@ -20,7 +20,8 @@ use crate::data_dir::{self, DataDir, FORMAT_FILE, RESTORING_FILE};
 const IGNORED_NAMES: [&str; 2] = ["lock", "lost+found"];
 
 pub(super) async fn run(file: PathBuf, directory: Directory, format: Format) -> Result<(), Failure> {
-    let (data, runtime) = (directory.data.clone(), directory.runtime.clone());
+    let data = directory.data.clone();
+    let runtime = directory.runtime.clone();
     let (summary, id) = offline::on_thread(&runtime, restore(file, directory)).await?;
     if format == Format::Json {
         output::json(&json!({"data": data.to_string_lossy(), "cluster_id": id, "backup": summary}))?;
