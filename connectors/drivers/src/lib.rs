@@ -42,7 +42,8 @@ mod registry;
 mod s3;
 pub mod sources;
 pub mod targets;
-#[cfg(all(test, feature = "messaging"))]
+#[cfg(test)]
+#[cfg(feature = "messaging")]
 #[allow(dead_code, reason = "the engine's tests use the rest")]
 #[path = "../../src/testing.rs"]
 mod testing;
