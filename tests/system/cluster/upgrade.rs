@@ -1,6 +1,7 @@
 //! Guarantee: a cluster of the previous release is upgraded node by node under load, and loses nothing.
 
 use std::path::PathBuf;
+use std::process::Command;
 
 use kubemq_tests::cluster::{Cluster, send_until, take_sent};
 use kubemq_tests::{Client, Options};
@@ -8,11 +9,13 @@ use kubemq_tests::{Client, Options};
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a build of the previous release in KUBEMQ_PREVIOUS"]
 async fn the_previous_release_is_upgraded_node_by_node() {
-    let program = Some(PathBuf::from(std::env::var_os("KUBEMQ_PREVIOUS").expect("KUBEMQ_PREVIOUS")));
-    let mut cluster = Cluster::start_with(&Options { program, ..Options::default() }).await;
+    let program = PathBuf::from(std::env::var_os("KUBEMQ_PREVIOUS").expect("KUBEMQ_PREVIOUS"));
+    let version = Command::new(&program).arg("--version").output().unwrap().stdout;
+    let protocol = if version.starts_with(b"kubemq 0.2.") { 2 } else { 4 };
+    let mut cluster = Cluster::start_with(&Options { program: Some(program), ..Options::default() }).await;
     cluster.nodes[0].fill("kept", &["from before"]).await;
     for node in 0..3 {
-        assert_eq!(cluster.status(0).unwrap()["protocol"], 2);
+        assert_eq!(cluster.status(0).unwrap()["protocol"], protocol);
         // Both versions get to lead nodes of the other.
         let client = Client::connect(&cluster.nodes[(node + 1) % 3].grpc()).await;
         let upgrade = async {
