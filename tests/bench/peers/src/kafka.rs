@@ -5,7 +5,7 @@
 //! measurement warming up.
 
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use futures_util::StreamExt as _;
@@ -23,6 +23,10 @@ use crate::server::{Server, free_port};
 
 /// A cluster id in the format that Kafka requires.
 const CLUSTER: &str = "a3ViZW1xLXBlZXJzLTAwMQ";
+/// Nodes that are suspended between rounds must not take each other for dead, and deleted topics must go at once.
+const SUSPENSION_SETTINGS: &str = "broker.session.timeout.ms=86400000\ncontroller.quorum.fetch.timeout.ms=86400000\n\
+    replica.lag.time.max.ms=86400000\nlog.segment.delete.delay.ms=200\n";
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn start(arguments: &Arguments) -> anyhow::Result<Vec<Server>> {
     let classes = format!("{}/*", arguments.servers.join("kafka/lib").canonicalize()?.display());
@@ -41,7 +45,7 @@ pub(crate) fn start(arguments: &Arguments) -> anyhow::Result<Vec<Server>> {
              advertised.listeners=PLAINTEXT://127.0.0.1:{port}\ncontroller.listener.names=CONTROLLER\n\
              log.dirs={}\nauto.create.topics.enable=false\noffsets.topic.replication.factor={copies}\n\
              min.insync.replicas={majority}\noffsets.topic.num.partitions=1\n\
-             group.initial.rebalance.delay.ms=0\n{flush}",
+             group.initial.rebalance.delay.ms=0\n{SUSPENSION_SETTINGS}{flush}",
             data.display()
         );
         let file = server.file("server.properties", &text)?;
@@ -66,9 +70,39 @@ pub(crate) fn start(arguments: &Arguments) -> anyhow::Result<Vec<Server>> {
     Ok(nodes)
 }
 
-pub(crate) async fn run(address: &str, load: &Load<'_>) -> anyhow::Result<()> {
+fn client_config(address: &str) -> ClientConfig {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", address).set("broker.address.family", "v4");
+    config
+}
+
+/// Deletes the workloads' topics and waits until their files are gone, so that none is flushed in another broker's turn.
+pub(crate) fn delete_topics(nodes: &[Server]) -> anyhow::Result<()> {
+    let admin: AdminClient<DefaultClientContext> = client_config(&nodes[0].address()).create()?;
+    let metadata = admin.inner().fetch_metadata(None, ADMIN_TIMEOUT)?;
+    let topics: Vec<&str> = metadata.topics().iter().map(|topic| topic.name()).filter(|name| is_ours(name)).collect();
+    let deleting = admin.delete_topics(&topics, &AdminOptions::new().operation_timeout(Some(ADMIN_TIMEOUT)));
+    for deleted in tokio::runtime::Builder::new_current_thread().build()?.block_on(deleting)? {
+        deleted.map_err(|(topic, error)| anyhow::anyhow!("{topic}: {error}"))?;
+    }
+    let began = Instant::now();
+    for node in nodes {
+        let data = node.directory().join("data");
+        while std::fs::read_dir(&data)?.flatten().any(|entry| is_ours(&entry.file_name().to_string_lossy())) {
+            anyhow::ensure!(began.elapsed() < ADMIN_TIMEOUT, "the files of deleted topics were not removed");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a topic, or the directory of its partition, belongs to a workload.
+fn is_ours(name: &str) -> bool {
+    name.starts_with("bench-") || name.starts_with("warm-up-")
+}
+
+pub(crate) async fn run(address: &str, load: &Load<'_>) -> anyhow::Result<()> {
+    let config = client_config(address);
     make_topics(&config, &load.channels, load.arguments.nodes).await?;
     let subscribe = || {
         // A record's own header takes less than 64 bytes.
@@ -110,7 +144,7 @@ async fn make_topics(config: &ClientConfig, channels: &[String], copies: u8) -> 
     let admin: AdminClient<DefaultClientContext> = config.create()?;
     let topics: Vec<NewTopic<'_>> =
         channels.iter().map(|channel| NewTopic::new(channel, 1, TopicReplication::Fixed(copies.into()))).collect();
-    let options = AdminOptions::new().operation_timeout(Some(Duration::from_secs(30)));
+    let options = AdminOptions::new().operation_timeout(Some(ADMIN_TIMEOUT));
     for made in admin.create_topics(&topics, &options).await? {
         made.map_err(|(topic, error)| anyhow::anyhow!("{topic}: {error}"))?;
     }

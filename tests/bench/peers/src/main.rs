@@ -1,8 +1,11 @@
 //! `kubemq-peers`: measures another broker under the loads that `kubemq-bench` applies to this one.
 //!
-//! It starts the servers in new directories on free ports, runs each workload with a commonly used client, and prints
-//! one line of JSON for each: its figures, or why there are none. `kubemq-bench peers` calls it for every broker and
-//! builds the table. This program installs nothing; `install` does. A rejected message invalidates a measurement.
+//! It starts the servers in new directories on free ports. For each line of its input, it runs every workload with a
+//! commonly used client, and prints one line of JSON for each: its figures, or why there are none. Then it prints an empty
+//! line, and the servers use no CPU time until the next round. `kubemq-bench peers` calls it for every broker and
+//! builds the table.
+//!
+//! This program installs nothing; `install` does. A rejected message invalidates a measurement.
 
 #[path = "../../src/flushes.rs"]
 mod flushes;
@@ -35,6 +38,8 @@ const JAVA_WARM_UP_STEP: Duration = Duration::from_secs(5);
 const STEADY_STEPS: usize = 3;
 const STEADY_RATIO: f64 = 1.05;
 const MAX_WARM_UP_STEPS: usize = 30;
+/// The time in which suspended Kafka nodes reconnect and run their overdue timers.
+const KAFKA_RESUME_TIME: Duration = Duration::from_secs(2);
 
 /// Measure another broker and print the results as JSON
 #[derive(Clone, clap::Parser)]
@@ -112,18 +117,50 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &Arguments) -> anyhow::Result<()> {
-    let nodes = match arguments.system {
-        System::Nats => nats::start(arguments)?,
-        System::Rabbitmq => rabbitmq::start(arguments)?,
-        System::Redis => redis_streams::start(arguments)?,
-        System::Kafka => kafka::start(arguments)?,
-    };
-    if arguments.system == System::Kafka {
-        warm_up_java(arguments, &nodes)?;
+    let mut suspended: Option<Vec<Server>> = None;
+    for (round, request) in std::io::stdin().lines().enumerate() {
+        request?;
+        let nodes = match suspended.take() {
+            Some(nodes) => resume(nodes)?,
+            None => start(arguments)?,
+        };
+        run_round(arguments, &nodes, round)?;
+        // Kafka takes minutes to warm up, so its processes are kept.
+        if arguments.system == System::Kafka {
+            kafka::delete_topics(&nodes)?;
+            nodes.iter().try_for_each(|node| node.signal("STOP"))?;
+            suspended = Some(nodes);
+        } else {
+            drop(nodes);
+        }
+        writeln!(std::io::stdout())?;
     }
+    Ok(())
+}
+
+fn start(arguments: &Arguments) -> anyhow::Result<Vec<Server>> {
+    match arguments.system {
+        System::Nats => nats::start(arguments),
+        System::Rabbitmq => rabbitmq::start(arguments),
+        System::Redis => redis_streams::start(arguments),
+        System::Kafka => {
+            let nodes = kafka::start(arguments)?;
+            warm_up_java(arguments, &nodes)?;
+            Ok(nodes)
+        }
+    }
+}
+
+fn resume(nodes: Vec<Server>) -> anyhow::Result<Vec<Server>> {
+    nodes.iter().try_for_each(|node| node.signal("CONT"))?;
+    std::thread::sleep(KAFKA_RESUME_TIME);
+    Ok(nodes)
+}
+
+fn run_round(arguments: &Arguments, nodes: &[Server], round: usize) -> anyhow::Result<()> {
     for (number, workload) in arguments.workloads.iter().enumerate() {
-        let load = Load::new(arguments, &format!("bench-{number}"), *workload)?;
-        let line = match measure(arguments, &nodes, &load, Duration::from_secs(arguments.warm_up)) {
+        let load = Load::new(arguments, &format!("bench-{round}-{number}"), *workload)?;
+        let line = match measure(arguments, nodes, &load, Duration::from_secs(arguments.warm_up)) {
             Ok(sample) => serde_json::to_value(sample)?,
             Err(error) => serde_json::json!({"error": format!("{error:#}")}),
         };

@@ -61,6 +61,14 @@ impl Server {
         Ok(())
     }
 
+    /// Sends a signal, such as `STOP`, to the process that was started last.
+    pub(crate) fn signal(&self, name: &str) -> anyhow::Result<()> {
+        let child = self.children.last().context("the server was not started")?;
+        let status = Command::new("kill").args(["-s", name, &child.id().to_string()]).status();
+        anyhow::ensure!(status.context("could not start kill")?.success(), "the server has exited");
+        Ok(())
+    }
+
     /// Waits until the port accepts connections.
     pub(crate) fn wait(&mut self) -> anyhow::Result<()> {
         let begin = Instant::now();

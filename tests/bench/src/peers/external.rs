@@ -1,8 +1,9 @@
 //! Measures the other brokers with a separate program, `kubemq-peers`. `tests/bench/peers/install` builds it and
 //! installs the servers; neither is part of the workspace build.
 
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
@@ -28,15 +29,8 @@ impl Installed {
         self.0.join("build/release/kubemq-peers")
     }
 
-    /// Starts a broker and runs `rows`, which all have the same number of nodes. `kubemq-peers` limits its own run time
-    /// and stops its servers.
-    pub(super) fn measure(
-        &self,
-        system: &str,
-        flushes: bool,
-        rows: &[Row],
-        plan: &Plan<'_>,
-    ) -> anyhow::Result<Vec<Outcome>> {
+    /// Starts `kubemq-peers` for `rows`, which all have the same number of nodes.
+    pub(super) fn start(&self, system: &str, flushes: bool, rows: &[Row], plan: &Plan<'_>) -> anyhow::Result<Peer> {
         if let Ok(reason) = std::fs::read_to_string(self.0.join(system).join("missing")) {
             bail!("unavailable: {}", reason.trim());
         }
@@ -47,11 +41,8 @@ impl Installed {
         command.args(["--seconds", &plan.times.duration.as_secs().to_string()]);
         command.args(["--warm-up", &plan.times.warm_up.as_secs().to_string()]);
         command.arg("--directory").arg(plan.directory).arg("--servers").arg(&self.0);
-        let output = command.output().context("could not start kubemq-peers")?;
-        if !output.status.success() {
-            bail!("{}", String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or("kubemq-peers failed"));
-        }
-        String::from_utf8_lossy(&output.stdout).lines().map(outcome).collect()
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.spawn().map(Peer).context("could not start kubemq-peers")
     }
 
     /// Returns the name and version of each broker.
@@ -78,6 +69,35 @@ impl Installed {
             (KAFKA, kafka.zip(java).map(|(kafka, java)| format!("{kafka} on {java}"))),
         ];
         found.map(|(broker, version)| (broker.name, version.unwrap_or_else(|| "not installed".to_owned())))
+    }
+}
+
+/// A running `kubemq-peers`. It limits the time of each round, and stops its servers when its input ends.
+pub(super) struct Peer(Child);
+
+impl Peer {
+    /// Measures each row once.
+    pub(super) fn run_round(&mut self) -> anyhow::Result<Vec<Outcome>> {
+        let child = &mut self.0;
+        // If the program has exited, its error output says why.
+        writeln!(child.stdin.as_mut().context("kubemq-peers has no input")?).ok();
+        let mut outcomes = Vec::new();
+        for line in BufReader::new(child.stdout.as_mut().context("kubemq-peers has no output")?).lines() {
+            match line?.as_str() {
+                "" => return Ok(outcomes),
+                line => outcomes.push(outcome(line)?),
+            }
+        }
+        let mut errors = String::new();
+        child.stderr.as_mut().context("kubemq-peers has no error output")?.read_to_string(&mut errors)?;
+        bail!("{}", errors.lines().last().unwrap_or("kubemq-peers failed"))
+    }
+}
+
+impl Drop for Peer {
+    fn drop(&mut self) {
+        // This closes its input first.
+        self.0.wait().ok();
     }
 }
 

@@ -1,6 +1,6 @@
 //! Compares this broker with Redis Streams, NATS JetStream, RabbitMQ and Kafka, as one node and as three.
 //!
-//! In each round every broker is started once in each of its setups, and runs all workloads. [`external`] measures the
+//! In each round every broker runs all workloads once in each of its setups. [`external`] measures the
 //! other brokers, and [`report`] and [`chart`] present the results.
 
 mod chart;
@@ -130,6 +130,40 @@ fn brokers(flushes: bool) -> impl Iterator<Item = Broker> {
     BROKERS.into_iter().filter(move |broker| broker.flushes == flushes)
 }
 
+/// A broker with one durability setting and number of nodes, and the rows that it runs.
+struct Setup {
+    broker: Broker,
+    rows: Vec<Row>,
+    peer: Option<external::Peer>,
+}
+
+impl Setup {
+    /// Returns `None` if no row applies. Latencies are compared only with flushing.
+    fn new(broker: Broker, rows: &[Row]) -> Option<Self> {
+        let rows: Vec<Row> = rows.iter().copied().filter(|row| broker.flushes || row.rate.is_none()).collect();
+        (!rows.is_empty()).then_some(Self { broker, rows, peer: None })
+    }
+
+    async fn run_round(
+        &mut self,
+        installed: &external::Installed,
+        plan: &Plan<'_>,
+        runtime: &Runtime,
+    ) -> anyhow::Result<Vec<Outcome>> {
+        let Some(system) = self.broker.system else {
+            return measure_own(self.broker.flushes, &self.rows, plan, runtime).await;
+        };
+        let mut peer = match self.peer.take() {
+            Some(peer) => peer,
+            None => installed.start(system, self.broker.flushes, &self.rows, plan)?,
+        };
+        // After a failure, the next round starts a new one.
+        let outcomes = peer.run_round()?;
+        self.peer = Some(peer);
+        Ok(outcomes)
+    }
+}
+
 /// Measures every broker and prints the tables. With `write`, also puts them and the chart into the manual.
 pub(crate) async fn run(plan: &Plan<'_>, write: bool, runtime: &Runtime) -> anyhow::Result<()> {
     let installed = external::Installed::find()?;
@@ -137,23 +171,20 @@ pub(crate) async fn run(plan: &Plan<'_>, write: bool, runtime: &Runtime) -> anyh
     conditions.extend(installed.versions());
     let rows: Vec<Row> = ROWS.into_iter().filter(|row| report::title(*row).contains(plan.only)).collect();
     anyhow::ensure!(!rows.is_empty(), "no row's name contains {:?}", plan.only);
+    let mut setups: Vec<Vec<Setup>> = (rows.chunk_by(|one, other| one.nodes == other.nodes))
+        .map(|rows| BROKERS.into_iter().filter_map(|broker| Setup::new(broker, rows)).collect())
+        .collect();
     let mut outcomes = Vec::new();
     for round in 1..=plan.rounds {
-        for setup in rows.chunk_by(|one, other| one.nodes == other.nodes) {
-            let mut order = BROKERS;
+        for same_nodes in &mut setups {
+            for setup in &mut *same_nodes {
+                output::note(format_args!("round {round}: {}", report::setup(setup.broker, setup.rows[0].nodes)));
+                let measured = Box::pin(setup.run_round(&installed, plan, runtime)).await;
+                let measured = measured.unwrap_or_else(|error| vec![Err(format!("{error:#}")); setup.rows.len()]);
+                outcomes.extend(setup.rows.iter().zip(measured).map(|(row, outcome)| (*row, setup.broker, outcome)));
+            }
             // No broker should always run first, or always after the same one.
-            if round % 2 == 0 {
-                order.reverse();
-            }
-            for broker in order {
-                output::note(format_args!("round {round}: {}", report::setup(broker, setup[0].nodes)));
-                let measured = match broker.system {
-                    Some(system) => installed.measure(system, broker.flushes, setup, plan),
-                    None => Box::pin(measure_own(broker.flushes, setup, plan, runtime)).await,
-                };
-                let measured = measured.unwrap_or_else(|error| vec![Err(format!("{error:#}")); setup.len()]);
-                outcomes.extend(setup.iter().zip(measured).map(|(row, outcome)| (*row, broker, outcome)));
-            }
+            same_nodes.reverse();
         }
     }
     let results = Results { rows, outcomes };
@@ -170,7 +201,8 @@ pub(crate) async fn run(plan: &Plan<'_>, write: bool, runtime: &Runtime) -> anyh
 
 /// Returns the rate at which a RabbitMQ quorum queue publishes, delivers and acknowledges with 1024 messages in flight.
 pub(crate) fn quorum_queue_rate(plan: &Plan<'_>) -> anyhow::Result<f64> {
-    let outcomes = external::Installed::find()?.measure("rabbitmq", true, &vec![END_TO_END; plan.rounds], plan)?;
+    let rows = vec![END_TO_END; plan.rounds];
+    let outcomes = external::Installed::find()?.start("rabbitmq", true, &rows, plan)?.run_round()?;
     Ok(medians(&outcomes.into_iter().collect::<Result<Vec<_>, _>>().map_err(anyhow::Error::msg)?).rate)
 }
 
