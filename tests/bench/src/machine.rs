@@ -10,7 +10,7 @@ pub(crate) fn conditions(directory: &Path, broker: &Path) -> Vec<(&'static str, 
         ("memory", memory()),
         ("kernel", first_line("/proc/sys/kernel/osrelease")),
         ("file system", file_system(directory)),
-        ("broker", format!("{}, `{}` build", version_of(broker), profile_of(broker))),
+        ("broker", format!("`{}` build, in a checkout of commit {}", profile_of(broker), commit())),
         ("load average before the run", first_line("/proc/loadavg")),
     ]
 }
@@ -43,9 +43,10 @@ fn file_system(directory: &Path) -> String {
     mounted.max_by_key(|(length, _)| *length).map_or_else(unknown, |(_, text)| text)
 }
 
-fn version_of(broker: &Path) -> String {
-    let output = Command::new(broker).arg("--version").output();
-    output.map_or_else(|_| unknown(), |output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+fn commit() -> String {
+    let output = Command::new("git").args(["-C", env!("CARGO_MANIFEST_DIR"), "rev-parse", "--short", "HEAD"]).output();
+    let output = output.ok().filter(|output| output.status.success());
+    output.map_or_else(unknown, |output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Returns the name of the program's directory, which Cargo names after the profile.

@@ -1,5 +1,5 @@
-//! Compares two bindings that move a topic through a queue into PostgreSQL with Kafka Connect, which writes it there
-//! directly. Both read the same JSON records, and write with one connection and up to 500 rows at a time.
+//! Compares Kafka Connect, which writes a topic to PostgreSQL, with one binding that does the same and with two that
+//! have a queue in between. All read the same JSON records, and write with one connection and up to 500 rows at a time.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -14,12 +14,12 @@ use sqlx::postgres::PgConnectOptions;
 use tempfile::TempDir;
 
 use super::postgres::Table;
-use super::sources::filled_topic;
+use super::sources::{QUEUE_TARGET, filled_topic};
 use super::{BODY_BYTES, BindingsBroker, Plan, binding, median_round, rate_row};
 
 const START_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Returns the row of the results.
+/// Returns the rows of the results.
 pub(super) async fn compare(
     plan: &Plan<'_>,
     brokers: &str,
@@ -27,26 +27,30 @@ pub(super) async fn compare(
     class_path: &str,
     runtime: &Runtime,
 ) -> anyhow::Result<String> {
-    let (messages, clock) = (plan.systems.messages.div_ceil(2), &runtime.clock);
+    let messages = plan.systems.messages;
+    let clock = &runtime.clock;
     let body = json!({"id": "1", "body": "x".repeat(BODY_BYTES - r#"{"id":"1","body":""}"#.len())}).to_string();
     let (topic, from_kafka) = filled_topic(brokers, &body, messages, clock).await?;
     let worker = Worker::start(plan, brokers, class_path, clock).await?;
     // This run lets the JVM compile its code.
     worker.copy_rate(&topic, url, messages, clock).await?;
-    let round = async || {
+    let round = async |bindings: &str, path: &str| {
         let mut table = Table::empty(url).await?;
         let broker = BindingsBroker::start(plan, clock)?;
-        let from_kafka = from_kafka.replace("consumer_group: ", &format!("consumer_group: g{}_", clock.wall().0));
-        let to_table = binding("in", "queue", "stores.postgres", &[("connection", url), ("table", "kubemq_bench")], "");
-        broker.bind(&(from_kafka + &to_table))?;
+        broker.bind(&bindings.replace("consumer_group: ", &format!("consumer_group: g{}_", clock.wall().0)))?;
         let with = table.fill_rate(messages, clock).await?;
         drop(broker);
         let without = worker.copy_rate(&topic, url, messages, clock).await?;
-        let work = "`messaging.kafka` → queue → `stores.postgres`, `table`; without: Kafka Connect with a minimal JDBC \
-                    sink";
-        Ok(rate_row(work, with, without))
+        let work = format!("{path} → `stores.postgres`, `table`; without: Kafka Connect with a minimal JDBC sink");
+        Ok(rate_row(&work, with, without))
     };
-    median_round(plan, round).await
+    let table_target = format!("{{kind: stores.postgres, properties: {{connection: {url:?}, table: kubemq_bench}}}}");
+    let direct = from_kafka.replace(QUEUE_TARGET, &table_target);
+    let to_table = binding("in", "queue", "stores.postgres", &[("connection", url), ("table", "kubemq_bench")], "");
+    let through_queue = from_kafka + &to_table;
+    let direct_row = median_round(plan, async || round(&direct, "`messaging.kafka`").await).await?;
+    let queue_row = median_round(plan, async || round(&through_queue, "`messaging.kafka` → queue").await).await?;
+    Ok(direct_row + &queue_row)
 }
 
 /// A standalone worker of Kafka Connect, which is killed when dropped.

@@ -16,7 +16,7 @@ use crate::rest;
 
 /// The number of HTTP connections, each with one request in flight.
 const CONNECTIONS: usize = 64;
-const QUEUE_TARGET: &str = "{kind: kubemq.queue, properties: {channel: in}}";
+pub(super) const QUEUE_TARGET: &str = "{kind: kubemq.queue, properties: {channel: in}}";
 /// The most records that `format: jsonl` writes to one file.
 const MAX_RECORDS_PER_FILE: usize = 10_000;
 
