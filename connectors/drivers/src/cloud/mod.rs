@@ -25,7 +25,6 @@ use reqsign::hash::hex_sha256;
 use reqwest::header::HeaderMap;
 use reqwest::{Client, Method, Request, StatusCode, Url};
 
-pub(crate) use self::cause::unknown_error;
 use crate::http;
 
 /// Maximum size of a response, which is the maximum size of a message.

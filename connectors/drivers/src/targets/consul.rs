@@ -146,7 +146,7 @@ fn failure(status: StatusCode, body: &[u8]) -> Failure {
     match status {
         // Either the token is wrong or it does not cover this key. A transaction reports the latter as a conflict.
         StatusCode::FORBIDDEN | StatusCode::CONFLICT => Failure::ambiguous(text),
-        status => cloud::unknown_error(status, text),
+        status => cloud::cause::unknown_error(status, text),
     }
 }
 
