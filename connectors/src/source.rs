@@ -1,12 +1,18 @@
 //! The interface of a source: an external system whose items become messages in a channel.
 
+mod pipeline;
+
+use std::future::{poll_fn, ready};
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
+pub use self::pipeline::Pipeline;
+use self::pipeline::{Concurrent, Skipping};
 use crate::{Failure, Response};
 
 /// The prefix of tags that override the queue policy for one item, such as `x-kubemq-policy-delay_seconds`. These tags
@@ -78,13 +84,18 @@ pub struct ItemRules {
     pub is_tombstone: Option<fn(&Item) -> bool>,
 }
 
+type Deliver = dyn Fn(Item) -> BoxFuture<'static, Result<Response, Failure>> + Send + Sync;
+
+type OpenPipeline = dyn Fn() -> Box<dyn Pipeline> + Send + Sync;
+
 /// Receives a failure of a source, or `None` when it reads again.
 type Report = dyn Fn(Option<&Failure>) + Send + Sync;
 
 /// Where a source delivers its items: the binding's middleware, and the broker behind it. Clones share the same sink.
 #[derive(Clone)]
 pub struct Sink {
-    deliver: Arc<dyn Fn(Item) -> BoxFuture<'static, Result<Response, Failure>> + Send + Sync>,
+    deliver: Arc<Deliver>,
+    open_pipeline: Arc<OpenPipeline>,
     report: Arc<Report>,
     is_collecting: bool,
 }
@@ -95,16 +106,35 @@ impl Sink {
     where
         F: Fn(Item) -> BoxFuture<'static, Result<Response, Failure>> + Send + Sync + 'static,
     {
-        Self { deliver: Arc::new(deliver), report: Arc::new(|_| {}), is_collecting: false }
+        let deliver: Arc<Deliver> = Arc::new(deliver);
+        let shared = Arc::clone(&deliver);
+        let open_pipeline = Arc::new(move || Box::new(Concurrent::new(Arc::clone(&shared))) as Box<dyn Pipeline>);
+        Self { deliver, open_pipeline, report: Arc::new(|_| {}), is_collecting: false }
     }
 
-    /// Returns a sink that calls `deliver` for each item, and is otherwise like this one.
+    /// Creates a sink that delivers all items through pipelines, and so returns only empty responses.
+    pub(crate) fn from_pipelines(open: impl Fn() -> Box<dyn Pipeline> + Send + Sync + 'static) -> Self {
+        let open_pipeline: Arc<OpenPipeline> = Arc::new(open);
+        let shared = Arc::clone(&open_pipeline);
+        let single = Self::new(move |item| {
+            let mut pipeline = shared();
+            pipeline.push(item);
+            poll_fn(move |cx| pipeline.poll_outcome(cx).map_ok(|()| Response::done())).boxed()
+        });
+        Self { open_pipeline, ..single }
+    }
+
+    /// Returns a sink that confirms the matching items without delivering them.
     #[must_use]
-    pub fn with_delivery<F>(&self, deliver: F) -> Self
-    where
-        F: Fn(Item) -> BoxFuture<'static, Result<Response, Failure>> + Send + Sync + 'static,
-    {
-        Self { deliver: Arc::new(deliver), ..self.clone() }
+    pub fn skipping(self, is_skipped: fn(&Item) -> bool) -> Self {
+        let Self { deliver, open_pipeline, report, is_collecting } = self;
+        let deliver = Arc::new(
+            move |item: Item| {
+                if is_skipped(&item) { ready(Ok(Response::done())).boxed() } else { deliver(item) }
+            },
+        );
+        let open_pipeline = Arc::new(move || Box::new(Skipping::new(open_pipeline(), is_skipped)) as Box<dyn Pipeline>);
+        Self { deliver, open_pipeline, report, is_collecting }
     }
 
     /// Sets [`is_collecting`](Self::is_collecting).
@@ -149,6 +179,12 @@ impl Sink {
     /// response also gets one if the target is unavailable. The item was not stored, or the outcome is unknown.
     pub async fn deliver(&self, item: Item) -> Result<Response, Failure> {
         (self.deliver)(item).await
+    }
+
+    /// Opens a pipeline. From a driver's process, it costs much less for each item than [`deliver`](Self::deliver).
+    #[must_use]
+    pub fn pipeline(&self) -> Box<dyn Pipeline> {
+        (self.open_pipeline)()
     }
 }
 

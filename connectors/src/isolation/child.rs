@@ -13,11 +13,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::link::Link;
-use super::proxy::unexpected_call;
-use super::wire::{Body, Endpoint, Reply};
-use crate::{
-    Failure, KindInfo, LocalChannels, OnError, Registry, Request, Settings, Siblings, Sink, Source, Target, Values,
-};
+use super::sink::linked_sink;
+use super::wire::{Body, Endpoint, Reply, unexpected_call};
+use crate::{Failure, KindInfo, LocalChannels, OnError, Registry, Request, Settings, Siblings, Source, Target, Values};
 
 /// How long a source may take to save its progress and disconnect after the broker has gone.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -55,7 +53,7 @@ async fn serve_broker(registry: &'static Registry) -> io::Result<()> {
         source: tokio::sync::Mutex::default(),
         stop: CancellationToken::new(),
     });
-    let handle = |call| Arc::clone(&driver).handle(call).boxed();
+    let handle = |call| Some(Arc::clone(&driver).handle(call).boxed());
     if let Err(error) = driver.link.run(UnixStream::from_std(socket)?, handle).await {
         tracing::debug!(%error, "the link to the broker failed");
     }
@@ -122,15 +120,7 @@ impl Driver {
     }
 
     async fn run_source(self: Arc<Self>, is_collecting: bool) -> Result<(), Failure> {
-        let link = Arc::clone(&self.link);
-        let sink = Sink::new(move |item| {
-            let link = Arc::clone(&link);
-            async move { link.call(Body::Deliver(item.into())).await?.into_single() }.boxed()
-        });
-        let link = Arc::clone(&self.link);
-        let sink = sink
-            .with_collecting(is_collecting)
-            .with_reports(move |failure| link.notify(Body::Report(failure.cloned().map_or(Ok(()), Err).into())));
+        let sink = linked_sink(&self.link).with_collecting(is_collecting);
         let mut source = self.source.lock().await;
         source.as_mut().ok_or_else(unknown_kind)?.run(sink, self.stop.clone()).await
     }

@@ -33,6 +33,9 @@ const READ_BYTES: usize = 64 << 10;
 /// The size of the length in front of each frame.
 const LENGTH_BYTES: usize = size_of::<u64>();
 
+/// The work on a call from the other process; `None` if the call is done and has no reply.
+pub(super) type Handling = Option<BoxFuture<'static, Reply>>;
+
 /// One end of the socket.
 #[derive(Default)]
 pub(super) struct Link {
@@ -82,7 +85,7 @@ impl Link {
         reply.await.unwrap_or_else(|_| Err(Failure::unavailable("the link to the driver's process has closed")))
     }
 
-    /// Calls the other process without waiting for its reply.
+    /// Makes a call that has no reply.
     pub(super) fn notify(&self, call: Body) {
         let mut state = self.state.lock();
         if state.failure.is_none() {
@@ -121,11 +124,7 @@ impl Link {
     }
 
     /// Sends our calls and handles those of the other process, until the socket closes or fails.
-    pub(super) async fn run(
-        &self,
-        mut socket: UnixStream,
-        handle: impl Fn(Body) -> BoxFuture<'static, Reply>,
-    ) -> io::Result<()> {
+    pub(super) async fn run(&self, mut socket: UnixStream, handle: impl Fn(Body) -> Handling) -> io::Result<()> {
         let (reader, writer) = socket.split();
         tokio::select! {
             biased;
@@ -154,11 +153,7 @@ impl Link {
         }
     }
 
-    async fn receive(
-        &self,
-        mut reader: impl AsyncRead + Unpin,
-        handle: impl Fn(Body) -> BoxFuture<'static, Reply>,
-    ) -> io::Result<()> {
+    async fn receive(&self, mut reader: impl AsyncRead + Unpin, handle: impl Fn(Body) -> Handling) -> io::Result<()> {
         let mut input = BytesMut::new();
         let mut handlers = FuturesUnordered::new();
         let mut aborts = FixedHashMap::<u64, AbortHandle>::default();
@@ -171,7 +166,8 @@ impl Link {
                     }
                     Body::Cancel(()) => aborts.remove(&id).iter().for_each(AbortHandle::abort),
                     call => {
-                        let (handler, abort) = abortable(handle(call));
+                        let Some(handler) = handle(call) else { continue };
+                        let (handler, abort) = abortable(handler);
                         aborts.insert(id, abort);
                         handlers.push(handler.map(move |reply| (id, reply)));
                     }
@@ -217,15 +213,16 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
+    use crate::isolation::wire;
     use crate::{Item, Response};
 
     /// Returns a link whose calls `handle` serves.
     fn connected(handle: impl Fn(Body) -> BoxFuture<'static, Reply> + Send + 'static) -> Arc<Link> {
         let (near, far) = UnixStream::pair().unwrap();
         let link = Arc::new(Link::default());
-        tokio::spawn(async move { Link::default().run(far, handle).await });
+        tokio::spawn(async move { Link::default().run(far, move |call| Some(handle(call))).await });
         let running = Arc::clone(&link);
-        tokio::spawn(async move { running.run(near, |_| pending().boxed()).await });
+        tokio::spawn(async move { running.run(near, |_| None).await });
         link
     }
 
@@ -234,7 +231,7 @@ mod tests {
         let started = Arc::new(Mutex::new(Vec::new()));
         let recorded = Arc::clone(&started);
         let link = connected(move |call| {
-            let (Body::Deliver(item), started) = (call, Arc::clone(&recorded)) else { panic!("wrong call") };
+            let (Body::Push(item), started) = (call, Arc::clone(&recorded)) else { panic!("wrong call") };
             async move {
                 let data = Item::from(item).data;
                 started.lock().push(data.len());
@@ -245,7 +242,8 @@ mod tests {
         });
         // Some frames are larger than a read, and than the socket's buffer.
         let sizes: Vec<usize> = (0..25).map(|index| index * index * 1_001).collect();
-        let deliver = |size: &usize| Body::Deliver(Item { data: vec![7; *size].into(), ..Item::default() }.into());
+        let deliver =
+            |size: &usize| Body::Push(wire::Item::new(1, Item { data: vec![7; *size].into(), ..Item::default() }));
         let replies = join_all(sizes.iter().map(|size| link.call(deliver(size)))).await;
         let echoed = replies.into_iter().map(|reply| reply.unwrap().into_single().unwrap().data.unwrap().len());
         assert_eq!(echoed.collect::<Vec<_>>(), sizes);

@@ -8,6 +8,7 @@ mod child;
 mod link;
 mod process;
 mod proxy;
+mod sink;
 mod wire;
 
 use std::ffi::OsString;

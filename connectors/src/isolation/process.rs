@@ -7,14 +7,13 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::CHILD_ARGUMENTS;
-use super::link::Link;
-use super::wire::{Body, Endpoint, Reply};
+use super::link::{Handling, Link};
+use super::wire::{Body, Endpoint};
 use crate::{Failure, Settings};
 
 /// How long a process may take to exit once its socket is closed. Then it is killed.
@@ -32,7 +31,7 @@ impl Process {
         kind: &'static str,
         settings: &Settings,
         create: fn(Endpoint) -> Body,
-        handle: impl Fn(Body) -> BoxFuture<'static, Reply> + Send + 'static,
+        handle: impl Fn(Body) -> Handling + Send + 'static,
     ) -> Result<Self, Failure> {
         let (mut child, socket) = spawn()
             .map_err(|error| Failure::unavailable(format_args!("cannot start a process for `{kind}`: {error}")))?;

@@ -6,39 +6,26 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use futures_util::future::ready;
-use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::process::Process;
-use super::wire::{Body, Reply, Requests};
+use super::sink::SinkServer;
+use super::wire::{Body, Reply, Requests, unexpected_call};
 use crate::{Batching, Failure, InputFormat, ItemRules, Request, Response, Settings, Sink, Source, Target};
 
 /// A source in a child process. After a crash `run` fails, and the engine opens a new source.
 pub(super) struct SourceProxy {
     process: Process,
     rules: ItemRules,
-    /// Set while the source runs.
-    sink: Arc<Mutex<Option<Sink>>>,
+    server: SinkServer,
 }
 
 impl SourceProxy {
     pub(super) async fn open(kind: &'static str, settings: &Settings, rules: ItemRules) -> Result<Self, Failure> {
-        let sink = Arc::new(Mutex::new(None::<Sink>));
-        let current = Arc::clone(&sink);
-        let deliver = move |call| match (call, current.lock().clone()) {
-            (Body::Deliver(item), Some(sink)) => {
-                async move { sink.deliver(item.into()).await.map(drop).into() }.boxed()
-            }
-            (Body::Report(health), Some(sink)) => {
-                match health.into_single() {
-                    Ok(_) => sink.report_healthy(),
-                    Err(failure) => sink.report_failure(&failure),
-                }
-                ready(Reply::default()).boxed()
-            }
-            _ => ready(unexpected_call()).boxed(),
-        };
-        Ok(Self { process: Process::start(kind, settings, Body::OpenSource, deliver).await?, rules, sink })
+        let server = SinkServer::default();
+        let serving = server.clone();
+        let process = Process::start(kind, settings, Body::OpenSource, move |call| serving.handle(call)).await?;
+        Ok(Self { process, rules, server })
     }
 }
 
@@ -50,7 +37,7 @@ impl Source for SourceProxy {
 
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         let is_collecting = sink.is_collecting();
-        *self.sink.lock() = Some(sink);
+        self.server.start(sink);
         let link = &self.process.link;
         let mut running = pin!(link.call(Body::Run(is_collecting)));
         let reply = tokio::select! {
@@ -58,7 +45,7 @@ impl Source for SourceProxy {
             reply = &mut running => reply,
             () = stop.cancelled() => link.call(Body::Stop(())).then(|_| running).await,
         };
-        *self.sink.lock() = None;
+        self.server.stop();
         reply?.into_single().map(drop)
     }
 }
@@ -78,7 +65,7 @@ impl TargetProxy {
     }
 
     async fn start(kind: &'static str, settings: &Settings) -> Result<Process, Failure> {
-        Process::start(kind, settings, Body::ConnectTarget, |_| ready(unexpected_call()).boxed()).await
+        Process::start(kind, settings, Body::ConnectTarget, |_| Some(ready(unexpected_call()).boxed())).await
     }
 
     async fn call(&self, call: Body) -> Result<Reply, Failure> {
@@ -118,9 +105,4 @@ impl Target for TargetProxy {
     async fn probe(&self) -> Result<(), Failure> {
         self.call(Body::Probe(())).await?.into_single().map(drop)
     }
-}
-
-/// The reply to a call that does not fit the endpoint's kind or state.
-pub(super) fn unexpected_call() -> Reply {
-    Err::<(), _>(Failure::unavailable("the endpoint is not running")).into()
 }

@@ -13,11 +13,11 @@ use crate::FailureClass;
 pub(super) struct Frame {
     #[prost(uint64, tag = 1)]
     pub(super) id: u64,
-    #[prost(oneof = "Body", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "Body", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
     pub(super) body: Option<Body>,
 }
 
-/// Only `Deliver` and `Report` are calls from the child. The others come from the broker.
+/// `Report` and the calls about pipelines come from the child. The others come from the broker.
 #[derive(prost::Oneof)]
 pub(super) enum Body {
     #[prost(message, tag = 2)]
@@ -32,8 +32,9 @@ pub(super) enum Body {
     Run(bool),
     #[prost(message, tag = 6)]
     Stop(()),
+    /// Adds an item to its pipeline. It has no reply.
     #[prost(message, tag = 7)]
-    Deliver(Item),
+    Push(Item),
     #[prost(message, tag = 8)]
     ConnectTarget(Endpoint),
     #[prost(message, tag = 9)]
@@ -45,9 +46,18 @@ pub(super) enum Body {
     /// Any reply shows that the process still responds.
     #[prost(message, tag = 12)]
     Ping(()),
-    /// Whether the source can read.
+    /// Whether the source can read. It has no reply.
     #[prost(message, tag = 13)]
     Report(Reply),
+    /// With a new pipeline's id. It has no reply.
+    #[prost(uint64, tag = 14)]
+    OpenPipeline(u64),
+    /// Waits for the outcome of a pipeline's oldest item. The reply also has the known outcomes that directly follow it.
+    #[prost(uint64, tag = 15)]
+    TakeOutcomes(u64),
+    /// Withdraws a pipeline's items. It has no reply.
+    #[prost(uint64, tag = 16)]
+    ClosePipeline(u64),
 }
 
 #[derive(prost::Message)]
@@ -76,6 +86,8 @@ pub(super) struct Item {
     tags: Vec<Tag>,
     #[prost(string, optional, tag = 5)]
     id: Option<String>,
+    #[prost(uint64, tag = 6)]
+    pub(super) pipeline: u64,
 }
 
 #[derive(prost::Message)]
@@ -86,14 +98,15 @@ struct Tag {
     value: String,
 }
 
-impl From<crate::Item> for Item {
-    fn from(crate::Item { metadata, data, channel, tags, id }: crate::Item) -> Self {
-        Self { metadata, data, channel, tags: tags.into_iter().map(|(name, value)| Tag { name, value }).collect(), id }
+impl Item {
+    pub(super) fn new(pipeline: u64, crate::Item { metadata, data, channel, tags, id }: crate::Item) -> Self {
+        let tags = tags.into_iter().map(|(name, value)| Tag { name, value }).collect();
+        Self { metadata, data, channel, tags, id, pipeline }
     }
 }
 
 impl From<Item> for crate::Item {
-    fn from(Item { metadata, data, channel, tags, id }: Item) -> Self {
+    fn from(Item { metadata, data, channel, tags, id, .. }: Item) -> Self {
         Self { metadata, data, channel, tags: tags.into_iter().map(|tag| (tag.name, tag.value)).collect(), id }
     }
 }
@@ -169,6 +182,11 @@ impl Reply {
     pub(super) fn into_single(self) -> Result<crate::Response, crate::Failure> {
         self.into_results().next().unwrap_or_else(|| Err(crate::Failure::unavailable("the driver sent no result")))
     }
+}
+
+/// The reply to a call that does not fit the endpoint's kind or state.
+pub(super) fn unexpected_call() -> Reply {
+    Err::<(), _>(crate::Failure::unavailable("the endpoint is not running")).into()
 }
 
 impl FromIterator<Result<crate::Response, crate::Failure>> for Reply {
@@ -297,6 +315,6 @@ mod tests {
         let tags = vec![("b".to_owned(), String::new()), ("a".to_owned(), "1".to_owned())];
         let item =
             crate::Item { data: Bytes::from_static(b"\xff"), tags, id: Some(String::new()), ..Default::default() };
-        assert_eq!(crate::Item::from(round_trip(Item::from(item.clone()))), item);
+        assert_eq!(crate::Item::from(round_trip(Item::new(1, item.clone()))), item);
     }
 }

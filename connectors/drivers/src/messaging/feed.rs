@@ -1,11 +1,10 @@
 //! Moves messages from another broker into a channel: in order, several at a time, and acknowledged to that broker only
 //! after they are durable here.
 
-use std::future::Future;
+use std::collections::VecDeque;
+use std::future::{Future, poll_fn};
 use std::pin::pin;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesOrdered;
 use kubemq_connectors::{Failure, Item, Sink};
 use tokio_util::sync::CancellationToken;
 
@@ -49,11 +48,9 @@ pub(crate) async fn run<F: Feed>(
     sink: &Sink,
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
-    let mut in_flight = FuturesOrdered::new();
-    let deliver = |item: Item, receipt: F::Receipt| async move {
-        let size = item.data.len();
-        (receipt, size, sink.deliver(item).await.map(drop))
-    };
+    let mut pipeline = sink.pipeline();
+    // The receipt and the size of each message in the pipeline.
+    let mut in_flight = VecDeque::<(F::Receipt, usize)>::new();
     let mut bytes = 0_usize;
     let mut window = if sink.is_collecting() { max_in_flight } else { 1 };
     let mut end = None;
@@ -68,7 +65,8 @@ pub(crate) async fn run<F: Feed>(
         tokio::select! {
             biased;
             () = &mut stopped, if end.is_none() => end = Some(Ok(())),
-            Some((receipt, size, delivered)) = in_flight.next(), if !in_flight.is_empty() => {
+            delivered = poll_fn(|cx| pipeline.poll_outcome(cx)), if !in_flight.is_empty() => {
+                let Some((receipt, size)) = in_flight.pop_front() else { continue };
                 bytes -= size;
                 match feed.settle(receipt, delivered).await {
                     Ok(()) => window = max_in_flight.min(window * 2),
@@ -79,7 +77,8 @@ pub(crate) async fn run<F: Feed>(
             next = feed.next(), if end.is_none() && has_capacity => match next {
                 Ok((item, receipt)) => {
                     bytes += item.data.len();
-                    in_flight.push_back(deliver(item, receipt));
+                    in_flight.push_back((receipt, item.data.len()));
+                    pipeline.push(item);
                 }
                 Err(failure) => end = Some(Err(failure)),
             },

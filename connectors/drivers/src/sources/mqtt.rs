@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, Field, Item, KindInfo, OnError, Response, Settings, Sink, Source, SourceKind};
+use kubemq_connectors::{Failure, Field, Item, KindInfo, OnError, Settings, Sink, Source, SourceKind};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -165,11 +165,7 @@ async fn record(checkpoint: &Checkpoint, topic: &str, progress: &Progress) -> Re
 
 /// Returns a sink that accepts retained messages without delivering them.
 fn without_retained(sink: Sink) -> Sink {
-    sink.clone().with_delivery(move |item| {
-        let sink = sink.clone();
-        let is_retained = item.tags.iter().any(|(name, _)| name == RETAINED_TAG);
-        async move { if is_retained { Ok(Response::done()) } else { sink.deliver(item).await } }.boxed()
-    })
+    sink.skipping(|item| item.tags.iter().any(|(name, _)| name == RETAINED_TAG))
 }
 
 /// Reads until the connection closes or the source is dropped. While the buffer is full the connection is not read, and

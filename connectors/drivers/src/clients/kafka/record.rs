@@ -5,8 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, Item, ItemRules, Response, Sink, path};
+use kubemq_connectors::{Failure, Item, ItemRules, Sink, path};
 pub(crate) use kubemq_proto::kafka::{Header, Record};
 use kubemq_proto::kafka::{RecordBuilder, TagError, for_each_tag};
 use rdkafka::message::{BorrowedMessage, Headers as _, Message as _};
@@ -93,10 +92,7 @@ fn is_tombstone(item: &Item) -> bool {
 
 /// Returns a sink that confirms tombstones without delivering them.
 pub(crate) fn skipping_tombstones(sink: Sink) -> Sink {
-    sink.clone().with_delivery(move |item| {
-        let sink = sink.clone();
-        async move { if is_tombstone(&item) { Ok(Response::done()) } else { sink.deliver(item).await } }.boxed()
-    })
+    sink.skipping(is_tombstone)
 }
 
 /// Converts a message to a record. Fields without a tag get the defaults of a new record.
@@ -124,6 +120,8 @@ pub(super) fn now_ms() -> i64 {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+
+    use futures_util::FutureExt as _;
 
     use super::*;
 
