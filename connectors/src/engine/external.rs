@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
+use tokio::task::coop::unconstrained;
 use tokio_util::sync::CancellationToken;
 
 use super::context::reconnect_backoff;
@@ -246,7 +247,8 @@ impl Intake {
         request: Request,
         conclusion: oneshot::Receiver<Conclusion>,
     ) -> Result<Response, Failure> {
-        let Ok(Conclusion { verdict, attempts, on_error }) = conclusion.await else {
+        // A batch ends with more verdicts than a task's budget allows. All the others would be polled in vain each time.
+        let Ok(Conclusion { verdict, attempts, on_error }) = unconstrained(conclusion).await else {
             return Err(Failure::unavailable("the binding is stopping"));
         };
         match verdict {
