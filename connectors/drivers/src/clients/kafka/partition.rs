@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::consumer::{Interruption, TopicPartition};
-use super::record::{self, Record};
+use super::record::{Converter, Record};
 use crate::messaging::feed::{self, Feed};
 
 /// The initial and maximum backoff before a failed record is retried.
@@ -40,6 +40,7 @@ pub(crate) struct DeliveryOptions {
 pub(crate) struct Partition<R> {
     name: TopicPartition,
     records: R,
+    converter: Converter,
     /// The records not yet known to be durable here, in order.
     waiting: VecDeque<Record>,
     /// How many of them are in flight.
@@ -51,7 +52,8 @@ pub(crate) struct Partition<R> {
 
 impl<R: Records> Partition<R> {
     pub(crate) fn new(name: TopicPartition, records: R, durable: DurableOffset, options: DeliveryOptions) -> Self {
-        Self { name, records, waiting: VecDeque::new(), in_flight: 0, durable, interruption: None, options }
+        let converter = Converter::new(&name.0, name.1, options.is_mapped);
+        Self { name, records, converter, waiting: VecDeque::new(), in_flight: 0, durable, interruption: None, options }
     }
 
     /// Delivers records until `stop` is canceled. A failed record is retried and blocks those behind it. Leaving the
@@ -105,7 +107,7 @@ impl<R: Records> Feed for Partition<R> {
         }
         let record = &self.waiting[self.in_flight];
         self.in_flight += 1;
-        Ok((record::item(&self.name.0, self.name.1, record, self.options.is_mapped), record.offset))
+        Ok((self.converter.item(record), record.offset))
     }
 
     async fn settle(&mut self, offset: i64, outcome: Result<(), Failure>) -> Result<(), Failure> {

@@ -17,6 +17,9 @@ use crate::messaging::tags;
 pub(crate) const ITEM_RULES: ItemRules =
     ItemRules { ordering_key: Some(ordering_key), is_tombstone: Some(is_tombstone) };
 
+/// The tags of a record without headers: its topic, partition, offset, timestamp and key.
+const USUAL_TAGS: usize = 5;
+
 /// Copies a record out of the library's buffer.
 pub(super) fn copy_of(message: &BorrowedMessage<'_>) -> Record {
     let mut headers = Vec::new();
@@ -42,37 +45,64 @@ pub(super) fn copy_of(message: &BorrowedMessage<'_>) -> Record {
     }
 }
 
-/// Converts a record to an item.
-pub(crate) fn item(topic: &str, partition: i32, record: &Record, is_mapped: bool) -> Item {
-    let time = tags::go_time(record.timestamp);
-    let quoted = Value::from(topic).to_string();
-    let partition = partition.to_string();
-    let offset = record.offset.to_string();
-    // Joining allocates once, whereas `format!` grows its string several times.
-    let id = ["kafka", topic, &partition, &offset].join(":");
-    let metadata = [
-        [r#"{"timestamp":""#, &time],
-        [r#"","block_timestamp":""#, &time],
-        [r#"","topic":"#, &quoted],
-        [r#","partition":""#, &partition],
-        [r#"","offset":""#, &offset],
-        [r#"""#, "}"],
-    ];
-    let metadata = metadata.as_flattened().concat();
-    let mut message_tags = vec![
-        ("kafka.topic".to_owned(), topic.to_owned()),
-        ("kafka.partition".to_owned(), partition),
-        ("kafka.offset".to_owned(), offset),
-    ];
-    // A message has a single bridge path, even if it passes through different broker products.
-    let keeps_name = |name: &str| name == path::TAG;
-    for_each_tag(record, true, keeps_name, &mut |name, value| message_tags.push((name.to_owned(), value.to_owned())));
-    Item {
-        metadata,
-        data: record.value.clone().unwrap_or_default(),
-        channel: if is_mapped { topic.to_owned() } else { String::new() },
-        tags: message_tags,
-        id: Some(id),
+/// Converts one partition's records to items, and keeps the text that they share.
+pub(crate) struct Converter {
+    topic: String,
+    /// The topic as a JSON string.
+    quoted_topic: String,
+    partition: String,
+    /// Whether each topic maps to its own channel.
+    is_mapped: bool,
+    /// The last record's timestamp. In a busy partition, many records have the same one.
+    timestamp: i64,
+    timestamp_text: String,
+}
+
+impl Converter {
+    pub(crate) fn new(topic: &str, partition: i32, is_mapped: bool) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            quoted_topic: Value::from(topic).to_string(),
+            partition: partition.to_string(),
+            is_mapped,
+            timestamp: 0,
+            timestamp_text: tags::go_time(0),
+        }
+    }
+
+    pub(crate) fn item(&mut self, record: &Record) -> Item {
+        if record.timestamp != self.timestamp {
+            self.timestamp = record.timestamp;
+            self.timestamp_text = tags::go_time(record.timestamp);
+        }
+        let offset = record.offset.to_string();
+        // Joining allocates once, whereas `format!` grows its string several times.
+        let id = ["kafka", &self.topic, &self.partition, &offset].join(":");
+        let metadata = [
+            [r#"{"timestamp":""#, &self.timestamp_text],
+            [r#"","block_timestamp":""#, &self.timestamp_text],
+            [r#"","topic":"#, &self.quoted_topic],
+            [r#","partition":""#, &self.partition],
+            [r#"","offset":""#, &offset],
+            [r#"""#, "}"],
+        ];
+        let metadata = metadata.as_flattened().concat();
+        let mut message_tags = Vec::with_capacity(USUAL_TAGS + record.headers.len());
+        message_tags.push(("kafka.topic".to_owned(), self.topic.clone()));
+        message_tags.push(("kafka.partition".to_owned(), self.partition.clone()));
+        message_tags.push(("kafka.offset".to_owned(), offset));
+        // A message has a single bridge path, even if it passes through different broker products.
+        let keeps_name = |name: &str| name == path::TAG;
+        for_each_tag(record, true, keeps_name, &mut |name, value| {
+            message_tags.push((name.to_owned(), value.to_owned()))
+        });
+        Item {
+            metadata,
+            data: record.value.clone().unwrap_or_default(),
+            channel: if self.is_mapped { self.topic.clone() } else { String::new() },
+            tags: message_tags,
+            id: Some(id),
+        }
     }
 }
 
@@ -83,7 +113,7 @@ fn tag<'a>(item: &'a Item, name: &str) -> Option<&'a str> {
 /// Kafka orders a key only within its partition, so the same key elsewhere need not wait.
 fn ordering_key(item: &Item) -> Option<String> {
     let key = tag(item, "kafka.key").or_else(|| tag(item, "kafka.key_b64"))?;
-    Some(format!("{}:{}:{key}", tag(item, "kafka.topic")?, tag(item, "kafka.partition")?))
+    Some([tag(item, "kafka.topic")?, tag(item, "kafka.partition")?, key].join(":"))
 }
 
 fn is_tombstone(item: &Item) -> bool {
@@ -124,6 +154,20 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+
+    fn item(topic: &str, partition: i32, record: &Record, is_mapped: bool) -> Item {
+        Converter::new(topic, partition, is_mapped).item(record)
+    }
+
+    #[test]
+    fn each_record_gets_its_own_timestamp() {
+        let mut converter = Converter::new("t", 0, false);
+        for timestamp in [0, 1500, 1500, 0, -1] {
+            let item = converter.item(&Record { timestamp, ..Record::default() });
+            let metadata: Value = serde_json::from_str(&item.metadata).unwrap();
+            assert_eq!(metadata["timestamp"], tags::go_time(timestamp));
+        }
+    }
 
     #[test]
     fn record_round_trips_through_a_message() {
