@@ -1,5 +1,6 @@
 use futures_util::FutureExt as _;
 use kubemq_broker::{Kind, Name, Operation};
+use kubemq_raft::batch::MAX_OPERATIONS;
 use kubemq_runtime::{OnFailure, Runtime};
 use kubemq_storage::fs::MemoryDisk;
 use kubemq_storage::fs::faulty::{self, Call, Fault, FaultyDisk};
