@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::Failure;
 use crate::binding::{Binding, BindingEndpoint, SourceType, TargetType};
-use crate::broker::LocalBroker;
+use crate::broker::{LocalBroker, Pattern};
 use crate::engine::{EndpointProblem, Role, dry_run, unfilled_placeholders};
 
 tokio::task_local! {
@@ -92,7 +92,15 @@ pub fn warnings(binding: &Binding) -> Vec<String> {
     warnings.into_iter().map(|warning| format!("binding `{}`: {warning}", binding.name)).collect()
 }
 
-/// Returns a message if a target is the very channel that a source reads.
+/// Returns whether an events-store channel has the name of a partition of `topic`, such as `orders~3`. The topic need
+/// not have that partition yet, because it can grow while a binding runs.
+#[must_use]
+pub fn is_partition_of(channel: &str, topic: &str) -> bool {
+    let number = channel.strip_prefix(topic).and_then(|rest| rest.strip_prefix('~'));
+    number.is_some_and(|text| text.parse::<u16>().is_ok_and(|number| number.to_string() == text))
+}
+
+/// Returns a message if a target is the very channel that a source reads, or the topic of which it reads a partition.
 pub(crate) fn bound_to_itself(binding: &Binding) -> Option<String> {
     let pairs = binding.sources.iter().flat_map(|source| binding.targets.iter().map(move |target| (source, target)));
     pairs.into_iter().find_map(|(source, target)| {
@@ -101,10 +109,18 @@ pub(crate) fn bound_to_itself(binding: &Binding) -> Option<String> {
         let target = &target.values;
         let mut names = if target.has("channels") { target.list("channels") } else { Vec::new() };
         names.extend(target.optional("channel"));
-        let is_same = from == to
-            && source.values.text("address") == target.text("address")
-            && names.iter().any(|name| *name == channel || *name == "=");
-        is_same
-            .then(|| format!("the channel `{channel}` is bound to itself: give the target another channel or address"))
+        if from != to || source.values.text("address") != target.text("address") {
+            return None;
+        }
+        if names.iter().any(|name| *name == channel || *name == "=") {
+            return Some(format!(
+                "the channel `{channel}` is bound to itself: give the target another channel or address"
+            ));
+        }
+        let topic = names.iter().find(|name| from == Pattern::EventsStore && is_partition_of(channel, name))?;
+        Some(format!(
+            "the partition `{channel}` is bound to its own topic `{topic}`, so its events would be copied without end: \
+             give the target another channel or address"
+        ))
     })
 }

@@ -152,6 +152,21 @@ mod tests {
         assert_eq!(problems(QUEUE, ECHO), "");
     }
 
+    #[test]
+    fn a_partition_may_not_be_bound_to_its_own_topic() {
+        let end = |kind: &str, channel: &str| format!("{{kind: {kind}, properties: {{channel: '{channel}'}}}}");
+        let looped = problems(&end("events-store", "t~0"), &end("events-store", "t"));
+        assert!(looped.contains("the partition `t~0` is bound to its own topic `t`"), "{looped}");
+        for (kind, from, to) in [
+            ("events-store", "t~0", "u"),
+            ("events-store", "t~01", "t"),
+            ("events-store", "t~old", "t"),
+            ("queue", "t~0", "t"),
+        ] {
+            assert_eq!(problems(&end(kind, from), &end(kind, to)), "", "{kind} {from} to {to}");
+        }
+    }
+
     #[cfg(feature = "http")]
     #[test]
     fn two_sources_on_one_route_are_found() {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use kubemq_connectors::check::is_partition_of;
 use kubemq_connectors::template::Template;
 use kubemq_connectors::{Failure, LocalChannels, Message};
 
@@ -31,7 +32,8 @@ pub(crate) fn check_source(channels: &[String], topics: &BTreeSet<String>, is_ma
 
 /// Checks the topic of a target against the channels that its messages come from.
 pub(crate) fn check_target(channels: &[String], topic: &str) -> Result<(), Failure> {
-    if channels.iter().any(|channel| channel == topic) { Err(copied_to_itself(topic)) } else { Ok(()) }
+    let is_in_topic = |channel: &String| channel == topic || is_partition_of(channel, topic);
+    if channels.iter().any(is_in_topic) { Err(copied_to_itself(topic)) } else { Ok(()) }
 }
 
 fn copied_to_itself(topic: &str) -> Failure {
@@ -53,6 +55,8 @@ mod tests {
         {
             assert_eq!(check_target(&shared_channels(&local, cluster_id), topic).is_err(), is_loop);
         }
+        assert!(check_target(&["t~1".to_owned()], "t").is_err());
+        assert!(check_target(&["t~1".to_owned()], "u").is_ok());
         let topics = ["s".to_owned(), "t".to_owned()].into();
         for (channel, is_mapped, is_loop) in
             [("t", false, true), ("copy", true, false), ("", true, true), ("", false, false)]
