@@ -254,6 +254,12 @@ pub enum Rejection {
     /// A stored message could not be read back.
     #[error("a stored message could not be read")]
     Unreadable,
+    /// A partition of a topic can be neither written nor deleted.
+    #[error(
+        "the channel is a partition (TOPIC~NUMBER) and can only be read; send to TOPIC with the tag kafka.partition \
+         set to NUMBER, or delete TOPIC as a whole"
+    )]
+    IsPartition,
     /// A consumer group has either native or Kafka members on one channel.
     #[error("the group has Kafka members on this channel; stop them, or use another group")]
     GroupHasKafkaMembers,

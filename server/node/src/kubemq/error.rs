@@ -16,6 +16,7 @@ impl From<Error> for Rejection {
             Error::QueueName => Self::QueueName,
             Error::SourceQueue => Self::QueueSubscribe,
             Error::Destination => Self::PublishName,
+            Error::IsPartition => Self::IsPartition,
             Error::SubscriptionPattern => Self::Subject,
             Error::StoredChannel => Self::StoreSubject,
             Error::GroupName => Self::GroupName,
@@ -76,4 +77,17 @@ impl From<Unavailable> for Rejection {
 #[must_use]
 pub fn error_text(error: Error) -> String {
     Rejection::from(error).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use kubemq_broker::OperationError;
+
+    use super::*;
+
+    #[test]
+    fn a_write_to_a_partition_is_told_where_to_send() {
+        let text = error_text(OperationError::IsPartition.into());
+        assert!(text.contains("send to TOPIC with the tag kafka.partition"), "{text}");
+    }
 }

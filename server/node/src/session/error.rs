@@ -95,6 +95,12 @@ pub enum Error {
     /// The client already subscribes to these stored events.
     #[error("the client already subscribes to these stored events")]
     AlreadySubscribed,
+    /// A partition of a topic can be neither written nor deleted.
+    #[error(
+        "the channel is a partition (TOPIC~NUMBER) and can only be read; send to TOPIC with the tag kafka.partition \
+         set to NUMBER, or delete TOPIC as a whole"
+    )]
+    IsPartition,
     /// A consumer group has either native or Kafka members on one channel.
     #[error("the group has Kafka members on this channel; stop them, or use another group")]
     GroupHasKafkaMembers,
@@ -186,8 +192,8 @@ impl From<broker::OperationError> for Error {
             broker::OperationError::QueueFull => Self::QueueFull,
             broker::OperationError::Exhausted | broker::OperationError::CatalogFull => Self::NoSpace,
             broker::OperationError::HasKafkaMembers => Self::GroupHasKafkaMembers,
+            broker::OperationError::IsPartition => Self::IsPartition,
             broker::OperationError::Malformed
-            | broker::OperationError::IsPartition
             | broker::OperationError::UnknownPartition
             | broker::OperationError::PartitionCount
             | broker::OperationError::StaleProducerEpoch

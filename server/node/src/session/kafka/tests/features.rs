@@ -31,8 +31,8 @@ async fn native_events_are_partitioned_by_their_tags_and_read_in_commit_order() 
     }
     assert_eq!(bodies(&fixture.receive("t", "", 4).await), [b"a", b"b", b"c", b"d"]);
     assert_eq!(bodies(&fixture.receive("t~1", "", 2).await), [b"b", b"c"]);
-    assert_eq!(fixture.store(event("t~1", "e", &[])).await, Err(Error::Destination));
-    assert_eq!(fixture.node.session().delete_channel("", Kind::EventsStore, "t~1").await, Err(Error::Destination));
+    assert_eq!(fixture.store(event("t~1", "e", &[])).await, Err(Error::IsPartition));
+    assert_eq!(fixture.node.session().delete_channel("", Kind::EventsStore, "t~1").await, Err(Error::IsPartition));
     fixture.node.stop().await;
 }
 
@@ -65,7 +65,7 @@ async fn a_routed_copy_is_partitioned_and_a_partition_is_no_destination() {
     let route =
         async |route| session.route_event(Kind::EventsStore, event(route, "r", &[("kafka.partition", "1")])).await;
     assert!(route("other;events_store:t").await.unwrap().result.is_ok());
-    assert_eq!(route("t;events_store:t~0").await.unwrap().result, Err(Error::Destination));
+    assert_eq!(route("t;events_store:t~0").await.unwrap().result, Err(Error::IsPartition));
     assert_eq!([fixture.contents(0).await, fixture.contents(1).await], [&[][..], &["r"]]);
     let routed = ProduceBatch {
         to: TopicPartition { topic: "other;events_store:t".to_owned(), partition: 0 },
