@@ -2,6 +2,7 @@
 
 use kubemq_tests::api::Api;
 use kubemq_tests::cluster::Cluster;
+use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, wait_until};
 use serde_json::{Value, json};
@@ -152,4 +153,25 @@ async fn corrected_event_returns_to_its_binding_and_that_of_a_deleted_binding_st
     api.ok("DELETE", "/bindings/index", &Value::Null).await;
     wait_for_targets(0).await;
     assert_eq!(redrive(&api, "index.dead-letters").await, json!({"done": 0, "skipped": 1}));
+}
+
+#[tokio::test]
+async fn return_queue_of_a_deleted_binding_can_be_purged_and_deleted() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    bind(&api, "index", by_tag(&endpoint("events-store", "orders"))).await;
+    api.ok("POST", "/channels/events_store/orders/messages", &json!({"body": "paid"})).await;
+    wait_for_bodies(&api, "index.dead-letters", &["paid"]).await;
+    api.ok("POST", "/bindings/index/pause", &Value::Null).await;
+    api.get_when("/bindings/index", |binding| binding["status"]["state"] == "paused").await;
+    redrive_one(&api, "index.dead-letters").await;
+    wait_for_bodies(&api, "index..redrive", &["paid"]).await;
+    api.ok("DELETE", "/bindings/index", &Value::Null).await;
+
+    let purged = kubemq(&["queues", "purge", "index..redrive", "--yes", "--address", &server.grpc()]).await;
+    printed(&purged, 0);
+    wait_for_bodies(&api, "index..redrive", &[]).await;
+    assert_eq!(api.problem("PUT", "/channels/queues/index..redrive", &Value::Null).await.0, 422);
+    api.ok("DELETE", "/channels/queues/index..redrive", &Value::Null).await;
+    assert!(!api.get("/channels").await.to_string().contains("redrive"));
 }

@@ -15,6 +15,7 @@ use kubemq_proto::validate::QueueLimits;
 
 use crate::session::RequestKind;
 use crate::session::validate::{queue_message, queue_name, queue_source, stored_subscriber_names, subscriber_names};
+use crate::types::names::is_return_queue;
 
 fn within(value: i32, max: i32) -> bool {
     (0..=max).contains(&value)
@@ -59,7 +60,10 @@ pub(super) fn ack_all(request: &AckAllQueueMessagesRequest, limits: &QueueLimits
     }
     queue_name(&request.channel)?;
     let wait = wait(request.wait_time_seconds, limits)?;
-    queue_source(&request.channel)?;
+    // Clients cannot receive from a return queue, but nothing else empties it once its binding is deleted.
+    if !is_return_queue(&request.channel) {
+        queue_source(&request.channel)?;
+    }
     Ok(wait)
 }
 

@@ -14,6 +14,7 @@ use super::{AuditEvent, Error, Session, Unavailable, validate};
 use crate::pubsub::{ChannelCounters, OTHERS, Pattern, PubSub};
 use crate::types::access::Action;
 use crate::types::collect::CollectTree as _;
+use crate::types::names::is_return_queue;
 
 /// A channel that was used within this time counts as active.
 const ACTIVITY_WINDOW: Duration = Duration::from_secs(60);
@@ -104,7 +105,8 @@ impl Session {
     ///
     /// As [`Session::create_channel`].
     pub async fn delete_channel(&self, client: &str, kind: Kind, name: &str) -> Result<(), Error> {
-        let channel = self.writable(client, kind, name)?;
+        let channel = deletable_name(kind, name)?;
+        self.check(client, kind, name, Action::Write)?;
         self.gateway.replica().leadership().available().await?;
         let event = self.removal_event("channel.delete", kind, name);
         self.commit(self.with_record(client, Operation::Delete { kind, channel }, event)).await?;
@@ -245,6 +247,15 @@ fn pattern_of(kind: Kind) -> Option<Pattern> {
         Kind::Queries => Some(Pattern::Queries),
         Kind::Queue | Kind::EventsStore => None,
     }
+}
+
+/// Also accepts the name of a return queue, which clients cannot create but which outlives its binding.
+fn deletable_name(kind: Kind, name: &str) -> Result<Name, Error> {
+    if kind == Kind::Queue && is_return_queue(name) {
+        validate::queue_name(name)?;
+        return Name::new(name).map_err(|_| Error::QueueName);
+    }
+    channel_name(kind, name)
 }
 
 fn channel_name(kind: Kind, name: &str) -> Result<Name, Error> {

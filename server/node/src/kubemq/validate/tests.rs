@@ -264,6 +264,7 @@ fn ack_alls_report_the_first_error() {
         (request("c", "q", 3601), Err(Rejection::WaitTimeout)),
         (request("c", "a..b", 3601), Err(Rejection::WaitTimeout)),
         (request("c", "a..b", 1), Err(Rejection::QueueSubscribe)),
+        (request("c", "b..redrive", 1), Ok(Duration::from_secs(1))),
     ];
     for (request, expected) in rows {
         assert_eq!(ack_all(&request, &limits), expected, "{request:?}");
