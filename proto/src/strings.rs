@@ -248,6 +248,9 @@ pub enum Rejection {
     /// There is no leader. The request was definitely not executed.
     #[error("no leader is known, the request was not executed")]
     NoLeader,
+    /// The node's own disk hangs. The request was definitely not executed.
+    #[error("this node's disk hangs, the request was not executed; use another node")]
+    DiskStalled,
     /// The request was forwarded, and it is unknown whether it was executed.
     #[error("the outcome of the request did not become known")]
     OutcomeUnknown,
@@ -332,7 +335,9 @@ impl Rejection {
     pub fn code(&self) -> Code {
         match self {
             Self::EmptyBatch | Self::Crashed => Code::Unknown,
-            Self::NotReady | Self::NoLeader | Self::Shutdown | Self::OffsetReset => Code::Unavailable,
+            Self::NotReady | Self::NoLeader | Self::DiskStalled | Self::Shutdown | Self::OffsetReset => {
+                Code::Unavailable
+            }
             Self::DeadlineExceeded | Self::UploadStalled => Code::DeadlineExceeded,
             Self::StreamClosedForShutdown => Code::Aborted,
             Self::MessageTooLarge(_) | Self::ExceedsReceiveLimit { .. } | Self::TooManyRequests => {

@@ -108,6 +108,25 @@ async fn messages_held_on_a_follower_whose_disk_hangs_go_to_other_consumers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_disk_hangs_tells_its_clients_so() {
+    let disk = hung_disk();
+    let cluster = Cluster::start_each(|node| options((node == 2).then_some(&disk), SHORT)).await;
+    make_leader(&cluster, 0).await;
+    disk.set(1);
+    cluster.nodes[0].fill("work", &["before"]).await;
+    wait_until_reported(&cluster, 2, "disk_stalled", "its disk hangs").await;
+    let address = cluster.nodes[2].grpc();
+    let arguments = ["queues", "send", "work", "rejected", "--address", &address];
+    let api = Api::of(&cluster.nodes[2]);
+    let (sent, created) = tokio::join!(kubemq(&arguments), api.call("PUT", "/channels/queues/new", &Value::Null));
+    assert!(printed(&sent, 1).contains("this node's disk hangs"), "{sent:?}");
+    assert!(created.status == 503 && created.json().to_string().contains("this node's disk hangs"), "{created:?}");
+    disk.set(0);
+    wait_until_recovered(&cluster).await;
+    cluster.nodes[2].wait_for_queue("work", &["before"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_standalone_node_is_not_ready_while_a_background_sync_hangs() {
     let disk = hung_disk();
     let mut options = options(Some(&disk), SHORT);

@@ -66,6 +66,7 @@ impl From<Unavailable> for Rejection {
     fn from(unavailable: Unavailable) -> Self {
         match unavailable {
             Unavailable::NotLeader => Self::NoLeader,
+            Unavailable::DiskStalled => Self::DiskStalled,
             Unavailable::Unknown => Self::OutcomeUnknown,
             Unavailable::OffsetReset => Self::OffsetReset,
             Unavailable::Unreadable(_) => Self::Unreadable,

@@ -121,13 +121,19 @@ impl Leadership {
     ///
     /// # Errors
     ///
-    /// [`Unavailable::NotLeader`] when it cannot within ten seconds.
+    /// [`Unavailable::NotLeader`] or [`Unavailable::DiskStalled`] when it cannot within ten seconds.
     pub async fn available(&self) -> Result<(), Unavailable> {
         if self.is_serving() {
             return Ok(());
         }
         let clock = &self.clock;
-        clock.timeout(LEADER_TIMEOUT, self.wait_until_serving()).await.map_err(|_| Unavailable::NotLeader)
+        clock.timeout(LEADER_TIMEOUT, self.wait_until_serving()).await.map_err(|_| self.why_unavailable())
+    }
+
+    /// Returns the error for a call that did nothing because this node is not connected to a leader. A node whose disk
+    /// hangs is suspended, and has given up that connection itself.
+    pub(crate) fn why_unavailable(&self) -> Unavailable {
+        if *self.raft.suspension().borrow() { Unavailable::DiskStalled } else { Unavailable::NotLeader }
     }
 
     /// Returns whether this node can serve calls now.
@@ -176,10 +182,10 @@ impl Leadership {
         loop {
             self.available().await?;
             let passed = clock.timeout_at(deadline, self.raft.read_barrier()).await;
-            let Err(error) = passed.map_err(|_| Unavailable::NotLeader)? else { return Ok(()) };
+            let Err(error) = passed.map_err(|_| self.why_unavailable())? else { return Ok(()) };
             tracing::debug!(%error, "read barrier failed");
             if clock.now() >= deadline {
-                return Err(Unavailable::NotLeader);
+                return Err(self.why_unavailable());
             }
             // The leader is lost, but this node has not noticed yet.
             clock.sleep(LEADER_RETRY_BACKOFF).await;

@@ -29,6 +29,9 @@ pub enum Unavailable {
     /// Nothing was done: this node is not the leader, or there is no leader yet.
     #[error("this node is not the leader of the cluster")]
     NotLeader,
+    /// Nothing was done: this node has stopped serving because its disk hangs. The cluster may well have a leader.
+    #[error("this node's disk hangs, so nothing was done")]
+    DiskStalled,
     /// The call may or may not have been executed: the leader changed before this node learned the outcome.
     #[error("the outcome is not known: the leader changed while the call was in progress")]
     Unknown,

@@ -368,7 +368,8 @@ impl Batch {
     pub(super) fn finish(mut self, gateway: &Gateway, outcomes: Result<Vec<Outcome>, Unavailable>) -> Vec<Published> {
         let outcomes = if self.fan_outs.is_empty() { outcomes } else { self.finish_fan_outs(gateway, outcomes) };
         let without_outcome = match outcomes {
-            Err(Unavailable::NotLeader) => Unavailable::NotLeader.into(),
+            Err(Unavailable::NotLeader) => gateway.replica().leadership().why_unavailable().into(),
+            Err(Unavailable::DiskStalled) => Unavailable::DiskStalled.into(),
             _ => Error::Unconfirmed,
         };
         let outcomes = outcomes.unwrap_or_default();

@@ -25,8 +25,11 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// If there is no leader or no space.
+    /// If there is no leader or no space, or the disk hangs.
     pub fn can_store(&self) -> Result<(), Error> {
+        if self.gateway.replica().is_disk_stalled() {
+            return Err(Unavailable::DiskStalled.into());
+        }
         if !self.gateway.replica().is_ready() {
             return Err(Unavailable::NotLeader.into());
         }

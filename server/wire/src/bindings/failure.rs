@@ -16,7 +16,9 @@ pub(super) fn classify(error: Error) -> Failure {
         | Error::QueueFull
         | Error::TooManyKeys
         | Error::RulesNotSupported
-        | Error::Unavailable(Unavailable::NotLeader | Unavailable::Unknown | Unavailable::OffsetReset)
+        | Error::Unavailable(
+            Unavailable::NotLeader | Unavailable::DiskStalled | Unavailable::Unknown | Unavailable::OffsetReset,
+        )
         | Error::Interrupted
         | Error::Unconfirmed
         | Error::ShuttingDown
@@ -54,6 +56,7 @@ mod tests {
             (Error::InvalidTag("t".to_owned()), FailureClass::Permanent),
             (Error::Unconfirmed, FailureClass::Unavailable),
             (Unavailable::NotLeader.into(), FailureClass::Unavailable),
+            (Unavailable::DiskStalled.into(), FailureClass::Unavailable),
         ];
         for (error, class) in rows {
             let failure = classify(error.clone());
