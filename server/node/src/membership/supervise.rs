@@ -97,6 +97,13 @@ impl Membership {
     }
 }
 
+/// Returns how long a node that has run for `elapsed` waits until its next survey. One survey falls on the end of
+/// [`FOUNDING_DELAY`], so that a new cluster does not wait longer than that.
+fn retry_interval_after(elapsed: Duration) -> Duration {
+    let left = FOUNDING_DELAY.saturating_sub(elapsed);
+    if left.is_zero() { RETRY_INTERVAL } else { left.min(RETRY_INTERVAL) }
+}
+
 struct Supervisor<'a> {
     membership: &'a Membership,
     clock: &'a Clock,
@@ -181,8 +188,12 @@ impl<'a> Supervisor<'a> {
             if is_cleared || verdict.is_some() {
                 return verdict;
             }
-            self.clock.sleep(RETRY_INTERVAL).await;
+            self.clock.sleep(self.retry_interval()).await;
         }
+    }
+
+    fn retry_interval(&self) -> Duration {
+        retry_interval_after(self.clock.now().since(self.started))
     }
 
     fn may_found(&self) -> bool {
@@ -226,7 +237,7 @@ impl<'a> Supervisor<'a> {
                 let expects_peers = situation.is_alone() && topology.others().next().is_some();
                 let is_working = decision == Decision::Proceed && has_leader;
                 let is_steady = decision == Decision::Removed || (is_working && !expects_peers);
-                (decision, if is_steady { SLOW_INTERVAL } else { RETRY_INTERVAL })
+                (decision, if is_steady { SLOW_INTERVAL } else { self.retry_interval() })
             };
             if let Some(verdict) = self.carry_out(decision).await {
                 return verdict;
@@ -377,5 +388,20 @@ impl<'a> Supervisor<'a> {
             );
         }
         self.silent_voters = silent;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_survey_falls_on_the_end_of_the_founding_delay() {
+        let mut elapsed = Duration::ZERO;
+        while elapsed < FOUNDING_DELAY {
+            elapsed += retry_interval_after(elapsed);
+        }
+        assert_eq!(elapsed, FOUNDING_DELAY);
+        assert_eq!(retry_interval_after(elapsed), RETRY_INTERVAL);
     }
 }
