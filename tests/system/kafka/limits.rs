@@ -117,6 +117,16 @@ async fn timing_silent_kafka_connection_is_closed() {
 
 #[tokio::test]
 #[ignore = "asserts a duration: run `tests/run timing`"]
+async fn timing_first_kafka_request_may_wait_for_longer_than_a_login() {
+    let server = start(&[]).await;
+    Connection::open(&address(&server)).await.create("orders", 1).await;
+    let mut kafka = Connection::open(&address(&server)).await;
+    let response = kafka.call(12, &fetch_request("orders", 0, 0).with_max_wait_ms(32_000)).await;
+    assert!(fetched(&response).unwrap().is_empty());
+}
+
+#[tokio::test]
+#[ignore = "asserts a duration: run `tests/run timing`"]
 async fn timing_kafka_connection_is_closed_as_soon_as_a_hung_disk_is_detected() {
     let disk = hung_disk();
     let mut environment = disk.environment();

@@ -78,6 +78,18 @@ async fn run(port: &Port, gateway: Gateway, stream: Stream, peer: &Peer) -> Resu
     Err(end)
 }
 
+/// Runs a step of a connection, which ends at the deadline if there is one.
+async fn until<T>(
+    clock: &Clock,
+    deadline: Option<Instant>,
+    step: impl Future<Output = Result<T, End>>,
+) -> Result<T, End> {
+    match deadline {
+        Some(deadline) => clock.timeout_at(deadline, step).await.unwrap_or(Err(End::Closed)),
+        None => step.await,
+    }
+}
+
 /// The half of a connection that reads and serves requests.
 struct Requests<'a> {
     port: &'a Port,
@@ -96,26 +108,44 @@ impl<'a> Requests<'a> {
 
     async fn serve_all(mut self) -> End {
         loop {
-            let served = match self.login_deadline.or(self.login.expires_at()) {
-                Some(end) => self.clock().timeout_at(end, self.serve_next()).await.unwrap_or(Err(End::Closed)),
-                None => self.serve_next().await,
-            };
-            if let Err(end) = served {
+            if let Err(end) = self.serve_next().await {
                 return end;
-            }
-            if self.login.is_authenticated() {
-                self.login_deadline = None;
             }
         }
     }
 
     async fn serve_next(&mut self) -> Result<(), End> {
+        let clock = self.clock();
+        let frame = until(clock, self.deadline(), self.next_frame()).await?;
+        // Without tokens, the first request may be a join or a fetch that waits for longer than a login may take.
+        self.end_login_deadline();
+        until(clock, self.deadline(), self.serve_frame(frame)).await?;
+        self.end_login_deadline();
+        Ok(())
+    }
+
+    /// Returns when the connection is closed unless the client authenticates.
+    fn deadline(&self) -> Option<Instant> {
+        self.login_deadline.or(self.login.expires_at())
+    }
+
+    fn end_login_deadline(&mut self) {
+        if self.login.is_authenticated() {
+            self.login_deadline = None;
+        }
+    }
+
+    async fn next_frame(&mut self) -> Result<Frame, End> {
         let max_bytes = if self.login.is_authenticated() { MAX_REQUEST_BYTES } else { MAX_LOGIN_REQUEST_BYTES };
-        let Frame { bytes, mut memory } = tokio::select! {
+        tokio::select! {
             biased;
-            () = self.port.admission.stop.raised() => return Err(End::Closed),
-            frame = self.frames.next(max_bytes) => frame?,
-        };
+            () = self.port.admission.stop.raised() => Err(End::Closed),
+            frame = self.frames.next(max_bytes) => frame,
+        }
+    }
+
+    async fn serve_frame(&mut self, frame: Frame) -> Result<(), End> {
+        let Frame { bytes, mut memory } = frame;
         if self.login.expects_bare_message() {
             return self.serve_bare_sasl_message(&bytes).await;
         }
