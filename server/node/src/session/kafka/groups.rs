@@ -87,6 +87,10 @@ impl KafkaSession {
         request.topics.sort_unstable();
         request.topics.dedup();
         self.check_group_topics(&request.topics)?;
+        if request.member.member_id.is_empty() && self.session.caller.access.is_limited() {
+            // During a rebalance, only the coordinator knows all of the group's topics.
+            self.describe_group(&request.group).await?;
+        }
         request.topics.iter().for_each(|topic| self.warn_of_filter(&request.group, topic));
         // The coordinator keeps these, and a slice would keep the whole request in memory.
         request.protocols.iter_mut().for_each(|protocol| protocol.metadata = protocol.metadata.to_vec().into());
