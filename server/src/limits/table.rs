@@ -1602,4 +1602,11 @@ pub(super) static LIMITS: &[Limit] = &[
         "none: the client gets an error",
         "each_offset_of_a_commit_has_its_own_result",
     ),
+    Limit::fixed(
+        Bytes(node::kafka::MAX_TOTAL_METADATA_BYTES as u64),
+        "metadata of all offsets in one commit of a Kafka client",
+        "the commit fails with OFFSET_METADATA_TOO_LARGE",
+        "none: the client gets an error",
+        "requests_to_the_coordinator_are_bounded",
+    ),
 ];

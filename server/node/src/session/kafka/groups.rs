@@ -26,6 +26,8 @@ use crate::types::kafka::{
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// The max number of assignors of one member.
 const MAX_PROTOCOLS: usize = 64;
+/// No member has a longer id, which is its instance id or client id with a random suffix.
+const MAX_MEMBER_ID_BYTES: usize = MAX_NAME_BYTES + 64;
 
 impl Gateway {
     /// Sends a request to the coordinator. A request that can be repeated waits through a leader change.
@@ -109,6 +111,7 @@ impl KafkaSession {
     /// If the member does not belong to the current generation, another rebalance starts, or the coordinator changes.
     pub async fn sync_group(&self, mut request: SyncRequest) -> KafkaResult<Synced> {
         self.check_group(&request.membership.group)?;
+        check_member_ids(request.assignments.iter().map(|one| &one.member_id))?;
         request.assignments.iter_mut().for_each(|one| one.assignment = one.assignment.to_vec().into());
         match self.ask(GroupRequest::Sync(request)).await? {
             GroupResponse::Sync(synced) => Ok(synced),
@@ -136,6 +139,7 @@ impl KafkaSession {
         if members.len() > MAX_GROUP_MEMBERS {
             return Err(ErrorCode::InvalidRequest.because(format!("a group has at most {MAX_GROUP_MEMBERS} members")));
         }
+        check_member_ids(members.iter().flat_map(|member| member.instance_id.iter().chain([&member.member_id])))?;
         match self.ask(GroupRequest::Leave { group: group.to_owned(), members }).await? {
             GroupResponse::Each(results) => Ok(results),
             _ => Err(unavailable()),
@@ -226,6 +230,15 @@ impl KafkaSession {
             tracing::warn!(topic, group, "the group's filter does not apply to Kafka members, which get every record");
         }
     }
+}
+
+/// Bounds a list of ids. JSON makes a text up to six times as long, and a message that is too large breaks the link to
+/// the leader.
+fn check_member_ids<'a>(mut ids: impl Iterator<Item = &'a String>) -> KafkaResult<()> {
+    if ids.any(|id| id.len() > MAX_MEMBER_ID_BYTES) {
+        return Err(ErrorCode::InvalidRequest.because(format!("a member id has at most {MAX_MEMBER_ID_BYTES} bytes")));
+    }
+    Ok(())
 }
 
 /// Returns the topics in which a group has a Kafka commit.

@@ -24,6 +24,7 @@ use kubemq_broker::{CONTROL_LEVEL, Channel, Kind, OperationError, Outcome, Parti
 use parking_lot::Mutex;
 
 pub use self::fetch::Fetched;
+pub use self::offsets::MAX_TOTAL_METADATA_BYTES;
 pub use self::produce::{MAX_STORED_BATCH_BYTES, PendingProduce};
 use super::{Error, Gateway, Session, Unavailable};
 use crate::maintenance::shared_retention::SharedRetention;

@@ -12,11 +12,13 @@ use crate::types::kafka::coordinator::{GroupRequest, GroupResponse, OffsetToComm
 use crate::types::kafka::{CommittedOffset, ErrorCode, GroupPhase, KafkaResult, Membership, TopicPartition};
 
 const UNAVAILABLE: ErrorCode = ErrorCode::CoordinatorNotAvailable;
+/// The max size of the metadata of all offsets in one commit, which is one message to the leader.
+pub const MAX_TOTAL_METADATA_BYTES: usize = 16 << 20;
 
 impl KafkaSession {
     /// Commits offsets. An error that concerns the group is the result of each.
     pub async fn commit_offsets(&self, membership: Membership, offsets: Vec<CommittedOffset>) -> Vec<KafkaResult<()>> {
-        let mut checked = self.check_group(&membership.group).map(drop);
+        let mut checked = self.check_group(&membership.group).and_then(|_| check_total_metadata(&offsets));
         if checked.is_ok() && self.read(|state| offsets.iter().any(|offset| locate(state, &offset.at).is_err())) {
             checked = self.barrier(UNAVAILABLE).await;
         }
@@ -151,6 +153,14 @@ impl KafkaSession {
             outcome => accepted(outcome).map(drop),
         }
     }
+}
+
+fn check_total_metadata(offsets: &[CommittedOffset]) -> KafkaResult<()> {
+    if offsets.iter().map(|offset| offset.metadata.len()).sum::<usize>() > MAX_TOTAL_METADATA_BYTES {
+        let problem = format!("the metadata of all offsets exceeds {MAX_TOTAL_METADATA_BYTES} bytes");
+        return Err(ErrorCode::OffsetMetadataTooLarge.because(problem));
+    }
+    Ok(())
 }
 
 fn committed(at: TopicPartition, partition: &Partition<'_>, group: &SubscriberKey) -> Option<CommittedOffset> {

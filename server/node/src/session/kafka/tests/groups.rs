@@ -93,3 +93,21 @@ async fn offsets_and_groups_are_deleted_only_without_members() {
     assert_eq!(code(kafka.delete_offsets("g", &[at(0)]).await), Some(ErrorCode::GroupIdNotFound));
     fixture.node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_to_the_coordinator_are_bounded() {
+    let fixture = Fixture::new(1).await;
+    let kafka = &fixture.kafka;
+    let membership = fixture.join("g").await;
+    let offset = CommittedOffset { at: at(0), offset: 1, metadata: "m".repeat(MAX_COMMIT_METADATA_BYTES) };
+    let offsets = vec![offset; MAX_TOTAL_METADATA_BYTES / MAX_COMMIT_METADATA_BYTES + 1];
+    let results = kafka.commit_offsets(membership.clone(), offsets).await;
+    assert!(results.into_iter().all(|result| code(result) == Some(ErrorCode::OffsetMetadataTooLarge)));
+    let member_id = "m".repeat(1000);
+    let assignments = vec![Assignment { member_id: member_id.clone(), assignment: Bytes::new() }];
+    let sync = SyncRequest { membership, assignments, ..SyncRequest::default() };
+    assert_eq!(code(kafka.sync_group(sync).await), Some(ErrorCode::InvalidRequest));
+    let leaving = vec![MemberIdentity { member_id, instance_id: None }];
+    assert_eq!(code(kafka.leave_group("g", leaving).await), Some(ErrorCode::InvalidRequest));
+    fixture.node.stop().await;
+}
