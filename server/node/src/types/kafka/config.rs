@@ -1,12 +1,13 @@
 //! The configuration of a topic. Its explicit keys are the catalog document `topics/NAME`, a JSON object of strings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kubemq_broker::{Documents, TOPIC_PREFIX};
 use serde::{Deserialize, Serialize};
 
 use super::{ConfigChange, ConfigEntry, ConfigType, ErrorCode, KafkaError, KafkaResult};
+use crate::types::collect::CollectTree as _;
 
 /// The default of `max.message.bytes`.
 pub const DEFAULT_MAX_BATCH_BYTES: usize = 1_048_588;
@@ -154,6 +155,7 @@ impl TopicConfig {
             return Err(invalid(format!("unknown topic configuration: {}", &name[..name.floor_char_boundary(256)])));
         };
         let current = self.0.get(name).map_or(*default, String::as_str);
+        let too_long = || invalid(format!("the value of {name} exceeds {MAX_VALUE_BYTES} bytes"));
         let value = match change {
             ConfigChange::Delete => {
                 self.0.remove(name);
@@ -162,19 +164,24 @@ impl TopicConfig {
             ConfigChange::Set(text) | ConfigChange::Append(text) | ConfigChange::Subtract(text)
                 if text.len() > MAX_VALUE_BYTES =>
             {
-                return Err(invalid(format!("the value of {name} exceeds {MAX_VALUE_BYTES} bytes")));
+                return Err(too_long());
             }
             ConfigChange::Set(value) => value.trim().to_owned(),
             _ if !matches!(values, Values::List(_)) => return Err(invalid(format!("{name} is not a list"))),
             ConfigChange::Append(list) => {
-                let added = items(list).filter(|item| !items(current).any(|known| known == *item));
+                let known: BTreeSet<&str> = items(current).collect_tree();
+                let added = items(list).filter(|item| !known.contains(item));
                 items(current).chain(added).collect::<Vec<_>>().join(",")
             }
             ConfigChange::Subtract(list) => {
-                let kept = items(current).filter(|item| !items(list).any(|removed| removed == *item));
+                let removed: BTreeSet<&str> = items(list).collect_tree();
+                let kept = items(current).filter(|item| !removed.contains(item));
                 kept.collect::<Vec<_>>().join(",")
             }
         };
+        if value.len() > MAX_VALUE_BYTES {
+            return Err(too_long());
+        }
         values.check(&value).map_err(|expected| invalid(format!("{name} must be {expected}")))?;
         // Tools that copy a whole configuration repeat the default, which promises nothing.
         if name == MAX_COMPACTION_LAG && value != *default {
@@ -263,6 +270,14 @@ mod tests {
             let error = TopicConfig::default().change(name, &change).unwrap_err();
             assert!(error.code == ErrorCode::InvalidConfig && error.message.contains(name), "{error}");
         }
+    }
+
+    #[test]
+    fn appending_cannot_grow_a_list_beyond_the_limit_of_a_value() {
+        let name = "leader.replication.throttled.replicas";
+        let mut config = TopicConfig::of(&[(name.to_owned(), "0".repeat(MAX_VALUE_BYTES))]).unwrap();
+        let error = config.change(name, &ConfigChange::Append("1".to_owned())).unwrap_err();
+        assert_eq!(error.code, ErrorCode::InvalidConfig);
     }
 
     #[test]
