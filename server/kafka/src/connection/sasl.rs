@@ -1,5 +1,7 @@
 //! The SASL mechanisms. Both carry one of the tokens that the other ports accept.
 
+use super::MAX_LOGIN_REQUEST_BYTES;
+
 /// A supported mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mechanism {
@@ -26,9 +28,10 @@ impl Mechanism {
         }
     }
 
-    /// Parses the client's message. Returns `None` if it is malformed.
+    /// Parses the client's message. Returns `None` if it is malformed or too large.
     pub(super) fn credentials(self, message: &[u8]) -> Option<Credentials<'_>> {
-        let message = std::str::from_utf8(message).ok()?;
+        // A client that counts as logged in may send large requests, and its connection keeps the user's name.
+        let message = std::str::from_utf8(message).ok().filter(|message| message.len() <= MAX_LOGIN_REQUEST_BYTES)?;
         match self {
             Self::Plain => {
                 let (acts_as, rest) = message.split_once('\0')?;
@@ -48,6 +51,12 @@ impl Mechanism {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_message_is_no_larger_than_a_request_before_the_login() {
+        let message = ["", &"u".repeat(MAX_LOGIN_REQUEST_BYTES), "t"].join("\0");
+        assert!(Mechanism::Plain.credentials(message.as_bytes()).is_none());
+    }
 
     #[test]
     fn messages_are_parsed_or_rejected() {
