@@ -111,14 +111,23 @@ async fn the_connector_copies_between_topics_of_this_broker_but_not_a_topic_to_i
     let options = Options { errors_expected: true, ..Options::default() };
     let mut server = Server::start_with(with_kafka(options, &[&format!("kafka.port={port}")])).await;
     let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 1).await;
-    kafka.create("copies", 1).await;
-    kafka.produce("orders", 0, batch_of(&["once"])).await.unwrap();
+    kafka.create("orders", 2).await;
+    kafka.create("copies", 2).await;
+    let mut sent = record("once");
+    sent.key = Some("key".into());
+    sent.timestamp -= 1000;
+    sent.headers.insert(text("color"), Some("red".into()));
+    kafka.produce("orders", 1, batch(vec![sent.clone()])).await.unwrap();
     let config = format!("bindings:\n{}{}", binding("copy", "copies"), binding("loop", "orders"));
     let _config = reconfigure(&mut server, &config).await;
 
     let mut kafka = Connection::open(&address(&server)).await;
-    assert_eq!(values(&kafka.fetch("copies", 0, 0).await.unwrap()), ["once"]);
+    let copies = kafka.fetch("copies", 1, 0).await.unwrap();
+    assert_eq!(values(&copies), ["once"]);
+    assert_eq!(copies[0].key, sent.key);
+    assert_eq!(copies[0].timestamp, sent.timestamp);
+    assert!(sent.headers.iter().all(|(name, value)| copies[0].headers.get(name) == Some(value)));
     Api::of(&server).get_when("/bindings/loop", |it| it["status"]["error"].to_string().contains("itself")).await;
-    assert_eq!(kafka.offset("orders", 0, LATEST).await, Ok(1));
+    assert_eq!(kafka.offset("orders", 0, LATEST).await, Ok(0));
+    assert_eq!(kafka.offset("orders", 1, LATEST).await, Ok(1));
 }

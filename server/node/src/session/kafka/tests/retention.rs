@@ -88,3 +88,18 @@ async fn the_byte_limit_applies_to_each_partition_and_the_topic_follows() {
     assert_eq!([fixture.contents(0).await.len(), fixture.contents(1).await.len()], [2, 2]);
     fixture.node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pattern_that_matches_a_topic_applies_to_its_partitions() {
+    // `*.b` matches `a.b`, but not the name `a.b~1`.
+    let rules = vec![rule("*.b", &json!({"maxMessages": 2, "filters": {"g": {"tags.order": "wanted"}}}))];
+    let fixture = Fixture::with(Options { rules, ..options() }, 1, &[]).await;
+    fixture.create("a.b", 2, &[]).await.unwrap();
+    for order in ["trimmed", "filtered", "wanted"] {
+        fixture.store(event("a.b", order, &[("order", order), ("kafka.partition", "1")])).await.unwrap();
+    }
+    fixture.enforce_retention().await;
+    assert_eq!(fixture.receive("a.b~1", "", 1).await[0].body, "filtered");
+    assert_eq!(fixture.receive("a.b~1", "g", 1).await[0].body, "wanted");
+    fixture.node.stop().await;
+}
