@@ -56,13 +56,12 @@ const PUBLISH: Row = row("Publish, 1024 in flight", Work::Publish, 1024);
 const FIXED_RATE: Row = Row { name: "Publish, 1,000 a second", rate: Some(1000), ..PUBLISH };
 
 /// The rows in the order in which they run. Those that leave a large backlog come last.
-const ROWS: [Row; 11] = [
+const ROWS: [Row; 10] = [
     ONE_SENDER,
     FIXED_RATE,
     row("One worker, one message at a time", Work::Worker, 1024),
     END_TO_END,
     Row { name: "Publish + receive + ack, 16 channels", channels: 16, ..END_TO_END },
-    row("Publish, 64 in flight", Work::Publish, 64),
     PUBLISH,
     Row { nodes: 3, ..ONE_SENDER },
     Row { nodes: 3, ..FIXED_RATE },
