@@ -22,6 +22,9 @@ import (
 // With two consumers, one is served while the other's acknowledgement is stored.
 const consumers = 2
 
+// The SDK sleeps this long in a consumer's first poll. The warm-up begins after that.
+const firstPollDelay = time.Second
+
 var (
 	port     = flag.Int("port", 0, "the gRPC port on this machine")
 	queue    = flag.String("queue", "", "the queue")
@@ -110,7 +113,7 @@ func main() {
 		go consume(window, &m)
 	}
 
-	time.Sleep(*warmUp)
+	time.Sleep(firstPollDelay + *warmUp)
 	m.take()
 	from := time.Now()
 	fmt.Println()
