@@ -46,7 +46,7 @@ spec:
             weight: 100
       containers:
         - name: kubemq
-          image: kubemq:0.3.0
+          image: kubemq:0.4.0
           imagePullPolicy: IfNotPresent
           envFrom:
             - secretRef: {name: kubemq}
