@@ -265,7 +265,7 @@ fn blame(failure: Failure, is_fixed: bool) -> Failure {
 }
 
 /// The request metadata key under which an external source passes the suffix for the channel name.
-pub(crate) const CHANNEL_SUFFIX_KEY: &str = "channel";
+pub const CHANNEL_SUFFIX_KEY: &str = "channel";
 
 #[async_trait]
 impl Target for Channel {

@@ -5,6 +5,8 @@
 //! never guessed to be a request, because its sender does not know this format.
 
 use bytes::Bytes;
+use kubemq_connectors::channel_target::CHANNEL_SUFFIX_KEY;
+use kubemq_connectors::source::POLICY_TAG_PREFIX;
 use kubemq_connectors::{Failure, Field, Request};
 use serde_json::Value;
 
@@ -56,7 +58,10 @@ pub(crate) fn read(request: Request, mode: &str) -> Result<(Form, Request), Fail
         parsed.metadata.extend(request.metadata);
         return Ok((Form::Request, parsed));
     }
-    let form = if is_unparsed && request.metadata.is_empty() { Form::Message } else { Form::Request };
+    // An item's channel and policy are meant for a channel as the target, and do not make it a request.
+    let has_fields =
+        request.metadata.keys().any(|name| name != CHANNEL_SUFFIX_KEY && !name.starts_with(POLICY_TAG_PREFIX));
+    let form = if is_unparsed && !has_fields { Form::Message } else { Form::Request };
     Ok((form, request))
 }
 
@@ -109,6 +114,17 @@ mod tests {
             let (form, unchanged) = read(request.clone(), "auto").unwrap();
             assert_eq!((form, unchanged.data), (Form::Message, Bytes::from(body)), "{tag}");
             assert_eq!(read(request, "request").unwrap().1.data, "x", "{tag}");
+        }
+    }
+
+    #[test]
+    fn item_that_selects_its_channel_or_policy_is_still_a_message() {
+        for (name, expected) in
+            [("channel", Form::Message), ("x-kubemq-policy-delay_seconds", Form::Message), ("key", Form::Request)]
+        {
+            let mut request = Request::raw(Message { body: "x".into(), ..Message::default() });
+            request.metadata.insert(name.to_owned(), "1".to_owned());
+            assert_eq!(read(request, "auto").unwrap().0, expected, "{name}");
         }
     }
 
