@@ -24,6 +24,8 @@ pub struct Message {
     pub channel: String,
     /// The channel that a transform gave it, if that is another one. Only the placeholder `channel` uses it.
     pub output_channel: Option<String>,
+    /// Its position from 1 among several outputs of a transform; otherwise 0.
+    pub output_number: usize,
     /// Its sequence in the channel; 0 if the channel has no sequences.
     pub sequence: u64,
     /// When it was sent, in nanoseconds since the Unix epoch; 0 if unknown.

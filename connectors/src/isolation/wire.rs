@@ -147,7 +147,7 @@ pub(super) struct Request {
 
 impl From<crate::Request> for Request {
     fn from(crate::Request { metadata: fields, data, message }: crate::Request) -> Self {
-        let crate::Message { id, channel, output_channel, sequence, sent_at, client, metadata, body, tags } =
+        let crate::Message { id, channel, output_channel, sequence, sent_at, client, metadata, body, tags, .. } =
             Arc::unwrap_or_clone(message);
         let data = (data != body).then_some(data);
         Self { fields, data, id, channel, output_channel, sequence, sent_at, client, metadata, body, tags }
@@ -159,7 +159,18 @@ impl From<Request> for crate::Request {
         let Request { fields, data, id, channel, output_channel, sequence, sent_at, client, metadata, body, tags } =
             request;
         let data = data.unwrap_or_else(|| body.clone());
-        let message = crate::Message { id, channel, output_channel, sequence, sent_at, client, metadata, body, tags };
+        let message = crate::Message {
+            id,
+            channel,
+            output_channel,
+            sequence,
+            sent_at,
+            client,
+            metadata,
+            body,
+            tags,
+            ..crate::Message::default()
+        };
         Self { metadata: fields, data, message: Arc::new(message) }
     }
 }
@@ -308,6 +319,7 @@ mod tests {
             metadata: "\0".into(),
             body: Bytes::from_static(br#"{"metadata":{"key":"a"}}"#),
             tags: [(String::new(), String::new())].into(),
+            ..crate::Message::default()
         };
         for request in [crate::Request::parse(message.clone()).unwrap(), crate::Request::raw(message)] {
             assert_eq!(crate::Request::from(round_trip(Request::from(request.clone()))), request);

@@ -187,12 +187,12 @@ fn delivery(message: QueueMessage) -> Delivery {
             id: message_id,
             channel,
             sequence: attributes.sequence,
-            output_channel: None,
             sent_at: attributes.timestamp,
             client: client_id,
             metadata,
             body,
             tags,
+            ..Message::default()
         },
         receive_count: number(attributes.receive_count),
         policy: Policy {

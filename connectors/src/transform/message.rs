@@ -31,6 +31,7 @@ pub(super) fn transform(program: &Program, source: &Message) -> Result<Vec<Messa
     }
     if outputs.len() > 1 {
         for (index, output) in outputs.iter_mut().enumerate() {
+            output.output_number = index + 1;
             number_ids(output, source, index + 1);
         }
     }

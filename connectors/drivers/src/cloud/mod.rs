@@ -142,14 +142,16 @@ pub(crate) fn stable_id(message: &Message, purpose: &str) -> Result<String, Fail
 
 /// Like [`stable_id`], but returns `None` instead of a random id.
 pub(crate) fn identity(message: &Message, purpose: &str) -> Option<String> {
-    let Message { channel, sequence, sent_at, id, body, .. } = message;
+    let Message { channel, sequence, sent_at, id, body, output_number, .. } = message;
     // Only an item from an external source has no channel. The sender of a query may reuse its id for a new one.
     if *sequence == 0 && (id.is_empty() || !channel.is_empty()) {
         return None;
     }
     // Senders to another broker may reuse ids too.
     let content = if *sequence == 0 { hex_sha256(body) } else { String::new() };
-    Some(hex_sha256(format!("{channel} {sequence} {sent_at} {content} {id} {purpose}").as_bytes()))
+    // A transform may give all of its outputs the same id.
+    let output = if *output_number == 0 { String::new() } else { format!("#{output_number}") };
+    Some(hex_sha256(format!("{channel} {sequence}{output} {sent_at} {content} {id} {purpose}").as_bytes()))
 }
 
 /// Shortens a service's error text.
@@ -177,6 +179,15 @@ pub(crate) fn xml_text<'a>(body: &'a [u8], service: &str) -> Result<&'a str, Fai
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn outputs_with_the_same_id_are_not_duplicates() {
+        let of = |output_number: usize| {
+            identity(&Message { id: "a".into(), sequence: 7, output_number, ..Message::default() }, "").unwrap()
+        };
+        assert_ne!(of(1), of(2));
+        assert_eq!(of(0), hex_sha256(b" 7 0  a "), "a message without a transform keeps its id");
+    }
 
     #[test]
     fn names_never_become_syntax_of_a_url() {

@@ -100,6 +100,15 @@ fn one_output_keeps_its_id_and_several_are_numbered() {
 }
 
 #[test]
+fn several_outputs_know_their_position_whatever_their_ids_are() {
+    let numbers = |body: &'static str| -> Vec<usize> {
+        run(r#".id = "a" | .body = .body[]"#, &message(body)).unwrap().iter().map(|it| it.output_number).collect()
+    };
+    assert_eq!(numbers("[5]"), [0]);
+    assert_eq!(numbers("[5,5]"), [1, 2]);
+}
+
+#[test]
 fn ids_for_other_brokers_are_numbered_too() {
     for name in ["Nats-Msg-Id", "nats.h.Nats-Msg-Id", "servicebus.message_id", "amqp.h._AMQ_DUPL_ID"] {
         let mut source = message("[1,2]");

@@ -295,7 +295,7 @@ impl PubSubSubscriber for PubSubSubscription {
 /// Converts a delivered message. The sequence and the time are 0 if it was not stored.
 pub(super) fn to_message(message: session::Message, sequence: u64, sent_at: i64) -> Message {
     let session::Message { id, client, channel, metadata, body, tags } = message;
-    Message { id, channel, output_channel: None, sequence, sent_at, client, metadata, body, tags }
+    Message { id, channel, sequence, sent_at, client, metadata, body, tags, ..Message::default() }
 }
 
 fn request_arrival(Request { message, reply_to, timeout, .. }: Request) -> IncomingMessage {
