@@ -9,6 +9,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 
 use crate::broker::{Broker, Pattern, Policy};
+use crate::request::PARTITION_TAG;
 use crate::source::{IDEMPOTENCY_KEY_TAG, POLICY_TAG_PREFIX};
 use crate::target::{DEFAULT_MAX_DURATION, InputFormat};
 use crate::template::Template;
@@ -127,12 +128,16 @@ impl Channel {
 
     /// Builds the message to send. An item from an external system may add a suffix to the channel name.
     fn message(&self, name: &Template, request: Request) -> Result<Message, Failure> {
-        let source = Arc::unwrap_or_clone(request.message);
+        let mut source = Arc::unwrap_or_clone(request.message);
         let mut channel = name.render(&source, str::to_owned)?;
         match request.metadata.get(CHANNEL_SUFFIX_KEY) {
             Some(suffix) => channel.push_str(suffix),
             None if channel.is_empty() => channel.clone_from(&source.channel),
             None => {}
+        }
+        // In a topic, this tag would win over the key, and spread one key over several partitions.
+        if source.has_stale_partition {
+            source.tags.remove(PARTITION_TAG);
         }
         Ok(Message {
             id: source.id,
@@ -324,6 +329,7 @@ mod tests {
     use crate::FailureClass::{Permanent, Unavailable};
     use crate::channels;
     use crate::testing::{MemoryBroker, bodies};
+    use crate::transform::Transform;
 
     #[tokio::test]
     async fn message_that_loops_back_to_its_channel_is_dropped() {
@@ -363,6 +369,24 @@ mod tests {
         memory.set_full(true);
         assert_eq!(classes().await, [Some(Unavailable), Some(Permanent), None, Some(Unavailable)]);
         assert_eq!(bodies(&memory.stored("orders")), ["a", "d"]);
+    }
+
+    #[test]
+    fn record_with_a_new_key_leaves_its_old_partition() {
+        let values = Values::check(&[channels::target(Pattern::EventsStore).fields], [("channel", "orders")]).unwrap();
+        let topic = Channel::new(Arc::new(MemoryBroker::default()), Pattern::EventsStore, &values).unwrap();
+        let tags = [("kafka.key", "a"), (PARTITION_TAG, "2")].map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let record = Message { tags: tags.into(), ..Message::default() };
+        for (code, expected) in [
+            (".body = 1", Some("2")),
+            (r#".tags["kafka.key"] = "b""#, None),
+            (r#".tags["kafka.key"] = "b" | .tags["kafka.partition"] = 5"#, Some("5")),
+            (r#"del(.tags["kafka.key"])"#, Some("2")),
+        ] {
+            let output = Transform::compile(code).unwrap().run_blocking(&record).unwrap().remove(0);
+            let sent = topic.message(&topic.names[0], Request::raw(output)).unwrap();
+            assert_eq!(sent.tags.get(PARTITION_TAG).map(String::as_str), expected, "{code}");
+        }
     }
 
     #[test]

@@ -15,6 +15,9 @@ use serde_json::value::RawValue;
 
 use crate::{Failure, Field, Values};
 
+/// The tag with the partition of a Kafka record.
+pub(crate) const PARTITION_TAG: &str = "kafka.partition";
+
 /// The message that carried a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Message {
@@ -26,6 +29,8 @@ pub struct Message {
     pub output_channel: Option<String>,
     /// Its position from 1 among several outputs of a transform; otherwise 0.
     pub output_number: usize,
+    /// Whether a transform changed its Kafka key but not its partition, which then belongs to the old key.
+    pub has_stale_partition: bool,
     /// Its sequence in the channel; 0 if the channel has no sequences.
     pub sequence: u64,
     /// When it was sent, in nanoseconds since the Unix epoch; 0 if unknown.

@@ -8,6 +8,7 @@ use super::budget::{self, Exceeded, MAX_OUTPUTS};
 use super::json;
 use super::program::Program;
 use super::value::{Error, MEMBER_BYTES, Members, Nested, Outcome, Value, excerpt};
+use crate::request::PARTITION_TAG;
 use crate::template::record_time;
 use crate::{Message, path};
 
@@ -110,6 +111,7 @@ fn message(source: &Message, source_body: &Value, output: &Value) -> Outcome<Mes
     }
     let missing = || format!("an output has no `body`; to drop a message, write `select(.body …)`, and {ADVICE}");
     message.body = body.ok_or_else(|| Error::str(missing()))?;
+    message.has_stale_partition = has_stale_partition(&message, source);
     // Without a time, an old record would go to today's folder or index.
     if source.sent_at == 0 && record_time(&message).is_none() {
         message.sent_at = record_time(source).and_then(|time| time.checked_mul(1_000_000)).unwrap_or(0);
@@ -119,6 +121,14 @@ fn message(source: &Message, source_body: &Value, output: &Value) -> Outcome<Mes
         message.tags.insert(path::TAG.to_owned(), copy(path));
     }
     Ok(message)
+}
+
+fn has_stale_partition(output: &Message, source: &Message) -> bool {
+    let is_kept = |name: &str| output.tags.get(name) == source.tags.get(name);
+    let has_new = |name: &str| output.tags.contains_key(name) && !is_kept(name);
+    output.tags.contains_key(PARTITION_TAG)
+        && is_kept(PARTITION_TAG)
+        && (has_new("kafka.key") || has_new("kafka.key_b64"))
 }
 
 fn copy(text: &str) -> String {
