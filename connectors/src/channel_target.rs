@@ -49,6 +49,8 @@ pub(crate) struct Channel {
     path_broker: String,
     keeps_client_id: bool,
     is_local: bool,
+    /// Whether a placeholder must not select the channel that the message came from.
+    excludes_source: bool,
 }
 
 impl Channel {
@@ -75,6 +77,7 @@ impl Channel {
             path_broker: String::new(),
             keeps_client_id: false,
             is_local: false,
+            excludes_source: false,
         })
     }
 
@@ -86,6 +89,11 @@ impl Channel {
     /// Marks the channel as one of the local broker, which stores a batch of queue messages with one commit.
     pub(crate) fn in_local_broker(self) -> Self {
         Self { is_local: true, ..self }
+    }
+
+    /// Sets whether a message fails if a placeholder selects the channel that it came from.
+    pub(crate) fn with_source_excluded(self, excludes_source: bool) -> Self {
+        Self { excludes_source, ..self }
     }
 
     /// Returns the name of the one queue that takes batches, if there is one.
@@ -134,6 +142,11 @@ impl Channel {
             Some(suffix) => channel.push_str(suffix),
             None if channel.is_empty() => channel.clone_from(&source.channel),
             None => {}
+        }
+        if self.excludes_source && channel == source.channel && name.parts().next().is_some() {
+            return Err(Failure::permanent(format_args!(
+                "the output would return to its source `{channel}` without end; give it another `channel`"
+            )));
         }
         // In a topic, this tag would win over the key, and spread one key over several partitions.
         if source.has_stale_partition {
@@ -386,6 +399,20 @@ mod tests {
             let output = Transform::compile(code).unwrap().run_blocking(&record).unwrap().remove(0);
             let sent = topic.message(&topic.names[0], Request::raw(output)).unwrap();
             assert_eq!(sent.tags.get(PARTITION_TAG).map(String::as_str), expected, "{code}");
+        }
+    }
+
+    #[test]
+    fn output_is_not_routed_back_to_its_source() {
+        let values = Values::check(&[channels::target(Pattern::Queue).fields], [("channel", "{channel}")]).unwrap();
+        let queue = Channel::new(Arc::new(MemoryBroker::default()), Pattern::Queue, &values).unwrap();
+        let queue = queue.with_source_excluded(true);
+        for (output_channel, expected) in [(Some("other"), None), (Some(""), Some(Permanent)), (None, Some(Permanent))]
+        {
+            let output_channel = output_channel.map(str::to_owned);
+            let output = Message { channel: "jobs".into(), output_channel, ..Message::default() };
+            let sent = queue.message(&queue.names[0], Request::raw(output));
+            assert_eq!(sent.err().map(|failure| failure.class()), expected);
         }
     }
 

@@ -185,6 +185,8 @@ impl Worker {
             TargetType::Channel(pattern) => {
                 let channel = Channel::new(self.broker(&endpoint.values)?, pattern, &endpoint.values)?;
                 let channel = if self.is_local(&endpoint.values) { channel.in_local_broker() } else { channel };
+                let may_loop = self.binding.transform.is_some() && self.reads_only_from(pattern, &endpoint.values);
+                let channel = channel.with_source_excluded(may_loop);
                 Ok(Arc::new(channel.with_options(
                     self.path_broker(&endpoint.values),
                     self.binding.properties.flag("preserve_client_id"),
@@ -194,6 +196,14 @@ impl Worker {
                 Ok((kind.connect)(self.settings(&endpoint.values, self.stored_event_sources())).await?.into())
             }
         }
+    }
+
+    /// Returns whether all sources are channels with this pattern in the broker of an endpoint.
+    fn reads_only_from(&self, pattern: Pattern, endpoint: &Values) -> bool {
+        self.binding.sources.iter().all(|source| {
+            matches!(source.kind, SourceType::Channel(own) if own == pattern)
+                && self.path_broker(&source.values) == self.path_broker(endpoint)
+        })
     }
 
     /// Returns the local events-store channels that the binding reads.
