@@ -35,6 +35,8 @@ use crate::{Batching, Failure, FailureClass, Message, Request, Response, Source,
 const MAX_ARRIVALS: usize = 1024;
 /// The setting with which a source limits its unconfirmed items.
 const WINDOW_FIELD: &str = "max_inflight";
+/// How long a batch is collected from a source without that setting, which reads on only once its items are confirmed.
+const MAX_AGE_WITHOUT_WINDOW: Duration = Duration::from_millis(100);
 
 /// Delivers a source's items to the binding's target.
 pub(super) struct Intake {
@@ -96,21 +98,22 @@ impl Payload for PendingItem {
 /// Returns a source's `max_inflight`. Its default is first raised to a whole batch if the target collects messages, and
 /// to the kind's [`batch_window`](crate::KindInfo::batch_window) if it takes any other batches.
 pub(super) fn fit_window(kind: &SourceKind, values: &mut Values, batching: Batching) -> Option<usize> {
-    let field = kind.about.fields.iter().find(|field| field.name == WINDOW_FIELD)?;
+    // Items whose senders are waiting form no batches.
+    let field = kind.about.fields.iter().find(|field| field.has_name(WINDOW_FIELD) && !kind.on_error.is_empty())?;
     let raised = if batching.is_collecting() {
         Some(batching.max_messages)
     } else {
         kind.about.batch_window.filter(|_| batching != Batching::NONE)
     };
     if let Some(window) = raised.map(|window| window.to_string())
-        && !values.has(WINDOW_FIELD)
+        && !values.has(field.name)
         && values::normalize(field, &window).is_ok()
     {
         let mut exported = values.export();
-        exported.insert(WINDOW_FIELD.to_owned(), window);
+        exported.insert(field.name.to_owned(), window);
         *values = Values::import(kind.about.fields, exported);
     }
-    Some(values.count(WINDOW_FIELD))
+    Some(values.count(field.name))
 }
 
 /// Runs a source until it is stopped.
@@ -204,6 +207,9 @@ impl Intake {
         if let Some(window) = self.window.filter(|_| batching.is_collecting()) {
             // No more items arrive until these are written, so waiting would be in vain.
             batching.max_messages = batching.max_messages.min(window);
+        }
+        if self.window.is_none() {
+            batching.max_age = batching.max_age.min(MAX_AGE_WITHOUT_WINDOW);
         }
         let calls_in_order = self.is_target_local && order == Order::Unordered;
         let transform = binding.transform.clone();

@@ -44,7 +44,9 @@ pub const KIND: SourceKind = SourceKind {
             Field::text("notify_channel", "the channel on which writers announce new rows with `NOTIFY`"),
             Field::number("poll_interval_seconds", 1, 3600, "how often the table is read without a notification")
                 .default("1"),
-            Field::number("batch_size", 1, 10_000, "maximum number of rows in flight").default("500"),
+            Field::number("batch_size", 1, 10_000, "maximum number of rows in flight")
+                .aliases(&["max_inflight"])
+                .default("500"),
             Field::text("ca_cert", "CA certificates for verifying the server, in PEM, in addition to the system's"),
             Field::number("timeout_seconds", 1, 86_400, "seconds after which a statement is canceled").default("30"),
         ],
@@ -196,16 +198,17 @@ impl Table {
     }
 
     /// Sends rows until `stop` is cancelled. Batches start at one row and double, so that after a rejection the first
-    /// row is not overtaken by later ones.
+    /// row is not overtaken by later ones. A sink that collects batches gets whole ones at once.
     async fn relay(&mut self, sink: &Sink, notified: &Notify, stop: &CancellationToken) -> Result<(), Failure> {
-        let mut limit = 1;
+        let min_limit = if sink.is_collecting() { self.batch_size } else { 1 };
+        let mut limit = min_limit;
         while !stop.is_cancelled() {
             let (items, receipts): (Vec<Item>, Vec<Receipt>) = self.read(limit).await?.into_iter().unzip();
             if items.is_empty() {
                 stop.run_until_cancelled(tokio::time::timeout(self.poll_interval, notified.notified())).await;
                 continue;
             }
-            limit = self.batch_size.min(2 * items.len());
+            limit = self.batch_size.min(2 * items.len()).max(min_limit);
             let deliver = |item: Item| async move {
                 let id = item.id.clone().unwrap_or_default();
                 sink.deliver(item).await.map_err(|failure| failure.with_context(id))

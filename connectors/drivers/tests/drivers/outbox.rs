@@ -1,10 +1,14 @@
 //! `stores.postgres` as a source. The system tests kill the broker and the database.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_connectors::FailureClass;
+use futures_util::FutureExt as _;
+use kubemq_connectors::{FailureClass, Response, Sink};
 use kubemq_drivers::sources::postgres::KIND;
 use sqlx::{Connection as _, Executor as _, PgConnection};
+use tokio::sync::Barrier;
+use tokio_util::sync::CancellationToken;
 
 use crate::brokers::{self, RunningSource};
 use crate::compliance::{Properties, extended};
@@ -120,4 +124,26 @@ async fn a_row_without_a_body_is_not_an_empty_message() {
     let item = source.next().await;
     assert_eq!((item.metadata.as_str(), item.data.len()), ("{}", 0));
     source.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn a_target_that_collects_gets_all_pending_rows_at_once() {
+    let server = start("body text").await;
+    server.query("INSERT INTO outbox (body) VALUES ('a'), ('b'), ('c')");
+    let url = Postgres::url(server.process.port);
+    let mut source = kinds::source(KIND.about.name, &[("connection", &url), ("table", "outbox")]).await.unwrap();
+    let batch = Arc::new(Barrier::new(3));
+    let sink = Sink::new(move |_| {
+        let batch = Arc::clone(&batch);
+        async move {
+            batch.wait().await;
+            Ok(Response::done())
+        }
+        .boxed()
+    });
+    tokio::select! {
+        result = source.run(sink.with_collecting(true), CancellationToken::new()) => panic!("{result:?}"),
+        () = wait_for(&server, "SELECT count(*) FROM outbox", "0") => {}
+    }
 }

@@ -240,3 +240,25 @@ fn default_window_holds_a_whole_batch_of_a_collecting_target() {
         assert_eq!(values.count("max_inflight"), expected);
     }
 }
+
+#[test]
+fn window_may_have_another_name() {
+    const FIELDS: &[crate::Field] =
+        &[crate::Field::number("batch_size", 1, 10_000, "").aliases(&["max_inflight"]).default("500")];
+    let kind = SourceKind { about: KindInfo { fields: FIELDS, ..KIND.about }, ..KIND };
+    let collecting = Batching { max_messages: 10_000, max_age: SECOND, ..Batching::WAITING };
+    let mut values = crate::Values::check(&[FIELDS], None::<(&str, &str)>).unwrap();
+    assert_eq!(crate::engine::external::fit_window(&kind, &mut values, collecting), Some(10_000));
+    assert_eq!(values.count("batch_size"), 10_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn source_without_a_window_does_not_wait_for_a_batch_that_it_cannot_fill() {
+    let collecting = Batching { max_messages: 10_000, max_age: 60 * SECOND, ..Batching::WAITING };
+    let harness = Harness::batching(memory(), "queue", &[], NO_LATENCY, always_ok, collecting);
+    let start = Instant::now();
+    assert_eq!(deliver(&harness, OnError::Block, &["a", "b", "c"]).await, [None; 3]);
+    assert!(start.elapsed() < SECOND);
+    assert_eq!(*harness.target.batches.lock().unwrap(), [3]);
+    harness.shutdown().await;
+}
