@@ -121,6 +121,8 @@ mod tests {
     fn settings_under_which_a_tombstone_cannot_delete_are_rejected() {
         for (settings, error) in [
             (&[("key", "{body.id}")][..], "`key` uses `{body.id}`"),
+            (&[("key", "{message_id}")], "`key` uses `{message_id}`"),
+            (&[("key", "{tags.kafka.offset}")], "`key` uses `{tags.kafka.offset}`"),
             (&[("key", "{date}/{tags.kafka.key}")], "`key` uses `{date}`"),
             (&[("key", "{tags.kafka.key}"), ("method", "get")], "`delete_on_tombstone` does not apply"),
             (&[], "`delete_on_tombstone` has no effect"),

@@ -54,7 +54,7 @@ async fn elasticsearch_takes_an_api_key_in_either_form() {
     })
     .await;
     let target = async |more: &[(&'static str, &str)]| {
-        let settings = extended(Vec::new(), &[("urls", &url), ("index", "orders-{date}"), ("key", "{message_id}")]);
+        let settings = extended(Vec::new(), &[("urls", &url), ("index", "orders-{date}"), ("key", "m")]);
         connect(&elasticsearch::KIND, &extended(settings, more)).await
     };
     for (key, fault) in [("aWQ6a2V5", None), ("id:key", None), ("id:other", Some(Fault::Setup))] {
