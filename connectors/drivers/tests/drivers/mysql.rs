@@ -279,3 +279,23 @@ async fn tombstones_delete() {
     admin.execute(request(&[("method", "exec")], tables.as_bytes())).await.unwrap();
     compliance::tombstones::delete_rows(&MYSQL, properties(server.process.port)).await;
 }
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn tombstone_with_text_deletes_no_row_with_a_decimal_key() {
+    let server = Mysql::start().await;
+    let admin = connected(&MYSQL, &properties(server.process.port)).await;
+    admin.execute(request(&[("method", "exec")], b"create table items (id decimal(20) primary key)")).await.unwrap();
+    let mirror = [("table", "items"), ("key", "id"), ("delete_on_tombstone", "true")];
+    let mirror = extended(properties(server.process.port), &mirror);
+    let records = [0, 12, 13].map(|id| json!({"id": id}).to_string());
+    let binding = binding::RunningBinding::start(&MYSQL, &mirror, &records).await;
+    for key in ["abc", "12-eu", "13"] {
+        binding.memory.put("in", "", &[("kafka.key", key), ("kafka.tombstone", "true")]);
+    }
+    binding.drained().await;
+    assert_eq!(binding.dead_letters().len(), 2);
+    let left = admin.execute(request(&[("method", "query")], b"select id from items order by id")).await.unwrap();
+    assert_eq!(rows(&left), json!([{"id": "0"}, {"id": "12"}]));
+    binding.stop().await;
+}

@@ -27,7 +27,9 @@ pub(in crate::targets) enum ParameterForm {
     Year,
     /// An integer or a bit, in a database that rounds a fraction or reads an empty string as 0.
     Integer,
-    /// Any other type that such a database parses from text.
+    /// A decimal or a float, in a database that compares any text with it as a number.
+    Number,
+    /// Any other type that a database parses from text, if it reads an empty string as 0.
     #[cfg(feature = "mssql")]
     NonEmpty,
 }

@@ -118,10 +118,14 @@ impl Table {
             })?;
             value.check_unicode(name)?;
             let text = value.text(&ParameterForm::Scalar).ok().flatten().unwrap_or_default();
-            let is_integer = text.trim().parse::<f64>().is_ok_and(f64::is_finite) || text.parse::<bool>().is_ok();
+            let is_number = text.trim().parse::<f64>().is_ok_and(f64::is_finite);
+            let is_integer = is_number || text.parse::<bool>().is_ok();
             // MySQL would compare such text as its leading digits, or as 0, and so delete another row.
             if column.form == ParameterForm::Integer && !is_integer {
                 return Err(Failure::permanent(format_args!("the tombstone's key `{name}` is not an integer")));
+            }
+            if column.form == ParameterForm::Number && !is_number {
+                return Err(Failure::permanent(format_args!("the tombstone's key `{name}` is not a number")));
             }
             Ok(value.clone())
         };

@@ -172,7 +172,8 @@ fn add(encoded: &mut MySqlArguments, argument: &Argument, form: &ParameterForm) 
     }
     let text = argument.text(form)?;
     let is_unquoted = matches!(argument, Argument::Json(json) if !json.starts_with('"'));
-    let is_typed = *form == ParameterForm::Integer || *form == ParameterForm::Scalar && is_unquoted;
+    let is_typed =
+        *form == ParameterForm::Integer || matches!(form, ParameterForm::Scalar | ParameterForm::Number) && is_unquoted;
     let added = match text.as_deref() {
         Some(text) if is_typed => add_typed(encoded, text),
         text => encoded.add(text.and_then(|text| from_rfc3339(text, form)).as_deref().or(text)),

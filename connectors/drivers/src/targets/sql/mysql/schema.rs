@@ -81,6 +81,7 @@ fn form(type_name: &str, is_utc: bool) -> ParameterForm {
         "time" => ParameterForm::Time,
         "year" => ParameterForm::Year,
         "bigint" | "bit" | "boolean" | "int" | "mediumint" | "smallint" | "tinyint" => ParameterForm::Integer,
+        "decimal" | "double" | "float" => ParameterForm::Number,
         "enum" | "set" => {
             let labels = rest.trim_start_matches('\'').trim_end_matches("')");
             ParameterForm::Label(labels.split("','").map(str::to_owned).collect())
