@@ -1,14 +1,19 @@
-//! The functions for dates. All times are in UTC.
+//! The functions for dates. All times are in UTC. They are civil times, because jiff's timestamps end before
+//! 9999-12-31, which databases use for "never".
 
-use jiff::Timestamp;
+use jiff::SignedDuration;
 use jiff::civil::DateTime;
-use jiff::fmt::strtime;
+use jiff::fmt::strtime::{self, BrokenDownTime, Config, PosixCustom};
+use jiff::fmt::temporal::Pieces;
 use jiff::tz::{Offset, TimeZone};
 use kubemq_runtime::Clock;
 
 use super::budget;
 use super::value::{Error, Outcome, Value};
 
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+/// More seconds than any time is away from the epoch.
+const MAX_SECONDS: f64 = 1e12;
 /// How many bytes one byte of a format can become, by padding.
 const MAX_FORMAT_GROWTH: usize = 64;
 /// Directives for a zone, with the other forms that jq accepts for them.
@@ -18,13 +23,21 @@ pub(super) fn now() -> Value {
     Value::float((Clock::real().wall().0 / 1000) as f64 / 1e6)
 }
 
+/// Converts seconds, to the nearest microsecond.
+fn duration(seconds: &Value) -> Option<SignedDuration> {
+    let seconds = Some(seconds.as_number().ok()?.to_f64()).filter(|seconds| seconds.abs() < MAX_SECONDS)?;
+    // For a distant time, the shortest digits are exact where the float itself is several microseconds off.
+    let digits = seconds.to_string();
+    let fraction: f64 = digits.find('.').map_or(Some(0.0), |point| digits[point..].parse().ok())?;
+    let microseconds = (fraction * 1e6).round().copysign(seconds) as i64;
+    Some(SignedDuration::from_micros(seconds as i64 * 1_000_000 + microseconds))
+}
+
 /// Reads seconds since the Unix epoch, or the array that `gmtime` returns.
-fn timestamp(value: &Value) -> Outcome<Timestamp> {
+fn time_of(value: &Value) -> Outcome<DateTime> {
     let invalid = || Error::typ(value.clone(), "a time in seconds");
     let Value::Array(parts) = value else {
-        let microseconds = (value.as_number().map_err(|_| invalid())?.to_f64() * 1e6).round();
-        let time = Timestamp::from_microsecond(microseconds as i64).ok().filter(|_| microseconds.is_finite());
-        return time.ok_or_else(invalid);
+        return duration(value).and_then(|elapsed| EPOCH.checked_add(elapsed).ok()).ok_or_else(invalid);
     };
     let part = |index: usize| i32::try_from(parts.get(index)?.as_number().ok()?.truncated()).ok().map(i64::from);
     // A part may exceed its range, which is how programs add days or months.
@@ -32,27 +45,41 @@ fn timestamp(value: &Value) -> Outcome<Timestamp> {
         let months = part(0)? * 12 + part(1)?;
         let year = i16::try_from(months.div_euclid(12)).ok()?;
         let month = i8::try_from(months.rem_euclid(12) + 1).ok()?;
-        let start = Offset::UTC.to_timestamp(DateTime::new(year, month, 1, 0, 0, 0, 0).ok()?).ok()?;
-        let elapsed = (part(2)? - 1) * 86_400 + part(3)? * 3600 + part(4)? * 60 + part(5)?;
-        Timestamp::from_second(start.as_second() + elapsed).ok()
+        let start = DateTime::new(year, month, 1, 0, 0, 0, 0).ok()?;
+        let minute = SignedDuration::from_secs((part(2)? - 1) * 86_400 + part(3)? * 3600 + part(4)? * 60);
+        start.checked_add(minute.checked_add(duration(parts.get(5)?)?)?).ok()
     };
     time().ok_or_else(invalid)
 }
 
-fn seconds(whole: i64, nanoseconds: i32) -> Value {
-    if nanoseconds == 0 { Value::integer(whole) } else { Value::float(whole as f64 + f64::from(nanoseconds) / 1e9) }
+/// Returns the seconds since the Unix epoch, rounded down.
+fn whole_seconds(time: DateTime) -> i64 {
+    time.duration_since(EPOCH).as_nanos().div_euclid(1_000_000_000) as i64
+}
+
+/// Adds a time's microseconds to whole seconds. The sum is never rounded up to the next second.
+fn with_fraction(whole: i64, time: DateTime) -> Value {
+    let microseconds = time.subsec_nanosecond() / 1000;
+    if microseconds == 0 {
+        return Value::integer(whole);
+    }
+    let sum = whole as f64 + f64::from(microseconds) / 1e6;
+    Value::float(sum.min(((whole + 1) as f64).next_down()))
+}
+
+fn to_utc(local: DateTime, offset: Offset) -> Option<DateTime> {
+    local.checked_sub(SignedDuration::from_secs(offset.seconds().into())).ok()
 }
 
 /// Returns the year, month from 0, day, hour, minute, second, weekday from Sunday and day of the year from 0.
-fn parts(time: Timestamp) -> Value {
-    let time = Offset::UTC.to_datetime(time);
+fn parts(time: DateTime) -> Value {
     let parts = [
         Value::integer(time.year()),
         Value::integer(time.month() - 1),
         Value::integer(time.day()),
         Value::integer(time.hour()),
         Value::integer(time.minute()),
-        seconds(time.second().into(), time.subsec_nanosecond()),
+        with_fraction(time.second().into(), time),
         Value::integer(time.weekday().to_sunday_zero_offset()),
         Value::integer(time.day_of_year() - 1),
     ];
@@ -60,25 +87,31 @@ fn parts(time: Timestamp) -> Value {
 }
 
 pub(super) fn to_parts(input: &Value) -> Outcome {
-    timestamp(input).map(parts)
+    time_of(input).map(parts)
 }
 
 pub(super) fn from_parts(input: &Value) -> Outcome {
-    timestamp(input).map(|time| Value::integer(time.as_second()))
+    time_of(input).map(|time| Value::integer(whole_seconds(time)))
 }
 
 pub(super) fn format(input: &Value, format: &Value) -> Outcome {
     let format = format.as_str()?;
     budget::step(format.len());
     budget::allocate(format.len() * MAX_FORMAT_GROWTH);
-    let text = strtime::format(format, &timestamp(input)?.to_zoned_datetime(TimeZone::UTC));
+    let time = time_of(input)?;
+    let mut fields = match Offset::UTC.to_timestamp(time) {
+        Ok(timestamp) => BrokenDownTime::from(&timestamp.to_zoned_datetime(TimeZone::UTC)),
+        Err(_) => BrokenDownTime::from(time),
+    };
+    fields.set_offset(Some(Offset::UTC));
+    let text = fields.to_string_with_config(&Config::new().custom(PosixCustom::new()), format);
     text.map(Value::from).map_err(|error| Error::str(format_args!("cannot format a time: {error}")))
 }
 
 pub(super) fn parse(input: &Value, format: &Value) -> Outcome {
     let format = format.as_str()?;
     budget::step(format.len());
-    let invalid = |_| Error::typ(input.clone(), "a time in this format");
+    let invalid = || Error::typ(input.clone(), "a time in this format");
     let text = input.as_str()?;
     let with_other_zone = || {
         ZONE_FORMS.into_iter().filter(|(directive, _)| format.contains(*directive)).find_map(|(directive, form)| {
@@ -86,14 +119,19 @@ pub(super) fn parse(input: &Value, format: &Value) -> Outcome {
             strtime::parse(format.replace(directive, form), text).ok()
         })
     };
-    let parsed = strtime::parse(format, text).or_else(|error| with_other_zone().ok_or(error)).map_err(invalid)?;
-    let in_utc = |_| parsed.to_datetime().and_then(|civil| Offset::UTC.to_timestamp(civil));
-    parsed.to_timestamp().or_else(in_utc).map(parts).map_err(invalid)
+    let parsed = strtime::parse(format, text).ok().or_else(with_other_zone).ok_or_else(invalid)?;
+    let time = match parsed.timestamp() {
+        Some(timestamp) => Some(Offset::UTC.to_datetime(timestamp)),
+        None => parsed.to_datetime().ok().and_then(|local| to_utc(local, parsed.offset().unwrap_or(Offset::UTC))),
+    };
+    time.map(parts).ok_or_else(invalid)
 }
 
 /// Unlike jq, this also accepts an offset and a fraction of a second.
 pub(super) fn parse_iso(input: &Value) -> Outcome {
-    let time = input.as_str()?.parse::<Timestamp>();
-    let time = time.map_err(|_| Error::typ(input.clone(), "a time such as 2025-01-27T12:00:00Z"))?;
-    Ok(seconds(time.as_second(), time.subsec_nanosecond()))
+    let time = Pieces::parse(input.as_str()?).ok().and_then(|pieces| {
+        to_utc(DateTime::from_parts(pieces.date(), pieces.time()?), pieces.offset()?.to_numeric_offset())
+    });
+    let time = time.ok_or_else(|| Error::typ(input.clone(), "a time such as 2025-01-27T12:00:00Z"))?;
+    Ok(with_fraction(whole_seconds(time), time))
 }
