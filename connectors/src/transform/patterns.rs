@@ -92,8 +92,23 @@ fn with_flags(pattern: &str, flags: &str) -> Result<String, String> {
     if !flags.chars().all(|flag| "gnixs".contains(flag)) {
         return Err("the flags of a regular expression are g, n, i, x and s".to_owned());
     }
+    let pattern = unescape_angle_brackets(pattern);
     let modes = ["i", "x", "s"].into_iter().filter(|mode| flags.contains(mode));
-    Ok(modes.flat_map(|mode| ["(?", mode, ")"]).chain([pattern]).collect())
+    Ok(modes.flat_map(|mode| ["(?", mode, ")"]).chain([pattern.as_str()]).collect())
+}
+
+/// In jq, `\<` and `\>` are these characters. Rust's syntax would read them as the start and the end of a word.
+fn unescape_angle_brackets(pattern: &str) -> String {
+    let mut plain = String::with_capacity(pattern.len());
+    let mut is_escaped = false;
+    for character in pattern.chars() {
+        if is_escaped && matches!(character, '<' | '>') {
+            plain.pop();
+        }
+        plain.push(character);
+        is_escaped = character == '\\' && !is_escaped;
+    }
+    plain
 }
 
 fn explain(error: &str) -> String {
