@@ -11,14 +11,16 @@ use super::value::{Error, Members, Nested, Outcome, Value};
 
 /// The length of the longest integer or float.
 const MAX_NUMBER_BYTES: usize = 40;
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Returns `None` unless the bytes are exactly one JSON value.
+/// Returns `None` unless the bytes are exactly one JSON value. As in jq, a byte order mark may precede it.
 pub(super) fn parse(source: &Bytes) -> Option<Value> {
-    if !b"{[\"-0123456789tfn".contains(source.trim_ascii_start().first()?) {
+    let at = if source.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 };
+    if !b"{[\"-0123456789tfn".contains(source[at..].trim_ascii_start().first()?) {
         return None;
     }
     budget::scan(source.len());
-    let mut parser = Parser { source, text: std::str::from_utf8(source).ok()?, at: 0 };
+    let mut parser = Parser { source, text: std::str::from_utf8(source).ok()?, at };
     let value = parser.value(0)?;
     parser.peek().is_none().then_some(value)
 }

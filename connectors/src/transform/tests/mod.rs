@@ -81,6 +81,13 @@ fn only_valid_json_is_parsed() {
 }
 
 #[test]
+fn json_may_start_with_a_byte_order_mark() {
+    let body = "\u{feff}{\"a\": 1}";
+    assert_eq!(bodies("select(.body.a? == 1)", body), [body]);
+    assert_eq!(bodies(".body.a += 1", body), [r#"{"a":2}"#]);
+}
+
+#[test]
 fn binary_body_is_a_string_that_json_takes_only_in_base64() {
     let body = &b"\xff\x00"[..];
     assert_eq!(bodies(".body |= {data: @base64}", body), [r#"{"data":"/wA="}"#]);
