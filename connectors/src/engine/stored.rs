@@ -210,11 +210,14 @@ impl Pipeline {
     }
 
     /// Releases the messages that are not in flight to the target. Those that have failed are nacked, so that the
-    /// failure counts, unless the queue's rule would then remove a message that the binding has not given up on.
+    /// failure counts, unless the queue would then remove a message that the binding has not given up on.
     fn release_unstarted(&mut self) {
         for job in self.scheduler.take_unstarted().into_iter().filter(|job| job.failures > 0) {
             let deliveries = job.rule.earlier_attempts.saturating_add(1);
-            if self.consumer.rule(deliveries).max_receive_count.is_none_or(|limit| deliveries < limit) {
+            let rule = self.consumer.rule(deliveries);
+            let own_limit = Some(job.payload.policy.max_receive_count).filter(|limit| *limit > 0);
+            let is_last = rule.max_receive_count.into_iter().chain(own_limit).any(|limit| deliveries >= limit);
+            if !is_last {
                 self.settler.nack(job.payload.sequence, Duration::ZERO);
             }
         }

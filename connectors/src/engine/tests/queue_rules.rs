@@ -78,3 +78,23 @@ async fn stopping_never_uses_up_the_last_delivery_of_the_rule() {
         assert_eq!(consumer.receive(1, SECOND).await.unwrap()[0].receive_count, counted + 1);
     }
 }
+
+/// Stops the binding after its message has failed once, and returns whether the queue counted that delivery.
+async fn is_counted_at_stop(harness: Harness, policy: &Policy) -> bool {
+    let memory = harness.memory.clone();
+    memory.store(Message { channel: "in".into(), body: "a".into(), ..Message::default() }, policy);
+    tokio::time::sleep(SECOND / 10).await;
+    assert_eq!(harness.done(), ["a"]);
+    harness.shutdown().await;
+    let subscription = crate::broker::Subscription { channel: "in".into(), ..Default::default() };
+    let consumer = crate::Broker::open(&memory, Pattern::Queue, &subscription).await.unwrap();
+    consumer.receive(1, SECOND).await.unwrap()[0].receive_count == 2
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopping_never_uses_up_the_last_delivery_of_the_message() {
+    for (limit, is_counted) in [(0, true), (1, false), (2, true)] {
+        let policy = Policy { max_receive_count: limit, ..Policy::default() };
+        assert_eq!(is_counted_at_stop(start(&[], QueueRule::default()), &policy).await, is_counted, "{limit}");
+    }
+}
