@@ -210,14 +210,16 @@ impl Pipeline {
     }
 
     /// Releases the messages that are not in flight to the target. Those that have failed are nacked, so that the
-    /// failure counts, unless the queue would then remove a message that the binding has not given up on.
+    /// failure counts, unless the queue would then remove a message that the binding has not given up on, or let later
+    /// ones overtake it during its backoff.
     fn release_unstarted(&mut self) {
         for job in self.scheduler.take_unstarted().into_iter().filter(|job| job.failures > 0) {
             let deliveries = job.rule.earlier_attempts.saturating_add(1);
             let rule = self.consumer.rule(deliveries);
             let own_limit = Some(job.payload.policy.max_receive_count).filter(|limit| *limit > 0);
             let is_last = rule.max_receive_count.into_iter().chain(own_limit).any(|limit| deliveries >= limit);
-            if !is_last {
+            let breaks_order = rule.backoff.is_some() && self.context.order != Order::Unordered;
+            if !is_last && !breaks_order {
                 self.settler.nack(job.payload.sequence, Duration::ZERO);
             }
         }

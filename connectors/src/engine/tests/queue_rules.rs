@@ -68,7 +68,7 @@ async fn outage_does_not_count_against_the_limit_of_the_rule() {
 #[tokio::test(start_paused = true)]
 async fn stopping_never_uses_up_the_last_delivery_of_the_rule() {
     for (limit, counted) in [(1, 0), (2, 1)] {
-        let harness = start(&[("on_error", "block")], rule(limit));
+        let harness = start(&[("on_error", "block"), ("order", "none")], rule(limit));
         let memory = harness.memory.clone();
         memory.put("in", "a", &[]);
         tokio::time::sleep(SECOND).await;
@@ -96,5 +96,13 @@ async fn stopping_never_uses_up_the_last_delivery_of_the_message() {
     for (limit, is_counted) in [(0, true), (1, false), (2, true)] {
         let policy = Policy { max_receive_count: limit, ..Policy::default() };
         assert_eq!(is_counted_at_stop(start(&[], QueueRule::default()), &policy).await, is_counted, "{limit}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopping_starts_no_backoff_that_would_break_the_order() {
+    for (order, is_counted) in [("strict", false), ("key:k", false), ("none", true)] {
+        let harness = start(&[("order", order)], rule(10));
+        assert_eq!(is_counted_at_stop(harness, &Policy::default()).await, is_counted, "{order}");
     }
 }
