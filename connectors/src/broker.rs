@@ -325,6 +325,13 @@ pub trait LocalQueue {
     /// Returns whether it holds messages of a queue that is paused.
     fn is_paused(&self) -> bool;
 
+    /// Checks that the queue of the messages that it holds still exists.
+    ///
+    /// # Errors
+    ///
+    /// [`Failure`] if the queue was deleted. The consumer must then be dropped, together with its messages.
+    fn check_exists(&self) -> Result<(), Failure>;
+
     /// Returns messages to their positions in the queue. The delivery is not counted.
     fn release(&self, sequences: &[u64]);
 }

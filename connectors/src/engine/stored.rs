@@ -30,7 +30,7 @@ const MAX_BACKING_OFF_BYTES: usize = 64 << 20;
 const MAX_PREFETCH_BYTES: usize = 1 << 20;
 /// Maximum number of messages in one fetch.
 const MAX_FETCH_MESSAGES: usize = 1024;
-/// How often the prefetched messages are checked for a pause and for expiry while they wait.
+/// How often the prefetched messages are checked for a pause, a deletion and expiry while they wait.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after its expiry a prefetched message is released.
 const EXPIRY_MARGIN_NANOS: u64 = 100_000_000;
@@ -106,7 +106,7 @@ pub(super) async fn forward(
                 is_stopping = true;
                 fetch = None;
             }
-            _ = review.tick(), if !pipeline.scheduler.backlog.is_empty() => pipeline.release_expired(),
+            _ = review.tick(), if !pipeline.scheduler.backlog.is_empty() => pipeline.review()?,
             () = pipeline.settler.next() => {}
             // Before the requests, so that a target that responds at once still gets full batches.
             deliveries = await_if_some(&mut fetch) => {
@@ -195,6 +195,13 @@ impl Pipeline {
         let sequences: Vec<u64> = self.scheduler.take_unstarted().iter().map(|job| job.payload.sequence).collect();
         queue.release(&sequences);
         true
+    }
+
+    /// Checks the prefetched messages of a local queue. Fails if that queue was deleted.
+    fn review(&mut self) -> Result<(), Failure> {
+        self.release_expired();
+        let Some(queue) = self.consumer.as_local_queue() else { return Ok(()) };
+        queue.check_exists()
     }
 
     /// Returns the prefetched messages that have expired to their queue, which drops or dead-letters them.

@@ -191,3 +191,23 @@ async fn the_prefetched_messages_of_a_binding_follow_a_pause_and_their_ttl() {
     client.fill("q", ["late"]).await;
     assert_eq!(bodies(&client.receive("dead", 1, 50).await.messages), ["late"]);
 }
+
+#[tokio::test]
+async fn a_binding_discards_the_prefetched_messages_of_a_deleted_queue() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    let client = Client::connect(&server.grpc()).await;
+    api.ok("PUT", "/rules/queues/out", &json!({"spec": {"maxMessages": 1}})).await;
+    client.fill("out", ["first"]).await;
+    let source = json!({"kind": "kubemq.queue", "properties": {"channel": "q"}});
+    let target = json!({"kind": "kubemq.queue", "properties": {"channel": "out"}});
+    api.ok("PUT", "/bindings/full", &json!({"spec": {"source": source, "target": target}})).await;
+    client.fill("q", ["old"]).await;
+    api.get_when("/bindings/full", |binding| binding["status"]["state"] == "waiting").await;
+
+    assert!(api.call("DELETE", QUEUE, NO_BODY).await.status < 300);
+    client.fill("q", ["new"]).await;
+    api.get_when(&format!("{QUEUE}/messages/1"), |message| message["holder"].is_object()).await;
+    assert_eq!(bodies(&client.receive("out", 1, 50).await.messages), ["first"]);
+    assert_eq!(bodies(&client.receive("out", 1, 50).await.messages), ["new"]);
+}

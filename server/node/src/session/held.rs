@@ -201,6 +201,13 @@ impl Held {
         self.channel_id.is_some_and(|queue| self.gateway.replica().dispatcher().is_paused(queue))
     }
 
+    /// Returns whether it has messages of a queue that was deleted. A later queue of that name reuses their sequences.
+    #[must_use]
+    pub fn is_queue_deleted(&self) -> bool {
+        let dispatcher = self.gateway.replica().dispatcher();
+        self.channel_id.is_some_and(|queue| dispatcher.read(|state| state.channel_by_id(queue).is_none()))
+    }
+
     pub(crate) fn push(&mut self, channel: ChannelId, delivery: Delivery) {
         self.channel_id = Some(channel);
         self.unsettled.insert(self.policies.remember(&delivery));

@@ -50,6 +50,8 @@ impl QueueConsumer {
         if messages.is_empty() {
             return Ok(Vec::new());
         }
+        // Otherwise settling a message of a deleted queue would also settle the new message with the same sequence.
+        self.check_exists()?;
         if let Some(row) = &self.row {
             let bytes = messages.iter().map(|dequeued| dequeued.message.body.len() as u64).sum();
             row.add(messages.len() as u64, bytes, self.clock.wall());
@@ -122,6 +124,11 @@ impl StoredConsumer for QueueConsumer {
 impl LocalQueue for QueueConsumer {
     fn is_paused(&self) -> bool {
         self.held.lock().last().is_some_and(Held::is_paused)
+    }
+
+    fn check_exists(&self) -> Result<(), Failure> {
+        let is_deleted = self.held.lock().first().is_some_and(Held::is_queue_deleted);
+        if is_deleted { Err(Failure::unavailable("the source queue was deleted")) } else { Ok(()) }
     }
 
     fn release(&self, sequences: &[u64]) {
