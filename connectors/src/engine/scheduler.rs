@@ -174,6 +174,20 @@ impl<P: Payload> Scheduler<P> {
         self.backlog.take_all()
     }
 
+    /// Stops reporting the failed ones among messages that went back to their queue, because they may never return.
+    pub(super) fn forget_released(&self, jobs: &[Job<P>]) {
+        for job in jobs.iter().filter(|job| job.stalls.max(job.failures) > 0) {
+            self.state.skips.forget(job.fingerprint());
+        }
+        if let Some(job) = jobs.iter().rfind(|job| job.failures > 0)
+            && self.breaker.is_closed()
+            && self.backlog.backing_off().messages == 0
+        {
+            let id = &job.payload.message().id;
+            self.state.set_target_healthy(format!("returned the last rejected message (id {id}) to its queue"));
+        }
+    }
+
     /// Retries take turns with new messages, and an open breaker is tested with a new one. Otherwise messages that keep
     /// failing, such as those for one unavailable partition, would hold up all others.
     fn next_batch(&mut self, now: Instant) -> Option<Vec<Job<P>>> {

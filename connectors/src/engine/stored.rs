@@ -15,11 +15,11 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::context::{SourceContext, StoredMessage};
-use super::job::RetryRule;
+use super::job::{Job, RetryRule};
 use super::scheduler::{RETRY_BACKOFF, Schedule, Scheduler, Verdict};
 use super::settle::Settler;
 use crate::binding::Order;
-use crate::broker::{Delivery, StoredConsumer};
+use crate::broker::{Delivery, LocalQueue, StoredConsumer};
 use crate::{Batching, Failure};
 
 /// Fetching stops while this many messages are backing off or waiting to be settled.
@@ -192,8 +192,8 @@ impl Pipeline {
         if self.scheduler.backlog.is_empty() || !queue.is_paused() {
             return false;
         }
-        let sequences: Vec<u64> = self.scheduler.take_unstarted().iter().map(|job| job.payload.sequence).collect();
-        queue.release(&sequences);
+        let jobs = self.scheduler.take_unstarted();
+        self.release(queue, &jobs);
         true
     }
 
@@ -210,10 +210,16 @@ impl Pipeline {
         // With this margin, the broker agrees that they have expired, and does not deliver them again.
         let before = Clock::real().wall().0.saturating_sub(EXPIRY_MARGIN_NANOS);
         let expired = std::iter::from_fn(|| self.scheduler.backlog.take_one(|job| job.payload.has_expired(before)));
-        let sequences: Vec<u64> = expired.map(|job| job.payload.sequence).collect();
-        if !sequences.is_empty() {
-            queue.release(&sequences);
+        let jobs: Vec<Job<StoredMessage>> = expired.collect();
+        if !jobs.is_empty() {
+            self.release(queue, &jobs);
         }
+    }
+
+    fn release(&self, queue: &dyn LocalQueue, jobs: &[Job<StoredMessage>]) {
+        self.scheduler.forget_released(jobs);
+        let sequences: Vec<u64> = jobs.iter().map(|job| job.payload.sequence).collect();
+        queue.release(&sequences);
     }
 
     /// Releases the messages that are not in flight to the target. Those that have failed are nacked, so that the

@@ -211,3 +211,24 @@ async fn a_binding_discards_the_prefetched_messages_of_a_deleted_queue() {
     assert_eq!(bodies(&client.receive("out", 1, 50).await.messages), ["first"]);
     assert_eq!(bodies(&client.receive("out", 1, 50).await.messages), ["new"]);
 }
+
+/// Starts a binding whose target rejects the only message of its queue, which then backs off for an hour.
+async fn start_backing_off_binding(server: &Server) -> Api {
+    let api = Api::of(server);
+    api.ok("PUT", "/rules/queues/q", &json!({"spec": {"backoff": {"first": "1h", "max": "1h"}}})).await;
+    let source = json!({"kind": "kubemq.queue", "properties": {"channel": "q"}});
+    let target = json!({"kind": "kubemq.queue", "properties": {"channel": "{tags.missing}"}});
+    api.ok("PUT", "/bindings/b", &json!({"spec": {"source": source, "target": target, "on_error": "block"}})).await;
+    Client::connect(&server.grpc()).await.fill("q", ["rejected"]).await;
+    api.get_when("/bindings/b", |binding| binding["status"]["state"] == "waiting").await;
+    api
+}
+
+#[tokio::test]
+async fn a_binding_does_not_wait_for_a_message_that_it_has_released() {
+    let server = Server::start().await;
+    let api = start_backing_off_binding(&server).await;
+    server.manage(&["queues", "pause", "q"]).await;
+    api.get_when("/bindings/b", |binding| binding["status"]["state"] == "running").await;
+    assert_eq!(api.problem("POST", "/bindings/b/skip", NO_BODY).await.0, 409);
+}
