@@ -332,6 +332,9 @@ pub trait LocalQueue {
     /// [`Failure`] if the queue was deleted. The consumer must then be dropped, together with its messages.
     fn check_exists(&self) -> Result<(), Failure>;
 
+    /// Shows operators which held messages back off. `backoffs` has the time until each next attempt, by sequence.
+    fn show_backoffs(&self, backoffs: &BTreeMap<u64, Duration>);
+
     /// Returns messages to their positions in the queue. The delivery is not counted.
     fn release(&self, sequences: &[u64]);
 }

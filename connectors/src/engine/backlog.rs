@@ -48,6 +48,11 @@ impl<P: Payload> Backlog<P> {
         Volume { messages: jobs().count(), bytes: jobs().map(Job::bytes).sum() }
     }
 
+    /// Returns the messages that are backing off, each with the time of its retry.
+    pub(super) fn retries(&self) -> impl Iterator<Item = (&Job<P>, Instant)> {
+        self.backing_off.iter().flat_map(|((retry_at, _), jobs)| jobs.iter().map(move |job| (job, *retry_at)))
+    }
+
     /// Adds a message at its position.
     pub(super) fn insert(&mut self, job: Job<P>) {
         self.waiting_bytes += job.bytes();

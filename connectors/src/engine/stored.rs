@@ -3,6 +3,7 @@
 //!
 //! Messages are prefetched while others are in flight. The [`Scheduler`] sends them, and the [`Settler`] settles them.
 
+use std::collections::BTreeMap;
 use std::future::{pending, ready};
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use kubemq_runtime::Clock;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use super::context::{SourceContext, StoredMessage};
@@ -197,10 +198,16 @@ impl Pipeline {
         true
     }
 
-    /// Checks the prefetched messages of a local queue. Fails if that queue was deleted.
+    /// Checks the prefetched messages of a local queue, and reports their backoffs. Fails if the queue was deleted.
     fn review(&mut self) -> Result<(), Failure> {
         self.release_expired();
         let Some(queue) = self.consumer.as_local_queue() else { return Ok(()) };
+        let now = Instant::now();
+        let mut backoffs = BTreeMap::new();
+        for (job, retry_at) in self.scheduler.backlog.retries() {
+            backoffs.insert(job.payload.sequence, retry_at.saturating_duration_since(now));
+        }
+        queue.show_backoffs(&backoffs);
         queue.check_exists()
     }
 

@@ -232,3 +232,11 @@ async fn a_binding_does_not_wait_for_a_message_that_it_has_released() {
     api.get_when("/bindings/b", |binding| binding["status"]["state"] == "running").await;
     assert_eq!(api.problem("POST", "/bindings/b/skip", NO_BODY).await.0, 409);
 }
+
+#[tokio::test]
+async fn browsing_shows_the_backoff_of_a_binding() {
+    let server = Server::start().await;
+    let api = start_backing_off_binding(&server).await;
+    let message = api.get_when(&format!("{QUEUE}/messages/1"), |message| message["status"] == "backing_off").await;
+    assert!(message["nextAttemptAt"].as_str() > message["time"].as_str(), "{message}");
+}

@@ -47,6 +47,10 @@ pub(super) async fn with_statuses(
     let now = replica.time().0;
     let mut status_of = |sequence: u64| {
         if let Some(holder) = holders.remove(&sequence) {
+            if let Some(delay) = holder.as_ref().and_then(|holder| holder.retry_in) {
+                let time = now.saturating_add(u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX));
+                return MessageStatus::BackingOff(replica.offset().to_wall_time(time));
+            }
             return MessageStatus::InFlight(holder.filter(|_| session.caller.role == Role::Admin));
         }
         let not_before =

@@ -195,6 +195,13 @@ impl Held {
         self.holder = self.channel_id.map(|queue| session.register_holder(client, queue, self.unsettled().collect()));
     }
 
+    /// Shows operators how long the holder waits before it tries messages again. `backoffs` has those times by sequence.
+    pub fn show_backoffs(&self, backoffs: &BTreeMap<u64, Duration>) {
+        let Some(holder) = &self.holder else { return };
+        let now = self.gateway.runtime().clock.now();
+        holder.set_retries(self.unsettled().filter_map(|sequence| Some((sequence, now + *backoffs.get(&sequence)?))));
+    }
+
     /// Returns whether it has messages of a queue that is paused.
     #[must_use]
     pub fn is_paused(&self) -> bool {

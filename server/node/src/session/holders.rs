@@ -37,12 +37,24 @@ struct Hold {
     client: String,
     address: Option<IpAddr>,
     delivered_at: Instant,
+    /// When the messages that back off are tried again, by sequence.
+    retries: BTreeMap<u64, Instant>,
 }
 
 /// Keeps a hold in [`Holders`].
 pub(super) struct HolderRegistration {
     holders: Holders,
     number: u64,
+}
+
+impl HolderRegistration {
+    /// Replaces the times at which the held messages are tried again.
+    pub(super) fn set_retries(&self, retries: impl Iterator<Item = (u64, Instant)>) {
+        let retries: BTreeMap<u64, Instant> = retries.collect_tree();
+        if let Some(hold) = self.holders.0.lock().holds.get_mut(&self.number) {
+            hold.retries = retries;
+        }
+    }
 }
 
 impl Drop for HolderRegistration {
@@ -59,7 +71,9 @@ impl Session {
         let mut registered = holders.0.lock();
         let number = registered.next;
         registered.next += 1;
-        registered.holds.insert(number, Hold { queue, sequences, client, address: self.caller.address, delivered_at });
+        let hold =
+            Hold { queue, sequences, client, address: self.caller.address, delivered_at, retries: BTreeMap::new() };
+        registered.holds.insert(number, hold);
         drop(registered);
         HolderRegistration { holders, number }
     }
@@ -98,10 +112,15 @@ impl Gateway {
             node: replica.node(),
             address,
             held_for: now.since(delivered_at),
+            retry_in: None,
         };
         for hold in self.0.holders.0.lock().holds.values().filter(|hold| hold.queue == queue) {
             for sequence in in_flight.iter().filter(|sequence| hold.sequences.contains(**sequence)) {
-                all.insert(*sequence, Some(holder(&hold.client, hold.address, hold.delivered_at)));
+                let retry_in = hold.retries.get(sequence).filter(|time| **time > now).map(|time| time.since(now));
+                all.insert(
+                    *sequence,
+                    Some(Holder { retry_in, ..holder(&hold.client, hold.address, hold.delivered_at) }),
+                );
             }
         }
         for transaction in self.0.transactions.of_queue(&name) {

@@ -133,6 +133,8 @@ pub struct Holder {
     pub address: Option<IpAddr>,
     /// The time since the delivery.
     pub held_for: Duration,
+    /// The time until the next attempt, if a binding holds the message during a backoff.
+    pub retry_in: Option<Duration>,
 }
 
 fn write_kind<S: Serializer>(kind: &Kind, serializer: S) -> Result<S::Ok, S::Error> {

@@ -1,6 +1,6 @@
 //! Consumes stored messages for a binding, from a queue or from an events store.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -129,6 +129,10 @@ impl LocalQueue for QueueConsumer {
     fn check_exists(&self) -> Result<(), Failure> {
         let is_deleted = self.held.lock().first().is_some_and(Held::is_queue_deleted);
         if is_deleted { Err(Failure::unavailable("the source queue was deleted")) } else { Ok(()) }
+    }
+
+    fn show_backoffs(&self, backoffs: &BTreeMap<u64, Duration>) {
+        self.held.lock().iter().for_each(|held| held.show_backoffs(backoffs));
     }
 
     fn release(&self, sequences: &[u64]) {
