@@ -139,6 +139,39 @@ pub(crate) fn local_placement(sources: &[BindingEndpoint<SourceType>]) -> Option
     sources.first()?.kind.about().local_placement
 }
 
+/// Returns whether an events-store channel has the name of a partition of `topic`, such as `orders~3`. The topic need
+/// not have that partition yet, because it can grow while a binding runs.
+#[must_use]
+pub fn is_partition_of(channel: &str, topic: &str) -> bool {
+    let number = channel.strip_prefix(topic).and_then(|rest| rest.strip_prefix('~'));
+    number.is_some_and(|text| text.parse::<u16>().is_ok_and(|number| number.to_string() == text))
+}
+
+/// Returns a message if a target is the very channel that a source reads, or the topic of which it reads a partition.
+pub(crate) fn bound_to_itself(binding: &Binding) -> Option<String> {
+    let pairs = binding.sources.iter().flat_map(|source| binding.targets.iter().map(move |target| (source, target)));
+    pairs.into_iter().find_map(|(source, target)| {
+        let (SourceType::Channel(from), TargetType::Channel(to)) = (source.kind, target.kind) else { return None };
+        let channel = source.values.text("channel");
+        let target = &target.values;
+        let mut names = if target.has("channels") { target.list("channels") } else { Vec::new() };
+        names.extend(target.optional("channel"));
+        if from != to || source.values.text("address") != target.text("address") {
+            return None;
+        }
+        if names.iter().any(|name| *name == channel || *name == "=") {
+            return Some(format!(
+                "the channel `{channel}` is bound to itself: give the target another channel or address"
+            ));
+        }
+        let topic = names.iter().find(|name| from == Pattern::EventsStore && is_partition_of(channel, name))?;
+        Some(format!(
+            "the partition `{channel}` is bound to its own topic `{topic}`, so its events would be copied without end: \
+             give the target another channel or address"
+        ))
+    })
+}
+
 /// A binding's raw settings with all references resolved: its own, its middleware's, and those of each endpoint. It
 /// includes secrets, so it is never displayed.
 #[derive(Clone, Default, PartialEq, Eq)]

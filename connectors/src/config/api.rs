@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::problem::{Location, Problem};
 use super::secrets::Secrets;
 use super::{ConfigReader, Entry, Origin, Tree, is_one_of};
+use crate::binding::bound_to_itself;
 use crate::broker::LocalBroker;
 use crate::engine::{EndpointProblem, Role};
 use crate::secret::known;
@@ -83,7 +84,7 @@ impl ApiBinding {
             pointer: endpoint_pointer(spec, &problem).unwrap_or_default(),
             text: known::hide(problem.text),
         };
-        let looped = check::bound_to_itself(&self.binding).map(|text| InvalidField { pointer: String::new(), text });
+        let looped = bound_to_itself(&self.binding).map(|text| InvalidField { pointer: String::new(), text });
         problems.into_iter().map(locate).chain(looped).collect()
     }
 }
