@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::Failure;
 use crate::binding::{Binding, BindingEndpoint, SourceType, bound_to_itself};
-use crate::broker::LocalBroker;
+use crate::broker::{LocalBroker, Pattern};
 use crate::engine::{EndpointProblem, Role, dry_run, unfilled_placeholders};
 
 pub use crate::binding::is_partition_of;
@@ -91,5 +91,25 @@ pub fn warnings(binding: &Binding) -> Vec<String> {
     let mut warnings = Vec::from_iter(bound_to_itself(binding));
     warnings.extend(binding.sources.iter().flat_map(|source| (source.kind.about().warnings)(&source.values)));
     warnings.extend(unfilled_placeholders(binding));
+    warnings.extend(returns_to_source(binding));
     warnings.into_iter().map(|warning| format!("binding `{}`: {warning}", binding.name)).collect()
+}
+
+/// Returns a message for each setting that sends messages back to the queue that the binding reads.
+fn returns_to_source(binding: &Binding) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for source in binding.sources.iter().filter(|source| matches!(source.kind, SourceType::Channel(Pattern::Queue))) {
+        let queue = source.values.text("channel");
+        let settings = [
+            ("dead_letter_queue", binding.dead_letter_queue.as_str()),
+            ("resend", source.values.text("resend")),
+            ("response_channel", source.values.text("response_channel")),
+        ];
+        for (setting, _) in settings.into_iter().filter(|(_, name)| *name == queue) {
+            warnings.push(format!(
+                "`{setting}` is the source queue `{queue}`, so messages can circle without end: name another queue"
+            ));
+        }
+    }
+    warnings
 }

@@ -153,6 +153,19 @@ mod tests {
     }
 
     #[test]
+    fn a_setting_that_names_the_source_queue_gets_a_warning() {
+        let warnings = |own: &str, property: &str| {
+            let source = format!("{{kind: queue, properties: {{channel: q, {property}}}}}");
+            let text = format!("bindings:\n- name: b\n  source: {source}\n  target: {ECHO}\n  {own}\n");
+            let tree = file::parse(&text, Path::new("bindings.yaml")).unwrap();
+            config::read_file(&tree, &REGISTRY, &Resolver::default(), |_| false).unwrap().warnings.concat()
+        };
+        assert!(warnings("dead_letter_queue: q", "resend: r").contains("`dead_letter_queue` is the source queue `q`"));
+        assert!(warnings("dead_letter_queue: d", "resend: q").contains("`resend` is the source queue `q`"));
+        assert_eq!(warnings("dead_letter_queue: d", "resend: r"), "");
+    }
+
+    #[test]
     fn a_partition_may_not_be_bound_to_its_own_topic() {
         let end = |kind: &str, channel: &str| format!("{{kind: {kind}, properties: {{channel: '{channel}'}}}}");
         let looped = problems(&end("events-store", "t~0"), &end("events-store", "t"));
