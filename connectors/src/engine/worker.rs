@@ -14,7 +14,7 @@ use super::context::{SourceContext, StoredMessage, reconnect_backoff};
 use super::state::{Phase, State};
 use super::stored::Fetching;
 use super::{external, pubsub, stored};
-use crate::binding::{Binding, BindingEndpoint, Order, SourceType, TargetType};
+use crate::binding::{Binding, BindingEndpoint, Order, SourceType, TargetType, bound_to_itself};
 use crate::broker::{Broker, LocalBroker, Pattern, Start, StoredConsumer, Subscription};
 use crate::channel_target::{Channel, name_templates};
 use crate::middleware::Chain;
@@ -142,6 +142,11 @@ impl Worker {
 
     /// Connects the sources and targets, and forwards messages until `session` is cancelled.
     async fn run_session(self: &Arc<Self>, session: &CancellationToken) -> Result<(), Failure> {
+        // In another broker, a message's path ends the loop.
+        let is_local = self.binding.sources.iter().all(|source| self.is_local(&source.values));
+        if let Some(problem) = bound_to_itself(&self.binding).filter(|_| is_local) {
+            return Err(Failure::permanent(problem));
+        }
         self.state.begin_run(self.binding.sources.len());
         let connecting = join_all(self.binding.targets.iter().map(|endpoint| self.connect(endpoint)));
         let targets = tokio::select! {
@@ -185,8 +190,7 @@ impl Worker {
             TargetType::Channel(pattern) => {
                 let channel = Channel::new(self.broker(&endpoint.values)?, pattern, &endpoint.values)?;
                 let channel = if self.is_local(&endpoint.values) { channel.in_local_broker() } else { channel };
-                let may_loop = self.binding.transform.is_some() && self.reads_only_from(pattern, &endpoint.values);
-                let channel = channel.with_source_excluded(may_loop);
+                let channel = channel.with_source_excluded(self.reads_only_from(pattern, &endpoint.values));
                 Ok(Arc::new(channel.with_options(
                     self.path_broker(&endpoint.values),
                     self.binding.properties.flag("preserve_client_id"),

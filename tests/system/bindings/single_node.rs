@@ -61,6 +61,16 @@ fn json(text: &str) -> Value {
 }
 
 #[tokio::test]
+async fn binding_that_is_bound_to_itself_is_invalid_and_the_others_run() {
+    let end = "{kind: kubemq.queue, properties: {channel: q}}";
+    let file = BindingsFile::new(&format!("{ECHO}  - {{name: circle, source: {end}, target: {end}}}\n"));
+    let server = Server::start_with(file.options()).await;
+    let api = kubemq_tests::api::Api::of(&server);
+    api.get_when("/bindings/circle", |binding| binding["status"]["state"] == "invalid").await;
+    api.get_when("/bindings/works", |binding| binding["status"]["state"] == "running").await;
+}
+
+#[tokio::test]
 async fn bindings_serve_a_query_and_consume_a_queue() {
     let file = BindingsFile::new(ECHO);
     let server = Server::start_with(file.options()).await;
