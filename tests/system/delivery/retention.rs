@@ -63,6 +63,9 @@ async fn stored_events_are_kept_by_age_number_and_size() {
     // A saved offset or a start position before the first retained event moves up to that event.
     let mut early = client.read(from_first("few", "early")).await;
     assert_eq!(early.sequences(10).await, (21..=30).collect::<Vec<_>>());
+    let log = server.log();
+    let mut warnings = log.lines().filter(|line| line.contains("removed before the subscriber read"));
+    assert!(warnings.any(|line| line.contains("early")), "{log}");
     let mut at = client.read(from("few", "at", EventsStoreType::StartAtSequence, 4)).await;
     assert_eq!(at.sequences(1).await, [21]);
 

@@ -107,6 +107,9 @@ impl Session {
         let start = gateway.start(&key, position).await?;
         if let Some(offset) = gateway.saved_offset(&key) {
             gateway.0.notices.resumed(subscribe, offset);
+            gateway.replica().dispatcher().read(|state| {
+                state.channel(Kind::EventsStore, &key.channel).map(|channel| key.warn_if_removed(channel, offset + 1))
+            });
         } else if let Some(error) = gateway.no_space_error() {
             return Err(error);
         }

@@ -65,6 +65,21 @@ impl SubscriptionKey {
         Self { channel: channel.into(), subscriber, instance: 0 }
     }
 
+    /// Logs a warning if the channel no longer has the event `next`, which the subscriber needs. Returns whether it did.
+    pub(crate) fn warn_if_removed(&self, channel: &Channel, next: u64) -> bool {
+        let first = channel.first_sequence().unwrap_or(channel.next_sequence());
+        if next < first {
+            tracing::warn!(
+                channel = &*self.channel,
+                subscriber = self.subscriber.name(),
+                from = next,
+                count = first - next,
+                "stored events were removed before the subscriber read them; raise the retention, or read faster"
+            );
+        }
+        next < first
+    }
+
     fn channel_key(&self) -> (SubscriberKey, u32) {
         (self.subscriber.clone(), self.instance)
     }
@@ -119,6 +134,8 @@ struct Position {
     proposed: u64,
     /// Whether to propose the cursor even if it did not move, to show that it is still in use.
     refresh: bool,
+    /// Whether it was logged that events were removed before they were assigned.
+    has_warned: bool,
 }
 
 /// An offset to commit.
@@ -367,6 +384,9 @@ impl Core {
             *position = Position::starting_after(channel.id(), 0, Spans::default());
             active.members.values().for_each(|member| member.window.lock().forget_spans());
         }
+        if !position.has_warned {
+            position.has_warned = key.warn_if_removed(channel, position.next);
+        }
         let max_events = if active.members.len() > 1 {
             let ready = channel.next_sequence().saturating_sub(position.next) + position.released.count();
             ready.div_ceil(active.members.len() as u64).min(MAX_EVENTS_PER_TURN)
@@ -549,7 +569,16 @@ impl Position {
             released.add((next, first));
             next = end;
         }
-        Self { channel, next, released, claimed, claim_checks_left: MAX_CLAIM_CHECKS, proposed: after, refresh: false }
+        Self {
+            channel,
+            next,
+            released,
+            claimed,
+            claim_checks_left: MAX_CLAIM_CHECKS,
+            proposed: after,
+            refresh: false,
+            has_warned: false,
+        }
     }
 
     /// Reserves events for a member that has them and will rejoin.
