@@ -4,13 +4,15 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use kubemq_proto::strings::Rejection;
 use kubemq_tests::api::Api;
-use kubemq_tests::client::bodies;
+use kubemq_tests::client::{bodies, message};
 use kubemq_tests::cluster::{Cluster, NAMES, take_all};
 use kubemq_tests::http::http_get;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::proxy::Fault;
 use kubemq_tests::shim::{Shim, hung_disk, slow_disk, wall_clock};
+use kubemq_tests::small_disk::SmallDisk;
 use kubemq_tests::wait::{WAIT_TIMEOUT, timeout};
 use kubemq_tests::{Client, Options, Server, wait_until};
 use serde_json::Value;
@@ -158,6 +160,34 @@ async fn a_leader_buffers_a_bounded_amount_for_its_disk() {
     assert!(timeout(Duration::from_secs(1), &mut next).await.is_err(), "the leader went on without its disk");
     disk.set(0);
     next.await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn a_node_with_space_does_not_fill_the_disks_of_the_majority() {
+    const MIB: u64 = 1 << 20;
+    let disks = [1, 2].map(|_| SmallDisk::new(64 * MIB).expect("to mount a small file system"));
+    let cluster = Cluster::start_each(|node| Options {
+        data: disks.get(node).map(|disk| disk.path().join("data")),
+        arguments: ["--set", "store.segmentSize=1MiB"].map(str::to_owned).into(),
+        ..options(None, NEVER)
+    })
+    .await;
+    let client = Client::connect(&cluster.nodes[2].grpc()).await;
+    client.fill("work", ["before"]).await;
+    for disk in &disks {
+        disk.leave_free(3 * MIB).unwrap();
+    }
+    let rejection = wait_until("a rejected send", WAIT_TIMEOUT, async || {
+        let response = client.send(message("probes", "x")).await;
+        response.is_error.then_some(response.error)
+    });
+    assert_eq!(rejection.await, Rejection::NoSpace.to_string());
+    take_all(&client, "work", &["before"]).await;
+
+    disks[0].remove_filler().unwrap();
+    let is_accepted = async || (!client.send(message("probes", "x")).await.is_error).then_some(());
+    wait_until("an accepted send", WAIT_TIMEOUT, is_accepted).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

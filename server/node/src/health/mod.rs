@@ -82,6 +82,7 @@ impl Monitor {
             wall_time: 0,
             is_disk_stalled,
             is_corrupt: self.replica.corruption().repairs().is_corrupt,
+            is_disk_nearly_full: self.replica.log().is_nearly_full(),
             unreachable: self.peers.unreachable(),
             lagging: self.lag.update(&status, self.replica.runtime().clock.now()),
         };
@@ -91,6 +92,9 @@ impl Monitor {
         self.peers.add_reports_to(&mut health);
         self.warnings.log_changes(&health, &status);
         self.replica.set_health(health.clone());
+        // A single voter checks its own disk with each send, and a report of it would only be older.
+        let voters: Vec<u64> = status.voters.keys().copied().collect();
+        self.replica.set_majority_lacks_space(voters != [status.node] && health.majority_lacks_space(&voters));
 
         // The only voter has no node to leave its work to.
         let must_withdraw = is_disk_stalled && status.voters.len() > 1;

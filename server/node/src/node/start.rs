@@ -2,6 +2,7 @@
 //!
 //! The order in which tasks are spawned and random streams are branched decides what a simulation seed does.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -243,6 +244,7 @@ impl GatewayParts {
             documents,
             rules,
             health: Mutex::default(),
+            majority_lacks_space: AtomicBool::new(false),
             certificates: options.certificates.clone(),
             local_hold: watch::channel(false).0,
         });

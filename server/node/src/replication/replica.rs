@@ -2,6 +2,7 @@
 //! gateway and the maintenance tasks are built on it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use kubemq_broker::{ChannelId, Documents, State};
@@ -69,6 +70,8 @@ pub(crate) struct ReplicaParts {
     pub(crate) documents: watch::Receiver<Documents>,
     pub(crate) rules: Rules,
     pub(crate) health: Mutex<ClusterHealth>,
+    /// Follows from `health`. It is kept separately because every send reads it.
+    pub(crate) majority_lacks_space: AtomicBool,
     pub(crate) certificates: CertificateExpiries,
     /// Whether this node is on hold although the catalog does not say so yet.
     pub(crate) local_hold: watch::Sender<bool>,
@@ -138,6 +141,15 @@ impl Replica {
 
     pub(crate) fn set_health(&self, health: ClusterHealth) {
         *self.0.health.lock() = health;
+    }
+
+    pub(crate) fn set_majority_lacks_space(&self, lacks_space: bool) {
+        self.0.majority_lacks_space.store(lacks_space, Ordering::Relaxed);
+    }
+
+    /// Returns whether this node's disk is nearly full, or the disks of so many voters that the rest are no majority.
+    pub(crate) fn lacks_disk_space(&self) -> bool {
+        self.0.log.is_nearly_full() || self.0.majority_lacks_space.load(Ordering::Relaxed)
     }
 
     /// Returns what this node tells the others about its health.

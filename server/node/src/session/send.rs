@@ -58,6 +58,6 @@ impl Gateway {
     /// settlements, which free space.
     #[must_use]
     pub fn no_space_error(&self) -> Option<Error> {
-        (self.replica().log().is_nearly_full() || self.replica().index_memory().is_full()).then_some(Error::NoSpace)
+        (self.replica().lacks_disk_space() || self.replica().index_memory().is_full()).then_some(Error::NoSpace)
     }
 }

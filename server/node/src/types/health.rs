@@ -20,6 +20,7 @@ pub(crate) struct HealthReport {
     pub(crate) wall_time: u64,
     pub(crate) is_disk_stalled: bool,
     pub(crate) is_corrupt: bool,
+    pub(crate) is_disk_nearly_full: bool,
     /// The members that it cannot connect to.
     pub(crate) unreachable: Vec<u64>,
     /// The members that do not keep up with it. Only a leader lists any.
@@ -151,6 +152,14 @@ impl ClusterHealth {
         self.reports.keys().filter(|id| self.cannot_connect(**id, leader) || self.cannot_connect(leader, **id)).count()
     }
 
+    /// Returns whether storing more would fill the disk of a voter without which there is no majority. That voter would
+    /// exit, and no consumer could free space afterwards.
+    pub(crate) fn majority_lacks_space(&self, voters: &[u64]) -> bool {
+        let reports = || voters.iter().filter_map(|voter| self.reports.get(voter));
+        let with_space = reports().filter(|report| !report.is_disk_nearly_full).count();
+        with_space <= voters.len() / 2 && reports().any(|report| report.is_disk_nearly_full)
+    }
+
     /// Returns the largest difference between two members' clocks.
     #[must_use]
     pub fn clock_skew(&self) -> ClockSkew {
@@ -202,6 +211,25 @@ mod tests {
         assert_eq!(better_leader(&view(1, &[(1, &[]), (2, &[1, 3]), (3, &[])])), None, "2 can dial no node");
         assert_eq!(better_leader(&view(1, &[(1, &[3]), (2, &[])])), None, "3 is down, and 2 has not noticed yet");
         assert_eq!(better_leader(&view(1, &[(1, &[3]), (2, &[1, 3])])), None, "2 could not reach a quorum");
+    }
+
+    /// Returns the view of node 1, to which each listed member reports whether its disk is nearly full.
+    fn disks(members: &[(u64, bool)]) -> ClusterHealth {
+        let mut health = ClusterHealth { leader: Some(1), ..ClusterHealth::default() };
+        for (member, is_full) in members {
+            health.reports.insert(*member, HealthReport { is_disk_nearly_full: *is_full, ..HealthReport::default() });
+        }
+        health
+    }
+
+    #[test]
+    fn a_majority_of_the_voters_must_have_space() {
+        let lacks_space = |members: &[(u64, bool)]| disks(members).majority_lacks_space(&[1, 2, 3]);
+        assert!(!lacks_space(&[(1, false), (2, false), (3, true)]));
+        assert!(lacks_space(&[(1, false), (2, true), (3, true)]));
+        assert!(lacks_space(&[(1, false), (2, true)]), "3 is down");
+        assert!(lacks_space(&[(1, false), (2, true), (3, true), (4, false)]), "4 is a replica");
+        assert!(!lacks_space(&[(1, false), (4, true)]), "no voter is known to be full");
     }
 
     #[test]
