@@ -160,6 +160,16 @@ impl ClusterHealth {
         with_space <= voters.len() / 2 && reports().any(|report| report.is_disk_nearly_full)
     }
 
+    /// Returns the member that clients should send to: the leader, unless it rejects sends for lack of disk space and
+    /// one of the `others` does not.
+    pub(crate) fn member_for_sends(&self, leader: u64, mut others: impl Iterator<Item = u64>) -> u64 {
+        let is_full = |member: u64| self.reports.get(&member).map(|report| report.is_disk_nearly_full);
+        if is_full(leader) != Some(true) {
+            return leader;
+        }
+        others.find(|other| is_full(*other) == Some(false) && self.problem_of(*other).is_none()).unwrap_or(leader)
+    }
+
     /// Returns the largest difference between two members' clocks.
     #[must_use]
     pub fn clock_skew(&self) -> ClockSkew {
@@ -230,6 +240,16 @@ mod tests {
         assert!(lacks_space(&[(1, false), (2, true)]), "3 is down");
         assert!(lacks_space(&[(1, false), (2, true), (3, true), (4, false)]), "4 is a replica");
         assert!(!lacks_space(&[(1, false), (4, true)]), "no voter is known to be full");
+    }
+
+    #[test]
+    fn clients_are_directed_away_from_a_leader_without_space() {
+        let member_for_sends = |members: &[(u64, bool)]| disks(members).member_for_sends(1, 1..=3);
+        assert_eq!(member_for_sends(&[(1, false), (2, false), (3, false)]), 1);
+        assert_eq!(member_for_sends(&[(1, true), (2, false), (3, false)]), 2);
+        assert_eq!(member_for_sends(&[(1, true), (3, false)]), 3, "2 is down");
+        assert_eq!(member_for_sends(&[(1, true), (2, true), (3, true)]), 1);
+        assert_eq!(member_for_sends(&[(2, false)]), 1, "the leader has not reported yet");
     }
 
     #[test]

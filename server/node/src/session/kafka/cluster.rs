@@ -57,7 +57,8 @@ impl KafkaSession {
         let (brokers, offline): (Vec<Broker>, Vec<Broker>) =
             brokers.partition(|broker| addresses.values().any(|it| *it == broker.address));
         let offline = offline.iter().map(|broker| broker.id).collect();
-        let of_leader = replica.raft().status().leader.and_then(|leader| addresses.get(&leader));
+        let for_sends = |leader| replica.health().member_for_sends(leader, addresses.keys().copied());
+        let of_leader = replica.raft().status().leader.map(for_sends).and_then(|node| addresses.get(&node));
         let leader = brokers.iter().find(|broker| Some(&broker.address) == of_leader).or(brokers.first());
         let leader = leader.cloned().unwrap_or(Broker { id: 1, address: own });
         Cluster { id: catalog.cluster_id().unwrap_or_default(), brokers, offline, leader }
