@@ -203,6 +203,23 @@ async fn a_follower_that_cannot_keep_up_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_removal_that_needs_a_lagging_follower_is_rejected() {
+    // The follower itself never reports its disk, so only the leader knows of a problem.
+    let disk = hung_disk();
+    let options = |node| if node == 2 { options(Some(&disk), NEVER) } else { options(None, SHORT) };
+    let cluster = Cluster::start_each(options).await;
+    make_leader(&cluster, 0).await;
+    cluster.nodes[2].fill("work", &["on c"]).await;
+    disk.set(1);
+    cluster.nodes[0].fill("work", &["not on c"]).await;
+    wait_for_finding(&cluster.nodes[0], "unhealthy_node", "it does not keep up with the leader").await;
+    let removal = kubemq(&["cluster", "remove", "b", "--management", &cluster.nodes[0].http()]).await;
+    assert!(printed(&removal, 1).contains("would lose its quorum"), "{removal:?}");
+    disk.set(0);
+    wait_until_recovered(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_the_others_cannot_dial_hands_over() {
     let (cluster, proxies) = Cluster::start_behind_proxies(|_| options(None, SHORT)).await;
     make_leader(&cluster, 0).await;

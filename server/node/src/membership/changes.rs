@@ -136,11 +136,14 @@ impl Membership {
         if voters.is_empty() {
             return Err(ChangeError::LastVoter);
         }
+        let health = self.0.replica.health();
         let is_up = async |id: u64| {
             let is_healthy = |report: Report| report.node == id && report.health_problem.is_empty();
             // A node's replication progress does not prove that it is still up.
             let has_log = status.matched.get(&id).is_some_and(Option::is_some);
-            id == status.node || (has_log && self.probe(id).await.is_ok_and(is_healthy))
+            // Only the leader sees that a node lags. Writes would wait until it has caught up.
+            let keeps_up = health.problem_of(id).is_none();
+            id == status.node || (has_log && keeps_up && self.probe(id).await.is_ok_and(is_healthy))
         };
         let up = join_all(voters.iter().map(|id| is_up(*id))).await.into_iter().filter(|is_up| *is_up).count();
         if up <= voters.len() / 2 { Err(ChangeError::NoQuorumLeft) } else { Ok(voters) }
