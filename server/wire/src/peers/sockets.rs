@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use kubemq_node::cluster::request::RequestError;
 use kubemq_node::membership::startup::{self, Startup};
@@ -30,6 +32,9 @@ use super::{HANDSHAKE_TIMEOUT, PeerConnection, Reader, TCP_USER_TIMEOUT, Writer,
 /// The max number of idle call connections per peer. Each call uses one, and on a distant network several
 /// heartbeats are in flight at a time.
 const MAX_IDLE_CONNECTIONS: usize = 8;
+
+/// How long one address of a peer may stay silent before its next address is tried too.
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(100);
 
 /// How long the leader may take to run an administration request.
 pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -102,7 +107,7 @@ impl Sockets {
 
     async fn dial(&self, address: &str, on_failure: OnLookupFailure) -> io::Result<TcpStream> {
         let addresses = self.step("the name lookup", self.resolver.resolve(address, on_failure)).await?;
-        self.step("the connection attempt", TcpStream::connect(addresses.as_slice())).await
+        self.step("the connection attempt", connect_to_any(addresses, self.clock(), TcpStream::connect)).await
     }
 
     fn startup(&self) -> Startup<'_> {
@@ -325,6 +330,34 @@ impl Peers for Sockets {
     }
 }
 
+/// Returns the first connection to one of `addresses`, or the last error. The attempts overlap, so that an address
+/// whose packets are dropped does not hide the others.
+async fn connect_to_any<T, F: Future<Output = io::Result<T>>>(
+    addresses: Vec<SocketAddr>,
+    clock: &Clock,
+    connect: impl Fn(SocketAddr) -> F,
+) -> io::Result<T> {
+    let mut untried = addresses.into_iter();
+    let mut attempts = FuturesUnordered::new();
+    let mut last_error = io::Error::other("the name has no address");
+    loop {
+        if let Some(address) = untried.next() {
+            attempts.push(connect(address));
+        }
+        let outcome = if untried.as_slice().is_empty() {
+            Ok(attempts.next().await)
+        } else {
+            clock.timeout(NEXT_ADDRESS_DELAY, attempts.next()).await
+        };
+        match outcome {
+            Ok(Some(Ok(connection))) => return Ok(connection),
+            Ok(Some(Err(error))) => last_error = error,
+            Ok(None) => return Err(last_error),
+            Err(_) => {}
+        }
+    }
+}
+
 /// Sends a call and waits for its response.
 async fn call_once(peer_connection: &mut PeerConnection, call: Call, request: &Frame) -> Result<Frame, PeerError> {
     let exchange = async {
@@ -405,6 +438,25 @@ pub(super) fn call_for_tag(tag: u8) -> Option<Call> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_silent_address_does_not_hide_the_next_one() {
+        const SILENT: u16 = 1;
+        const CLOSED: u16 = 2;
+        const OPEN: u16 = 3;
+        let clock = Clock::real();
+        let addresses = |ports: &[u16]| ports.iter().map(|port| SocketAddr::from(([192, 0, 2, 1], *port))).collect();
+        let connect = |address: SocketAddr| async move {
+            match address.port() {
+                SILENT => std::future::pending().await,
+                CLOSED => Err(io::Error::from(io::ErrorKind::ConnectionRefused)),
+                port => Ok(port),
+            }
+        };
+        assert_eq!(connect_to_any(addresses(&[SILENT, CLOSED, OPEN]), &clock, connect).await.unwrap(), OPEN);
+        let error = connect_to_any(addresses(&[CLOSED, CLOSED]), &clock, connect).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+    }
 
     #[test]
     fn each_call_has_its_tag() {
