@@ -44,7 +44,7 @@ pub enum Error {
         /// The version that this program writes.
         supported: u32,
     },
-    /// Data that had been synced differs from what was written.
+    /// Data that had been synced differs from what was written, or the disk can no longer read it.
     #[error("{} is corrupt at byte {offset}: {reason}", path.display())]
     Corrupt {
         /// The file.
@@ -95,6 +95,16 @@ impl Error {
             }
             _ => Self::Disk { operation, path: path.to_owned(), source: Arc::new(source) },
         }
+    }
+
+    /// Wraps the operating system error `source` from a read at `offset`. Data that the disk cannot return, as from a
+    /// bad sector, or that fails the file system's own checks, is corrupt.
+    pub(crate) fn read(path: &Path, offset: u64, source: io::Error) -> Self {
+        if matches!(Errno::from_io_error(&source), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN)) {
+            let reason = format!("the disk cannot read the data from there on: {source}");
+            return Self::Corrupt { path: path.to_owned(), offset, reason };
+        }
+        Self::disk("read", path, source)
     }
 
     /// Returns whether the cause is a missing file or directory.

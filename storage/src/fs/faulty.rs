@@ -10,6 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use kubemq_runtime::Clock;
+use rustix::io::Errno;
 
 use super::{DirLock, Disk, File};
 use crate::Error;
@@ -67,6 +68,8 @@ pub enum Fault {
     None,
     /// The call fails without any effect.
     Fail(io::ErrorKind),
+    /// The call fails like a read of a bad sector.
+    BadSector,
     /// A write writes its first half and fails; a read returns half of the bytes. Other calls are unaffected.
     Short,
     /// The call succeeds after a delay.
@@ -107,6 +110,7 @@ impl Faults {
         match (self.decide)(&Call { number, operation, path }) {
             Fault::None => Ok(Effect::Normal),
             Fault::Fail(kind) => Err(Error::disk("reach", path, io::Error::new(kind, "an injected fault"))),
+            Fault::BadSector => Err(Error::read(path, 0, Errno::IO.into())),
             Fault::Short => Ok(Effect::Half),
             Fault::FlipBit(bit) => Ok(Effect::Flip(bit)),
             Fault::SkipSync => Ok(Effect::SkipSync),

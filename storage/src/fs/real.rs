@@ -223,7 +223,7 @@ impl RealFile {
 #[async_trait]
 impl File for RealFile {
     async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, Error> {
-        self.read(offset, len).map_err(|error| Error::disk("read", &self.path, error))
+        self.read(offset, len).map_err(|error| Error::read(&self.path, offset, error))
     }
 
     async fn write_at(&self, offset: u64, buffers: &[Bytes]) -> Result<(), Error> {

@@ -65,7 +65,14 @@ impl Log {
     ///
     /// Fails on an I/O error. Corruption is listed in the result instead.
     pub async fn scrub(&self, cursor: ScrubCursor, budget: u64) -> Result<ScrubResult, Error> {
-        self.read(|reply| ReadJob::Scrub(ScrubJob { cursor, budget, reply })).await
+        match self.read(|reply| ReadJob::Scrub(ScrubJob { cursor, budget, reply })).await {
+            // The scan cannot continue behind data that the disk does not return.
+            Err(error) if error.is_corruption() => {
+                let corruption = ScrubCorruption { error, offset: cursor.boundary.offset, lost: None };
+                Ok(ScrubResult { bytes: 0, corruptions: vec![corruption], next: None })
+            }
+            result => result,
+        }
     }
 }
 

@@ -271,6 +271,25 @@ fn a_bit_flip_during_a_read_is_reported_and_the_next_read_succeeds() {
 }
 
 #[test]
+fn a_bad_sector_is_reported_as_corruption_by_reads_and_by_scrubbing() {
+    let fault = Arc::new(parking_lot::Mutex::new(Fault::None));
+    let of_reads = Arc::clone(&fault);
+    let decide = move |call: &Call<'_>| if call.operation == Operation::Read { *of_reads.lock() } else { Fault::None };
+    let (executor, log) = faulty(&MemoryDisk::new(), decide);
+    let log = log.unwrap();
+    for index in 1..40 {
+        executor.run(log.append_synced(entries(1, index..index + 1, 100))).unwrap();
+    }
+    log.applied(39);
+    *fault.lock() = Fault::BadSector;
+    assert!(executor.run(log.read_part(3, 1)).is_err_and(|error| error.is_corruption()));
+    let segment = *log.corrupt_segments().borrow().first().unwrap();
+    let scrubbed = executor.run(log.scrub(crate::log::ScrubCursor::start_of(segment), 1 << 20)).unwrap();
+    assert_eq!(scrubbed.corruptions.len(), 1);
+    assert!(scrubbed.next.is_none());
+}
+
+#[test]
 fn any_bit_flip_is_detected_or_harmless() {
     flip_every_bit(&Fixture::new(small()), 1);
 }
