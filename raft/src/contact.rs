@@ -38,6 +38,8 @@ struct Follower {
     log_ends: [Option<LogId>; 2],
     /// When it last reported an open replication stream.
     last_receiving: Instant,
+    /// The first and the last of the transfers in a row that broke although it responded to heartbeats.
+    broken_transfers: Option<(SentAt, Instant)>,
 }
 
 /// Returns whether `counts` holds for a majority of each voter set.
@@ -89,7 +91,30 @@ impl FollowerContact {
 
     /// Records that `follower` acknowledged the entries up to `index` in `term`.
     pub(crate) fn record_acknowledged(&self, follower: u64, term: u64, index: u64) {
-        self.update(follower, |known| known.acknowledged = known.acknowledged.max(Some((term, index))));
+        self.update(follower, |known| {
+            if known.acknowledged < Some((term, index)) {
+                known.acknowledged = Some((term, index));
+                known.broken_transfers = None;
+            }
+        });
+    }
+
+    /// Records that a stream to `follower` broke or stalled before it had acknowledged all entries.
+    pub(crate) fn record_broken_transfer(&self, follower: u64, now: Instant) {
+        self.update(follower, |known| {
+            let (term, lease_end) = known.lease;
+            let first = known.broken_transfers.map(|(first, _)| first).filter(|first| first.term == term);
+            known.broken_transfers = (lease_end > now).then(|| (first.unwrap_or(SentAt { term, at: now }), now));
+        });
+    }
+
+    /// Returns whether the transfers to a whole quorum of followers have kept breaking for `timeout` in `term`.
+    pub(crate) fn cannot_replicate(&self, voters: &[BTreeSet<u64>], term: u64, timeout: Duration) -> bool {
+        let followers = self.followers.lock();
+        is_quorum(voters, |id| {
+            let broken = followers.get(&id).and_then(|known| known.broken_transfers);
+            broken.is_some_and(|(first, last)| first.term == term && last.since(first.at) >= timeout)
+        })
     }
 
     /// Returns the highest index that `follower` acknowledged in `term`.
@@ -146,6 +171,30 @@ mod tests {
             !contact.has_quorum(&[BTreeSet::from([2, 4])], sent(1, 7)),
             "a leader that is not a voter does not count"
         );
+    }
+
+    #[test]
+    fn broken_transfers_count_only_while_heartbeats_pass_and_no_entry_does() {
+        let contact = FollowerContact::new(1);
+        let cannot_replicate =
+            |term| contact.cannot_replicate(&[BTreeSet::from([1, 2, 3])], term, Duration::from_nanos(10));
+        let fail = |follower, at| contact.record_broken_transfer(follower, Instant::from_nanos(at));
+        for follower in [2, 3] {
+            contact.record_response(follower, sent(1, 0), Duration::from_nanos(100));
+            contact.record_acknowledged(follower, 1, 7);
+            fail(follower, 1);
+        }
+        fail(2, 11);
+        fail(3, 10);
+        assert!(!cannot_replicate(1), "one follower alone could elect no other leader");
+        contact.record_acknowledged(3, 1, 7);
+        fail(3, 11);
+        assert!(cannot_replicate(1) && !cannot_replicate(2));
+        contact.record_acknowledged(3, 1, 8);
+        fail(3, 30);
+        assert!(!cannot_replicate(1), "an entry has arrived");
+        fail(3, 100);
+        assert!(!cannot_replicate(1), "the follower no longer responds");
     }
 
     #[test]

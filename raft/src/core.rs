@@ -52,6 +52,7 @@ pub(crate) enum Progress {
 pub(crate) trait Engine: Send + Sync + 'static {
     fn status(&self) -> Status;
     fn has_lease(&self) -> bool;
+    fn cannot_replicate(&self, timeout: Duration) -> bool;
     /// Publishes the status whenever the role, leader, term or membership changes. Returns when consensus stops.
     async fn publish_status(&self, publish: &(dyn Fn(Status) + Send + Sync));
     /// Confirms leadership with a quorum and returns the index that must be applied before a read is served.
@@ -328,6 +329,12 @@ impl<R: AsyncRuntime> Engine for Core<R> {
 
     fn has_lease(&self) -> bool {
         self.holds_lease(&self.metrics.borrow_watched())
+    }
+
+    fn cannot_replicate(&self, timeout: Duration) -> bool {
+        let metrics = self.metrics.borrow_watched();
+        let voters = metrics.membership_config.membership().get_joint_config();
+        self.holds_lease(&metrics) && self.contact.cannot_replicate(voters, metrics.current_term, timeout)
     }
 
     async fn publish_status(&self, publish: &(dyn Fn(Status) + Send + Sync)) {

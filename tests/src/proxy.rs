@@ -25,6 +25,8 @@ pub enum Fault {
     Delay(Duration),
     /// Connections are reset.
     Reset,
+    /// A connection is closed when it carries more than this many bytes at once.
+    MaxChunk(usize),
 }
 
 /// A fault-injecting proxy. It stops accepting connections when dropped.
@@ -96,6 +98,9 @@ async fn copy(
         let fault = *faults.borrow();
         if let Some(Fault::Delay(time)) = fault {
             sleep(time).await;
+        }
+        if matches!(fault, Some(Fault::MaxChunk(max)) if read > max) {
+            return Err(io::ErrorKind::ConnectionAborted.into());
         }
         if read == 0 {
             return to.shutdown().await;

@@ -101,7 +101,11 @@ impl<R: AsyncRuntime> Client<R> {
         let state = Some((replies.map_err(rpc_error)?, window));
         let results = stream::unfold(state, move |state| async move {
             let (mut replies, window) = state?;
-            let recorded = self.next_reply(&mut replies, &window).await?.and_then(|reply| {
+            let reply = self.next_reply(&mut replies, &window).await;
+            if !matches!(reply, Some(Ok(_))) && !window.is_fully_acknowledged() {
+                self.contact.record_broken_transfer(self.peer.id, self.clock.now());
+            }
+            let recorded = reply?.and_then(|reply| {
                 let result = self.decode_append_response(reply)?;
                 if let Some(sent) = window.acknowledge(&self.clock) {
                     self.record_response(&result, sent)?;

@@ -52,6 +52,13 @@ impl Node {
         }
     }
 
+    /// Returns whether this node leads a quorum that gets its heartbeats, but to which every transfer of entries has
+    /// broken for `timeout`. A network that drops only large packets does that. A slow transfer does not count.
+    #[must_use]
+    pub fn cannot_replicate(&self, timeout: Duration) -> bool {
+        self.0.engine.cannot_replicate(timeout)
+    }
+
     /// Takes this node out of consensus while its disk hangs, or brings it back. A suspended node rejects the requests
     /// of its peers, which would otherwise pile up in memory behind the write that hangs. A leader must also
     /// [step down](Node::step_down).

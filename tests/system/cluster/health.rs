@@ -234,6 +234,31 @@ async fn a_leader_that_the_others_cannot_dial_hands_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_entries_never_arrive_hands_over() {
+    let (cluster, proxies) = Cluster::start_behind_proxies(|_| options(None, SHORT)).await;
+    make_leader(&cluster, 0).await;
+    let client = Client::connect(&cluster.nodes[0].grpc()).await;
+    for proxy in &proxies[1..] {
+        // The fault outlasts a call that is dropped.
+        proxy.fail(Fault::MaxChunk(4096), WAIT_TIMEOUT).now_or_never();
+    }
+    let large = async {
+        client.send(message("work", vec![7; 100_000])).await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        () = cluster.nodes[0].wait_for_log("get this node's heartbeats but not its entries") => {}
+        () = large => {}
+    }
+    wait_for_other_leader(&cluster, 0).await;
+    for proxy in &proxies[1..] {
+        proxy.fail(Fault::Reset, Duration::ZERO).await;
+    }
+    wait_until_recovered(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_succeeds_only_if_the_chosen_node_leads() {
     let disk = hung_disk();
     let cluster = Cluster::start_each(|node| options((node == 2).then_some(&disk), NEVER)).await;

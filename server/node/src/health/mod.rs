@@ -107,6 +107,12 @@ impl Monitor {
         if must_withdraw {
             tracing::warn!("handing over leadership, because this node's disk hangs");
             self.hand_over(status.term, None);
+        } else if self.replica.raft().cannot_replicate(self.stall_timeout) {
+            tracing::warn!(
+                "handing over leadership, because the other nodes get this node's heartbeats but not its entries; check \
+                 the MTU of the network between them"
+            );
+            self.hand_over(status.term, None);
         } else if let Some(successor) = better.filter(|_| self.handover_checks >= HANDOVER_CHECKS) {
             tracing::warn!(
                 to = self.warnings.name(successor),
