@@ -7,9 +7,10 @@
 //!
 //! Cluster time cannot be set. The wall clock is used in only two cases. First, if no node kept time running, because
 //! the log is empty or all hosts rebooted, the wall clock determines how much time has passed; if it went backward, no
-//! time has passed. A process that restarts without a reboot does not need this; see [`TimeFile`]. Second, clients see
-//! wall-clock time, computed as cluster time plus an [`ClockOffset`]. Every entry carries the offset, so all nodes
-//! report the same time. The leader updates it when its wall clock is adjusted.
+//! time has passed. After a reboot, the earliest clock among the leader and the peers that it has reached counts, so
+//! one wrong clock expires nothing. A process that restarts without a reboot does not need this; see [`TimeFile`].
+//! Second, clients see wall-clock time, computed as cluster time plus an [`ClockOffset`]. Every entry carries the
+//! offset, so all nodes report the same time. The leader updates it when its wall clock is adjusted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -18,6 +19,8 @@ use std::time::Duration;
 use kubemq_runtime::sync::Notify;
 use kubemq_runtime::{Clock, Instant};
 use parking_lot::Mutex;
+
+use crate::network::Peers;
 
 mod file;
 
@@ -73,6 +76,7 @@ pub struct ClusterTime(Arc<TimeInner>);
 
 struct TimeInner {
     clock: Clock,
+    peers: Arc<dyn Peers>,
     timeline: Mutex<Timeline>,
     /// The [`ClockOffset`] that was most recently received or assigned.
     offset: AtomicI64,
@@ -101,7 +105,7 @@ impl ClusterTime {
     /// Creates the timeline of a node whose log ends with `last`, which is all zero for an empty log. `saved` is what
     /// the previous process saved.
     #[must_use]
-    pub(crate) fn new(clock: Clock, last: Stamp, saved: Option<&SavedTime>) -> Self {
+    pub(crate) fn new(clock: Clock, peers: Arc<dyn Peers>, last: Stamp, saved: Option<&SavedTime>) -> Self {
         let base_instant = clock.now();
         let resumed = saved.and_then(|saved| saved.time_now(&clock));
         let base = resumed.unwrap_or(0).max(last.time);
@@ -117,7 +121,7 @@ impl ClusterTime {
         };
         let timeline = Mutex::new(timeline);
         let offset = AtomicI64::new(last.offset.0);
-        Self(Arc::new(TimeInner { clock, timeline, offset, diverged: Notify::new() }))
+        Self(Arc::new(TimeInner { clock, peers, timeline, offset, diverged: Notify::new() }))
     }
 
     /// Returns the current cluster time. It goes backward only if another leader's time is behind this node's estimate.
@@ -208,8 +212,10 @@ impl ClusterTime {
     /// that entry.
     fn resume_from_wall_clock(&self, timeline: &mut Timeline) {
         let time = timeline.current_time(self.0.clock.now());
-        let wall = self.offset().to_cluster_time(self.0.clock.wall().0);
-        self.rebase(timeline, time.max(wall));
+        let own = self.0.clock.wall();
+        let of_peers = self.0.peers.earliest_wall_time().filter(|_| timeline.max_stamp > 0);
+        let wall = of_peers.map_or(own, |of_peers| of_peers.min(own));
+        self.rebase(timeline, time.max(self.offset().to_cluster_time(wall.0)));
     }
 
     fn rebase(&self, timeline: &mut Timeline, time: u64) {

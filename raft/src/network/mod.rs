@@ -12,6 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::stream::BoxStream;
+use kubemq_runtime::UnixNanos;
 use kubemq_storage::LogId;
 use parking_lot::Mutex;
 
@@ -177,6 +178,11 @@ pub trait Peers: Send + Sync + 'static {
     /// Returns the highest protocol version that `peer` is known to support. By default all nodes run the same program.
     fn protocol(&self, _peer: &Peer) -> u32 {
         u32::MAX
+    }
+
+    /// Returns the current time of the earliest wall clock among the peers that this node has connected to, if any.
+    fn earliest_wall_time(&self) -> Option<UnixNanos> {
+        None
     }
 }
 

@@ -103,7 +103,8 @@ async fn recover<R: AsyncRuntime>(
     reserve_space(&machine.shared, Reserve::Normal).await;
     let restored = machine.state.lock().meta.last;
     let last = last_stamp(&log).await?.filter(|last| last.time > restored.time).unwrap_or(restored);
-    let time = ClusterTime::new(runtime.clock.clone(), last, time_file.read(&runtime).await.as_ref());
+    let saved_time = time_file.read(&runtime).await;
+    let time = ClusterTime::new(runtime.clock.clone(), Arc::clone(&peers), last, saved_time.as_ref());
     let vote = types::raft_vote(log.state().vote);
     let elections = ElectionState::new(options.node, vote, options.election_timeout_max, runtime.clock.clone());
     let mut store = LogStore::<R>::new(log.clone(), time.clone(), elections.clone(), options.max_append_bytes);

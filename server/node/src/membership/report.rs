@@ -33,6 +33,8 @@ pub struct Report {
     /// Why the connection is rejected; empty if it is accepted. Set by the transport.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub refused: String,
+    /// Its wall clock, in nanoseconds since the Unix epoch. Set by the transport. Version 0.3.0 reports 0.
+    pub wall_time: u64,
     /// The node's id, or 0 if it cannot read its log.
     pub node: u64,
     /// Whether it has a log.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kubemq_raft::network::{Call, Frame, Peer, Peers, Replies, Requests, StreamKind};
 use kubemq_raft::{LeftBehind, LogEnd, PeerError};
+use kubemq_runtime::UnixNanos;
 use kubemq_runtime::sync::watch;
 use kubemq_storage::{Error, LogId};
 use parking_lot::Mutex;
@@ -131,5 +132,9 @@ impl Peers for Routes {
 
     fn protocol(&self, peer: &Peer) -> u32 {
         self.route(peer).map_or(0, |peer| self.transport.protocol(&peer))
+    }
+
+    fn earliest_wall_time(&self) -> Option<UnixNanos> {
+        self.transport.earliest_wall_time()
     }
 }

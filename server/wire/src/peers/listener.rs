@@ -141,7 +141,8 @@ async fn handshake(connection: PeerStream, sockets: &Sockets, own: Report) -> st
     let exchange = async {
         let hello: HandshakeRequest = wire::read_handshake(&mut connection.reader).await?;
         let refused = sockets.check_handshake(&hello, &own).err().unwrap_or_default();
-        let response = Report { version: hello.version.min(sockets.own_version()), refused, ..own };
+        let version = hello.version.min(sockets.own_version());
+        let response = Report { version, refused, wall_time: sockets.clock().wall().0, ..own };
         wire::write_handshake(&mut connection.writer, &response).await?;
         Ok(response.refused.is_empty().then_some((hello, connection)))
     };

@@ -16,7 +16,7 @@ use kubemq_node::membership::{Discovery, HEALTH_MAY_HAVE_LOST_WRITES, Identity, 
 use kubemq_raft::network::{Call, Frame, Peer, Peers, Replies, Requests, StreamKind};
 use kubemq_raft::{LeftBehind, LogEnd, PeerError};
 use kubemq_runtime::sync::watch;
-use kubemq_runtime::{Clock, OnFailure, Runtime};
+use kubemq_runtime::{Clock, Instant, OnFailure, Runtime, UnixNanos};
 use kubemq_storage::LogId;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt as _;
@@ -57,6 +57,8 @@ pub struct Sockets {
     identity: Identity,
     secret: Secret,
     versions: Versions,
+    /// Each peer's wall clock in its last handshake, and when that was.
+    wall_times: Mutex<BTreeMap<u64, (UnixNanos, Instant)>>,
     resolver: Resolver,
     runtime: Runtime,
     idle: Mutex<IdleConnections>,
@@ -76,6 +78,7 @@ impl Sockets {
             identity,
             secret,
             versions: Versions::default(),
+            wall_times: Mutex::default(),
             resolver: Resolver::new(runtime.clone()),
             runtime,
             idle: Mutex::default(),
@@ -208,7 +211,11 @@ impl Sockets {
     }
 
     async fn connect_to_peer(&self, peer: &Peer, purpose: Purpose) -> Result<PeerConnection, PeerError> {
-        Ok(self.connect(&peer.address, self.hello(peer.id, purpose)).await?.0)
+        let (connection, report) = self.connect(&peer.address, self.hello(peer.id, purpose)).await?;
+        if report.wall_time != 0 {
+            self.wall_times.lock().insert(peer.id, (UnixNanos(report.wall_time), self.clock().now()));
+        }
+        Ok(connection)
     }
 
     async fn connect(&self, address: &str, hello: HandshakeRequest) -> Result<(PeerConnection, Report), PeerError> {
@@ -327,6 +334,11 @@ impl Peers for Sockets {
 
     fn protocol(&self, peer: &Peer) -> u32 {
         self.versions.of(&peer.address)
+    }
+
+    fn earliest_wall_time(&self) -> Option<UnixNanos> {
+        let now = self.clock().now();
+        self.wall_times.lock().values().map(|(wall_time, at)| *wall_time + now.since(*at)).min()
     }
 }
 
