@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kubemq_node::session::KafkaSession;
-use kubemq_node::types::kafka::{CommittedOffset, KafkaResult, Membership};
+use kubemq_node::types::kafka::{CommittedOffset, ErrorCode, KafkaError, KafkaResult, Membership};
 
 use super::groups::identity;
 use super::partition;
@@ -51,7 +51,7 @@ pub(super) async fn fetch(session: &KafkaSession, version: i16, request: OffsetF
         partition_indexes.retain(|index| seen.insert(partition(name, *index)));
         wanted.extend(partition_indexes.iter().map(|index| partition(name, *index)));
     }
-    let mut results = match session.committed_offsets(&request.group_id, &wanted).await {
+    let mut results = match session.committed_offsets(&request.group_id, &wanted).await.map_err(fetch_error) {
         Ok(results) => results.into_iter(),
         // Version 1 has no field for an error of the whole group.
         Err(error) if version < 2 => vec![Err(error); wanted.len()].into_iter(),
@@ -68,7 +68,7 @@ pub(super) async fn fetch(session: &KafkaSession, version: i16, request: OffsetF
 }
 
 async fn fetch_all(session: &KafkaSession, group: &str) -> OffsetFetchResponse {
-    let result = session.all_committed_offsets(group).await;
+    let result = session.all_committed_offsets(group).await.map_err(fetch_error);
     let error_code = errors::code(&result);
     let offsets = result.unwrap_or_default();
     let topics = offsets.chunk_by(|one, next| one.at.topic == next.at.topic).map(|offsets| CommittedTopic {
@@ -76,6 +76,15 @@ async fn fetch_all(session: &KafkaSession, group: &str) -> OffsetFetchResponse {
         partitions: offsets.iter().cloned().map(committed).collect(),
     });
     OffsetFetchResponse { throttle_time_ms: 0, topics: topics.collect(), error_code }
+}
+
+/// Returns the error of a failed `OffsetFetch`. librdkafka retries it only while the coordinator is loading. If the
+/// coordinator is not available, it never starts to read the partitions.
+fn fetch_error(error: KafkaError) -> KafkaError {
+    match error.code {
+        ErrorCode::CoordinatorNotAvailable => ErrorCode::CoordinatorLoadInProgress.because(error.message),
+        _ => error,
+    }
 }
 
 fn committed(offset: CommittedOffset) -> CommittedPartition {
@@ -101,4 +110,16 @@ pub(super) async fn delete(session: &KafkaSession, request: OffsetDeleteRequest)
         topic_errors(topic.name, topic.partitions.iter().map(|wanted| wanted.partition_index), &mut results)
     });
     OffsetDeleteResponse { topics: topics.collect(), ..OffsetDeleteResponse::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_is_told_to_retry_when_it_reads_offsets_without_a_leader() {
+        let sent = |code: ErrorCode| fetch_error(code.because("cause")).code;
+        assert_eq!(sent(ErrorCode::CoordinatorNotAvailable), ErrorCode::CoordinatorLoadInProgress);
+        assert_eq!(sent(ErrorCode::GroupAuthorizationFailed), ErrorCode::GroupAuthorizationFailed);
+    }
 }
