@@ -5,6 +5,7 @@ use kubemq_node::types::kafka::{ErrorCode, KafkaResult};
 pub(crate) const NONE: i16 = 0;
 pub(crate) const CORRUPT_MESSAGE: i16 = 2;
 pub(crate) const MESSAGE_TOO_LARGE: i16 = ErrorCode::MessageTooLarge as i16;
+pub(crate) const NOT_COORDINATOR: i16 = 16;
 pub(crate) const INVALID_REQUIRED_ACKS: i16 = 21;
 pub(crate) const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
 pub(crate) const ILLEGAL_SASL_STATE: i16 = 34;

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use kafka_protocol::messages::{FetchRequest, MetadataRequest};
+use kafka_protocol::messages::{FetchRequest, JoinGroupRequest, MetadataRequest};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::wait_until;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -71,6 +71,25 @@ async fn a_failover_keeps_producer_sequences_groups_and_waiting_fetches() {
         (counts == [3, 2, 1]).then_some(())
     };
     wait_until("an offline replica", WAIT_TIMEOUT, is_under_replicated).await;
+}
+
+#[tokio::test]
+async fn a_join_that_waits_during_a_failover_is_told_that_the_coordinator_has_moved() {
+    const NOT_COORDINATOR: i16 = 16;
+    const REBALANCE_IN_PROGRESS: i16 = 27;
+    let KafkaCluster { cluster, addresses, .. } = &mut KafkaCluster::start(&[]).await;
+    let leader = cluster.leader().await;
+    let survivor = &addresses[(leader + 1) % 3];
+    let mut first = Connection::open(survivor).await;
+    first.create("orders", 1).await;
+    let member = first.join_alone("billing", "orders", &[0]).await;
+    let mut second = Connection::open(survivor).await;
+    second.send(3, &join_request("billing", "orders")).await;
+    let is_rebalancing =
+        async || (first.call(4, &member.heartbeat()).await.error_code == REBALANCE_IN_PROGRESS).then_some(());
+    wait_until("the rebalance", WAIT_TIMEOUT, is_rebalancing).await;
+    cluster.nodes[leader].kill();
+    assert_eq!(second.receive::<JoinGroupRequest>(3).await.error_code, NOT_COORDINATOR);
 }
 
 #[tokio::test]

@@ -60,7 +60,11 @@ fn report(context: &Context<'_>, error: &KafkaError) -> i16 {
     if needs_operator(error.code) {
         context.warn(&error.message, None);
     }
-    error.code.number()
+    match error.code {
+        // Kafka sends this when its coordinator moves. After the other code, KafkaJS and Sarama 1.38 fail the consumer.
+        ErrorCode::CoordinatorNotAvailable => errors::NOT_COORDINATOR,
+        code => code.number(),
+    }
 }
 
 /// Returns whether joining again does not help. Denials are logged where they are decided.
