@@ -20,7 +20,7 @@ macro_rules! with_apis {
             Fetch 1, 4..=12, 12, FetchRequest FetchResponse;
             ListOffsets 2, 1..=6, 6, ListOffsetsRequest ListOffsetsResponse;
             Metadata 3, 0..=12, 9, MetadataRequest MetadataResponse;
-            OffsetCommit 8, 2..=8, 8, OffsetCommitRequest OffsetCommitResponse;
+            OffsetCommit 8, 1..=8, 8, OffsetCommitRequest OffsetCommitResponse;
             OffsetFetch 9, 1..=7, 6, OffsetFetchRequest OffsetFetchResponse;
             FindCoordinator 10, 0..=3, 3, FindCoordinatorRequest FindCoordinatorResponse;
             JoinGroup 11, 0..=9, 6, JoinGroupRequest JoinGroupResponse;

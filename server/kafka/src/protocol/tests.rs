@@ -44,7 +44,8 @@ where
     Response: Field + Debug,
 {
     assert_eq!(TheirRequest::KEY, api as i16);
-    for version in api.versions() {
+    // Kafka 4 no longer defines this version, so it has a test of its own.
+    for version in api.versions().filter(|version| api != Api::OffsetCommit || *version != 1) {
         for seed in 0..SAMPLES_PER_VERSION {
             let random = Random::from_seed(seed);
             let mut random = || random.below(u64::MAX);
@@ -78,6 +79,37 @@ fn every_version_of_every_message_agrees_with_kafkas_definition() {
 
 fn header(api: Api, version: i16) -> Header {
     Header { api, version, correlation_id: 1, client_id: String::new() }
+}
+
+#[test]
+fn version_1_of_a_commit_has_a_timestamp_before_the_metadata() {
+    let parts: [&[u8]; 4] = [
+        // The key, the version, the correlation id and the client id.
+        b"\0\x08\0\x01\0\0\0\x01\0\0",
+        // The group, the generation and the member.
+        b"\0\x01g\0\0\0\x03\0\x01m",
+        // One topic with one partition.
+        b"\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\x02",
+        // The offset, the timestamp and the metadata.
+        b"\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x09\0\x01x",
+    ];
+    let partition = CommitPartition {
+        partition_index: 2,
+        committed_offset: 7,
+        commit_timestamp: 9,
+        committed_metadata: Some("x".to_owned()),
+        ..Default::default()
+    };
+    let request = OffsetCommitRequest {
+        group_id: "g".to_owned(),
+        generation_id_or_member_epoch: 3,
+        member_id: "m".to_owned(),
+        topics: vec![CommitTopic { name: "t".to_owned(), partitions: vec![partition] }],
+        ..Default::default()
+    };
+    assert_eq!(decode(parts.concat().into()), Ok((header(Api::OffsetCommit, 1), Request::OffsetCommit(request))));
+    let respond = |version| header(Api::OffsetCommit, version).encode_response(&OffsetCommitResponse::default());
+    assert_eq!(respond(1), respond(2));
 }
 
 #[test]

@@ -84,6 +84,7 @@ structures! {
         partition_index: i32,
         committed_offset: i64,
         committed_leader_epoch: i32 [6..] = -1,
+        commit_timestamp: i64 [1..=1] = -1,
         committed_metadata: Option<String>,
     }
     OffsetCommitResponse { throttle_time_ms: i32 [3..], topics: Vec<TopicErrors> }
