@@ -56,7 +56,7 @@ pub(super) fn fenced_instance() -> KafkaError {
 impl Group {
     pub(super) fn load(now: Instant, StoredGroup { header, members }: StoredGroup) -> Self {
         let phase = if members.is_empty() { GroupPhase::Empty } else { GroupPhase::Stable };
-        let members = members.into_iter().map(|member| (member.identity.member_id.clone(), Member::new(now, member)));
+        let members = members.into_iter().map(|member| (member.identity.member_id.clone(), Member::load(now, member)));
         Self { phase, header, members: members.collect_tree(), is_stored: true, last_used: now, ..Self::default() }
     }
 
@@ -97,10 +97,12 @@ impl Group {
     /// Checks that a member belongs to the group and has not been replaced.
     pub(super) fn check_member(&self, identity: &MemberIdentity) -> KafkaResult<()> {
         let member = self.members.get(&identity.member_id);
+        let is_confirmed = |id: &String| self.members.get(id).is_some_and(|other| !other.is_unconfirmed);
         match &identity.instance_id {
             None => member.map(drop).ok_or_else(unknown_member),
             Some(_) if member.is_some_and(|member| member.stored.identity == *identity) => Ok(()),
-            Some(instance_id) if self.static_member(instance_id).is_some() => Err(fenced_instance()),
+            Some(instance_id) if self.static_member(instance_id).is_some_and(is_confirmed) => Err(fenced_instance()),
+            // A client gives up when it is fenced, whereas after this error it joins again without an id.
             Some(_) => Err(unknown_member()),
         }
     }
@@ -113,6 +115,7 @@ impl Group {
         }
         if let Some(member) = self.members.get_mut(&membership.member.member_id) {
             member.last_seen = now;
+            member.is_unconfirmed = false;
         }
         Ok(())
     }

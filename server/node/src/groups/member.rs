@@ -20,11 +20,18 @@ pub(super) struct Member {
     pub(super) join: Option<Ticket>,
     /// Its sync that waits for a response.
     pub(super) sync: Option<Ticket>,
+    /// Whether it was loaded and has sent no request since. If it is static, it may have restarted during a rebalance
+    /// that the previous coordinator did not store, and have another id now.
+    pub(super) is_unconfirmed: bool,
 }
 
 impl Member {
     pub(super) fn new(now: Instant, stored: StoredMember) -> Self {
-        Self { stored, last_seen: now, join: None, sync: None }
+        Self { stored, last_seen: now, join: None, sync: None, is_unconfirmed: false }
+    }
+
+    pub(super) fn load(now: Instant, stored: StoredMember) -> Self {
+        Self { is_unconfirmed: true, ..Self::new(now, stored) }
     }
 
     pub(super) fn is_static(&self) -> bool {

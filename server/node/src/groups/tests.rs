@@ -260,6 +260,20 @@ fn a_static_member_restarts_without_a_rebalance_and_fences_its_predecessor() {
 }
 
 #[test]
+fn a_static_member_whose_new_id_is_lost_in_a_failover_joins_again() {
+    let mut fixture = Fixture::stable([as_static("one", ""), as_static("two", "")]);
+    fixture.join(as_static("one", "a"), "");
+    let restarted = fixture.join(as_static("two", ""), "b2");
+    assert_eq!(fixture.joined(restarted).member_id, "b2");
+    fixture.fail_over(false);
+    assert_eq!(fixture.rejection(as_static("two", "b2")), Some(ErrorCode::UnknownMemberId));
+    let again = fixture.join(as_static("two", ""), "b3");
+    fixture.flush(Ok(()));
+    assert_eq!(fixture.joined(again).member_id, "b3");
+    assert_eq!(fixture.rejection(as_static("two", "b")), Some(ErrorCode::FencedInstanceId));
+}
+
+#[test]
 fn an_absent_static_member_outlasts_a_rebalance() {
     let patient = |instance_id| JoinRequest { session_timeout: MAX_SESSION_TIMEOUT, ..as_static(instance_id, "") };
     let mut fixture = Fixture::stable([patient("one"), patient("two")]);
