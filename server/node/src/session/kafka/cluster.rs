@@ -83,7 +83,7 @@ impl KafkaSession {
         topics
     }
 
-    /// Describes the topics that the caller may see, by name.
+    /// Describes the topics that the caller may see, by name. It leaves out channels whose names Kafka does not allow.
     ///
     /// # Errors
     ///
@@ -91,7 +91,8 @@ impl KafkaSession {
     pub async fn all_topics(&self) -> KafkaResult<Vec<Topic>> {
         self.barrier(ErrorCode::LeaderNotAvailable).await?;
         let mut topics: Vec<Topic> = self.read(|state| state.channels(Kind::EventsStore).map(describe).collect());
-        topics.retain(|topic| self.may_see(&topic.name));
+        // One name that Kafka does not allow stops kafka-python's subscriptions by pattern, and some of Kafka's tools.
+        topics.retain(|topic| is_valid_in_kafka(&topic.name) && self.may_see(&topic.name));
         topics.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         Ok(topics)
     }
@@ -136,11 +137,14 @@ fn describe(topic: &Channel) -> Topic {
     Topic { name: topic.name().to_string(), id: topic_id(topic.id()), partitions: topic.partition_count().into() }
 }
 
+fn is_valid_in_kafka(name: &str) -> bool {
+    name.len() <= MAX_TOPIC_NAME_BYTES
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-'))
+}
+
 /// Checks the name of a topic that a Kafka client creates. It must be valid both in Kafka and for a channel.
 pub(super) fn new_topic_name(name: &str) -> KafkaResult<Name> {
-    let is_valid = name.len() <= MAX_TOPIC_NAME_BYTES
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-'))
-        && validate::channel_name(name).is_ok();
+    let is_valid = is_valid_in_kafka(name) && validate::channel_name(name).is_ok();
     Name::new(name).ok().filter(|_| is_valid).ok_or_else(|| {
         ErrorCode::InvalidTopic.because(
             "a topic name has 1 to 249 letters, digits, dots, underscores and hyphens; it cannot start or end with a \

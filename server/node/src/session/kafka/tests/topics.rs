@@ -17,12 +17,9 @@ async fn metadata_creates_topics_only_on_request_and_hides_what_is_none() {
     );
     assert_eq!(codes(true).await, [None, None, invalid, invalid, invalid, invalid]);
     let all = fixture.kafka.all_topics().await.unwrap();
-    assert_eq!(
-        all.iter().map(|topic| (&*topic.name, topic.partitions)).collect::<Vec<_>>(),
-        [("a/b", 1), ("new", 1), ("t", 2)]
-    );
-    assert_eq!(fixture.kafka.topic_by_id(all[2].id).await.as_ref(), Ok(&all[2]));
-    assert_eq!(code(fixture.kafka.topic_by_id(all[2].id + 1).await), Some(ErrorCode::UnknownTopicId));
+    assert_eq!(all.iter().map(|topic| (&*topic.name, topic.partitions)).collect::<Vec<_>>(), [("new", 1), ("t", 2)]);
+    assert_eq!(fixture.kafka.topic_by_id(all[1].id).await.as_ref(), Ok(&all[1]));
+    assert_eq!(code(fixture.kafka.topic_by_id(all[1].id + 1).await), Some(ErrorCode::UnknownTopicId));
     let own = Address { host: "here".to_owned(), port: 9092 };
     let cluster = fixture.kafka.cluster(&own);
     assert_eq!((cluster.id.is_empty(), cluster.brokers), (false, vec![Broker { id: 1, address: own }]));
