@@ -134,6 +134,17 @@ async fn transactions_are_rejected_with_a_reason() {
 }
 
 #[tokio::test]
+async fn a_rejected_configuration_of_a_new_topic_is_logged_with_its_consequence() {
+    let server = start(&[]).await;
+    let mut kafka = Connection::open(&address(&server)).await;
+    let config = CreatableTopicConfig::default().with_name(text("max.compaction.lag.ms")).with_value(Some(text("1")));
+    assert_eq!(kafka.try_create(new_topic("users", 3).with_configs(vec![config])).await, 40);
+    let is_warning =
+        |line: &str| ["users", "max.compaction.lag.ms", "the default retention"].iter().all(|part| line.contains(part));
+    wait_until("the warning", WAIT_TIMEOUT, async || server.log().lines().any(is_warning).then_some(())).await;
+}
+
+#[tokio::test]
 async fn a_shutdown_ends_waiting_fetches_and_keeps_records_and_offsets() {
     let mut server = start(&[]).await;
     let mut kafka = Connection::open(&address(&server)).await;

@@ -16,6 +16,8 @@ use crate::protocol::messages::{
 const BROKER_DEFAULT: i32 = -1;
 /// Only so many topics of one request get their configuration back, which is a hundred times their size.
 const MAX_TOPICS_WITH_CONFIG: usize = 1000;
+const NOT_CREATED: &str = "the topic was not created; a client that uses it anyway creates it with one partition and \
+                           the default retention, which deletes old records even if it was meant to be compacted";
 
 pub(super) async fn create(context: &Context<'_>, mut request: CreateTopicsRequest) -> CreateTopicsResponse {
     remove_repeats(&mut request.topics, |topic| topic.name.clone());
@@ -35,6 +37,18 @@ pub(super) async fn create(context: &Context<'_>, mut request: CreateTopicsReque
         };
         created.error_code = errors::code(&result);
         created.error_message = errors::message(&result);
+        // Spring and MirrorMaker go on without the topic, and their first record then creates it with the defaults.
+        if let Err(error) = &result
+            && matches!(
+                error.code,
+                ErrorCode::InvalidConfig | ErrorCode::InvalidPartitions | ErrorCode::PolicyViolation
+            )
+            && context.port.options.auto_create_topics
+            && !request.validate_only
+        {
+            let reason = format!("{error}; {NOT_CREATED}");
+            context.warn(&reason, Some(&created.name));
+        }
         if let Ok((topic, config)) = result {
             created.topic_id = topic.id;
             created.num_partitions = topic.partitions;
