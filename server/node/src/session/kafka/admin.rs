@@ -232,8 +232,9 @@ impl KafkaSession {
         if config.asks_for_compaction() && self.is_new_warning("cleanup.policy", topic) {
             tracing::warn!(
                 topic,
-                "topics are never compacted: old values of a key stay, and a tombstone erases nothing; to bound the \
-                 topic's size, add `delete` to its cleanup.policy or set a channel rule"
+                "topics are never compacted: old values of a key stay, and a tombstone erases nothing; plan disk space \
+                 for all of its records, because retention also deletes the latest value of a key, and with it the \
+                 state of Kafka Streams or Connect"
             );
         }
     }
