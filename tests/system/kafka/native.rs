@@ -155,6 +155,16 @@ async fn the_warning_about_a_compacted_topic_says_that_retention_deletes_state()
 }
 
 #[tokio::test]
+async fn asking_for_the_offsets_topic_does_not_create_it() {
+    let server = start(&[]).await;
+    let mut kafka = Connection::open(&address(&server)).await;
+    for (topic, error_code) in [("orders", 0), ("__consumer_offsets", 3)] {
+        let request = metadata_request(topic).with_allow_auto_topic_creation(true);
+        assert_eq!(kafka.call(12, &request).await.topics[0].error_code, error_code, "{topic}");
+    }
+}
+
+#[tokio::test]
 async fn a_shutdown_ends_waiting_fetches_and_keeps_records_and_offsets() {
     let mut server = start(&[]).await;
     let mut kafka = Connection::open(&address(&server)).await;

@@ -12,6 +12,9 @@ use crate::protocol::messages::{
 /// The kinds of coordinator.
 const GROUP_KEY: i8 = 0;
 const TRANSACTION_KEY: i8 = 1;
+/// Kafka's log of commits. It is never created automatically, because a lag monitor would read an empty topic and report
+/// that no group is behind.
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// Returns `None` if all topics were requested and cannot be listed, because an empty list would be false.
 pub(super) async fn metadata(
@@ -66,10 +69,16 @@ async fn look_up(
     let (mut by_id, mut by_name): (Vec<_>, Vec<_>) = topics.into_iter().partition(is_by_id);
     remove_repeats(&mut by_name, |topic| topic.name.clone());
     remove_repeats(&mut by_id, |topic| topic.topic_id);
+    let offsets_topic = by_name.iter().position(|topic| topic.name.as_deref() == Some(OFFSETS_TOPIC));
+    let offsets_topic = offsets_topic.map(|index| by_name.remove(index));
     let names: Vec<String> = by_name.iter().map(|topic| topic.name.clone().unwrap_or_default()).collect();
     // A request for only the brokers must succeed without a leader.
     let results = if names.is_empty() { Vec::new() } else { context.kafka.topics(&names, may_create).await };
     let mut found: Vec<_> = by_name.into_iter().zip(results).collect();
+    if let Some(topic) = offsets_topic {
+        let result = context.kafka.topics(&[OFFSETS_TOPIC.to_owned()], false).await.remove(0);
+        found.push((topic, result));
+    }
     for topic in by_id {
         let result = context.kafka.topic_by_id(topic.topic_id).await;
         found.push((MetadataRequestTopic { name: None, ..topic }, result));
