@@ -137,10 +137,11 @@ async fn transactions_are_rejected_with_a_reason() {
 async fn a_rejected_configuration_of_a_new_topic_is_logged_with_its_consequence() {
     let server = start(&[]).await;
     let mut kafka = Connection::open(&address(&server)).await;
-    let config = CreatableTopicConfig::default().with_name(text("max.compaction.lag.ms")).with_value(Some(text("1")));
+    let config =
+        CreatableTopicConfig::default().with_name(text("confluent.tier.enable")).with_value(Some(text("true")));
     assert_eq!(kafka.try_create(new_topic("users", 3).with_configs(vec![config])).await, 40);
     let is_warning =
-        |line: &str| ["users", "max.compaction.lag.ms", "the default retention"].iter().all(|part| line.contains(part));
+        |line: &str| ["users", "confluent.tier.enable", "the default retention"].iter().all(|part| line.contains(part));
     wait_until("the warning", WAIT_TIMEOUT, async || server.log().lines().any(is_warning).then_some(())).await;
 }
 
@@ -149,7 +150,8 @@ async fn the_warning_about_a_compacted_topic_says_that_retention_deletes_state()
     let server = start(&[]).await;
     let mut kafka = Connection::open(&address(&server)).await;
     let config = CreatableTopicConfig::default().with_name(text("cleanup.policy")).with_value(Some(text("compact")));
-    assert_eq!(kafka.try_create(new_topic("connect-offsets", 1).with_configs(vec![config])).await, 0);
+    let lag = CreatableTopicConfig::default().with_name(text("max.compaction.lag.ms")).with_value(Some(text("1")));
+    assert_eq!(kafka.try_create(new_topic("connect-offsets", 1).with_configs(vec![config, lag])).await, 0);
     let is_logged = async || server.log().contains("retention also deletes the latest value of a key").then_some(());
     wait_until("the warning", WAIT_TIMEOUT, is_logged).await;
 }

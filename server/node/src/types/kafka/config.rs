@@ -19,7 +19,6 @@ pub(crate) const RETENTION_BYTES: &str = "retention.bytes";
 const CLEANUP_POLICY: &str = "cleanup.policy";
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 const TIMESTAMP_TYPE: &str = "message.timestamp.type";
-const MAX_COMPACTION_LAG: &str = "max.compaction.lag.ms";
 const MAX_LONG: &str = "9223372036854775807";
 
 /// The values that a key accepts.
@@ -55,7 +54,7 @@ const KEYS: [(&str, &str, Values); 40] = [
     ("leader.replication.throttled.replicas", "", Values::List(&[])),
     ("local.retention.bytes", "-2", Values::Long(-2)),
     ("local.retention.ms", "-2", Values::Long(-2)),
-    (MAX_COMPACTION_LAG, MAX_LONG, Values::Long(1)),
+    ("max.compaction.lag.ms", MAX_LONG, Values::Long(1)),
     ("max.decompressed.message.bytes", "2147483639", Values::Int(0)),
     (MAX_MESSAGE_BYTES, "1048588", Values::Int(0)),
     ("message.downconversion.enable", "true", Values::Boolean),
@@ -183,10 +182,6 @@ impl TopicConfig {
             return Err(too_long());
         }
         values.check(&value).map_err(|expected| invalid(format!("{name} must be {expected}")))?;
-        // Tools that copy a whole configuration repeat the default, which promises nothing.
-        if name == MAX_COMPACTION_LAG && value != *default {
-            return Err(invalid(format!("{name} is not supported, because topics are never compacted")));
-        }
         self.0.insert(name.to_owned(), value);
         Ok(())
     }
@@ -264,7 +259,7 @@ mod tests {
             (MAX_MESSAGE_BYTES, set("3000000000")),
             (TIMESTAMP_TYPE, set("Now")),
             (CLEANUP_POLICY, set("delete,shred")),
-            (MAX_COMPACTION_LAG, set("1000")),
+            ("max.compaction.lag.ms", set("0")),
             ("leader.replication.throttled.replicas", set(&"0".repeat(MAX_VALUE_BYTES + 1))),
         ] {
             let error = TopicConfig::default().change(name, &change).unwrap_err();
