@@ -20,8 +20,8 @@ use kubemq_runtime::chain;
 use serde_json::json;
 
 use self::destination::Destination;
-use super::offline;
 use super::settings::Settings;
+use super::{help, offline};
 
 /// How long the node may send nothing. It may have to fetch a corrupt message from another node.
 const IDLE_TIMEOUT: Duration = STALL_TIMEOUT.saturating_mul(2);
@@ -58,11 +58,13 @@ enum BackupCommand {
         keep: Option<NonZeroUsize>,
     },
     /// Check that a backup is complete and intact, and print what it holds
+    #[command(args = help::hidden_connection_flags())]
     Verify {
         /// The backup, or `-` for standard input
         file: PathBuf,
     },
     /// Restore a backup into an empty data directory, as the first node of a new cluster
+    #[command(args = help::hidden_connection_flags())]
     Restore {
         /// The backup, or `-` for standard input
         file: PathBuf,

@@ -13,7 +13,7 @@ use kubemq_connectors::engine;
 use kubemq_drivers::catalog;
 use serde_json::{Value, json};
 
-use super::settings;
+use super::{help, settings};
 use crate::config::bindings::Bindings as Configured;
 
 mod define;
@@ -71,7 +71,7 @@ enum BindingsCommand {
         yes: bool,
     },
     /// Validate a bindings file and list all its errors
-    #[command(visible_alias = "c")]
+    #[command(visible_alias = "c", args = help::hidden_connection_flags())]
     Check {
         /// Path of the bindings file
         file: PathBuf,
@@ -101,7 +101,7 @@ enum BindingsCommand {
         name: String,
     },
     /// List the available sources and targets, or describe one of them
-    #[command(visible_alias = "k")]
+    #[command(visible_alias = "k", args = help::hidden_connection_flags())]
     Kinds {
         /// The kind to describe
         #[arg(conflicts_with = "reference")]

@@ -8,8 +8,8 @@ use kubemq_cli::management::{self, Management, Method};
 use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
 use serde_json::{Value, json};
 
-use super::local_cluster;
 use super::recover::Recover;
+use super::{help, local_cluster};
 use crate::peers::control::ClusterStatus;
 
 /// Manage a cluster through any of its nodes
@@ -66,10 +66,12 @@ enum ClusterCommand {
     },
     /// Make the leader write a snapshot of its index
     Snapshot,
+    #[command(args = help::hidden_client_flags())]
     Recover(Box<Recover>),
     /// End the hold after a restore or --hold, so that bindings, retention and expiry run again
     Resume,
     /// Run a three-node cluster on this machine, for development
+    #[command(args = help::hidden_client_flags())]
     Dev {
         /// Parent directory of the nodes' data directories
         #[arg(long, value_name = "DIR", default_value = "./kubemq-cluster")]

@@ -7,6 +7,7 @@ pub mod completion;
 pub mod config;
 pub mod doctor;
 mod driver;
+mod help;
 mod local_cluster;
 pub mod man;
 mod offline;
@@ -188,6 +189,25 @@ mod tests {
         let mut command = Cli::command();
         command.build();
         check(&mut command);
+    }
+
+    #[test]
+    fn help_omits_flags_without_effect_which_are_still_accepted() {
+        let parse = |line: &str| Cli::try_parse_from(line.split(' '));
+        for (command, shown, hidden) in [
+            ("cluster dev", "--grpc-port", "--output"),
+            ("cluster dev", "--data", "--address"),
+            ("cluster recover", "--peers", "--management"),
+            ("backup verify a", "--output", "--token"),
+            ("backup restore a", "--data", "--address"),
+            ("bindings check a", "--output", "--context"),
+            ("bindings kinds", "--output", "--address"),
+            ("token create a", "--config", "--peers"),
+        ] {
+            let text = parse(&format!("kubemq {command} --help")).unwrap_err().to_string();
+            assert!(text.contains(&format!("{shown} <")) && !text.contains(&format!("{hidden} <")), "{text}");
+            assert!(parse(&format!("kubemq {command} {hidden} json")).is_ok(), "{command} {hidden}");
+        }
     }
 
     #[test]

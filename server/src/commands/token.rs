@@ -25,7 +25,7 @@ enum TokenCommand {
 
 /// Create a token for one client and print it
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:
+#[command(mut_args = hide_server_flag, after_help = "Examples:
   kubemq token create orders --config tls/server.yaml > orders.token
   kubemq token create orders --ttl 1h --config tls/server.yaml
   kubemq token create orders --key-file private.pem --signature-type ES256
@@ -50,6 +50,12 @@ struct CreateToken {
     signature_type: Option<String>,
     #[command(flatten)]
     settings: Settings,
+}
+
+/// Hides the flags of [`Settings`] that have no effect on a token. They are still accepted.
+fn hide_server_flag(flag: clap::Arg) -> clap::Arg {
+    let is_shown = matches!(flag.get_long(), None | Some("ttl" | "key-file" | "signature-type" | "config" | "set"));
+    flag.hide(!is_shown)
 }
 
 impl Token {
