@@ -18,20 +18,34 @@ export interface MessageForm {
 /** The message that a form starts from. Its id is never reused. */
 export type Template = Omit<NewMessage, "id">;
 
-const tagsText = (tags: Record<string, string> = {}) =>
-  Object.entries(tags)
-    .map(([name, value]) => `${name}=${value}`)
-    .join("\n");
+/** A tag whose name and value are JSON strings. */
+const QUOTED_TAG = /^("(?:[^"\\]|\\.)*")=(".*")$/s;
+
+/** Quotes a tag that would not be read back as it is, such as one with a line break. */
+function tagLine([name, value]: [string, string]): string {
+  const isPlain = /^[^="][^=]*$/.test(name) && name === name.trim() && !/\p{Cc}/u.test(name + value);
+  return isPlain ? `${name}=${value}` : `${JSON.stringify(name)}=${JSON.stringify(value)}`;
+}
+
+const tagsText = (tags: Record<string, string> = {}) => Object.entries(tags).map(tagLine).join("\n");
+
+function parseTag(line: string): [string, string] {
+  const [, name, value] = QUOTED_TAG.exec(line.trim()) ?? [];
+  if (name && value) {
+    try {
+      return [JSON.parse(name), JSON.parse(value)];
+    } catch {
+      throw new Error(`The tag ${name} is in quotes, so its name and its value must be JSON strings.`);
+    }
+  }
+  const equals = line.indexOf("=");
+  if (equals < 1) throw new Error(`Write the tag “${line}” as name=value.`);
+  return [line.slice(0, equals).trim(), line.slice(equals + 1)];
+}
 
 function parseTags(text: string): Record<string, string> {
   const lines = text.split("\n").filter((line) => line.trim());
-  return Object.fromEntries(
-    lines.map((line) => {
-      const equals = line.indexOf("=");
-      if (equals < 1) throw new Error(`Write the tag “${line}” as name=value.`);
-      return [line.slice(0, equals).trim(), line.slice(equals + 1)];
-    }),
-  );
+  return Object.fromEntries(lines.map(parseTag));
 }
 
 export function messageForm({ body, bodyBase64, tags, metadata, policy }: Template): MessageForm {
@@ -58,7 +72,6 @@ export function messageOf(form: MessageForm, template: Template, isQueue: boolea
   return {
     id: form.id || undefined,
     metadata: form.metadata,
-    // Unedited tags are passed on as they are, because a value may contain a line break.
     tags: form.tags === tagsText(template.tags) ? template.tags : parseTags(form.tags),
     ...(form.encoding === "text"
       ? { body: restoreLineEndings(form.body, template.body ?? "") }

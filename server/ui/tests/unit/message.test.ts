@@ -37,3 +37,12 @@ test("an edited body keeps its line endings", () => {
     assert.equal(messageOf({ ...messageForm({ body }), body: edited }, { body }, true).body, expected);
   }
 });
+
+test("editing one tag changes no other", () => {
+  const others = { trace: "Error\n at line=4\n", key: "\0\0\0\r", "a=b": "c", " a": "", '"q"': '"r"', etag: '"x"' };
+  const template = { tags: { ...others, version: "1" } };
+  const form = messageForm(template);
+  // A text area turns a carriage return into a line feed.
+  const tags = form.tags.replaceAll("\r", "\n").replace("version=1", "version=2");
+  assert.deepEqual(messageOf({ ...form, tags }, template, false).tags, { ...others, version: "2" });
+});
