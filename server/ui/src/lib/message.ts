@@ -29,6 +29,9 @@ function tagLine([name, value]: [string, string]): string {
 
 const tagsText = (tags: Record<string, string> = {}) => Object.entries(tags).map(tagLine).join("\n");
 
+/** Escapes a tag's value if it is not text. Kafka's integer keys, for example, consist of control characters. */
+export const readableTag = (value: string) => (/[^\P{Cc}\t\n\r]/u.test(value) ? JSON.stringify(value) : value);
+
 function parseTag(line: string): [string, string] {
   const [, name, value] = QUOTED_TAG.exec(line.trim()) ?? [];
   if (name && value) {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { messageForm, messageOf } from "../../src/lib/message";
+import { messageForm, messageOf, readableTag } from "../../src/lib/message";
 
 test("a message that is saved without an edit stays the same", () => {
   const message = {
@@ -45,4 +45,9 @@ test("editing one tag changes no other", () => {
   // A text area turns a carriage return into a line feed.
   const tags = form.tags.replaceAll("\r", "\n").replace("version=1", "version=2");
   assert.deepEqual(messageOf({ ...form, tags }, template, false).tags, { ...others, version: "2" });
+});
+
+test("a tag is shown with escapes unless it is text", () => {
+  assert.equal(readableTag("\0\0\0\r"), '"\\u0000\\u0000\\u0000\\r"');
+  assert.equal(readableTag("Error\r\n\tat é"), "Error\r\n\tat é");
 });

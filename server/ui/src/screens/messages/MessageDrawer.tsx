@@ -8,6 +8,7 @@ import { Dialog } from "../../components/Dialog";
 import { ErrorNotice, Failure, Loading, Notice } from "../../components/States";
 import { Age, Facts } from "../../components/Text";
 import { bytes, count, dateTime } from "../../lib/format";
+import { readableTag } from "../../lib/message";
 import { channelLink } from "../../lib/router";
 import { SendDialog } from "../channel/SendDialog";
 import { Body } from "./Body";
@@ -143,7 +144,7 @@ export function MessageContents({ message, isQueue }: { message: Message; isQueu
       {tags.length > 0 && (
         <section class="stack tight">
           <h3>Tags</h3>
-          <Facts facts={tags} />
+          <Facts facts={tags.map(([name, value]) => [name, readableTag(value)])} />
         </section>
       )}
       <Body message={message} />
