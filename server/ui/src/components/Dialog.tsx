@@ -1,6 +1,7 @@
 import type { ComponentChildren } from "preact";
 import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useAction } from "../api/action";
+import { statusOf } from "../api/client";
 import { Button } from "./Button";
 import { Field } from "./Fields";
 import { ErrorNotice } from "./States";
@@ -53,6 +54,8 @@ interface FormProps extends Omit<DialogProps, "tools"> {
   submitLabel: string;
   /** Makes the change. The dialog closes when it succeeds, unless `staysOpen` is set. */
   onSubmit: () => Promise<unknown>;
+  /** Adds a button for a dry run. Returns what to show if that succeeds. */
+  onCheck?: () => Promise<ComponentChildren>;
   staysOpen?: boolean;
   disabled?: boolean;
   /** Marks the change as destructive: the user must type this name first. */
@@ -62,6 +65,7 @@ interface FormProps extends Omit<DialogProps, "tools"> {
 export function FormDialog({
   submitLabel,
   onSubmit,
+  onCheck,
   staysOpen,
   disabled,
   confirmName,
@@ -70,23 +74,34 @@ export function FormDialog({
 }: FormProps) {
   const action = useAction();
   const [typed, setTyped] = useState("");
+  const [isCheck, setIsCheck] = useState(false);
+  const [verdict, setVerdict] = useState<ComponentChildren>();
+  const [isEdited, setEdited] = useState(false);
+  // An error about the fields ends with their next edit. Others stay, because the change may have been made.
+  const error = isEdited && (isCheck || statusOf(action.error) === 422) ? undefined : action.error;
   const isBlocked = disabled || action.busy || (confirmName !== undefined && typed.trim() !== confirmName.trim());
   const body = useRef<HTMLDivElement>(null);
   useLayoutEffect(() => {
-    // The error is below the fields, which in a long form is out of view.
-    if (action.error) body.current?.lastElementChild?.scrollIntoView({ block: "nearest" });
-  }, [action.error]);
+    // The outcome is below the fields, which in a long form is out of view.
+    if (action.error || verdict) body.current?.lastElementChild?.scrollIntoView({ block: "nearest" });
+  }, [action.error, verdict]);
+  function start(isDryRun: boolean, request: () => Promise<void>) {
+    setIsCheck(isDryRun);
+    setVerdict(undefined);
+    setEdited(false);
+    action.run(request);
+  }
   function submit(event: Event) {
     event.preventDefault();
     if (isBlocked) return;
-    action.run(async () => {
+    start(false, async () => {
       await onSubmit();
       if (!staysOpen) dialog.onClose();
     });
   }
   return (
     <Dialog {...dialog}>
-      <form onSubmit={submit}>
+      <form onSubmit={submit} onInput={() => setEdited(true)}>
         <div class="dialog-body" ref={body}>
           {children}
           {confirmName !== undefined && (
@@ -100,7 +115,15 @@ export function FormDialog({
               onInput={setTyped}
             />
           )}
-          <ErrorNotice error={action.error} />
+          {onCheck && (
+            <div>
+              <Button disabled={isBlocked} onClick={() => start(true, async () => setVerdict(await onCheck()))}>
+                Check without saving
+              </Button>
+            </div>
+          )}
+          {!isEdited && verdict}
+          <ErrorNotice error={error} isChange={!isCheck} />
         </div>
         <footer>
           <Button onClick={dialog.onClose}>Cancel</Button>

@@ -255,6 +255,26 @@ describe("actions", () => {
     assert.equal((await node.api("GET", "bindings/splitter")).status.requests, 0);
   });
 
+  test("a form shows only the last outcome, and only until its fields are edited", async (t) => {
+    const page = await open(t, `${node.url}#/bindings`);
+    const alerts = page.getByRole("dialog").getByRole("alert");
+    const definition = page.getByRole("textbox", { name: "Definition" });
+    await button(page, "New binding").click();
+    await page.getByLabel("Name").fill("checked");
+    const valid = await definition.inputValue();
+    for (const name of ["Check without saving", "Save"]) {
+      await definition.fill(valid.replace("kubemq.queue", "kubemq.quue"));
+      await button(page, name).click();
+      await see(alerts, "kubemq.quue");
+      await definition.fill(valid);
+      await alerts.waitFor({ state: "detached" });
+    }
+    await button(page, "Check without saving").click();
+    await see(page, "The definition is valid");
+    await page.getByLabel("Name").fill("unchecked");
+    await page.getByText("The definition is valid").waitFor({ state: "detached" });
+  });
+
   test("a new binding does not replace one of the same name", async (t) => {
     const spec = {
       source: { kind: "kubemq.queue", properties: { channel: "in" } },

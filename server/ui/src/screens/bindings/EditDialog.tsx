@@ -1,12 +1,10 @@
 import { useState } from "preact/hooks";
-import { useAction } from "../../api/action";
 import { send } from "../../api/client";
 import { api } from "../../api/routes";
 import type { Binding, NewBinding } from "../../api/types";
-import { Button } from "../../components/Button";
 import { FormDialog } from "../../components/Dialog";
 import { Field } from "../../components/Fields";
-import { ErrorNotice, Notice } from "../../components/States";
+import { Notice } from "../../components/States";
 import { toast } from "../../components/Toast";
 import { link, navigate } from "../../lib/router";
 import { nameIn, toYaml } from "../../lib/yaml";
@@ -31,8 +29,6 @@ export function EditDialog({ binding, onClose }: { binding?: Binding; onClose: (
   const [revision] = useState(binding?.revision);
   const [name, setName] = useState(binding?.name ?? "");
   const [text, setText] = useState(toYaml(binding?.spec ?? EXAMPLE));
-  const [valid, setValid] = useState<{ text: string; warning?: string | null }>();
-  const check = useAction();
   const submit = (dryRun: boolean) => send(api.saveBinding(name.trim(), definitionOf(text), revision, dryRun));
   function type(typed: string) {
     setText(typed);
@@ -40,7 +36,7 @@ export function EditDialog({ binding, onClose }: { binding?: Binding; onClose: (
   }
   async function validate() {
     const { status } = (await submit(true)) as Binding;
-    setValid({ text, warning: status.error });
+    return <Notice tone={status.error ? "warning" : "ok"}>The definition is valid. {status.error}</Notice>;
   }
   async function save() {
     await submit(false);
@@ -52,7 +48,9 @@ export function EditDialog({ binding, onClose }: { binding?: Binding; onClose: (
       title={binding ? `Edit ${name}` : "New binding"}
       shape="wide"
       submitLabel="Save"
+      disabled={!name.trim()}
       onSubmit={save}
+      onCheck={validate}
       onClose={onClose}
     >
       {!binding && <Field label="Name" required value={name} onInput={setName} />}
@@ -68,15 +66,6 @@ export function EditDialog({ binding, onClose }: { binding?: Binding; onClose: (
           </>
         }
       />
-      <div>
-        <Button disabled={check.busy || !name.trim()} onClick={() => check.run(validate)}>
-          Check without saving
-        </Button>
-      </div>
-      {valid?.text === text && !check.error && (
-        <Notice tone={valid.warning ? "warning" : "ok"}>The definition is valid. {valid.warning}</Notice>
-      )}
-      <ErrorNotice error={check.error} isChange={false} />
     </FormDialog>
   );
 }

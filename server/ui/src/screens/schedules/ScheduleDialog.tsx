@@ -1,12 +1,10 @@
 import { useState } from "preact/hooks";
-import { useAction } from "../../api/action";
 import { send } from "../../api/client";
 import { api } from "../../api/routes";
 import type { ChannelKind, Schedule, ScheduleSpec } from "../../api/types";
-import { Button } from "../../components/Button";
 import { FormDialog } from "../../components/Dialog";
 import { Field, Select } from "../../components/Fields";
-import { ErrorNotice, Notice } from "../../components/States";
+import { Notice } from "../../components/States";
 import { Prose } from "../../components/Text";
 import { toast } from "../../components/Toast";
 import { dateTime } from "../../lib/format";
@@ -35,12 +33,6 @@ export function ScheduleDialog({ schedule, onClose }: { schedule?: Schedule; onC
   });
   const name = form.name.trim();
 
-  // The result of a check is shown only for as long as the fields are those that were checked.
-  const typed = JSON.stringify([form, kind, paused, message]);
-  const [checked, setChecked] = useState<{ typed: string; nextTick?: string | null }>();
-  const check = useAction();
-  const result = checked?.typed === typed && !check.busy ? checked : undefined;
-
   function submit(dryRun: boolean) {
     const spec: ScheduleSpec = {
       cron: form.cron.trim(),
@@ -53,8 +45,13 @@ export function ScheduleDialog({ schedule, onClose }: { schedule?: Schedule; onC
     return send(api.saveSchedule(name, spec, schedule?.revision, dryRun));
   }
   async function validate() {
-    setChecked({ typed });
-    setChecked({ typed, nextTick: (await submit(true)).status.nextTick });
+    const { nextTick } = (await submit(true)).status;
+    return (
+      <Notice tone="ok">
+        The definition is valid.
+        {nextTick && ` The next tick is at ${dateTime(nextTick)}.`}
+      </Notice>
+    );
   }
   async function save() {
     await submit(false);
@@ -69,6 +66,7 @@ export function ScheduleDialog({ schedule, onClose }: { schedule?: Schedule; onC
       submitLabel="Save"
       disabled={!name}
       onSubmit={save}
+      onCheck={validate}
       onClose={onClose}
     >
       {!schedule && <Field label="Name" required {...bind("name")} />}
@@ -100,18 +98,6 @@ export function ScheduleDialog({ schedule, onClose }: { schedule?: Schedule; onC
         )}
       </div>
       <MessageFields form={message} onChange={setMessage} isQueue={kind === "queues"} bodyRows={3} />
-      <div>
-        <Button disabled={check.busy || !name} onClick={() => check.run(validate)}>
-          Check without saving
-        </Button>
-      </div>
-      {result && <ErrorNotice error={check.error} isChange={false} />}
-      {result && !check.error && (
-        <Notice tone="ok">
-          The definition is valid.
-          {result.nextTick && ` The next tick is at ${dateTime(result.nextTick)}.`}
-        </Notice>
-      )}
     </FormDialog>
   );
 }
