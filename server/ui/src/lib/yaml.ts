@@ -9,17 +9,23 @@ function scalar(value: unknown): string {
   return typeof value === "string" && PLAIN.test(value) && !/^null$/i.test(value) ? value : JSON.stringify(value);
 }
 
+/** Whether a text has several lines, and a literal block gives it back exactly. */
+const fitsBlock = (text: string) => /^\S.*\n.*\S\n?$/s.test(text) && !/[^\P{C}\n]|[\p{Zl}\p{Zp}]/u.test(text);
+
+function entryLines(key: string, item: unknown): string[] {
+  const indented = (lines: string[]) => lines.map((line) => `  ${line}`);
+  if (isNested(item)) return [`${scalar(key)}:`, ...indented(linesOf(item))];
+  if (typeof item !== "string" || !fitsBlock(item)) return [`${scalar(key)}: ${scalar(item)}`];
+  return [`${scalar(key)}: ${item.endsWith("\n") ? "|" : "|-"}`, ...indented(item.trimEnd().split("\n"))];
+}
+
 function linesOf(value: object): string[] {
   if (Array.isArray(value)) {
     return value.flatMap((item) =>
       (isNested(item) ? linesOf(item) : [scalar(item)]).map((line, index) => (index === 0 ? "- " : "  ") + line),
     );
   }
-  return Object.entries(value).flatMap(([key, item]) =>
-    isNested(item)
-      ? [`${scalar(key)}:`, ...linesOf(item).map((line) => `  ${line}`)]
-      : [`${scalar(key)}: ${scalar(item)}`],
-  );
+  return Object.entries(value).flatMap(([key, item]) => entryLines(key, item));
 }
 
 export const toYaml = (definition: object) => `${linesOf(definition).join("\n")}\n`;

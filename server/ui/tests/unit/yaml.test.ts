@@ -17,3 +17,11 @@ test("the name of a binding is not that of its source", () => {
   assert.equal(nameIn("bindings:\n  - source:\n      name: inner\n    name: 'outer'\n"), "outer");
   assert.equal(nameIn("source:\n  name: inner\n"), undefined);
 });
+
+test("a program of several lines keeps its lines, unless a block would change it", () => {
+  assert.equal(toYaml({ transform: '# why\n  .a = "b"\n' }), 'transform: |\n  # why\n    .a = "b"\n');
+  assert.equal(toYaml({ all: [{ sql: "a\nb" }] }), "all:\n  - sql: |-\n      a\n      b\n");
+  for (const text of [" a\nb", "a\nb\n\n", "a\r\nb", "a\nb "]) {
+    assert.equal(toYaml({ text }), `text: ${JSON.stringify(text)}\n`);
+  }
+});
