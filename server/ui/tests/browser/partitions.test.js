@@ -58,3 +58,11 @@ test("a topic shows its partitions, and the members and lag of the chosen group"
   assert.deepEqual((await cells("Partitions")).toSpliced(2, 1), ["0", "9", "0", "9", "5", "4"]);
   await inspect(page, "partitions");
 });
+
+test("a group is marked if its lag leaves out a partition with records", async (t) => {
+  const [node] = broker.nodes;
+  await node.cli("events_store", "send", "orders", "hello", "--tag", "kafka.partition=1");
+  const page = await open(t, `${node.url}#/channels/events_store/orders?tab=partitions`);
+  await see(rows(page, "Kafka groups").first(), "no offset in 1 partition");
+  await inspect(page, "uncommitted");
+});

@@ -5,7 +5,7 @@ import { Card } from "../../components/Screen";
 import { Empty, Loaded } from "../../components/States";
 import { Table } from "../../components/Table";
 import { Badge, Figure } from "../../components/Text";
-import { bytes } from "../../lib/format";
+import { bytes, plural } from "../../lib/format";
 import { channelLink, useRoute } from "../../lib/router";
 
 /** The channel as Kafka clients see it. Choosing a group adds its members, and its offset in each partition. */
@@ -18,7 +18,7 @@ export function Partitions({ channel }: { channel: ChannelId }) {
         const group = topic.groups.find(({ name }) => name === query.get("group")) ?? topic.groups[0];
         return (
           <>
-            <Groups channel={channel} groups={topic.groups} />
+            <Groups channel={channel} topic={topic} />
             {group && group.members.length > 0 && <Members group={group} />}
             <Extents topic={topic} group={group} />
           </>
@@ -28,7 +28,14 @@ export function Partitions({ channel }: { channel: ChannelId }) {
   );
 }
 
-function Groups({ channel, groups }: { channel: ChannelId; groups: KafkaGroup[] }) {
+/** Counts the partitions that have records but no offset of the group. Its lag leaves them out. */
+function countUncommitted({ partitions }: Topic, { offsets }: KafkaGroup): number {
+  const committed = new Set(offsets.map(({ partition }) => partition));
+  return partitions.filter((it) => it.endOffset > it.startOffset && !committed.has(it.partition)).length;
+}
+
+function Groups({ channel, topic }: { channel: ChannelId; topic: Topic }) {
+  const { groups } = topic;
   if (groups.length === 0)
     return <Empty title="No Kafka groups">A group appears here once a Kafka consumer joins it or commits.</Empty>;
   return (
@@ -41,16 +48,22 @@ function Groups({ channel, groups }: { channel: ChannelId; groups: KafkaGroup[] 
           {
             title: "Group",
             type: "name",
-            cell: ({ name }) => (
-              <a href={channelLink(channel, { tab: "partitions", group: name })}>
-                <bdi>{name}</bdi>
-              </a>
-            ),
+            cell: (group) => {
+              const uncommitted = countUncommitted(topic, group);
+              return (
+                <>
+                  <a href={channelLink(channel, { tab: "partitions", group: group.name })}>
+                    <bdi>{group.name}</bdi>
+                  </a>{" "}
+                  {uncommitted > 0 && <Badge tone="warning">no offset in {plural(uncommitted, "partition")}</Badge>}
+                </>
+              );
+            },
           },
           { title: "State", cell: ({ state }) => <State state={state} /> },
           { title: "Assignor", minor: true, cell: ({ assignor }) => assignor },
           { title: "Members", type: "number", cell: ({ members }) => <Figure value={members.length} /> },
-          { title: "Lag", type: "number", cell: ({ lag }) => <Figure value={lag} /> },
+          { title: "Lag", type: "number", cell: (it) => <Figure value={it.offsets.length > 0 ? it.lag : null} /> },
         ]}
       />
     </Card>
