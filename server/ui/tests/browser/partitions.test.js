@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { connect } from "node:net";
 import { after, before, test } from "node:test";
 import { freePorts, startBroker } from "./broker.js";
-import { inspect, link, open, rows, see } from "./browser.js";
+import { button, inspect, link, open, rows, see } from "./browser.js";
 
 let broker;
 let port;
@@ -65,4 +65,16 @@ test("a group is marked if its lag leaves out a partition with records", async (
   const page = await open(t, `${node.url}#/channels/events_store/orders?tab=partitions`);
   await see(rows(page, "Kafka groups").first(), "no offset in 1 partition");
   await inspect(page, "uncommitted");
+});
+
+test("links lead from a topic to the offsets in a partition, and back", async (t) => {
+  const page = await open(t, `${broker.nodes[0].url}#/channels/events_store/orders?tab=offsets`);
+  await link(page, "each partition").click();
+  await link(rows(page, "Partitions"), "0").click();
+  await page.getByRole("heading", { name: "orders~0" }).waitFor();
+  await link(page, "Offsets").click();
+  await button(page, "Reset billing").waitFor();
+  await link(page, "Partitions").click();
+  await link(page, "orders").click();
+  await see(page, "Members of billing");
 });

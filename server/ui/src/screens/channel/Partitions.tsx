@@ -1,3 +1,4 @@
+import { statusOf } from "../../api/client";
 import { useResource } from "../../api/resource";
 import { api } from "../../api/routes";
 import type { ChannelId, KafkaGroup, Topic } from "../../api/types";
@@ -12,6 +13,15 @@ import { channelLink, useRoute } from "../../lib/router";
 export function Partitions({ channel }: { channel: ChannelId }) {
   const resource = useResource(api.partitions(channel));
   const { query } = useRoute();
+  const parent = /^(.+)~\d+$/.exec(channel.name)?.[1];
+  if (parent && statusOf(resource.error) === 404) {
+    return (
+      <Empty title="This channel is one partition">
+        Its groups are shown with the topic{" "}
+        <a href={channelLink({ kind: channel.kind, name: parent }, { tab: "partitions" })}>{parent}</a>.
+      </Empty>
+    );
+  }
   return (
     <Loaded resource={resource}>
       {(topic) => {
@@ -20,7 +30,7 @@ export function Partitions({ channel }: { channel: ChannelId }) {
           <>
             <Groups channel={channel} topic={topic} />
             {group && group.members.length > 0 && <Members group={group} />}
-            <Extents topic={topic} group={group} />
+            <Extents channel={channel} topic={topic} group={group} />
           </>
         );
       }}
@@ -92,7 +102,14 @@ function Members({ group }: { group: KafkaGroup }) {
   );
 }
 
-function Extents({ topic, group }: { topic: Topic; group?: KafkaGroup }) {
+function Extents({ channel, topic, group }: { channel: ChannelId; topic: Topic; group?: KafkaGroup }) {
+  // Only with several partitions does each have a channel of its own.
+  const nameOf = (partition: number) =>
+    topic.partitions.length > 1 ? (
+      <a href={channelLink({ kind: channel.kind, name: `${channel.name}~${partition}` })}>{partition}</a>
+    ) : (
+      partition
+    );
   const offsets = new Map(group?.offsets.map((offset) => [offset.partition, offset]));
   return (
     <Card title={group ? `Partitions, with the offsets of ${group.name}` : "Partitions"}>
@@ -101,7 +118,7 @@ function Extents({ topic, group }: { topic: Topic; group?: KafkaGroup }) {
         rows={topic.partitions}
         rowKey={({ partition }) => partition}
         columns={[
-          { title: "Partition", type: "name", cell: ({ partition }) => partition },
+          { title: "Partition", type: "name", cell: ({ partition }) => nameOf(partition) },
           { title: "Records", type: "number", cell: (it) => <Figure value={it.endOffset - it.startOffset} /> },
           { title: "Size", type: "number", minor: true, cell: (it) => bytes(it.bytes) },
           { title: "First offset", type: "number", minor: true, cell: ({ startOffset }) => startOffset },

@@ -13,6 +13,7 @@ import { toast } from "../../components/Toast";
 import { useDebounced } from "../../lib/debounce";
 import { parsePosition, positionHint } from "../../lib/filter";
 import { count, plural } from "../../lib/format";
+import { channelLink } from "../../lib/router";
 
 export function Subscribers({ channel }: { channel: ChannelDetails }) {
   const pages = usePages(api.subscribers(channel));
@@ -38,7 +39,9 @@ export function Subscribers({ channel }: { channel: ChannelDetails }) {
             rowKey={({ type, name }) => `${type}/${name}`}
             empty={
               <Empty title="No saved offsets">
-                A subscriber or consumer group appears here once it has received an event.
+                A subscriber or consumer group appears here once it has received an event. If a topic has several
+                partitions, its Kafka groups have their offsets in{" "}
+                <a href={channelLink(channel, { tab: "partitions" })}>each partition</a>.
               </Empty>
             }
             columns={[
