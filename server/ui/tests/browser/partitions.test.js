@@ -78,3 +78,10 @@ test("links lead from a topic to the offsets in a partition, and back", async (t
   await link(page, "orders").click();
   await see(page, "Members of billing");
 });
+
+test("deleting a topic warns about its consumers", async (t) => {
+  broker.nodes[0].connect("reader", "events_store", "receive", "orders", "--start-first");
+  const page = await open(t, `${broker.nodes[0].url}#/channels/events_store/orders`);
+  await button(page, "Delete channel").click();
+  await see(page.getByRole("dialog"), "Stop Kafka consumers first");
+});

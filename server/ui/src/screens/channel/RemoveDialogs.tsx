@@ -3,6 +3,7 @@ import { send } from "../../api/client";
 import { api } from "../../api/routes";
 import type { Channel } from "../../api/types";
 import { FormDialog } from "../../components/Dialog";
+import { Notice } from "../../components/States";
 import { toast } from "../../components/Toast";
 import { count, plural } from "../../lib/format";
 import { link, navigate } from "../../lib/router";
@@ -56,6 +57,12 @@ export function DeleteDialog({ channel, onClose }: Props) {
         This deletes the channel with its <b>{messages}</b>
         {channel.kind === "events_store" && " and all saved offsets"}. It cannot be undone.
       </p>
+      {channel.kind === "events_store" && channel.consumers > 0 && (
+        <Notice tone="warning">
+          Subscribers are connected. Stop Kafka consumers first, or they keep their positions and skip records of a new
+          topic with this name.
+        </Notice>
+      )}
     </FormDialog>
   );
 }
