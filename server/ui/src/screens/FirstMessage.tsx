@@ -7,7 +7,7 @@ import { SendDialog } from "./channel/SendDialog";
 
 /** What an empty broker shows. */
 export function FirstMessage() {
-  const { grpcPort, restPort, login, viewOnly } = useSession();
+  const { grpcPort, restPort, login, admin, viewOnly } = useSession();
   const [isSending, setSending] = useState(false);
   const { hostname, protocol } = location;
   const address = `${protocol === "https:" ? "https://" : ""}${hostname}:${grpcPort}`;
@@ -18,7 +18,8 @@ export function FirstMessage() {
     <Card title="Send a first message">
       <div class="card-body stack first-message">
         <p class="muted">
-          There are no channels yet. The first message creates its channel, and it appears here at once.
+          {login.token && !admin ? "There are no channels that you may see." : "There are no channels yet."} The first
+          message creates its channel, and it appears here at once.
         </p>
         <h3>From a terminal</h3>
         <Command text={`kubemq queues send orders hello ${connection}`} />

@@ -64,7 +64,10 @@ describe("with authentication", () => {
     provider.service.on("beforeTokenSigning", ({ payload }) =>
       Object.assign(payload, { email: "ada@shop.example", roles: ["ops"] }),
     );
-    const policy = [{ ClientID: "support", Channel: "orders", Queues: true, Read: true }];
+    const policy = [
+      { ClientID: "support", Channel: "orders", Queues: true, Read: true },
+      { ClientID: "triage", Channel: "payroll.dead", Queues: true, Read: true, Write: true },
+    ];
     broker = await startBroker({
       config: {
         authentication: {
@@ -114,6 +117,17 @@ describe("with authentication", () => {
     await button(page, "Sign out").click();
     await page.getByLabel("Token").waitFor();
     assert.equal(await page.evaluate(() => sessionStorage.length), 0);
+  });
+
+  test("what a missing permission hides is not reported as absent", async (t) => {
+    const page = await open(t, node.url);
+    await signIn(page, await tokenOf("triage"));
+    await see(page, "There are no channels that you may see");
+    await node.api("PUT", "rules/queues/late", { spec: { onExpiry: "dead_letter", deadLetterQueue: "payroll.dead" } });
+    await node.api("POST", "channels/queues/late/messages", { body: "late", policy: { expirationSeconds: 1 } });
+    await link(page, "Inspect payroll.dead").click();
+    await button(page, "Redrive all").click();
+    await see(page.getByRole("dialog"), "an origin that you may write to");
   });
 
   test("single sign-on returns to the link that was opened, also under a proxy's path", async (t) => {

@@ -7,7 +7,7 @@ import type { Job, JobAction, JobPreview, NewJob } from "../../api/types";
 import { Button } from "../../components/Button";
 import { Dialog, FormDialog } from "../../components/Dialog";
 import { Field, MoreOptions } from "../../components/Fields";
-import { ErrorNotice } from "../../components/States";
+import { ErrorNotice, Notice } from "../../components/States";
 import { useDebounced } from "../../lib/debounce";
 import { count, plural } from "../../lib/format";
 import { link } from "../../lib/router";
@@ -119,6 +119,12 @@ function Confirm({ scope, onStarted, onClose }: { scope: NewJob; onStarted: (job
         {matches ? <Summary scope={scope} preview={matches} /> : !preview.error && <p class="large muted">Counting…</p>}
       </div>
       <ErrorNotice error={preview.error} isChange={false} />
+      {action === "redrive" && !target && matches?.exact && matches.count === 0 && matches.total > 0 && (
+        <Notice tone="info">
+          Only messages with an origin that you may write to are counted. For others, set a target queue under More
+          options.
+        </Notice>
+      )}
       <p>
         {EFFECTS[action]} {scope.state !== "delayed" && "Messages that are in flight are skipped."}
       </p>
