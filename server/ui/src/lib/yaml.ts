@@ -6,7 +6,10 @@ const isNested = (value: unknown): value is object =>
   typeof value === "object" && value !== null && Object.keys(value).length > 0;
 
 function scalar(value: unknown): string {
-  return typeof value === "string" && PLAIN.test(value) && !/^null$/i.test(value) ? value : JSON.stringify(value);
+  if (typeof value === "string" && PLAIN.test(value) && !/^null$/i.test(value)) return value;
+  // JSON leaves these as they are, but YAML rejects them or reads them as line breaks.
+  const escaped = (character: string) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;
+  return JSON.stringify(value).replace(/[\p{Cc}\p{Zl}\p{Zp}]/gu, escaped);
 }
 
 /** Whether a text has several lines, and a literal block gives it back exactly. */

@@ -25,3 +25,7 @@ test("a program of several lines keeps its lines, unless a block would change it
     assert.equal(toYaml({ text }), `text: ${JSON.stringify(text)}\n`);
   }
 });
+
+test("control characters are escaped", () => {
+  assert.equal(toYaml({ text: "\u007f\u0085\u2028" }), 'text: "\\u007f\\u0085\\u2028"\n');
+});
