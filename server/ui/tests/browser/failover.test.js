@@ -59,7 +59,7 @@ describe("failover", () => {
 
     await follower.kill();
     await see(page, "The state of the broker is unknown");
-    await see(page, /The broker is unreachable\. This is the state at \d\d:\d\d:\d\d\./);
+    await see(page, /The broker is unreachable\. This is the state at \d\d:\d\d:\d\d UTC\S*\./);
     await inspect(page, "offline");
     await link(page, "Channels").click();
     await see(page, "This could not be loaded");

@@ -114,7 +114,7 @@ describe("rules and schedules", () => {
     await page.keyboard.type("prices");
     for (const key of ["Tab", "Tab"]) await page.keyboard.press(key);
     await page.keyboard.type(JSON.stringify(filters));
-    for (const key of ["Tab", "Tab", "Enter"]) await page.keyboard.press(key);
+    for (const key of ["Tab", "Tab", "Tab", "Enter"]) await page.keyboard.press(key);
     await page.getByRole("heading", { name: "prices" }).waitFor();
     assert.deepEqual((await node.api("GET", rulePath("prices", "events"))).spec, { filters });
   });

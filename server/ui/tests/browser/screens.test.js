@@ -28,7 +28,7 @@ describe("screens", () => {
     ["consumers", "channels/queues/orders?tab=clients", "fulfillment-2"],
     ["details", "channels/queues/orders?tab=details", "maxReceiveCount"],
     ["offsets", "channels/events_store/orders.history?tab=offsets", "analytics"],
-    ["partitions", "channels/events_store/orders.history?tab=partitions", "Next offset"],
+    ["partitions", "channels/events_store/orders.history?tab=partitions", "No Kafka groups"],
     ["reset", "channels/events_store/orders.history?tab=offsets", "events again", "Reset analytics"],
     ["events", "channels/events/prices", "storefront"],
     ["dead-letters", "dead-letters", "orders.dead"],
