@@ -255,7 +255,7 @@ fn window_may_have_another_name() {
 #[tokio::test(start_paused = true)]
 async fn source_without_a_window_does_not_wait_for_a_batch_that_it_cannot_fill() {
     let collecting = Batching { max_messages: 10_000, max_age: 60 * SECOND, ..Batching::WAITING };
-    let harness = Harness::batching(memory(), "queue", &[], NO_LATENCY, always_ok, collecting);
+    let harness = Harness::batching(MemoryBroker::default(), "queue", &[], NO_LATENCY, always_ok, collecting);
     let start = Instant::now();
     assert_eq!(deliver(&harness, OnError::Block, &["a", "b", "c"]).await, [None; 3]);
     assert!(start.elapsed() < SECOND);
