@@ -19,7 +19,6 @@ use crate::election_state::ElectionState;
 use crate::log_store::LogStore;
 use crate::machine::snapshot::Incoming;
 use crate::machine::{Builder, MachineAdapter, SnapshotHandle};
-use crate::network::NoPeers;
 use crate::options::Options;
 use crate::state_machine::{
     CommittedEntry, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker, WalkStep,
@@ -163,7 +162,7 @@ impl<D: Fn() -> (Guard, Arc<dyn Disk>, PathBuf) + Send + Sync>
         let options = log::Options { segment_bytes: 4096, ..log::Options::default() };
         let log = Log::open(Arc::clone(&disk), dir.join("log"), options, &runtime).await.unwrap();
         let snapshots = Snapshots::open(disk, dir.join("snapshots"), &runtime).await.unwrap();
-        let time = ClusterTime::new(runtime.clock.clone(), Arc::new(NoPeers), Stamp::default(), None);
+        let time = ClusterTime::new(runtime.clock.clone(), Box::new(|| None), Stamp::default(), None);
         let machine =
             MachineAdapter::new(Box::new(Counter::default()), log.clone(), snapshots, runtime, &Options::new(1));
         machine.shared.tracker.lock().running = true;

@@ -17,10 +17,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use kubemq_runtime::sync::Notify;
-use kubemq_runtime::{Clock, Instant};
+use kubemq_runtime::{Clock, Instant, UnixNanos};
 use parking_lot::Mutex;
-
-use crate::network::Peers;
 
 mod file;
 
@@ -74,9 +72,12 @@ pub(crate) struct Stamp {
 #[derive(Clone)]
 pub struct ClusterTime(Arc<TimeInner>);
 
+/// Reads the earliest wall clock among this node's peers, if it knows any.
+pub(crate) type PeerClock = Box<dyn Fn() -> Option<UnixNanos> + Send + Sync>;
+
 struct TimeInner {
     clock: Clock,
-    peers: Arc<dyn Peers>,
+    peer_clock: PeerClock,
     timeline: Mutex<Timeline>,
     /// The [`ClockOffset`] that was most recently received or assigned.
     offset: AtomicI64,
@@ -105,7 +106,7 @@ impl ClusterTime {
     /// Creates the timeline of a node whose log ends with `last`, which is all zero for an empty log. `saved` is what
     /// the previous process saved.
     #[must_use]
-    pub(crate) fn new(clock: Clock, peers: Arc<dyn Peers>, last: Stamp, saved: Option<&SavedTime>) -> Self {
+    pub(crate) fn new(clock: Clock, peer_clock: PeerClock, last: Stamp, saved: Option<&SavedTime>) -> Self {
         let base_instant = clock.now();
         let resumed = saved.and_then(|saved| saved.time_now(&clock));
         let base = resumed.unwrap_or(0).max(last.time);
@@ -121,7 +122,7 @@ impl ClusterTime {
         };
         let timeline = Mutex::new(timeline);
         let offset = AtomicI64::new(last.offset.0);
-        Self(Arc::new(TimeInner { clock, peers, timeline, offset, diverged: Notify::new() }))
+        Self(Arc::new(TimeInner { clock, peer_clock, timeline, offset, diverged: Notify::new() }))
     }
 
     /// Returns the current cluster time. It goes backward only if another leader's time is behind this node's estimate.
@@ -213,7 +214,7 @@ impl ClusterTime {
     fn resume_from_wall_clock(&self, timeline: &mut Timeline) {
         let time = timeline.current_time(self.0.clock.now());
         let own = self.0.clock.wall();
-        let of_peers = self.0.peers.earliest_wall_time().filter(|_| timeline.max_stamp > 0);
+        let of_peers = (self.0.peer_clock)().filter(|_| timeline.max_stamp > 0);
         let wall = of_peers.map_or(own, |of_peers| of_peers.min(own));
         self.rebase(timeline, time.max(self.offset().to_cluster_time(wall.0)));
     }

@@ -3,7 +3,6 @@ use bytes::Bytes;
 use super::*;
 use crate::backlog::MAX_UNWRITTEN_BYTES;
 use crate::batch::{Envelope, Origin};
-use crate::network::NoPeers;
 use crate::time::Stamp;
 
 /// The proposals in flight.
@@ -40,7 +39,7 @@ struct Fixture {
 fn fixture(gate: Option<Arc<tokio::sync::Semaphore>>) -> Fixture {
     let runtime = Runtime::real();
     let proposed = Proposed::default();
-    let time = ClusterTime::new(runtime.clock.clone(), Arc::new(NoPeers), Stamp::default(), None);
+    let time = ClusterTime::new(runtime.clock.clone(), Box::new(|| None), Stamp::default(), None);
     let clock = runtime.clock.clone();
     let fake = FakeProposer { proposed: Arc::clone(&proposed), gate };
     let batcher = Batcher::new(Box::new(fake), Backlog::default(), time, runtime);

@@ -104,7 +104,9 @@ async fn recover<R: AsyncRuntime>(
     let restored = machine.state.lock().meta.last;
     let last = last_stamp(&log).await?.filter(|last| last.time > restored.time).unwrap_or(restored);
     let saved_time = time_file.read(&runtime).await;
-    let time = ClusterTime::new(runtime.clock.clone(), Arc::clone(&peers), last, saved_time.as_ref());
+    let transport = Arc::clone(&peers);
+    let peer_clock = Box::new(move || transport.earliest_wall_time());
+    let time = ClusterTime::new(runtime.clock.clone(), peer_clock, last, saved_time.as_ref());
     let vote = types::raft_vote(log.state().vote);
     let elections = ElectionState::new(options.node, vote, options.election_timeout_max, runtime.clock.clone());
     let mut store = LogStore::<R>::new(log.clone(), time.clone(), elections.clone(), options.max_append_bytes);

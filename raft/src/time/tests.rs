@@ -10,8 +10,6 @@ use kubemq_runtime::{Boot, OnFailure, Runtime, UnixNanos};
 use kubemq_storage::fs::{Disk as _, MemoryDisk};
 
 use super::*;
-use crate::error::PeerError;
-use crate::network::{Call, Frame, NoPeers, Peer, Replies, Requests, StreamKind};
 
 const SECOND: u64 = 1_000_000_000;
 const HOUR: u64 = 3600 * SECOND;
@@ -79,7 +77,7 @@ impl Host {
 
     /// Returns the cluster time of a node whose log ends with timestamp `last`.
     fn time(&self, last: u64) -> ClusterTime {
-        ClusterTime::new(self.clock(), Arc::new(NoPeers), at(last), None)
+        ClusterTime::new(self.clock(), Box::new(|| None), at(last), None)
     }
 
     /// Returns the cluster time of a node that restarts as leader from what `before` saved, with `last` as its last
@@ -87,7 +85,7 @@ impl Host {
     fn resume(&self, before: &ClusterTime, last: Stamp) -> ClusterTime {
         let (time, at) = before.checkpoint();
         let saved = SavedTime::new(&before.0.clock.boot().unwrap(), time, at);
-        let time = ClusterTime::new(self.clock(), Arc::new(NoPeers), last, Some(&saved));
+        let time = ClusterTime::new(self.clock(), Box::new(|| None), last, Some(&saved));
         time.set_leader(true);
         time
     }
@@ -189,30 +187,12 @@ fn the_wall_clock_measures_the_downtime_of_a_reboot() {
     assert_eq!((after.now(), after.offset()), (52 * HOUR, last.offset));
 }
 
-/// Peers whose earliest wall clock shows this time.
-struct PeersAt(u64);
-
-#[async_trait::async_trait]
-impl Peers for PeersAt {
-    async fn call(&self, _: &Peer, _: Call, _: Frame, _: Duration) -> Result<Frame, PeerError> {
-        Err(PeerError::Timeout)
-    }
-
-    async fn open(&self, _: &Peer, _: StreamKind, _: Requests) -> Result<Replies, PeerError> {
-        Err(PeerError::Timeout)
-    }
-
-    fn earliest_wall_time(&self) -> Option<UnixNanos> {
-        Some(UnixNanos(self.0))
-    }
-}
-
 #[test]
 fn the_earliest_wall_clock_measures_the_downtime_of_a_cluster() {
     // (last timestamp in the log, the leader's clock, the peers' clock, expected time), in hours
     for (last, own, of_peers, expected) in [(50, 99, 52, 52), (50, 52, 99, 52), (50, 52, 1, 50), (0, 52, 1, 52)] {
-        let time =
-            ClusterTime::new(Host::at(own * HOUR).clock(), Arc::new(PeersAt(of_peers * HOUR)), at(last * HOUR), None);
+        let peer_clock = Box::new(move || Some(UnixNanos(of_peers * HOUR)));
+        let time = ClusterTime::new(Host::at(own * HOUR).clock(), peer_clock, at(last * HOUR), None);
         time.set_leader(true);
         assert_eq!(time.now(), expected * HOUR, "log {last}, own {own}, peers {of_peers}");
     }
@@ -374,7 +354,7 @@ async fn the_time_file_round_trips_and_corruption_is_ignored() {
 async fn the_time_file_is_written_once_while_the_timeline_is_unchanged() {
     let runtime = Runtime::real();
     let file = TimeFile::new(Arc::new(MemoryDisk::new()), "/CLOCK");
-    let time = ClusterTime::new(runtime.clock.clone(), Arc::new(NoPeers), Stamp::default(), None);
+    let time = ClusterTime::new(runtime.clock.clone(), Box::new(|| None), Stamp::default(), None);
     let saver =
         runtime.tasks.spawn("raft-time", OnFailure::Log, save_time_loop(time.clone(), file.clone(), runtime.clone()));
     let saver = saver.abort_on_drop();
@@ -388,7 +368,7 @@ async fn the_time_file_is_written_once_while_the_timeline_is_unchanged() {
         runtime.clock.sleep(Duration::from_millis(1)).await;
     };
     drop(saver);
-    let again = ClusterTime::new(runtime.clock.clone(), Arc::new(NoPeers), time.stamp(), Some(&saved));
+    let again = ClusterTime::new(runtime.clock.clone(), Box::new(|| None), time.stamp(), Some(&saved));
     again.set_leader(true);
     assert!(again.now().abs_diff(time.now()) < SECOND, "both processes share one timeline");
     assert!(again.0.diverged.notified().now_or_never().is_none(), "the file is already up to date");
