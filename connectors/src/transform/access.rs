@@ -7,6 +7,7 @@ use jaq_core::box_iter::{BoxIter, box_once};
 use jaq_core::path::Opt;
 use jaq_core::{Exn, ValT, ValX};
 
+use super::deletions::{Part, enter};
 use super::value::{Error, Members, Nested, Outcome, Value, character_starts};
 use super::{budget, json};
 
@@ -92,6 +93,7 @@ impl ValT for Value {
     ) -> ValX<'a, Self> {
         let Self::Array(items) = &self else { return opt.fail(self, |value| Error::typ(value, "an array").into()) };
         let range = clamp(&bounds, items.len())?;
+        let _entered = enter(Part::Slice(range.clone()));
         let new = f(items[range.clone()].iter().cloned().collect()).next().transpose()?;
         let new = new.as_ref().map_or(Ok(&[][..]), Self::as_array)?;
         Ok(items[..range.start].iter().chain(new).chain(&items[range.end..]).cloned().collect())
@@ -111,12 +113,18 @@ type Update<'a, 'f> = &'f dyn Fn(Value) -> Result<Option<Value>, Exn<'a, Value>>
 
 fn update_all<'a>(value: Value, opt: Opt, update: Update<'a, '_>) -> ValX<'a, Value> {
     budget::term();
+    let update_at = |at: usize, old: &Value| {
+        let _entered = enter(Part::Position(at));
+        update(old.clone())
+    };
     match value {
-        Value::Array(items) => items.iter().filter_map(|item| update(item.clone()).transpose()).collect(),
+        Value::Array(items) => {
+            items.iter().enumerate().filter_map(|(at, item)| update_at(at, item).transpose()).collect()
+        }
         Value::Object(members) => {
             let mut updated = Nested::<Members>::new();
-            for (name, old) in members.iter() {
-                if let Some(new) = update(old.clone())? {
+            for (at, (name, old)) in members.iter().enumerate() {
+                if let Some(new) = update_at(at, old)? {
                     updated.insert(name.clone(), new);
                 }
             }
@@ -151,6 +159,7 @@ fn update_member<'a>(mut members: Nested<Members>, name: &Bytes, update: Update<
     let new = match members.get_index_of(name) {
         None => created(update)?,
         Some(at) => {
+            let _entered = enter(Part::Position(at));
             // While the old value is not shared, the update need not copy it.
             let new = update(std::mem::take(&mut members.edit()[at]))?;
             if new.is_none() {
@@ -171,6 +180,7 @@ fn update_element<'a>(mut items: Nested<Vec<Value>>, index: i128, update: Update
     let new = match at.filter(|at| *at < items.len()) {
         None => created(update)?,
         Some(at) => {
+            let _entered = enter(Part::Position(at));
             let new = update(std::mem::take(&mut items.edit()[at]))?;
             if new.is_none() {
                 budget::scan((items.len() - at) * size_of::<Value>());

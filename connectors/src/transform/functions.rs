@@ -3,13 +3,14 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use bytes::Bytes;
+use jaq_core::box_iter::box_once;
 use jaq_core::native::{Fun, bome, v};
-use jaq_core::{Native, ValT as _};
+use jaq_core::{Bind, Native, ValT as _};
 use memchr::memmem;
 
 use super::program::Interpreter;
 use super::value::{Error, Outcome, Value, character_starts};
-use super::{budget, json, time};
+use super::{budget, deletions, json, time};
 
 /// Declares functions. Each names its input, and then its arguments, last first.
 macro_rules! functions {
@@ -78,6 +79,8 @@ pub(super) fn all() -> Vec<Fun<Interpreter>> {
         bome(context.data().patterns.split(&input, &pattern, &flags))
     });
     all.push(("_split_at_matches", v(2), search));
+    let delete = Native::<Interpreter>::new(|(context, input)| box_once(deletions::delete(context, input)));
+    all.push(("del", [Bind::Fun(())].into(), delete));
     all
 }
 

@@ -45,12 +45,7 @@ def with_entries(f): to_entries | map(f) | from_entries;
 def paths: iterables | key_values[] as [$key, $value] | [$key], [$key] + ($value | paths);
 def paths(f): . as $whole | paths | select(. as $path | $whole | getpath($path) | f);
 def leaf_paths: paths(scalars);
-def _from_start($path): . as $whole | reduce $path[] as $part ([]; . as $parent | . + [
-    if ($part | type) == "number" and $part < 0
-    then $part + ($whole | getpath($parent) | length) | if . < 0 then $part end
-    else $part end
-  ]);
-def delpaths($paths): reduce ([_from_start($paths[])] | unique | reverse[]) as $path (.; del(getpath($path)));
+def delpaths($paths): del($paths[] as $path | getpath($path));
 
 def trim: ltrim | rtrim;
 def ltrimstr($prefix): if type == "string" and startswith($prefix) then .[$prefix | length:] end;

@@ -19,7 +19,7 @@ const BASE_STACK_BYTES: usize = 2 << 20;
 /// What is left out of jaq-core. It would free the path of an endless expression recursively, which no budget can stop.
 const OMITTED_FUNCTIONS: [&str; 2] = ["path", "path_value"];
 /// The definitions of jaq-core that need those functions, or that would hide one of ours.
-const OMITTED_DEFINITIONS: [&str; 4] = ["paths", "join", "true", "false"];
+const OMITTED_DEFINITIONS: [&str; 5] = ["paths", "del", "join", "true", "false"];
 /// What jq has for reaching outside the message.
 const FORBIDDEN: [&str; 10] =
     ["$ENV", "$__prog_args", "debug", "env", "halt", "halt_error", "input", "input_filename", "inputs", "stderr"];

@@ -5,8 +5,8 @@ use jaq_core::load::parse::{BinaryOp, Def, Pattern, Term};
 use jaq_core::load::{Lexer, Parser};
 use jaq_core::path::Part;
 
+use super::patterns;
 use super::value::excerpt;
-use super::{deletions, patterns};
 
 /// Maximum nesting of brackets, and maximum number of parts in one path such as `.a.b[0]`.
 const MAX_NESTING: usize = 64;
@@ -119,9 +119,6 @@ impl<'a> Checker<'a> {
             Term::Call(name, arguments) if self.open.contains(&(name, arguments.len())) => {
                 let text = format!("`{name}` calls itself, so its parameters must be values, as in `def {name}($x)`");
                 return Err(Mistake { at: name, text });
-            }
-            Term::Call(name @ "del", arguments) if arguments.iter().any(deletions::shifts_positions) => {
-                return Err(Mistake { at: name, text: deletions::ADVICE.to_owned() });
             }
             Term::Call(name, arguments) => {
                 self.pattern(name, arguments)?;

@@ -45,6 +45,12 @@ fn every_way_to_do_unbounded_work_draws_on_the_budget() {
         "def f($x): f($x); f(1)",
         "def f: f; f |= 1",
         "def f: .[0] | f; null | f = 1",
+        "def f: .[0] | f; null | del(f)",
+        "def f: .[0:] | (.[0], f); [1] | del(f)",
+        "def f: del(select(f)); f",
+        "[1] | del(.[repeat(0)])",
+        "[range(1000)] | del(.[range(1000):])",
+        "arrays60 | del(..)",
         "last(range(1e18))",
         "last(range(0; 1; 0))",
         "[repeat(1)]",
@@ -125,6 +131,16 @@ fn large_message_is_within_the_limits() {
     assert_eq!(bodies(".body = .body.lines[]", body).len(), 5000);
     let binary = Bytes::from(vec![0; MAX_ALLOCATED_BYTES + 1]);
     assert_eq!(bodies(".tags.a = 1", binary.clone())[0].as_ptr(), binary.as_ptr());
+}
+
+#[test]
+fn del_takes_steps_in_proportion_to_its_input() {
+    let many = ".body = ([range(20000)] | del(.[] | select(. > 1)), del(.[range(2; 20000)]), del(.[2:]))";
+    assert_eq!(bodies(many, ""), ["[0,1]"; 3]);
+    let transform = Transform::compile("del(.body.a, .body.b.c)").unwrap();
+    let (outputs, steps) = transform.run_within(Budget::SHORT, &message(r#"{"a":1,"b":{"c":2,"d":3}}"#)).unwrap();
+    assert_eq!(outputs.unwrap()[0].body, r#"{"b":{"d":3}}"#);
+    assert!(steps < 1000, "{steps}");
 }
 
 #[tokio::test]

@@ -201,9 +201,6 @@ fn program_that_does_not_compile_is_reported_with_its_position() {
         (r#".id | sub("(?<=@).*"; "x")"#, 1, 7, "invalid regular expression: look-around"),
         (r#"test("^\\w{3,90}@")"#, 1, 1, "invalid regular expression: Compiled regex exceeds size limit"),
         (r#"split("(") | test("a"; "q")"#, 1, 14, "the flags of a regular expression"),
-        ("del(.a[0], .a[1])", 1, 1, "a `del` that removes an element"),
-        ("del(.a[:1], .b, .a[-1].k)", 1, 1, "a `del` that removes an element"),
-        (". | del(.a | .[0, 2])", 1, 5, "a `del` that removes an element"),
         ("path(..)", 1, 1, "there is no function `path/1`"),
     ] {
         let text = Transform::compile(code).unwrap_err();
