@@ -4,11 +4,9 @@
 //! the binding names the destination, both forms may arrive. A message that came from another broker is
 //! never guessed to be a request, because its sender does not know this format.
 
-use bytes::Bytes;
 use kubemq_connectors::channel_target::CHANNEL_SUFFIX_KEY;
 use kubemq_connectors::source::POLICY_TAG_PREFIX;
 use kubemq_connectors::{Failure, Field, Request};
-use serde_json::Value;
 
 /// The setting for how a target distinguishes the two forms.
 pub(crate) const MODE: Field = Field::choice(
@@ -18,21 +16,6 @@ pub(crate) const MODE: Field = Field::choice(
      and `auto` decides by its format, but sends a message that came from another broker unchanged",
 )
 .default("auto");
-
-/// For each kind of broker, a tag that its source adds to every message. Tags stay with a message in a channel.
-const SOURCE_TAGS: &[&str] = &[
-    "activemq.destination",
-    "amqp.address",
-    "eventhubs.address",
-    "kafka.offset",
-    "mqtt.topic",
-    "nats.subject",
-    "postgres.id",
-    "pubsub.message_id",
-    "rabbitmq.routing_key",
-    "servicebus.address",
-    "sqs.message_id",
-];
 
 /// The form of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,8 +35,7 @@ pub(crate) enum Form {
 pub(crate) fn read(request: Request, mode: &str) -> Result<(Form, Request), Failure> {
     let body = &request.message.body;
     let is_unparsed = request.data.as_ptr() == body.as_ptr() && request.data.len() == body.len();
-    let is_from_broker = || SOURCE_TAGS.iter().any(|tag| request.message.tags.contains_key(*tag));
-    if is_unparsed && (mode == "request" || mode == "auto" && !is_from_broker() && looks_like_request(body)) {
+    if is_unparsed && (mode == "request" || mode == "auto" && request.message.looks_like_request()) {
         let mut parsed = Request::parse((*request.message).clone())?;
         parsed.metadata.extend(request.metadata);
         return Ok((Form::Request, parsed));
@@ -65,29 +47,14 @@ pub(crate) fn read(request: Request, mode: &str) -> Result<(Form, Request), Fail
     Ok((form, request))
 }
 
-/// Returns whether a body is a JSON object with only `metadata` and `data`, in the format that clients write.
-fn looks_like_request(body: &Bytes) -> bool {
-    let start = body.trim_ascii_start();
-    let Some(first) = start.strip_prefix(b"{").map(<[u8]>::trim_ascii_start) else { return false };
-    // The first key rules out most bodies without parsing them.
-    if !["\"metadata\"", "\"data\""].iter().any(|name| starts_with(first, name.as_bytes())) {
-        return false;
-    }
-    let Ok(Value::Object(body)) = serde_json::from_slice(body) else { return false };
-    let part = |name: &str| body.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value);
-    body.len() == 2
-        && matches!(part("metadata"), Some(Value::Null | Value::Object(_)))
-        && matches!(part("data"), Some(Value::Null | Value::String(_)))
-}
-
-fn starts_with(text: &[u8], name: &[u8]) -> bool {
-    text.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use bytes::Bytes;
     use kubemq_connectors::Message;
+    use kubemq_connectors::request::SOURCE_TAGS;
+    use kubemq_connectors::transform::Transform;
+
+    use super::*;
 
     fn data(body: &'static str, mode: &str) -> Bytes {
         let message = Message { body: body.into(), ..Message::default() };
@@ -114,6 +81,23 @@ mod tests {
             let (form, unchanged) = read(request.clone(), "auto").unwrap();
             assert_eq!((form, unchanged.data), (Form::Message, Bytes::from(body)), "{tag}");
             assert_eq!(read(request, "request").unwrap().1.data, "x", "{tag}");
+        }
+    }
+
+    #[test]
+    fn output_of_a_transform_is_taken_for_a_request_only_if_its_message_is() {
+        let request = r#"{"metadata":{},"data":"eA=="}"#;
+        let wrap = ".body = {metadata: {}, data: (.body | @base64)}";
+        for (code, body, tag, mode, expected) in [
+            (wrap, "x", "region", "auto", request),
+            (wrap, "x", "region", "request", "x"),
+            ("{body}", request, "kafka.offset", "auto", request),
+            (r#".body.data = "eQ==""#, request, "region", "auto", "y"),
+        ] {
+            let tags = [(tag.to_owned(), "1".to_owned())].into();
+            let message = Message { body: body.into(), tags, ..Message::default() };
+            let output = Transform::compile(code).unwrap().run_blocking(&message).unwrap().remove(0);
+            assert_eq!(read(Request::raw(output), mode).unwrap().1.data, expected, "{code} with {mode}");
         }
     }
 
