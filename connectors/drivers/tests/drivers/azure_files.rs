@@ -145,6 +145,22 @@ async fn a_message_is_blamed_for_its_file_and_cannot_leave_its_directory() {
 }
 
 #[tokio::test]
+async fn ids_of_items_and_of_split_messages_are_valid_names() {
+    let port = start().await;
+    let metadata = json!({"service_url": "orders", "file_name": "new/{message_id}.json"});
+    let target = connected(&KIND, &mapped(account(port), "upload", &metadata)).await;
+    let reader = connected(&KIND, &account(port)).await;
+    let names = [("m7:1", "m7%3A1"), ("m7%3A1", "m7%253A1"), (r#"{"id":"a*"}"#, "{%22id%22%3A%22a%2A%22}")];
+    for (id, _) in names {
+        target.execute(message(id, id.as_bytes())).await.unwrap();
+    }
+    for (id, name) in names {
+        let stored = respond(&*reader, &format!("get service_url=orders file_name=new/{name}.json"), "").await;
+        assert_eq!(stored.data.unwrap(), id);
+    }
+}
+
+#[tokio::test]
 #[ignore = "waits out outages: tests/services"]
 async fn passes_the_compliance_suite() {
     let port = start().await;

@@ -24,7 +24,8 @@ pub const KIND: TargetKind = TargetKind {
              same name, so a repeated `upload` is harmless. Names that differ only in case are the same. An upload is \
              not atomic: until it is confirmed, a reader can see zeros in place of the content. A repeated `delete` \
              fails, because the file is gone. Without `storage_access_key`, the identity needs the role Storage File \
-             Data Privileged Contributor.",
+             Data Privileged Contributor. In a binding's `file_name`, characters that Azure forbids are escaped, so the \
+             id `m7:1` gives `m7%3A1`.",
         example: "storage_account: shop\nstorage_access_key: c2VjcmV0\nmethod: upload\nmetadata:\n  \
              service_url: https://shop.file.core.windows.net/orders\n  file_name: \"new/{message_id}.json\"",
         ..KindInfo::DEFAULTS
@@ -60,6 +61,8 @@ const MAX_DEPTH: usize = 250;
 /// A small `range_size` is raised so that an upload needs no more calls than this.
 const MAX_RANGES: usize = 1000;
 const MAX_PARALLELISM: usize = 16;
+/// What a name must not contain, apart from slashes and control characters.
+const RESERVED: &str = "\":|<>*?";
 
 struct Files(Client);
 
@@ -83,6 +86,7 @@ impl Files {
         // KubeMQ ignores `file_name`, and its documented request has one beside the URL of the file.
         let is_complete = call.message.is_none() && path.len() > 1 && !text.ends_with('/');
         match call.given(NAME.name).filter(|_| !is_complete && !path.is_empty()) {
+            Some(name) if call.message.is_some() => path.extend(name.split('/').map(escape_reserved)),
             Some(name) => path.extend(name.split('/').map(str::to_owned)),
             None if path.len() < 2 || text.ends_with('/') => {
                 return Err(call.invalid_destination("`service_url` must name a file, or a share with `file_name`"));
@@ -155,8 +159,18 @@ impl Files {
     }
 }
 
+/// Escapes a part of a rendered `file_name`. Message ids and times often have a colon.
+fn escape_reserved(name: &str) -> String {
+    let mut escaped = name.to_owned();
+    for character in RESERVED.chars() {
+        escaped = escaped.replace(character, &format!("%{:02X}", u32::from(character)));
+    }
+    escaped
+}
+
 fn is_valid_name(name: &str) -> bool {
-    let is_forbidden = |character: char| character.is_control() || "\"\\/:|<>*?".contains(character);
+    let is_forbidden =
+        |character: char| character.is_control() || matches!(character, '/' | '\\') || RESERVED.contains(character);
     (1..=MAX_NAME_CHARACTERS).contains(&name.chars().count()) && !name.contains(is_forbidden)
 }
 
