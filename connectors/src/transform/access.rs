@@ -91,6 +91,11 @@ impl ValT for Value {
         opt: Opt,
         f: impl Fn(Self) -> I,
     ) -> ValX<'a, Self> {
+        if self.is_null() {
+            let Some(new) = created(&|value| f(value).next().transpose())? else { return Ok(self) };
+            new.as_array()?;
+            return Ok(new);
+        }
         let Self::Array(items) = &self else { return opt.fail(self, |value| Error::typ(value, "an array").into()) };
         let range = clamp(&bounds, items.len())?;
         let _entered = enter(Part::Slice(range.clone()));
