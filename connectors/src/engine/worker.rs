@@ -143,8 +143,9 @@ impl Worker {
     /// Connects the sources and targets, and forwards messages until `session` is cancelled.
     async fn run_session(self: &Arc<Self>, session: &CancellationToken) -> Result<(), Failure> {
         // In another broker, a message's path ends the loop.
-        let is_local = self.binding.sources.iter().all(|source| self.is_local(&source.values));
-        if let Some(problem) = bound_to_itself(&self.binding).filter(|_| is_local) {
+        if let Some(problem) = bound_to_itself(&self.binding)
+            && self.binding.sources.iter().all(|source| self.is_local(&source.values))
+        {
             return Err(Failure::permanent(problem));
         }
         self.state.begin_run(self.binding.sources.len());
