@@ -44,7 +44,7 @@ pub enum Error {
         /// The version that this program writes.
         supported: u32,
     },
-    /// Data that had been synced differs from what was written, or the disk can no longer read it.
+    /// Data that had been synced differs from what was written.
     #[error("{} is corrupt at byte {offset}: {reason}", path.display())]
     Corrupt {
         /// The file.
@@ -53,6 +53,17 @@ pub enum Error {
         offset: u64,
         /// A description of the corruption.
         reason: String,
+    },
+    /// The disk does not return data that had been synced. This counts as corruption, although a later read may succeed.
+    #[error("the disk cannot read {} from byte {offset} on", path.display())]
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// The byte offset at which the read started.
+        offset: u64,
+        /// The operating system's error.
+        #[source]
+        source: Arc<io::Error>,
     },
     /// External input is not a valid encoding.
     #[error("malformed bytes: {reason}")]
@@ -101,8 +112,7 @@ impl Error {
     /// bad sector, or that fails the file system's own checks, is corrupt.
     pub(crate) fn read(path: &Path, offset: u64, source: io::Error) -> Self {
         if matches!(Errno::from_io_error(&source), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN)) {
-            let reason = format!("the disk cannot read the data from there on: {source}");
-            return Self::Corrupt { path: path.to_owned(), offset, reason };
+            return Self::Unreadable { path: path.to_owned(), offset, source: Arc::new(source) };
         }
         Self::disk("read", path, source)
     }
@@ -129,6 +139,6 @@ impl Error {
     /// Returns whether the cause is corrupt data.
     #[must_use]
     pub const fn is_corruption(&self) -> bool {
-        matches!(self, Self::Corrupt { .. })
+        matches!(self, Self::Corrupt { .. } | Self::Unreadable { .. })
     }
 }

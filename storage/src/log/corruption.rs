@@ -12,7 +12,7 @@ use crate::Error;
 impl Log {
     /// Passes a read's result through, and records the segment if it is corrupt.
     pub(super) fn track_corruption<T>(&self, read: Result<T, Error>) -> Result<T, Error> {
-        if let Err(Error::Corrupt { path, .. }) = &read {
+        if let Err(Error::Corrupt { path, .. } | Error::Unreadable { path, .. }) = &read {
             self.report_corruption(path);
         }
         read

@@ -42,7 +42,7 @@ pub struct ScrubResult {
 /// Corruption found in a sealed segment.
 #[derive(Clone, Debug)]
 pub struct ScrubCorruption {
-    /// The description and location. Always [`Error::Corrupt`].
+    /// The description and location. Always [`Error::Corrupt`] or [`Error::Unreadable`].
     pub error: Error,
     /// The byte offset in the file.
     pub offset: u64,

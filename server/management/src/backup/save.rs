@@ -99,7 +99,7 @@ impl Saver {
     /// Reads a body from this node's log or, if it is corrupt here, from another node.
     async fn read_anywhere(&self, entry: u64, part: u16) -> Result<PartRead, BackupError> {
         match self.replica.log().read_part(entry, part).await {
-            Err(StorageError::Corrupt { .. } | StorageError::NotFound { .. }) => {
+            Err(StorageError::Corrupt { .. } | StorageError::Unreadable { .. } | StorageError::NotFound { .. }) => {
                 let remote = self.replica.read_remote_copy(entry, part).await?;
                 remote.ok_or(BackupError::MissingBody { entry, part })
             }

@@ -142,7 +142,7 @@ async fn lost_parts(replica: &Replica, segments: &BTreeSet<u64>) -> Result<Vec<L
             if is_in_file { log.read_part_uncached(entry, part).await } else { log.read_part(entry, part).await };
         match read {
             Ok(_) => {}
-            Err(StorageError::Corrupt { .. } | StorageError::NotFound { .. }) => {
+            Err(StorageError::Corrupt { .. } | StorageError::Unreadable { .. } | StorageError::NotFound { .. }) => {
                 lost.push(LostPart { entry, part, bytes })
             }
             Err(error) => return Err(error.into()),

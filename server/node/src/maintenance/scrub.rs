@@ -155,7 +155,7 @@ async fn report(replica: &Replica, corruptions: Vec<ScrubCorruption>) {
         }
     };
     for ScrubCorruption { error, lost, .. } in corruptions {
-        if let StorageError::Corrupt { path, .. } = &error {
+        if let StorageError::Corrupt { path, .. } | StorageError::Unreadable { path, .. } = &error {
             replica.log().report_corruption(path);
         }
         let error = chain(&error);

@@ -3,15 +3,20 @@
 //! Nothing is deleted. The message stays in the replicated state, and another node may have its body. That node
 //! delivers it once it becomes the leader.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
-use kubemq_runtime::chain;
+use kubemq_runtime::{Instant, chain};
 use kubemq_storage::Error as StorageError;
 use parking_lot::Mutex;
 
 /// The maximum number of logged messages that are remembered. Further ones are counted but not logged.
 pub const MAX_REPORTED: usize = 64 * 1024;
+/// How long a disk must have failed a read before the message is skipped. A volume that is briefly unavailable returns
+/// the same error as a bad sector.
+const DISK_ERROR_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// Why this node cannot deliver a stored message.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -61,9 +66,35 @@ pub struct CorruptionTracker {
     repaired: AtomicU64,
     skipped: AtomicU64,
     reported: Mutex<BTreeSet<(u64, u16, u64)>>,
+    /// When the disk first failed a read, by file and offset. Holds at most [`MAX_REPORTED`] entries.
+    failing_since: Mutex<BTreeMap<(PathBuf, u64), Instant>>,
 }
 
 impl CorruptionTracker {
+    /// Returns whether a message that no other node has may be skipped. If not, the read must fail and be retried.
+    pub(crate) fn may_skip(&self, cause: &Unreadable, now: Instant) -> bool {
+        let location = match cause {
+            Unreadable::Log(StorageError::Unreadable { path, offset, .. }) => (path.clone(), *offset),
+            Unreadable::Log(error @ StorageError::Disk { path, .. }) if !error.is_missing() => (path.clone(), 0),
+            _ => return true,
+        };
+        let mut failing_since = self.failing_since.lock();
+        if let Some(since) = failing_since.get(&location) {
+            return now.since(*since) >= DISK_ERROR_GRACE_PERIOD;
+        }
+        if failing_since.len() >= MAX_REPORTED {
+            failing_since.clear();
+        }
+        failing_since.insert(location, now);
+        drop(failing_since);
+        tracing::error!(
+            error = %chain(cause),
+            "the disk fails to read a stored message, and no other node has a copy; its consumers get errors, and it is \
+             skipped if the disk does not recover"
+        );
+        false
+    }
+
     /// Counts and logs a skipped message, unless it was already reported.
     pub(crate) fn record_skipped(&self, location: &MessageLocation<'_>, cause: &Unreadable) {
         let MessageLocation { channel, sequence, entry, part } = *location;

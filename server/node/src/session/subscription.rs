@@ -534,10 +534,11 @@ pub(super) async fn read_range(
                     .map_err(Unavailable::copy_unreachable)?
                 {
                     Some(read) => (read.time, message(&read.bytes)),
-                    None => {
+                    None if replica.corruption().may_skip(&cause, replica.runtime().clock.now()) => {
                         replica.corruption().record_skipped(&location, &cause);
                         (0, None)
                     }
+                    None => return Err(Unavailable::Unreadable(cause.to_string())),
                 }
             }
         };

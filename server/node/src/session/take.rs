@@ -418,6 +418,9 @@ impl Gateway {
         {
             return Ok(Some(delivery));
         }
+        if !self.replica().corruption().may_skip(&cause, self.runtime().clock.now()) {
+            return Err(Unavailable::Unreadable(cause.to_string()));
+        }
         if self.replica().leadership().leader().mark_corrupt(message, is_held) {
             let Reserved { sequence, entry, part, .. } = *message;
             self.replica().corruption().record_skipped(&MessageLocation { channel, sequence, entry, part }, &cause);

@@ -298,6 +298,11 @@ async fn read_snapshots(
                 let file = relative(&path, data);
                 report.findings.push(FileFinding { file, offset, what, torn: false, harmless: false });
             }
+            Err(Error::Unreadable { path, offset, source }) => {
+                let file = relative(&path, data);
+                let what = format!("the disk cannot read the data from there on: {source}");
+                report.findings.push(FileFinding { file, offset, what, torn: false, harmless: false });
+            }
             Err(error) => return Err(error),
         }
     }

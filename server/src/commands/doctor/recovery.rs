@@ -156,7 +156,7 @@ async fn newest_snapshot(
                 (_, Err(error)) => error.to_string(),
                 (None, _) => "its metadata is not readable".to_owned(),
             },
-            Err(error @ Error::Corrupt { .. }) => chain(&error).to_string(),
+            Err(error) if error.is_corruption() => chain(&error).to_string(),
             Err(error) => return Err(error),
         };
         warnings.push(format!(

@@ -1,12 +1,15 @@
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::Kind;
 use kubemq_proto::kubemq::QueueMessage;
-use kubemq_storage::fs::{Disk as _, MemoryDisk};
+use kubemq_runtime::Clock;
+use kubemq_storage::fs::faulty::{Call, Fault, Operation};
+use kubemq_storage::fs::{Disk as _, FaultyDisk, MemoryDisk};
 
 use super::*;
-use crate::node::tests::{options, start_with};
+use crate::node::tests::{options, start_on, start_with};
 use crate::node::{Node, Options};
 use crate::session::{Held, Peeked, Take};
 
@@ -104,6 +107,46 @@ fn each_message_is_counted_once() {
     let out_of_files = std::io::Error::from_raw_os_error(24);
     let cause = Unreadable::from(StorageError::disk("open", Path::new("1.seg"), out_of_files));
     assert!(!cause.is_permanent(), "a later read may succeed");
+}
+
+#[test]
+fn a_disk_error_must_last_before_a_message_is_skipped() {
+    let tracker = CorruptionTracker::default();
+    let start = Instant::from_nanos(0);
+    let later = start + DISK_ERROR_GRACE_PERIOD;
+    let failed_read = |offset| {
+        let source = Arc::new(std::io::Error::from_raw_os_error(5));
+        Unreadable::from(StorageError::Unreadable { path: "1.seg".into(), offset, source })
+    };
+    assert!(!tracker.may_skip(&failed_read(100), start));
+    assert!(!tracker.may_skip(&failed_read(100), start));
+    assert!(tracker.may_skip(&failed_read(100), later));
+    assert!(!tracker.may_skip(&failed_read(200), later), "this read has not failed before");
+    let failed_open =
+        |kind: std::io::ErrorKind| Unreadable::from(StorageError::disk("open", Path::new("2.seg"), kind.into()));
+    assert!(!tracker.may_skip(&failed_open(std::io::ErrorKind::TimedOut), start));
+    assert!(tracker.may_skip(&failed_open(std::io::ErrorKind::NotFound), start));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_fails_reads_briefly_costs_no_message() {
+    let fault = Arc::new(Mutex::new(Fault::None));
+    let of_reads = Arc::clone(&fault);
+    let decide = move |call: &Call<'_>| {
+        let is_log_read = call.operation == Operation::Read && call.path.starts_with("/data/log");
+        if is_log_read { *of_reads.lock() } else { Fault::None }
+    };
+    let disk = FaultyDisk::new(Arc::new(MemoryDisk::default()), Clock::real(), decide);
+    let log = kubemq_storage::log::Options { tail_cache_bytes: 0, ..Default::default() };
+    let node = start_on(Options { log, ..options() }, Arc::new(disk)).await;
+    send(&node, 1).await;
+    until(&node, || node.log().stats().tail_bytes == 0).await;
+    *fault.lock() = Fault::BadSector;
+    assert!(node.session().take(wanted(&node, 1, TIMEOUT)).await.is_err());
+    *fault.lock() = Fault::None;
+    assert_eq!(take(&node, 1, TIMEOUT).await.unsettled().collect::<Vec<_>>(), [1]);
+    assert_eq!(node.replica().corruption().skipped(), 0);
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
