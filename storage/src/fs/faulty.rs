@@ -70,6 +70,8 @@ pub enum Fault {
     Fail(io::ErrorKind),
     /// The call fails like a read of a bad sector.
     BadSector,
+    /// A read that includes the byte at this offset fails like a read of a bad sector. Other calls are unaffected.
+    BadByte(u64),
     /// A write writes its first half and fails; a read returns half of the bytes. Other calls are unaffected.
     Short,
     /// The call succeeds after a delay.
@@ -101,6 +103,7 @@ enum Effect {
     Normal,
     Half,
     Flip(u64),
+    BadByte(u64),
     SkipSync,
 }
 
@@ -111,6 +114,7 @@ impl Faults {
             Fault::None => Ok(Effect::Normal),
             Fault::Fail(kind) => Err(Error::disk("reach", path, io::Error::new(kind, "an injected fault"))),
             Fault::BadSector => Err(Error::read(path, 0, Errno::IO.into())),
+            Fault::BadByte(offset) => Ok(Effect::BadByte(offset)),
             Fault::Short => Ok(Effect::Half),
             Fault::FlipBit(bit) => Ok(Effect::Flip(bit)),
             Fault::SkipSync => Ok(Effect::SkipSync),
@@ -222,13 +226,16 @@ impl File for FaultyFile {
         Ok(match effect {
             Effect::Half => bytes.slice(..bytes.len() / 2),
             Effect::Flip(bit) => flip(&bytes, bit),
-            Effect::Normal | Effect::SkipSync => bytes,
+            Effect::BadByte(bad) if (offset..offset + bytes.len() as u64).contains(&bad) => {
+                return Err(Error::read(&self.path, offset, Errno::IO.into()));
+            }
+            Effect::Normal | Effect::SkipSync | Effect::BadByte(_) => bytes,
         })
     }
 
     async fn write_at(&self, offset: u64, buffers: &[Bytes]) -> Result<(), Error> {
         match self.faults.inject(Operation::Write, &self.path).await? {
-            Effect::Normal | Effect::SkipSync => self.inner.write_at(offset, buffers).await,
+            Effect::Normal | Effect::SkipSync | Effect::BadByte(_) => self.inner.write_at(offset, buffers).await,
             Effect::Flip(bit) => self.inner.write_at(offset, &[flip(&buffers.concat().into(), bit)]).await,
             Effect::Half => {
                 let all = Bytes::from(buffers.concat());

@@ -290,7 +290,11 @@ impl<'a> FrameCursor<'a> {
         let buffer_end = self.base + self.bytes.len() as u64;
         if offset < self.base || offset + length as u64 > buffer_end {
             let read_size = usize::try_from(read_size).unwrap_or(usize::MAX).min(self.remaining(offset)).max(length);
-            self.bytes = self.file.read_at(offset, read_size).await?;
+            self.bytes = match self.file.read_at(offset, read_size).await {
+                // The bad sector may be in the part that is only read ahead.
+                Err(Error::Unreadable { .. }) if read_size > length => self.file.read_at(offset, length).await?,
+                read => read?,
+            };
             self.base = offset;
             LogCounters::add(&self.shared.counters.file_reads, 1);
             self.shared.record_read(self.number, offset..offset + self.bytes.len() as u64);

@@ -289,6 +289,33 @@ fn a_bad_sector_is_reported_as_corruption_by_reads_and_by_scrubbing() {
     assert!(scrubbed.next.is_none());
 }
 
+/// Writes several segments, and returns a disk on which one byte near the end of the first one is unreadable.
+fn with_a_bad_sector(executor: &TestExecutor) -> (Log, Arc<dyn Disk>) {
+    let runtime = executor.runtime();
+    let decide = |call: &Call<'_>| {
+        let is_first = call.path == crate::log::segment::path(&dir(), 1);
+        if is_first { Fault::BadByte(50_000) } else { Fault::None }
+    };
+    let disk: Arc<dyn Disk> = Arc::new(FaultyDisk::new(Arc::new(MemoryDisk::new()), runtime.clock.clone(), decide));
+    let options = Options { segment_bytes: 64 << 10, ..small() };
+    let log = executor.run(Log::open(Arc::clone(&disk), dir(), options, &runtime)).unwrap();
+    for index in 1..=100 {
+        executor.run(log.append_synced(entries(1, index..index + 1, 1000))).unwrap();
+    }
+    log.applied(100);
+    (log, disk)
+}
+
+#[test]
+fn a_bad_sector_does_not_hide_the_entries_before_it() {
+    let executor = TestExecutor::default();
+    let (log, _) = with_a_bad_sector(&executor);
+    for index in 1..=30 {
+        assert_eq!(executor.run(log.read_part(index, 1)).unwrap().bytes.len(), 1000);
+    }
+    assert!((31..=60).any(|index| executor.run(log.read_part(index, 1)).is_err_and(|error| error.is_corruption())));
+}
+
 #[test]
 fn any_bit_flip_is_detected_or_harmless() {
     flip_every_bit(&Fixture::new(small()), 1);
