@@ -17,6 +17,7 @@ pub mod memory;
 mod pages;
 pub mod real;
 pub mod small;
+pub(crate) mod tolerant;
 
 pub use faulty::FaultyDisk;
 pub use memory::MemoryDisk;

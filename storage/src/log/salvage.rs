@@ -16,6 +16,7 @@ use super::scan::{BufferedFile, scan_trailing_data};
 use super::segment::{self, Header, HeaderStatus, SEGMENT_HEADER_BYTES, SegmentKind};
 use super::tolerant_scan::{GroupBoundary, ScanEvent, ScanProgress, frames_between, scan_tolerantly};
 use crate::Error;
+use crate::fs::tolerant::TolerantFile;
 use crate::fs::{Disk, File};
 
 /// A problem found in a file.
@@ -198,9 +199,9 @@ impl Salvage {
 
     async fn frame(&mut self, position: FramePosition) -> Result<Frame, Error> {
         let path = segment::path(&self.dir, position.segment);
-        let file = match self.file.take() {
+        let file: Arc<dyn File> = match self.file.take() {
             Some((segment, file)) if segment == position.segment => file,
-            _ => self.disk.open(&path).await?,
+            _ => Arc::new(TolerantFile::new(self.disk.open(&path).await?)),
         };
         self.file = Some((position.segment, Arc::clone(&file)));
         let corrupt =
@@ -213,7 +214,17 @@ impl Salvage {
 
     async fn read_segment(&mut self, number: u64) -> Result<Option<ScannedSegment>, Error> {
         let path = segment::path(&self.dir, number);
-        let file = self.disk.open(&path).await?;
+        let file = Arc::new(TolerantFile::new(self.disk.open(&path).await?));
+        let scanned = self.scan_segment(number, Arc::clone(&file) as _).await?;
+        if let Some(offset) = file.first_unreadable() {
+            let reason = "the disk cannot read this part of the file".to_owned();
+            self.report.findings.push(Finding { path, offset, reason, torn: false, harmless: false });
+        }
+        Ok(scanned)
+    }
+
+    async fn scan_segment(&mut self, number: u64, file: Arc<dyn File>) -> Result<Option<ScannedSegment>, Error> {
+        let path = segment::path(&self.dir, number);
         let mut window = BufferedFile::open(&file, &path).await?;
         let bytes = window.get(0, SEGMENT_HEADER_BYTES).await?;
         let header = match Header::decode(&bytes, number, &path)? {

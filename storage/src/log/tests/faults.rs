@@ -317,6 +317,16 @@ fn a_bad_sector_does_not_hide_the_entries_before_it() {
 }
 
 #[test]
+fn the_entries_around_a_bad_sector_are_salvaged() {
+    let executor = TestExecutor::default();
+    let (_log, disk) = with_a_bad_sector(&executor);
+    let mut salvage = executor.run(Salvage::open(disk, &dir())).unwrap();
+    assert!(salvage.report().findings.iter().any(|finding| finding.reason.contains("the disk cannot read")));
+    let salvaged = (1..=100).filter(|index| executor.run(salvage.part(*index, 1)).is_ok()).count();
+    assert!((94..100).contains(&salvaged), "{salvaged}");
+}
+
+#[test]
 fn any_bit_flip_is_detected_or_harmless() {
     flip_every_bit(&Fixture::new(small()), 1);
 }
