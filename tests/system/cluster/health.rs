@@ -220,6 +220,20 @@ async fn a_removal_that_needs_a_lagging_follower_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_removal_is_rejected_before_the_lag_of_a_follower_is_reported() {
+    let disk = hung_disk();
+    let cluster = Cluster::start_each(|node| options((node == 2).then_some(&disk), NEVER)).await;
+    make_leader(&cluster, 0).await;
+    cluster.nodes[2].fill("work", &["on c"]).await;
+    disk.set(1);
+    cluster.nodes[0].fill("work", &["not on c"]).await;
+    let removal = kubemq(&["cluster", "remove", "b", "--management", &cluster.nodes[0].http()]).await;
+    assert!(printed(&removal, 1).contains("would lose its quorum"), "{removal:?}");
+    disk.set(0);
+    wait_until_recovered(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_the_others_cannot_dial_hands_over() {
     let (cluster, proxies) = Cluster::start_behind_proxies(|_| options(None, SHORT)).await;
     make_leader(&cluster, 0).await;

@@ -11,6 +11,9 @@ use crate::types::collect::CollectTree as _;
 
 /// How long an operator's change waits for the previous one to finish.
 const CHANGE_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a removal waits for a remaining voter to reach the end of the log, and how often it checks meanwhile.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(8);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Why a membership change was not made, or not completed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -143,10 +146,25 @@ impl Membership {
             let has_log = status.matched.get(&id).is_some_and(Option::is_some);
             // Only the leader sees that a node lags. Writes would wait until it has caught up.
             let keeps_up = health.problem_of(id).is_none();
-            id == status.node || (has_log && keeps_up && self.probe(id).await.is_ok_and(is_healthy))
+            let may_be_up = has_log && keeps_up;
+            id == status.node
+                || (may_be_up && self.probe(id).await.is_ok_and(is_healthy) && self.reaches(id, status.last).await)
         };
         let up = join_all(voters.iter().map(|id| is_up(*id))).await.into_iter().filter(|is_up| *is_up).count();
         if up <= voters.len() / 2 { Err(ChangeError::NoQuorumLeft) } else { Ok(voters) }
+    }
+
+    /// Returns whether a member stores the log up to `end` soon. Its health shows a lag only once that has lasted.
+    async fn reaches(&self, member: u64, end: Option<u64>) -> bool {
+        let clock = &self.0.replica.runtime().clock;
+        let deadline = clock.now() + CATCH_UP_TIMEOUT;
+        while self.status().matched.get(&member).copied().flatten() < end {
+            if clock.now() >= deadline {
+                return false;
+            }
+            clock.sleep(CATCH_UP_POLL_INTERVAL).await;
+        }
+        true
     }
 
     /// Waits until no other membership change is in progress.
