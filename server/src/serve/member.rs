@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kubemq_management::Management;
 use kubemq_node::membership::{
@@ -19,6 +20,10 @@ use crate::peers::members::Members;
 use crate::peers::{Cluster, PeerAuth, secret};
 use crate::power::RunningMarker;
 use crate::quarantine::{self, Keep};
+
+/// How often a node that waits for a leader tries its corrupt files again. Its disk may have failed only briefly, and
+/// the other nodes may need it for a majority.
+const REOPEN_INTERVAL: Duration = Duration::from_secs(20);
 
 /// What a cluster node has in addition to a standalone one.
 #[derive(Clone)]
@@ -116,26 +121,31 @@ async fn start_node(
 ) -> Result<(Node, Management), ServerError> {
     let start =
         async |options, resources| Management::start(Node::open(options, resources).await?, management.clone()).await;
-    let resources = environment.resources(Arc::clone(sockets) as _, options.raft.may_lack_entries);
-    let index = resources.index.clone();
-    let cause = match start(options.clone(), resources).await {
-        Err(cause) if cause.is_corruption() || cause.is_left_behind() => cause,
-        started => return Ok(started?),
-    };
-    index.close().await;
-    let error = chain(&cause).to_string();
-    let health_problem = if cause.is_corruption() {
-        tracing::error!(
-            error,
-            "data directory is corrupt; once the other nodes have a leader, this node quarantines its files and \
-             resyncs"
-        );
-        HEALTH_CORRUPT
-    } else {
-        tracing::warn!("this node rejoins as a new member and resyncs from the other nodes: {error}");
-        HEALTH_MAY_HAVE_LOST_WRITES
-    };
-    sockets.wait_for_other_leader(health_problem).await;
+    loop {
+        let resources = environment.resources(Arc::clone(sockets) as _, options.raft.may_lack_entries);
+        let index = resources.index.clone();
+        let cause = match start(options.clone(), resources).await {
+            Err(cause) if cause.is_corruption() || cause.is_left_behind() => cause,
+            started => return Ok(started?),
+        };
+        index.close().await;
+        let error = chain(&cause).to_string();
+        let health_problem = if cause.is_corruption() {
+            tracing::error!(
+                error,
+                "data directory is corrupt; once the other nodes have a leader, this node quarantines its files and \
+                 resyncs"
+            );
+            HEALTH_CORRUPT
+        } else {
+            tracing::warn!("this node rejoins as a new member and resyncs from the other nodes: {error}");
+            HEALTH_MAY_HAVE_LOST_WRITES
+        };
+        let waiting = sockets.wait_for_other_leader(health_problem);
+        if environment.runtime.clock.timeout(sockets.scale(REOPEN_INTERVAL), waiting).await.is_ok() {
+            break;
+        }
+    }
     quarantine_files(environment, Keep::UntilResynced).await?;
     options.raft.may_lack_entries = false;
     Ok(start(options, environment.resources(Arc::clone(sockets) as _, true)).await?)

@@ -74,8 +74,9 @@ async fn corruption_on_each_node_in_turn_is_repaired_from_peers() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn node_with_corrupt_files_waits_for_a_quorum_and_resyncs() {
+/// Returns a cluster whose second node is down and whose third node has started on corrupt files, a client of the first
+/// node, and the third node's id.
+async fn cluster_with_a_corrupt_node() -> (Cluster, Client, String) {
     let mut cluster = Cluster::start_with(&options()).await;
     let client = Client::connect(&cluster.nodes[0].grpc()).await;
     client.fill("q", all_bodies()).await;
@@ -99,7 +100,21 @@ async fn node_with_corrupt_files_waits_for_a_quorum_and_resyncs() {
     wait_until("the peers to learn of the corruption", WAIT_TIMEOUT, reports_corruption).await;
     assert_eq!(http_get(&cluster.nodes[2].http(), "/ready").unwrap().0, 500);
     assert!(corrupt_file.exists());
+    (cluster, client, before)
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn node_whose_files_are_readable_again_starts_on_them() {
+    let (mut cluster, _client, before) = cluster_with_a_corrupt_node().await;
+    flip(&cluster.nodes[2], &text(1000));
+    cluster.nodes[2].wait_ready().await;
+    assert_eq!(wait_for_healthy(&cluster, 0, 2).await, before);
+    assert_all_intact(&cluster, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_with_corrupt_files_waits_for_a_quorum_and_resyncs() {
+    let (mut cluster, client, before) = cluster_with_a_corrupt_node().await;
     cluster.nodes[1].restart().await;
     cluster.nodes[2].wait_ready().await;
     assert_ne!(wait_for_healthy(&cluster, 0, 2).await, before, "the node rejoins with a new id");
