@@ -36,7 +36,11 @@ impl<'a> BufferedFile<'a> {
         let buffer_end = self.base + self.bytes.len() as u64;
         if offset < self.base || offset + length as u64 > buffer_end {
             let min_read = usize::try_from(READ_BUFFER_BYTES.min(self.len.saturating_sub(offset))).unwrap_or(0);
-            self.bytes = self.file.read_at(offset, length.max(min_read)).await?;
+            self.bytes = match self.file.read_at(offset, length.max(min_read)).await {
+                // The bad sector may be in the part that is only read ahead.
+                Err(Error::Unreadable { .. }) if min_read > length => self.file.read_at(offset, length).await?,
+                read => read?,
+            };
             self.base = offset;
             if self.bytes.len() < length {
                 // If this were treated as the end of the log, a faulty read would lose acknowledged entries.

@@ -317,6 +317,20 @@ fn a_bad_sector_does_not_hide_the_entries_before_it() {
 }
 
 #[test]
+fn a_bad_sector_in_a_sealed_segment_does_not_prevent_a_start() {
+    let fixture = Fixture::new(small());
+    for index in 1..40 {
+        fixture.run(fixture.log.append_synced(entries(1, index..index + 1, 100))).unwrap();
+    }
+    fixture.disk.fence();
+    fixture.executor.crash();
+    let first = crate::log::segment::path(&dir(), 1);
+    let decide = move |call: &Call<'_>| if call.path == first { Fault::BadByte(700) } else { Fault::None };
+    let (_executor, log) = faulty(&fixture.disk.process_crash(), decide);
+    assert_eq!(log.unwrap().state().last, Some(id(1, 39)));
+}
+
+#[test]
 fn the_entries_around_a_bad_sector_are_salvaged() {
     let executor = TestExecutor::default();
     let (_log, disk) = with_a_bad_sector(&executor);
