@@ -369,19 +369,26 @@ impl Log {
     ///
     /// Returns [`Error::NotFound`] if the part is not on this node, and [`Error::Corrupt`] if it is corrupt.
     pub async fn read_part(&self, entry: u64, part: u16) -> Result<PartRead, Error> {
+        self.track_corruption(self.read_part_untracked(entry, part).await)
+    }
+
+    /// Like [`Log::read_part`], but does not add to [`Log::corrupt_segments`].
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Log::read_part`].
+    pub async fn read_part_untracked(&self, entry: u64, part: u16) -> Result<PartRead, Error> {
         if let Some(read) = self.cached_part(entry, part) {
             return Ok(read);
         }
         if self.0.shared.index.lock().find_body(entry, part).is_some() {
-            return self.track_corruption(self.read(|reply| ReadJob::Body { entry, part, reply }).await);
+            return self.read(|reply| ReadJob::Body { entry, part, reply }).await;
         }
         let chunk = self.read(|reply| ReadJob::Entries { from: entry, reply }).await.map_err(|error| match error {
             Error::NotFound { entry, .. } => Error::NotFound { entry, part },
             error => error,
         });
-        self.track_corruption(chunk)?
-            .part(entry, part)
-            .map_or(Err(Error::NotFound { entry, part }), |read| self.track_corruption(read))
+        chunk?.part(entry, part).unwrap_or(Err(Error::NotFound { entry, part }))
     }
 
     /// Returns whether the part is stored on this node, as far as that is known without reading. An entry whose frame

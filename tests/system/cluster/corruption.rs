@@ -74,6 +74,28 @@ async fn corruption_on_each_node_in_turn_is_repaired_from_peers() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repair_that_finds_no_copy_starts_none_on_the_other_nodes() {
+    let set = ["store.segmentSize=1MiB", "limits.tailCache=1MiB", "limits.scrub=0"];
+    let arguments = set.into_iter().flat_map(|set| ["--set".to_owned(), set.to_owned()]).collect();
+    let cluster = Cluster::start_with(&Options { arguments, ..options() }).await;
+    let client = Client::connect(&cluster.nodes[0].grpc()).await;
+    client.fill("q", [text(1) + &"x".repeat(200), text(2)]).await;
+    // Push the messages out of every cache. The nodes take turns, so that none lags and is sent the log from disk.
+    let padding = "p".repeat(100_000);
+    for node in cluster.nodes.iter().cycle().take(24) {
+        node.fill("other", &[padding.as_str()]).await;
+    }
+    for node in &cluster.nodes {
+        flip(node, &text(1));
+    }
+    assert_eq!(bodies(&client.receive("q", 1, 30).await.messages), [text(2)]);
+    cluster.nodes[0].wait_for_log("no other node has a copy").await;
+    for node in &cluster.nodes[1..] {
+        assert!(!node.log().contains("log segments are corrupt"), "{}", node.log());
+    }
+}
+
 /// Returns a cluster whose second node is down and whose third node has started on corrupt files, a client of the first
 /// node, and the third node's id.
 async fn cluster_with_a_corrupt_node() -> (Cluster, Client, String) {

@@ -46,7 +46,8 @@ impl ServedLink {
             }
             Incoming::ReadPart(read, responder) => {
                 let log = replica.log().clone();
-                self.respond(responder, async move { log.read_part(read.entry, read.part).await.ok() });
+                // If a peer's repair started one here, a message that is corrupt on both would keep both repairing.
+                self.respond(responder, async move { log.read_part_untracked(read.entry, read.part).await.ok() });
             }
             Incoming::AwaitEntry(request, responder) => {
                 let dispatcher = replica.dispatcher().clone();
