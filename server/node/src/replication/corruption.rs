@@ -17,6 +17,8 @@ pub const MAX_REPORTED: usize = 64 * 1024;
 /// How long a disk must have failed a read before the message is skipped. A volume that is briefly unavailable returns
 /// the same error as a bad sector.
 const DISK_ERROR_GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// A failure this long after the first one belongs to another outage, which gets its own grace period.
+const DISK_ERROR_MEMORY: Duration = Duration::from_secs(600);
 
 /// Why this node cannot deliver a stored message.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -79,7 +81,7 @@ impl CorruptionTracker {
             _ => return true,
         };
         let mut failing_since = self.failing_since.lock();
-        if let Some(since) = failing_since.get(&location) {
+        if let Some(since) = failing_since.get(&location).filter(|since| now.since(**since) < DISK_ERROR_MEMORY) {
             return now.since(*since) >= DISK_ERROR_GRACE_PERIOD;
         }
         if failing_since.len() >= MAX_REPORTED {

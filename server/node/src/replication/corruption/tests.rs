@@ -122,6 +122,7 @@ fn a_disk_error_must_last_before_a_message_is_skipped() {
     assert!(!tracker.may_skip(&failed_read(100), start));
     assert!(tracker.may_skip(&failed_read(100), later));
     assert!(!tracker.may_skip(&failed_read(200), later), "this read has not failed before");
+    assert!(!tracker.may_skip(&failed_read(100), start + DISK_ERROR_MEMORY), "this is another outage");
     let failed_open =
         |kind: std::io::ErrorKind| Unreadable::from(StorageError::disk("open", Path::new("2.seg"), kind.into()));
     assert!(!tracker.may_skip(&failed_open(std::io::ErrorKind::TimedOut), start));
