@@ -159,10 +159,19 @@ impl Salvage {
     ///
     /// Fails on an I/O error.
     pub async fn next_entry(&mut self, from: u64) -> Result<Option<Entry>, Error> {
-        let Some((index, position)) = self.entries.range(from..).next().map(|(index, position)| (*index, *position))
-        else {
-            return Ok(None);
-        };
+        while let Some((index, position)) =
+            self.entries.range(from..).next().map(|(index, position)| (*index, *position))
+        {
+            match self.entry(index, position).await {
+                // A failing disk may return other data than it did for the scan.
+                Err(Error::Corrupt { .. } | Error::Malformed { .. }) => self.entries.remove(&index),
+                read => return read,
+            };
+        }
+        Ok(None)
+    }
+
+    async fn entry(&mut self, index: u64, position: FramePosition) -> Result<Option<Entry>, Error> {
         if self.last.as_ref().is_none_or(|last| last.id.index != index) {
             let frame = self.frame(position).await?;
             self.last = frame.to_entry()?;
@@ -182,7 +191,7 @@ impl Salvage {
         }
         let missing = Error::NotFound { entry, part };
         let Some(position) = self.entries.get(&entry).copied() else { return Err(missing) };
-        let Some(read) = self.next_entry(entry).await? else { return Err(missing) };
+        let Some(read) = self.entry(entry, position).await? else { return Err(missing) };
         match read.parts.get_checked(part) {
             Some(bytes) => Ok(PartRead { time: read.time, bytes }),
             None if part < read.parts.count() => {

@@ -341,6 +341,28 @@ fn the_entries_around_a_bad_sector_are_salvaged() {
 }
 
 #[test]
+fn a_sector_that_fails_after_the_scan_costs_only_its_entries() {
+    let fault = Arc::new(parking_lot::Mutex::new(Fault::None));
+    let current = Arc::clone(&fault);
+    let executor = TestExecutor::default();
+    let runtime = executor.runtime();
+    let decide = move |_: &Call<'_>| *current.lock();
+    let disk: Arc<dyn Disk> = Arc::new(FaultyDisk::new(Arc::new(MemoryDisk::new()), runtime.clock.clone(), decide));
+    let options = Options { segment_bytes: 1 << 20, ..small() };
+    let log = executor.run(Log::open(Arc::clone(&disk), dir(), options, &runtime)).unwrap();
+    for index in 1..=100 {
+        executor.run(log.append_synced(entries(1, index..index + 1, 1000))).unwrap();
+    }
+    let mut salvage = executor.run(Salvage::open(disk, &dir())).unwrap();
+    *fault.lock() = Fault::BadByte(50_000);
+    let mut found = Vec::new();
+    while let Some(entry) = executor.run(salvage.next_entry(found.last().map_or(1, |last| last + 1))).unwrap() {
+        found.push(entry.id.index);
+    }
+    assert!((94..100).contains(&found.len()) && found.ends_with(&[100]), "{found:?}");
+}
+
+#[test]
 fn any_bit_flip_is_detected_or_harmless() {
     flip_every_bit(&Fixture::new(small()), 1);
 }
