@@ -175,8 +175,9 @@ async fn passes_the_compliance_suite() {
     let properties =
         |port| mapped(account(port), "upload", &json!({"service_url": "orders", "file_name": "{body.id}"}));
     let read = async |id: &str| {
-        let get =
-            request(&[("method", "get"), ("service_url", "orders"), ("file_name", &escape_path_segment(id))], b"");
+        let escape = |name: String, reserved: char| name.replace(reserved, &format!("%{:02X}", u32::from(reserved)));
+        let name = "\":|<>*?".chars().fold(escape_path_segment(id), escape);
+        let get = request(&[("method", "get"), ("service_url", "orders"), ("file_name", &name)], b"");
         binding::text_of(&target.execute(get).await.ok()?.data?)
     };
     binding::all(&Store { kind: &KIND, server: port, properties, rejected: None }, read, None).await;
