@@ -291,7 +291,12 @@ impl Window {
 
     /// Returns the lowest sequence that must not be committed yet.
     pub(super) fn lowest(&self) -> Option<u64> {
-        self.spans.iter().filter(|span| span.committed < span.end).map(|span| span.committed).min()
+        self.uncommitted().map(|(first, _)| first).min()
+    }
+
+    /// Returns the events that hold back the offset, and that are released if the member is lost.
+    pub(super) fn uncommitted(&self) -> impl Iterator<Item = Span> {
+        self.spans.iter().filter(|span| span.committed < span.end).map(|span| (span.committed, span.end))
     }
 
     /// Commits the events that had arrived by the previous check, because a client that crashes may not have processed

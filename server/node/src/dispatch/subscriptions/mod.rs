@@ -422,6 +422,10 @@ impl Core {
         active.waiting.retain(|(id, _)| *id != member.id);
         let position = active.position.as_mut()?;
         let (events, bytes) = member.window.lock().end(member.arrivals.delivered(), leave, position);
+        // After an outage, another member may have been assigned the same events.
+        for other in active.members.values() {
+            other.window.lock().uncommitted().for_each(|span| position.released.remove(span));
+        }
         active.wake(usize::MAX);
         active.left.notify_waiters();
         let mut instances: Vec<&mut ActiveSubscription> =

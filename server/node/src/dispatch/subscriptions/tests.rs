@@ -96,6 +96,23 @@ fn consumed_events_are_committed_at_the_second_check() {
 }
 
 #[test]
+fn a_lost_member_does_not_release_the_events_that_another_member_has() {
+    let mut fixture = SubscriptionFixture::new(true);
+    fixture.store(9);
+    let first = fixture.join();
+    assert_eq!(fixture.assign(&first, 100), 10);
+    // This member took some of them under the previous leader, and was out of reach since.
+    let late = fixture.join();
+    fixture.core.dispatch.subscriptions.record_received_before(&fixture.key, &late, &[(1, 6)]);
+    fixture.core.remove_member(&fixture.key, &late, Leave::Lost);
+    assert_eq!(fixture.assign(&first, 100), 0);
+
+    let next = fixture.join();
+    fixture.core.remove_member(&fixture.key, &first, Leave::Lost);
+    assert_eq!(fixture.assign(&next, 100), 10, "nothing is lost");
+}
+
+#[test]
 fn only_a_clean_leave_commits_the_latest_events() {
     for (leave, expected) in [(Leave::Clean, 4), (Leave::Lost, 0)] {
         let mut fixture = SubscriptionFixture::new(false);
