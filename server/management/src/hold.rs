@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use kubemq_broker::{Name, OperationError, Step};
 use kubemq_node::catalog::{Catalog, CatalogError, HOLD};
 use kubemq_node::session::{Caller, Gateway, Session};
 
@@ -49,6 +50,12 @@ pub async fn end(session: &Session) -> Result<bool, CatalogError> {
         tracing::info!("the hold has ended: bindings, schedules, jobs, retention and expiry are active");
     }
     Ok(has_ended)
+}
+
+/// Returns the guard that fails on hold. A hold may start between the planning of a chain and its commit.
+pub(crate) fn guard() -> Result<Step, OperationError> {
+    let name = Name::new(HOLD).map_err(|_| OperationError::Name)?;
+    Ok(Step::Revision { name, revision: 0 })
 }
 
 /// Returns whether that was a change.

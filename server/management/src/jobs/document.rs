@@ -14,6 +14,7 @@ use kubemq_node::types::filter::Filter;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ManagementError;
+use crate::hold;
 use crate::scan::{Selector, TextScope};
 
 /// How many ended jobs are kept.
@@ -159,10 +160,11 @@ impl Job {
         documents.get(&format!("{CANCELED}{}", self.id)).is_some()
     }
 
-    /// Returns the guards that hold if the job still has this revision and is not canceled.
+    /// Returns the guards that hold if the job still has this revision, and is neither canceled nor on hold.
     pub(super) fn guards(&self, revision: u64) -> Result<Vec<Step>, OperationError> {
         let unchanged = Step::Revision { name: name(RUNNING, self.queue)?, revision };
-        Ok(vec![unchanged, Step::Revision { name: name(CANCELED, &self.id)?, revision: 0 }])
+        let not_canceled = Step::Revision { name: name(CANCELED, &self.id)?, revision: 0 };
+        Ok(vec![unchanged, not_canceled, hold::guard()?])
     }
 
     /// Returns the step that replaces this revision of a running job, where 0 starts the job.

@@ -19,8 +19,8 @@ use super::plan::{Planner, Verdict};
 pub(super) const MAX_STEP_MESSAGES: usize = 1000;
 /// A step ends after it has read this many bytes.
 pub(super) const MAX_STEP_BYTES: u64 = 16 << 20;
-/// The max number of target queues of one step. Each needs a guard and a move, and four other steps are fixed.
-const MAX_TARGETS: usize = (MAX_CHAIN_STEPS - 4) / 2;
+/// The max number of target queues of one step. Each needs a guard and a move, and five other steps are fixed.
+const MAX_TARGETS: usize = (MAX_CHAIN_STEPS - 5) / 2;
 /// A job with a rate spreads each second's messages over this many steps.
 const STEPS_PER_SECOND: u32 = 10;
 

@@ -111,6 +111,21 @@ async fn a_job_waits_until_its_target_can_be_created() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_step_that_misses_the_start_of_a_hold_has_no_effect() {
+    let (node, _) = start_node(&MemoryDisk::default()).await;
+    let session = node.session();
+    fill(&session, [message("q", &[])]).await;
+    Catalog::new(node.replica()).put(HOLD, None, Some(&true)).await.unwrap();
+    start(&session, spec(JobAction::Delete, "q", None)).await.unwrap();
+    let (job, revision) = document::running(&applied_documents(session.gateway())).next().unwrap();
+    let planner = Planner::new(session.gateway(), &session.caller.access, &job).unwrap();
+    let stepped = step::run(session.gateway(), &job, revision, planner, false).await;
+    assert!(matches!(stepped, step::Stepped::Retry));
+    assert_eq!(waiting(&session, "q"), 1);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn jobs_are_bounded_and_wait_while_the_cluster_is_on_hold() {
     let (node, _) = start_node(&MemoryDisk::default()).await;
     let session = node.session();

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::sent::SentTicks;
 use super::{SCHEDULES, Schedule};
+use crate::hold;
 
 /// The prefix of the definitions that were made through the API.
 pub(super) const DEFINITIONS: &str = "schedules/";
@@ -86,13 +87,15 @@ pub(super) fn is_paused(documents: &Documents, schedule: &Schedule) -> bool {
     schedule.spec().paused || SCHEDULES.is_paused(documents, schedule.name())
 }
 
-/// Returns the chain that runs `steps` only if all of a schedule's documents are still as in `documents`.
+/// Returns the chain that runs `steps` only if all of a schedule's documents are still as in `documents`, and the
+/// cluster is not on hold.
 pub(super) fn guarded(documents: &Documents, name: &str, steps: Vec<Step>) -> Result<Operation, OperationError> {
     let guards = [DEFINITIONS, PAUSES, PROGRESS].into_iter().map(|prefix| {
         let name = Name::new(&format!("{prefix}{name}")).map_err(|_| OperationError::Name)?;
         Ok(Step::Revision { revision: documents.revision(name.as_str()), name })
     });
-    Ok(Operation::Chain { steps: guards.chain(steps.into_iter().map(Ok)).collect::<Result<_, OperationError>>()? })
+    let steps = guards.chain([hold::guard()]).chain(steps.into_iter().map(Ok));
+    Ok(Operation::Chain { steps: steps.collect::<Result<_, OperationError>>()? })
 }
 
 #[cfg(test)]
