@@ -12,6 +12,8 @@ import (
 	. "runner/settings"
 )
 
+const partitions = 3
+
 type run struct {
 	version sarama.KafkaVersion
 	topic   string
@@ -35,6 +37,25 @@ func (r run) config() *sarama.Config {
 	return config
 }
 
+// waitForLeaders returns once every partition is served. Apache Kafka announces a new topic's leaders before that, and
+// Sarama's idempotent producer can lose track of its sequences when it retries.
+func (r run) waitForLeaders() {
+	client := Must(sarama.NewClient(Brokers, r.config()))
+	deadline := time.Now().Add(time.Minute)
+	for partition := int32(0); partition < partitions; {
+		_, err := client.GetOffset(r.topic, partition, sarama.OffsetNewest)
+		switch {
+		case err == nil:
+			partition++
+		case time.Now().After(deadline):
+			log.Panic(err)
+		default:
+			time.Sleep(50 * time.Millisecond)
+		}
+	}
+	Check(client.Close())
+}
+
 func (r run) produce(codec sarama.CompressionCodec, values []string) []string {
 	config := r.config()
 	config.Producer.Compression = codec
@@ -44,7 +65,11 @@ func (r run) produce(codec sarama.CompressionCodec, values []string) []string {
 		text := sarama.StringEncoder(value)
 		messages = append(messages, &sarama.ProducerMessage{Topic: r.topic, Key: text, Value: text})
 	}
-	Check(producer.SendMessages(messages))
+	err := producer.SendMessages(messages)
+	if failed, ok := err.(sarama.ProducerErrors); ok {
+		log.Println("the first error:", failed[0])
+	}
+	Check(err)
 	Check(producer.Close())
 	return values
 }
@@ -92,7 +117,8 @@ func main() {
 		log.Println("configured for Kafka", version)
 		r := run{version, Topic + "-" + name}
 		admin := Must(sarama.NewClusterAdmin(Brokers, r.config()))
-		Check(admin.CreateTopic(r.topic, &sarama.TopicDetail{NumPartitions: 3, ReplicationFactor: 1}, false))
+		Check(admin.CreateTopic(r.topic, &sarama.TopicDetail{NumPartitions: partitions, ReplicationFactor: 1}, false))
+		r.waitForLeaders()
 		var sent []string
 		for codec := sarama.CompressionNone; codec <= sarama.CompressionZSTD; codec++ {
 			sent = append(sent, r.produce(codec, Values(codec, 100))...)
