@@ -16,7 +16,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 const USAGE: &str = "usage:
   kubemq-sim run --seed N [--seconds 60] [--scene SCENE] [--plant BUG] [--trace FILE]
-  kubemq-sim fixed [--count N] [--seconds 30] [--scene SCENE] [--jobs CORES] [--failures 1]
+  kubemq-sim fixed [--seconds 30] [--scene SCENE] [--jobs CORES] [--failures 1]
   kubemq-sim sweep [--minutes 3] [--from N] [--count N] [--seconds 30] [--scene SCENE] [--jobs 1] [--failures 1]
 SCENE is nodes, raft, operators, management, rules or kafka";
 
@@ -165,11 +165,8 @@ fn run_single(arguments: &Arguments) -> anyhow::Result<bool> {
 fn fixed(arguments: &Arguments) -> anyhow::Result<bool> {
     let mut seeds = seeds::checked_in()?;
     seeds.retain(|seed| arguments.scenario.is_none_or(|only| only == seed.scenario));
-    // A sample takes seeds at even distances, so that it covers every scenario.
-    let wanted = arguments.count.and_then(|count| usize::try_from(count).ok()).unwrap_or(seeds.len());
-    let distance = seeds.len().div_ceil(wanted.max(1)).max(1);
     let jobs = arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    Batch { arguments, jobs, report_each: true }.run(seeds.into_iter().step_by(distance))
+    Batch { arguments, jobs, report_each: true }.run(seeds.into_iter())
 }
 
 #[expect(clippy::disallowed_methods, reason = "this code drives the simulation and is not simulated itself")]
