@@ -379,7 +379,8 @@ impl Server {
         self.kill();
     }
 
-    /// Returns the output of all starts, each under a heading.
+    /// Returns the output of all starts, each under a heading. A running server writes it with a delay, so wait for a
+    /// line instead of asserting it.
     #[must_use]
     pub fn log(&self) -> String {
         let mut log = String::new();

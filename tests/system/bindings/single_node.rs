@@ -258,7 +258,7 @@ bindings:
     let client = Client::connect(&server.grpc()).await;
     assert_eq!(bodies(&client.take("orders", 1).await), ["x"]);
     client.assert_empty("orders").await;
-    assert!(server.log().contains("\"consumer\":\"ann\",\"message_id\":"), "{}", server.log());
+    server.wait_for_log("\"consumer\":\"ann\",\"message_id\":").await;
 }
 
 #[tokio::test]

@@ -57,7 +57,7 @@ async fn a_hung_worker_frees_its_key_and_its_late_settlements_are_ignored() {
     assert_eq!(client.queue_info("q").await.waiting, 2);
     worker.send(settle(AckAll, &again)).await;
     assert_eq!(bodies(&poll(&mut worker).await.1), ["second"]);
-    assert!(server.log().contains("did not settle its messages within processingTimeout"));
+    server.wait_for_log("did not settle its messages within processingTimeout").await;
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@ use kubemq_proto::kubemq::subscribe::EventsStoreType;
 use kubemq_tests::client::unique;
 use kubemq_tests::process::Options;
 use kubemq_tests::stored::{from, from_first, run_and_disconnect, stored};
+use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, sleep, wait_until};
 
 /// Timeout for a trim. Trims run every ten seconds.
@@ -63,9 +64,8 @@ async fn stored_events_are_kept_by_age_number_and_size() {
     // A saved offset or a start position before the first retained event moves up to that event.
     let mut early = client.read(from_first("few", "early")).await;
     assert_eq!(early.sequences(10).await, (21..=30).collect::<Vec<_>>());
-    let log = server.log();
-    let mut warnings = log.lines().filter(|line| line.contains("removed before the subscriber read"));
-    assert!(warnings.any(|line| line.contains("early")), "{log}");
+    let is_warning = |line: &str| line.contains("removed before the subscriber read") && line.contains("early");
+    wait_until("the warning", WAIT_TIMEOUT, async || server.log().lines().any(is_warning).then_some(())).await;
     let mut at = client.read(from("few", "at", EventsStoreType::StartAtSequence, 4)).await;
     assert_eq!(at.sequences(1).await, [21]);
 

@@ -43,6 +43,7 @@ async fn stalled_subscriber_has_a_bounded_buffer_and_others_lose_nothing() {
     let grown = peak - before;
     assert!(grown < 32 * MEBIBYTE, "memory grew by {} KiB", grown / 1024);
     assert!(server.metric("kubemq_subscribers_dropped_total") > 0.0);
+    server.wait_for_log("subscriber is too slow").await;
     let warnings = server.log().matches("subscriber is too slow").count();
     assert_eq!(warnings, 1, "each episode must be logged once");
 
