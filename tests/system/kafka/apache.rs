@@ -28,9 +28,9 @@ async fn apache_kafka_passes_the_scenarios() {
 #[ignore = "needs a real server: tests/services"]
 async fn apache_kafka_passes_the_tests_of_the_clients() {
     let kafka = Kafka::start().await;
-    let credentials = [("KAFKA_USER", "plain"), ("KAFKA_PASSWORD", Kafka::PASSWORD)];
+    let environment = [("KAFKA_USER", "plain"), ("KAFKA_PASSWORD", Kafka::PASSWORD), ("KAFKA_WAIT_FOR_LEADERS", "1")];
     for client in CLIENTS {
-        client.run(&format!("127.0.0.1:{}", kafka.sasl_port), &credentials).await;
+        client.run(&format!("127.0.0.1:{}", kafka.sasl_port), &environment).await;
     }
 }
 

@@ -4,6 +4,7 @@ package main
 import (
 	"context"
 	"log"
+	"os"
 	"sync"
 	"time"
 
@@ -118,7 +119,9 @@ func main() {
 		r := run{version, Topic + "-" + name}
 		admin := Must(sarama.NewClusterAdmin(Brokers, r.config()))
 		Check(admin.CreateTopic(r.topic, &sarama.TopicDetail{NumPartitions: partitions, ReplicationFactor: 1}, false))
-		r.waitForLeaders()
+		if os.Getenv("KAFKA_WAIT_FOR_LEADERS") != "" {
+			r.waitForLeaders()
+		}
 		var sent []string
 		for codec := sarama.CompressionNone; codec <= sarama.CompressionZSTD; codec++ {
 			sent = append(sent, r.produce(codec, Values(codec, 100))...)
