@@ -1,43 +1,36 @@
 //! The Kafka fetches that wait for new events.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use kubemq_broker::{ChannelId, State};
 use kubemq_runtime::FixedHashMap;
 use kubemq_runtime::sync::Notify;
 
 use super::Dispatcher;
+use super::signals::Signals;
 
 /// The signals of the waiting fetches, by channel. Each is notified once.
 #[derive(Default)]
-pub(crate) struct WaitingFetches(FixedHashMap<ChannelId, Vec<Weak<Notify>>>);
+pub(crate) struct WaitingFetches(FixedHashMap<ChannelId, Signals>);
 
 impl WaitingFetches {
     /// Notifies `signal` when the channel gets an event or is deleted.
     pub(crate) fn watch(&mut self, channel: ChannelId, signal: &Arc<Notify>) {
-        let signals = self.0.entry(channel).or_default();
-        if signals.len() == signals.capacity() {
-            signals.retain(|signal| signal.strong_count() > 0);
-            // Leave as much space as is used, so that the next cleanup is far away.
-            signals.reserve(signals.len());
-        }
-        signals.push(Arc::downgrade(signal));
+        self.0.entry(channel).or_default().add(signal);
     }
 
     #[inline]
     pub(super) fn wake(&mut self, channel: ChannelId) {
-        if !self.0.is_empty() {
-            self.0.remove(&channel).into_iter().for_each(notify);
+        if !self.0.is_empty()
+            && let Some(mut signals) = self.0.remove(&channel)
+        {
+            signals.notify();
         }
     }
 
     pub(super) fn wake_all(&mut self) {
-        self.0.drain().map(|(_, signals)| signals).for_each(notify);
+        self.0.drain().for_each(|(_, mut signals)| signals.notify());
     }
-}
-
-fn notify(signals: Vec<Weak<Notify>>) {
-    signals.iter().filter_map(Weak::upgrade).for_each(|signal| signal.notify_one());
 }
 
 impl Dispatcher {

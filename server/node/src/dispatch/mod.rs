@@ -21,6 +21,7 @@ mod overflow;
 mod pauses;
 mod polls;
 pub(crate) mod queue;
+mod signals;
 pub(crate) mod subscriptions;
 #[cfg(test)]
 mod tests;
@@ -49,6 +50,7 @@ pub(crate) use self::overflow::{Bounds, Overflow};
 use self::pauses::Pauses;
 pub use self::pauses::{PAUSE_PREFIX, paused_queues};
 use self::queue::{ChannelDispatch, Demand};
+use self::signals::SignalsByName;
 use self::subscriptions::SubscriptionTable;
 use self::wakeups::Wakeups;
 
@@ -80,7 +82,7 @@ struct DispatchState {
     /// Polls of channels that do not exist yet, by channel name.
     absent_polls: BTreeMap<Arc<str>, VecDeque<u64>>,
     /// Peeks that wait on channels that do not exist yet, by channel name.
-    absent_watchers: BTreeMap<Arc<str>, Vec<Arc<Notify>>>,
+    absent_watchers: SignalsByName,
     polls: FixedHashMap<u64, WaitingPoll>,
     next_poll: u64,
     /// Notified when a timer was set that is due before all others.
@@ -304,13 +306,9 @@ impl Core {
         if let Some(polls) = self.dispatch.absent_polls.remove(channel.name()) {
             self.dispatch.channels.entry(id).or_default().queue.extend(polls);
         }
-        for watcher in self.dispatch.absent_watchers.remove(channel.name()).into_iter().flatten() {
-            watcher.notify_one();
-        }
+        self.dispatch.absent_watchers.notify(channel.name());
         let Some(dispatch) = self.dispatch.channels.get_mut(&id) else { return };
-        for watcher in dispatch.watchers.drain(..) {
-            watcher.notify_one();
-        }
+        dispatch.watchers.notify();
         if self.dispatch.pauses.contains(id) {
             return self.dispatch.remove_if_idle(id);
         }
@@ -519,16 +517,8 @@ impl Core {
     fn watch(&mut self, channel: &str) -> Arc<Notify> {
         let notify = Arc::new(Notify::new());
         match self.state.channel(Kind::Queue, channel) {
-            Some(channel) => {
-                let dispatch = self.dispatch.channels.entry(channel.id()).or_default();
-                dispatch.watchers.retain(|watcher| Arc::strong_count(watcher) > 1);
-                dispatch.watchers.push(Arc::clone(&notify));
-            }
-            None => {
-                let watchers = self.dispatch.absent_watchers.entry(channel.into()).or_default();
-                watchers.retain(|watcher| Arc::strong_count(watcher) > 1);
-                watchers.push(Arc::clone(&notify));
-            }
+            Some(channel) => self.dispatch.channels.entry(channel.id()).or_default().watchers.add(&notify),
+            None => self.dispatch.absent_watchers.add(channel, &notify),
         }
         notify
     }
@@ -640,7 +630,7 @@ impl DispatchState {
     /// Forgets a deleted channel. Its polls continue with the next channel of the same name.
     fn deleted(&mut self, id: ChannelId) {
         self.fetches.wake(id);
-        let Some(dispatch) = self.channels.remove(&id) else { return };
+        let Some(mut dispatch) = self.channels.remove(&id) else { return };
         self.in_flight.release(dispatch.in_flight.len());
         self.in_flight.forget(id);
         for poll in dispatch.queue {
@@ -648,9 +638,7 @@ impl DispatchState {
                 self.absent_polls.entry(Arc::clone(&waiting.channel)).or_default().push_back(poll);
             }
         }
-        for watcher in dispatch.watchers {
-            watcher.notify_one();
-        }
+        dispatch.watchers.notify();
     }
 
     /// Removes the dispatch state of a channel if it is empty.

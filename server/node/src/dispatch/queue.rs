@@ -1,12 +1,11 @@
 //! The dispatch state of one queue, which decides what a poll gets next.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 
 use kubemq_broker::{Channel, DeliveryOrder, Lookup};
-use kubemq_runtime::sync::Notify;
 
 use super::in_flight_set::InFlightSet;
+use super::signals::Signals;
 use super::waiting_lists::WaitingLists;
 use super::{Reserved, evicted};
 
@@ -30,7 +29,7 @@ pub(super) struct ChannelDispatch {
     /// Waiting polls, longest wait first. While a poll waits, the only ready messages are those too large for it.
     pub(super) queue: VecDeque<u64>,
     /// Peeks that wait for the channel to change.
-    pub(super) watchers: Vec<Arc<Notify>>,
+    pub(super) watchers: Signals,
     /// Exists from the first message with a key, a priority or a backoff until the last one is settled.
     pub(super) lists: Option<Box<WaitingLists>>,
     /// Whether a turn ended at [`MAX_SKIPPED_PER_TURN`], so that more messages may be ready.
@@ -55,8 +54,7 @@ pub(super) struct Demand {
 impl ChannelDispatch {
     /// Returns whether a client polls the channel, peeks at it or holds one of its messages.
     pub(super) fn is_used(&self) -> bool {
-        let is_watched = self.watchers.iter().any(|watcher| Arc::strong_count(watcher) > 1);
-        is_watched || !self.in_flight.is_empty() || !self.queue.is_empty()
+        self.watchers.has_waiter() || !self.in_flight.is_empty() || !self.queue.is_empty()
     }
 
     /// Returns whether the state can be removed without losing anything, or repeating a long scan.
