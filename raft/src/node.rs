@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use kubemq_runtime::sync::{mpsc, oneshot, watch};
-use kubemq_runtime::task::AbortOnDrop;
+use kubemq_runtime::task::{AbortOnDrop, abort_all};
 use kubemq_runtime::{Instant, OnFailure, Runtime};
 use kubemq_storage::snapshot::OpenSnapshot;
 use parking_lot::Mutex;
@@ -342,15 +342,6 @@ impl Node {
         receiver.await.map_err(|_| stopping())?
     }
 
-    /// Purges the log up to entry `upto`, but not beyond the newest snapshot.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the node has stopped.
-    pub async fn purge(&self, upto: u64) -> Result<(), Error> {
-        self.0.engine.purge(upto).await
-    }
-
     /// Handles a unary call from a peer. Must run in a task of this node.
     ///
     /// # Errors
@@ -407,7 +398,7 @@ impl Node {
     pub async fn stop(&self) {
         self.0.batcher.stop();
         let tasks = std::mem::take(&mut *self.0.tasks.lock());
-        drop(tasks);
+        abort_all(tasks).await;
         self.0.engine.shutdown().await;
     }
 }

@@ -19,7 +19,7 @@ use kubemq_proto::validate::QueueLimits;
 use kubemq_raft::network::{Call, Frame, Peers, Replies, StreamKind};
 use kubemq_raft::{Member, Node as Raft, PeerError};
 use kubemq_runtime::Runtime;
-use kubemq_runtime::task::AbortOnDrop;
+use kubemq_runtime::task::{AbortOnDrop, abort_all};
 use kubemq_storage::fs::Disk;
 use kubemq_storage::index::IndexWriter;
 use kubemq_storage::log::Log;
@@ -309,7 +309,7 @@ impl Node {
         {
             tracing::warn!("stopping although some operations are not committed yet");
         }
-        drop(self.tasks);
+        abort_all(self.tasks).await;
         log_drops(replica);
         replica.raft().shutdown().await;
         if let Err(error) = replica.log().close().await {
@@ -351,6 +351,17 @@ pub(crate) mod tests {
         let runtime = Runtime::real();
         let resources = NodeResources { runtime, disk, peers: Arc::new(kubemq_raft::network::NoPeers), index };
         Node::start(options, resources).await.unwrap()
+    }
+
+    /// Waits for a condition that a background task of the node makes true.
+    pub(crate) async fn until(node: &Node, condition: impl Fn() -> bool) {
+        let clock = &node.gateway().runtime().clock;
+        let wait = async {
+            while !condition() {
+                clock.sleep(Duration::from_millis(1)).await;
+            }
+        };
+        clock.timeout(Duration::from_secs(60), wait).await.expect("timed out waiting for the condition");
     }
 
     async fn take(node: &Node, channel: &str, max: usize, wait: Duration) -> crate::session::Held {

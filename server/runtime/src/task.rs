@@ -211,6 +211,17 @@ impl<T> Drop for AbortOnDrop<T> {
     }
 }
 
+/// Aborts `tasks` and waits until they have ended. A task that is running on another thread continues until it has to
+/// wait, so what it uses must not be shut down before this returns.
+pub async fn abort_all(tasks: Vec<AbortOnDrop<()>>) {
+    for task in &tasks {
+        task.0.abort();
+    }
+    for mut task in tasks {
+        (&mut task.0).await.ok();
+    }
+}
+
 struct Tokio(tokio::runtime::Handle);
 
 #[expect(clippy::disallowed_methods, reason = "this module implements the task interface")]
@@ -271,6 +282,22 @@ mod tests {
         assert!(tasks.failure().now_or_never().is_none());
         assert_eq!(tasks.spawn_thread("log-keeper", OnFailure::StopNode, async {}).await, Err(TaskGone));
         assert_eq!(tasks.failure().await, "log-keeper");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn abort_all_waits_for_a_task_that_is_running() {
+        let (started, has_started) = oneshot::channel();
+        let (proceed, may_proceed) = std::sync::mpsc::channel();
+        let task = Tasks::tokio().spawn("busy", OnFailure::Log, async move {
+            started.send(()).unwrap();
+            may_proceed.recv().unwrap();
+            std::future::pending::<()>().await;
+        });
+        has_started.await.unwrap();
+        let mut aborted = Box::pin(abort_all(vec![task.abort_on_drop()]));
+        assert!(aborted.as_mut().now_or_never().is_none());
+        proceed.send(()).unwrap();
+        aborted.await;
     }
 
     #[tokio::test]

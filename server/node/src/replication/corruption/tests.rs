@@ -9,7 +9,7 @@ use kubemq_storage::fs::faulty::{Call, Fault, Operation};
 use kubemq_storage::fs::{Disk as _, FaultyDisk, MemoryDisk};
 
 use super::*;
-use crate::node::tests::{options, start_on, start_with};
+use crate::node::tests::{options, start_on, start_with, until};
 use crate::node::{Node, Options};
 use crate::session::{Held, Peeked, Take};
 
@@ -78,17 +78,6 @@ async fn find(disk: &MemoryDisk, number: u64) -> (PathBuf, u64) {
     panic!("{wanted} was not found in any file");
 }
 
-/// Waits for a condition. A response may arrive just before its message leaves the log's tail cache.
-async fn until(node: &Node, condition: impl Fn() -> bool) {
-    let clock = &node.gateway().runtime().clock;
-    let wait = async {
-        while !condition() {
-            clock.sleep(Duration::from_millis(1)).await;
-        }
-    };
-    clock.timeout(TIMEOUT, wait).await.expect("timed out waiting for the condition");
-}
-
 async fn flip(disk: &MemoryDisk, number: u64) {
     let (path, at) = find(disk, number).await;
     // Flip a bit after the marker, so that the message can be found again.
@@ -141,6 +130,7 @@ async fn a_disk_that_fails_reads_briefly_costs_no_message() {
     let log = kubemq_storage::log::Options { tail_cache_bytes: 0, ..Default::default() };
     let node = start_on(Options { log, ..options() }, Arc::new(disk)).await;
     send(&node, 1).await;
+    // A response may arrive just before its message leaves the log's tail cache.
     until(&node, || node.log().stats().tail_bytes == 0).await;
     *fault.lock() = Fault::BadSector;
     assert!(node.session().take(wanted(&node, 1, TIMEOUT)).await.is_err());
