@@ -241,6 +241,14 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStore<R> {
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        self.log.purge(types::stored_id(&upto)).await.map_err(io::Error::other)
+        let upto = types::stored_id(&upto);
+        if self.log.state().last.is_none_or(|last| last.index < upto.index) {
+            // This completes the installation of a snapshot, which replaces the whole log.
+            return self.log.purge(upto).await.map_err(io::Error::other);
+        }
+        // openraft does nothing else until this returns, so a leader whose disk stalls could not commit with its
+        // followers. A purge that a crash undoes only leaves entries that a snapshot already covers.
+        self.log.start_purge(upto);
+        Ok(())
     }
 }

@@ -255,6 +255,8 @@ impl Maintenance {
             return Ok(false);
         }
         let Shared { log, snapshots, .. } = &*self.shared;
+        // openraft reports a purge before it is on disk.
+        log.purge(purged).await?;
         let removed = self.reclaim_plan.remove_unreferenced(log, purged.index).await?;
         // Compaction may use up all free space and still not finish.
         reserve_space(&self.shared, Reserve::LastResort).await;

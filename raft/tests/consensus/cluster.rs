@@ -143,6 +143,25 @@ async fn a_leader_does_not_choose_a_dead_successor() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_disk_hangs_during_a_purge_still_commits() {
+    let mut cluster = Cluster::form(3, without_election_timeouts).await;
+    cluster.running[&1].node.elect();
+    cluster.write(0..5).await;
+    // The leader retains its log for a lagging follower, and purges it once that follower has caught up.
+    cluster.kill(3).await;
+    cluster.write(5..10).await;
+    let leader = cluster.running[&1].clone();
+    leader.node.snapshot().await.unwrap();
+    let purged = leader.log.state().purged;
+    cluster.hang_disk(1);
+    cluster.open(3).await;
+    cluster.until("a purge", || (leader.log.state().purged != purged).then_some(())).await;
+
+    cluster.write(10..15).await;
+    assert!(leader.node.status().is_leader());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_node_does_not_raise_the_term() {
     let cluster = Cluster::form(3, default_options).await;
     let leader = cluster.leader().await;
@@ -293,14 +312,17 @@ async fn a_new_member_receives_the_whole_state() {
     assert_eq!(cluster.running[&2].node.status().voters.len(), 2);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// The nodes share the test's thread, so the change makes no progress while the test polls it.
+#[tokio::test]
 async fn a_membership_change_completes_after_its_caller_cancels() {
-    let cluster = Cluster::form(3, default_options).await;
+    let cluster = Cluster::form(3, without_election_timeouts).await;
+    cluster.running[&1].node.elect();
     cluster.write([1]).await;
     let leader = cluster.leader().await;
     let node = &cluster.running[&leader].node;
     // Poll the change once and drop it. That is enough to propose the first of its two entries.
-    assert!(node.change_voters([leader, leader % 3 + 1].into(), false).now_or_never().is_none());
+    let result = node.change_voters([leader, leader % 3 + 1].into(), false).now_or_never();
+    assert!(result.is_none(), "{result:?}");
     let status = cluster.until("two voters", || Some(node.status()).filter(|status| status.voters.len() == 2)).await;
     assert!(!status.is_joint && status.learners.is_empty(), "{status:?}");
 }

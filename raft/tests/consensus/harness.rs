@@ -13,7 +13,8 @@ use kubemq_raft::{
     Role, SnapshotSource, StateMachine, StateWalker, Store, TimeFile, WalkStep,
 };
 use kubemq_runtime::Runtime;
-use kubemq_storage::fs::{Disk, MemoryDisk};
+use kubemq_storage::fs::faulty::{Fault, Operation};
+use kubemq_storage::fs::{Disk, FaultyDisk, MemoryDisk};
 use kubemq_storage::log::{self, Log};
 use kubemq_storage::snapshot::Snapshots;
 use parking_lot::Mutex;
@@ -209,6 +210,8 @@ pub(crate) struct Cluster {
     pub(crate) running: BTreeMap<u64, Voter>,
     pub(crate) runtime: Runtime,
     pub(crate) disks: BTreeMap<u64, MemoryDisk>,
+    /// The nodes on which no sync returns.
+    hung_disks: Arc<Mutex<BTreeSet<u64>>>,
     next: AtomicU64,
     tune: fn(&mut Options),
 }
@@ -222,6 +225,7 @@ impl Cluster {
             running: BTreeMap::new(),
             runtime: Runtime::real(),
             disks,
+            hung_disks: Arc::default(),
             next: AtomicU64::new(1),
             tune,
         };
@@ -251,7 +255,7 @@ impl Cluster {
     /// Fails if the node does not start.
     pub(crate) async fn try_open(&mut self, id: u64) -> Result<(), kubemq_raft::Error> {
         let runtime = Runtime::real();
-        let disk: Arc<dyn Disk> = Arc::new(self.disks[&id].clone());
+        let disk = self.disk(id, &runtime);
         let sizes = log::Options { segment_bytes: 32 * 1024, tail_cache_bytes: 16 * 1024, ..log::Options::default() };
         let log = Log::open(Arc::clone(&disk), PathBuf::from("/data/log"), sizes, &runtime).await.unwrap();
         let snapshots = Snapshots::open(Arc::clone(&disk), PathBuf::from("/data/snapshots"), &runtime).await.unwrap();
@@ -277,6 +281,19 @@ impl Cluster {
         self.network.join(id, node.clone(), runtime);
         self.running.insert(id, Voter { node, log, recorder });
         Ok(())
+    }
+
+    fn disk(&self, id: u64, runtime: &Runtime) -> Arc<dyn Disk> {
+        let hung_disks = Arc::clone(&self.hung_disks);
+        Arc::new(FaultyDisk::new(Arc::new(self.disks[&id].clone()), runtime.clock.clone(), move |call| {
+            let hangs = call.operation == Operation::Sync && hung_disks.lock().contains(&id);
+            if hangs { Fault::Delay(Duration::from_secs(3600)) } else { Fault::None }
+        }))
+    }
+
+    /// Makes every later sync of node `id` hang.
+    pub(crate) fn hang_disk(&self, id: u64) {
+        self.hung_disks.lock().insert(id);
     }
 
     /// Stops node `id` like a killed process: its peers are not notified, and data written to the disk is kept.

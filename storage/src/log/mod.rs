@@ -64,7 +64,7 @@ use self::frame::{Frame, Kind};
 use self::page_cache::PageCache;
 use self::queue::{Command, Inbox, Queue, RejectedCommand};
 use self::reader::ReadJob;
-use self::shared::Shared;
+use self::shared::{LogIndex, Shared};
 use self::stall::StallTimer;
 use self::stats::LogCounters;
 use self::writer::LogWriter;
@@ -241,17 +241,31 @@ impl Log {
     }
 
     /// Purges the entries up to `upto`. Their bodies remain readable with [`Log::read_part`] until their segment is
-    /// removed.
+    /// removed. Returns when the purge is on disk, also if an earlier call started it.
     ///
     /// # Errors
     ///
     /// Same as [`Log::save_node_id`].
     pub async fn purge(&self, upto: LogId) -> Result<(), Error> {
         let (done, result) = callback();
+        if self.queue_purge(upto, done) {
+            return result.await.unwrap_or(Err(Error::Closed));
+        }
+        self.wait_for_writer(|index| index.durable_purged.is_some_and(|purged| purged.index >= upto.index)).await
+    }
+
+    /// Like [`Log::purge`], but does not wait for the disk. The purge is written before any later command, and if that
+    /// fails, they fail too.
+    pub fn start_purge(&self, upto: LogId) {
+        self.queue_purge(upto, Box::new(drop));
+    }
+
+    /// Returns `false`, and does not call `done`, if the entries are already purged.
+    fn queue_purge(&self, upto: LogId, done: WriteCallback) -> bool {
         let pushed = {
             let mut index = self.0.shared.index.lock();
             if index.state.purged.is_some_and(|purged| purged.index >= upto.index) {
-                return Ok(());
+                return false;
             }
             index.state.purged = Some(upto);
             if index.state.last.is_none_or(|last| last.index < upto.index) {
@@ -266,7 +280,7 @@ impl Log {
             self.0.shared.inbox.push(Command::Frame { frame, epoch, done })
         };
         after_push(pushed);
-        result.await.unwrap_or(Err(Error::Closed))
+        true
     }
 
     /// Returns the entries in `from..to`. Stops early once they reach `max_bytes`, but returns at least one. If the log
@@ -425,10 +439,15 @@ impl Log {
     ///
     /// Returns the error that stopped the log.
     pub async fn synced(&self, index: u64) -> Result<(), Error> {
+        self.wait_for_writer(|log| log.synced_before > index).await
+    }
+
+    /// Waits for a condition on the synced entries or on the durable purge point.
+    async fn wait_for_writer(&self, is_done: impl Fn(&LogIndex) -> bool) -> Result<(), Error> {
         let mut synced = self.0.shared.synced_before.subscribe();
         let mut failure = self.0.shared.failure.subscribe();
         loop {
-            if self.0.shared.index.lock().synced_before > index {
+            if is_done(&self.0.shared.index.lock()) {
                 return Ok(());
             }
             if let Some(error) = failure.borrow_and_update().clone() {

@@ -37,7 +37,7 @@ pub(crate) struct Shared {
     pub(crate) reads: Queue<ReadJob>,
     pub(crate) file_jobs: Queue<FileJob>,
     pub(crate) index: Mutex<LogIndex>,
-    /// Entries before this index are synced on this node.
+    /// Entries before this index are synced on this node. Also notifies when a purge is on disk.
     pub(crate) synced_before: watch::Sender<u64>,
     pub(crate) failure: watch::Sender<Option<Error>>,
     /// Segments in which a read found corruption.

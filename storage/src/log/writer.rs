@@ -418,7 +418,7 @@ impl LogWriter {
         index.state.node_id = self.state.node_id;
         index.state.snapshot.clone_from(&self.state.snapshot);
         index.state.committed = self.state.committed;
-        index.durable_purged = self.state.purged;
+        let has_purged = std::mem::replace(&mut index.durable_purged, self.state.purged) != self.state.purged;
         let (number, end) = (active.number, active.offset);
         let (range, parts) = (active.sampler.range, active.sampler.parts);
         let segment = index.segments.entry(number).or_insert_with(|| Segment {
@@ -433,7 +433,7 @@ impl LogWriter {
         let synced = index.synced_before;
         index.tail.evict(synced, self.shared.options.tail_cache_bytes);
         drop(index);
-        self.shared.synced_before.send_if_modified(|before| std::mem::replace(before, synced) != synced);
+        self.shared.synced_before.send_if_modified(|before| std::mem::replace(before, synced) != synced || has_purged);
     }
 
     /// Ensures that a group with a frame of `size` bytes fits in the active segment.

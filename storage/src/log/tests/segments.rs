@@ -50,6 +50,22 @@ fn two_segments_may_start_with_the_same_index() {
 }
 
 #[test]
+fn a_started_purge_hides_entries_at_once_and_frees_segments_when_it_is_on_disk() {
+    let fixture = Fixture::new(small());
+    fixture.run(fixture.log.append_synced(entries(1, 1..60, 200))).unwrap();
+    let first = fixture.log.segments()[0];
+    let upto = id(1, first.last.unwrap());
+    fixture.log.start_purge(upto);
+    assert_eq!(fixture.log.state().purged, Some(upto));
+    // The writer has not run yet.
+    let removed = fixture.run(fixture.log.remove_segments(vec![first]));
+    assert!(matches!(removed, Err(Error::Rejected { .. })), "{removed:?}");
+    fixture.run(fixture.log.purge(upto)).unwrap();
+    fixture.run(fixture.log.remove_segments(vec![first])).unwrap();
+    assert_eq!(fixture.restart(small()).log.state().purged, Some(upto));
+}
+
+#[test]
 fn only_sealed_and_purged_segments_are_removed() {
     let fixture = Fixture::new(small());
     fixture.run(fixture.log.append_synced(entries(1, 1..60, 200))).unwrap();
