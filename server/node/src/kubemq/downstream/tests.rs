@@ -9,7 +9,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::*;
 use crate::node::Node;
-use crate::node::tests::{options, start_on, start_with};
+use crate::node::tests::{options, start_on, start_with, until};
 use crate::session::stream::Stop;
 use crate::session::{Caller, LEADER_RETRY_BACKOFF};
 
@@ -229,7 +229,7 @@ async fn fill(node: &Node, channel: &str, sizes: &[usize]) {
     }
 }
 
-/// Returns the sizes of the messages that a Get returns on a new stream.
+/// Returns the sizes of the messages that a Get returns on a new stream, once they are back in their queue.
 async fn get(node: &Node, channel: &str, max_items: i32) -> Vec<usize> {
     let request = QueuesDownstreamRequest {
         client_id: "c".to_owned(),
@@ -242,6 +242,7 @@ async fn get(node: &Node, channel: &str, max_items: i32) -> Vec<usize> {
     let (sender, mut responses) = mpsc::channel(1);
     let served = serve(&node.session(), requests, sender, Arc::default()).await;
     assert_eq!(served, Ok(Ended::Finished));
+    until(node, || node.replica().dispatcher().view(|view| view.in_flight().0) == 0).await;
     decode(responses.recv().await.unwrap()).messages.iter().map(|message| message.body.len()).collect()
 }
 

@@ -75,6 +75,11 @@ async fn a_submission_made_while_the_outbox_ends_fails() {
     node.stop().await;
 }
 
+/// Makes the outbox treat commits as fast, however long the last ones took on this machine.
+fn assume_fast_commits(outbox: &Outbox) {
+    outbox.inner.lock().commit_latency = Duration::ZERO;
+}
+
 /// Submits 100 operations one by one, and returns how many batches are then in flight.
 async fn small_batches_in_flight(node: &Node) -> usize {
     let clock = &node.replica().runtime().clock;
@@ -96,6 +101,7 @@ async fn small_batches_in_flight(node: &Node) -> usize {
 async fn small_submissions_accumulate_behind_two_batches() {
     let node = start(&MemoryDisk::default()).await;
     node.ready().await;
+    assume_fast_commits(node.replica().outbox());
     assert_eq!(small_batches_in_flight(&node).await, WINDOW);
     node.stop().await;
 }
@@ -127,6 +133,8 @@ async fn enough_for_a_batch_does_not_wait_for_more() {
     node.ready().await;
     let outbox = node.replica().outbox();
     for (count, is_sent) in [(EAGER_SEND_OPERATIONS - 2, false), (EAGER_SEND_OPERATIONS - 1, true)] {
+        outbox.idle().await;
+        assume_fast_commits(outbox);
         // Yield until the sender task waits for work.
         for _ in 0..10 {
             tokio::task::yield_now().await;
