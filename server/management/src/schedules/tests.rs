@@ -1,6 +1,7 @@
 //! Schedules on a standalone node. Failovers and steps of the clock are covered by the system tests and the simulation.
 
 use futures_util::future::try_join_all;
+use kubemq_broker::{Name, Operation, Step};
 use kubemq_node::session::{Caller, Message, Role};
 use kubemq_node::types::rules::Rule;
 use kubemq_storage::fs::MemoryDisk;
@@ -95,6 +96,21 @@ async fn nothing_fires_on_hold_and_a_removed_schedule_leaves_no_documents() {
     management.schedules.pause(&admin(gateway), "leap", true).await.unwrap();
     management.schedules.file.send(Vec::new());
     wait_until(gateway, || catalog.documents().list("schedule").count() == 0).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_chain_that_misses_the_start_of_a_hold_has_no_effect() {
+    let (node, _) = start(&MemoryDisk::default()).await;
+    let gateway = node.gateway();
+    let catalog = Catalog::new(node.replica());
+    let put = Operation::Put { name: Name::new("marker").unwrap(), revision: None, value: "1".into() };
+    let chain = documents::guarded(&applied_documents(gateway), "leap", vec![Step::Run(put)]).unwrap().to_bytes();
+    for (hold, is_applied) in [(Some(&true), false), (None, true)] {
+        catalog.put(HOLD, None, hold).await.unwrap();
+        node.replica().submit(vec![chain.clone()]).await.unwrap();
+        assert_eq!(applied_documents(gateway).get("marker").is_some(), is_applied);
+    }
     node.stop().await;
 }
 
