@@ -142,13 +142,11 @@ impl Membership {
         let health = self.0.replica.health();
         let is_up = async |id: u64| {
             let is_healthy = |report: Report| report.node == id && report.health_problem.is_empty();
-            // A node's replication progress does not prove that it is still up.
-            let has_log = status.matched.get(&id).is_some_and(Option::is_some);
             // Only the leader sees that a node lags. Writes would wait until it has caught up.
             let keeps_up = health.problem_of(id).is_none();
-            let may_be_up = has_log && keeps_up;
+            // A node's replication progress does not prove that it is still up, and a new leader does not know it yet.
             id == status.node
-                || (may_be_up && self.probe(id).await.is_ok_and(is_healthy) && self.reaches(id, status.last).await)
+                || (keeps_up && self.probe(id).await.is_ok_and(is_healthy) && self.reaches(id, status.last).await)
         };
         let up = join_all(voters.iter().map(|id| is_up(*id))).await.into_iter().filter(|is_up| *is_up).count();
         if up <= voters.len() / 2 { Err(ChangeError::NoQuorumLeft) } else { Ok(voters) }
