@@ -83,14 +83,16 @@ async fn a_job_is_followed_through_the_death_of_its_node() {
     cluster.id().await;
     let leader = cluster.leader().await;
     let survivor = Client::connect(&cluster.nodes[(leader + 1) % 3].grpc()).await;
-    survivor.fill("from", (0..200).map(|number| number.to_string())).await;
+    survivor.fill("from", (0..400).map(|number| number.to_string())).await;
     let addresses = [leader, (leader + 1) % 3].map(|node| cluster.nodes[node].grpc()).join(",");
     let flags = ["--address", &addresses, "--output", "json"];
     let mut command = Command::new(binary());
     command.args(["queues", "move", "from", "to", "--rate", "100"]).args(flags);
     let following = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let jobs = async || column(&kubemq(&[&["jobs"][..], &flags].concat()).await, "/done");
-    wait_until("some progress", WAIT_TIMEOUT, async || jobs().await.pop().filter(|done| *done != 0)).await;
+    // The job starts before the command gets the response with its id, so the first step is too early for the kill.
+    let has_run_for_a_second = async || jobs().await.pop().filter(|done| done.as_u64() >= Some(100));
+    wait_until("some progress", WAIT_TIMEOUT, has_run_for_a_second).await;
     cluster.nodes[leader].kill();
-    assert_eq!(column(&finish(following, "").await, "/done"), [200]);
+    assert_eq!(column(&finish(following, "").await, "/done"), [400]);
 }

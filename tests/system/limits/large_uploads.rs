@@ -18,7 +18,8 @@ const MIB: usize = 1024 * 1024;
 async fn concurrent_large_uploads_stay_within_budget_and_block_no_other_client() {
     const UPLOADS: usize = 32;
     const SIZE: usize = 16 * MIB;
-    let environment = [("LIMITS_INGEST", "32MiB"), ("LIMITS_TAIL_CACHE", "16MiB")];
+    // Without the last setting, the peak would include whatever freed memory the allocator happens to keep for reuse.
+    let environment = [("LIMITS_INGEST", "32MiB"), ("LIMITS_TAIL_CACHE", "16MiB"), ("MIMALLOC_PURGE_DELAY", "0")];
     let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let server = Server::start_with(Options { environment, ..Options::default() }).await;
     let before = server.peak_memory();
@@ -42,7 +43,7 @@ async fn concurrent_large_uploads_stay_within_budget_and_block_no_other_client()
         assert!(!sent.is_error, "{}", sent.error);
     }
     let grown = server.peak_memory() - before;
-    assert!(grown < 192 * MIB as u64, "{UPLOADS} uploads of {SIZE} bytes took {} MiB", grown / MIB as u64);
+    assert!(grown < 144 * MIB as u64, "{UPLOADS} uploads of {SIZE} bytes took {} MiB", grown / MIB as u64);
 
     for channel in 0..4 {
         for _ in 0..UPLOADS / 4 {
