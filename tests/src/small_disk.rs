@@ -62,14 +62,25 @@ impl SmallDisk {
     ///
     /// Fails on an I/O error.
     pub fn leave_free(&self, bytes: u64) -> anyhow::Result<()> {
+        // A running server may allocate a file between measuring and filling.
+        for _ in 0..5 {
+            if self.try_leave_free(bytes)? {
+                return Ok(());
+            }
+            // A failed `fallocate` keeps the blocks that it got.
+            self.remove_filler()?;
+        }
+        anyhow::bail!("the disk could not be filled")
+    }
+
+    fn try_leave_free(&self, bytes: u64) -> anyhow::Result<bool> {
         let free = Command::new("stat").args(["--file-system", "--format", "%a %S"]).arg(&self.path).output()?;
         let numbers = String::from_utf8(free.stdout)?;
         let (blocks, size) = numbers.trim().split_once(' ').context("`stat` did not report the free blocks")?;
         let taken = (blocks.parse::<u64>()? * size.parse::<u64>()?).saturating_sub(bytes);
         let filled =
             Command::new("fallocate").arg("--length").arg(taken.to_string()).arg(self.filler_path()).status()?;
-        ensure!(filled.success(), "the disk could not be filled");
-        Ok(())
+        Ok(filled.success())
     }
 
     /// Removes the filler file.

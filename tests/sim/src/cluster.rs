@@ -151,6 +151,8 @@ struct Inner<P: Program> {
     voter_sets: Mutex<Vec<BTreeSet<usize>>>,
     invariants: Mutex<Invariants>,
     counts: Mutex<Counts>,
+    /// How many periods of faults have ended.
+    ended_fault_periods: Mutex<u64>,
     /// One weak reference per incarnation, which dangles once everything that the incarnation owned is freed.
     leak_probes: Mutex<Vec<LeakProbe>>,
     random: Random,
@@ -211,6 +213,7 @@ impl<P: Program> Cluster<P> {
             voter_sets: Mutex::new(vec![nodes.collect()]),
             invariants: Mutex::new(Invariants::default()),
             counts: Mutex::default(),
+            ended_fault_periods: Mutex::default(),
             leak_probes: Mutex::default(),
             world,
             harness,
@@ -333,6 +336,15 @@ impl<P: Program> Cluster<P> {
         if let Some(member) = self.0.members.lock().get_mut(&node) {
             member.may_mismatch = is_allowed;
         }
+    }
+
+    /// Returns the number of the current period of faults.
+    pub(crate) fn fault_period(&self) -> u64 {
+        *self.0.ended_fault_periods.lock()
+    }
+
+    pub(crate) fn end_fault_period(&self) {
+        *self.0.ended_fault_periods.lock() += 1;
     }
 
     /// Starts a new incarnation of `node`, unless it is already running.

@@ -235,6 +235,7 @@ async fn start_faults<P: Program>(cluster: &Cluster<P>, plan: &FaultPlan, until:
 /// Ends all faults and restarts every node that is down.
 pub fn end_faults<P: Program>(cluster: &Cluster<P>) {
     let world = cluster.world();
+    cluster.end_fault_period();
     cluster.network().set_faults(NetworkFaults::NONE);
     cluster.network().set_speed(Duration::ZERO, None);
     cluster.network().heal();
@@ -367,7 +368,13 @@ fn flip_bit<P: Program>(cluster: &Cluster<P>, node: usize, disk: &MemoryDisk, rn
 fn kill_and_restart<P: Program>(cluster: &Cluster<P>, node: usize, mode: KillMode, silent: bool, time: Duration) {
     if cluster.kill(node, None, mode, silent) {
         let restarting = cluster.clone();
-        schedule(cluster, time, move || restarting.start(node));
+        let period = cluster.fault_period();
+        // Once the faults have ended, the node is running again, or a later check has killed it on purpose.
+        schedule(cluster, time, move || {
+            if restarting.fault_period() == period {
+                restarting.start(node);
+            }
+        });
     }
 }
 
