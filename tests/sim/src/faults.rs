@@ -368,21 +368,19 @@ fn flip_bit<P: Program>(cluster: &Cluster<P>, node: usize, disk: &MemoryDisk, rn
 fn kill_and_restart<P: Program>(cluster: &Cluster<P>, node: usize, mode: KillMode, silent: bool, time: Duration) {
     if cluster.kill(node, None, mode, silent) {
         let restarting = cluster.clone();
-        let period = cluster.fault_period();
-        // Once the faults have ended, the node is running again, or a later check has killed it on purpose.
-        schedule(cluster, time, move || {
-            if restarting.fault_period() == period {
-                restarting.start(node);
-            }
-        });
+        schedule(cluster, time, move || restarting.start(node));
     }
 }
 
+/// Ends a fault later, unless [`end_faults`] has done so by then. `then` would otherwise undo what a later check did.
 fn schedule<P: Program>(cluster: &Cluster<P>, after: Duration, then: impl FnOnce() + Send + 'static) {
-    let world = cluster.world().clone();
+    let faulty = cluster.clone();
+    let period = cluster.fault_period();
     let task = async move {
-        world.sleep(after).await;
-        then();
+        faulty.world().sleep(after).await;
+        if faulty.fault_period() == period {
+            then();
+        }
     };
     cluster.world().spawn(cluster.harness(), "fault ends", Box::pin(task));
 }
