@@ -84,6 +84,8 @@ pub(crate) trait Engine: Send + Sync + 'static {
     fn set_durable_snapshot(&self, durable: DurableSnapshot);
     /// Returns whether writing a snapshot would let the state machine free memory.
     fn wants_snapshot(&self) -> bool;
+    /// See [`crate::StateMachine::live_bytes`].
+    fn live_bytes(&self) -> Option<u64>;
     fn digest(&self) -> (u64, u64);
     /// Returns whether this node is the leader and holds the lease.
     fn is_confirmed_leader(&self) -> bool;
@@ -552,6 +554,10 @@ impl<R: AsyncRuntime> Engine for Core<R> {
 
     fn wants_snapshot(&self) -> bool {
         self.machine.state.lock().machine.wants_snapshot()
+    }
+
+    fn live_bytes(&self) -> Option<u64> {
+        self.machine.state.lock().machine.live_bytes()
     }
 
     fn abstain(&self, abstains: bool) {

@@ -16,6 +16,7 @@ use crate::batcher::Batcher;
 use crate::core::{Engine, Progress};
 use crate::error::Error;
 use crate::machine::reclaim::ReclaimPlan;
+use crate::machine::reclaim::dead_bytes::DeadBytes;
 use crate::machine::snapshot_file;
 use crate::machine::{DurableSnapshot, Shared};
 use crate::options::Options;
@@ -28,6 +29,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The min interval between snapshots that are written only because the state machine requests one.
 const MIN_REQUESTED_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(10);
+/// The min time from one snapshot to the next one that is written only because of dead bytes.
+const MIN_DEAD_BYTES_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The min interval before an early snapshot, which is written only to reclaim disk space, if the last one freed some.
 /// Also the min backoff after a failure.
@@ -51,6 +54,10 @@ pub(crate) struct Maintenance {
     pub(crate) reclaim_plan: ReclaimPlan,
     /// The start time of the last snapshot that was written only because the state machine requested one.
     pub(crate) last_requested_snapshot: Option<Instant>,
+    /// When the last snapshot or the node started.
+    pub(crate) last_snapshot: Instant,
+    /// `None` if the state machine does not report its size.
+    pub(crate) dead_bytes: Option<DeadBytes>,
     pub(crate) early_snapshots: EarlySnapshotSchedule,
     pub(crate) snapshots: RetryState,
     pub(crate) reclaiming: RetryState,
@@ -163,7 +170,7 @@ impl Maintenance {
                 freed_space = reclaimed.unwrap_or(false);
             }
             if is_due {
-                let needs_disk_space = self.shared.log.is_nearly_full() || self.reclaim_plan.needs_another_round();
+                let needs_disk_space = self.shared.log.is_nearly_full() || self.needs_new_plan();
                 self.early_snapshots.record(started, clock.now(), needs_disk_space && !freed_space);
             }
             // Do this after reclaiming, which can use whatever the snapshot left of its reserved space.
@@ -190,9 +197,9 @@ impl Maintenance {
         }
         // When the disk is so full that sends are rejected, the remaining writes are settlements, which make space
         // reclaimable.
-        let needs_disk_space =
-            self.reclaim_plan.needs_another_round() || (written.has_operations && self.shared.log.is_nearly_full());
-        if needs_disk_space && now >= self.early_snapshots.next_attempt {
+        let needs_disk_space = self.needs_new_plan() || (written.has_operations && self.shared.log.is_nearly_full());
+        let has_dead_bytes = written.has_operations && self.has_dead_bytes(written.bytes, last_bytes, now);
+        if (needs_disk_space || has_dead_bytes) && now >= self.early_snapshots.next_attempt {
             return true;
         }
         let last_requested_snapshot =
@@ -204,17 +211,36 @@ impl Maintenance {
         last_requested_snapshot
     }
 
+    /// Returns whether a snapshot of about `snapshot_bytes` would free enough space to be worth writing.
+    fn has_dead_bytes(&mut self, written_bytes: u64, snapshot_bytes: u64, now: Instant) -> bool {
+        let Some((dead, live_bytes)) = self.dead_bytes.as_mut().zip(self.engine.live_bytes()) else { return false };
+        dead.sample(live_bytes);
+
+        // Steady traffic would cause snapshots without end, so it must free several times what one writes.
+        let segment_bytes = self.shared.log.segment_bytes();
+        let min_total = segment_bytes.max(snapshot_bytes.saturating_mul(self.options.snapshot_factor));
+        let is_worthwhile =
+            dead.dropped() >= snapshot_bytes.max(segment_bytes / 2) || dead.total(written_bytes) >= min_total;
+
+        is_worthwhile && now >= self.last_snapshot + MIN_DEAD_BYTES_INTERVAL
+    }
+
+    fn needs_new_plan(&self) -> bool {
+        let is_outdated = self.shared.tracker.lock().is_plan_outdated;
+        is_outdated || self.reclaim_plan.needs_another_round(&self.shared.log)
+    }
+
     /// Writes a snapshot of the current state, unless one exists, and plans which segments to reclaim.
     async fn snapshot(&mut self) -> Result<(), Error> {
         let writing = self.shared.writing.lock().await;
         let before = self.shared.tracker.lock().written;
+        self.last_snapshot = self.shared.runtime.clock.now();
+        let dead_bytes = self.engine.live_bytes().map(DeadBytes::new);
         let view = self.engine.state_view();
         let Some(id) = view.meta.raft.last_log_id.as_ref().map(types::stored_id) else { return Ok(()) };
         if self.shared.tracker.lock().durable.as_ref().is_some_and(|durable| durable.index() >= id.index) {
-            if self.reclaim_plan.needs_another_round() {
-                self.reclaim_plan =
-                    ReclaimPlan::build(&self.shared, id.index, [view.referenced_parts(), view.referenced_parts()])
-                        .await?;
+            if self.needs_new_plan() {
+                self.reclaim_plan = ReclaimPlan::build(&self.shared, id.index, view.referenced_parts()).await?;
             }
             return Ok(());
         }
@@ -222,6 +248,7 @@ impl Maintenance {
         self.shared.log.synced(id.index).await?;
         let (durable, reclaim_plan) = snapshot_file::write(&self.shared, view).await?;
         self.reclaim_plan = reclaim_plan;
+        self.dead_bytes = dead_bytes;
         let meta = durable.meta.clone();
         let bytes = durable.bytes;
         self.engine.set_durable_snapshot(durable);
@@ -284,6 +311,14 @@ impl Maintenance {
     }
 }
 
+/// Writes a snapshot and reclaims space. The maintenance task logs a failure, after which the caller can only go on.
+pub(crate) async fn reclaim_now(requests: &mpsc::Sender<SnapshotRequest>) {
+    let (request, response) = oneshot::channel();
+    if requests.send(request).await.is_ok() {
+        response.await.ok();
+    }
+}
+
 /// Refills the reserves of disk space from `min` on. A failure is only logged, because this is repeated every second.
 pub(crate) async fn reserve_space(shared: &Shared, min: Reserve) {
     if let Err(error) = shared.snapshots.reserve_space(min).await {
@@ -292,13 +327,14 @@ pub(crate) async fn reserve_space(shared: &Shared, min: Reserve) {
 }
 
 /// Returns the index after which the log is retained for slow peers: the newest segments that total `retention_bytes`
-/// bytes, or a quarter of the log if that is more.
+/// bytes, or a quarter of the log if that is more. A nearly full disk retains only about one segment, because an absent
+/// peer must not keep sends from resuming.
 fn retention_start(log: &Log, retention_bytes: u64) -> u64 {
     let mut segments = log.segments();
     segments.retain(|segment| !segment.bodies_only);
     segments.sort_by_key(|segment| segment.number);
     let total: u64 = segments.iter().map(|segment| segment.bytes).sum();
-    let retention_bytes = retention_bytes.max(total / 4);
+    let retention_bytes = if log.is_nearly_full() { log.segment_bytes() } else { retention_bytes.max(total / 4) };
     let mut bytes = 0;
     for segment in segments.iter().rev() {
         bytes += segment.bytes;

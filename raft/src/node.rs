@@ -2,6 +2,7 @@
 //!
 //! A [`Node`] is a handle without type parameters. Behind it, openraft runs on the runtime that it was started on.
 
+mod disk_space;
 mod handover;
 mod reads;
 pub(crate) mod startup;
@@ -36,6 +37,7 @@ use crate::state_machine::PartRange;
 use crate::status::{Member, Status};
 use crate::time::ClusterTime;
 use crate::types;
+use crate::walk::BackgroundWalk;
 
 /// How long one call waits for a new member to catch up, and how often it checks meanwhile.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -127,6 +129,18 @@ impl Node {
     #[must_use]
     pub fn durable_snapshot(&self) -> Option<OpenSnapshot> {
         self.0.shared.tracker.lock().durable.as_ref().map(|durable| durable.handle.clone())
+    }
+
+    /// Returns the log parts that the current state references, in log order.
+    #[must_use]
+    pub fn referenced_parts(&self) -> BackgroundWalk<Vec<PartRange>> {
+        self.0.engine.state_view().referenced_parts().in_background(&self.0.runtime.tasks, "referenced")
+    }
+
+    /// Returns whether bodies of the current state were removed on purpose, to make space for a newer snapshot.
+    #[must_use]
+    pub fn has_released_bodies(&self) -> bool {
+        self.0.engine.applied() < self.0.shared.log.release_mark()
     }
 
     /// Returns the current state for a backup.
@@ -359,7 +373,7 @@ impl Node {
             return stream::once(std::future::ready(Err(error))).boxed();
         }
         match channel {
-            StreamKind::Append => self.0.engine.append(requests),
+            StreamKind::Append => self.0.engine.append(self.pace_by_disk_space(requests)),
             StreamKind::Snapshot => self.receive_snapshot(requests),
             StreamKind::Link => {
                 let error = PeerError::Rejected("the consensus layer does not handle client links".to_owned());
@@ -385,7 +399,7 @@ impl Node {
             replies: sender,
             install,
             committed: self.0.engine.applied(),
-            lease: self.0.shared.lease(0),
+            maintenance: self.0.requests.clone(),
         };
         self.0.runtime.tasks.spawn("snapshot-receive", OnFailure::Log, snapshot.run(requests));
         let replies = stream::unfold(receiver, |mut receiver: mpsc::Receiver<Result<Frame, PeerError>>| async move {

@@ -22,7 +22,7 @@ const MAX_LEASE_FACTOR: u32 = 4;
 /// The lease and the timeouts that openraft is given, so that they never end. See [`crate::election_state`].
 const NEVER_MILLIS: u64 = 24 * 3600 * 1000;
 /// The default of [`Options::max_compaction_ranges`].
-pub const MAX_COMPACTION_RANGES: usize = 512 * 1024;
+pub const MAX_COMPACTION_RANGES: usize = 2 * 1024 * 1024;
 
 /// The settings of one node.
 #[derive(Clone, Debug)]

@@ -24,10 +24,7 @@ pub(crate) async fn restore<R: AsyncRuntime>(machine: &MachineAdapter<R>) -> Res
     let meta = restore_newest(machine, &name).await?;
     purge_if_standalone(&machine.shared.log, &meta).await?;
     machine.state.lock().machine.on_snapshot_durable(meta.index());
-    let referenced = {
-        let view = machine.state_view();
-        [view.referenced_parts(), view.referenced_parts()]
-    };
+    let referenced = machine.state_view().referenced_parts();
     ReclaimPlan::build(&machine.shared, meta.index(), referenced).await
 }
 

@@ -9,6 +9,7 @@
 use std::any::Any;
 
 use bytes::Bytes;
+use kubemq_storage::log::PartSpan;
 use kubemq_storage::{LogId, Parts};
 
 /// One committed entry that carries operations.
@@ -63,6 +64,12 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Returns whether a snapshot would free memory now, even though the writes since the last one do not make one due.
     /// Called about once a second; must be cheap.
     fn wants_snapshot(&self) -> bool;
+
+    /// Estimates the total size of the referenced parts, so that a snapshot can follow when many are released. Called
+    /// about once a second while operations are applied.
+    fn live_bytes(&self) -> Option<u64> {
+        None
+    }
 
     /// Returns a digest that is equal on nodes with equal state.
     fn digest(&self) -> u64;
@@ -160,6 +167,12 @@ impl PartRange {
             }
             merged
         });
+    }
+
+    /// Returns the range as the log names it.
+    #[must_use]
+    pub const fn span(&self) -> PartSpan {
+        PartSpan { entry: self.entry, parts: self.first..self.first.saturating_add(self.count) }
     }
 
     /// Returns the exclusive end of the range.

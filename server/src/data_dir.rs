@@ -9,10 +9,10 @@ use std::sync::Arc;
 use kubemq_storage::fs::{DirLock, Disk, small};
 
 /// The format version that this program writes.
-pub const FORMAT_VERSION: u32 = 5;
+pub const FORMAT_VERSION: u32 = 6;
 /// The oldest supported version. An older directory is upgraded to [`FORMAT_VERSION`] when a node starts on it. Every
-/// component can read the older formats, so only the marker changes. That keeps out older programs, which would not
-/// understand newly written data.
+/// component can read the older formats, and the log adds the footers that older body files lack. The marker keeps out
+/// older programs, which would not understand newly written data.
 const OLDEST_FORMAT_VERSION: u32 = 1;
 
 pub(crate) const FORMAT_FILE: &str = "FORMAT";
@@ -295,8 +295,8 @@ mod tests {
         let rows = [
             (
                 "FORMAT",
-                "kubemq data directory, format 6\n",
-                "has format version 6, but this program supports up to version 5",
+                "kubemq data directory, format 7\n",
+                "has format version 7, but this program supports up to version 6",
             ),
             ("FORMAT", "something\n", "its FORMAT file has unexpected contents"),
             ("FORMAT", "", "its FORMAT file has unexpected contents"),

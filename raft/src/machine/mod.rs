@@ -8,7 +8,7 @@ pub(crate) mod reclaim;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_file;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::marker::PhantomData;
 use std::panic::AssertUnwindSafe;
@@ -151,6 +151,10 @@ pub(crate) struct SnapshotTracker {
     pub(crate) next_lease: u64,
     /// The number of parts that the last snapshot references but no local file contains.
     pub(crate) missing_parts: u64,
+    /// The sparse segments that the last plan could not compact completely.
+    pub(crate) unfinished_segments: BTreeSet<u64>,
+    /// A snapshot was installed over older files, which the last plan knows nothing about.
+    pub(crate) is_plan_outdated: bool,
     /// How long it took to write the last local snapshot.
     pub(crate) last_duration: Duration,
     /// The number of failed snapshot writes.

@@ -17,12 +17,14 @@ use futures_util::{StreamExt, stream};
 use kubemq_runtime::clock::Elapsed;
 use kubemq_runtime::sync::mpsc;
 use kubemq_runtime::{Clock, Tasks, chain};
-use kubemq_storage::log::{Body, Log};
+use kubemq_storage::log::{Body, Holder, Location, Log};
 use kubemq_storage::snapshot::SnapshotWriter;
 use parking_lot::Mutex;
 
 use crate::error::PeerError;
-use crate::machine::{Meta, RetentionLease, Shared, StateView};
+use crate::machine::reclaim::early::{EarlyReclaim, may_lack_space};
+use crate::machine::{Meta, Shared, StateView};
+use crate::maintenance::{SnapshotRequest, reclaim_now};
 use crate::network::frame::{Kind, Reader, Writer};
 use crate::network::{Frame, Peer, Peers, Replies, StreamKind};
 use crate::state_machine::PartRange;
@@ -188,7 +190,7 @@ impl Sender {
         PartRange::sort_and_merge(&mut ranges);
         for ranges in ranges.chunks(MAX_FRAME_RANGES) {
             transfer.send(write_ranges(Kind::SnapshotReferenced, ranges)).await?;
-            let missing = read_ranges(Reader::expect_kind(transfer.reply().await?, Kind::SnapshotMissing)?)?;
+            let missing = read_ranges(Reader::expect_kind(transfer.reply().await?, Kind::SnapshotMissing)?, false)?;
             self.send_bodies(transfer, &missing).await?;
         }
         Ok(())
@@ -304,16 +306,23 @@ fn write_ranges(kind: Kind, ranges: &[PartRange]) -> Frame {
     writer.u32(types::length(ranges.len()));
     for range in ranges {
         writer.u64(range.entry).u16(range.first).u16(range.count);
+        if kind == Kind::SnapshotReferencedInOrder {
+            writer.u32(range.bytes);
+        }
     }
     writer.finish()
 }
 
-fn read_ranges(mut reader: Reader) -> Result<Vec<PartRange>, Malformed> {
+fn read_ranges(mut reader: Reader, has_sizes: bool) -> Result<Vec<PartRange>, Malformed> {
     let count = reader.u32()?;
     let mut ranges = Vec::new();
     for _ in 0..count {
-        // Sizes are not sent, because the bodies are read regardless of their size.
-        ranges.push(PartRange { entry: reader.u64()?, first: reader.u16()?, count: reader.u16()?, bytes: 0 });
+        ranges.push(PartRange {
+            entry: reader.u64()?,
+            first: reader.u16()?,
+            count: reader.u16()?,
+            bytes: if has_sizes { reader.u32()? } else { 0 },
+        });
     }
     reader.end()?;
     Ok(ranges)
@@ -331,8 +340,7 @@ pub(crate) struct Receiver {
     pub(crate) install: Install,
     /// This node's own entries are known to be committed up to this index.
     pub(crate) committed: u64,
-    /// Keeps this node's segments from being reclaimed until the transfer ends.
-    pub(crate) lease: RetentionLease,
+    pub(crate) maintenance: mpsc::Sender<SnapshotRequest>,
 }
 
 impl Receiver {
@@ -355,6 +363,14 @@ impl Receiver {
         let vote = begin.vote()?;
         let meta = Meta::decode(begin.bytes()?)?;
         self.shared.leaders.check_snapshot(vote.leader_id.node_id, &meta.history)?;
+
+        // Entries can be removed only once this node's own snapshot covers them.
+        if self.has_files() && may_lack_space(&self.shared.log) {
+            reclaim_now(&self.maintenance).await;
+        }
+        // From here on, only the transfer itself reclaims segments.
+        let _lease = self.shared.lease(0);
+
         let writer = self.shared.snapshots.begin(meta.encode()).await.map_err(|error| rejected(&error))?;
         let writer = Arc::new(Mutex::new(Some(writer)));
         let incoming = Incoming { meta, writer: Arc::clone(&writer) };
@@ -367,9 +383,28 @@ impl Receiver {
     }
 
     async fn fill_and_install(self, vote: Vote, incoming: Incoming, requests: &mut Replies) -> Result<(), PeerError> {
-        // The sender waits for this first response.
-        self.reply(Writer::new(Kind::SnapshotKeepalive).finish()).await?;
+        let had_files = self.has_files();
+        self.fill(&incoming, requests).await?;
+
+        let Self { shared, clock, stall_timeout, replies, install, .. } = self;
+        let vote = with_keepalives(install(vote, incoming), &clock, stall_timeout, &replies).await??;
+        shared.tracker.lock().is_plan_outdated |= had_files;
+
+        send(&replies, Writer::new(Kind::SnapshotEnd).vote(&vote).finish()).await
+    }
+
+    /// Returns whether there are segments that the snapshot could make obsolete.
+    fn has_files(&self) -> bool {
+        self.shared.log.segments().iter().any(|segment| segment.sealed)
+    }
+
+    /// Receives the state and the bodies.
+    async fn fill(&self, incoming: &Incoming, requests: &mut Replies) -> Result<(), PeerError> {
+        // The sender waits for this first response. Its flag, which older releases ignore, asks for ranges in order.
+        self.reply(Writer::new(Kind::SnapshotKeepalive).u8(1).finish()).await?;
         let mut last_keepalive = self.clock.now();
+        let mut reclaim = EarlyReclaim::new(&self.shared, incoming.meta.index());
+
         loop {
             let frame = self.next(requests).await?;
             // The sender sees no progress while this node works through the frames in the network's buffers.
@@ -380,36 +415,48 @@ impl Receiver {
             if frame.is_progress() {
                 continue;
             }
+
             let (kind, mut reader) = Reader::any_kind(frame)?;
             if kind == Kind::SnapshotState as u8 {
                 for chunk in reader.bodies.by_ref() {
-                    self.write(&incoming, chunk).await?;
+                    self.write(incoming, chunk).await?;
                 }
                 reader.end()?;
             } else if kind == Kind::SnapshotReferenced as u8 {
-                let missing = self.missing(&read_ranges(reader)?);
-                self.reply(write_ranges(Kind::SnapshotMissing, &missing)).await?;
+                self.request_missing(&read_ranges(reader, false)?).await?;
+            } else if kind == Kind::SnapshotReferencedInOrder as u8 {
+                let ranges = read_ranges(reader, true)?;
+                let locations = self.request_missing(&ranges).await?;
+                reclaim.add(&ranges, &locations).map_err(|_| Malformed)?;
+                self.free_space(&mut reclaim).await?;
             } else if kind == Kind::SnapshotBodies as u8 {
-                let bodies = read_bodies(reader)?;
-                self.shared.log.insert_bodies(bodies).await.map_err(|error| rejected(&error))?;
+                self.free_space(&mut reclaim).await?;
+                self.store(read_bodies(reader)?).await?;
             } else if kind == Kind::SnapshotEnd as u8 {
-                reader.end()?;
-                break;
+                return Ok(reader.end()?);
             } else {
                 return Err(PeerError::Malformed);
             }
         }
-        let Self { clock, stall_timeout, replies, install, lease, .. } = self;
-        let mut installing = install(vote, incoming);
-        let vote = loop {
-            // Send keepalives while the state is being restored, or the sender would time out.
-            match clock.timeout(stall_timeout / 4, &mut installing).await {
-                Ok(vote) => break vote?,
-                Err(Elapsed) => send(&replies, Writer::new(Kind::SnapshotKeepalive).finish()).await?,
-            }
-        };
-        drop(lease);
-        send(&replies, Writer::new(Kind::SnapshotEnd).vote(&vote).finish()).await
+    }
+
+    async fn free_space(&self, reclaim: &mut EarlyReclaim) -> Result<(), PeerError> {
+        let freed = with_keepalives(reclaim.free_space(&self.shared), &self.clock, self.stall_timeout, &self.replies);
+        if let Err(error) = freed.await? {
+            tracing::warn!(error = %chain(&error), "failed to reclaim disk space for a snapshot; the transfer continues");
+        }
+        Ok(())
+    }
+
+    async fn store(&self, bodies: Vec<Body>) -> Result<(), PeerError> {
+        let log = &self.shared.log;
+        // The node would stop without space for its next segment, and could not compact anything either.
+        if log.free_bytes().is_some_and(|free| free < log.segment_bytes()) {
+            let path = log.dir().to_owned();
+            return Err(rejected(&kubemq_storage::Error::DiskFull { operation: "store more messages in", path }));
+        }
+
+        log.insert_bodies(bodies).await.map_err(|error| rejected(&error))
     }
 
     async fn write(&self, incoming: &Incoming, chunk: Bytes) -> Result<(), PeerError> {
@@ -420,26 +467,28 @@ impl Receiver {
         pushed.map_err(|error| rejected(&error))
     }
 
-    /// Returns the parts of `ranges` that are not in this node's segments. The ranges must not overlap.
-    fn missing(&self, ranges: &[PartRange]) -> Vec<PartRange> {
-        let mut missing: Vec<PartRange> = Vec::new();
-        for range in ranges {
-            for part in range.first..range.first.saturating_add(range.count) {
-                // An uncommitted local entry may be a different entry with the same index. Body files hold only
-                // committed data, so bodies that were received earlier, possibly from this same sender, are not
-                // requested again.
-                if self.shared.log.has_body(range.entry, part)
-                    || (range.entry <= self.committed && self.shared.log.has_part(range.entry, part))
-                {
-                    continue;
-                }
-                match missing.last_mut() {
-                    Some(last) if last.entry == range.entry && last.first + last.count == part => last.count += 1,
-                    _ => missing.push(PartRange { entry: range.entry, first: part, count: 1, bytes: 0 }),
-                }
+    /// Responds with the parts of `ranges` that this node lacks, and returns the locations of all of them.
+    async fn request_missing(&self, ranges: &[PartRange]) -> Result<Vec<Location>, PeerError> {
+        let spans = ranges.iter().map(PartRange::span).collect();
+        let locations = self.shared.log.locate(spans).await.map_err(|error| rejected(&error))?;
+
+        let mut missing = Vec::new();
+        for Location { span, holder, .. } in &locations {
+            // An uncommitted local entry may be a different entry with the same index. Body files hold only committed
+            // data, so bodies that an earlier attempt received are not requested again.
+            let is_stored = match holder {
+                Holder::BodyFile(_) => true,
+                Holder::Log(_) => span.entry <= self.committed,
+                Holder::None => false,
+            };
+            if !is_stored {
+                let count = span.parts.end - span.parts.start;
+                missing.push(PartRange { entry: span.entry, first: span.parts.start, count, bytes: 0 });
             }
         }
-        missing
+
+        self.reply(write_ranges(Kind::SnapshotMissing, &missing)).await?;
+        Ok(locations)
     }
 
     async fn next(&self, requests: &mut Replies) -> Result<Frame, PeerError> {
@@ -451,6 +500,22 @@ impl Receiver {
 
     async fn reply(&self, frame: Frame) -> Result<(), PeerError> {
         send(&self.replies, frame).await
+    }
+}
+
+/// Sends keepalives while `work` runs, or the sender would time out.
+async fn with_keepalives<T>(
+    work: impl Future<Output = T>,
+    clock: &Clock,
+    stall_timeout: Duration,
+    replies: &mpsc::Sender<Result<Frame, PeerError>>,
+) -> Result<T, PeerError> {
+    let mut work = std::pin::pin!(work);
+    loop {
+        match clock.timeout(stall_timeout / 4, &mut work).await {
+            Ok(output) => return Ok(output),
+            Err(Elapsed) => send(replies, Writer::new(Kind::SnapshotKeepalive).finish()).await?,
+        }
     }
 }
 
@@ -500,7 +565,7 @@ mod tests {
         let ranges = [range(7, 1, 3), range(u64::MAX, 9, 1)];
         let frame = write_ranges(Kind::SnapshotMissing, &ranges);
         assert_eq!(
-            read_ranges(Reader::expect_kind(frame.clone(), Kind::SnapshotMissing).unwrap()),
+            read_ranges(Reader::expect_kind(frame.clone(), Kind::SnapshotMissing).unwrap(), false),
             Ok(ranges.to_vec())
         );
         assert!(Reader::expect_kind(frame, Kind::SnapshotReferenced).is_err());

@@ -42,8 +42,7 @@ pub(crate) async fn write(shared: &Shared, view: StateView) -> Result<(DurableSn
 }
 
 async fn write_all(shared: &Shared, view: StateView) -> Result<(DurableSnapshot, ReclaimPlan), Error> {
-    let plan =
-        ReclaimPlan::build(shared, view.meta.index(), [view.referenced_parts(), view.referenced_parts()]).await?;
+    let plan = ReclaimPlan::build(shared, view.meta.index(), view.referenced_parts()).await?;
     let chunks = view.chunks().in_background(&shared.runtime.tasks, "snapshot-write");
     let meta = view.meta;
     // Drop the source, so that state that the walk has already passed can be freed.

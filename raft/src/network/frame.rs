@@ -34,6 +34,8 @@ pub(crate) enum Kind {
     SnapshotBodies = 13,
     SnapshotEnd = 14,
     SnapshotKeepalive = 15,
+    /// Like `SnapshotReferenced`, but in log order throughout the transfer, and with sizes.
+    SnapshotReferencedInOrder = 32,
     Heartbeat = 16,
     FollowerReport = 17,
 }

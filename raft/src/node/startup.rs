@@ -25,6 +25,7 @@ use crate::election_state::ElectionState;
 use crate::error::Error;
 use crate::log_store::LogStore;
 use crate::machine::reclaim::ReclaimPlan;
+use crate::machine::reclaim::dead_bytes::DeadBytes;
 use crate::machine::{MachineAdapter, Shared};
 use crate::maintenance::{EarlySnapshotSchedule, Maintenance, RetryState, reserve_space};
 use crate::membership::MembershipChanges;
@@ -258,6 +259,8 @@ fn assemble(parts: NodeParts) -> Node {
         requests: receiver,
         reclaim_plan,
         last_requested_snapshot: None,
+        last_snapshot: runtime.clock.now(),
+        dead_bytes: engine.live_bytes().map(DeadBytes::new),
         early_snapshots: EarlySnapshotSchedule::default(),
         snapshots: RetryState::default(),
         reclaiming: RetryState::default(),

@@ -977,6 +977,13 @@ pub(super) static LIMITS: &[Limit] = &[
         "the_read_ahead_cache_is_bounded",
     ),
     Limit::fixed(
+        Bytes(storage::reader::MAX_ROW_CACHE_BYTES as u64),
+        "cache for the positions of messages in sealed segments",
+        "the oldest positions are evicted, and read again when they are needed",
+        "none: always reached on a large store",
+        "the_row_cache_evicts_its_oldest_pages",
+    ),
+    Limit::fixed(
         Bytes(storage::reader::SEQUENTIAL_READ_BYTES),
         "size of one read-ahead for sequential reads",
         "further data needs another disk read",

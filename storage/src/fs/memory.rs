@@ -49,6 +49,8 @@ pub struct Counters {
     pub dir_syncs: u64,
     /// Calls of [`File::read_at`].
     pub reads: u64,
+    /// Bytes that those calls requested.
+    pub bytes_read: u64,
     /// The total size of the ranges passed to [`File::evict_from_cache`].
     pub bytes_evicted: u64,
 }
@@ -531,6 +533,7 @@ impl File for MemoryFile {
         let mut state = self.disk.0.lock();
         state.check("read", &self.path)?;
         state.counters.reads += 1;
+        state.counters.bytes_read += len as u64;
         Ok(state.files.get(&self.file).map(|content| content.visible.read(offset, len)).unwrap_or_default())
     }
 

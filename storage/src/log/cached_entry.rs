@@ -1,10 +1,15 @@
-//! Reads many parts of an entry with one lookup and without copying them.
+//! Reads parts that are in memory.
+
+use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Log;
 use super::entry::Parts;
-use super::reader::pins_too_much;
+use super::reader::chunk::Chunk;
+use super::reader::{copy_if_small, pins_too_much};
+use super::shared::LogIndex;
+use super::{Log, PartRead, PartsRead};
 
 /// An entry that is in memory. It stays there for as long as this value or one of its parts exists, so the holder of
 /// the parts must copy them if [`CachedEntry::is_pinned_by_too_little`].
@@ -13,44 +18,80 @@ pub struct CachedEntry {
     /// The entry's timestamp.
     pub time: u64,
     parts: Parts,
-    /// False if the parts were read from a file.
-    is_verified: bool,
-    /// The size of the buffer that the parts are slices of.
-    buffer_bytes: u64,
+    /// Set if the parts were read from a file, and so are not verified yet.
+    chunk: Option<Arc<Chunk>>,
 }
 
 impl CachedEntry {
-    /// Returns a part, or `None` if it is missing or corrupt.
+    /// Returns a part without copying it, or `None` if it is missing or corrupt.
     #[must_use]
     pub fn part(&self, part: u16) -> Option<Bytes> {
-        if self.is_verified { self.parts.get(part) } else { self.parts.get_checked(part) }
+        match &self.chunk {
+            None => self.parts.get(part),
+            Some(chunk) => self.parts.get_checked(part).inspect(|bytes| chunk.record_use(bytes.len())),
+        }
     }
 
     /// Returns whether parts of this total size would keep much more memory alive than their holder accounts for.
     #[must_use]
     pub fn is_pinned_by_too_little(&self, bytes: usize) -> bool {
-        pins_too_much(bytes, self.buffer_bytes)
+        pins_too_much(bytes, self.buffer_bytes())
+    }
+
+    pub(super) fn parts(&self, parts: Range<u16>) -> Option<PartsRead> {
+        let mut bytes = Vec::with_capacity(parts.len());
+        for part in parts {
+            bytes.push(self.part(part)?);
+        }
+
+        copy_if_small(&mut bytes, self.buffer_bytes());
+        Some(PartsRead { time: self.time, bytes })
+    }
+
+    /// Returns the size of the buffer that the parts are slices of.
+    fn buffer_bytes(&self) -> u64 {
+        self.chunk.as_ref().map_or(self.parts.as_bytes().len() as u64, |chunk| chunk.buffer_bytes())
+    }
+}
+
+impl LogIndex {
+    pub(super) fn tail_entry(&self, entry: u64) -> Option<CachedEntry> {
+        self.tail.get(entry).map(|entry| CachedEntry { time: entry.time, parts: entry.parts.clone(), chunk: None })
     }
 }
 
 impl Log {
-    /// Returns an entry if it is in memory and no body file takes precedence over a part of it.
+    /// Returns an entry if it is in memory and no body file can take precedence over a part of it.
     #[must_use]
     pub fn cached_entry(&self, entry: u64) -> Option<CachedEntry> {
         let chunk = {
             let index = self.0.shared.index.lock();
-            if index.has_bodies_of(entry) {
+            if index.body_files.may_have(entry) {
                 return None;
             }
-            if let Some(entry) = index.tail.get(entry) {
-                let parts = entry.parts.clone();
-                let buffer_bytes = parts.as_bytes().len() as u64;
-                return Some(CachedEntry { time: entry.time, parts, is_verified: true, buffer_bytes });
+            if let Some(cached) = index.tail_entry(entry) {
+                return Some(cached);
             }
-            index.find_chunk(entry)?
+            index.read_ahead.find(entry)?
         };
+
         let (_, entry) = chunk.lookup(entry)?;
-        let parts = entry.parts.clone();
-        Some(CachedEntry { time: entry.time, parts, is_verified: false, buffer_bytes: chunk.bytes })
+        Some(CachedEntry { time: entry.time, parts: entry.parts.clone(), chunk: Some(chunk) })
+    }
+
+    /// Returns a part of an entry if it is in memory.
+    #[must_use]
+    pub fn cached_part(&self, entry: u64, part: u16) -> Option<PartRead> {
+        let cached = self.cached_entry(entry)?;
+        let mut bytes = cached.part(part)?;
+
+        copy_if_small(std::slice::from_mut(&mut bytes), cached.buffer_bytes());
+        Some(PartRead { time: cached.time, bytes })
+    }
+
+    /// Returns parts of an entry if they are in memory. They pin at most twice their size.
+    #[must_use]
+    pub fn cached_parts(&self, entry: u64, parts: Range<u16>) -> Option<PartsRead> {
+        self.cached_entry(entry)?.parts(parts)
     }
 }

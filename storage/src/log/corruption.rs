@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kubemq_runtime::sync::watch;
 
-use super::reader::ReadJob;
+use super::reader::Caches;
 use super::{Log, PartRead, segment};
 use crate::Error;
 
@@ -21,7 +21,7 @@ impl Log {
     /// Records that a segment file is corrupt.
     pub fn report_corruption(&self, path: &Path) {
         if let Some(number) = path.file_name().and_then(|name| segment::number(name.to_str()?)) {
-            self.0.shared.corrupt_segments.send_if_modified(|segments| segments.insert(number));
+            self.0.shared.report_corruption(number);
         }
     }
 
@@ -31,16 +31,7 @@ impl Log {
     ///
     /// Same as [`Log::read_part`].
     pub async fn read_part_uncached(&self, entry: u64, part: u16) -> Result<PartRead, Error> {
-        let is_body = {
-            let mut index = self.0.shared.index.lock();
-            index.read_ahead.retain(|chunk| chunk.entry(entry).is_none());
-            index.find_body(entry, part).is_some()
-        };
-        if is_body {
-            return self.read(|reply| ReadJob::Body { entry, part, reply }).await;
-        }
-        let chunk = self.read(|reply| ReadJob::Entries { from: entry, reply }).await?;
-        chunk.part(entry, part).unwrap_or(Err(Error::NotFound { entry, part }))
+        self.read_one(entry, part, Caches::Bypass).await
     }
 
     /// Returns a watch on the set of segments in which corruption was found.

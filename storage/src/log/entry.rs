@@ -59,7 +59,7 @@ const VERSION: u8 = 1;
 /// first eight bytes and the table.
 pub(crate) const PARTS_HEADER_BYTES: usize = 12;
 /// A table row: the part's end offset relative to the first body (u32), and the checksum of its bytes (u32).
-const ROW_BYTES: usize = 8;
+pub(crate) const ROW_BYTES: usize = 8;
 /// The max total size of an entry's parts.
 const MAX_BYTES: usize = 1 << 31;
 

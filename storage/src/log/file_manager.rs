@@ -12,18 +12,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
 use kubemq_runtime::Instant;
 use kubemq_runtime::sync::oneshot;
 
-use super::Body;
-use super::entry::LogId;
-use super::frame::{Frame, GROUP_HEADER_BYTES, GroupHeader, Kind};
+use super::bodies::file::UnsealedFile;
+use super::bodies::writer::BodyWriter;
 use super::page_cache::FileRange;
-use super::recovery::BodyRanges;
-use super::segment::{self, FOOTER_RESERVE_BYTES, Header, SEGMENT_HEADER_BYTES, SegmentKind};
+use super::segment::{self, FOOTER_RESERVE_BYTES, SegmentKind};
 use super::shared::{Segment, Shared};
 use super::types::SegmentInfo;
+use super::{Body, release};
 use crate::Error;
 use crate::fs::File;
 
@@ -41,12 +39,16 @@ pub(crate) enum FileJob {
     EvictFromCache { ranges: Vec<FileRange> },
     /// Write bodies and sync them.
     Insert { bodies: Vec<Body>, reply: oneshot::Sender<Result<(), Error>> },
+    /// Seal the body file that is being written.
+    FinishBodyFile { reply: oneshot::Sender<Result<(), Error>> },
+    /// Save the release mark, unless a higher one is saved.
+    RaiseReleaseMark { entry: u64, reply: oneshot::Sender<Result<(), Error>> },
 }
 
 /// Max files kept for recycling.
 pub const MAX_RECYCLABLE_FILES: usize = 8;
-/// Recyclable files are removed if none has been added or used for this long.
-pub const RECYCLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A recyclable file is removed if it is not used within this time.
+pub const RECYCLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A preallocated segment file whose directory entry is durable.
 pub(crate) struct SpareSegment {
@@ -59,41 +61,21 @@ pub(crate) struct SpareSegment {
     pub(crate) reused: bool,
 }
 
-/// The body segment that is being written.
-struct BodyFile {
-    number: u64,
-    file: Arc<dyn File>,
-    path: PathBuf,
-    offset: u64,
-    sequence: u64,
-    range: Option<(u64, u64)>,
-    parts: u64,
-}
-
 pub(crate) struct FileManager {
     shared: Arc<Shared>,
-    body_file: Option<BodyFile>,
+    bodies: BodyWriter,
     /// The pending request for a segment that could not be preallocated yet.
     pending_request: Option<oneshot::Sender<Result<SpareSegment, Error>>>,
     /// Removed segments whose files still exist because they are being read.
     removed: Vec<Segment>,
-    /// Files of removed segments that can be recycled.
-    recyclable: Vec<PathBuf>,
-    /// When a recyclable file was last added or used.
-    last_recycled: Instant,
+    /// Files of removed segments that can be recycled, each with the time of its removal, oldest first.
+    recyclable: Vec<(PathBuf, Instant)>,
 }
 
 impl FileManager {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        let last_recycled = shared.clock.now();
-        Self {
-            shared,
-            body_file: None,
-            pending_request: None,
-            removed: Vec::new(),
-            recyclable: Vec::new(),
-            last_recycled,
-        }
+    pub(crate) fn new(shared: Arc<Shared>, unsealed: Vec<UnsealedFile>) -> Self {
+        let bodies = BodyWriter::new(Arc::clone(&shared), unsealed);
+        Self { shared, bodies, pending_request: None, removed: Vec::new(), recyclable: Vec::new() }
     }
 
     /// Runs jobs until the queue is closed.
@@ -116,18 +98,24 @@ impl FileManager {
                     if !self.recyclable.is_empty() {
                         self.serve_pending_request(false).await;
                     }
+                    self.check_free_space().await;
                     drop(reply.send(removed));
                 }
                 FileJob::Insert { bodies, reply } => {
-                    let inserted = self.insert(bodies).await;
-                    if inserted.is_err() {
-                        self.abandon_body_file().await;
-                    }
+                    let inserted = self.bodies.insert(bodies).await;
+                    self.check_free_space().await;
                     drop(reply.send(inserted));
+                }
+                FileJob::FinishBodyFile { reply } => {
+                    self.bodies.finish_file().await;
+                    drop(reply.send(Ok(())));
+                }
+                FileJob::RaiseReleaseMark { entry, reply } => {
+                    drop(reply.send(release::raise(&self.shared, entry).await))
                 }
             }
         }
-        self.remove_recyclable().await;
+        self.remove_recyclable(Duration::ZERO).await;
     }
 
     /// Preallocates the requested segment. Unless it is needed now, a lack of disk space or file descriptors leaves the
@@ -154,10 +142,9 @@ impl FileManager {
         let path = segment::path(&shared.dir, number);
         let (len, recycled) = (shared.options.segment_bytes, self.recyclable.pop());
         let reused = recycled.is_some();
-        self.last_recycled = shared.clock.now();
         let allocated = async {
             let file = match recycled {
-                Some(recycled) => {
+                Some((recycled, _)) => {
                     shared.disk.rename(&recycled, &path).await?;
                     shared.disk.open(&path).await?
                 }
@@ -183,16 +170,18 @@ impl FileManager {
     }
 
     async fn remove(&mut self, segments: Vec<SegmentInfo>) -> Result<(), Error> {
-        for SegmentInfo { number, bytes, .. } in segments {
+        let mut body_files = Vec::new();
+        for SegmentInfo { number, bytes, bodies_only, .. } in segments {
             let mut index = self.shared.index.lock();
             if index.segments.get(&number).is_none_or(|segment| segment.end != bytes) {
                 continue;
             }
-            if self.body_file.as_ref().is_some_and(|body_file| body_file.number == number) {
-                self.body_file = None;
-            }
             self.removed.extend(index.remove_segment(number));
+            body_files.extend(bodies_only.then_some(number));
         }
+
+        body_files.sort_unstable();
+        self.bodies.forget(&body_files);
         self.remove_files().await
     }
 
@@ -208,8 +197,7 @@ impl FileManager {
             if self.recyclable.len() < limit && self.is_recyclable(&segment).await {
                 let recyclable_path = segment::recyclable_path(&segment.file.path);
                 self.shared.disk.rename(&segment.file.path, &recyclable_path).await?;
-                self.recyclable.push(recyclable_path);
-                self.last_recycled = self.shared.clock.now();
+                self.recyclable.push((recyclable_path, self.shared.clock.now()));
             } else {
                 self.shared.disk.remove(&segment.file.path).await?;
             }
@@ -248,9 +236,8 @@ impl FileManager {
         if !self.shared.nearly_full.load(Ordering::Relaxed) {
             self.serve_pending_request(false).await;
         }
-        if self.shared.clock.now().since(self.last_recycled) >= RECYCLE_TIMEOUT {
-            self.remove_recyclable().await;
-        }
+        self.remove_recyclable(RECYCLE_TIMEOUT).await;
+        self.bodies.seal_finished().await;
     }
 
     /// Checks whether the disk is nearly full, and logs when that changes.
@@ -279,128 +266,24 @@ impl FileManager {
                     reserve,
                     "the disk is nearly full; new messages are rejected until space is freed"
                 );
-                self.remove_recyclable().await;
+                self.remove_recyclable(Duration::ZERO).await;
             }
             (true, false) => tracing::warn!(free, reserve, "the disk has enough free space again"),
             _ => {}
         }
     }
 
-    /// Removes the recyclable files. Any that cannot be removed now are removed by the next open.
-    async fn remove_recyclable(&mut self) {
-        for path in std::mem::take(&mut self.recyclable) {
+    /// Removes the recyclable files that have waited for `min_age`. Any that cannot be removed now are removed by the
+    /// next open.
+    async fn remove_recyclable(&mut self, min_age: Duration) {
+        let now = self.shared.clock.now();
+        let expired = self.recyclable.partition_point(|(_, since)| now.since(*since) >= min_age);
+
+        for (path, _) in self.recyclable.drain(..expired) {
             if let Err(error) = self.shared.disk.remove(&path).await {
                 tracing::warn!(error = %kubemq_runtime::chain(&error), "failed to remove a recyclable segment file");
             }
         }
-    }
-
-    async fn insert(&mut self, mut bodies: Vec<Body>) -> Result<(), Error> {
-        if bodies.is_empty() {
-            return Ok(());
-        }
-        bodies.sort_by_key(|body| (body.entry, body.part));
-        if self.body_file.as_ref().is_none_or(|body_file| body_file.offset >= self.shared.options.segment_bytes) {
-            self.create_body_file().await?;
-        }
-        let Some(body_file) = &mut self.body_file else { return Err(Error::Closed) };
-        let (number, start) = (body_file.number, body_file.offset);
-        let mut ranges = BodyRanges::new(body_file.number);
-        let mut bodies = bodies.into_iter().peekable();
-        while bodies.peek().is_some() {
-            let limit = self.shared.options.group_bytes;
-            let mut frames = Vec::new();
-            let mut length = 0;
-            while let Some(body) = bodies.next_if(|body| length == 0 || length + body.bytes.len() as u64 <= limit) {
-                let frame = body_frame(body);
-                length += frame.size();
-                frames.push(frame);
-            }
-            body_file.write(frames, &mut ranges).await?;
-        }
-        let end = body_file.offset;
-        self.publish(ranges);
-        self.shared.record_write(number, start..end);
-        Ok(())
-    }
-
-    /// Abandons the current body file after a failure. Its content is uncertain, so later bodies go to a new file. If
-    /// none of it is in use, it is removed; otherwise every retry on a full disk would leave less free space.
-    async fn abandon_body_file(&mut self) {
-        let Some(body_file) = self.body_file.take() else { return };
-        let is_used = self.shared.index.lock().segments.contains_key(&body_file.number);
-        if !is_used && let Err(error) = self.shared.disk.remove(&body_file.path).await {
-            tracing::warn!(error = %kubemq_runtime::chain(&error), "failed to remove a body file after a failed write");
-        }
-    }
-
-    async fn create_body_file(&mut self) -> Result<(), Error> {
-        let shared = &self.shared;
-        let number = shared.new_number();
-        let path = segment::path(&shared.dir, number);
-        let file = shared.disk.create(&path).await?;
-        let header = Header { kind: SegmentKind::Bodies, number, previous: 0, first_sequence: 1, reused: false };
-        let (bytes, offset) = (header.encode(), SEGMENT_HEADER_BYTES as u64);
-        self.body_file =
-            Some(BodyFile { number, file: Arc::clone(&file), path, offset, sequence: 1, range: None, parts: 0 });
-        file.write_at(0, &[bytes]).await?;
-        // Sync the header before the directory entry. A file with a torn header would look like a corrupt log segment.
-        file.sync_data().await?;
-        shared.disk.sync_dir(&shared.dir).await
-    }
-
-    fn publish(&self, ranges: BodyRanges) {
-        let Some(body_file) = &self.body_file else { return };
-        let mut index = self.shared.index.lock();
-        index.add_bodies(ranges.ranges);
-        let segment = index.segments.entry(body_file.number).or_insert_with(|| Segment {
-            file: self.shared.files.add(body_file.path.clone(), &body_file.file),
-            kind: SegmentKind::Bodies,
-            range: None,
-            parts: 0,
-            end: 0,
-            sealed: true,
-        });
-        (segment.end, segment.range, segment.parts) = (body_file.offset, body_file.range, body_file.parts);
-    }
-}
-
-fn body_frame(body: Body) -> Frame {
-    let id = LogId { term: 0, node: u64::from(body.part), index: body.entry };
-    Frame::new(Kind::Body, id, body.bytes).with_time(body.time)
-}
-
-impl BodyFile {
-    async fn write(&mut self, frames: Vec<Frame>, ranges: &mut BodyRanges) -> Result<(), Error> {
-        let (mut buffers, mut inline) = (vec![Bytes::new()], BytesMut::new());
-        let (mut length, mut checksums) = (0_u64, 0);
-        let start = self.offset + GROUP_HEADER_BYTES as u64;
-        for frame in &frames {
-            let checksum = frame.encode_header(&mut inline);
-            checksums = crc32c::crc32c_append(checksums, &checksum.to_le_bytes());
-            buffers.push(inline.split().freeze());
-            buffers.push(frame.payload.clone());
-            ranges.add(start + length, frame);
-            length += frame.size();
-            self.parts += 1;
-            let entry = frame.header.id.index;
-            let (min, max) = self.range.unwrap_or((entry, entry));
-            self.range = Some((min.min(entry), max.max(entry)));
-        }
-        let group = GroupHeader {
-            length: u32::try_from(length).unwrap_or(u32::MAX),
-            frames: u32::try_from(frames.len()).unwrap_or(u32::MAX),
-            synced_to: self.offset,
-            sequence: self.sequence,
-            checksums,
-        };
-        buffers[0] = group.encode(self.number, self.offset);
-        self.file.write_at(self.offset, &buffers).await?;
-        // Sync before the next group, as in the log: a bad group that is followed by a valid one counts as corruption.
-        self.file.sync_data().await?;
-        self.offset = start + length;
-        self.sequence += 1;
-        Ok(())
     }
 }
 

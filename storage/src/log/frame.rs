@@ -36,8 +36,10 @@ pub(crate) enum Kind {
     Mark,
     /// One part of an entry whose own frame is in another segment or not stored at all.
     Body,
-    /// The index of a segment's entries, at the end of the segment.
+    /// The summary of a segment, at its end.
     Footer,
+    /// A page of the segment's row index, or their directory. They follow the summary.
+    Rows,
 }
 
 impl Kind {
@@ -56,6 +58,7 @@ impl Kind {
             Self::Mark => 23,
             Self::Body => 24,
             Self::Footer => 25,
+            Self::Rows => 26,
         }
     }
 
@@ -74,6 +77,7 @@ impl Kind {
             23 => Self::Mark,
             24 => Self::Body,
             25 => Self::Footer,
+            26 => Self::Rows,
             _ => return None,
         })
     }
@@ -174,7 +178,7 @@ impl Frame {
             return Err("a frame is truncated");
         }
         let payload = bytes.slice(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + header.length);
-        if frame_checksum(&bytes[..FRAME_HEADER_BYTES], header.kind.covered(&payload)) != header.checksum {
+        if !header.is_intact(&bytes[..FRAME_HEADER_BYTES + header.length]) {
             return Err("checksum mismatch in a frame");
         }
         Ok(Self { header, payload })
@@ -206,6 +210,17 @@ impl FrameHeader {
         let group = header.get_u16_le();
         let id = LogId { term: header.get_u64_le(), node: header.get_u64_le(), index: header.get_u64_le() };
         Ok(Self { kind, flag, group, id, time: header.get_u64_le(), length, checksum })
+    }
+
+    /// Verifies the checksum, given the frame's bytes as far as it covers them.
+    pub(crate) fn is_intact(&self, frame: &[u8]) -> bool {
+        let (header, payload) = frame.split_at(FRAME_HEADER_BYTES);
+        frame_checksum(header, self.kind.covered(payload)) == self.checksum
+    }
+
+    /// Returns the entry and the part number of a body.
+    pub(crate) fn body_key(&self) -> (u64, u16) {
+        (self.id.index, u16::try_from(self.id.node).unwrap_or(u16::MAX))
     }
 }
 

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::WriteCallback;
 use super::entry::{Entry, LogId};
-use super::frame::{FRAME_HEADER_BYTES, Frame, Kind};
+use super::frame::{FRAME_HEADER_BYTES, Frame, GROUP_HEADER_BYTES, GroupHeader, Kind};
 
 /// Payloads up to this size are copied next to their frame header, which is cheaper than writing another buffer.
 const MAX_INLINE_PAYLOAD_BYTES: usize = 256;
@@ -85,6 +85,21 @@ impl GroupBuilder {
         let offset = self.length;
         self.length += frame.size();
         self.frames.push(GroupFrame { frame, offset, epoch });
+    }
+
+    /// Completes the buffers for a write at `offset` in segment `number`. Returns the offset of the first frame.
+    pub(crate) fn finish(&mut self, number: u64, offset: u64, sequence: u64, synced_to: u64) -> u64 {
+        let header = GroupHeader {
+            length: u32::try_from(self.length).unwrap_or(u32::MAX),
+            frames: u32::try_from(self.frames.len()).unwrap_or(u32::MAX),
+            synced_to,
+            sequence,
+            checksums: self.checksums,
+        };
+
+        self.buffers[0] = header.encode(number, offset);
+        self.buffers.push(self.inline.split().freeze());
+        offset + GROUP_HEADER_BYTES as u64
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -21,6 +21,7 @@ use kubemq_runtime::sync::{oneshot, watch};
 use kubemq_runtime::{OnFailure, Runtime};
 use parking_lot::Mutex;
 
+mod bodies;
 mod cached_entry;
 mod corruption;
 pub mod entry;
@@ -30,11 +31,14 @@ mod frame;
 mod group;
 mod hard_state;
 pub(crate) mod page_cache;
+mod part_table;
 mod position;
 mod queue;
 mod range_reads;
 pub(crate) mod reader;
 mod recovery;
+mod release;
+pub(crate) mod rows;
 mod salvage;
 mod scan;
 mod scrub;
@@ -55,7 +59,7 @@ pub use range_reads::{PartsRead, TimeBracket};
 pub use salvage::{Finding, Report, Salvage, check};
 pub use scrub::{ScrubCorruption, ScrubCursor, ScrubResult};
 pub use stats::Stats;
-pub use types::{Body, Options, PartRead, SegmentInfo, State, SyncPolicy};
+pub use types::{Body, Holder, Location, Options, PartRead, PartSpan, SegmentInfo, State, SyncPolicy};
 
 use self::entry::{Entry, LogId, Vote};
 use self::file_manager::{FileJob, FileManager};
@@ -76,6 +80,8 @@ pub type WriteCallback = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
 /// The number of reader threads.
 const READER_THREADS: usize = 2;
+/// Max segments that are inspected without releasing the lock of the index.
+const SEGMENTS_PER_LOCK: usize = 256;
 
 /// A handle to a log. Clones share the same log, whose tasks exit when the last clone is dropped.
 #[derive(Clone)]
@@ -337,7 +343,7 @@ impl Log {
                 if next >= to || index.tail.get(next.saturating_sub(1)).is_some() {
                     continue;
                 }
-                index.find_chunk(next)
+                index.read_ahead.find(next)
             };
             let chunk = match chunk {
                 Some(chunk) => chunk,
@@ -354,75 +360,6 @@ impl Log {
             }
         }
         Ok(entries)
-    }
-
-    /// Returns a part of an entry if it is in memory.
-    #[must_use]
-    pub fn cached_part(&self, entry: u64, part: u16) -> Option<PartRead> {
-        let chunk = {
-            let index = self.0.shared.index.lock();
-            if index.find_body(entry, part).is_some() {
-                return None;
-            }
-            if let Some(entry) = index.tail.get(entry) {
-                let time = entry.time;
-                let bytes = entry.parts.get(part)?;
-                let entry_bytes = entry.parts.as_bytes().len();
-                drop(index);
-                return Some(PartRead { time, bytes: reader::copy_if_small(bytes, entry_bytes as u64) });
-            }
-            index.find_chunk(entry)?
-        };
-        chunk.part(entry, part)?.ok()
-    }
-
-    /// Returns a part of an entry from memory or from a file, even below the purge point. A part in a body file takes
-    /// precedence over the log entry with that index.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`Error::NotFound`] if the part is not on this node, and [`Error::Corrupt`] if it is corrupt.
-    pub async fn read_part(&self, entry: u64, part: u16) -> Result<PartRead, Error> {
-        self.track_corruption(self.read_part_untracked(entry, part).await)
-    }
-
-    /// Like [`Log::read_part`], but does not add to [`Log::corrupt_segments`].
-    ///
-    /// # Errors
-    ///
-    /// Same as [`Log::read_part`].
-    pub async fn read_part_untracked(&self, entry: u64, part: u16) -> Result<PartRead, Error> {
-        if let Some(read) = self.cached_part(entry, part) {
-            return Ok(read);
-        }
-        if self.0.shared.index.lock().find_body(entry, part).is_some() {
-            return self.read(|reply| ReadJob::Body { entry, part, reply }).await;
-        }
-        let chunk = self.read(|reply| ReadJob::Entries { from: entry, reply }).await.map_err(|error| match error {
-            Error::NotFound { entry, .. } => Error::NotFound { entry, part },
-            error => error,
-        });
-        chunk?.part(entry, part).unwrap_or(Err(Error::NotFound { entry, part }))
-    }
-
-    /// Returns whether the part is stored on this node, as far as that is known without reading. An entry whose frame
-    /// is present is assumed to have all its parts.
-    #[must_use]
-    pub fn has_part(&self, entry: u64, part: u16) -> bool {
-        let index = self.0.shared.index.lock();
-        if index.find_body(entry, part).is_some() {
-            return true;
-        }
-        match index.tail.get(entry) {
-            Some(entry) => part < entry.parts.count(),
-            None => index.has_frame(entry),
-        }
-    }
-
-    /// Returns whether the part is in a body file.
-    #[must_use]
-    pub fn has_body(&self, entry: u64, part: u16) -> bool {
-        self.0.shared.index.lock().find_body(entry, part).is_some()
     }
 
     /// Records that the entries up to `index` are applied. Once they are also synced, they may be evicted from memory.
@@ -464,16 +401,23 @@ impl Log {
     /// Returns the log's segments, oldest first.
     #[must_use]
     pub fn segments(&self) -> Vec<SegmentInfo> {
-        let index = self.0.shared.index.lock();
-        index.segments.iter().map(|(number, segment)| segment.info(*number)).collect()
+        let mut segments: Vec<SegmentInfo> = Vec::new();
+        loop {
+            let before = segments.len();
+            let from = segments.last().map_or(0, |last| last.number + 1);
+            let index = self.0.shared.index.lock();
+            segments.extend(index.segments.range(from..).take(SEGMENTS_PER_LOCK).map(|(_, segment)| segment.info()));
+
+            if segments.len() - before < SEGMENTS_PER_LOCK {
+                return segments;
+            }
+        }
     }
 
-    /// Returns the segment, if any, that holds part `first` of `entry`, and how many of the `count` parts starting
-    /// there are stored together with it (at least one).
+    /// Returns the capacity of a segment.
     #[must_use]
-    pub fn locate_parts(&self, entry: u64, first: u16, count: u16) -> (Option<u64>, u16) {
-        let (segment, contiguous) = self.0.shared.index.lock().locate_parts(entry, first, count);
-        (segment, contiguous.max(1))
+    pub fn segment_bytes(&self) -> u64 {
+        self.0.shared.options.segment_bytes
     }
 
     /// Removes segments that are unchanged since [`Log::segments`] returned them. A body file that has been appended to
@@ -484,16 +428,14 @@ impl Log {
     /// Returns [`Error::Rejected`] and removes nothing if a segment is still being written or holds entries above the
     /// purge point.
     pub async fn remove_segments(&self, segments: Vec<SegmentInfo>) -> Result<(), Error> {
-        {
+        for segments in segments.chunks(SEGMENTS_PER_LOCK) {
             let index = self.0.shared.index.lock();
             let purged = index.durable_purged.map(|purged| purged.index);
-            if let Some(reason) = file_manager::removal_blocker(&index.segments, purged, &segments) {
+            if let Some(reason) = file_manager::removal_blocker(&index.segments, purged, segments) {
                 return Err(Error::Rejected { reason });
             }
         }
-        let (reply, result) = oneshot::channel();
-        self.0.shared.file_jobs.push(FileJob::Remove { segments, reply });
-        result.await.unwrap_or(Err(Error::Closed))
+        self.manage_files(|reply| FileJob::Remove { segments, reply }).await
     }
 
     /// Writes parts to a body file, for example those received with a snapshot. Returns when they are on disk.
@@ -502,9 +444,16 @@ impl Log {
     ///
     /// Fails on an I/O error. Bodies from earlier calls are unaffected.
     pub async fn insert_bodies(&self, bodies: Vec<Body>) -> Result<(), Error> {
-        let (reply, result) = oneshot::channel();
-        self.0.shared.file_jobs.push(FileJob::Insert { bodies, reply });
-        result.await.unwrap_or(Err(Error::Closed))
+        self.manage_files(|reply| FileJob::Insert { bodies, reply }).await
+    }
+
+    /// Ends the body file that is being written, so that later bodies go to a new one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed.
+    pub async fn finish_body_file(&self) -> Result<(), Error> {
+        self.manage_files(|reply| FileJob::FinishBodyFile { reply }).await
     }
 
     /// Triggers a check of the free disk space and the removal of recycled files that have been unused for too long.
@@ -541,14 +490,14 @@ impl Log {
     pub fn stats(&self) -> Stats {
         let (tail_bytes, read_ahead_bytes) = {
             let index = self.0.shared.index.lock();
-            (index.tail.bytes(), index.read_ahead_bytes())
+            (index.tail.bytes(), index.read_ahead.bytes())
         };
         let shared = &self.0.shared;
         Stats {
             tail_bytes,
             max_tail_bytes: shared.options.tail_cache_bytes,
             read_ahead_bytes,
-            max_read_ahead_bytes: reader::MAX_READ_AHEAD_BYTES,
+            max_read_ahead_bytes: reader::read_ahead::MAX_READ_AHEAD_BYTES,
             page_cache_bytes: shared.page_cache.lock().bytes(),
             max_page_cache_bytes: shared.options.page_cache_bytes + page_cache::MAX_READ_CACHE_BYTES,
             ..shared.counters.stats()
@@ -580,6 +529,9 @@ impl Log {
     ///
     /// Same as [`Log::save_node_id`].
     pub async fn close(&self) -> Result<(), Error> {
+        // This spares the next start a scan. If the log has stopped, the command below reports why.
+        self.finish_body_file().await.ok();
+
         let (done, result) = callback();
         after_push(self.0.shared.inbox.push(Command::Close { done }));
         match result.await.unwrap_or(Err(Error::Closed)) {
@@ -591,6 +543,12 @@ impl Log {
     async fn command(&self, frame: Frame) -> Result<(), Error> {
         let (done, result) = callback();
         after_push(self.0.shared.inbox.push(Command::Frame { frame, epoch: None, done }));
+        result.await.unwrap_or(Err(Error::Closed))
+    }
+
+    async fn manage_files(&self, job: impl FnOnce(oneshot::Sender<Result<(), Error>>) -> FileJob) -> Result<(), Error> {
+        let (reply, result) = oneshot::channel();
+        self.0.shared.file_jobs.push(job(reply));
         result.await.unwrap_or(Err(Error::Closed))
     }
 
@@ -633,6 +591,7 @@ async fn start(
 ) -> Result<(Log, LogWriter), Error> {
     let files = OpenFiles::new(Arc::clone(&disk));
     let recovered = recovery::recover(&disk, &files, &dir).await?;
+    let release_mark = release::read(&*disk, &dir).await?;
     let state = recovered.index.state.clone();
     let inbox = Inbox::new();
     if let Some(committed) = state.committed {
@@ -660,11 +619,13 @@ async fn start(
         nearly_full: AtomicBool::new(false),
         free_bytes: AtomicU64::new(u64::MAX),
         page_cache: Mutex::new(PageCache::new(options.page_cache_bytes)),
+        row_cache: Mutex::default(),
+        release_mark: AtomicU64::new(release_mark),
     });
     for _ in 0..READER_THREADS {
         drop(runtime.tasks.spawn_thread("log-reader", OnFailure::StopNode, reader::run(Arc::clone(&shared))));
     }
-    let file_manager = FileManager::new(Arc::clone(&shared));
+    let file_manager = FileManager::new(Arc::clone(&shared), recovered.unsealed);
     drop(runtime.tasks.spawn_thread("log-keeper", OnFailure::StopNode, file_manager.run()));
     let writer = LogWriter::new(Arc::clone(&shared), (state, recovered.sequence, recovered.active, recovered.newest));
     Ok((Log(Arc::new(Handle { shared })), writer))

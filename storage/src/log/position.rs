@@ -2,11 +2,21 @@
 //! opened.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use super::range_reads::TimeBracket;
+use super::rows::{Row, Rows};
 
 /// Bytes of frames between two samples.
 pub(crate) const SAMPLE_INTERVAL_BYTES: u64 = 64 << 10;
+/// Bytes of frames between two rows, which subdivide the distance between samples.
+pub(crate) const ROW_INTERVAL_BYTES: u64 = 2 << 10;
+/// The end of a longer span is not reported.
+const MAX_SPAN_BYTES: u64 = 2 << 20;
+/// The size of a sample in a footer.
+const SAMPLE_BYTES: u64 = 32;
+/// The max size of a row in a footer, with its share of the page and the directory.
+const MAX_ROW_BYTES: u64 = 10;
 
 /// The position of an entry's frame. Segment 0 means that the entry was truncated and has no position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,6 +41,8 @@ pub(crate) struct Span {
     pub(crate) offset: u64,
     pub(crate) from: u64,
     pub(crate) to: u64,
+    /// The offset of the next span, if that is in the same segment.
+    pub(crate) end: Option<u64>,
 }
 
 /// The samples of all segments of the log.
@@ -49,8 +61,9 @@ impl Positions {
         self.0.insert(index, Sample { segment: 0, offset: 0, time: 0 });
     }
 
-    pub(crate) fn remove_segment(&mut self, number: u64) {
-        self.0.retain(|_, sample| sample.segment != number);
+    /// Forgets a segment, given the range of its entries.
+    pub(crate) fn remove_segment(&mut self, number: u64, entries: RangeInclusive<u64>) {
+        self.0.extract_if(entries, |_, sample| sample.segment == number).for_each(drop);
     }
 
     /// Returns the segment that holds `index`, provided that the index is not past the last entry.
@@ -67,16 +80,19 @@ impl Positions {
         if first.segment == 0 {
             return spans;
         }
-        spans.push(Span { segment: first.segment, offset: first.offset, from, to: u64::MAX });
+        spans.push(Span { segment: first.segment, offset: first.offset, from, to: u64::MAX, end: None });
         for (&from, sample) in self.0.range(index.saturating_add(1)..) {
             if let Some(last) = spans.last_mut() {
                 last.to = from;
+                // After a truncation, discarded frames of any size may precede the next sample.
+                let is_near = sample.offset.saturating_sub(last.offset) <= MAX_SPAN_BYTES;
+                last.end = (sample.segment == last.segment && is_near).then_some(sample.offset);
             }
             let after = sample.offset.saturating_sub(first.offset);
             if sample.segment != first.segment || sample.offset <= first.offset || after >= bytes {
                 break;
             }
-            spans.push(Span { segment: sample.segment, offset: sample.offset, from, to: u64::MAX });
+            spans.push(Span { segment: sample.segment, offset: sample.offset, from, to: u64::MAX, end: None });
         }
         spans
     }
@@ -123,6 +139,10 @@ pub(crate) struct Sampler {
     pub(crate) parts: u64,
     next: Option<u64>,
     sampled_at: u64,
+    pub(crate) rows: Rows,
+    row_count: u64,
+    /// The offset of the last row or sample.
+    indexed_at: u64,
 }
 
 impl Sampler {
@@ -132,9 +152,17 @@ impl Sampler {
         self.range = Some((min.min(index), max.max(index)));
         let near = self.next == Some(index) && offset - self.sampled_at < SAMPLE_INTERVAL_BYTES;
         self.next = Some(index + 1);
+
         if near {
+            if offset - self.indexed_at >= ROW_INTERVAL_BYTES {
+                self.rows.extend(&[Row { entry: index, offset, ..Row::default() }]);
+                self.row_count += 1;
+                self.indexed_at = offset;
+            }
             return None;
         }
+
+        self.indexed_at = offset;
         self.sampled_at = offset;
         let sample = Sample { segment, offset, time };
         self.samples.push((index, sample));
@@ -149,6 +177,12 @@ impl Sampler {
         self.samples.push((index, Sample { segment: 0, offset: 0, time: 0 }));
         self.truncated_from = Some(self.truncated_from.map_or(index, |truncated| truncated.min(index)));
         self.next = None;
+        self.rows.truncate_from(index);
+    }
+
+    /// Returns the max size of the samples and rows in the footer.
+    pub(crate) fn footer_bytes(&self) -> u64 {
+        self.samples.len() as u64 * SAMPLE_BYTES + self.row_count * MAX_ROW_BYTES
     }
 }
 
@@ -166,7 +200,7 @@ mod tests {
         positions.insert(10, sample(1, 100));
         positions.insert(20, sample(1, 1000));
         positions.insert(30, sample(2, 64));
-        let span = |segment, offset, from, to| Span { segment, offset, from, to };
+        let span = |segment, offset, from, to| Span { segment, offset, from, to, end: (to == 20).then_some(1000) };
         assert_eq!(positions.spans(9, 9), []);
         assert_eq!(positions.spans(15, 10), [span(1, 100, 10, 20)]);
         assert_eq!(positions.spans(15, 10_000), [span(1, 100, 10, 20), span(1, 1000, 20, 30)]);
@@ -177,7 +211,7 @@ mod tests {
         assert_eq!((positions.spans(15, 10_000), positions.segment_of(15)), (vec![], None));
         positions.insert(15, sample(2, 200));
         assert_eq!(positions.spans(16, 10), [span(2, 200, 15, u64::MAX)]);
-        positions.remove_segment(1);
+        positions.remove_segment(1, 10..=29);
         assert_eq!(positions.len(), 1);
     }
 

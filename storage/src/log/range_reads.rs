@@ -1,15 +1,15 @@
-//! Reads for sequential consumers: many parts at once, and lookups by timestamp.
+//! Reads for consumers: parts of entries, their locations, and lookups by timestamp.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::Log;
-use super::reader::ReadJob;
+use super::reader::{Caches, ReadJob};
+use super::{Location, Log, PartRead, PartSpan};
 use crate::Error;
 
 /// Consecutive parts read from one entry.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PartsRead {
     /// The entry's timestamp.
     pub time: u64,
@@ -27,44 +27,69 @@ pub struct TimeBracket {
 }
 
 impl Log {
-    /// Returns parts of an entry if all of them are in memory.
-    #[must_use]
-    pub fn cached_parts(&self, entry: u64, parts: Range<u16>) -> Option<PartsRead> {
-        let chunk = {
-            let index = self.0.shared.index.lock();
-            if index.has_bodies_of(entry) {
-                return None;
-            }
-            if let Some(entry) = index.tail.get(entry) {
-                let bytes: Option<_> = parts.map(|part| entry.parts.get(part)).collect();
-                return Some(PartsRead { time: entry.time, bytes: bytes? });
-            }
-            index.find_chunk(entry)?
-        };
-        chunk.parts(entry, parts)?.ok()
+    /// Returns a part of an entry from memory or from a file, even below the purge point. A part in a body file takes
+    /// precedence over the log entry with that index.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::NotFound`] if the part is not on this node, and [`Error::Corrupt`] if it is corrupt.
+    pub async fn read_part(&self, entry: u64, part: u16) -> Result<PartRead, Error> {
+        self.track_corruption(self.read_part_untracked(entry, part).await)
     }
 
-    /// Returns parts of an entry from memory or from a file, even below the purge point.
+    /// Like [`Log::read_part`], but does not add to [`Log::corrupt_segments`].
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Log::read_part`].
+    pub async fn read_part_untracked(&self, entry: u64, part: u16) -> Result<PartRead, Error> {
+        match self.cached_part(entry, part) {
+            Some(read) => Ok(read),
+            None => self.read_one(entry, part, Caches::Use).await,
+        }
+    }
+
+    pub(super) async fn read_one(&self, entry: u64, part: u16, caches: Caches) -> Result<PartRead, Error> {
+        let spans = vec![PartSpan { entry, parts: part..part.saturating_add(1) }];
+        let mut results = self.read(|reply| ReadJob::Parts { spans, caches, reply }).await?;
+
+        let mut read = results.pop().transpose()?.unwrap_or_default();
+        Ok(PartRead { time: read.time, bytes: read.bytes.pop().ok_or(Error::NotFound { entry, part })? })
+    }
+
+    /// Like [`Log::read_ranges`], for one span.
     ///
     /// # Errors
     ///
     /// Same as [`Log::read_part`], for the first part that cannot be read.
     pub async fn read_parts(&self, entry: u64, parts: Range<u16>) -> Result<PartsRead, Error> {
-        if let Some(read) = self.cached_parts(entry, parts.clone()) {
-            return Ok(read);
+        self.read_ranges(&[PartSpan { entry, parts }]).await.pop().unwrap_or(Err(Error::Closed))
+    }
+
+    /// Returns the parts of each span, or an error of [`Log::read_part`]. A result pins at most twice its size in
+    /// memory. Spans in log order are cheapest, because neighbors are read together.
+    pub async fn read_ranges(&self, spans: &[PartSpan]) -> Vec<Result<PartsRead, Error>> {
+        let cached = spans.iter().map_while(|span| self.cached_parts(span.entry, span.parts.clone()));
+        let mut results: Vec<_> = cached.map(Ok).collect();
+        if results.len() == spans.len() {
+            return results;
         }
-        if !self.0.shared.index.lock().has_bodies_of(entry) {
-            let chunk = self.read(|reply| ReadJob::Entries { from: entry, reply }).await?;
-            let missing = Error::NotFound { entry, part: parts.start };
-            return chunk.parts(entry, parts).unwrap_or(Err(missing));
+
+        let rest = spans[results.len()..].to_vec();
+        match self.read(|reply| ReadJob::Parts { spans: rest, caches: Caches::Use, reply }).await {
+            Ok(reads) => results.extend(reads.into_iter().map(|read| self.track_corruption(read))),
+            Err(error) => results.resize(spans.len(), Err(error)),
         }
-        let mut read = PartsRead { time: 0, bytes: Vec::with_capacity(parts.len()) };
-        for part in parts {
-            let one = self.read_part(entry, part).await?;
-            read.time = one.time;
-            read.bytes.push(one.bytes);
-        }
-        Ok(read)
+        results
+    }
+
+    /// Splits spans by the segments that hold them, keeping their order. No part is read.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the disk returns neither the footer nor the frames of a body file.
+    pub async fn locate(&self, spans: Vec<PartSpan>) -> Result<Vec<Location>, Error> {
+        self.track_corruption(self.read(|reply| ReadJob::Locate { spans, reply }).await)
     }
 
     /// Returns an entry's timestamp, even if its parts are corrupt. If its header is unreadable too, returns the later

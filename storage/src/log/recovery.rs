@@ -9,14 +9,19 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
 
+use super::bodies::Extents;
+use super::bodies::file::UnsealedFile;
 use super::entry::{LogId, Parts};
 use super::files::{OpenFiles, SegmentFile};
-use super::frame::{FRAME_HEADER_BYTES, Frame, GROUP_HEADER_BYTES, Kind};
+use super::frame::{Frame, GROUP_HEADER_BYTES, Kind};
 use super::hard_state::HardState;
-use super::position::{Positions, SAMPLE_INTERVAL_BYTES, Sampler};
+use super::position::{Positions, Sampler};
+use super::rows::Rows;
 use super::scan::{self, BufferedFile, Scan};
-use super::segment::{self, FOOTER_RESERVE_BYTES, Footer, Header, HeaderStatus, SEGMENT_HEADER_BYTES, SegmentKind};
-use super::shared::{BodyRange, LogIndex, Segment};
+use super::segment::{
+    self, FOOTER_RESERVE_BYTES, Header, HeaderStatus, SEGMENT_HEADER_BYTES, SegmentKind, StoredFooter,
+};
+use super::shared::{LogIndex, Segment};
 use crate::Error;
 use crate::fs::{Disk, File};
 
@@ -32,6 +37,8 @@ pub(crate) struct Recovered {
     /// The sequence number of the next group.
     pub(crate) sequence: u64,
     pub(crate) next_number: u64,
+    /// Body files whose footer could not be written.
+    pub(crate) unsealed: Vec<UnsealedFile>,
 }
 
 /// The segment that is being written.
@@ -65,6 +72,21 @@ struct FoundSegment {
     header: Header,
 }
 
+impl FoundSegment {
+    fn with_footer(&self, stored: &StoredFooter) -> Segment {
+        Segment {
+            number: self.number,
+            file: Arc::clone(&self.file),
+            kind: self.header.kind,
+            range: stored.footer.range,
+            parts: stored.footer.parts,
+            end: stored.offset,
+            sealed: true,
+            rows: Rows::in_footer(stored.directory),
+        }
+    }
+}
+
 /// Recovers the log in `dir`.
 pub(crate) async fn recover(disk: &Arc<dyn Disk>, files: &OpenFiles, dir: &Path) -> Result<Recovered, Error> {
     let mut recovery = Recovery {
@@ -78,6 +100,8 @@ pub(crate) async fn recover(disk: &Arc<dyn Disk>, files: &OpenFiles, dir: &Path)
         next_number: 1,
         unusable: Vec::new(),
         gaps: Vec::new(),
+        body_files: Vec::new(),
+        unsealed: Vec::new(),
     };
     disk.create_dir_all(dir).await?;
     let marker = read_marker(disk, dir).await?;
@@ -104,6 +128,8 @@ struct Recovery<'a> {
     unusable: Vec<PathBuf>,
     /// Segments whose predecessor is missing, each with the last entry before it.
     gaps: Vec<(PathBuf, Option<LogId>)>,
+    body_files: Vec<(Segment, Extents)>,
+    unsealed: Vec<UnsealedFile>,
 }
 
 impl Recovery<'_> {
@@ -124,7 +150,7 @@ impl Recovery<'_> {
             let dropped =
                 marker.is_some_and(|marker| marker.number == number && marker.offset <= SEGMENT_HEADER_BYTES as u64);
             let status = {
-                let mut window = BufferedFile::open(&file, &path).await?;
+                let mut window = BufferedFile::open(&file, &path).await?.without_read_ahead();
                 let bytes = window.get(0, SEGMENT_HEADER_BYTES).await?;
                 Header::decode(&bytes, number, &path)?
             };
@@ -196,11 +222,11 @@ impl Recovery<'_> {
             let footer = match next {
                 Some(_) => segment::read_footer(&self.files.open(&segment.file).await?, segment.number)
                     .await?
-                    .filter(|(_, sequence, _)| groups_end.is_none_or(|end| sequence + 1 == end)),
+                    .filter(|footer| groups_end.is_none_or(|end| footer.sequence + 1 == end)),
                 None => None,
             };
             match footer {
-                Some((footer, sequence, end)) => self.apply_footer(segment, footer, sequence, end),
+                Some(footer) => self.apply_footer(segment, footer),
                 None => self.read_segment(segment, next.is_some(), groups_end, marker).await?,
             }
             self.newest = segment.number;
@@ -211,18 +237,18 @@ impl Recovery<'_> {
     /// Returns the last entry before a segment, according to the hard state at its start.
     async fn last_before(&self, found: &FoundSegment) -> Result<Option<LogId>, Error> {
         let file = self.files.open(&found.file).await?;
-        let mut window = BufferedFile::open(&file, &found.file.path).await?;
         let mut state = HardState::default();
-        if let Ok(group) = scan::read_group(&mut window, found.number, SEGMENT_HEADER_BYTES as u64).await?
-            && let Some((_, frame)) = group.frames.first()
-        {
+        if let Some(frame) = &segment::read_frame(&file, (SEGMENT_HEADER_BYTES + GROUP_HEADER_BYTES) as u64).await? {
             // A malformed first frame is detected again, and reported, when the segment is read.
             state.apply_frame(frame).ok();
         }
         Ok(state.last)
     }
 
-    fn apply_footer(&mut self, found: &FoundSegment, footer: Footer, sequence: u64, end: u64) {
+    fn apply_footer(&mut self, found: &FoundSegment, stored: StoredFooter) {
+        self.index.segments.insert(found.number, found.with_footer(&stored));
+
+        let StoredFooter { footer, sequence, .. } = stored;
         if let Some(truncated) = footer.truncated_from {
             self.index.positions.truncate_from(truncated);
         }
@@ -231,13 +257,21 @@ impl Recovery<'_> {
         }
         self.index.state = footer.state;
         self.sequence = sequence + 1;
-        self.insert(found, (footer.range, footer.parts), end, true);
     }
 
-    /// Registers a segment with its range of entries and its part count.
-    fn insert(&mut self, found: &FoundSegment, contents: (Option<(u64, u64)>, u64), end: u64, sealed: bool) {
-        let (file, purpose, (range, parts)) = (Arc::clone(&found.file), found.header.kind, contents);
-        self.index.segments.insert(found.number, Segment { file, kind: purpose, range, parts, end, sealed });
+    /// Registers a log segment that was read frame by frame.
+    fn insert(&mut self, found: &FoundSegment, sampler: &Sampler, end: u64, sealed: bool) {
+        let segment = Segment {
+            number: found.number,
+            file: Arc::clone(&found.file),
+            kind: SegmentKind::Log,
+            range: sampler.range,
+            parts: sampler.parts,
+            end,
+            sealed,
+            rows: sampler.rows.clone(),
+        };
+        self.index.segments.insert(found.number, segment);
     }
 
     /// Reads a segment frame by frame. This is needed for the newest one, and for a sealed one whose footer is
@@ -275,14 +309,14 @@ impl Recovery<'_> {
             }
             tracing::warn!(path = %path.display(), "the segment footer is corrupt; read the segment's frames instead");
             self.sequence = scan.sequence;
-            self.insert(found, (sampler.range, sampler.parts), end, true);
+            self.insert(found, &sampler, end, true);
             return Ok(());
         }
         self.sequence = scan.sequence;
         // A segment with a footer is never appended to again.
         let truncate = scan.dirty && !sealed && (marker.is_some() || !found.header.reused);
         self.make_durable(found, &scan, len, SegmentEnd { truncate, sealed }).await?;
-        self.insert(found, (sampler.range, sampler.parts), end, sealed);
+        self.insert(found, &sampler, end, sealed);
         if !sealed {
             let path = path.clone();
             let len = len.saturating_sub(FOOTER_RESERVE_BYTES).max(end);
@@ -317,28 +351,33 @@ impl Recovery<'_> {
         file.sync_data().await
     }
 
+    /// Reads the footer of a body file. A file without one is scanned and sealed: it was being written during a crash,
+    /// or is from a directory of format 5 or older.
     async fn read_bodies(&mut self, found: &FoundSegment) -> Result<(), Error> {
         let file = self.files.open(&found.file).await?;
+        if let Some(stored) = segment::read_footer(&file, found.number).await? {
+            self.body_files.push((found.with_footer(&stored), stored.footer.extents));
+            return Ok(());
+        }
+
         let mut window = BufferedFile::open(&file, &found.file.path).await?;
         let len = window.len;
-        let (mut ranges, mut range, mut parts) = (BodyRanges::new(found.number), None::<(u64, u64)>, 0);
+        let mut unsealed = UnsealedFile::new(found.number, Arc::clone(&found.file));
         let scan = scan::scan(&mut window, found.number, found.header.first_sequence, len, |group| {
-            for (offset, frame) in &group.frames {
-                if frame.header.kind == Kind::Body {
-                    ranges.add(*offset, frame);
-                    parts += 1;
-                    let (min, max) = range.unwrap_or((u64::MAX, 0));
-                    range = Some((min.min(frame.header.id.index), max.max(frame.header.id.index)));
-                }
-            }
+            unsealed.record_group(&group.frames);
             Ok(())
         })
         .await?;
+
         // Bodies that were written but not synced before the crash are served from now on, so they must be made
         // durable.
         self.make_durable(found, &scan, len, SegmentEnd { truncate: scan.dirty, sealed: false }).await?;
-        self.index.add_bodies(ranges.ranges);
-        self.insert(found, (range, parts), scan.end, true);
+        self.body_files.push((unsealed.segment.clone(), unsealed.extents.clone()));
+
+        match unsealed.seal(&*file).await {
+            Err(error) if error.is_disk_full() => self.unsealed.push(unsealed),
+            sealed => sealed?,
+        }
         Ok(())
     }
 
@@ -384,8 +423,12 @@ impl Recovery<'_> {
         }
         index.synced_before = index.next_index().unwrap_or(0);
         index.durable_purged = index.state.purged;
-        let (active, newest) = (self.active, self.newest);
-        Recovered { index: self.index, active, newest, sequence: self.sequence, next_number: self.next_number }
+
+        index.segments.extend(self.body_files.iter().map(|(segment, _)| (segment.number, segment.clone())));
+        index.body_files = Arc::new(index.body_files.changed(&[], self.body_files));
+
+        let Self { index, active, newest, sequence, next_number, unsealed, .. } = self;
+        Recovered { index, active, newest, sequence, next_number, unsealed }
     }
 }
 
@@ -425,36 +468,6 @@ pub(crate) fn truncation_point(state: &HardState, frame: &Frame) -> Option<u64> 
         Kind::Truncate => Some(0),
         Kind::Purge if next <= id.index => Some(next),
         _ => None,
-    }
-}
-
-/// Groups the bodies of one segment into ranges, in write order.
-pub(crate) struct BodyRanges {
-    segment: u64,
-    pub(crate) ranges: Vec<((u64, u16), BodyRange)>,
-    /// The offset at which a body must start to extend the last range.
-    next: u64,
-}
-
-impl BodyRanges {
-    pub(crate) fn new(segment: u64) -> Self {
-        Self { segment, ranges: Vec::new(), next: 0 }
-    }
-
-    pub(crate) fn add(&mut self, offset: u64, frame: &Frame) {
-        let (entry, part) = (frame.header.id.index, u16::try_from(frame.header.id.node).unwrap_or(u16::MAX));
-        match self.ranges.last_mut() {
-            Some(((range_entry, first), range))
-                if *range_entry == entry
-                    && u32::from(*first) + u32::from(range.count) == u32::from(part)
-                    && self.next == offset
-                    && offset - range.offset < SAMPLE_INTERVAL_BYTES =>
-            {
-                range.count += 1;
-            }
-            _ => self.ranges.push(((entry, part), BodyRange { count: 1, segment: self.segment, offset })),
-        }
-        self.next = offset + FRAME_HEADER_BYTES as u64 + frame.payload.len() as u64;
     }
 }
 

@@ -12,7 +12,7 @@ use super::entry::Entry;
 use super::frame::{FRAME_HEADER_BYTES, Frame, FrameHeader, Kind};
 use super::hard_state::HardState;
 use super::recovery::truncation_point;
-use super::scan::{BufferedFile, scan_trailing_data};
+use super::scan::{BufferedFile, read_group, scan_trailing_data};
 use super::segment::{self, Header, HeaderStatus, SEGMENT_HEADER_BYTES, SegmentKind};
 use super::tolerant_scan::{GroupBoundary, ScanEvent, ScanProgress, frames_between, scan_tolerantly};
 use crate::Error;
@@ -245,7 +245,7 @@ impl Salvage {
         };
         self.report.segments += 1;
         let footer = segment::read_footer(&file, number).await?;
-        let limit = footer.as_ref().map_or(window.len, |(_, _, end)| *end);
+        let limit = footer.as_ref().map_or(window.len, |footer| footer.offset);
         let from = GroupBoundary {
             offset: SEGMENT_HEADER_BYTES as u64,
             sequence: Some(header.first_sequence).filter(|first| *first > 0),
@@ -274,7 +274,23 @@ impl Salvage {
             && !header.reused
         {
             let reason = "unexpected bytes after the last valid write group".to_owned();
-            self.report.findings.push(Finding { path, offset: at.offset, reason, torn: true, harmless: false });
+            self.report.findings.push(Finding {
+                path: path.clone(),
+                offset: at.offset,
+                reason,
+                torn: true,
+                harmless: false,
+            });
+        }
+
+        // The next segment reveals that a log segment lacks its footer.
+        let is_footer_corrupt = match footer {
+            Some(footer) => read_group(&mut window, number, footer.offset).await?.is_err(),
+            None => sealed && header.kind == SegmentKind::Bodies,
+        };
+        if is_footer_corrupt {
+            let reason = "the segment footer is corrupt; the node reads the segment's frames instead".to_owned();
+            self.report.findings.push(Finding { path, offset: end.offset, reason, torn: false, harmless: true });
         }
         Ok(Some(ScannedSegment { number, header, end, has_footer }))
     }
@@ -354,8 +370,7 @@ impl SegmentCollector<'_> {
             }
             Kind::Body => {
                 salvage.report.bodies += 1;
-                let part = u16::try_from(frame.header.id.node).unwrap_or(u16::MAX);
-                salvage.bodies.insert((frame.header.id.index, part), position);
+                salvage.bodies.insert(frame.header.body_key(), position);
             }
             Kind::Footer => self.sealed = true,
             _ => {}

@@ -23,11 +23,24 @@ pub(crate) struct BufferedFile<'a> {
     pub(crate) len: u64,
     base: u64,
     bytes: Bytes,
+    read_ahead_bytes: u64,
 }
 
 impl<'a> BufferedFile<'a> {
     pub(crate) async fn open(file: &'a Arc<dyn File>, path: &'a Path) -> Result<Self, Error> {
-        Ok(Self { file, path, len: file.len().await?, base: 0, bytes: Bytes::new() })
+        Ok(Self {
+            file,
+            path,
+            len: file.len().await?,
+            base: 0,
+            bytes: Bytes::new(),
+            read_ahead_bytes: READ_BUFFER_BYTES,
+        })
+    }
+
+    /// Makes it read only what is requested.
+    pub(crate) fn without_read_ahead(self) -> Self {
+        Self { read_ahead_bytes: 0, ..self }
     }
 
     /// Returns `length` bytes at `offset`, or fewer only at the end of the file.
@@ -35,7 +48,7 @@ impl<'a> BufferedFile<'a> {
         let length = usize::try_from(self.len.saturating_sub(offset)).unwrap_or(usize::MAX).min(length);
         let buffer_end = self.base + self.bytes.len() as u64;
         if offset < self.base || offset + length as u64 > buffer_end {
-            let min_read = usize::try_from(READ_BUFFER_BYTES.min(self.len.saturating_sub(offset))).unwrap_or(0);
+            let min_read = usize::try_from(self.read_ahead_bytes.min(self.len.saturating_sub(offset))).unwrap_or(0);
             self.bytes = match self.file.read_at(offset, length.max(min_read)).await {
                 // The bad sector may be in the part that is only read ahead.
                 Err(Error::Unreadable { .. }) if min_read > length => self.file.read_at(offset, length).await?,

@@ -7,7 +7,7 @@ use kubemq_runtime::sync::oneshot;
 
 use super::Log;
 use super::reader::ReadJob;
-use super::scan::BufferedFile;
+use super::scan::{BufferedFile, read_group};
 use super::segment::{self, Header, HeaderStatus, SEGMENT_HEADER_BYTES, SegmentKind};
 use super::shared::Shared;
 use super::tolerant_scan::{GroupBoundary, ScanEvent, ScanProgress, scan_tolerantly};
@@ -80,6 +80,7 @@ impl Log {
 pub(crate) async fn scrub(shared: &Shared, cursor: ScrubCursor, budget: u64) -> Result<ScrubResult, Error> {
     let segment = shared.index.lock().segments.get(&cursor.segment).filter(|segment| segment.sealed).cloned();
     let Some(segment) = segment else { return Ok(ScrubResult::default()) };
+    let expects_footer = segment.kind == SegmentKind::Log || segment.rows.are_in_footer();
     let (file, path, end) = (shared.files.open(&segment.file).await?, &segment.file.path, segment.end);
     let mut reader = BufferedFile::open(&file, path).await?;
     let mut corruptions = Vec::new();
@@ -112,12 +113,16 @@ pub(crate) async fn scrub(shared: &Shared, cursor: ScrubCursor, budget: u64) -> 
         }
     };
     shared.record_read(cursor.segment, cursor.boundary.offset..at.offset);
-    // The footer may be before or after the recorded end of the groups.
-    if next.is_none()
-        && segment.kind == SegmentKind::Log
-        && segment::read_footer(&file, cursor.segment).await?.is_none()
-    {
-        corruptions.push(corruption_at(at.offset, "the segment footer is corrupt"));
+
+    if next.is_none() && expects_footer {
+        // The footer may be before or after the recorded end of the groups.
+        let is_intact = match segment::read_footer(&file, cursor.segment).await? {
+            Some(footer) => read_group(&mut reader, cursor.segment, footer.offset).await?.is_ok(),
+            None => false,
+        };
+        if !is_intact {
+            corruptions.push(corruption_at(at.offset, "the segment footer is corrupt"));
+        }
     }
     Ok(ScrubResult { bytes: at.offset.saturating_sub(cursor.boundary.offset), corruptions, next })
 }

@@ -5,10 +5,13 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
+use super::bodies::Extents;
 use super::entry::u32_at;
-use super::frame::{Frame, GROUP_HEADER_BYTES, GroupHeader, Kind};
+use super::frame::{FRAME_HEADER_BYTES, Frame, FrameHeader, GROUP_HEADER_BYTES, GroupHeader, Kind};
+use super::group::GroupBuilder;
 use super::hard_state::HardState;
 use super::position::Sample;
+use super::rows::{Rows, page};
 use crate::Error;
 use crate::fs::File;
 
@@ -19,7 +22,7 @@ pub(crate) const SEGMENT_HEADER_BYTES: usize = 64;
 /// The size of the trailer at the very end of a sealed segment.
 const TRAILER_BYTES: usize = 32;
 
-/// The space preallocated for the footer after a segment's groups. A larger footer extends the file.
+/// The space preallocated for the footer after a segment's groups. A larger footer takes space from the groups.
 pub(crate) const FOOTER_RESERVE_BYTES: u64 = 64 << 10;
 
 const HEADER_MAGIC: &[u8; 8] = b"kmq-log\n";
@@ -145,10 +148,38 @@ pub(crate) struct Footer {
     pub(crate) samples: Vec<(u64, Sample)>,
     /// The hard state at the end of the segment.
     pub(crate) state: HardState,
+    /// A body file has these in place of samples, which the frame's flag indicates.
+    pub(crate) extents: Extents,
+}
+
+/// A footer that was read from a file.
+pub(crate) struct StoredFooter {
+    pub(crate) footer: Footer,
+    /// The sequence number of its group.
+    pub(crate) sequence: u64,
+    /// The offset of its group.
+    pub(crate) offset: u64,
+    /// The offset of the directory of the segment's rows, if it has any.
+    pub(crate) directory: Option<u64>,
+}
+
+/// Returns the offset of the directory of rows, if there is one in this footer's `group` at `offset`.
+pub(crate) fn directory_offset(group: &GroupBuilder, offset: u64) -> Option<u64> {
+    group.frames.get(1).map(|directory| offset + GROUP_HEADER_BYTES as u64 + directory.offset)
 }
 
 impl Footer {
-    pub(crate) fn to_frame(&self) -> Frame {
+    /// Returns the last group of segment `number`: the summary, then its rows.
+    pub(crate) fn to_group(&self, number: u64, rows: &Rows) -> GroupBuilder {
+        let mut group = GroupBuilder::new();
+        group.push(self.to_frame(), None);
+        for frame in page::encode_all(number, &rows.in_memory()) {
+            group.push(frame, None);
+        }
+        group
+    }
+
+    fn to_frame(&self) -> Frame {
         let mut out = BytesMut::new();
         for (is_present, value) in [
             (self.range.is_some(), self.range.unwrap_or_default().0),
@@ -166,15 +197,26 @@ impl Footer {
             out.put_u64_le(sample.offset);
             out.put_u64_le(sample.time);
         }
-        Frame::new(Kind::Footer, Default::default(), out.freeze())
+        for extent in &self.extents.0 {
+            out.put_u64_le(*extent.start());
+            out.put_u64_le(*extent.end());
+        }
+
+        Frame::new(Kind::Footer, Default::default(), out.freeze()).with_flag(!self.extents.0.is_empty())
     }
 
-    pub(crate) fn decode(payload: &Bytes) -> Option<Self> {
-        let mut bytes = payload.clone();
+    fn decode(frame: &Frame) -> Option<Self> {
+        let mut bytes = frame.payload.clone();
         let mut value = || Some((bytes.try_get_u8().ok()? != 0, bytes.try_get_u64_le().ok()?));
         let (first, last, truncated) = (value()?, value()?, value()?);
         let parts = bytes.try_get_u64_le().ok()?;
         let state = HardState::decode_prefix(&mut bytes)?;
+
+        let mut extents = Extents::default();
+        while frame.header.flag && bytes.has_remaining() {
+            extents.0.push(bytes.try_get_u64_le().ok()?..=bytes.try_get_u64_le().ok()?);
+        }
+
         let mut samples = Vec::with_capacity(bytes.len() / 32);
         while bytes.has_remaining() {
             let index = bytes.try_get_u64_le().ok()?;
@@ -183,7 +225,7 @@ impl Footer {
             samples.push((index, Sample { segment, offset, time: bytes.try_get_u64_le().ok()? }));
         }
         let range = first.0.then_some((first.1, last.1));
-        Some(Self { range, truncated_from: truncated.0.then_some(truncated.1), parts, samples, state })
+        Some(Self { range, truncated_from: truncated.0.then_some(truncated.1), parts, samples, state, extents })
     }
 }
 
@@ -205,10 +247,9 @@ pub(crate) const fn trailer_at(len: u64, end: u64) -> u64 {
     if at < end { end } else { at }
 }
 
-/// Reads a sealed segment's footer through its trailer. Returns the footer and its group's sequence number and offset,
-/// or `None` if the footer or the trailer is invalid. The segment's frames hold the same information but take longer to
-/// read.
-pub(crate) async fn read_footer(file: &Arc<dyn File>, number: u64) -> Result<Option<(Footer, u64, u64)>, Error> {
+/// Reads a sealed segment's footer, without its rows, through its trailer. Returns `None` if either is invalid. The
+/// segment's frames hold the same information but take longer to read.
+pub(crate) async fn read_footer(file: &Arc<dyn File>, number: u64) -> Result<Option<StoredFooter>, Error> {
     let len = file.len().await?;
     let Some(at) = len.checked_sub(TRAILER_BYTES as u64) else { return Ok(None) };
     let bytes = file.read_at(at, TRAILER_BYTES).await?;
@@ -227,12 +268,23 @@ pub(crate) async fn read_footer(file: &Arc<dyn File>, number: u64) -> Result<Opt
     // The group ends before the trailer, possibly with preallocated space in between.
     let group_header = file.read_at(offset, GROUP_HEADER_BYTES.min(length)).await?;
     let Some(group) = GroupHeader::decode(&group_header, number, offset) else { return Ok(None) };
-    let body = file.read_at(offset + GROUP_HEADER_BYTES as u64, (group.length as usize).min(length)).await?;
-    let Ok(frame) = Frame::decode(&body) else { return Ok(None) };
-    if frame.header.kind != Kind::Footer {
+
+    let start = offset + GROUP_HEADER_BYTES as u64;
+    let frame = read_frame(file, start).await?;
+    let Some(frame) = frame.filter(|frame| frame.header.kind == Kind::Footer) else { return Ok(None) };
+    let directory = (group.frames > 1).then_some(start + frame.size());
+    Ok(Footer::decode(&frame).map(|footer| StoredFooter { footer, sequence: group.sequence, offset, directory }))
+}
+
+/// Reads the frame at `offset`, if there is a valid one.
+pub(crate) async fn read_frame(file: &Arc<dyn File>, offset: u64) -> Result<Option<Frame>, Error> {
+    let Ok(header) = FrameHeader::decode(&file.read_at(offset, FRAME_HEADER_BYTES).await?) else { return Ok(None) };
+    let length = FRAME_HEADER_BYTES + header.length;
+    if offset + length as u64 > file.len().await? {
         return Ok(None);
     }
-    Ok(Footer::decode(&frame.payload).map(|footer| (footer, group.sequence, offset)))
+
+    Ok(Frame::decode(&file.read_at(offset, length).await?).ok())
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The state shared by the log's handles and tasks.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use kubemq_runtime::sync::watch;
 use kubemq_runtime::{Clock, Tasks};
 use parking_lot::Mutex;
 
+use super::bodies::BodyFiles;
 use super::entry::LogId;
 use super::file_manager::FileJob;
 use super::files::{OpenFiles, SegmentFile};
@@ -17,7 +18,10 @@ use super::hard_state::HardState;
 use super::page_cache::{FileRange, PageCache};
 use super::position::Positions;
 use super::queue::{Inbox, Queue};
-use super::reader::{Chunk, ReadJob};
+use super::reader::ReadJob;
+use super::reader::read_ahead::ReadAhead;
+use super::rows::Rows;
+use super::rows::cache::RowCache;
 use super::segment::SegmentKind;
 use super::stall::StallTimer;
 use super::stats::LogCounters;
@@ -53,12 +57,22 @@ pub(crate) struct Shared {
     /// The free disk space at the last check, or `u64::MAX` before the first.
     pub(crate) free_bytes: AtomicU64,
     pub(crate) page_cache: Mutex<PageCache>,
+    pub(crate) row_cache: Mutex<RowCache>,
+    pub(crate) release_mark: AtomicU64,
 }
 
 impl Shared {
     /// Returns an unused segment number.
     pub(crate) fn new_number(&self) -> u64 {
         self.next_number.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(crate) fn body_files(&self) -> Arc<BodyFiles> {
+        Arc::clone(&self.index.lock().body_files)
+    }
+
+    pub(crate) fn report_corruption(&self, segment: u64) {
+        self.corrupt_segments.send_if_modified(|segments| segments.insert(segment));
     }
 
     /// Records that a range of a segment file was written.
@@ -90,6 +104,7 @@ impl Shared {
 /// A segment's file and a summary of its content.
 #[derive(Clone)]
 pub(crate) struct Segment {
+    pub(crate) number: u64,
     pub(crate) file: Arc<SegmentFile>,
     pub(crate) kind: SegmentKind,
     pub(crate) range: Option<(u64, u64)>,
@@ -98,12 +113,17 @@ pub(crate) struct Segment {
     /// The offset at which its write groups end.
     pub(crate) end: u64,
     pub(crate) sealed: bool,
+    pub(crate) rows: Rows,
 }
 
 impl Segment {
-    pub(crate) fn info(&self, number: u64) -> SegmentInfo {
+    pub(crate) fn corruption_error(&self, offset: u64, reason: &str) -> Error {
+        Error::Corrupt { path: self.file.path.clone(), offset, reason: reason.to_owned() }
+    }
+
+    pub(crate) fn info(&self) -> SegmentInfo {
         SegmentInfo {
-            number,
+            number: self.number,
             first: self.range.map(|range| range.0),
             last: self.range.map(|range| range.1),
             bytes: self.end,
@@ -112,15 +132,6 @@ impl Segment {
             bodies_only: self.kind == SegmentKind::Bodies,
         }
     }
-}
-
-/// Consecutive parts of one entry in a body segment. Covers at most 64 KiB, or a single part.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct BodyRange {
-    pub(crate) count: u16,
-    pub(crate) segment: u64,
-    /// The offset of the first part, or of an earlier part of the same entry.
-    pub(crate) offset: u64,
 }
 
 /// The log's in-memory index. Its lock is held only briefly.
@@ -139,9 +150,8 @@ pub(crate) struct LogIndex {
     pub(crate) tail: Tail,
     pub(crate) positions: Positions,
     pub(crate) segments: BTreeMap<u64, Segment>,
-    pub(crate) bodies: BTreeMap<(u64, u16), BodyRange>,
-    /// The read-ahead cache, oldest first.
-    pub(crate) read_ahead: VecDeque<Arc<Chunk>>,
+    pub(crate) body_files: Arc<BodyFiles>,
+    pub(crate) read_ahead: ReadAhead,
 }
 
 impl LogIndex {
@@ -164,67 +174,19 @@ impl LogIndex {
         self.read_ahead.retain(|chunk| chunk.end() <= index);
     }
 
-    /// Records the positions of newly written parts. They replace any older positions of the same parts; the other
-    /// parts of those older ranges stay valid.
-    pub(crate) fn add_bodies(&mut self, ranges: Vec<((u64, u16), BodyRange)>) {
-        for ((entry, first), range) in ranges {
-            let end = first.saturating_add(range.count);
-            let before = self.bodies.range((entry, 0)..(entry, first)).next_back();
-            let older = before.into_iter().chain(self.bodies.range((entry, first)..(entry, end)));
-            let older: Vec<_> = older.map(|((_, start), older)| (*start, *older)).collect();
-            for (start, older) in older {
-                let older_end = start.saturating_add(older.count);
-                self.bodies.remove(&(entry, start));
-                if start < first {
-                    self.bodies.insert((entry, start), BodyRange { count: older.count.min(first - start), ..older });
-                }
-                if older_end > end {
-                    self.bodies.insert((entry, end), BodyRange { count: older_end - end, ..older });
-                }
-            }
-            self.bodies.insert((entry, first), range);
-        }
-    }
-
-    /// Returns the position of `part` of `entry`, if it is in a body segment.
-    pub(crate) fn find_body(&self, entry: u64, part: u16) -> Option<(u16, BodyRange)> {
-        let (&(range_entry, first), range) = self.bodies.range(..=(entry, part)).next_back()?;
-        (range_entry == entry && part - first < range.count).then_some((first, *range))
-    }
-
-    /// Returns whether a body segment has parts of `entry`.
-    pub(crate) fn has_bodies_of(&self, entry: u64) -> bool {
-        self.bodies.range((entry, 0)..=(entry, u16::MAX)).next().is_some()
-    }
-
-    /// Returns whether the frame of `entry` is in a log segment.
-    pub(crate) fn has_frame(&self, entry: u64) -> bool {
-        self.segment_of(entry).is_some()
-    }
-
     /// Returns the log segment that holds the frame of `entry`.
-    fn segment_of(&self, entry: u64) -> Option<u64> {
-        let number = self.positions.segment_of(entry)?;
-        let range = self.segments.get(&number).and_then(|segment| segment.range);
-        range.is_some_and(|(_, last)| entry <= last).then_some(number)
+    pub(crate) fn segment_of(&self, entry: u64) -> Option<&Segment> {
+        let segment = self.segments.get(&self.positions.segment_of(entry)?)?;
+        segment.range.is_some_and(|(_, last)| entry <= last).then_some(segment)
     }
 
-    /// Returns the segment that holds part `first` of `entry`, and how many of the `count` parts starting there are
-    /// stored together with it. A body segment takes precedence over a log segment.
-    pub(crate) fn locate_parts(&self, entry: u64, first: u16, count: u16) -> (Option<u64>, u16) {
-        if let Some((start, range)) = self.find_body(entry, first) {
-            return (Some(range.segment), count.min(start + range.count - first));
-        }
-        let next = self.bodies.range((entry, first)..=(entry, u16::MAX)).next();
-        let contiguous = next.map_or(count, |((_, part), _)| count.min(part - first));
-        (self.segment_of(entry), contiguous)
-    }
-
-    /// Removes a segment from the index and returns it.
+    /// Removes a segment from the index and returns it. A body file must also be removed from [`Self::body_files`].
     pub(crate) fn remove_segment(&mut self, number: u64) -> Option<Segment> {
-        self.positions.remove_segment(number);
-        self.bodies.retain(|_, range| range.segment != number);
-        self.read_ahead.retain(|chunk| chunk.segment != number);
-        self.segments.remove(&number)
+        let segment = self.segments.remove(&number)?;
+        if let Some((first, last)) = segment.range.filter(|_| segment.kind == SegmentKind::Log) {
+            self.positions.remove_segment(number, first..=last);
+            self.read_ahead.retain(|chunk| chunk.segment != number);
+        }
+        Some(segment)
     }
 }

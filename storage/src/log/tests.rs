@@ -23,6 +23,7 @@ use crate::{EntryKind, Parts};
 mod corruption;
 mod crashes;
 mod faults;
+mod old_data;
 mod open_files;
 mod reads;
 mod real;
@@ -252,6 +253,11 @@ impl Fixture {
 
     pub(super) fn run<T>(&self, main: impl Future<Output = T>) -> T {
         self.executor.run(main)
+    }
+
+    pub(super) fn has_part(&self, entry: u64, part: u16) -> bool {
+        let locations = self.run(self.log.locate(vec![PartSpan { entry, parts: part..part + 1 }])).unwrap();
+        locations[0].holder != Holder::None
     }
 
     /// Simulates a process crash and reopens the log.

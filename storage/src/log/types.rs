@@ -1,10 +1,12 @@
 //! The argument and result types of the log's API.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::entry::{LogId, Vote};
+use super::frame::FRAME_HEADER_BYTES;
 
 /// The log's settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -99,6 +101,55 @@ pub struct Body {
     pub time: u64,
     /// The part's bytes.
     pub bytes: Bytes,
+}
+
+impl Body {
+    /// What a body takes in its file in addition to its bytes.
+    pub const OVERHEAD_BYTES: u64 = FRAME_HEADER_BYTES as u64;
+}
+
+/// Consecutive parts of one entry.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PartSpan {
+    /// The entry's index.
+    pub entry: u64,
+    /// The parts' numbers.
+    pub parts: Range<u16>,
+}
+
+/// The segment from which a part would be read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Holder {
+    /// No file has the part.
+    None,
+    /// This segment has an entry with that index, which is assumed to have the part.
+    Log(u64),
+    /// This body file has the part.
+    BodyFile(u64),
+}
+
+impl Holder {
+    /// Returns the segment's number.
+    #[must_use]
+    pub const fn segment(self) -> Option<u64> {
+        match self {
+            Self::None => None,
+            Self::Log(number) | Self::BodyFile(number) => Some(number),
+        }
+    }
+}
+
+/// Parts of a requested span that have the same holder.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Location {
+    /// The position of the requested span in the request.
+    pub position: usize,
+    /// The parts.
+    pub span: PartSpan,
+    /// Where they are.
+    pub holder: Holder,
+    /// About how much of a body file they take, or 0 if they are in none.
+    pub body_bytes: u64,
 }
 
 /// A summary of one segment.

@@ -17,13 +17,13 @@ use kubemq_runtime::sync::oneshot;
 use kubemq_runtime::{Instant, OnFailure};
 
 use super::file_manager::{FileJob, SpareSegment};
-use super::frame::{Frame, GROUP_HEADER_BYTES, GroupHeader, Kind};
+use super::frame::{Frame, GROUP_HEADER_BYTES, Kind};
 use super::group::{GroupBuilder, GroupFrame, Item, mark};
 use super::hard_state::HardState;
 use super::position::Sampler;
 use super::queue::Command;
 use super::recovery::{ActiveSegment, SYNC_FAILURE_FILE, SyncFailureMarker, apply_frame};
-use super::segment::{self, Footer, Header, SEGMENT_HEADER_BYTES, SegmentKind};
+use super::segment::{self, FOOTER_RESERVE_BYTES, Footer, Header, SEGMENT_HEADER_BYTES, SegmentKind};
 use super::shared::{Segment, Shared};
 use super::stats::LogCounters;
 use super::sync_lag::{SegmentOffset, SyncLag};
@@ -263,7 +263,7 @@ impl LogWriter {
     /// Takes as many queued items as the segment and the group size limit allow.
     fn build_group(&mut self) -> GroupBuilder {
         let mut group = GroupBuilder::new();
-        let free = |active: &ActiveSegment| active.len.saturating_sub(active.offset + GROUP_HEADER_BYTES as u64);
+        let free = |active: &ActiveSegment| active.capacity().saturating_sub(active.offset + GROUP_HEADER_BYTES as u64);
         let capacity = self.active.as_ref().map_or(0, free);
         if self.active.as_ref().is_some_and(|active| active.offset == SEGMENT_HEADER_BYTES as u64) {
             // Every segment starts with a copy of the hard state.
@@ -317,15 +317,8 @@ impl LogWriter {
 
     async fn write(&mut self, group: &mut GroupBuilder) -> Result<(), Error> {
         let Some(active) = &mut self.active else { return Err(Error::Closed) };
-        let group_header = GroupHeader {
-            length: u32::try_from(group.length).unwrap_or(u32::MAX),
-            frames: u32::try_from(group.frames.len()).unwrap_or(u32::MAX),
-            synced_to: self.sync_lag.synced_offset,
-            sequence: self.sequence,
-            checksums: group.checksums,
-        };
+        group.finish(active.number, active.offset, self.sequence, self.sync_lag.synced_offset);
         let mut offset = active.offset;
-        let mut first = group_header.encode(active.number, active.offset);
         if active.offset == SEGMENT_HEADER_BYTES as u64 {
             // Write the segment header and the first group together, so that neither exists without the other.
             let header = Header {
@@ -335,11 +328,9 @@ impl LogWriter {
                 previous: self.newest,
                 first_sequence: self.sequence,
             };
-            first = [header.encode(), first].concat().into();
+            group.buffers.insert(0, header.encode());
             offset = 0;
         }
-        group.buffers[0] = first;
-        group.buffers.push(group.inline.split().freeze());
         group.bytes = group.buffers.iter().map(|piece| piece.len() as u64).sum();
         if active.reused {
             // Pad to a whole page, so that the kernel does not have to read the page's old content.
@@ -422,12 +413,14 @@ impl LogWriter {
         let (number, end) = (active.number, active.offset);
         let (range, parts) = (active.sampler.range, active.sampler.parts);
         let segment = index.segments.entry(number).or_insert_with(|| Segment {
+            number,
             file: self.shared.files.add(active.path.clone(), &active.file),
             kind: SegmentKind::Log,
             range,
             parts,
             end,
             sealed: false,
+            rows: active.sampler.rows.clone(),
         });
         (segment.end, segment.range, segment.parts) = (end, range, parts);
         let synced = index.synced_before;
@@ -441,7 +434,7 @@ impl LogWriter {
         let needed = |offset: u64| offset + GROUP_HEADER_BYTES as u64 + size;
         let fits = |active: &ActiveSegment| {
             let first = active.offset == SEGMENT_HEADER_BYTES as u64;
-            needed(active.offset) <= active.len || first
+            needed(active.offset) <= active.capacity() || first
         };
         if !self.active.as_ref().is_some_and(fits) {
             self.seal().await?;
@@ -464,20 +457,11 @@ impl LogWriter {
     async fn seal(&mut self) -> Result<(), Error> {
         let Some(active) = self.active.take() else { return Ok(()) };
         let ActiveSegment { number, file, offset, sampler, path, len, reused, zero_filled } = active;
-        let Sampler { samples, range, truncated_from, parts, .. } = sampler;
-        let footer = Footer { range, truncated_from, parts, samples, state: self.state.clone() };
-        let mut group = GroupBuilder::new();
-        group.push(footer.to_frame(), None);
-        let group_header = GroupHeader {
-            length: u32::try_from(group.length).unwrap_or(u32::MAX),
-            frames: 1,
-            synced_to: self.sync_lag.synced_offset,
-            sequence: self.sequence,
-            checksums: group.checksums,
-        };
-        group.buffers[0] = group_header.encode(number, offset);
-        group.buffers.push(group.inline.split().freeze());
-        let end = offset + GROUP_HEADER_BYTES as u64 + group.length;
+        let Sampler { samples, range, truncated_from, parts, rows, .. } = sampler;
+        let footer = Footer { range, truncated_from, parts, samples, state: self.state.clone(), ..Footer::default() };
+        let mut group = footer.to_group(number, &rows);
+        let end = group.finish(number, offset, self.sequence, self.sync_lag.synced_offset) + group.length;
+
         // Keep the position for the sync failure marker, in case the disk fails here.
         let sampler = Sampler::default();
         self.active =
@@ -488,9 +472,11 @@ impl LogWriter {
         self.sync_lag.wait_for_sync().await?;
         let started = self.shared.clock.now();
         file.sync_data().await?;
+        rows.move_to_footer(segment::directory_offset(&group, offset));
+
         self.shared.counters.record_sync(self.shared.clock.now().since(started));
         LogCounters::add(&self.shared.counters.groups, 1);
-        LogCounters::add(&self.shared.counters.frames, 1);
+        LogCounters::add(&self.shared.counters.frames, group.frames.len() as u64);
         LogCounters::add(&self.shared.counters.bytes, end - offset);
         self.sequence += 1;
         self.active = None;
@@ -552,6 +538,12 @@ impl LogWriter {
 }
 
 impl ActiveSegment {
+    /// Returns the offset up to which groups may be written, so that the footer still fits in the preallocated file.
+    /// Half of the footer's reserve is left for what the last group adds to it.
+    fn capacity(&self) -> u64 {
+        self.len.saturating_sub(self.sampler.footer_bytes().saturating_sub(FOOTER_RESERVE_BYTES / 2))
+    }
+
     /// Zero-fills the space after a group that ends at `end`, unless that has already been done.
     async fn zero_fill_after(&mut self, end: u64) -> Result<(), Error> {
         if self.reused || end <= self.zero_filled {

@@ -30,7 +30,7 @@ fn options_with(shim: &Shim) -> Options {
 }
 
 /// Transfers leadership to a node.
-async fn make_leader(cluster: &Cluster, node: usize) {
+pub(super) async fn make_leader(cluster: &Cluster, node: usize) {
     wait_until("the node to become leader", WAIT_TIMEOUT, async || {
         let mut command = tokio::process::Command::new(binary());
         command.args(["cluster", "--management", &cluster.nodes[node].http(), "transfer", NAMES[node]]);

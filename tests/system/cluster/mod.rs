@@ -7,6 +7,7 @@ mod failover;
 mod faults;
 mod health;
 mod identity;
+mod low_disk;
 mod membership;
 mod network;
 mod pods;

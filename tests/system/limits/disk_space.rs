@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, message};
 use kubemq_tests::process::Options;
 use kubemq_tests::{Client, Server, wait_until};
@@ -116,4 +117,30 @@ async fn unread_channel_retains_only_its_own_data() {
     wait_for_disk_usage(&server, 4 * referenced_bytes + 2 * SEGMENT_BYTES + OVERHEAD_BYTES).await;
     let unread = bodies(&client.take("unread", ROUNDS).await);
     assert_eq!(unread, (0..ROUNDS).map(|number| format!("{number:08192}")).collect::<Vec<_>>());
+}
+
+#[tokio::test]
+async fn a_deleted_channel_frees_its_share_of_each_segment_under_traffic() {
+    const ROUNDS: usize = 24;
+    let arguments = ["--set", "store.segmentSize=1MiB", "--set", "store.snapshotIdle=3600"].map(str::to_owned).into();
+    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let client = Client::connect(&server.grpc()).await;
+    let body = |number: usize| format!("{number:032768}");
+    for round in 0..ROUNDS {
+        let pair = |number| [message("kept", body(number)), message("deleted", body(number))];
+        client.fill_with((16 * round..16 * (round + 1)).flat_map(pair)).await;
+    }
+
+    Api::of(&server).ok("DELETE", "/channels/queues/deleted", &serde_json::Value::Null).await;
+
+    let max_bytes = 1.4 * (ROUNDS as u64 * MIB / 2) as f64;
+    wait_until("the space of the deleted channel", RECLAIM_TIMEOUT, async || {
+        client.fill("traffic", ["small"]).await;
+        (server.metric("kubemq_store_bytes") <= max_bytes).then_some(())
+    })
+    .await;
+    for round in 0..ROUNDS {
+        let expected: Vec<String> = (16 * round..16 * (round + 1)).map(body).collect();
+        assert!(bodies(&client.take("kept", 16).await) == expected, "round {round}");
+    }
 }

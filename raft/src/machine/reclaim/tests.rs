@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kubemq_runtime::Runtime;
 use kubemq_storage::fs::MemoryDisk;
-use kubemq_storage::log::Options;
+use kubemq_storage::log::{Holder, Location, Options};
 use kubemq_storage::{Entry, EntryKind, LogId, Parts};
 
 use super::*;
@@ -19,20 +19,40 @@ fn segment(number: u64, first: u64, last: u64) -> SegmentInfo {
     SegmentInfo { number, first, last, bytes: 100, parts: 3, sealed: true, bodies_only: false }
 }
 
-/// Returns the unreferenced and the sparse segments, given the referenced bytes per segment.
+fn options(upto: u64) -> SweepOptions {
+    SweepOptions { upto, max_ranges: usize::MAX, is_disk_low: false, preferred: BTreeSet::new() }
+}
+
+/// Makes a plan from referenced parts, each given as its segment and the size of its copy.
+fn sweep(segments: &[SegmentInfo], options: SweepOptions, usage: &[(u64, u64)]) -> ReclaimPlan {
+    let mut sweep = Sweep::new(segments.to_vec(), options);
+    for (number, body_bytes) in usage.iter().copied() {
+        let range = part_range(segments[number as usize - 1].first.unwrap(), 1, 1);
+        let location = Location { position: 0, span: range.span(), holder: Holder::BodyFile(number), body_bytes };
+        sweep.add(&[range], &[location]).unwrap();
+    }
+    sweep.finish(100)
+}
+
+fn sparse(plan: &ReclaimPlan) -> Vec<u64> {
+    plan.sparse.iter().map(|sparse| sparse.segment.number).collect()
+}
+
+/// Returns the unreferenced and the sparse segments.
 fn selected(segments: &[SegmentInfo], upto: u64, usage: &[(u64, u64)]) -> (Vec<u64>, Vec<u64>) {
-    let segments = with_cumulative_last_index(segments.to_vec());
-    let usage = usage.iter().map(|(segment, bytes)| (*segment, SegmentUsage { bytes: *bytes, ranges: 1 })).collect();
-    let plan = select_segments(segments, upto, &usage, usize::MAX);
-    let unreferenced = plan.unreferenced.iter().map(|segment| segment.number).collect();
-    (unreferenced, plan.sparse.iter().map(|sparse| sparse.segment.number).collect())
+    let plan = sweep(segments, options(upto), usage);
+    (numbers(&plan.unreferenced), sparse(&plan))
 }
 
 #[test]
 fn segments_are_selected_by_their_referenced_bytes() {
     let segments = [segment(1, 0, 9), segment(2, 10, 19), segment(3, 20, 29), segment(4, 30, 39)];
     assert_eq!(selected(&segments, 39, &[]), (vec![1, 2, 3, 4], vec![]));
-    assert_eq!(selected(&segments, 39, &[(1, 24), (2, 25), (3, 1)]), (vec![4], vec![3, 1]));
+    assert_eq!(selected(&segments, 39, &[(1, 24), (2, 25), (3, 1)]), (vec![4], vec![1, 3]));
+    // Fuller segments are compacted if together they free a whole one, or if the disk is low on space.
+    let usage = [(1, 26), (2, 74), (3, 75), (4, 90)];
+    assert_eq!(selected(&segments, 39, &usage), (vec![], vec![1, 2]));
+    assert_eq!(sparse(&sweep(&segments, SweepOptions { is_disk_low: true, ..options(39) }, &usage)), [1, 2, 3]);
     // Segments that extend past the snapshot are not selected.
     assert_eq!(selected(&segments, 28, &[(2, 100)]), (vec![1], vec![]));
     let open = SegmentInfo { sealed: false, ..segment(1, 0, 9) };
@@ -48,10 +68,39 @@ fn a_segment_without_entries_is_removed_with_its_predecessors() {
 }
 
 #[test]
-fn the_newest_body_file_is_not_compacted_into_itself() {
-    let bodies = |number| SegmentInfo { bodies_only: true, ..segment(number, 0, 9) };
-    assert_eq!(selected(&[bodies(1), bodies(2)], 39, &[(1, 1), (2, 1)]), (vec![], vec![1]));
-    assert_eq!(selected(&[bodies(1), bodies(2)], 39, &[(1, 1)]), (vec![2], vec![1]));
+fn a_well_used_file_with_the_same_entries_does_not_starve_a_sparse_one() {
+    let files = [1, 2].map(|number| SegmentInfo { bodies_only: true, ..segment(number, 0, 9) });
+    let usage = [(1, 99), (2, 1)];
+
+    let first = sweep(&files, SweepOptions { max_ranges: 1, ..options(9) }, &usage);
+    assert!(first.is_empty());
+
+    let second = sweep(&files, SweepOptions { max_ranges: 1, preferred: first.unfinished, ..options(9) }, &usage);
+    assert_eq!(sparse(&second), [2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_newest_body_file_is_compacted_once_and_not_into_itself() {
+    let log = open(&MemoryDisk::new()).await;
+    let bodies = (1..50).map(|entry| Body { entry, part: 1, time: entry, bytes: content(entry, 1) });
+    log.insert_bodies(bodies.collect()).await.unwrap();
+    let referenced = [part_range(7, 1, 1)];
+
+    reclaim(&log, 50, &referenced).await;
+
+    assert_readable(&log, &referenced).await;
+    assert_eq!(log.segments().iter().map(|segment| segment.parts).sum::<u64>(), 1);
+    let next = make_plan(&log, 50, &referenced, usize::MAX).await;
+    assert!(next.is_empty() && !next.has_spared_segments);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn references_out_of_order_plan_nothing() {
+    let log = open(&MemoryDisk::new()).await;
+    append(&log, 1..100).await;
+
+    let walk = Walk::new(Box::new(Source(vec![part_range(90, 1, 1), part_range(1, 1, 1)])), None);
+    assert!(ReclaimPlan::compute(&log, options(99), walk).await.is_err());
 }
 
 /// Found by the simulation: bodies received with a snapshot were lost because the file that they were appended to had
@@ -119,12 +168,9 @@ impl StateWalker<Vec<PartRange>> for Source {
     fn feed(&mut self, _: Option<Bytes>) {}
 }
 
-/// Makes a plan from the referenced ranges, which are reported in reverse order and partly twice.
 async fn make_plan(log: &Log, upto: u64, referenced: &[PartRange], max_ranges: usize) -> ReclaimPlan {
-    let mut reported: Vec<PartRange> = referenced.iter().rev().copied().collect();
-    reported.extend(referenced.iter().step_by(5));
-    let walk = || Walk::new(Box::new(Source(reported.clone())), None);
-    ReclaimPlan::compute(log, upto, [walk(), walk()], max_ranges).await.unwrap()
+    let walk = Walk::new(Box::new(Source(referenced.to_vec())), None);
+    ReclaimPlan::compute(log, SweepOptions { max_ranges, ..options(upto) }, walk).await.unwrap()
 }
 
 async fn execute(plan: &mut ReclaimPlan, log: &Log, purged: u64) -> Result<bool, Error> {
@@ -135,7 +181,7 @@ async fn reclaim(log: &Log, upto: u64, referenced: &[PartRange]) {
     log.purge(LogId { term: 1, node: 1, index: upto }).await.unwrap();
     let mut plan = make_plan(log, upto, referenced, usize::MAX).await;
     execute(&mut plan, log, upto).await.unwrap();
-    assert!(!plan.needs_another_round());
+    assert!(!plan.needs_another_round(log));
     assert!(plan.is_empty());
 }
 
@@ -226,7 +272,7 @@ async fn compaction_does_not_copy_again_what_an_interrupted_attempt_copied() {
     let mut plan = make_plan(&log, 90, &referenced, usize::MAX).await;
     let planned: usize = plan.sparse.iter().map(|sparse| sparse.referenced.len()).sum();
     let first = &plan.sparse[0];
-    copy(&log, first.segment.number, &first.referenced[..1]).await.unwrap();
+    copy(&log, first.segment.number, first.referenced.batches()[0].spans()[..1].to_vec()).await.unwrap();
     execute(&mut plan, &log, 90).await.unwrap();
     let copied: u64 = log.segments().iter().filter(|segment| segment.bodies_only).map(|segment| segment.parts).sum();
     assert_eq!(copied, planned as u64);
@@ -267,7 +313,7 @@ async fn compaction_completes_with_a_small_limit_per_round() {
         assert!(planned <= MAX_RANGES, "{planned}");
         assert!(execute(&mut plan, &log, 90).await.unwrap());
         rounds += 1;
-        if !plan.needs_another_round() {
+        if !plan.needs_another_round(&log) {
             break;
         }
         assert!(rounds < referenced.len(), "compaction terminates");

@@ -16,7 +16,7 @@ use kubemq_raft::{Member, StoppedNode};
 use kubemq_runtime::Runtime;
 use kubemq_storage::LogId;
 use kubemq_storage::fs::Disk;
-use kubemq_storage::log::{self, Log};
+use kubemq_storage::log::{self, Body, Holder, Log, PartSpan};
 use kubemq_storage::snapshot::Snapshots;
 
 use super::check::CheckingReader;
@@ -90,7 +90,7 @@ async fn copy(input: impl Read + Send, node: &StoppedNode) -> Result<Summary, Ba
             (Record::Meta(meta), _) => snapshot = Some(node.snapshots.begin(meta).await?),
             (Record::State(chunk), Some(snapshot)) => snapshot.push(chunk).await?,
             (Record::Bodies(mut bodies), _) => {
-                bodies.retain(|body| !node.log.has_body(body.entry, body.part));
+                drop_stored(&mut bodies, &node.log).await?;
                 node.log.insert_bodies(bodies).await?;
             }
             (Record::Header(_) | Record::State(_), _) => {}
@@ -144,4 +144,13 @@ pub fn recover<'a>(directory: &'a Directory, survivor: &'a Survivor) -> BoxFutur
         node.log.close().await?;
         founded
     })
+}
+
+/// Drops the bodies that the log already has. A backup of an older release may list a body twice.
+async fn drop_stored(bodies: &mut Vec<Body>, log: &Log) -> Result<(), BackupError> {
+    let span = |body: &Body| PartSpan { entry: body.entry, parts: body.part..body.part.saturating_add(1) };
+    let mut locations = log.locate(bodies.iter().map(span).collect()).await?.into_iter();
+
+    bodies.retain(|_| locations.next().is_none_or(|location| location.holder == Holder::None));
+    Ok(())
 }

@@ -4,14 +4,14 @@
 //! from its peers one by one and stores them next to the log. It then takes a snapshot, so that Raft no longer needs
 //! the file's entries. The file itself stays for as long as anything in it is referenced.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use kubemq_raft::PartRange;
 use kubemq_runtime::chain;
 use kubemq_storage::Error as StorageError;
-use kubemq_storage::log::{Body, Log, ScrubCursor, SegmentInfo};
+use kubemq_storage::log::{Body, Holder, Location, Log, ScrubCursor, SegmentInfo};
 
 use crate::replication::replica::Replica;
 
@@ -113,42 +113,55 @@ impl Drop for RepairGuard<'_> {
 /// Reads all referenced parts in these segments. Returns the parts that are unreadable or in no file.
 async fn lost_parts(replica: &Replica, segments: &BTreeSet<u64>) -> Result<Vec<LostPart>, kubemq_raft::Error> {
     let log = replica.log();
-    let corrupt = segments.clone();
-    let locator = log.clone();
-    let referenced = replica.raft().fold_referenced_parts(
-        BTreeMap::new(),
-        move |found, PartRange { entry, first, count, bytes }| {
-            let bytes = u64::from(bytes) / u64::from(count.max(1));
-            let mut part = u32::from(first);
-            let end = u32::from(first) + u32::from(count);
-            while let Ok(next) = u16::try_from(part)
-                && part < end
-            {
-                let left = u16::try_from(end - part).unwrap_or(u16::MAX);
-                let (segment, run_length) = locator.locate_parts(entry, next, left);
-                if segment.is_none_or(|segment| corrupt.contains(&segment)) {
-                    found.extend(
-                        (next..next.saturating_add(run_length)).map(|part| ((entry, part), (segment.is_some(), bytes))),
-                    );
-                }
-                part += u32::from(run_length);
-            }
-        },
-    );
+    let expects_all = !replica.raft().has_released_bodies();
+    let mut referenced = replica.raft().referenced_parts();
+
     let mut lost = Vec::new();
-    for ((entry, part), (is_in_file, bytes)) in referenced.await? {
-        // A part that was just applied may not be in a file yet.
-        let read =
-            if is_in_file { log.read_part_uncached(entry, part).await } else { log.read_part(entry, part).await };
-        match read {
-            Ok(_) => {}
-            Err(StorageError::Corrupt { .. } | StorageError::Unreadable { .. } | StorageError::NotFound { .. }) => {
-                lost.push(LostPart { entry, part, bytes })
+    while let Some(ranges) = referenced.next().await? {
+        for Location { position, span, holder, .. } in suspects(log, &ranges, segments, expects_all).await? {
+            let entry = span.entry;
+            let bytes = u64::from(ranges[position].bytes) / u64::from(ranges[position].count);
+
+            for part in span.parts {
+                // A part that was just applied may not be in a file yet.
+                let read = match holder {
+                    Holder::None => log.read_part(entry, part).await,
+                    _ => log.read_part_uncached(entry, part).await,
+                };
+                match read {
+                    Ok(_) => {}
+                    Err(
+                        StorageError::Corrupt { .. } | StorageError::Unreadable { .. } | StorageError::NotFound { .. },
+                    ) => {
+                        lost.push(LostPart { entry, part, bytes });
+                    }
+                    Err(error) => return Err(error.into()),
+                }
             }
-            Err(error) => return Err(error.into()),
         }
     }
     Ok(lost)
+}
+
+/// Returns the parts of `ranges` that may be in one of these segments and, with `expects_all`, those in no file.
+async fn suspects(
+    log: &Log,
+    ranges: &[PartRange],
+    segments: &BTreeSet<u64>,
+    expects_all: bool,
+) -> Result<Vec<Location>, StorageError> {
+    match log.locate(ranges.iter().map(PartRange::span).collect()).await {
+        Ok(mut locations) => {
+            locations.retain(|it| it.holder.segment().map_or(expects_all, |segment| segments.contains(&segment)));
+            Ok(locations)
+        }
+        // It is unknown what an unreadable body file holds.
+        Err(error) if error.is_corruption() => {
+            let spans = ranges.iter().map(PartRange::span).enumerate();
+            Ok(spans.map(|(position, span)| Location { position, span, holder: Holder::None, body_bytes: 0 }).collect())
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns the last entry in those of the segments that are corrupt. Raft may need it until it is purged.

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use kubemq_broker::{BatchOutcome, Documents, Operation, ReferencedRange, State};
+use kubemq_broker::{BatchOutcome, Channel, Documents, Kind, Operation, ReferencedRange, State};
 use kubemq_raft::batch::{Envelope, EnvelopeError};
 use kubemq_raft::{
     CommittedEntry, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker, Unsupported, WalkStep,
@@ -117,6 +117,19 @@ impl StateMachine for Machine {
 
     fn wants_snapshot(&self) -> bool {
         self.memory.wants_snapshot()
+    }
+
+    fn live_bytes(&self) -> Option<u64> {
+        // The size of the delayed messages is not recorded, so they count with the channel's mean size.
+        let of_channel = |channel: &Channel| {
+            let totals = channel.totals();
+            channel.waiting_bytes() + totals.delayed * (totals.sent_bytes / totals.sent.max(1))
+        };
+
+        Some(
+            self.dispatcher
+                .read(|state| Kind::ALL.into_iter().flat_map(|kind| state.channels(kind)).map(of_channel).sum()),
+        )
     }
 
     fn digest(&self) -> u64 {

@@ -15,6 +15,7 @@ fn fixture() -> Fixture {
     }
     let bodies = (900..906).map(|entry| Body { entry, part: 1, time: 1, bytes: vec![7; 100].into() }).collect();
     fixture.run(fixture.log.insert_bodies(bodies)).unwrap();
+    fixture.run(fixture.log.finish_body_file()).unwrap();
     fixture.log.applied(ENTRIES);
     fixture
 }
@@ -67,9 +68,9 @@ fn any_bit_flip_in_a_sealed_segment_is_detected_and_loses_at_most_one_entry() {
     for info in &sealed {
         assert!(scrub(&fixture, info.number).is_empty());
         let path = segment::path(&dir(), info.number);
-        // After the groups, only the trailer is flipped.
+        // A log segment has unused space before its trailer.
         let len = fixture.run(async { disk.open(&path).await?.len().await }).unwrap();
-        let trailer = if info.bodies_only { len..len } else { len - 32..len };
+        let trailer = if info.bodies_only { info.bytes..len } else { len - 32..len };
         for bit in (0..usize::try_from(len * 8).unwrap()).step_by(BIT_STRIDE) {
             let (bit, byte) = (bit as u64, bit as u64 / 8);
             if byte >= info.bytes && !trailer.contains(&byte) {

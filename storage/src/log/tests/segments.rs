@@ -87,7 +87,7 @@ fn only_sealed_and_purged_segments_are_removed() {
     assert!(numbers.iter().all(|number| !names.iter().any(|name| segment::number(name) == Some(*number))));
     let fixture = fixture.restart(small());
     assert!(matches!(fixture.run(fixture.log.read_part(1, 0)), Err(Error::NotFound { .. })));
-    assert!(!fixture.log.has_part(1, 0) && fixture.log.has_part(purged + 1, 0));
+    assert!(!fixture.has_part(1, 0) && fixture.has_part(purged + 1, 0));
     assert_eq!(fixture.run(fixture.log.all()).unwrap(), entries(1, purged + 1..60, 200));
 }
 
@@ -188,9 +188,9 @@ fn inserted_bodies_are_readable_and_durable() {
             for part in [1, 2, 4] {
                 let read = fixture.run(fixture.log.read_part(entry, part)).unwrap();
                 assert_eq!((read.time, read.bytes), (entry, format!("body {entry}/{part}").into()));
-                assert!(fixture.log.has_part(entry, part));
+                assert!(fixture.has_part(entry, part));
             }
-            assert!(!fixture.log.has_part(entry, 3) || entry < 6);
+            assert!(!fixture.has_part(entry, 3) || entry < 6);
             assert!(fixture.run(fixture.log.read_part(entry, 3)).is_err());
         }
         // Parts without an inserted body are still read from the log.
@@ -217,7 +217,7 @@ fn reinserted_parts_do_not_hide_their_neighbors() {
         for part in 0..12 {
             assert_eq!(fixture.run(fixture.log.read_part(50, part)).unwrap().bytes, format!("part {part}"));
         }
-        assert!(!fixture.log.has_body(50, 12));
+        assert!(!fixture.has_part(50, 12));
     }
 }
 

@@ -211,7 +211,7 @@ fn the_log_continues_after_a_purge_beyond_its_end() {
     assert_eq!(fixture.run(fixture.log.all()).unwrap(), entries(3, 101..104, 50));
     // Parts of purged entries are still readable; those of entries that were never stored are not.
     assert_eq!(fixture.run(fixture.log.read_part(5, 0)).unwrap().bytes, "1/5");
-    assert!(!fixture.log.has_part(50, 0) && fixture.log.has_part(5, 0) && fixture.log.has_part(102, 1));
+    assert!(!fixture.has_part(50, 0) && fixture.has_part(5, 0) && fixture.has_part(102, 1));
     assert!(matches!(fixture.run(fixture.log.read_part(50, 0)), Err(Error::NotFound { entry: 50, part: 0 })));
 }
 

@@ -1,0 +1,119 @@
+//! Guarantee: a node that returns with a disk that is 80% full catches up, although all messages were replaced while it
+//! was away. Until then it still votes.
+
+use kubemq_tests::api::Api;
+use kubemq_tests::cluster::{Cluster, take_all};
+use kubemq_tests::small_disk::SmallDisk;
+use kubemq_tests::wait::WAIT_TIMEOUT;
+use kubemq_tests::{Client, Options, wait_until};
+use serde_json::Value;
+
+use super::faults::make_leader;
+
+const MIB: u64 = 1 << 20;
+/// With the reserves and the next segment, this fills 80% of the disk.
+const BACKLOG_MIB: usize = 50;
+const DISK_BYTES: u64 = 80 * MIB;
+
+/// Sends one MiB to `queue`.
+async fn send(client: &Client, queue: &str) {
+    client.fill(queue, (0..16).map(|_| vec![7; 64 << 10])).await;
+}
+
+/// Returns a cluster whose third node has stopped with a backlog of which only `kept` remains at the others.
+async fn with_outdated_node(disk: &SmallDisk) -> (Cluster, Vec<String>) {
+    let mut cluster = Cluster::start_each(|node| Options {
+        data: (node == 2).then(|| disk.path().join("data")),
+        arguments: ["--set", "store.segmentSize=2MiB", "--set", "store.snapshotIdle=1"].map(str::to_owned).into(),
+        errors_expected: node == 2,
+        ..Options::default()
+    })
+    .await;
+    make_leader(&cluster, 0).await;
+    let client = Client::connect(&cluster.nodes[0].grpc()).await;
+
+    // Every segment holds something that is still needed.
+    let kept: Vec<String> = (0..BACKLOG_MIB).map(|number| number.to_string()).collect();
+    for body in &kept {
+        client.fill("kept", [body.clone()]).await;
+        send(&client, "backlog").await;
+    }
+    Client::connect(&cluster.nodes[2].grpc()).await.peek("kept", 1, 30).await;
+    cluster.nodes[2].stop().await;
+
+    for _ in 0..2 * BACKLOG_MIB {
+        client.take("backlog", 16).await;
+        send(&client, "backlog").await;
+    }
+    (cluster, kept)
+}
+
+/// Makes the second node the leader once it has purged its log, so that the third needs a snapshot.
+async fn require_snapshot(cluster: &Cluster) {
+    let max_bytes = (BACKLOG_MIB as u64 + 10) * MIB;
+    let is_reclaimed = async || (cluster.nodes[1].metric("kubemq_store_bytes") < max_bytes as f64).then_some(());
+    wait_until("the follower to reclaim its log", WAIT_TIMEOUT, is_reclaimed).await;
+
+    make_leader(cluster, 1).await;
+}
+
+/// Checks that the third node catches up, and has every message in its own files.
+async fn assert_catches_up(cluster: &mut Cluster, kept: &[String]) {
+    cluster.nodes[2].wait_ready().await;
+    let client = Client::connect(&cluster.nodes[2].grpc()).await;
+
+    take_all(&client, "kept", kept).await;
+    for _ in 0..BACKLOG_MIB {
+        client.take("backlog", 16).await;
+    }
+
+    let errors = cluster.nodes[2].error_lines();
+    assert!(errors.iter().all(|line| line.contains("nearly full")), "{errors:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn a_returning_node_replays_more_log_than_its_disk_has_space_for() {
+    let disk = SmallDisk::new(DISK_BYTES).unwrap();
+    let (mut cluster, kept) = with_outdated_node(&disk).await;
+
+    cluster.nodes[2].launch();
+
+    assert_catches_up(&mut cluster, &kept).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn a_returning_node_makes_space_for_a_snapshot() {
+    let disk = SmallDisk::new(DISK_BYTES).unwrap();
+    let (mut cluster, kept) = with_outdated_node(&disk).await;
+    require_snapshot(&cluster).await;
+
+    cluster.nodes[2].launch();
+
+    assert_catches_up(&mut cluster, &kept).await;
+    assert!(!cluster.nodes[2].log().contains("the disk is full"), "the first attempt succeeds");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn a_node_that_crashes_after_making_space_still_votes() {
+    let disk = SmallDisk::new(DISK_BYTES).unwrap();
+    let (mut cluster, kept) = with_outdated_node(&disk).await;
+    require_snapshot(&cluster).await;
+
+    // The transfer cannot complete while this queue exists.
+    let client = Client::connect(&cluster.nodes[1].grpc()).await;
+    for _ in 0..BACKLOG_MIB {
+        send(&client, "excess").await;
+    }
+    cluster.nodes[2].launch();
+    cluster.nodes[2].wait_for_log("the disk is full").await;
+    cluster.nodes[2].kill();
+    Api::of(&cluster.nodes[1]).ok("DELETE", "/channels/queues/excess", &Value::Null).await;
+
+    cluster.nodes[1].kill();
+    cluster.nodes[2].launch();
+
+    assert_catches_up(&mut cluster, &kept).await;
+}
