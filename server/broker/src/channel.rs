@@ -1,6 +1,7 @@
 //! One channel: which messages it holds and where their bodies are in the log. A channel only stores and settles
 //! messages; [`crate::state`] handles moves, timers and limits.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::copies::{Copies, MessageCopy, RemovedCopies};
@@ -105,6 +106,14 @@ pub struct MessageRange {
     pub bytes: u64,
 }
 
+impl MessageRange {
+    /// Returns the sequences of the messages.
+    #[must_use]
+    pub fn sequences(&self) -> Range<u64> {
+        self.first_sequence..self.first_sequence + u64::from(self.count)
+    }
+}
+
 /// The messages that one settlement removed.
 #[derive(Debug, Default)]
 pub(crate) struct Removed {
@@ -202,6 +211,12 @@ impl Channel {
     #[must_use]
     pub fn next_sequence(&self) -> u64 {
         self.next
+    }
+
+    /// The sequence below which the events of an events-store channel were trimmed.
+    #[must_use]
+    pub fn start(&self) -> u64 {
+        self.settled.floor()
     }
 
     /// The lowest stored sequence that is unsettled.
@@ -378,7 +393,7 @@ impl Channel {
         let block = self.runs.block_from_entry(entry);
         let Some(runs) = self.runs.of_block(block) else { return block.map_or(Lookup::Missing, Lookup::Evicted) };
         let first = runs.iter().find(|run| run.entry >= entry).map_or(self.next, |run| run.first_sequence);
-        Lookup::Found(first.max(self.settled.floor()))
+        Lookup::Found(first.max(self.start()))
     }
 
     /// Returns the last sequence that must be removed, oldest first, so that at most `bytes` remain; 0 if none must.

@@ -25,6 +25,10 @@ pub mod downstream {
     pub use crate::kubemq::downstream::{MAX_OPEN_TRANSACTIONS, MAX_PENDING_GETS, MAX_PENDING_SETTLEMENTS};
 }
 
+pub mod entry_times {
+    pub use crate::replication::entry_times::MAX_ENTRY_TIMES;
+}
+
 pub mod filter {
     pub use crate::types::filter::{MAX_CONDITIONS, MAX_FILTER_BYTES};
 }
@@ -86,7 +90,7 @@ pub mod remote_events {
 }
 
 pub mod response_budget {
-    pub use crate::session::response_budget::SMALL_RESPONSE_BYTES;
+    pub use crate::types::response_budget::SMALL_RESPONSE_BYTES;
 }
 
 pub mod response_limit {

@@ -1103,6 +1103,13 @@ pub(super) static LIMITS: &[Limit] = &[
         "messages_beyond_the_remembered_limit_are_counted_each_time",
     ),
     Limit::fixed(
+        Count(node::entry_times::MAX_ENTRY_TIMES as u64),
+        "times of log entries that retention by age remembers",
+        "all are forgotten, and a few are read again",
+        "none: only reads are repeated",
+        "remembered_entry_times_are_bounded",
+    ),
+    Limit::fixed(
         Count(node::scrub::MAX_KNOWN_CORRUPTIONS as u64),
         "corrupt locations that the scrubber tracks",
         "further ones are not reported",

@@ -7,6 +7,7 @@ mod connection;
 mod features;
 mod limits;
 mod native;
+mod old_records;
 mod raw;
 mod scenarios;
 mod security;

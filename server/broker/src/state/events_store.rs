@@ -29,8 +29,9 @@ impl State {
         // Trimming does not count as using the channel, so its last activity is unchanged.
         self.update_channel(id, |channel| {
             channel.settle(1, upto, &mut removed);
+            let start = channel.start();
             if let Some(topic) = &mut channel.topic {
-                topic.times.trim(channel.settled.floor());
+                topic.times.trim(start);
             }
             channel.totals.expired = channel.totals.expired.saturating_add(removed.count);
         });
@@ -60,7 +61,7 @@ impl State {
             channel.last_activity = context.time;
             let after = channel.cursor(subscriber).unwrap_or_else(|| channel.initial_cursor(start));
             // Skip the events that have been trimmed since the cursor was saved.
-            let after = after.max(channel.settled.floor() - 1);
+            let after = after.max(channel.start() - 1);
             channel.cursors.set(subscriber.as_bytes(), Cursor { after, last_used: context.time });
             channel.forget_commit(subscriber);
             after
@@ -170,7 +171,7 @@ impl Channel {
     /// Returns the initial cursor for a start position: the sequence just before the first event to deliver.
     #[must_use]
     pub fn initial_cursor(&self, start: Start) -> u64 {
-        let first = self.settled.floor();
+        let first = self.start();
         let next = self.next_sequence();
         let begin = match start {
             Start::New => next,

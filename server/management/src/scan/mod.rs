@@ -7,6 +7,7 @@ mod message;
 pub mod reason;
 mod text;
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -158,14 +159,21 @@ impl Scanner {
         let mut page = ScanPage { items: Vec::new(), scanned: 0, next, is_stale: false };
         while let Some(from) = page.next.filter(|_| clock.now() < deadline) {
             let (candidates, after) = candidates(gateway, scan, from).await?;
-            for Candidate { position, location, due } in candidates {
+            let locations: Vec<Reserved> = candidates.iter().map(|candidate| candidate.location.clone()).collect();
+            let mut batch = VecDeque::new();
+            for (index, Candidate { position, due, .. }) in candidates.into_iter().enumerate() {
                 let is_spent = page.scanned >= MAX_SCANNED_MESSAGES || bytes >= MAX_SCANNED_BYTES;
                 let is_full = page.items.len() >= scan.limit || matched_bytes >= scan.max_matched_bytes;
                 if is_spent || is_full || (page.scanned > 0 && clock.now() >= deadline) {
                     return Ok(ScanPage { next: Some(position), ..page });
                 }
+
+                if batch.is_empty() {
+                    batch = gateway.read_batch(scan.kind, &locations[index..]).await?.into();
+                }
                 page.scanned += 1;
-                let Some(delivery) = gateway.read_delivery(&location).await? else { continue };
+                let Some(delivery) = batch.pop_front().flatten() else { continue };
+
                 bytes += delivery.message.len() as u64;
                 let Some(mut stored) = StoredMessage::decode(gateway, scan.kind, name, &delivery) else { continue };
                 if let Some(due) = due.map(|due| gateway.replica().offset().to_wall_time(due)) {
@@ -194,12 +202,10 @@ async fn first_position(gateway: &Gateway, scan: Scan) -> Result<Position, Manag
         Start::Edge if is_delayed => Ok(Position::Delayed(DelayedPosition::at(edge, reverse))),
         Start::Edge => Ok(Position::Sequence(edge)),
         Start::Time(time) if is_delayed => Ok(Position::Delayed(DelayedPosition::at(cluster_time(time), reverse))),
-        Start::Time(time) if reverse => Ok(Position::Sequence(
-            first_stored_since(gateway, scan.channel, cluster_time(time).saturating_add(1)).await? - 1,
-        )),
-        Start::Time(time) => {
-            Ok(Position::Sequence(first_stored_since(gateway, scan.channel, cluster_time(time)).await?))
+        Start::Time(time) if reverse => {
+            Ok(Position::Sequence(first_stored_since(gateway, scan, cluster_time(time).saturating_add(1)).await? - 1))
         }
+        Start::Time(time) => Ok(Position::Sequence(first_stored_since(gateway, scan, cluster_time(time)).await?)),
         Start::Position(position) if matches!(position, Position::Delayed(_)) == is_delayed => Ok(position),
         Start::Position(Position::Sequence(_)) => {
             Err(ManagementError::invalid("/from", "delayed messages have no sequences; start at a time"))
@@ -212,7 +218,8 @@ async fn first_position(gateway: &Gateway, scan: Scan) -> Result<Position, Manag
 
 /// Returns the lowest sequence from which on all messages were stored at or after `time`. Unlike a lookup in the
 /// log's index of times, this also works for a queue that has gaps and copies.
-async fn first_stored_since(gateway: &Gateway, channel: ChannelId, time: u64) -> Result<u64, Unavailable> {
+async fn first_stored_since(gateway: &Gateway, scan: Scan, time: u64) -> Result<u64, Unavailable> {
+    let Scan { kind, channel, .. } = scan;
     let end = gateway.replica().dispatcher().read(|state| state.channel_by_id(channel).map(|it| it.next_sequence()));
     let mut low = 1;
     let mut high = end.unwrap_or(1);
@@ -220,7 +227,7 @@ async fn first_stored_since(gateway: &Gateway, channel: ChannelId, time: u64) ->
         let middle = low + (high - low) / 2;
         match gateway.replica().index().messages(channel, middle, false, 1).await?.first() {
             // An unreadable message counts as older.
-            Some(next) if gateway.read_delivery(next).await?.is_none_or(|read| read.time < time) => {
+            Some(next) if gateway.read_one(kind, next).await?.is_none_or(|read| read.time < time) => {
                 low = next.sequence + 1;
             }
             _ => high = middle,

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::shared_retention::{MemberSettings, SharedRetention};
 use super::topic_retention::{PartitionedTopic, follow_topic, producer_expiry};
 use crate::catalog::Catalog;
+use crate::replication::entry_times::EntryTimes;
 use crate::replication::replica::{Replica, Unavailable};
 use crate::types::collect::CollectTree as _;
 use crate::types::kafka::config::TopicConfig;
@@ -211,38 +212,40 @@ fn stale_offset_removals(replica: &Replica, offset_ttl: Option<Duration>) -> Vec
     })
 }
 
-/// Caches the sequence and time of each channel's oldest event, so that the log is not read until that event is too
-/// old.
+/// What earlier checks have learned. With it, a check reads a few events for each distinct age limit, however many
+/// channels there are.
 #[derive(Default)]
-pub(crate) struct OldestEvents(BTreeMap<ChannelId, (u64, u64)>);
+pub(crate) struct OldestEvents {
+    /// The sequence and the entry of each channel's oldest event, whose index block may be evicted.
+    entries: BTreeMap<ChannelId, (u64, u64)>,
+    times: EntryTimes,
+}
 
 impl OldestEvents {
     fn retain_only(&mut self, retained: &[RetainedChannel]) {
         let ids: std::collections::BTreeSet<ChannelId> = retained.iter().map(|channel| channel.id).collect_tree();
-        self.0.retain(|id, _| ids.contains(id));
+        self.entries.retain(|id, _| ids.contains(id));
     }
 
     /// Returns the sequence of the last event that is too old, or 0 if there is none.
     async fn last_expired(&mut self, replica: &Replica, channel: &RetainedChannel) -> Result<u64, Unavailable> {
         let Some(age) = channel.age else { return Ok(0) };
         let limit = replica.time().0.saturating_sub(u64::try_from(age.as_nanos()).unwrap_or(u64::MAX));
-        let known = self.0.get(&channel.id).filter(|(first, _)| *first == channel.first);
-        let oldest = match known {
-            Some((_, time)) => *time,
-            // In most cases the sparse index decides this without a read.
-            None if replica.index().is_known_stored_since(channel.id, channel.first, limit) => return Ok(0),
-            None => {
-                let time = replica.index().stored_at(channel.id, channel.first).await?;
-                // The event was already trimmed. Check again next time.
-                let Some(time) = time else { return Ok(0) };
-                self.0.insert(channel.id, (channel.first, time));
-                time
+
+        let oldest_entry = match self.entries.get(&channel.id) {
+            Some((first, entry)) if *first == channel.first => *entry,
+            _ => {
+                // If the event was already trimmed, check again next time.
+                let Some(oldest) = replica.index().message(channel.id, channel.first).await? else { return Ok(0) };
+                self.entries.insert(channel.id, (channel.first, oldest.entry));
+                oldest.entry
             }
         };
-        if oldest >= limit {
+        if self.times.bracket(replica.log(), limit).from.is_some_and(|from| oldest_entry >= from) {
             return Ok(0);
         }
-        Ok(replica.index().first_event_from(channel.id, limit).await? - 1)
+
+        Ok(replica.index().search_by_time(channel.id, limit, &mut self.times).await? - 1)
     }
 }
 

@@ -7,6 +7,8 @@ use kubemq_broker::{Channel, ChannelId, DelayedPage, DelayedPosition, Lookup, Me
 use kubemq_runtime::Clock;
 use kubemq_storage::log::Log;
 
+use super::bodies::{RangeRead, read_in_log_order};
+use super::entry_times::EntryTimes;
 use super::replica::Unavailable;
 use crate::dispatch::{Dispatcher, Reserved};
 
@@ -35,23 +37,46 @@ impl IndexLookup<'_> {
     ///
     /// [`Unavailable`] if the index or the log cannot be read.
     pub async fn first_event_from(self, channel: ChannelId, time: u64) -> Result<u64, Unavailable> {
-        let bracket = self.log.locate_time(time);
-        let low = self.look_up(channel, |channel| channel.first_from_entry(bracket.before.unwrap_or(0))).await?;
+        self.search_by_time(channel, time, &mut EntryTimes::default()).await
+    }
+
+    /// Like [`Self::first_event_from`], but reads only the entries that `known` leaves in doubt, and adds them to it.
+    pub(crate) async fn search_by_time(
+        self,
+        channel: ChannelId,
+        time: u64,
+        known: &mut EntryTimes,
+    ) -> Result<u64, Unavailable> {
+        let bracket = known.bracket(self.log, time);
+        let first_entry = bracket.before.map_or(0, |before| before + 1);
+        let low = self.look_up(channel, |channel| channel.first_from_entry(first_entry)).await?;
         let high = match bracket.from {
             Some(entry) => self.look_up(channel, |channel| channel.first_from_entry(entry)).await?,
             None => self.look_up(channel, |channel| Lookup::Found(channel.next_sequence())).await?,
         };
-        let Some((mut low, mut high)) = low.zip(high) else { return Ok(1) };
-        while low < high {
-            let middle = low + (high - low) / 2;
-            // An event that was trimmed in the meantime counts as older.
-            if self.stored_at(channel, middle).await?.is_some_and(|stored| stored >= time) {
-                high = middle;
-            } else {
-                low = middle + 1;
+        let Some(mut sequences) = low.zip(high).map(|(low, high)| low..high) else { return Ok(1) };
+
+        while !sequences.is_empty() {
+            let middle = sequences.start.midpoint(sequences.end);
+            // A missing event says nothing about those before it, so the next one that exists decides.
+            match self.look_up(channel, |channel| channel.next_range(middle)).await? {
+                Some(range) if self.is_before(&range, time, known).await? => sequences.start = range.sequences().end,
+                _ => sequences.end = middle,
             }
         }
-        Ok(low)
+
+        Ok(sequences.start)
+    }
+
+    /// Returns whether a range of events was stored before `time`.
+    async fn is_before(self, range: &MessageRange, time: u64, known: &mut EntryTimes) -> Result<bool, Unavailable> {
+        if known.bracket(self.log, time).from.is_some_and(|from| range.entry >= from) {
+            return Ok(false);
+        }
+
+        let stored_at = self.time_of(range).await?;
+        known.record(range.entry, stored_at);
+        Ok(stored_at < time)
     }
 
     /// Returns when an event or a queue message was sent, or `None` if it no longer exists.
@@ -60,15 +85,23 @@ impl IndexLookup<'_> {
     ///
     /// [`Unavailable`] if the time cannot be read.
     pub async fn stored_at(self, channel: ChannelId, sequence: u64) -> Result<Option<u64>, Unavailable> {
-        let location = self.look_up(channel, |channel| location_of(channel, sequence)).await?;
-        let Some((entry, part)) = location else { return Ok(None) };
-        match self.log.read_part(entry, part).await {
-            Ok(read) => Ok(Some(read.time)),
+        match self.look_up(channel, |channel| channel.next_range(sequence)).await? {
+            Some(range) if range.first_sequence == sequence => self.time_of(&range).await.map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// Reads the time of a range's entry.
+    async fn time_of(self, range: &MessageRange) -> Result<u64, Unavailable> {
+        let first = MessageRange { count: 1, ..*range };
+        if let Some(RangeRead::Read(read)) = read_in_log_order(self.log, &[&first], u64::MAX).await.pop() {
+            return Ok(read.time);
+        }
+
+        match self.log.read_part(range.entry, range.first_part).await {
+            Ok(read) => Ok(read.time),
             // One corrupt event must not break time lookups or retention for the others.
-            Err(error) => match self.log.time_of(entry).await {
-                Some(time) => Ok(Some(time)),
-                None => Err(Unavailable::Unreadable(error.to_string())),
-            },
+            Err(error) => self.log.time_of(range.entry).await.ok_or_else(|| Unavailable::Unreadable(error.to_string())),
         }
     }
 
@@ -99,7 +132,7 @@ impl IndexLookup<'_> {
 
     /// Returns where the first events with these sequences are in the log: at least one if there are any, and then as
     /// many as fit into about `max_bytes`.
-    pub(crate) async fn ranges(
+    pub(super) async fn ranges(
         self,
         channel: ChannelId,
         sequences: Range<u64>,
@@ -130,13 +163,6 @@ impl IndexLookup<'_> {
                 Err(loaded) => self.wait_for_load(loaded).await?,
             }
         }
-    }
-
-    /// Returns whether the log's sparse index proves that an event was stored at or after `time`.
-    pub(crate) fn is_known_stored_since(self, channel: ChannelId, sequence: u64, time: u64) -> bool {
-        let from = self.log.locate_time(time).from;
-        let location = self.dispatcher.read(|state| location_of(state.channel_by_id(channel)?, sequence).found());
-        from.zip(location).is_some_and(|(from, (entry, _))| entry >= from)
     }
 
     /// Waits, with a timeout, for evicted index blocks to be loaded.
@@ -192,9 +218,4 @@ fn ranges_of(channel: &Channel, mut sequences: Range<u64>, mut bytes: u64) -> Lo
         ranges.push(MessageRange { count: u16::try_from(count).unwrap_or(range.count), bytes: count * each, ..range });
     }
     Lookup::Found(ranges)
-}
-
-/// Returns the entry and part of an event in the log.
-fn location_of(channel: &Channel, sequence: u64) -> Lookup<(u64, u16)> {
-    channel.locate(sequence).map(|location| (location.entry, location.part))
 }

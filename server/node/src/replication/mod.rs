@@ -1,6 +1,9 @@
 //! This node's replica of the broker: the outbox, the state machine, the index, and the local or remote leader.
 
+pub(crate) mod bodies;
 pub mod corruption;
+pub(crate) mod entry_times;
+pub(crate) mod event_reader;
 pub(crate) mod index_feed;
 pub mod index_memory;
 pub(crate) mod leader;

@@ -13,6 +13,7 @@ use kubemq_storage::log::{Log, PartRead};
 use parking_lot::Mutex;
 
 use super::corruption::CorruptionTracker;
+use super::event_reader::EventReader;
 use super::index_memory::IndexMemory;
 use super::leadership::Leadership;
 use super::lookup::IndexLookup;
@@ -110,6 +111,11 @@ impl Replica {
     #[must_use]
     pub fn index(&self) -> IndexLookup<'_> {
         IndexLookup { dispatcher: &self.0.dispatcher, log: &self.0.log, clock: &self.0.runtime.clock }
+    }
+
+    /// Returns the reader of stored events.
+    pub(crate) fn events(&self) -> EventReader<'_> {
+        EventReader(self)
     }
 
     /// Returns the memory limit of the index and its statistics.

@@ -67,11 +67,17 @@ impl Delivery {
         let Some(Operation::Publish { expiration_ms, message, .. }) = operation else {
             return Err(Unreadable::Content("an operation other than a publish".to_owned()));
         };
+
+        Ok(Self::new(reserved, time, expiration_ms, message))
+    }
+
+    /// Returns the delivery of a message that was published at `time`.
+    pub(super) fn new(reserved: &Reserved, time: u64, expiration_ms: u64, message: Bytes) -> Self {
         let bytes = u32::try_from(reserved.bytes).unwrap_or(u32::MAX);
         let stored = Stored { entry: reserved.entry, part: reserved.part, bytes };
         let Some(copy) = &reserved.copy else {
             let expires_at = if expiration_ms == 0 { 0 } else { time + expiration_ms * 1_000_000 };
-            return Ok(Self {
+            return Self {
                 sequence: reserved.sequence,
                 receive_count: reserved.receive_count + 1,
                 time,
@@ -83,9 +89,10 @@ impl Delivery {
                 order: DeliveryOrder::Arrival,
                 message,
                 stored,
-            });
+            };
         };
-        Ok(Self {
+
+        Self {
             sequence: reserved.sequence,
             receive_count: reserved.receive_count + 1,
             time: copy.time,
@@ -97,7 +104,7 @@ impl Delivery {
             order: copy.order,
             message,
             stored,
-        })
+        }
     }
 
     /// Returns an upper bound of the message's size in a response.

@@ -6,14 +6,68 @@ use kubemq_proto::frame::Frame;
 use kubemq_storage::Error as StorageError;
 use prost::Message as _;
 
+use super::entry_reader::Buffers;
+use super::prefetch::{PREFETCH_BYTES, Prefetch};
 use super::{Delivery, Encoded, Enqueue, Gateway, Unavailable};
 use crate::dispatch::Reserved;
+use crate::replication::bodies::ranges_of;
 use crate::replication::corruption::Unreadable;
+use crate::replication::event_reader::ReadPlan;
 use crate::types::codec::QueueRecord;
 
 impl Gateway {
-    /// Reads a message without changing anything, from another node if this node's copy is corrupt. Returns `None` if
-    /// no node can read it, or if it was removed in the meantime.
+    /// Reads the first of these messages of one channel, and as many of the following ones as suit one pass over the log.
+    /// The result has `None` for one that was removed in the meantime, or that no node can read.
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`] if a later read may succeed.
+    pub async fn read_batch(&self, kind: Kind, messages: &[Reserved]) -> Result<Vec<Option<Delivery>>, Unavailable> {
+        if kind == Kind::EventsStore {
+            return self.read_events(messages).await;
+        }
+
+        let mut prefetch = Prefetch::new(Buffers::Separate);
+        let mut deliveries = Vec::new();
+        for (index, message) in messages.iter().enumerate() {
+            match prefetch.next(self, &messages[index..], PREFETCH_BYTES).await {
+                Some(delivery) => deliveries.push(Some(delivery)),
+                None => deliveries.push(self.read_delivery(message).await?),
+            }
+
+            if prefetch.is_empty() {
+                break;
+            }
+        }
+
+        Ok(deliveries)
+    }
+
+    async fn read_events(&self, events: &[Reserved]) -> Result<Vec<Option<Delivery>>, Unavailable> {
+        let Some(first) = events.first() else { return Ok(Vec::new()) };
+        let plan = ReadPlan { channel: first.channel, ranges: ranges_of(events, PREFETCH_BYTES) };
+        let read = self.replica().events().read(&plan).await.or_error()?;
+
+        // A search keeps only its matches, which must not keep the others in memory.
+        let needs_copies = read.events.len() > 1;
+        let deliveries = events.iter().zip(read.events).map(|(location, event)| {
+            let bytes = if needs_copies { Bytes::copy_from_slice(&event.event?) } else { event.event? };
+            Some(Delivery::new(location, event.time, 0, bytes))
+        });
+        Ok(deliveries.collect())
+    }
+
+    /// Reads one queue message or stored event, like [`Self::read_batch`].
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`] if a later read may succeed.
+    pub async fn read_one(&self, kind: Kind, message: &Reserved) -> Result<Option<Delivery>, Unavailable> {
+        Ok(self.read_batch(kind, std::slice::from_ref(message)).await?.pop().flatten())
+    }
+
+    /// Reads a queue message without changing anything, from another node if this node's copy is corrupt. Returns
+    /// `None` if no node can read it, or if it was removed in the meantime.
     ///
     /// # Errors
     ///

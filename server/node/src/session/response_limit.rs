@@ -21,9 +21,9 @@ use kubemq_runtime::{Clock, Instant};
 use parking_lot::Mutex;
 
 use super::receive::RESPONSE_OVERHEAD_BYTES;
-use super::response_budget::TransferWatcher;
 use super::{Error, Gateway, Held, MemoryReservation, Session, Submitted};
 use crate::types::connection::Connection;
+use crate::types::response_budget::TransferWatcher;
 
 /// The response size that every library accepts.
 pub const SAFE_RESPONSE_BYTES: u64 = 4 * 1024 * 1024;

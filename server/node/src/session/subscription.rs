@@ -11,30 +11,30 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use kubemq_broker::{AUDIT_CHANNEL, Channel, Kind, MessageRange, Name, Operation, Outcome, Start, SubscriberKey};
+use kubemq_broker::{AUDIT_CHANNEL, Channel, Kind, Name, Operation, Outcome, Start, SubscriberKey};
 use kubemq_proto::frame::Frame;
 use kubemq_proto::subscribe::{self, CompatibilityMode, Position};
-use kubemq_storage::Error as StorageError;
 
 use super::permit::Permit;
 use super::remote_events::RemoteEvents;
 use super::traces::SubscriptionTracer;
 use super::{Encoded, Error, Gateway, Session, Subscriber, Unavailable, validate};
-use crate::dispatch::subscriptions::OpenedCursor;
+use crate::dispatch::subscriptions::{Assignment, OpenedCursor};
 use crate::dispatch::{FetchLimit, Leave, Member, Span, StoredEvent, SubscriptionKey};
-use crate::replication::corruption::{MessageLocation, Unreadable};
-use crate::replication::replica::Replica;
+use crate::replication::event_reader::ReadPlan;
 use crate::types::access::Action;
 use crate::types::codec::{self, SubscriberRecord};
 use crate::types::connection::Connection;
 use crate::types::filter::{Fields, Filter};
+use crate::types::response_budget::SMALL_RESPONSE_BYTES;
 use crate::types::traffic::{Side, TrafficRow};
 
 /// How many events a subscription fetches at a time.
 pub const FETCH_EVENTS: u64 = 1024;
 /// How many bytes a subscription fetches at a time.
 pub const FETCH_BYTES: u64 = 512 * 1024;
-const FETCH_SIZE: FetchLimit = FetchLimit { events: FETCH_EVENTS, bytes: FETCH_BYTES };
+/// The memory of a buffered event in addition to its stored bytes.
+const EVENT_OVERHEAD_BYTES: u64 = size_of::<StoredEvent>() as u64;
 /// When fewer events than this are buffered, the next ones are read ahead from disk.
 const READ_AHEAD_THRESHOLD: usize = 256;
 /// After skipping this many events in a row, a subscription yields to other tasks.
@@ -139,6 +139,8 @@ impl Session {
                     member,
                     connection,
                     reading: None,
+                    read_error: None,
+                    batch_events: FETCH_EVENTS,
                     is_lagging: false,
                     buffered: 0,
                     remaining: None,
@@ -270,13 +272,25 @@ impl Drop for PendingSubscription {
     }
 }
 
+/// How a read from disk ended.
+enum ReadOutcome {
+    Buffered,
+    /// The events were taken from the member in the meantime.
+    Revoked,
+    Failed(Unavailable),
+}
+
 /// The events of one subscription. Dropping it ends the subscription and saves the offset at once.
 pub struct StoredSubscription {
     gateway: Gateway,
     key: SubscriptionKey,
     member: Arc<Member>,
     connection: Connection,
-    reading: Option<BoxFuture<'static, Result<(), Unavailable>>>,
+    reading: Option<BoxFuture<'static, ReadOutcome>>,
+    /// Ends the subscription once the events before the unreadable one are delivered.
+    read_error: Option<Unavailable>,
+    /// How many events the next fetch gets at most.
+    batch_events: u64,
     /// Whether events had to be read from disk since the subscription last caught up.
     is_lagging: bool,
     /// The number of events still buffered when the connection last took one.
@@ -361,18 +375,9 @@ impl StoredSubscription {
         let mut skipped = 0;
         loop {
             if self.buffered < READ_AHEAD_THRESHOLD {
-                if self.is_lagging && self.reading.is_none() && self.remaining.is_none() {
-                    self.fetch(cx.waker());
-                }
-                if let Some(reading) = &mut self.reading
-                    && let Poll::Ready(read) = reading.as_mut().poll(cx)
-                {
-                    self.reading = None;
-                    if let Err(error) = read {
-                        return Poll::Ready(Err(error));
-                    }
-                }
+                self.read_ahead(cx);
             }
+
             if let Some((event, buffered)) = self.member.take() {
                 self.buffered = buffered;
                 if event.event.is_none() {
@@ -390,10 +395,32 @@ impl StoredSubscription {
                 // The buffered events were released meanwhile.
                 continue;
             }
+
             self.record_traffic();
+            if let Some(error) = &self.read_error {
+                return Poll::Ready(Err(error.clone()));
+            }
             if self.reading.is_some() || !self.fetch(cx.waker()) {
                 return Poll::Pending;
             }
+        }
+    }
+
+    /// Starts the next read of a lagging subscription, and advances the read in progress.
+    fn read_ahead(&mut self, cx: &mut Context<'_>) {
+        if self.is_lagging && self.reading.is_none() && self.read_error.is_none() && self.remaining.is_none() {
+            self.fetch(cx.waker());
+        }
+
+        let Some(reading) = &mut self.reading else { return };
+        let Poll::Ready(outcome) = reading.as_mut().poll(cx) else { return };
+        self.reading = None;
+
+        match outcome {
+            ReadOutcome::Buffered => {}
+            // A long read looks like a stalled connection. On a slow disk, only a smaller batch ever arrives.
+            ReadOutcome::Revoked => self.batch_events = 1,
+            ReadOutcome::Failed(error) => self.read_error = Some(error),
         }
     }
 
@@ -408,45 +435,47 @@ impl StoredSubscription {
     fn fetch(&mut self, waker: &Waker) -> bool {
         // Only the leader serves a group. A node wakes its members when it becomes the leader.
         let is_elsewhere = self.key.subscriber.is_group() && !self.gateway.replica().leadership().is_leader();
-        let max_events = if is_elsewhere { 0 } else { self.remaining.unwrap_or(FETCH_SIZE.events) };
-        let want = FetchLimit { events: FETCH_SIZE.events.min(max_events), ..FETCH_SIZE };
-        let assigned =
-            self.gateway.replica().dispatcher().subscribers().assign_events(&self.key, &self.member, want, waker);
-        let Some((generation, ranges)) = assigned else {
+        let events = if is_elsewhere { 0 } else { self.remaining.unwrap_or(u64::MAX).min(self.batch_events) };
+        // A subscription never waits for memory: its connection may stop polling it while others queue behind it.
+        let budget = &self.gateway.0.response_budget;
+        let want = FetchLimit { events, bytes: budget.allowance().clamp(SMALL_RESPONSE_BYTES, FETCH_BYTES) };
+
+        let replica = self.gateway.replica();
+        let assigned = replica.dispatcher().subscribers().assign_events(&self.key, &self.member, want, waker);
+        let Some(Assignment { generation, channel, ranges }) = assigned else {
             self.is_lagging = false;
             return false;
         };
-        let log = self.gateway.replica().log();
+        self.batch_events = FETCH_EVENTS.min(2 * self.batch_events);
+
         let filter = self.filter();
-        let mut rest = ranges.as_slice();
-        while let Some((range, later)) = rest.split_first()
-            && let Some(parts) = log.cached_parts(range.entry, parts(range))
-        {
-            let events = events(range, parts.time, parts.bytes);
-            match &filter {
-                Some(filter) => self.member.add(generation, filtered(events.collect(), filter)),
-                None => self.member.add(generation, events),
-            }
-            rest = later;
-        }
-        if !rest.is_empty() {
-            self.is_lagging = true;
-            let replica = self.gateway.replica().clone();
-            let member = Arc::clone(&self.member);
-            let ranges = rest.to_vec();
-            let channel = Arc::clone(&self.key.channel);
-            self.reading = Some(Box::pin(async move {
-                for range in ranges {
-                    let mut events = read_range(&replica, &channel, &range).await?;
-                    if let Some(filter) = &filter {
-                        events = filtered(events, filter);
-                    }
-                    member.add(generation, events);
-                }
-                Ok(())
-            }));
+        let mut plan = ReadPlan { channel, ranges };
+        let cached = replica.events().take_cached(&mut plan);
+        self.member.add(generation, filtered(cached.events, filter.as_deref()), budget.reserve(cached.copied_bytes));
+
+        if !plan.ranges.is_empty() {
+            self.start_reading(plan, generation, filter);
         }
         true
+    }
+
+    /// Starts reading events from disk into the member's buffer.
+    fn start_reading(&mut self, plan: ReadPlan, generation: u64, filter: Option<Arc<Filter>>) {
+        let memory = self.gateway.0.response_budget.reserve(plan.bytes(EVENT_OVERHEAD_BYTES));
+        let replica = self.gateway.replica().clone();
+        let member = Arc::clone(&self.member);
+
+        self.is_lagging = true;
+        self.reading = Some(Box::pin(async move {
+            let read = replica.events().read(&plan).await;
+            let is_buffered = member.add(generation, filtered(read.events, filter.as_deref()), memory);
+
+            match read.error {
+                Some(error) => ReadOutcome::Failed(error),
+                None if is_buffered => ReadOutcome::Buffered,
+                None => ReadOutcome::Revoked,
+            }
+        }));
     }
 
     /// Returns the filter that the subscription's group has now.
@@ -459,7 +488,9 @@ impl StoredSubscription {
 }
 
 /// Marks the events that `filter` rejects as skipped.
-fn filtered(mut events: Vec<StoredEvent>, filter: &Filter) -> Vec<StoredEvent> {
+fn filtered(mut events: Vec<StoredEvent>, filter: Option<&Filter>) -> Vec<StoredEvent> {
+    let Some(filter) = filter else { return events };
+
     let matches = |stored: &bytes::Bytes| {
         let decoded = Encoded(Frame::stored_event("", 0, 0, stored.clone())).into_event();
         decoded.is_ok_and(|event| filter.matches(&Fields::of(&event.message)))
@@ -499,69 +530,6 @@ impl Drop for StoredSubscription {
     }
 }
 
-fn parts(range: &MessageRange) -> std::ops::Range<u16> {
-    range.first_part..range.first_part + range.count
-}
-
-/// Reads a range of events. Events that are corrupt on this node are fetched from another. An event that no node has is
-/// skipped, without affecting the rest.
-pub(super) async fn read_range(
-    replica: &Replica,
-    channel: &str,
-    range: &MessageRange,
-) -> Result<Vec<StoredEvent>, Unavailable> {
-    let log = replica.log();
-    if let Ok(read) = log.read_parts(range.entry, parts(range)).await {
-        return Ok(events(range, read.time, read.bytes).collect());
-    }
-    let mut all = Vec::with_capacity(usize::from(range.count));
-    for (sequence, part) in (range.first_sequence..).zip(parts(range)) {
-        let (time, event) = match log.read_part(range.entry, part).await {
-            Ok(read) => (read.time, message(&read.bytes)),
-            // The event was trimmed after it was assigned. If it was not, the scan for referenced log entries reports
-            // it as missing.
-            Err(StorageError::NotFound { .. }) => (0, None),
-            Err(error) => {
-                let cause = Unreadable::from(error);
-                let location = MessageLocation { channel, sequence, entry: range.entry, part };
-                if !cause.is_permanent() {
-                    return Err(Unavailable::Unreadable(cause.to_string()));
-                }
-                match replica
-                    .links()
-                    .read_remote_part(range.entry, part)
-                    .await
-                    .map_err(Unavailable::copy_unreachable)?
-                {
-                    Some(read) => (read.time, message(&read.bytes)),
-                    None if replica.corruption().may_skip(&cause, replica.runtime().clock.now()) => {
-                        replica.corruption().record_skipped(&location, &cause);
-                        (0, None)
-                    }
-                    None => return Err(Unavailable::Unreadable(cause.to_string())),
-                }
-            }
-        };
-        all.push(StoredEvent { sequence, time, event });
-    }
-    Ok(all)
-}
-
-fn events(range: &MessageRange, time: u64, parts: Vec<bytes::Bytes>) -> impl Iterator<Item = StoredEvent> {
-    (range.first_sequence..).zip(parts).map(move |(sequence, operation)| StoredEvent {
-        sequence,
-        time,
-        event: message(&operation),
-    })
-}
-
-fn message(operation: &bytes::Bytes) -> Option<bytes::Bytes> {
-    match Operation::decode_message(operation) {
-        Ok(Some(Operation::Publish { message, .. })) => Some(message),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::future::join_all;
@@ -577,7 +545,7 @@ mod tests {
         let node = start(&MemoryDisk::default()).await;
         let gateway = node.gateway();
         let session = node.session();
-        let events = 3 * FETCH_SIZE.events;
+        let events = 3 * FETCH_EVENTS;
         let store = (0..events).map(|_| {
             let client = "c".to_owned();
             let channel = "e".to_owned();
@@ -591,9 +559,32 @@ mod tests {
         for taken in 1..=events {
             assert!(reading.poll_next(&mut Context::from_waker(noop_waker_ref())).is_ready(), "after {taken}");
             max_events = max_events.max(waiting());
-            assert!(waiting() < FETCH_SIZE.events, "one event of the batch was taken");
+            assert!(waiting() < FETCH_EVENTS, "one event of the batch was taken");
         }
-        assert_eq!(max_events, FETCH_SIZE.events - 1);
+        assert_eq!(max_events, FETCH_EVENTS - 1);
+        drop(reading);
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_replay_counts_in_the_response_budget_until_its_events_are_taken() {
+        let node = crate::replication::corruption::tests::start(&MemoryDisk::default()).await;
+        let session = node.session();
+        let event =
+            Message { client: "c".into(), channel: "e".into(), body: vec![7; 1000].into(), ..Message::default() };
+        for _ in 0..20 {
+            session.store_event(event.clone()).await.unwrap().result.unwrap();
+        }
+
+        let subscriber = Subscriber { client: "r".to_owned(), channel: "e".to_owned(), group: String::new() };
+        let mut reading = session.subscribe_stored(&subscriber, Position::First).await.unwrap();
+        let mut used = Vec::new();
+        for _ in 0..20 {
+            std::future::poll_fn(|cx| reading.poll_next(cx)).await.unwrap();
+            used.push(node.gateway().response_budget_usage().0);
+        }
+
+        assert!((1000..30_000).contains(&used[0]) && used[19] == 0, "{used:?}");
         drop(reading);
         node.stop().await;
     }

@@ -14,14 +14,15 @@ use kubemq_storage::Error as StorageError;
 
 use super::entry_reader::{Buffers, EntryReader};
 use super::held::{Delivery, ENVELOPE_BYTES, Held};
+use super::prefetch::Prefetch;
 use super::receive::DELIVERY_MARGIN;
-use super::response_budget::BudgetExhausted;
 use super::{Error, Gateway, LEADER_RETRY_BACKOFF, MemoryReservation, Session, Unavailable};
 use crate::dispatch::PollRequest;
 use crate::dispatch::Reserved;
 use crate::replication::corruption::{MessageLocation, Unreadable};
 use crate::replication::leadership::LEADER_TIMEOUT;
 use crate::types::access::Action;
+use crate::types::response_budget::BudgetExhausted;
 
 /// The maximum number of messages examined in one step of a peek.
 const PEEK_BATCH_SIZE: usize = 1024;
@@ -279,8 +280,14 @@ impl Gateway {
             };
             let mut expired = Vec::new();
             let mut fill = Fill::HasSpace;
-            for message in visible {
-                let Some(delivery) = self.read_message(&take.channel, &message, false).await? else { continue };
+            let mut prefetch = Prefetch::new(Buffers::Separate);
+            for (index, message) in visible.iter().enumerate() {
+                let mut delivery = prefetch.next(self, &visible[index..], full.saturating_sub(bytes)).await;
+                if delivery.is_none() {
+                    delivery = self.read_message(&take.channel, message, false).await?;
+                }
+                let Some(delivery) = delivery else { continue };
+
                 if delivery.has_expired(self.replica().time()) {
                     expired.push(message.to_dead_letter());
                     continue;
@@ -329,10 +336,17 @@ impl Gateway {
         let mut fill = Fill::HasSpace;
         let now = self.replica().time();
         let mut entries = EntryReader::default();
-        while let Some(message) = reserved.messages.front() {
+        let mut prefetch = Prefetch::new(held.buffers);
+        loop {
+            let remaining = &*reserved.messages.make_contiguous();
+            let Some(message) = remaining.first() else { break };
+
             let mut delivery = None;
-            if held.buffers == Buffers::Shared {
+            if held.buffers == Buffers::Shared && prefetch.is_empty() {
                 delivery = entries.read(self, message, &mut held.deliveries);
+            }
+            if delivery.is_none() {
+                delivery = prefetch.next(self, remaining, full.saturating_sub(*bytes)).await;
             }
             if delivery.is_none() {
                 delivery = self.read_message(held.channel(), message, true).await?;
@@ -341,6 +355,7 @@ impl Gateway {
                 reserved.messages.pop_front();
                 continue;
             };
+
             let channel = message.channel;
             let sequence = message.sequence;
             let size = delivery.bytes(held.channel());

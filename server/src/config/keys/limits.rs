@@ -134,9 +134,9 @@ keys! {
         env: &["LIMITS_ANSWERS"],
         kind: Kind::Bytes { min: MIB, max: 1024 * GIB },
         default: "256MiB",
-        doc: "Memory for queue messages in responses that have not been sent yet; consumers that stop reading keep \
-             holding it. When half of it is in use, a response is limited to 64 KiB or one message. When all of it is \
-             in use, a message larger than 64 KiB waits for its turn.",
+        doc: "Memory for queue messages, Kafka records and replayed events that have been read and not sent yet; \
+             consumers that stop reading keep holding it. When half of it is in use, a response is limited to 64 KiB \
+             or one message. When all of it is in use, a queue message or record larger than 64 KiB waits for its turn.",
         since: "0.1",
     }
 

@@ -29,10 +29,10 @@ impl<'a> Partition<'a> {
     /// Returns the channels that hold the partition's records, each with the sequences of those records, oldest first.
     /// The last one is [`Partition::channel`], even if it is empty.
     pub fn extents(&self) -> impl Iterator<Item = (&'a Channel, Range<u64>)> + use<'a> {
-        let first = self.channel.settled.floor();
+        let first = self.channel.start();
         // Once the partition's own channel is trimmed, everything before it counts as trimmed too.
-        let unsplit = self.unsplit.filter(|(topic, split)| first <= *split && topic.settled.floor() < *split);
-        let older = unsplit.map(|(topic, split)| (topic, topic.settled.floor()..split));
+        let unsplit = self.unsplit.filter(|(topic, split)| first <= *split && topic.start() < *split);
+        let older = unsplit.map(|(topic, split)| (topic, topic.start()..split));
         older.into_iter().chain([(self.channel, first..self.channel.next_sequence())])
     }
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use kubemq_broker::{MessageRange, SubscriberKey};
+use kubemq_broker::SubscriberKey;
 use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
 
-use crate::dispatch::subscriptions::{OffsetCommit, OpenedCursor};
+use crate::dispatch::subscriptions::{Assignment, OffsetCommit, OpenedCursor};
 use crate::dispatch::{Core, FetchLimit, Leave, Member, Span, SubscriptionKey};
 use crate::types::connection::Connection;
 
@@ -68,7 +68,7 @@ impl Subscribers<'_> {
         member: &Member,
         want: FetchLimit,
         waker: &Waker,
-    ) -> Option<(u64, Vec<MessageRange>)> {
+    ) -> Option<Assignment> {
         self.0.lock().assign_events(key, member, want, waker)
     }
 

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use super::{Position, Span, Spans};
 use crate::types::connection::{Connection, DeliveryTracker};
+use crate::types::response_budget::MemoryReservation;
 
 /// The maximum number of recently consumed spans that are remembered. Older ones may be delivered again after a
 /// failover.
@@ -39,6 +40,8 @@ pub(super) struct Window {
     open: usize,
     /// Events read from the log, in the order of the spans.
     pub(super) events: VecDeque<StoredEvent>,
+    /// The memory of those events, each reservation with the sequence of the last event that it covers.
+    memory: VecDeque<(u64, MemoryReservation)>,
     /// Incremented whenever assigned events are revoked, which invalidates the reads in progress.
     pub(super) generation: u64,
     /// Whether the connection requested an event since the last check.
@@ -139,6 +142,8 @@ impl Member {
         let mut window = self.window.lock();
         window.was_polled = true;
         let event = window.events.pop_front()?;
+        window.memory.pop_front_if(|(last, _)| *last == event.sequence);
+
         let Some(bytes) = &event.event else {
             window.skip(event.sequence);
             return Some((event, window.events.len()));
@@ -207,8 +212,7 @@ impl Member {
     pub(crate) fn forget(&self) {
         let mut window = self.window.lock();
         if !window.events.is_empty() || !window.spans.is_empty() {
-            window.events = VecDeque::new();
-            window.generation += 1;
+            window.revoke_events();
             window.forget_spans();
         }
         window.was_polled = true;
@@ -220,12 +224,18 @@ impl Member {
         (window.taken, !window.events.is_empty())
     }
 
-    /// Buffers events that were read, unless they were revoked since `generation`.
-    pub(crate) fn add(&self, generation: u64, events: impl IntoIterator<Item = StoredEvent>) {
+    /// Buffers events that were read, with their memory. Returns `false` if they were revoked since `generation`.
+    pub(crate) fn add(&self, generation: u64, events: Vec<StoredEvent>, memory: MemoryReservation) -> bool {
         let mut window = self.window.lock();
-        if window.generation == generation {
-            window.events.extend(events);
+        if window.generation != generation {
+            return false;
         }
+
+        if let Some(last) = events.last().filter(|_| !memory.is_empty()) {
+            window.memory.push_back((last.sequence, memory));
+        }
+        window.events.extend(events);
+        true
     }
 }
 
@@ -241,6 +251,13 @@ impl Window {
             _ => self.spans.push_back(AssignedSpan { committed: first, next: first, end }),
         }
         self.open = self.open.min(self.spans.len() - 1);
+    }
+
+    /// Drops the buffered events, and invalidates the reads in progress.
+    fn revoke_events(&mut self) {
+        self.events = VecDeque::new();
+        self.memory.clear();
+        self.generation += 1;
     }
 
     /// Returns the span of the next event. Spans are in delivery order.
@@ -314,8 +331,7 @@ impl Window {
                 released.add((span.next, span.end));
                 span.end = span.next;
             }
-            self.events = VecDeque::new();
-            self.generation += 1;
+            self.revoke_events();
         }
         let arrived = arrived.or_else(|| (!is_stalled).then_some(self.taken));
         if let Some(arrived) = arrived {
@@ -355,8 +371,7 @@ impl Window {
             position.claim((span.committed, span.committed + step));
             position.released.add((span.committed + step, span.end));
         }
-        self.events.clear();
-        self.generation += 1;
+        self.revoke_events();
         self.take_counts()
     }
 

@@ -67,7 +67,7 @@ impl SubscriptionKey {
 
     /// Logs a warning if the channel no longer has the event `next`, which the subscriber needs. Returns whether it did.
     pub(crate) fn warn_if_removed(&self, channel: &Channel, next: u64) -> bool {
-        let first = channel.first_sequence().unwrap_or(channel.next_sequence());
+        let first = channel.start();
         if next < first {
             tracing::warn!(
                 channel = &*self.channel,
@@ -136,6 +136,14 @@ struct Position {
     refresh: bool,
     /// Whether it was logged that events were removed before they were assigned.
     has_warned: bool,
+}
+
+/// Events that were assigned to a member, and that it has yet to read.
+pub(crate) struct Assignment {
+    /// The generation of the member's window.
+    pub(crate) generation: u64,
+    pub(crate) channel: ChannelId,
+    pub(crate) ranges: Vec<MessageRange>,
 }
 
 /// An offset to commit.
@@ -369,7 +377,7 @@ impl Core {
         member: &Member,
         want: FetchLimit,
         waker: &Waker,
-    ) -> Option<(u64, Vec<MessageRange>)> {
+    ) -> Option<Assignment> {
         let state = &self.state;
         // After a reset, the key may belong to the member's successors.
         let active = self.dispatch.subscriptions.get_mut(key).filter(|_| !member.is_reset())?;
@@ -405,7 +413,7 @@ impl Core {
         if position.has_more(channel) {
             active.wake(1);
         }
-        Some((window.generation, ranges))
+        Some(Assignment { generation: window.generation, channel: channel.id(), ranges })
     }
 
     /// Removes a member. Returns the offset to commit, if it has changed. Only the leader knows the offset of a group.
@@ -635,7 +643,11 @@ impl Position {
             events -= count;
             bytes = bytes.saturating_sub(count * bytes_per_event);
             window.add(range.first_sequence, range_end);
-            ranges.push(MessageRange { count: u16::try_from(count).unwrap_or(range.count), ..range });
+            ranges.push(MessageRange {
+                count: u16::try_from(count).unwrap_or(range.count),
+                bytes: count * bytes_per_event,
+                ..range
+            });
         }
         (ranges, evicted::next_prefetch(channel, self.next))
     }

@@ -53,14 +53,14 @@ impl SubscriptionFixture {
     fn assign(&mut self, member: &Member, events: u64) -> u64 {
         let want = FetchLimit { events, bytes: u64::MAX };
         let assigned = self.core.assign_events(&self.key, member, want, Waker::noop());
-        let Some((generation, ranges)) = assigned else { return 0 };
+        let Some(Assignment { generation, ranges, .. }) = assigned else { return 0 };
         let sequences =
             ranges.iter().flat_map(|range| range.first_sequence..range.first_sequence + u64::from(range.count));
         let read: Vec<StoredEvent> = sequences
             .map(|sequence| StoredEvent { sequence, time: 0, event: Some(Bytes::from_static(b"event")) })
             .collect();
         let count = read.len() as u64;
-        member.add(generation, read);
+        member.add(generation, read, Default::default());
         count
     }
 
@@ -146,11 +146,11 @@ fn a_read_of_revoked_events_is_discarded() {
     let mut fixture = SubscriptionFixture::new(false);
     let member = fixture.join();
     let assigned = fixture.core.assign_events(&fixture.key, &member, FetchLimit { events: 9, bytes: 9 }, Waker::noop());
-    let (generation, _) = assigned.unwrap();
+    let Assignment { generation, .. } = assigned.unwrap();
     // The connection does not poll for a whole check interval.
     fixture.commit_offsets();
     fixture.commit_offsets();
-    member.add(generation, [StoredEvent { sequence: 1, time: 0, event: None }]);
+    member.add(generation, vec![StoredEvent { sequence: 1, time: 0, event: None }], Default::default());
     assert!(member.take().is_none());
     assert_eq!(fixture.assign(&member, 9), 1);
 }
@@ -418,9 +418,10 @@ fn skipped_events_are_not_counted_and_do_not_hold_back_the_offset() {
         fixture.core.dispatch.subscriptions.announce(&fixture.key).unwrap();
         let member = fixture.join_announced(&fixture.key.clone(), Connection::with_explicit_confirmation());
         let want = FetchLimit { events: 8, bytes: u64::MAX };
-        let (generation, _) = fixture.core.assign_events(&fixture.key, &member, want, Waker::noop()).unwrap();
+        let Assignment { generation, .. } =
+            fixture.core.assign_events(&fixture.key, &member, want, Waker::noop()).unwrap();
         let read = |sequence| StoredEvent { sequence, time: 0, event: [2, 3, 6].contains(&sequence).then(Bytes::new) };
-        member.add(generation, (1..=8).map(read));
+        member.add(generation, (1..=8).map(read).collect(), Default::default());
         while member.take().is_some() {}
         assert_eq!(member.taken(), (3, false));
         member.arrivals.record_written(confirmed);

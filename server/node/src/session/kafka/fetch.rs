@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use kubemq_broker::{ChannelId, Kind, MessageRange, State};
 use kubemq_proto::kafka::decode_event;
+use kubemq_raft::ClockOffset;
 use kubemq_runtime::sync::Notify;
 
-use super::{KafkaSession, Located, locate, signed, storage_error, timestamp_of, topic_denied};
+use super::{KafkaSession, Located, locate, signed, storage_error, topic_denied};
 use crate::dispatch::StoredEvent;
+use crate::replication::event_reader::{Events, ReadPlan};
 use crate::session::MemoryReservation;
 use crate::session::permit::Permit;
-use crate::session::subscription::read_range;
 use crate::types::access::Action;
 use crate::types::kafka::{ErrorCode, FetchPartition, FetchRequest, FetchedPartition, KafkaResult, Record};
 use crate::types::traffic::Side;
@@ -67,11 +68,17 @@ impl Available {
     }
 }
 
+/// What a fetch is about to read from one partition.
+struct Planned {
+    available: Available,
+    plan: ReadPlan,
+}
+
 /// How much more a response may hold.
 struct Space {
     /// Within the client's limit.
     bytes: u64,
-    /// Within the reserved memory.
+    /// Within the response budget.
     memory: u64,
     /// The first record may exceed both.
     is_empty: bool,
@@ -104,18 +111,23 @@ impl KafkaSession {
         }
         *self.consuming.lock() = permits.values().flatten().filter_map(|permit| permit.consumer.clone()).collect();
         let available = self.wait_for_records(request, &mut permits).await;
+
         let max_bytes = request.max_bytes.min(self.session.limits().max_response_bytes);
-        let ranges = self.plan(request, &available, max_bytes).await;
+        let mut planned = self.plan(request, available, max_bytes).await;
         let mut memory = MemoryReservation::default();
-        let mut space = Space { bytes: max_bytes, memory: self.reserve(&ranges, &mut memory).await, is_empty: true };
-        let mut partitions = Vec::with_capacity(available.len());
-        for ((wanted, available), ranges) in request.partitions.iter().zip(available).zip(ranges) {
-            partitions.push(match available.and_then(|available| Ok((available, ranges?))) {
-                Ok((available, ranges)) => self.read_partition(wanted, &available, &ranges, &mut space).await,
-                Err(error) => Err(error),
-            });
-        }
-        Fetched { partitions, memory }
+        let allowance = self.reserve(&planned, &mut memory).await;
+        cut_to(&mut planned, memory.bytes());
+
+        let plans: Vec<&ReadPlan> = planned.iter().flatten().map(|planned| &planned.plan).collect();
+        let mut reads = self.replica().events().read_all(&plans, 2 * memory.bytes()).await.into_iter();
+
+        let mut space = Space { bytes: max_bytes, memory: allowance, is_empty: true };
+        let partitions = request.partitions.iter().zip(planned).map(|(wanted, planned)| {
+            let available = planned?.available;
+            let read = reads.next().unwrap_or_default().or_error().map_err(|error| storage_error(&error))?;
+            Ok(self.to_partition(wanted, &available, &read, &mut space))
+        });
+        Fetched { partitions: partitions.collect(), memory }
     }
 
     async fn wait_for_records(&self, request: &FetchRequest, permits: &mut Permits<'_>) -> Vec<KafkaResult<Available>> {
@@ -186,37 +198,45 @@ impl KafkaSession {
     async fn plan(
         &self,
         request: &FetchRequest,
-        available: &[KafkaResult<Available>],
+        available: Vec<KafkaResult<Available>>,
         max_bytes: u64,
-    ) -> Vec<KafkaResult<Vec<MessageRange>>> {
+    ) -> Vec<KafkaResult<Planned>> {
+        let mut space =
+            Space { bytes: max_bytes, memory: self.gateway().0.response_budget.allowance(), is_empty: true };
         let mut all = Vec::with_capacity(available.len());
-        let mut left = max_bytes;
-        let mut is_empty = true;
         for (wanted, available) in request.partitions.iter().zip(available) {
-            let bytes = wanted.max_bytes.min(left).max(u64::from(is_empty));
-            let ranges = match available {
-                Ok(Available { channel, sequences, .. }) if !sequences.is_empty() && bytes > 0 => {
-                    self.replica().index().ranges(*channel, sequences.clone(), bytes).await
-                }
-                _ => Ok(Vec::new()),
-            };
-            for range in ranges.iter().flatten() {
-                left = left.saturating_sub(range.bytes);
-                is_empty = false;
-            }
-            all.push(ranges.map_err(|error| storage_error(&error)));
+            all.push(match available {
+                Ok(available) => self.plan_partition(available, wanted.max_bytes, &mut space).await,
+                Err(error) => Err(error),
+            });
         }
+
         all
     }
 
+    async fn plan_partition(&self, available: Available, max_bytes: u64, space: &mut Space) -> KafkaResult<Planned> {
+        let channel = available.channel;
+        let bytes = max_bytes.min(space.bytes).min(space.memory).max(u64::from(space.is_empty));
+        if available.sequences.is_empty() || bytes == 0 {
+            return Ok(Planned { available, plan: ReadPlan { channel, ranges: Vec::new() } });
+        }
+
+        let plan = self.replica().events().plan(channel, available.sequences.clone(), bytes).await;
+        let plan = plan.map_err(|error| storage_error(&error))?;
+
+        space.bytes = space.bytes.saturating_sub(plan.bytes(0));
+        space.memory = space.memory.saturating_sub(plan.bytes(RECORD_OVERHEAD_BYTES));
+        space.is_empty &= plan.ranges.is_empty();
+        Ok(Planned { available, plan })
+    }
+
     /// Reserves memory for as many of the planned records as the node can afford, and returns how much they may use.
-    async fn reserve(&self, ranges: &[KafkaResult<Vec<MessageRange>>], memory: &mut MemoryReservation) -> u64 {
+    async fn reserve(&self, planned: &[KafkaResult<Planned>], memory: &mut MemoryReservation) -> u64 {
         let sizes = || {
-            ranges.iter().flatten().flatten().flat_map(|range| {
-                let each = range.bytes.div_ceil(range.count.into()) + RECORD_OVERHEAD_BYTES;
-                std::iter::repeat_n(each, range.count.into())
-            })
+            let ranges = planned.iter().flatten().flat_map(|planned| &planned.plan.ranges);
+            ranges.flat_map(|range| std::iter::repeat_n(record_memory(range), range.count.into()))
         };
+
         let budget = &self.gateway().0.response_budget;
         // The sizes are averages, so the limit is that of the budget and not their sum.
         let grown = budget.grow(memory, sizes(), u64::MAX);
@@ -226,59 +246,80 @@ impl KafkaSession {
         }
     }
 
-    async fn read_partition(
+    /// Turns as many of a partition's events into records as the response has space for.
+    fn to_partition(
         &self,
         wanted: &FetchPartition,
         available: &Available,
-        ranges: &[MessageRange],
+        read: &Events,
         space: &mut Space,
-    ) -> KafkaResult<FetchedPartition> {
-        let topic = wanted.from.topic.as_str();
+    ) -> FetchedPartition {
         let mut fetched = FetchedPartition {
             high_watermark: signed(available.offsets.end),
             log_start_offset: signed(available.offsets.start),
             next_offset: wanted.offset,
             ..FetchedPartition::default()
         };
+        if read.events.is_empty() || self.was_trimmed(available, read) {
+            return fetched;
+        }
+
+        let clock_offset = self.replica().offset();
         let mut partition_bytes = wanted.max_bytes;
         let mut bytes = 0;
-        'ranges: for range in ranges {
-            // The partition was trimmed in the meantime, which the next fetch reports, or the response is full.
-            if signed(range.first_sequence) != fetched.next_offset + 1 || (space.memory == 0 && !space.is_empty) {
+        fetched.records.reserve(read.events.len());
+        for event in &read.events {
+            let size = event.event.as_ref().map_or(0, |stored| stored.len() as u64);
+            if !space.take(size, &mut partition_bytes) {
                 break;
             }
-            let events = match read_range(self.replica(), topic, range).await {
-                Ok(events) => events,
-                Err(error) if fetched.records.is_empty() => return Err(storage_error(&error)),
-                Err(_) => break,
-            };
-            let stored_at = self.timestamp_of_range(&events);
-            fetched.records.reserve(events.len());
-            for event in &events {
-                let size = event.event.as_ref().map_or(0, |stored| stored.len() as u64);
-                if !space.take(size, &mut partition_bytes) {
-                    break 'ranges;
-                }
-                bytes += size;
-                fetched.next_offset = signed(event.sequence);
-                fetched.records.extend(to_record(event, stored_at));
-            }
+            bytes += size;
+            fetched.next_offset = signed(event.sequence);
+            fetched.records.extend(to_record(event, clock_offset));
         }
+
         if !fetched.records.is_empty() {
+            let topic = wanted.from.topic.as_str();
             fetched.is_log_append_time = self.config(topic).is_log_append_time();
             let row = self.gateway().traffic().row(Kind::EventsStore, Side::Receive, topic, &self.client);
             row.add(fetched.records.len() as u64, bytes, self.gateway().runtime().clock.wall());
         }
-        Ok(fetched)
+        fetched
     }
 
-    /// Returns when the events of one range were stored. They share an entry, whose time an unreadable event lacks.
-    pub(super) fn timestamp_of_range(&self, events: &[StoredEvent]) -> i64 {
-        timestamp_of(self.replica(), events.iter().find(|event| event.event.is_some()).map_or(0, |event| event.time))
+    /// Returns whether events are missing because they were removed during the fetch. The next fetch reports that.
+    fn was_trimmed(&self, available: &Available, read: &Events) -> bool {
+        let first = available.sequences.start;
+        let has_gap = (first..).zip(&read.events).any(|(expected, it)| it.sequence != expected || it.event.is_none());
+
+        has_gap && self.replica().events().start(available.channel).is_none_or(|start| start > first)
     }
 }
 
-/// Returns the record of an event, unless no node can read it.
-pub(super) fn to_record(event: &StoredEvent, stored_at: i64) -> Option<Record> {
-    Some(Record { offset: signed(event.sequence) - 1, ..decode_event(event.event.as_ref()?, stored_at)? })
+/// Estimates the memory of each record of a range.
+fn record_memory(range: &MessageRange) -> u64 {
+    range.bytes.div_ceil(range.count.into()) + RECORD_OVERHEAD_BYTES
+}
+
+/// Shortens the plans to the records for which `memory` was reserved.
+fn cut_to(planned: &mut [KafkaResult<Planned>], mut memory: u64) {
+    for Planned { plan, .. } in planned.iter_mut().flatten() {
+        plan.ranges.retain_mut(|range| {
+            let each = record_memory(range);
+            let affordable = u16::try_from(memory / each).unwrap_or(u16::MAX);
+            memory = memory.saturating_sub(each * u64::from(range.count));
+
+            range.count = range.count.min(affordable);
+            range.bytes = (each - RECORD_OVERHEAD_BYTES) * u64::from(range.count);
+            range.count > 0
+        });
+    }
+}
+
+/// Returns the record of an event, unless it is skipped.
+pub(super) fn to_record(event: &StoredEvent, clock_offset: ClockOffset) -> Option<Record> {
+    let stored = event.event.as_ref()?;
+    let stored_at = signed(clock_offset.to_wall_time(event.time) / 1_000_000);
+
+    Some(Record { offset: signed(event.sequence) - 1, ..decode_event(stored, stored_at)? })
 }

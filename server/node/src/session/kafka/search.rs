@@ -7,7 +7,7 @@ use kubemq_broker::{Channel, ChannelId, EventTimes};
 use super::fetch::to_record;
 use super::{KafkaSession, locate, signed, storage_error};
 use crate::session::Unavailable;
-use crate::session::subscription::{FETCH_BYTES, read_range};
+use crate::session::subscription::FETCH_BYTES;
 use crate::types::kafka::{ErrorCode, FoundOffset, KafkaResult, OffsetQuery, TopicPartition};
 
 /// How much a search reads in one partition. It then returns the offset that it has reached, so a consumer that starts
@@ -15,8 +15,7 @@ use crate::types::kafka::{ErrorCode, FoundOffset, KafkaResult, OffsetQuery, Topi
 const MAX_SCAN_BYTES: u64 = 1 << 30;
 
 /// A search in one partition.
-struct Search<'a> {
-    topic: &'a str,
+struct Search {
     timestamp: i64,
     /// The same time, for the index.
     times: EventTimes,
@@ -52,7 +51,7 @@ impl KafkaSession {
         let timestamp_ms = timestamp.max(0).unsigned_abs();
         let stored_at = self.replica().offset().to_cluster_time(timestamp_ms.saturating_mul(1_000_000));
         let times = EventTimes { timestamp_ms, stored_at };
-        let mut search = Search { topic: &at.topic, timestamp, times, bytes_read: 0 };
+        let mut search = Search { timestamp, times, bytes_read: 0 };
         for (channel, sequences) in extents {
             let found = self.search(channel, sequences, &mut search).await;
             if let Some(found) = found.map_err(|error| storage_error(&error))? {
@@ -66,7 +65,7 @@ impl KafkaSession {
         &self,
         channel: ChannelId,
         sequences: Range<u64>,
-        search: &mut Search<'_>,
+        search: &mut Search,
     ) -> Result<Option<FoundOffset>, Unavailable> {
         let indexed = self.read(|state| state.channel_by_id(channel).map_or(0, Channel::time_index_start));
         if sequences.start < indexed {
@@ -93,26 +92,27 @@ impl KafkaSession {
         &self,
         channel: ChannelId,
         mut sequences: Range<u64>,
-        search: &mut Search<'_>,
+        search: &mut Search,
     ) -> Result<Option<FoundOffset>, Unavailable> {
+        let reader = self.replica().events();
         loop {
-            let ranges = self.replica().index().ranges(channel, sequences.clone(), FETCH_BYTES).await?;
-            if ranges.is_empty() {
-                return Ok(None);
-            }
-            if search.bytes_read >= MAX_SCAN_BYTES {
+            let plan = reader.plan(channel, sequences.clone(), FETCH_BYTES).await?;
+            if search.bytes_read >= MAX_SCAN_BYTES && !plan.ranges.is_empty() {
                 return Ok(Some(FoundOffset { offset: signed(sequences.start) - 1, timestamp: search.timestamp }));
             }
-            for range in ranges {
-                let events = read_range(self.replica(), search.topic, &range).await?;
-                let stored_at = self.timestamp_of_range(&events);
-                let mut records = events.iter().filter_map(|event| to_record(event, stored_at));
-                if let Some(record) = records.find(|record| record.timestamp >= search.timestamp) {
-                    return Ok(Some(FoundOffset { offset: record.offset, timestamp: record.timestamp }));
-                }
-                search.bytes_read += range.bytes;
-                sequences.start = range.first_sequence + u64::from(range.count);
+
+            let _memory = self.gateway().0.response_budget.reserve(plan.bytes(0));
+            let read = reader.read(&plan).await.or_error()?;
+            let Some(next) = read.next_sequence() else { return Ok(None) };
+
+            let clock_offset = self.replica().offset();
+            let mut records = read.events.iter().filter_map(|event| to_record(event, clock_offset));
+            if let Some(record) = records.find(|record| record.timestamp >= search.timestamp) {
+                return Ok(Some(FoundOffset { offset: record.offset, timestamp: record.timestamp }));
             }
+
+            search.bytes_read += plan.bytes(0);
+            sequences.start = next;
             tokio::task::yield_now().await;
         }
     }

@@ -34,7 +34,7 @@ struct BudgetState {
 
 /// The budget has no space now for a message of this size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct BudgetExhausted(u64);
+pub(crate) struct BudgetExhausted(u64);
 
 impl ResponseBudget {
     pub(crate) fn new(max_bytes: u64) -> Self {
@@ -55,20 +55,28 @@ impl ResponseBudget {
         used >= max_bytes
     }
 
+    /// Returns how large a response may be now, beyond its first message.
+    pub(crate) fn allowance(&self) -> u64 {
+        let (used, max_bytes) = self.usage();
+        if used < max_bytes { (max_bytes / 2).saturating_sub(used).max(SMALL_RESPONSE_BYTES) } else { 0 }
+    }
+
+    /// Reserves memory without waiting, for a caller that has sized its read by the [allowance](Self::allowance).
+    pub(crate) fn reserve(&self, bytes: u64) -> MemoryReservation {
+        let mut reservation = MemoryReservation::default();
+        reservation.reserve(self, bytes);
+        reservation
+    }
+
     /// Reserves memory for as many of the next messages, of these `sizes`, as fit into a response of up to `wanted`
     /// bytes. Returns the size at which the response is full. A response may always hold one message.
-    pub(super) fn grow(
+    pub(crate) fn grow(
         &self,
         reservation: &mut MemoryReservation,
         sizes: impl IntoIterator<Item = u64>,
         wanted: u64,
     ) -> Result<u64, BudgetExhausted> {
-        let (used, max_bytes) = self.usage();
-        let full = if used < max_bytes {
-            wanted.min((max_bytes / 2).saturating_sub(used).max(SMALL_RESPONSE_BYTES))
-        } else {
-            0
-        };
+        let full = wanted.min(self.allowance());
         let mut more = 0;
         for size in sizes {
             if reservation.bytes + more > 0 && reservation.bytes + more + size > full {
@@ -85,7 +93,7 @@ impl ResponseBudget {
 
     /// Waits in FIFO order for memory for one message, and reserves it. Returns the size at which the response is then
     /// full. Cancel safe.
-    pub(super) async fn wait(
+    pub(crate) async fn wait(
         &self,
         reservation: &mut MemoryReservation,
         BudgetExhausted(bytes): BudgetExhausted,
@@ -101,7 +109,7 @@ impl ResponseBudget {
 
     /// Completes when another response waits for memory, provided that this reservation exceeds
     /// [`SMALL_RESPONSE_BYTES`]. Cancel safe.
-    pub(super) async fn contended(&self, reservation: &MemoryReservation) {
+    pub(crate) async fn contended(&self, reservation: &MemoryReservation) {
         if reservation.bytes <= SMALL_RESPONSE_BYTES {
             return pending().await;
         }
@@ -137,16 +145,16 @@ impl Transfer {
 
 /// Observes how a [`Transfer`] ends.
 #[derive(Clone)]
-pub(super) struct TransferWatcher(watch::Receiver<bool>);
+pub(crate) struct TransferWatcher(watch::Receiver<bool>);
 
 impl TransferWatcher {
     /// Waits until the transfer completes or ends, and returns whether it completed. Cancel safe.
-    pub(super) async fn is_complete(&mut self) -> bool {
+    pub(crate) async fn is_complete(&mut self) -> bool {
         self.0.wait_for(|is_complete| *is_complete).await.is_ok()
     }
 
     /// Waits until the transfer ends, because the response was either written or discarded. Cancel safe.
-    pub(super) async fn end(&mut self) {
+    pub(crate) async fn end(&mut self) {
         while self.0.changed().await.is_ok() {}
     }
 }
@@ -156,6 +164,10 @@ impl MemoryReservation {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bytes == 0
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Merges `other` into this reservation.
@@ -172,7 +184,7 @@ impl MemoryReservation {
     }
 
     /// Starts watching the transfer of the response.
-    pub(super) fn watch(&mut self) -> TransferWatcher {
+    pub(crate) fn watch(&mut self) -> TransferWatcher {
         let (sender, receiver) = watch::channel(false);
         self.transfers.push(Transfer(sender));
         TransferWatcher(receiver)

@@ -1,0 +1,164 @@
+//! Reads stored events, for subscribers, bindings, Kafka fetches, searches, browsing and export.
+//!
+//! A read has two steps, so that its caller can reserve memory in between: the index yields a [`ReadPlan`], and the log
+//! the events. An event that cannot be read now ends the read with an error. It is skipped only if its channel no longer
+//! has it, or if it is lost on every node, which is logged and counted (see [`corruption`](super::corruption)).
+
+mod recovery;
+#[cfg(test)]
+mod tests;
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use kubemq_broker::{Channel, ChannelId, MessageRange, Operation};
+use kubemq_storage::log::PartsRead;
+
+use super::bodies::{self, RangeRead};
+use super::replica::{Replica, Unavailable};
+use crate::dispatch::StoredEvent;
+
+/// Where some events of a channel are in the log.
+#[derive(Clone, Debug)]
+pub(crate) struct ReadPlan {
+    pub(crate) channel: ChannelId,
+    pub(crate) ranges: Vec<MessageRange>,
+}
+
+impl ReadPlan {
+    /// Estimates the size of the events, with `overhead` bytes added to each.
+    pub(crate) fn bytes(&self, overhead: u64) -> u64 {
+        self.ranges.iter().map(|range| range.bytes + u64::from(range.count) * overhead).sum()
+    }
+}
+
+/// The events of a plan, or the first of them.
+#[derive(Debug, Default)]
+pub(crate) struct Events {
+    /// One for each planned sequence, in order. One that is skipped has no content.
+    pub(crate) events: Vec<StoredEvent>,
+    /// Why the following event cannot be read now.
+    pub(crate) error: Option<Unavailable>,
+}
+
+impl Events {
+    /// Returns the sequence at which the next read continues, unless nothing was read.
+    pub(crate) fn next_sequence(&self) -> Option<u64> {
+        self.events.last().map(|last| last.sequence + 1)
+    }
+
+    /// Fails only if there is no event before the error. Otherwise the next read meets the error again.
+    pub(crate) fn or_error(self) -> Result<Self, Unavailable> {
+        match self.error {
+            Some(error) if self.events.is_empty() => Err(error),
+            _ => Ok(self),
+        }
+    }
+}
+
+/// Events that were in the log's memory.
+#[derive(Default)]
+pub(crate) struct CachedEvents {
+    pub(crate) events: Vec<StoredEvent>,
+    /// The size of those that do not share that memory, because they are too small a part of it.
+    pub(crate) copied_bytes: u64,
+}
+
+/// See the module documentation.
+#[derive(Clone, Copy)]
+pub(crate) struct EventReader<'a>(pub(super) &'a Replica);
+
+impl EventReader<'_> {
+    /// Returns the sequence below which the channel's events were removed, or `None` if the channel was deleted.
+    pub(crate) fn start(self, channel: ChannelId) -> Option<u64> {
+        self.0.dispatcher().read(|state| state.channel_by_id(channel).map(Channel::start))
+    }
+
+    /// Plans to read the first events with these sequences: at least one if there are any, and then as many as fit into
+    /// about `max_bytes`.
+    pub(crate) async fn plan(
+        self,
+        channel: ChannelId,
+        sequences: Range<u64>,
+        max_bytes: u64,
+    ) -> Result<ReadPlan, Unavailable> {
+        Ok(ReadPlan { channel, ranges: self.0.index().ranges(channel, sequences, max_bytes).await? })
+    }
+
+    /// Removes the first events from a plan and returns them, as far as they are in memory.
+    pub(crate) fn take_cached(self, plan: &mut ReadPlan) -> CachedEvents {
+        let mut cached = CachedEvents::default();
+        let mut taken = 0;
+        for range in &plan.ranges {
+            let Some(entry) = self.0.log().cached_entry(range.entry) else { break };
+            let parts: Option<Vec<Bytes>> = bodies::parts(range).map(|part| entry.part(part)).collect();
+            let Some(mut parts) = parts else { break };
+
+            let bytes = bodies::total_bytes(&parts);
+            if entry.is_pinned_by_too_little(bytes) {
+                bodies::detach(&mut parts);
+                cached.copied_bytes += bytes as u64;
+            }
+
+            cached.events.extend(decode_range(range, PartsRead { time: entry.time, bytes: parts }));
+            taken += 1;
+        }
+
+        plan.ranges.drain(..taken);
+        cached
+    }
+
+    /// Reads all events of a plan, up to the first error.
+    pub(crate) async fn read(self, plan: &ReadPlan) -> Events {
+        self.read_all(&[plan], u64::MAX).await.pop().unwrap_or_default()
+    }
+
+    /// Reads several plans in one pass over the log, and returns a result for each. Planned sizes are averages, so the
+    /// pass also ends once it has read about `max_bytes`.
+    pub(crate) async fn read_all(self, plans: &[&ReadPlan], max_bytes: u64) -> Vec<Events> {
+        let ranges: Vec<&MessageRange> = plans.iter().flat_map(|plan| &plan.ranges).collect();
+        let mut reads = bodies::read_in_log_order(self.0.log(), &ranges, max_bytes).await.into_iter();
+
+        let mut all = Vec::with_capacity(plans.len());
+        for plan in plans {
+            let own = reads.by_ref().take(plan.ranges.len()).collect();
+            all.push(self.assemble(plan, own).await);
+        }
+
+        all
+    }
+
+    async fn assemble(self, plan: &ReadPlan, reads: Vec<RangeRead>) -> Events {
+        let mut events = Vec::with_capacity(plan.ranges.iter().map(|range| usize::from(range.count)).sum());
+        for (range, read) in plan.ranges.iter().zip(reads) {
+            match read {
+                RangeRead::Read(parts) => events.extend(decode_range(range, parts)),
+                RangeRead::OverLimit => break,
+                RangeRead::Failed => {
+                    for sequence in range.sequences() {
+                        match Box::pin(self.recover(plan.channel, sequence)).await {
+                            Ok(Some(read)) => events.push(decode(sequence, read.time, &read.bytes)),
+                            Ok(None) => events.push(StoredEvent { sequence, time: 0, event: None }),
+                            Err(error) => return Events { events, error: Some(error) },
+                        }
+                    }
+                }
+            }
+        }
+
+        Events { events, error: None }
+    }
+}
+
+fn decode_range(range: &MessageRange, PartsRead { time, bytes }: PartsRead) -> impl Iterator<Item = StoredEvent> {
+    range.sequences().zip(bytes).map(move |(sequence, operation)| decode(sequence, time, &operation))
+}
+
+fn decode(sequence: u64, time: u64, operation: &Bytes) -> StoredEvent {
+    let event = match Operation::decode_message(operation) {
+        Ok(Some(Operation::Publish { message, .. })) => Some(message),
+        _ => None,
+    };
+
+    StoredEvent { sequence, time, event }
+}
