@@ -1,11 +1,12 @@
 //! The age of the oldest message in each queue.
 //!
 //! The send time is in the message's log entry, not in the state. It is read once for each message that becomes the
-//! oldest in its queue, usually from memory. One scrape reads only a limited number of queues.
+//! oldest in its queue, usually from memory. One scrape reads only a limited number of queues, which take turns. A queue
+//! that waits for its turn repeats its last age, because a missing sample would reset a pending alert.
 
 use std::collections::BTreeMap;
 
-use kubemq_broker::{ChannelId, Kind};
+use kubemq_broker::{Channel, ChannelId, Kind};
 use kubemq_node::session::Gateway;
 use kubemq_wire::metrics::MAX_LABELED_CHANNELS;
 use parking_lot::Mutex;
@@ -13,41 +14,73 @@ use parking_lot::Mutex;
 /// The max number of messages read per scrape.
 const MAX_READS_PER_SCRAPE: usize = 64;
 
-/// Caches the sequence and send time of each queue's oldest message.
+/// Remembers the last scrape.
 #[derive(Default)]
-pub(super) struct Ages(Mutex<BTreeMap<ChannelId, (u64, Option<u64>)>>);
+pub(super) struct Ages(Mutex<Scrape>);
+
+#[derive(Clone, Default)]
+struct Scrape {
+    samples: BTreeMap<ChannelId, Sample>,
+    /// The next scrape starts after this queue.
+    last_read: Option<ChannelId>,
+}
+
+/// A message that is or was the oldest in its queue.
+#[derive(Clone, Copy)]
+struct Sample {
+    sequence: u64,
+    /// `None` if it could not be read.
+    sent_at: Option<u64>,
+    /// When it was last seen to be the oldest.
+    seen_at: u64,
+}
+
+/// A queue that has messages.
+struct Backlog {
+    id: ChannelId,
+    name: String,
+    first: u64,
+}
+
+impl Backlog {
+    fn of(queue: &Channel) -> Option<Self> {
+        Some(Self { first: queue.first_sequence()?, id: queue.id(), name: queue.name().to_string() })
+    }
+}
 
 impl Ages {
     /// Returns the age in nanoseconds of each queue's oldest message, where it is known.
     pub(super) async fn read(&self, gateway: &Gateway) -> BTreeMap<String, u64> {
-        let oldest: Vec<(ChannelId, String, u64)> = gateway.replica().dispatcher().view(|view| {
-            let queues = view.state().channels(Kind::Queue).take(MAX_LABELED_CHANNELS);
-            let first = |queue: &kubemq_broker::Channel| {
-                Some((queue.id(), queue.name().as_ref().to_owned(), queue.first_sequence()?))
-            };
-            queues.filter_map(first).collect()
+        let replica = gateway.replica();
+        let previous = self.0.lock().clone();
+        let mut backlogs: Vec<Backlog> = replica.dispatcher().view(|view| {
+            view.state().channels(Kind::Queue).take(MAX_LABELED_CHANNELS).filter_map(Backlog::of).collect()
         });
-        let mut known = std::mem::take(&mut *self.0.lock());
-        let mut updated = BTreeMap::new();
+        backlogs.sort_unstable_by_key(|backlog| (Some(backlog.id) <= previous.last_read, backlog.id));
+
+        let now = replica.time().0;
+        let mut scrape = Scrape { samples: BTreeMap::new(), last_read: previous.last_read };
         let mut ages = BTreeMap::new();
         let mut reads = 0;
-        let now = gateway.replica().time().0;
-        for (id, name, sequence) in oldest {
-            let sent = match known.remove(&id).filter(|(oldest, _)| *oldest == sequence) {
-                Some((_, sent)) => sent,
-                None if reads < MAX_READS_PER_SCRAPE => {
+        for Backlog { id, name, first } in backlogs {
+            let sample = match previous.samples.get(&id) {
+                Some(known) if known.sequence == first => Sample { seen_at: now, ..*known },
+                _ if reads < MAX_READS_PER_SCRAPE => {
                     reads += 1;
+                    scrape.last_read = Some(id);
                     // A read error is logged elsewhere, once.
-                    gateway.replica().index().stored_at(id, sequence).await.ok().flatten()
+                    let sent_at = replica.index().stored_at(id, first).await.ok().flatten();
+                    Sample { sequence: first, sent_at, seen_at: now }
                 }
+                Some(outdated) => *outdated,
                 None => continue,
             };
-            updated.insert(id, (sequence, sent));
-            if let Some(sent) = sent {
-                ages.insert(name, now.saturating_sub(sent));
-            }
+
+            scrape.samples.insert(id, sample);
+            ages.extend(sample.sent_at.map(|sent_at| (name, sample.seen_at.saturating_sub(sent_at))));
         }
-        *self.0.lock() = updated;
+
+        *self.0.lock() = scrape;
         ages
     }
 }

@@ -5,5 +5,6 @@ mod blocked_log;
 mod doctor;
 mod metrics;
 mod process;
+mod queue_ages;
 mod traces;
 mod volumes;

@@ -1,0 +1,25 @@
+//! Guarantee: every queue gets its age metric, however many others are busy.
+
+use kubemq_tests::client::message;
+use kubemq_tests::http::http_get;
+use kubemq_tests::{Client, Server};
+
+#[tokio::test]
+async fn queues_take_turns_for_their_age() {
+    let server = Server::start().await;
+    let client = Client::connect(&server.grpc()).await;
+    let busy: Vec<String> = (0..70).map(|number| format!("jobs.{number}")).collect();
+    client.fill_with(busy.iter().chain(&busy).map(|queue| message(queue, "x"))).await;
+    client.fill("payments", ["stuck"]).await;
+
+    let count_ages = || {
+        let (_, metrics) = http_get(&server.http(), "/metrics").unwrap();
+        metrics.lines().filter(|line| line.starts_with("kubemq_queue_oldest_age_seconds{")).count()
+    };
+    assert!(count_ages() < busy.len(), "one scrape does not read all queues");
+
+    for queue in &busy {
+        client.take(queue, 1).await;
+    }
+    assert_eq!(count_ages(), busy.len() + 1);
+}
