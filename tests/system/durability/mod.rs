@@ -8,4 +8,5 @@ mod interval_sync;
 mod kill_events_store;
 mod kill_queues;
 pub(crate) mod older_formats;
+mod scrub;
 mod timers;

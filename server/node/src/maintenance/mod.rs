@@ -11,6 +11,7 @@ pub(crate) mod overflow;
 pub(crate) mod repair;
 pub mod retention;
 pub mod scrub;
+pub(crate) mod scrub_progress;
 pub(crate) mod shared_retention;
 mod shared_rules;
 pub(crate) mod timers;

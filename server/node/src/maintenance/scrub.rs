@@ -14,6 +14,7 @@ use kubemq_storage::Error as StorageError;
 use kubemq_storage::log::{Log, ScrubCorruption, ScrubCursor, ScrubResult};
 use parking_lot::Mutex;
 
+use super::scrub_progress::ScrubProgress;
 use crate::replication::replica::Replica;
 use crate::types::collect::CollectTree as _;
 
@@ -87,14 +88,21 @@ impl Scrubber {
 }
 
 /// Scrubs all sealed segments periodically until the node stops.
-pub(crate) async fn scrub_periodically(replica: Replica, scrubber: Arc<Scrubber>, options: ScrubOptions) {
+pub(crate) async fn scrub_periodically(
+    replica: Replica,
+    scrubber: Arc<Scrubber>,
+    options: ScrubOptions,
+    progress: ScrubProgress,
+) {
     if options.bytes_per_second == 0 {
         return;
     }
     let clock = replica.runtime().clock.clone();
     clock.sleep(options.interval.min(INITIAL_DELAY)).await;
+
+    let mut interrupted_at = progress.load(&replica.runtime().tasks).await;
     loop {
-        match pass(&replica, &scrubber, options).await {
+        match pass(&replica, &scrubber, options, &progress, interrupted_at.take()).await {
             Ok(()) => scrubber.last_pass.store(clock.wall().0 / 1_000_000_000, Ordering::Relaxed),
             Err(StorageError::Closed) => return,
             Err(error) => {
@@ -105,11 +113,23 @@ pub(crate) async fn scrub_periodically(replica: Replica, scrubber: Arc<Scrubber>
     }
 }
 
-async fn pass(replica: &Replica, scrubber: &Scrubber, options: ScrubOptions) -> Result<(), StorageError> {
+/// Scrubs the sealed segments, or those that an interrupted pass has left.
+async fn pass(
+    replica: &Replica,
+    scrubber: &Scrubber,
+    options: ScrubOptions,
+    progress: &ScrubProgress,
+    interrupted_at: Option<u64>,
+) -> Result<(), StorageError> {
     let log = replica.log();
     let sealed: Vec<u64> = log.segments().iter().filter(|info| info.sealed).map(|info| info.number).collect();
     scrubber.known.lock().retain(|(segment, ..)| sealed.contains(segment));
-    for segment in sealed {
+
+    // A number beyond all segments is from a log that a resync or a restore has replaced.
+    let first = interrupted_at.filter(|first| sealed.last() >= Some(first)).unwrap_or(0);
+    for segment in sealed.into_iter().filter(|segment| *segment >= first) {
+        progress.save(&replica.runtime().tasks, Some(segment)).await;
+
         let mut next = Some(ScrubCursor::start_of(segment));
         while let Some(cursor) = next {
             let ScrubResult { bytes, corruptions, next: following } =
@@ -122,6 +142,8 @@ async fn pass(replica: &Replica, scrubber: &Scrubber, options: ScrubOptions) -> 
             next = following;
         }
     }
+
+    progress.save(&replica.runtime().tasks, None).await;
     Ok(())
 }
 
@@ -194,9 +216,9 @@ mod tests {
         let replica = node.replica();
         let clock = &node.replica().runtime().clock;
         let begin = clock.now();
-        pass(replica, node.scrubber(), ScrubOptions { bytes_per_second: 256 << 10, ..ScrubOptions::default() })
-            .await
-            .unwrap();
+        let options = ScrubOptions { bytes_per_second: 256 << 10, ..ScrubOptions::default() };
+        let progress = ScrubProgress { disk: Arc::new(MemoryDisk::default()), dir: "/".into() };
+        pass(replica, node.scrubber(), options, &progress, None).await.unwrap();
         let read = node.scrubber().stats().bytes;
         assert!(read >= 64 << 10, "{read}");
         // Each delay is rounded down to whole milliseconds, and there is one for each segment.

@@ -36,6 +36,7 @@ use crate::maintenance::overflow::drop_overflow;
 use crate::maintenance::repair::repair_from_peers;
 use crate::maintenance::retention::enforce_retention;
 use crate::maintenance::scrub::scrub_periodically;
+use crate::maintenance::scrub_progress::ScrubProgress;
 use crate::maintenance::shared_retention::SharedRetention;
 use crate::maintenance::timers::{release_when_due, wake_queues};
 use crate::membership::routes::Routes;
@@ -77,6 +78,7 @@ pub struct OpenedNode {
     peers: Arc<dyn Peers>,
     identity: Identity,
     is_new: bool,
+    scrub_progress: ScrubProgress,
 }
 
 impl Node {
@@ -160,7 +162,8 @@ async fn open(start_raft: StartRaft, options: Options, resources: NodeResources)
     let files = Files::open(&options, &resources, &standing).await;
     let Files { id, is_new, store, identity, routes } =
         files.map_err(|cause| StartError::Storage { dir: options.data.clone(), cause })?;
-    let NodeResources { runtime, peers, index, .. } = resources;
+    let NodeResources { runtime, peers, index, disk } = resources;
+    let scrub_progress = ScrubProgress { disk, dir: options.data.clone() };
     let peers = routes.clone().map_or(peers, |routes| Arc::new(routes) as _);
 
     let feed = IndexFeed::new(index.clone());
@@ -175,7 +178,7 @@ async fn open(start_raft: StartRaft, options: Options, resources: NodeResources)
         _ => None,
     };
     let endpoint = Endpoint { raft: replica.raft().clone(), links, membership };
-    Ok(OpenedNode { options, endpoint, index, feed, peers, identity, is_new })
+    Ok(OpenedNode { options, endpoint, index, feed, peers, identity, is_new, scrub_progress })
 }
 
 /// What a gateway and the layers below it are built from.
@@ -328,7 +331,15 @@ impl OpenedNode {
         tasks.extend([
             critical("level", Box::pin(level::raise_level(replica(), Arc::clone(peers), options.protocol))),
             critical("identity", Box::pin(level::track_identity(replica(), identity.clone()))),
-            optional("scrub", Box::pin(scrub_periodically(replica(), Arc::clone(node.scrubber()), options.scrub))),
+            optional(
+                "scrub",
+                Box::pin(scrub_periodically(
+                    replica(),
+                    Arc::clone(node.scrubber()),
+                    options.scrub,
+                    self.scrub_progress.clone(),
+                )),
+            ),
             critical("index-load", Box::pin(memory().load_requested_blocks(replica(), index.clone(), feed.clone()))),
             critical("index-evict", Box::pin(memory().evict_cold_blocks(replica(), index.clone()))),
             optional("index-feed", Box::pin(feed.clone().maintain(replica(), self.is_new))),

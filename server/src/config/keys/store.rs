@@ -53,7 +53,8 @@ keys! {
         kind: Kind::Number { min: 1, max: 366 * 24 * 3600, unit: "seconds" },
         default: "86400",
         doc: "The time between two scrubs, each of which reads and verifies the whole log. The first scrub starts \
-             five minutes after startup, or after this interval if it is shorter.",
+             five minutes after startup, or after this interval if it is shorter. A scrub that a restart has \
+             interrupted continues then.",
         since: "0.1",
     }
 

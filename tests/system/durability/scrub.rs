@@ -1,0 +1,34 @@
+//! Guarantee: a scrub continues after a restart.
+
+use kubemq_tests::wait::WAIT_TIMEOUT;
+use kubemq_tests::{Client, Options, Server, wait_until};
+
+const MIB: f64 = (1 << 20) as f64;
+
+#[tokio::test]
+async fn a_scrub_continues_after_a_restart() {
+    let arguments = ["--set", "store.segmentSize=1MiB", "--set", "store.scrubInterval=1"].map(str::to_owned).into();
+    let environment = [("LIMITS_SCRUB".to_owned(), "0".to_owned())].into();
+    let mut server = Server::start_with(Options { arguments, environment, ..Options::default() }).await;
+    let client = Client::connect(&server.grpc()).await;
+    for _ in 0..20 {
+        client.fill("q", [vec![7; 300_000]]).await;
+    }
+
+    let restart = async |server: &mut Server, rate: &str, min_bytes: f64| {
+        server.kill();
+        server.options().environment.insert("LIMITS_SCRUB".to_owned(), rate.to_owned());
+        server.restart().await;
+        let has_read = async || (server.metric("kubemq_scrub_read_bytes_total") > min_bytes).then_some(());
+        wait_until("the scrubber", WAIT_TIMEOUT, has_read).await;
+    };
+    let file = server.data().join("SCRUB");
+    let position = || std::fs::read_to_string(&file).unwrap().trim().parse::<u64>().unwrap();
+
+    restart(&mut server, "512KiB", MIB).await;
+    let reached = position();
+    // At this rate, a segment takes minutes, so the saved position stays where the pass has started.
+    restart(&mut server, "1KiB", 0.0).await;
+
+    assert!(reached > 1 && position() >= reached, "from segment {reached} to {}", position());
+}
