@@ -60,8 +60,8 @@ store:
   snapshotIdle: 60
 
   # The time between two scrubs, each of which reads and verifies the whole log. The first scrub starts five
-  # minutes after startup, or after this interval if it is shorter. Values: 1 to 31622400 seconds. Environment:
-  # STORE_SCRUB_INTERVAL. Since 0.1.
+  # minutes after startup, or after this interval if it is shorter. A scrub that a restart has interrupted
+  # continues then. Values: 1 to 31622400 seconds. Environment: STORE_SCRUB_INTERVAL. Since 0.1.
   scrubInterval: 86400
 
   # With durability interval, the maximum time before an acknowledged message is fsynced. It has no effect with
@@ -579,32 +579,33 @@ queue:
 
 limits:
 
-  # Memory for caching the newest part of the log, so that messages are delivered without reading the disk.
-  # Values: 1MiB to 64GiB. Environment: LIMITS_TAIL_CACHE. Since 0.1.
+  # Memory for caching the newest part of the log, so that messages are delivered without reading the disk. The
+  # default is smaller with less than 2 GiB of memory. Values: 1MiB to 64GiB. Environment: LIMITS_TAIL_CACHE.
+  # Since 0.1.
   tailCache: 64MiB
 
   # How much recently written log data is kept in the OS page cache for lagging consumers. Older messages are read
-  # from disk. A larger value helps if the disk is slow and memory is plentiful. Values: 1MiB to 1024GiB.
-  # Environment: LIMITS_PAGE_CACHE. Since 0.1.
+  # from disk. A larger value helps if the disk is slow and memory is plentiful. The default is smaller with less
+  # than 2 GiB of memory. Values: 1MiB to 1024GiB. Environment: LIMITS_PAGE_CACHE. Since 0.1.
   pageCache: 256MiB
 
   # Memory for incoming requests larger than 64 KiB, on all ports. It is reserved as bytes arrive; when it is used
-  # up, those requests are not read. One request at a time may exceed it, in order to finish. Values: 1MiB to
-  # 1024GiB. Environment: LIMITS_INGEST. Since 0.1.
+  # up, those requests are not read. One request at a time may exceed it, in order to finish. The default is
+  # smaller with less than 2 GiB of memory. Values: 1MiB to 1024GiB. Environment: LIMITS_INGEST. Since 0.1.
   ingest: 256MiB
 
-  # Memory for queue messages in responses that have not been sent yet; consumers that stop reading keep holding
-  # it. When half of it is in use, a response is limited to 64 KiB or one message. When all of it is in use, a
-  # message larger than 64 KiB waits for its turn. Values: 1MiB to 1024GiB. Environment: LIMITS_ANSWERS. Since
-  # 0.1.
+  # Memory for queue messages, Kafka records and replayed events that have been read and not sent yet; consumers
+  # that stop reading keep holding it. When half of it is in use, a response is limited to 64 KiB or one message.
+  # When all of it is in use, a queue message or record larger than 64 KiB waits for its turn. The default is
+  # smaller with less than 2 GiB of memory. Values: 1MiB to 1024GiB. Environment: LIMITS_ANSWERS. Since 0.1.
   answers: 256MiB
 
   # Memory for the index of stored messages: 24 bytes per run of consecutive messages and 34 bytes per delayed
-  # message. `auto` means an eighth of the memory available to the process, and at least 256 MiB. Index entries
+  # message. `auto` means an eighth of the memory available to the process, and at least 32 MiB. Index entries
   # that will not be read or due soon are kept on disk instead. If the parts that must stay in memory do not fit
-  # (channels, released messages, and delayed messages that have become due), sends are rejected; settlements
-  # never are. Delayed messages are delivered late while earlier ones that became due leave no space for them.
-  # Values: auto, or 1MiB to 1024GiB. Environment: LIMITS_INDEX. Since 0.1.
+  # (channels, about one byte for each run on disk, released messages, and delayed messages that have become due),
+  # sends are rejected; settlements never are. Delayed messages are delivered late while earlier ones that became
+  # due leave no space for them. Values: auto, or 1MiB to 1024GiB. Environment: LIMITS_INDEX. Since 0.1.
   index: auto
 
   # Memory for what channel rules add: de-duplication keys, named delayed messages, and messages with an ordering
@@ -629,8 +630,8 @@ limits:
   subscriber: 64MiB
 
   # The total buffer size for all subscribers on this node. A message buffered for several subscribers counts
-  # once. Above this limit, each subscriber may still use its equal share of it. Values: 1MiB to 1024GiB.
-  # Environment: LIMITS_SUBSCRIBERS. Since 0.1.
+  # once. Above this limit, each subscriber may still use its equal share of it. The default is smaller with less
+  # than 2 GiB of memory. Values: 1MiB to 1024GiB. Environment: LIMITS_SUBSCRIBERS. Since 0.1.
   subscribers: 512MiB
 
   # The maximum number of commands and queries waiting for a response at one time. Further ones are rejected.
@@ -640,8 +641,8 @@ limits:
 queries:
 
   # Memory for cached responses to queries that have a cache key. The least recently used are evicted first. 0
-  # disables the cache, so every query goes to a responder. Values: 0 to 64GiB. Environment: QUERIES_CACHE_SIZE.
-  # Since 0.1.
+  # disables the cache, so every query goes to a responder. The default is smaller with less than 2 GiB of memory.
+  # Values: 0 to 64GiB. Environment: QUERIES_CACHE_SIZE. Since 0.1.
   cacheSize: 64MiB
 
   # The maximum time that a response is cached, regardless of the TTL in the query. Some clients send milliseconds

@@ -20,14 +20,14 @@ use super::key::{self, Key, Kind, Value};
 use super::keys;
 use super::list::FileList;
 use super::load::{Origin, Problem, RawConfig};
-use super::{Api, Config, Grpc, InvalidConfig, Memory, RestListener, Setting, cluster, retention, security};
+use super::{Api, Config, Grpc, InvalidConfig, Memory, RestListener, Setting, cluster, memory, retention, security};
 use crate::auth;
 
 /// The max delay and expiration in KubeMQ 2.4, in seconds.
 const STRICT_MAX_SECONDS: u64 = 12 * 3600;
 
 /// Validates the raw values and builds the configuration. The machine's host name is the default node name.
-pub(super) fn check(raw: RawConfig, host_name: &str) -> Result<Config, InvalidConfig> {
+pub(super) fn check(raw: RawConfig, host_name: &str, available_memory: Option<u64>) -> Result<Config, InvalidConfig> {
     let RawConfig { values, mut warnings, mut problems, file, resolver } = raw;
     let mut settings = Vec::new();
     for key in keys::all() {
@@ -63,6 +63,7 @@ pub(super) fn check(raw: RawConfig, host_name: &str) -> Result<Config, InvalidCo
     }
     let mut checked = Checked { settings };
     checked.apply_strict_defaults();
+    checked.fit_defaults(available_memory.unwrap_or(u64::MAX));
     let security = security::options(&checked, &mut problems);
     warnings.extend(security::warnings(&checked, &security));
     warnings.extend(super::routing::warning(&checked));
@@ -89,6 +90,17 @@ impl Checked {
         for setting in self.settings.iter_mut().filter(|it| it.origin == Origin::Default) {
             if differing.contains(&setting.key.name) {
                 setting.value = Value::Number(STRICT_MAX_SECONDS);
+            }
+        }
+    }
+
+    /// Lowers the default sizes of buffers and caches, if the process has too little memory for them.
+    fn fit_defaults(&mut self, available_memory: u64) {
+        for setting in self.settings.iter_mut().filter(|it| it.origin == Origin::Default) {
+            if let Value::Number(bytes) = &mut setting.value
+                && memory::is_scaled(setting.key)
+            {
+                *bytes = memory::scaled(*bytes, available_memory);
             }
         }
     }

@@ -74,6 +74,8 @@ pub struct Sources {
     pub file: Option<PathBuf>,
     /// The directories that are searched when no file is specified.
     pub directories: Vec<PathBuf>,
+    /// The memory available to the process, which some defaults follow.
+    pub available_memory: Option<u64>,
 }
 
 /// The raw value of a key, with its origin.

@@ -42,6 +42,7 @@ mod legacy;
 pub mod list;
 mod load;
 mod log_level;
+pub(crate) mod memory;
 mod near_miss;
 pub(crate) mod reload;
 pub(crate) mod retention;
@@ -222,7 +223,7 @@ impl Config {
         let raw = load::load(sources);
         let rules = FileList::read(sources, &raw);
         let schedules = FileList::read(sources, &raw);
-        let mut config = check::check(raw, &host_name(sources))?;
+        let mut config = check::check(raw, &host_name(sources), sources.available_memory)?;
         config.rules = rules?;
         config.schedules = schedules?;
         config.warnings.extend(config.schedules.items.iter().filter_map(schedules::warning));
@@ -262,7 +263,7 @@ impl Sources {
             .collect();
         let program = std::env::current_exe().ok().and_then(|path| path.parent().map(PathBuf::from));
         let directories = program.into_iter().chain([PathBuf::from(".")]).collect();
-        Self { flags: Vec::new(), environment, file: None, directories }
+        Self { flags: Vec::new(), environment, file: None, directories, available_memory: memory::available() }
     }
 
     /// Adds a value that was given on the command line.

@@ -9,7 +9,6 @@ mod error;
 mod grpc_services;
 mod kafka;
 mod member;
-mod memory;
 mod node;
 mod old_secret;
 mod preflight;

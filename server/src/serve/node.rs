@@ -14,8 +14,8 @@ use tokio::net::TcpListener;
 
 use super::environment::{NodeEnvironment, OpenedDataDir, open};
 use super::member::{self, Member};
-use super::{ServerError, memory, profile};
-use crate::config::Config;
+use super::{ServerError, profile};
+use crate::config::{Config, memory};
 use crate::data_dir::DataDir;
 use crate::peers::Cluster;
 use crate::power::RunningMarker;

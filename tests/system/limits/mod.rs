@@ -14,5 +14,6 @@ mod open_files;
 mod ports;
 mod slow_consumers;
 mod slow_subscribers;
+mod small_container;
 mod small_frames;
 mod streams;

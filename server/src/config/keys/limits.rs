@@ -102,7 +102,8 @@ keys! {
         env: &["LIMITS_TAIL_CACHE"],
         kind: Kind::Bytes { min: MIB, max: 64 * GIB },
         default: "64MiB",
-        doc: "Memory for caching the newest part of the log, so that messages are delivered without reading the disk.",
+        doc: "Memory for caching the newest part of the log, so that messages are delivered without reading the disk. \
+             The default is smaller with less than 2 GiB of memory.",
         since: "0.1",
     }
 
@@ -113,7 +114,8 @@ keys! {
         kind: Kind::Bytes { min: MIB, max: 1024 * GIB },
         default: "256MiB",
         doc: "How much recently written log data is kept in the OS page cache for lagging consumers. Older messages \
-             are read from disk. A larger value helps if the disk is slow and memory is plentiful.",
+             are read from disk. A larger value helps if the disk is slow and memory is plentiful. \
+             The default is smaller with less than 2 GiB of memory.",
         since: "0.1",
     }
 
@@ -124,7 +126,8 @@ keys! {
         kind: Kind::Bytes { min: MIB, max: 1024 * GIB },
         default: "256MiB",
         doc: "Memory for incoming requests larger than 64 KiB, on all ports. It is reserved as bytes arrive; when it \
-             is used up, those requests are not read. One request at a time may exceed it, in order to finish.",
+             is used up, those requests are not read. One request at a time may exceed it, in order to finish. \
+             The default is smaller with less than 2 GiB of memory.",
         since: "0.1",
     }
 
@@ -136,7 +139,8 @@ keys! {
         default: "256MiB",
         doc: "Memory for queue messages, Kafka records and replayed events that have been read and not sent yet; \
              consumers that stop reading keep holding it. When half of it is in use, a response is limited to 64 KiB \
-             or one message. When all of it is in use, a queue message or record larger than 64 KiB waits for its turn.",
+             or one message. When all of it is in use, a queue message or record larger than 64 KiB waits for its turn. \
+             The default is smaller with less than 2 GiB of memory.",
         since: "0.1",
     }
 
@@ -147,9 +151,10 @@ keys! {
         kind: Kind::BytesOrAuto { min: MIB, max: 1024 * GIB },
         default: "auto",
         doc: "Memory for the index of stored messages: 24 bytes per run of consecutive messages and 34 bytes per \
-             delayed message. `auto` means an eighth of the memory available to the process, and at least 256 MiB. \
+             delayed message. `auto` means an eighth of the memory available to the process, and at least 32 MiB. \
              Index entries that will not be read or due soon are kept on disk instead. If the parts that must stay in \
-             memory do not fit (channels, released messages, and delayed messages that have become due), sends are \
+             memory do not fit (channels, about one byte for each run on disk, released messages, \
+             and delayed messages that have become due), sends are \
              rejected; settlements never are. Delayed messages are delivered late while earlier ones that became due \
              leave no space for them.",
         since: "0.1",
@@ -208,7 +213,8 @@ keys! {
         kind: Kind::Bytes { min: MIB, max: 1024 * GIB },
         default: "512MiB",
         doc: "The total buffer size for all subscribers on this node. A message buffered for several subscribers \
-             counts once. Above this limit, each subscriber may still use its equal share of it.",
+             counts once. Above this limit, each subscriber may still use its equal share of it. \
+             The default is smaller with less than 2 GiB of memory.",
         since: "0.1",
     }
 
@@ -229,7 +235,8 @@ keys! {
         kind: Kind::Bytes { min: 0, max: 64 * GIB },
         default: "64MiB",
         doc: "Memory for cached responses to queries that have a cache key. The least recently used are evicted \
-             first. 0 disables the cache, so every query goes to a responder.",
+             first. 0 disables the cache, so every query goes to a responder. \
+             The default is smaller with less than 2 GiB of memory.",
         since: "0.1",
     }
 

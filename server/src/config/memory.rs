@@ -1,21 +1,52 @@
-//! The memory available to the process: its cgroup limit or the machine's memory.
+//! The memory available to the process, which is its cgroup limit or the machine's memory, and the defaults that follow it.
 
 use std::path::{Path, PathBuf};
 
+use super::key::{GIB, Key, MIB};
+use super::keys;
+
+/// From this much memory on, buffers and caches have the defaults of their keys.
+const FULL_MEMORY: u64 = 2 * GIB;
+/// The defaults do not shrink any further below this much memory.
+const MIN_MEMORY: u64 = 256 * MIB;
+/// What does not shrink: the program, its connections, writes in progress, and the caches of the log and of sled.
+const FIXED_MEMORY: u64 = 128 * MIB;
 /// By default, the index gets the available memory divided by this.
 const INDEX_MEMORY_DIVISOR: u64 = 8;
-/// The min default for the index.
-const MIN_INDEX_BYTES: u64 = 256 * 1024 * 1024;
 /// The index memory that each channel gets by default. An empty one needs far less; the rest is for messages.
 const INDEX_BYTES_PER_CHANNEL: u64 = 2048;
 
+/// Returns the memory available to the process, if the kernel reports it.
+pub(super) fn available() -> Option<u64> {
+    limit(Path::new("/"))
+}
+
+/// Returns whether a key's default shrinks with the available memory.
+pub(super) fn is_scaled(key: &Key) -> bool {
+    let scaled = [
+        &keys::TAIL_CACHE,
+        &keys::PAGE_CACHE,
+        &keys::INGEST,
+        &keys::RESPONSE_BUDGET,
+        &keys::SUBSCRIBERS,
+        &keys::QUERY_CACHE,
+    ];
+    scaled.iter().any(|scaled| scaled.name == key.name)
+}
+
+/// Returns such a default for the available memory, in whole mebibytes.
+pub(super) fn scaled(default: u64, available: u64) -> u64 {
+    let flexible = available.clamp(MIN_MEMORY, FULL_MEMORY) - FIXED_MEMORY;
+    default / MIB * flexible / (FULL_MEMORY - FIXED_MEMORY) * MIB
+}
+
 /// Returns the default memory limit of the index.
-pub(super) fn default_index_bytes() -> u64 {
-    (limit(Path::new("/")).unwrap_or(0) / INDEX_MEMORY_DIVISOR).max(MIN_INDEX_BYTES)
+pub(crate) fn default_index_bytes() -> u64 {
+    available().unwrap_or(FULL_MEMORY).max(MIN_MEMORY) / INDEX_MEMORY_DIVISOR
 }
 
 /// Returns the default limit on channels for an index of this size.
-pub(super) fn default_max_channels(index_bytes: u64) -> u64 {
+pub(crate) fn default_max_channels(index_bytes: u64) -> u64 {
     (index_bytes / INDEX_BYTES_PER_CHANNEL).max(kubemq_broker::limits::MAX_CHANNELS)
 }
 
@@ -82,12 +113,12 @@ mod tests {
 
     #[test]
     fn the_limit_on_channels_follows_the_memory() {
-        assert_eq!([1 << 20, MIN_INDEX_BYTES, 2 << 30].map(default_max_channels), [100_000, 131_072, 1_048_576]);
+        assert_eq!([1 << 20, 256 << 20, 2 << 30].map(default_max_channels), [100_000, 131_072, 1_048_576]);
     }
 
     #[test]
     fn limit_is_found_on_this_machine() {
         assert!(limit(Path::new("/")).is_some());
-        assert!(default_index_bytes() >= MIN_INDEX_BYTES);
+        assert!(default_index_bytes() >= 32 * MIB);
     }
 }
