@@ -224,6 +224,12 @@ pub enum Rejection {
     /// The disk is nearly full: sends are rejected, settlements are not.
     #[error("no space left to store messages")]
     NoSpace,
+    /// The index has reached its memory limit. The text starts like that of [`Self::NoSpace`], which clients may look for.
+    #[error(
+        "no space left to store messages: the index has reached its memory limit; raise limits.index, or remove \
+         messages or channels"
+    )]
+    IndexFull,
     /// The queue has reached a bound of its rule.
     #[error("queue is full")]
     QueueFull,

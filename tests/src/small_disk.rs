@@ -12,7 +12,7 @@ use anyhow::{Context as _, ensure};
 use tempfile::TempDir;
 
 /// Mounts the file system, prints `mounted`, and waits until its input closes at the end of the test.
-const MOUNT_SCRIPT: &str = r#"mount -t tmpfs -o "size=$1" tmpfs "$0" && echo mounted && exec cat"#;
+const MOUNT_SCRIPT: &str = r#"mount -t tmpfs -o "size=$1,nr_inodes=4096" tmpfs "$0" && echo mounted && exec cat"#;
 
 /// A size-limited file system in a private mount namespace.
 #[derive(Debug)]
@@ -90,6 +90,19 @@ impl SmallDisk {
     /// Fails on an I/O error.
     pub fn remove_filler(&self) -> anyhow::Result<()> {
         Ok(std::fs::remove_file(self.filler_path())?)
+    }
+
+    /// Uses up the inodes with empty files, until the returned directory is dropped.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error.
+    pub fn use_up_inodes(&self) -> anyhow::Result<TempDir> {
+        let dir = TempDir::new_in(&self.path)?;
+        let error = (0..u16::MAX).find_map(|number| std::fs::write(dir.path().join(number.to_string()), "").err());
+
+        ensure!(error.is_some_and(|error| error.kind() == std::io::ErrorKind::StorageFull), "inodes are left");
+        Ok(dir)
     }
 
     fn filler_path(&self) -> PathBuf {

@@ -1103,6 +1103,13 @@ pub(super) static LIMITS: &[Limit] = &[
         "messages_beyond_the_remembered_limit_are_counted_each_time",
     ),
     Limit::fixed(
+        Count(kubemq_storage::fs::spare_inodes::SPARE_INODES as u64),
+        "files that a node can still create on a disk without inodes; sends are rejected from the first one on",
+        "the node exits when it needs another log segment",
+        "kubemq_store_nearly_full",
+        "a_disk_without_inodes_rejects_sends_and_serves_consumers",
+    ),
+    Limit::fixed(
         Count(node::entry_times::MAX_ENTRY_TIMES as u64),
         "times of log entries that retention by age remembers",
         "all are forgotten, and a few are read again",

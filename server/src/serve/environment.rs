@@ -8,7 +8,7 @@ use kubemq_node::node::NodeResources;
 use kubemq_node::types::certificates::CertificateExpiries;
 use kubemq_raft::Peers;
 use kubemq_runtime::{OnFailure, Runtime};
-use kubemq_storage::fs::{Disk, RealDisk};
+use kubemq_storage::fs::{Disk, RealDisk, SpareInodes};
 use kubemq_storage::index::{IndexWriter, SledIndex, SledOptions};
 use kubemq_storage::log::SyncPolicy;
 
@@ -34,9 +34,11 @@ pub(super) struct NodeEnvironment {
 
 impl NodeEnvironment {
     pub(super) fn new(config: &Config, runtime: Runtime) -> Self {
+        let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
+
         Self {
-            disk: Arc::new(RealDisk),
-            data: std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone()),
+            disk: Arc::new(SpareInodes::new(Arc::new(RealDisk), data.join("inodes"))),
+            data,
             boot_id: runtime.clock.boot().map(|boot_id| boot_id.id).unwrap_or_default(),
             syncs_at_intervals: config.flush != SyncPolicy::EveryGroup,
             runtime,

@@ -17,11 +17,25 @@ pub mod memory;
 mod pages;
 pub mod real;
 pub mod small;
+pub mod spare_inodes;
 pub(crate) mod tolerant;
 
 pub use faulty::FaultyDisk;
 pub use memory::MemoryDisk;
 pub use real::RealDisk;
+pub use spare_inodes::SpareInodes;
+
+/// Whether a file system can create more files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Inodes {
+    /// It has enough inodes, or does not count them.
+    #[default]
+    Enough,
+    /// It reports only a few.
+    Low,
+    /// Creating a file fails.
+    Exhausted,
+}
 
 /// A file system.
 #[async_trait]
@@ -44,6 +58,10 @@ pub trait Disk: Send + Sync + 'static {
     async fn free_space(&self, dir: &Path) -> Result<u64, Error>;
     /// Returns the total size of the file system that holds `dir`.
     async fn total_space(&self, dir: &Path) -> Result<u64, Error>;
+    /// Checks the inodes of the file system that holds a directory.
+    async fn check_inodes(&self, _dir: &Path) -> Inodes {
+        Inodes::Enough
+    }
     /// Locks `dir` for this process until the returned lock is dropped.
     ///
     /// Fails with [`Error::Locked`] if another process holds the lock.

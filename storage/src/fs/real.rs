@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use rustix::fs::{Advice, AtFlags, FallocateFlags, SeekFrom, Timespec, Timestamps, UTIME_NOW};
 
-use super::{DirLock, Disk, File};
+use super::{DirLock, Disk, File, Inodes};
 use crate::Error;
 
 /// Max buffers per vectored write, which is Linux's limit.
@@ -25,6 +25,9 @@ static ZERO_PAGE: [u8; 4096] = [0; 4096];
 /// The max size of a folio in the page cache. The kernel evicts only whole folios, so one that straddles the end of a
 /// range is evicted with the next range.
 const MAX_FOLIO_BYTES: u64 = 2 << 20;
+
+/// Fewer free inodes than this are low, if they are also less than a tenth of all.
+const LOW_INODES: u64 = 10_000;
 
 /// The name of the file that is locked in order to lock its directory.
 const LOCK_FILE_NAME: &str = "lock";
@@ -102,6 +105,14 @@ impl Disk for RealDisk {
     async fn total_space(&self, dir: &Path) -> Result<u64, Error> {
         let space = rustix::fs::statvfs(dir).map_err(|error| Error::disk("measure", dir, error.into()))?;
         Ok(space.f_blocks.saturating_mul(space.f_frsize))
+    }
+
+    async fn check_inodes(&self, dir: &Path) -> Inodes {
+        // Some network file systems make these numbers up, so they never count as exhausted.
+        match rustix::fs::statvfs(dir) {
+            Ok(space) if space.f_favail < LOW_INODES.min(space.f_files / 10) => Inodes::Low,
+            _ => Inodes::Enough,
+        }
     }
 
     async fn lock_dir(&self, dir: &Path) -> Result<Box<dyn DirLock>, Error> {

@@ -25,7 +25,7 @@ use super::segment::{self, FOOTER_RESERVE_BYTES, Header, SEGMENT_HEADER_BYTES, S
 use super::shared::{Segment, Shared};
 use super::types::SegmentInfo;
 use crate::Error;
-use crate::fs::File;
+use crate::fs::{File, Inodes};
 
 /// A job for the file manager.
 pub(crate) enum FileJob {
@@ -270,9 +270,19 @@ impl FileManager {
         let reserve = options.reserve_for(total);
         let was_full = nearly_full.load(Ordering::Relaxed);
         // Use hysteresis, or the state would flip with every segment.
-        let is_full = free < if was_full { reserve + reserve / 8 } else { reserve };
+        let lacks_bytes = free < if was_full { reserve + reserve / 8 } else { reserve };
+
+        // A disk without free bytes may fail to create files too, which says nothing about its inodes.
+        let inodes = if lacks_bytes { Inodes::Enough } else { disk.check_inodes(dir).await };
+        *self.shared.disk_status.lock() = super::disk_status::DiskStatus { reserve, inodes };
+
+        let is_full = lacks_bytes || inodes == Inodes::Exhausted;
         nearly_full.store(is_full, Ordering::Relaxed);
         match (was_full, is_full) {
+            (false, true) if !lacks_bytes => {
+                tracing::error!("the disk has no inodes left; new messages are rejected until files are deleted");
+                self.remove_recyclable().await;
+            }
             (false, true) => {
                 tracing::error!(
                     free,

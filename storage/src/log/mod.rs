@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 
 mod cached_entry;
 mod corruption;
+mod disk_status;
 pub mod entry;
 pub(crate) mod file_manager;
 pub(crate) mod files;
@@ -658,6 +659,7 @@ async fn start(
         next_number: AtomicU64::new(recovered.next_number),
         disk_check_queued: AtomicBool::new(false),
         nearly_full: AtomicBool::new(false),
+        disk_status: Mutex::default(),
         free_bytes: AtomicU64::new(u64::MAX),
         page_cache: Mutex::new(PageCache::new(options.page_cache_bytes)),
     });

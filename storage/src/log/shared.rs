@@ -50,6 +50,7 @@ pub(crate) struct Shared {
     pub(crate) disk_check_queued: AtomicBool,
     /// The free disk space is below the reserve.
     pub(crate) nearly_full: AtomicBool,
+    pub(crate) disk_status: Mutex<super::disk_status::DiskStatus>,
     /// The free disk space at the last check, or `u64::MAX` before the first.
     pub(crate) free_bytes: AtomicU64,
     pub(crate) page_cache: Mutex<PageCache>,

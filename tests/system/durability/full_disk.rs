@@ -5,10 +5,12 @@
 use std::time::Duration;
 
 use kubemq_proto::strings::Rejection;
+use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, message};
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::Options;
 use kubemq_tests::small_disk::SmallDisk;
+use kubemq_tests::stored::from_first;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, sleep, wait_until};
 
@@ -52,6 +54,35 @@ async fn externally_filled_disk_rejects_sends_and_loses_nothing() {
     let client = Client::connect(&server.grpc()).await;
     assert_eq!(bodies(&client.take("q", 401).await), (600..=1000).map(body).collect::<Vec<_>>());
     client.assert_empty("q").await;
+}
+
+#[tokio::test]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn a_disk_without_inodes_rejects_sends_and_serves_consumers() {
+    let disk = small_disk();
+    let data = Some(disk.path().join("data"));
+    let arguments = ["--set", "store.segmentSize=1MiB"].map(str::to_owned).into();
+    let mut server = Server::start_with(Options { data, arguments, errors_expected: true, ..Options::default() }).await;
+    let client = Client::connect(&server.grpc()).await;
+    client.fill("q", ["one", "two"]).await;
+    client.store("history", 1..=3).await;
+
+    let other_files = disk.use_up_inodes().unwrap();
+    let api = Api::of(&server);
+    api.get_when("/overview", |overview| overview.to_string().contains("inodes left")).await;
+    while !client.send(message("bulk", vec![7; 300_000])).await.is_error {}
+    api.get_when("/overview", |overview| overview.to_string().contains("has no inodes left")).await;
+    assert_eq!(bodies(&client.take("q", 1).await), ["one"]);
+
+    server.kill();
+    server.restart().await;
+    let client = Client::connect(&server.grpc()).await;
+    assert_eq!(bodies(&client.take("q", 1).await), ["two"]);
+    assert_eq!(client.read(from_first("history", "new")).await.sequences(3).await, [1, 2, 3]);
+
+    drop(other_files);
+    let accepted = async || (!client.send(message("q", "three")).await.is_error).then_some(());
+    wait_until("a send that is accepted", WAIT_TIMEOUT, accepted).await;
 }
 
 /// Stores messages in many segments, fills the rest of the disk with another file, and consumes the messages. Sends

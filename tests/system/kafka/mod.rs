@@ -5,6 +5,7 @@ mod clients;
 mod cluster;
 mod connection;
 mod features;
+mod full_disk;
 mod limits;
 mod native;
 mod old_records;

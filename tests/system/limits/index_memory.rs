@@ -114,7 +114,7 @@ async fn sends_are_rejected_at_the_limit_until_settlements_free_memory() {
             break;
         }
     }
-    assert_eq!(error, kubemq_proto::strings::Rejection::NoSpace.to_string());
+    assert_eq!(error, kubemq_proto::strings::Rejection::IndexFull.to_string());
     assert!(server.metric("kubemq_index_memory_bytes") >= MIB);
     assert!(client.send(message("held", "more")).await.is_error, "further sends must be rejected");
     assert_eq!(bodies(&client.take("held", 1).await), ["before"], "stored messages can still be received and settled");

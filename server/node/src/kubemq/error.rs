@@ -40,6 +40,7 @@ impl From<Error> for Rejection {
             Error::TooManySubscriptions => Self::TooManySubscriptions,
             Error::TooManyRequests => Self::TooManyRequests,
             Error::NoSpace => Self::NoSpace,
+            Error::IndexFull => Self::IndexFull,
             Error::QueueFull => Self::QueueFull,
             Error::LargerThanQueue(max) => Self::LargerThanQueue(max),
             Error::TooManyKeys => Self::TooManyKeys,

@@ -116,6 +116,9 @@ pub enum Error {
     /// The node has no space left to store messages.
     #[error("the node has no space left to store messages")]
     NoSpace,
+    /// The index has reached its memory limit.
+    #[error("the node's index has reached its memory limit; raise limits.index, or remove messages or channels")]
+    IndexFull,
     /// The queue has reached a bound of its rule.
     #[error("the queue is full")]
     QueueFull,

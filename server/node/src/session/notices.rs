@@ -57,6 +57,7 @@ impl Notices {
             Error::ReceiveCount => Some("queue.maxReceiveCount"),
             Error::MessageTooLarge => Some("grpc.bodyLimit"),
             Error::TooManyChannels => Some("store.maxQueues"),
+            Error::IndexFull => Some("limits.index"),
             Error::TooManyKeys => Some("limits.keys"),
             _ => None,
         };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kubemq_broker::{Kind, SubscriberKey};
+use kubemq_storage::fs::Inodes;
 
 use super::{Gateway, validate};
 use crate::cluster::request::Responses;
@@ -42,6 +43,8 @@ impl Gateway {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             disk_free: replica.log().free_bytes(),
             is_disk_full: replica.log().is_nearly_full(),
+            is_disk_low: Some(replica.log().is_disk_low()),
+            lacks_inodes: replica.log().inodes() != Inodes::Enough,
             is_index_full: replica.index_memory().is_full(),
             is_full_of_keys: replica.index_memory().is_full_of_keys(),
             certificates: replica.certificates().all(),

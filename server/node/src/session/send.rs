@@ -58,6 +58,12 @@ impl Gateway {
     /// settlements, which free space.
     #[must_use]
     pub fn no_space_error(&self) -> Option<Error> {
-        (self.replica().lacks_disk_space() || self.replica().index_memory().is_full()).then_some(Error::NoSpace)
+        if self.replica().lacks_disk_space() { Some(Error::NoSpace) } else { self.full_index_error() }
+    }
+
+    /// Returns an error if the index has no memory for anything new, such as a subscriber's first offset. A full disk
+    /// still takes offsets, so that its events can be read before they are deleted.
+    pub(super) fn full_index_error(&self) -> Option<Error> {
+        self.replica().index_memory().is_full().then_some(Error::IndexFull)
     }
 }

@@ -110,7 +110,7 @@ impl Session {
             gateway.replica().dispatcher().read(|state| {
                 state.channel(Kind::EventsStore, &key.channel).map(|channel| key.warn_if_removed(channel, offset + 1))
             });
-        } else if let Some(error) = gateway.no_space_error() {
+        } else if let Some(error) = gateway.full_index_error() {
             return Err(error);
         }
         let open = Operation::OpenCursor { channel: name, subscriber: key.subscriber.clone(), start }.to_bytes();

@@ -9,6 +9,7 @@ use kubemq_connectors::engine::DROPPED_EVENT;
 use kubemq_management::inventory::{ChannelFigures, Reports};
 use kubemq_management::schedules::ScheduleState;
 use kubemq_node::catalog::Catalog;
+use kubemq_node::types::report::NodeReport;
 use kubemq_runtime::UnixNanos;
 use kubemq_schema::quantities::format_size;
 
@@ -22,7 +23,7 @@ use crate::config::reload::reload_errors;
 const MAX_SUBJECTS: usize = 5;
 /// How long messages may wait without a consumer before that is reported.
 const MAX_UNATTENDED_AGE: Duration = Duration::from_secs(60);
-/// Less free disk space than this is reported.
+/// Less free disk space than this is reported, for a node that does not say whether its disk is low.
 const LOW_DISK_BYTES: u64 = 1 << 30;
 /// How long the nodes may take to list their bindings. It outlasts the wait for a silent node, so that the others count.
 const BINDINGS_TIMEOUT: Duration = Duration::from_secs(4);
@@ -49,29 +50,7 @@ pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames
         findings.push(Finding { subject: Some(member.name.clone()), ..found });
     }
     for (node, report) in reports.latest() {
-        let name = names.of(*node);
-        let free_space = "Grow its disk, or consume or purge the largest channels.";
-        let (severity, summary, advice) = match report.disk_free {
-            _ if report.is_disk_full => {
-                (Severity::Error, format!("Node {name} rejects sends: its disk is full."), free_space)
-            }
-            _ if report.is_index_full => (
-                Severity::Error,
-                format!("Node {name} rejects sends: its index has reached the memory limit."),
-                "Raise `limits.index`, or consume or purge the longest queues.",
-            ),
-            _ if report.is_full_of_keys => (
-                Severity::Error,
-                format!("Node {name} rejects sends with a key or a priority: keys have reached their memory limit."),
-                "Raise `limits.keys`, shorten `dedupWindow`, or consume the queues that have such messages.",
-            ),
-            Some(free) if free < LOW_DISK_BYTES => {
-                let free = format_size(free >> 20 << 20);
-                (Severity::Warning, format!("Node {name} has only {free} of disk space left."), free_space)
-            }
-            _ => continue,
-        };
-        findings.push(Finding { subject: Some(name), ..finding(FindingCode::DiskFull, severity, summary, advice) });
+        findings.extend(of_capacity(names.of(*node), report));
     }
     if cluster.on_hold {
         let summary = "The broker is on hold, so bindings, schedules, jobs, retention and expiry are suspended.";
@@ -83,6 +62,38 @@ pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames
         finding(FindingCode::SettingsDiffer, Severity::Warning, format!("The setting {difference}."), advice)
     }));
     findings
+}
+
+/// Reports the most urgent lack of disk space, inodes or memory on a node.
+fn of_capacity(name: String, report: &NodeReport) -> Option<Finding> {
+    let free_inodes = "Delete other programs' files from its file system (see `df -i`), or grow it.";
+    let free_space = "Grow its disk, consume or purge the largest queues, or keep fewer stored events with `kubemq rules \
+                      set events_store NAME maxBytes=SIZE`.";
+
+    let (severity, problem, advice) = match report.disk_free {
+        _ if report.is_disk_full && report.lacks_inodes => {
+            (Severity::Error, "rejects sends: its disk has no inodes left".to_owned(), free_inodes)
+        }
+        _ if report.is_disk_full => (Severity::Error, "rejects sends: its disk is full".to_owned(), free_space),
+        _ if report.is_index_full => (
+            Severity::Error,
+            "rejects sends: its index has reached the memory limit".to_owned(),
+            "Raise `limits.index`, consume or purge the longest queues, or shorten the retention of stored events.",
+        ),
+        _ if report.is_full_of_keys => (
+            Severity::Error,
+            "rejects sends with a key or a priority: keys have reached their memory limit".to_owned(),
+            "Raise `limits.keys`, shorten `dedupWindow`, or consume the queues that have such messages.",
+        ),
+        Some(free) if report.is_disk_low.unwrap_or(free < LOW_DISK_BYTES) => {
+            (Severity::Warning, format!("has only {} of disk space left", format_size(free >> 20 << 20)), free_space)
+        }
+        _ if report.lacks_inodes => (Severity::Warning, "has few inodes left on its disk".to_owned(), free_inodes),
+        _ => return None,
+    };
+
+    let summary = format!("Node {name} {problem}.");
+    Some(Finding { subject: Some(name), ..finding(FindingCode::DiskFull, severity, summary, advice) })
 }
 
 /// Reports the two nodes whose clocks differ most, if they differ too much.

@@ -13,6 +13,7 @@ pub(super) fn classify(error: Error) -> Failure {
         Error::RequestTimedOut | Error::RequestTooLarge => Failure::timed_out(error_text(error)),
         Error::AccessDenied => Failure::denied(error_text(error)),
         Error::NoSpace
+        | Error::IndexFull
         | Error::QueueFull
         | Error::TooManyKeys
         | Error::RulesNotSupported

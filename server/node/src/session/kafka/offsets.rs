@@ -53,8 +53,8 @@ impl KafkaSession {
             let problem = format!("the metadata exceeds {MAX_COMMIT_METADATA_BYTES} bytes");
             return Err(ErrorCode::OffsetMetadataTooLarge.because(problem));
         }
-        // As for native subscribers, a full node moves the offsets that it has, and adds none.
-        if let Some(error) = self.gateway().no_space_error().filter(|_| is_new) {
+        // As for native subscribers, a node with a full index moves the offsets that it has, and adds none.
+        if let Some(error) = self.gateway().full_index_error().filter(|_| is_new) {
             return Err(UNAVAILABLE.because(error.to_string()));
         }
         // KafkaJS resets a group by committing -1 or -2, and expects to read that back.

@@ -181,7 +181,7 @@ fn error_class(error: &Error) -> &'static str {
     match error {
         Error::AccessDenied | Error::CredentialsExpired | Error::AnotherClient(_) => "access_denied",
         Error::MessageTooLarge | Error::RequestTooLarge | Error::LargerThanQueue(_) => "too_large",
-        Error::NoSpace | Error::TooManyKeys => "no_space",
+        Error::NoSpace | Error::IndexFull | Error::TooManyKeys => "no_space",
         Error::QueueFull => "queue_full",
         Error::TooManyChannels | Error::TooManyRequests => "limit_reached",
         Error::RequestTimedOut => "timeout",

@@ -90,7 +90,7 @@ async fn send(stage: &Stage, client: Client, observed: &Mutex<Observed>) {
         for Published { id, result } in sent.into_iter().flatten() {
             match result {
                 Err(Error::Unconfirmed) => {}
-                Ok(_) | Err(Error::QueueFull | Error::Unavailable(_) | Error::NoSpace) => {
+                Ok(_) | Err(Error::QueueFull | Error::Unavailable(_) | Error::NoSpace | Error::IndexFull) => {
                     observed.lock().results.insert(id, result.is_ok());
                 }
                 Err(error) => client.scenario.cluster.world().fail(format!("{id} was rejected: {error}")),

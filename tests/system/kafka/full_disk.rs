@@ -1,0 +1,45 @@
+//! Guarantee: when stored events have filled the disk, new subscribers and groups read them. The overview warns before
+//! that, and its advice frees the space.
+
+use kubemq_tests::api::Api;
+use kubemq_tests::small_disk::SmallDisk;
+use kubemq_tests::stored::{from_first, stored};
+use kubemq_tests::wait::WAIT_TIMEOUT;
+use kubemq_tests::{Client, Options, Server, shell, wait_until};
+
+use super::connection::Connection;
+use super::{address, with_kafka};
+
+const MIB: u64 = 1 << 20;
+
+#[tokio::test]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn new_consumers_read_a_full_disk_and_the_advice_frees_it() {
+    let disk = SmallDisk::new(64 * MIB).unwrap();
+    let options = Options { data: Some(disk.path().join("data")), errors_expected: true, ..Options::default() };
+    let server = Server::start_with(with_kafka(options, &["store.segmentSize=1MiB"])).await;
+    let client = Client::connect(&server.grpc()).await;
+    let api = Api::of(&server);
+    let store = async || client.store_event(stored("history", vec![7; 200_000])).await.sent;
+    assert!(!api.get("/overview").await.to_string().contains("disk_full"));
+
+    while server.metric("kubemq_store_free_bytes") > (11 * MIB) as f64 {
+        assert!(store().await);
+    }
+    api.get_when("/overview", |overview| overview.to_string().contains("of disk space left")).await;
+    assert!(store().await, "the warning comes before sends are rejected");
+    while store().await {}
+
+    assert_eq!(client.read(from_first("history", "new")).await.sequences(3).await, [1, 2, 3]);
+    let mut kafka = Connection::open(&address(&server)).await;
+    let member = kafka.join_alone("archive", "history", &[0]).await;
+    assert!(!kafka.fetch("history", 0, 0).await.unwrap().is_empty());
+    assert_eq!(kafka.commit(&member, "history", 0, 1).await, 0);
+
+    let overview = api.get_when("/overview", |overview| overview.to_string().contains("its disk is full")).await;
+    let advice = overview.to_string().replace("NAME", "history").replace("SIZE", "1MiB");
+    let command = advice.split('`').find_map(|text| text.strip_prefix("kubemq ")).unwrap();
+    let output = shell::run(&server, &command.split(' ').collect::<Vec<_>>(), "").await;
+    assert!(output.status.success(), "{output:?}");
+    wait_until("an event that is accepted", WAIT_TIMEOUT, async || store().await.then_some(())).await;
+}
