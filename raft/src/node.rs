@@ -148,8 +148,8 @@ impl Node {
         self.0.shared.leaders.last_contact().is_some_and(|at| self.0.runtime.clock.now().since(at) <= window)
     }
 
-    /// Folds over the ranges of log parts that the current state references, on a dedicated thread. The order is
-    /// arbitrary, and a range may appear twice. `visit` receives the accumulator and each range.
+    /// Folds over the ranges of log parts that the current state references, on a dedicated thread. They are in log
+    /// order. `visit` receives the accumulator and each range.
     ///
     /// # Errors
     ///

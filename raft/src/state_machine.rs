@@ -7,6 +7,7 @@
 //! snapshot is never held in memory as a whole, whether it is being written or read.
 
 use std::any::Any;
+use std::ops::Range;
 
 use bytes::Bytes;
 use kubemq_storage::{LogId, Parts};
@@ -97,9 +98,14 @@ pub trait SnapshotSource: Send + 'static {
     /// Returns a walk over the encoded state, chunk by chunk. Repeated calls produce the same chunks.
     fn chunks(&self) -> Box<dyn StateWalker<Bytes>>;
 
-    /// Returns a walk over the log parts that the state references, a few ranges at a time. The order is arbitrary, and
-    /// a range may appear twice.
+    /// Returns a walk over the log parts that the state references, a few ranges at a time. The ranges are in log
+    /// order, and do not overlap.
     fn referenced_parts(&self) -> Box<dyn StateWalker<Vec<PartRange>>>;
+
+    /// Estimates how many parts that walk lists, for reports of progress. 0 means that it is unknown.
+    fn estimated_parts(&self) -> u64 {
+        0
+    }
 }
 
 /// Walks a state that may be stored partly in the previous snapshot. The walker does no I/O: it signals when it needs
@@ -114,8 +120,8 @@ pub trait StateWalker<T>: Send {
     /// the walk.
     fn next(&mut self) -> Result<WalkStep<T>, RestoreError>;
 
-    /// Supplies the next chunk of the previous snapshot, or `None` at its end. Called exactly once after each
-    /// [`WalkStep::NeedPreviousChunk`], and never otherwise.
+    /// Supplies the requested part of the previous snapshot, or `None` at its end. Called exactly once after each
+    /// [`WalkStep::NeedPreviousChunk`] and [`WalkStep::NeedPreviousBytes`], and never otherwise.
     fn feed(&mut self, chunk: Option<Bytes>);
 }
 
@@ -126,6 +132,9 @@ pub enum WalkStep<T> {
     Item(T),
     /// The next chunk of the previous snapshot is needed.
     NeedPreviousChunk,
+    /// These bytes of the previous snapshot are needed again, before its end has been reported. The offsets count
+    /// through the chunks that were supplied. The walker must verify the bytes.
+    NeedPreviousBytes(Range<u64>),
     /// The walk is complete.
     End,
 }

@@ -4,6 +4,8 @@
 //! [`Walk`] directly; others receive its items through an [`BackgroundWalk`]. The snapshot file is read only on demand,
 //! chunk by chunk.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use kubemq_runtime::sync::mpsc;
 use kubemq_runtime::{OnFailure, Tasks};
@@ -49,6 +51,10 @@ impl<T: Send + 'static> Walk<T> {
                     let chunk = self.previous.next_chunk().await?;
                     self.walker.feed(chunk);
                 }
+                WalkStep::NeedPreviousBytes(range) => {
+                    let bytes = self.previous.reread(range).await?;
+                    self.walker.feed(Some(bytes));
+                }
             }
         }
     }
@@ -83,6 +89,13 @@ impl PreviousSnapshot {
             *self = Self::Ended;
         }
         Ok(chunk)
+    }
+
+    async fn reread(&self, range: Range<u64>) -> Result<Bytes, Error> {
+        let Self::Reading(reader) = self else {
+            return Err(RestoreError("the previous snapshot is not being read".to_owned()).into());
+        };
+        Ok(reader.reread(range).await?)
     }
 }
 
@@ -168,6 +181,18 @@ mod tests {
             walk.next().await.unwrap();
         }
         assert!(matches!(walk.next().await, Err(Error::Snapshot(_))));
+    }
+
+    #[tokio::test]
+    async fn bytes_are_read_again_across_chunks() {
+        let mut steps = vec![WalkStep::NeedPreviousChunk; 2];
+        steps.extend([1..5, 3..6, 0..1, 5..7].map(WalkStep::NeedPreviousBytes));
+        let mut walk = Walk::new(script(steps), Some(held(&Runtime::real()).await));
+
+        for expected in ["one", "two", "netw", "two", "o"] {
+            assert_eq!(walk.next().await.unwrap().unwrap(), expected);
+        }
+        assert!(walk.next().await.is_err(), "the last range ends after the snapshot");
     }
 
     #[tokio::test]

@@ -9,6 +9,7 @@
 
 use std::fmt;
 use std::future::Future;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -282,6 +283,16 @@ impl SnapshotReader {
         let chunk = chunk?;
         self.reader = Some(reader);
         Ok(chunk)
+    }
+
+    /// Reads a part of the chunks that have been returned. The offsets count through all of them. The bytes are not
+    /// verified again. Such reads are many and small, so they block the calling thread, which must be a dedicated one.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error, or with [`Error::Rejected`] if the range goes beyond those chunks.
+    pub async fn reread(&self, range: Range<u64>) -> Result<Bytes, Error> {
+        self.reader.as_ref().ok_or(Error::Closed)?.reread(range).await
     }
 }
 

@@ -229,7 +229,7 @@ pub struct Export {
     pub digest: u64,
     /// The encoded state.
     pub chunks: BackgroundWalk<Bytes>,
-    /// The log parts that the state references. The order is arbitrary, and a range may appear twice.
+    /// The log parts that the state references, in log order.
     pub referenced: BackgroundWalk<Vec<PartRange>>,
     _lease: RetentionLease,
 }

@@ -155,8 +155,33 @@ impl SnapshotSource for RecorderSnapshot {
     }
 
     fn referenced_parts(&self) -> Box<dyn StateWalker<Vec<PartRange>>> {
-        // Report the ranges in key order, which differs from log order, and report each twice.
-        self.walk(None, |_, entry, part| vec![PartRange { entry, first: part, count: 1, bytes: BODY_BYTES as u32 }; 2])
+        let keys =
+            self.walk(None, |_, entry, part| PartRange { entry, first: part, count: 1, bytes: BODY_BYTES as u32 });
+        Box::new(SortingWalker { keys, ranges: BTreeSet::new() })
+    }
+}
+
+/// Collects the ranges of all keys, and returns them in log order.
+struct SortingWalker {
+    keys: Box<dyn StateWalker<PartRange>>,
+    ranges: BTreeSet<PartRange>,
+}
+
+impl StateWalker<Vec<PartRange>> for SortingWalker {
+    fn next(&mut self) -> Result<WalkStep<Vec<PartRange>>, RestoreError> {
+        loop {
+            match self.keys.next()? {
+                WalkStep::Item(range) => self.ranges.extend([range]),
+                WalkStep::End => break,
+                _ => return Ok(WalkStep::NeedPreviousChunk),
+            }
+        }
+
+        Ok(self.ranges.pop_first().map_or(WalkStep::End, |range| WalkStep::Item(vec![range])))
+    }
+
+    fn feed(&mut self, chunk: Option<Bytes>) {
+        self.keys.feed(chunk);
     }
 }
 

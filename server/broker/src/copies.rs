@@ -206,9 +206,14 @@ impl Copies {
         self.0.as_ref()?.blocks.range(sequence..).next().map(|(first, block)| (*first, block.as_slice()))
     }
 
+    /// Returns all blocks in ascending order.
+    pub(crate) fn blocks(&self) -> impl Iterator<Item = &Arc<Vec<MessageCopy>>> {
+        self.0.iter().flat_map(|table| table.blocks.values())
+    }
+
     /// Returns all copies in ascending order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &MessageCopy> {
-        self.0.iter().flat_map(|table| table.blocks.values()).flat_map(|block| block.iter())
+        self.blocks().flat_map(|block| block.iter())
     }
 
     /// Returns the copies from sequence `first` on, in ascending order.

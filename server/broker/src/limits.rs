@@ -95,6 +95,10 @@ pub const MAX_SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Max size of a record in a snapshot. A record that claims to be larger is corrupt.
 pub const MAX_SNAPSHOT_RECORD_BYTES: usize = 256 << 10;
 
+/// How much of the previous snapshot a walk over the referenced bodies reads ahead, for all channels together. It holds
+/// at least one block for each channel.
+pub const WALK_READ_AHEAD_BYTES: u64 = 4 << 20;
+
 /// The limits that `apply` enforces by rejecting operations.
 ///
 /// They must be equal on all nodes. A snapshot includes them, so a node that restores it continues with the same

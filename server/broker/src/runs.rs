@@ -110,6 +110,11 @@ impl Sealed {
         self.runs.as_deref().map(Vec::as_slice)
     }
 
+    /// Like [`Self::runs`], for a caller that keeps them.
+    pub(crate) fn shared_runs(&self) -> Option<Arc<Vec<Run>>> {
+        self.runs.clone()
+    }
+
     /// The entry of its last run.
     pub(crate) fn last_entry(&self) -> u64 {
         self.last_entry
@@ -395,6 +400,16 @@ impl Runs {
     /// Returns the runs of the open block and the number of its unsettled messages.
     pub(crate) fn open(&self) -> (&[Run], u32) {
         (self.open.as_deref().map_or(&[], Vec::as_slice), self.open_unsettled)
+    }
+
+    /// Returns the runs of the open block, for a caller that keeps them.
+    pub(crate) fn shared_open(&self) -> Option<Arc<Vec<Run>>> {
+        self.open.clone()
+    }
+
+    /// Returns the number of sealed blocks whose runs are not in memory.
+    pub(crate) fn evicted_blocks(&self) -> usize {
+        self.sealed.len() - self.resident as usize
     }
 
     /// Returns the resident sealed blocks, each with its first sequence and its encoding for the on-disk index.

@@ -117,6 +117,11 @@ impl Bucket {
         self.sealed.range(first..)
     }
 
+    /// Returns the number of sealed blocks whose timers are not in memory.
+    pub(crate) fn evicted_blocks(&self) -> usize {
+        self.sealed.len() - self.resident as usize
+    }
+
     /// Returns the timers of the open block, and which of them have been released.
     pub(crate) fn open(&self) -> (&[Timer], &[Reference]) {
         (&self.open, &self.open_released)
@@ -289,6 +294,11 @@ impl Clone for Timers {
 }
 
 impl Timers {
+    /// Returns all buckets with their numbers.
+    pub(crate) fn buckets(&self) -> btree_map::Iter<'_, u64, Arc<Bucket>> {
+        self.buckets.iter()
+    }
+
     /// Whether the timer's body comes after all bodies in the bucket that it would be added to.
     pub(crate) fn can_append(&self, timer: &Timer) -> bool {
         self.buckets.get(&timer.bucket()).and_then(|bucket| bucket.last()).is_none_or(|last| last < timer.body)

@@ -6,6 +6,7 @@
 //! The functions here do blocking disk I/O, so they may be called only on a dedicated thread.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::task::Poll;
@@ -317,6 +318,8 @@ pub(super) struct Reader {
     buffer: Bytes,
     chunks: u64,
     chunk_bytes: u64,
+    /// The value of `chunk_bytes` after each chunk that has been read.
+    chunk_ends: Vec<u64>,
     checksum: u32,
     ended: bool,
 }
@@ -330,6 +333,7 @@ impl Reader {
             buffer: Bytes::new(),
             chunks: 0,
             chunk_bytes: 0,
+            chunk_ends: Vec::new(),
             checksum: 0,
             ended: false,
         };
@@ -385,7 +389,31 @@ impl Reader {
         self.checksum = crc32c::crc32c_append(self.checksum, &checksum.to_le_bytes());
         self.chunks += 1;
         self.chunk_bytes += u64::from(length(&chunk));
+        self.chunk_ends.push(self.chunk_bytes);
         Ok(Some(chunk))
+    }
+
+    /// Reads a part of the chunks that have been returned, without verifying it again.
+    pub(super) async fn reread(&self, mut range: Range<u64>) -> Result<Bytes, Error> {
+        if range.end > self.chunk_bytes {
+            return Err(Error::Rejected { reason: "this part of the snapshot has not been read yet" });
+        }
+
+        let mut pieces = Vec::new();
+        while !range.is_empty() {
+            let chunk = self.chunk_ends.partition_point(|end| *end <= range.start);
+            let end = range.end.min(self.chunk_ends[chunk]);
+            let offset = range.start + (HEADER_BYTES + self.meta.len() + (chunk + 1) * CHUNK_HEADER_BYTES) as u64;
+            let wanted = usize::try_from(end - range.start).unwrap_or(usize::MAX);
+
+            let piece = self.handle.file.read_at(offset, wanted).await?;
+            if piece.len() < wanted {
+                return Err(self.corruption_error(offset, "the file is truncated inside a chunk"));
+            }
+            pieces.push(piece);
+            range.start = end;
+        }
+        Ok(pieces.concat().into())
     }
 
     async fn verify_trailer(&mut self, at: u64, checksum: u32) -> Result<(), Error> {

@@ -546,25 +546,60 @@ fn read_expiries(record: &mut Bytes, expiries: &mut Expiries) -> Option<()> {
 
 /// Decodes a block of runs from a snapshot of the given version, and whether it was sealed.
 pub(crate) fn read_runs(record: &mut Bytes, version: u8) -> Option<(Seal, Vec<Run>)> {
-    let seal = match take_flag(record)? {
-        false => Seal::Open,
-        true if version <= WITHOUT_SIZES => Seal::Sealed { bytes: None, keep_resident: true },
-        true => Seal::Sealed { bytes: Some(take_number(record).ok()?), keep_resident: true },
-    };
-    let count = usize::try_from(take_number(record).ok()?).ok().filter(|count| *count <= RUNS_PER_BLOCK)?;
-    let mut runs = Vec::with_capacity(count);
-    let mut end = 0_u64;
-    let mut entry = 0_u64;
-    for _ in 0..count {
-        let first_sequence = end.checked_add(take_number(record).ok()?)?;
-        entry = entry.checked_add(take_number(record).ok()?)?;
-        let first_part = take_number_u16(record).ok()?;
-        let count = take_number_u16(record).ok()?;
-        let bytes = take_number_u32(record).ok()?;
-        end = first_sequence.checked_add(u64::from(count))?;
-        runs.push(Run { first_sequence, entry, first_part, count, bytes });
-    }
+    let (seal, mut encoded) = EncodedRuns::open(std::mem::take(record), version)?;
+    let runs = encoded.decode()?;
+    *record = encoded.rest;
     Some((seal, runs))
+}
+
+/// The remaining runs of a block in a snapshot.
+#[derive(Clone, Debug)]
+pub(crate) struct EncodedRuns {
+    rest: Bytes,
+    count: usize,
+    /// The end and the entry of the previous run, to which the next one is relative.
+    end: u64,
+    entry: u64,
+}
+
+impl EncodedRuns {
+    /// Reads the start of a record, which also says whether the block was sealed.
+    pub(crate) fn open(mut record: Bytes, version: u8) -> Option<(Seal, Self)> {
+        let seal = match take_flag(&mut record)? {
+            false => Seal::Open,
+            true if version <= WITHOUT_SIZES => Seal::Sealed { bytes: None, keep_resident: true },
+            true => Seal::Sealed { bytes: Some(take_number(&mut record).ok()?), keep_resident: true },
+        };
+
+        let count = usize::try_from(take_number(&mut record).ok()?).ok().filter(|count| *count <= RUNS_PER_BLOCK)?;
+        Some((seal, Self { rest: record, count, end: 0, entry: 0 }))
+    }
+
+    /// Returns the next run, or `None` at the end or if it is malformed.
+    pub(crate) fn next_run(&mut self) -> Option<Run> {
+        self.count = self.count.checked_sub(1)?;
+
+        let mut rest = &self.rest[..];
+        let first_sequence = self.end.checked_add(take_number(&mut rest).ok()?)?;
+        let entry = self.entry.checked_add(take_number(&mut rest).ok()?)?;
+        let first_part = take_number_u16(&mut rest).ok()?;
+        let count = take_number_u16(&mut rest).ok()?;
+        let bytes = take_number_u32(&mut rest).ok()?;
+
+        self.rest.advance(self.rest.len() - rest.len());
+        self.end = first_sequence.checked_add(u64::from(count))?;
+        self.entry = entry;
+        Some(Run { first_sequence, entry, first_part, count, bytes })
+    }
+
+    /// Returns all remaining runs, or `None` if one is malformed.
+    pub(crate) fn decode(&mut self) -> Option<Vec<Run>> {
+        let mut runs = Vec::with_capacity(self.count);
+        while self.count > 0 {
+            runs.push(self.next_run()?);
+        }
+        Some(runs)
+    }
 }
 
 /// Decodes a block of delayed messages: its bucket, whether it was sealed, and its contents.

@@ -25,7 +25,7 @@ use crate::cursors::{Cursor, put_cursor, put_key};
 use crate::effect::{BlockKey, OperationError, Outcome};
 use crate::levels::{CATALOG_LEVEL, RULES_LEVEL};
 use crate::limits::{MAX_SNAPSHOT_CHUNK_BYTES, MAX_SNAPSHOT_RECORD_BYTES};
-use crate::name::ChannelId;
+use crate::name::{ChannelId, Kind};
 use crate::options::Arrival;
 use crate::origins::Origin;
 use crate::reference::Reference;
@@ -103,10 +103,17 @@ impl Snapshot {
         self.state.digest()
     }
 
-    /// Returns a walk over every body that the snapshot references.
+    /// Returns a walk over every body that the snapshot references, in log order.
     #[must_use]
     pub fn referenced(&self) -> ReferenceWalk {
         ReferenceWalk::new(self.state.clone())
+    }
+
+    /// Returns the number of stored and delayed messages. Each references one body.
+    #[must_use]
+    pub fn messages(&self) -> u64 {
+        let channels = Kind::ALL.into_iter().flat_map(|kind| self.state.channels(kind));
+        channels.map(|channel| channel.waiting() + channel.totals().delayed).sum()
     }
 
     /// Returns every resident block that the on-disk index should hold. These are the blocks that
@@ -212,7 +219,7 @@ impl SnapshotChunks {
         loop {
             match self.next_step()? {
                 WalkStep::Next(chunk) => chunks.push(chunk),
-                WalkStep::NeedsInput => self.feed(None),
+                WalkStep::NeedsInput | WalkStep::NeedsBytes(_) => self.feed(None),
                 WalkStep::End => return Ok(chunks),
             }
         }

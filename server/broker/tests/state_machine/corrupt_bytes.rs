@@ -299,7 +299,7 @@ fn version_4_delayed_messages_are_restored() {
     let b = state.channel(Kind::Queue, "b").unwrap();
     assert_eq!((b.totals().delayed, b.waiting(), state.timer_count()), (94, 6, 141));
     assert_eq!(
-        state.snapshot().referenced().all().unwrap().len(),
+        state.snapshot().referenced().all().unwrap().iter().map(|range| range.count).sum::<u16>(),
         100,
         "the deleted channel's bodies are not referenced"
     );

@@ -134,6 +134,10 @@ impl SnapshotSource for StateSnapshot {
     fn referenced_parts(&self) -> Box<dyn StateWalker<Vec<PartRange>>> {
         Box::new(ReferencedRanges(self.0.referenced()))
     }
+
+    fn estimated_parts(&self) -> u64 {
+        self.0.messages()
+    }
 }
 
 struct SnapshotParts(kubemq_broker::SnapshotChunks);
@@ -160,6 +164,7 @@ impl StateWalker<Vec<PartRange>> for ReferencedRanges {
         Ok(match ranges {
             WalkStep::Item(ranges) => WalkStep::Item(ranges.into_iter().map(convert).collect()),
             WalkStep::NeedPreviousChunk => WalkStep::NeedPreviousChunk,
+            WalkStep::NeedPreviousBytes(range) => WalkStep::NeedPreviousBytes(range),
             WalkStep::End => WalkStep::End,
         })
     }
@@ -173,6 +178,7 @@ fn to_step<T>(step: kubemq_broker::WalkStep<T>) -> WalkStep<T> {
     match step {
         kubemq_broker::WalkStep::Next(next) => WalkStep::Item(next),
         kubemq_broker::WalkStep::NeedsInput => WalkStep::NeedPreviousChunk,
+        kubemq_broker::WalkStep::NeedsBytes(range) => WalkStep::NeedPreviousBytes(range),
         kubemq_broker::WalkStep::End => WalkStep::End,
     }
 }

@@ -155,6 +155,7 @@ impl StateWalker<Bytes> for ChunkWalker {
         Ok(match self.0.step()? {
             WalkStep::Item(writes) => WalkStep::Item(encode(self.0.last, &writes)),
             WalkStep::NeedPreviousChunk => WalkStep::NeedPreviousChunk,
+            WalkStep::NeedPreviousBytes(range) => WalkStep::NeedPreviousBytes(range),
             WalkStep::End => WalkStep::End,
         })
     }
@@ -176,7 +177,7 @@ impl StateWalker<Vec<PartRange>> for ReferenceWalker {
             WalkStep::Item(writes) => {
                 let unreferenced = self.unreferenced.min(writes.len());
                 self.unreferenced -= unreferenced;
-                let referenced = writes.iter().skip(unreferenced).rev();
+                let referenced = writes.iter().skip(unreferenced);
                 let referenced = referenced.map(|write| PartRange {
                     entry: write.entry,
                     first: write.part,
@@ -186,6 +187,7 @@ impl StateWalker<Vec<PartRange>> for ReferenceWalker {
                 WalkStep::Item(referenced.collect())
             }
             WalkStep::NeedPreviousChunk => WalkStep::NeedPreviousChunk,
+            WalkStep::NeedPreviousBytes(range) => WalkStep::NeedPreviousBytes(range),
             WalkStep::End => WalkStep::End,
         })
     }

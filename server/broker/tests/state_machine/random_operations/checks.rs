@@ -191,11 +191,11 @@ fn check_reading(channel: &kubemq_broker::Channel, expected: &model::Channel) {
 }
 
 pub(super) fn check_referenced(replica: &Replica, model: &Model) {
-    let mut named = BTreeSet::new();
+    let mut named = Vec::new();
     for ReferencedRange { entry, first_part, count, .. } in
         referenced_ranges(&replica.state.snapshot(), &replica.durable)
     {
         named.extend((first_part..first_part + count).map(|part| (entry, part)));
     }
-    assert_eq!(named, model.referenced(), "referenced bodies");
+    assert_eq!(named, Vec::from_iter(model.referenced()), "each referenced body once, in log order");
 }

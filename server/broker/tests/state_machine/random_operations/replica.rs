@@ -116,17 +116,23 @@ pub(super) fn write(snapshot: &Snapshot, previous: &[Bytes]) -> Vec<Bytes> {
         match walk.next_step().expect("the previous snapshot has the evicted blocks") {
             WalkStep::Next(chunk) => chunks.push(chunk),
             WalkStep::NeedsInput => walk.feed(rest.next().cloned()),
+            WalkStep::NeedsBytes(_) => unreachable!("a snapshot is written in the order of the previous one"),
             WalkStep::End => return chunks,
         }
     }
 }
 
 pub(super) fn referenced_ranges(snapshot: &Snapshot, previous: &[Bytes]) -> Vec<ReferencedRange> {
-    let (mut walk, mut ranges, mut rest) = (snapshot.referenced(), Vec::new(), previous.iter());
+    let whole = Bytes::from(previous.concat());
+    let mut rest = previous.iter();
+    let mut walk = snapshot.referenced();
+    let mut ranges = Vec::new();
+
     loop {
         match walk.next_step().expect("the previous snapshot has the evicted blocks") {
             WalkStep::Next(step_ranges) => ranges.extend(step_ranges),
             WalkStep::NeedsInput => walk.feed(rest.next().cloned()),
+            WalkStep::NeedsBytes(extent) => walk.feed(Some(whole.slice(extent.start as usize..extent.end as usize))),
             WalkStep::End => return ranges,
         }
     }
