@@ -7,6 +7,7 @@ mod connection;
 mod features;
 mod limits;
 mod native;
+mod older_formats;
 mod raw;
 mod scenarios;
 mod security;
