@@ -29,6 +29,7 @@
 mod backlog;
 pub mod batch;
 mod batcher;
+mod body_reader;
 mod candidacy;
 mod client;
 mod contact;
@@ -48,6 +49,7 @@ pub mod node;
 mod offline;
 mod options;
 mod restore;
+mod resync;
 mod state_machine;
 mod status;
 #[cfg(test)]
@@ -58,6 +60,7 @@ mod walk;
 mod watch;
 
 pub use batch::{Batch, Envelope, Origin};
+pub use body_reader::BodyReader;
 pub use error::{Error, LeftBehind, PeerError, ProposeError, Unavailable};
 pub use leader_check::Mismatch;
 pub use machine::snapshot_file::SnapshotStats;
@@ -69,6 +72,7 @@ pub use offline::StoppedNode;
 pub use openraft::AsyncRuntime;
 pub use openraft::impls::TokioRuntime;
 pub use options::{ELECTION_TIMEOUT, Options, scale_timeout};
+pub use resync::ResyncProgress;
 pub use state_machine::{
     CommittedEntry, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker, Unsupported, WalkStep,
 };

@@ -21,6 +21,10 @@ pub mod options {
     pub use crate::options::{APPEND_STALL_TIMEOUT, MAX_COMPACTION_RANGES, MAX_STALL, RETENTION_BYTES, WINDOW_BYTES};
 }
 
+pub mod resync {
+    pub use crate::resync::MAX_RETRY_BACKOFF;
+}
+
 pub mod snapshot {
     pub use crate::machine::snapshot::MAX_FRAME_BYTES;
 }

@@ -32,6 +32,7 @@ use crate::maintenance::SnapshotRequest;
 use crate::membership::MembershipChanges;
 use crate::network::{Call, Frame, Peers, Replies, StreamKind};
 use crate::options::{Options, scale_timeout};
+use crate::resync::ResyncProgress;
 use crate::state_machine::PartRange;
 use crate::status::{Member, Status};
 use crate::time::ClusterTime;
@@ -112,6 +113,12 @@ impl Node {
     #[must_use]
     pub fn missing_bodies(&self) -> u64 {
         self.0.shared.tracker.lock().missing_parts
+    }
+
+    /// Returns the members to which this node, as leader, is sending a snapshot.
+    #[must_use]
+    pub fn resyncs(&self) -> BTreeMap<u64, ResyncProgress> {
+        self.0.shared.resyncs.progress()
     }
 
     /// Returns statistics about the snapshots that this node wrote.

@@ -153,6 +153,12 @@ pub struct PartRange {
 }
 
 impl PartRange {
+    /// Returns the numbers of its parts.
+    #[must_use]
+    pub fn parts(&self) -> Range<u16> {
+        self.first..self.first.saturating_add(self.count)
+    }
+
     /// Sorts ranges in log order and merges those that overlap or are adjacent, so that each part is in exactly one
     /// range. Duplicate parts count twice in the byte totals.
     pub fn sort_and_merge(ranges: &mut Vec<Self>) {

@@ -73,6 +73,7 @@ struct MetricSources {
     dropped: Mutex<pubsub::Dropped>,
     /// When the last complete backup from this process was started, in seconds since the Unix epoch.
     last_backup: AtomicU64,
+    backup_bytes: AtomicU64,
 }
 
 impl Metrics {
@@ -104,8 +105,16 @@ impl Metrics {
             channel_sums: Mutex::default(),
             dropped: Mutex::default(),
             last_backup: AtomicU64::default(),
+            backup_bytes: AtomicU64::default(),
         };
         Self { sources: Some(Arc::new(sources)), host: grpc.host.as_str().into() }
+    }
+
+    /// Counts a piece of a backup that is being downloaded.
+    pub(crate) fn count_backup_bytes(&self, bytes: usize) {
+        if let Some(sources) = &self.sources {
+            sources.backup_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
     }
 
     /// Records that a backup, started at this Unix time, is complete.

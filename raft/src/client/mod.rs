@@ -30,6 +30,7 @@ use crate::machine::SnapshotHandle;
 use crate::machine::snapshot::Sender;
 use crate::network::{Addresses, Call, Frame, Peer, Peers, frame};
 use crate::options::Options;
+use crate::resync::Resync;
 use crate::status::Member;
 use crate::types::{self, LeaderId, Types, Vote};
 
@@ -64,6 +65,8 @@ pub(crate) struct Client<R> {
     options: Arc<Options>,
     /// How many replication streams in a row have stalled.
     stalls: AtomicU32,
+    /// Set from the first attempt to send a snapshot until one succeeds.
+    resync: Option<Resync>,
     runtime: PhantomData<fn() -> R>,
 }
 
@@ -82,6 +85,7 @@ impl<R> ClientFactory<R> {
             elections: self.elections.clone(),
             options: Arc::clone(&self.options),
             stalls: AtomicU32::new(0),
+            resync: None,
             runtime: PhantomData,
         }
     }
@@ -165,7 +169,10 @@ impl<R: AsyncRuntime> NetSnapshot<Types<R>> for Client<R> {
         let SnapshotHandle::Outgoing(outgoing) = snapshot.snapshot else {
             return Err(StreamingError::Network(NetworkError::from_string("not an outgoing snapshot")));
         };
+
+        let resync = self.resync.get_or_insert_with(|| outgoing.shared.resyncs.track(self.peer.id)).clone();
         let sender = Sender {
+            resync,
             peers: Arc::clone(&self.peers),
             peer: self.addresses.current(&self.peer),
             log: self.log.clone(),
@@ -173,15 +180,15 @@ impl<R: AsyncRuntime> NetSnapshot<Types<R>> for Client<R> {
             tasks: self.tasks.clone(),
             stall_timeout: self.options.max_stall,
         };
-        tokio::select! {
+        let sent = tokio::select! {
             biased;
-            closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = sender.send(&vote, *outgoing) => match sent {
-                Ok(other) if other > vote => Ok(SnapshotResponse::new(types::vote_to_adopt(other, self.node))),
-                Ok(own) => Ok(SnapshotResponse::new(own)),
-                Err(error) => Err(self.rpc_error(error, RPCTypes::InstallSnapshot, self.options.max_stall).into()),
-            },
-        }
+            closed = cancel => return Err(StreamingError::Closed(closed)),
+            sent = sender.send(&vote, *outgoing) => sent,
+        };
+        let other = sent.map_err(|error| self.rpc_error(error, RPCTypes::InstallSnapshot, self.options.max_stall))?;
+
+        self.resync = None;
+        Ok(SnapshotResponse::new(if other > vote { types::vote_to_adopt(other, self.node) } else { other }))
     }
 }
 

@@ -30,6 +30,7 @@ use crate::error::Error;
 use crate::history::History;
 use crate::leader_check::LeaderCheck;
 use crate::options::Options;
+use crate::resync::Resyncs;
 use crate::state_machine::{CommittedEntry, PartRange, RestoreError, SnapshotSource, StateMachine};
 use crate::status::Member;
 use crate::time::{ClockOffset, Stamp};
@@ -134,6 +135,7 @@ pub(crate) struct Shared {
     /// Held while a snapshot is written or installed, so that the snapshot pointer never moves backward.
     pub(crate) writing: sync::Mutex<()>,
     pub(crate) leaders: LeaderCheck,
+    pub(crate) resyncs: Resyncs,
 }
 
 #[derive(Default)]
@@ -231,6 +233,8 @@ pub struct Export {
     pub chunks: BackgroundWalk<Bytes>,
     /// The log parts that the state references, in log order.
     pub referenced: BackgroundWalk<Vec<PartRange>>,
+    /// About how many parts those are.
+    pub estimated_parts: u64,
     _lease: RetentionLease,
 }
 
@@ -264,6 +268,7 @@ impl<R: AsyncRuntime> MachineAdapter<R> {
                 tracker: Mutex::default(),
                 writing: sync::Mutex::new(()),
                 leaders: LeaderCheck::default(),
+                resyncs: Resyncs::default(),
             }),
             state: Arc::new(Mutex::new(state)),
             runtime: PhantomData,
@@ -289,6 +294,7 @@ impl<R: AsyncRuntime> MachineAdapter<R> {
             digest,
             chunks: view.chunks().in_background(tasks, "export-state"),
             referenced: view.referenced_parts().in_background(tasks, "export-parts"),
+            estimated_parts: view.source.estimated_parts(),
             _lease: lease,
         }
     }

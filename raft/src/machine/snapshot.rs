@@ -2,7 +2,7 @@
 //!
 //! Once the receiver has responded, the sender retains everything that the snapshot references until the transfer ends.
 //! The state is streamed first, in chunks, so neither side holds all of it in memory. The sender then lists the
-//! referenced parts, a batch of ranges at a time and in arbitrary order. The receiver, which uses its own segments as a
+//! referenced parts, a batch of ranges at a time and in log order. The receiver, which uses its own segments as a
 //! cache, responds with the ranges that it is missing. The sender sends those bodies with checksums, and the receiver
 //! stores them before it handles the next ranges. Finally the receiver installs the snapshot. The snapshot pointer is
 //! saved last, so a transfer that fails earlier leaves the receiver's state unchanged. A transfer is
@@ -21,10 +21,12 @@ use kubemq_storage::log::{Body, Log};
 use kubemq_storage::snapshot::SnapshotWriter;
 use parking_lot::Mutex;
 
+use crate::body_reader::BodyReader;
 use crate::error::PeerError;
 use crate::machine::{Meta, RetentionLease, Shared, StateView};
 use crate::network::frame::{Kind, Reader, Writer};
 use crate::network::{Frame, Peer, Peers, Replies, StreamKind};
+use crate::resync::Resync;
 use crate::state_machine::PartRange;
 use crate::types::{self, Malformed, Vote};
 use crate::walk::BackgroundWalk;
@@ -67,6 +69,7 @@ impl From<Elapsed> for PeerError {
 
 /// The sending side of a transfer.
 pub(crate) struct Sender {
+    pub(crate) resync: Resync,
     pub(crate) peers: Arc<dyn Peers>,
     pub(crate) peer: Peer,
     pub(crate) log: Log,
@@ -90,7 +93,11 @@ impl Transfer {
         loop {
             let reply = tokio::select! {
                 biased;
-                sent = &mut sent => return sent.map_err(|_| PeerError::Network("the peer ended the transfer".to_owned())),
+                sent = &mut sent => match sent {
+                    Ok(()) => return Ok(()),
+                    // The peer has ended the transfer, and its last response says why.
+                    Err(_) => self.reply().await?,
+                },
                 reply = self.next_frame() => reply?,
             };
             if !is_sign_of_life(&reply) {
@@ -139,43 +146,47 @@ fn is_sign_of_life(frame: &Frame) -> bool {
 }
 
 impl Sender {
-    /// Sends a snapshot and returns the peer's vote after the peer has installed it.
+    /// Sends a snapshot and returns the peer's vote after the peer has installed it. A failure is returned only after
+    /// the backoff, during which nothing is retained.
     pub(crate) async fn send(&self, vote: &Vote, outgoing: Outgoing) -> Result<Vote, PeerError> {
+        let result = self.transfer(vote, outgoing).await;
+
+        if let Err(error) = &result
+            && let Some(backoff) = self.resync.fail(error)
+        {
+            tracing::warn!(peer = %self.peer.address, %error, ?backoff, "failed to send a snapshot; retrying with backoff");
+            self.clock.sleep(backoff).await;
+        }
+        result
+    }
+
+    async fn transfer(&self, vote: &Vote, outgoing: Outgoing) -> Result<Vote, PeerError> {
         let Outgoing { view, durable, shared } = outgoing;
-        let (requests, receiver) = mpsc::channel(SEND_QUEUE_CAPACITY);
-        let frames = stream::unfold(receiver, |mut receiver: mpsc::Receiver<Frame>| async move {
-            receiver.recv().await.map(|frame| (frame, receiver))
-        });
-        let opened = self.peers.open(&self.peer, StreamKind::Snapshot, frames.boxed());
-        let replies = self.clock.timeout(self.stall_timeout, opened).await??;
-        let mut transfer = Transfer { requests, replies, clock: self.clock.clone(), stall_timeout: self.stall_timeout };
+        let mut transfer = self.open().await?;
         transfer.send(Writer::new(Kind::SnapshotBegin).vote(vote).bytes(&view.meta.encode()).finish()).await?;
+
         // Wait for a response first: a peer that is unresponsive, possibly for days, must not make this node retain
         // everything.
         while transfer.next_frame().await?.is_progress() {}
         let lease = shared.lease_since(durable);
         let lease =
             lease.ok_or_else(|| PeerError::Rejected("a newer snapshot has been written in the meantime".to_owned()))?;
-        let mut frames = StateFrameBuilder::new(Kind::SnapshotState);
-        let mut chunks = view.chunks().in_background(&self.tasks, "snapshot-send");
-        while let Some(chunk) = transfer.next_with_keepalive(&mut chunks).await? {
-            if let Some(frame) = frames.push(chunk) {
-                transfer.send(frame).await?;
-            }
-        }
-        if let Some(frame) = frames.finish() {
-            transfer.send(frame).await?;
-        }
+        self.resync.begin(view.source.estimated_parts());
+
+        let chunks = view.chunks().in_background(&self.tasks, "snapshot-send");
+        Self::send_state(&mut transfer, chunks).await?;
+
         let mut referenced = view.referenced_parts().in_background(&self.tasks, "snapshot-parts");
         drop(view);
         let mut ranges = Vec::new();
         while let Some(more) = transfer.next_with_keepalive(&mut referenced).await? {
             ranges.extend(more);
             if ranges.len() >= MAX_FRAME_RANGES {
-                self.send_referenced(&mut transfer, std::mem::take(&mut ranges)).await?;
+                self.send_referenced(&mut transfer, &std::mem::take(&mut ranges)).await?;
             }
         }
-        self.send_referenced(&mut transfer, ranges).await?;
+        self.send_referenced(&mut transfer, &ranges).await?;
+
         transfer.send(Writer::new(Kind::SnapshotEnd).finish()).await?;
         let mut reader = Reader::expect_kind(transfer.reply().await?, Kind::SnapshotEnd)?;
         let vote = reader.vote()?;
@@ -183,36 +194,78 @@ impl Sender {
         Ok(vote)
     }
 
+    async fn open(&self) -> Result<Transfer, PeerError> {
+        let (requests, receiver) = mpsc::channel(SEND_QUEUE_CAPACITY);
+        let frames = stream::unfold(receiver, |mut receiver: mpsc::Receiver<Frame>| async move {
+            receiver.recv().await.map(|frame| (frame, receiver))
+        });
+
+        let opened = self.peers.open(&self.peer, StreamKind::Snapshot, frames.boxed());
+        let replies = self.clock.timeout(self.stall_timeout, opened).await??;
+        Ok(Transfer { requests, replies, clock: self.clock.clone(), stall_timeout: self.stall_timeout })
+    }
+
+    async fn send_state(transfer: &mut Transfer, mut chunks: BackgroundWalk<Bytes>) -> Result<(), PeerError> {
+        let mut frames = StateFrameBuilder::new(Kind::SnapshotState);
+        while let Some(chunk) = transfer.next_with_keepalive(&mut chunks).await? {
+            if let Some(frame) = frames.push(chunk) {
+                transfer.send(frame).await?;
+            }
+        }
+
+        match frames.finish() {
+            Some(frame) => transfer.send(frame).await,
+            None => Ok(()),
+        }
+    }
+
     /// Lists the referenced ranges and sends the bodies that the receiver is missing.
-    async fn send_referenced(&self, transfer: &mut Transfer, mut ranges: Vec<PartRange>) -> Result<(), PeerError> {
-        PartRange::sort_and_merge(&mut ranges);
-        for ranges in ranges.chunks(MAX_FRAME_RANGES) {
-            transfer.send(write_ranges(Kind::SnapshotReferenced, ranges)).await?;
-            let missing = read_ranges(Reader::expect_kind(transfer.reply().await?, Kind::SnapshotMissing)?)?;
+    async fn send_referenced(&self, transfer: &mut Transfer, ranges: &[PartRange]) -> Result<(), PeerError> {
+        let parts = |ranges: &[PartRange]| ranges.iter().map(|range| u64::from(range.count)).sum::<u64>();
+
+        for listed in ranges.chunks(MAX_FRAME_RANGES) {
+            transfer.send(write_ranges(Kind::SnapshotReferenced, listed)).await?;
+            let mut missing = read_ranges(Reader::expect_kind(transfer.reply().await?, Kind::SnapshotMissing)?)?;
+            self.resync.advance(parts(listed).saturating_sub(parts(&missing)));
+
+            estimate_sizes(&mut missing, listed);
             self.send_bodies(transfer, &missing).await?;
         }
         Ok(())
     }
 
     async fn send_bodies(&self, transfer: &mut Transfer, missing: &[PartRange]) -> Result<(), PeerError> {
+        let mut reader = BodyReader::new(&self.log, missing);
         let mut bodies = BodyFrameBuilder::default();
-        for range in missing {
-            for part in range.first..range.first.saturating_add(range.count) {
-                let read = self.log.read_part(range.entry, part).await;
-                let read = read.map_err(|error| {
-                    tracing::error!(entry = range.entry, part, error = %chain(&error), "cannot read a message body that the snapshot references; aborting the transfer");
-                    PeerError::Rejected("a referenced message body cannot be read".to_owned())
-                })?;
-                let body = Body { entry: range.entry, part, time: read.time, bytes: read.bytes };
-                if let Some(frame) = bodies.push(body) {
+        while let Some((range, read)) = reader.next().await {
+            let read = read.map_err(|error| {
+                tracing::error!(entry = range.entry, error = %chain(&error), "cannot read a message body that the snapshot references; aborting the transfer");
+                PeerError::Rejected("the leader cannot read a message body".to_owned())
+            })?;
+
+            for (part, bytes) in range.parts().zip(read.bytes) {
+                if let Some(frame) = bodies.push(Body { entry: range.entry, part, time: read.time, bytes }) {
                     transfer.send(frame).await?;
                 }
             }
+            self.resync.advance(range.count.into());
         }
+
         match bodies.finish() {
             Some(frame) => transfer.send(frame).await,
             None => Ok(()),
         }
+    }
+}
+
+/// The receiver's ranges have no sizes. Gives the first one of each entry the size of all that was listed of that entry.
+fn estimate_sizes(missing: &mut [PartRange], listed: &[PartRange]) {
+    for of_entry in missing.chunk_by_mut(|one, next| one.entry == next.entry) {
+        let entry = of_entry[0].entry;
+        let from_entry = &listed[listed.partition_point(|range| range.entry < entry)..];
+
+        let sizes = from_entry.iter().take_while(|range| range.entry == entry).map(|range| range.bytes);
+        of_entry[0].bytes = sizes.fold(0, u32::saturating_add);
     }
 }
 

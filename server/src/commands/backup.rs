@@ -2,24 +2,27 @@
 #![expect(clippy::disallowed_types, reason = "reads and writes the user's files; never runs in a node")]
 
 mod destination;
+mod progress;
 mod restore;
 
 use std::fs::File;
-use std::io::Read;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::BodyExt as _;
 use kubemq_cli::client::Connection;
 use kubemq_cli::management::{self, Management};
-use kubemq_cli::output::{self, CommandOutcome, Failure, Format, Progress, units};
-use kubemq_management::backup::{self, Decoder, KindTotals, STALL_TIMEOUT, Summary};
-use kubemq_runtime::chain;
+use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
+use kubemq_management::backup::{self, BackupError, Decoder, KindTotals, STALL_TIMEOUT, Scratch, Summary};
+use kubemq_runtime::{Runtime, chain};
+use kubemq_storage::fs::RealDisk;
 use serde_json::json;
 
 use self::destination::Destination;
+use self::progress::{Meter, MeteredInput};
 use super::settings::Settings;
 use super::{help, offline};
 
@@ -86,7 +89,8 @@ impl BackupArguments {
             match command {
                 BackupCommand::Save { path, keep } => save(management, &path, keep).await?,
                 BackupCommand::Verify { file } => {
-                    let summary = backup::verify(open(&file)?).map_err(|error| failed(&file, &error))?;
+                    let runtime = management.runtime();
+                    let summary = offline::on_thread(runtime, verify(file, runtime.clone())).await?;
                     show(&summary, management.output())?;
                 }
                 BackupCommand::Restore { file, data, config } => {
@@ -106,18 +110,18 @@ async fn save(management: &Management, path: &Path, keep: Option<NonZeroUsize>) 
     let mut body = management.download("/api/v1/backup").await?;
     let incomplete = |why: String| Failure::Failed(format!("the backup was not saved: {why}; see the node's log"));
     let stalled = |_| incomplete(format!("the node sent nothing for {} s", IDLE_TIMEOUT.as_secs()));
+
     let mut decoder = Decoder::default();
-    let mut progress = Progress::default();
-    let mut received = 0;
+    let mut meter = Meter::new("saving", &runtime.clock);
     while let Some(frame) = runtime.clock.timeout(IDLE_TIMEOUT, body.frame()).await.map_err(stalled)? {
         let frame = frame.map_err(|status| incomplete(format!("the download was cut off ({})", status.message())))?;
         let bytes = frame.into_data().unwrap_or_default();
         decoder.check(&bytes).map_err(|error| incomplete(error.to_string()))?;
         destination.write(&bytes)?;
-        received += bytes.len() as u64;
-        progress.show(format_args!("saving: {}", units::size(received)));
+        meter.advance(bytes.len(), decoder.percent_checked());
     }
-    progress.clear();
+    drop(meter);
+
     let bytes = decoder.finish().map_err(|error| incomplete(error.to_string()))?;
     match (destination.finish()?, management.output()) {
         (None, _) => output::note(format_args!("saved {bytes} bytes")),
@@ -127,12 +131,31 @@ async fn save(management: &Management, path: &Path, keep: Option<NonZeroUsize>) 
     Ok(())
 }
 
+async fn verify(file: PathBuf, runtime: Runtime) -> Result<Summary, Failure> {
+    let mut input = open(&file, Meter::new("verifying", &runtime.clock))?;
+
+    // Other users share the temporary directory.
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+    let path = std::env::temp_dir().join(format!("kubemq-verify-{:016x}", runtime.random.u64()));
+
+    let verified = backup::verify(&mut input, Scratch { disk: Arc::new(RealDisk), path }).await;
+    verified.map_err(|error| match error {
+        BackupError::Scratch(_) => {
+            Failure::Failed(format!("{}; set TMPDIR to a writable directory with free space", chain(&error)))
+        }
+        _ => failed(&file, &error),
+    })
+}
+
 /// Opens a backup for reading.
-fn open(file: &Path) -> Result<Box<dyn Read + Send>, Failure> {
+fn open(file: &Path, meter: Meter) -> Result<MeteredInput, Failure> {
     if file == Path::new("-") {
-        return Ok(Box::new(std::io::stdin()));
+        return Ok(MeteredInput { input: Box::new(std::io::stdin()), size: 0, meter });
     }
-    Ok(Box::new(File::open(file).map_err(|error| failed(file, &error))?))
+
+    let input = File::open(file).map_err(|error| failed(file, &error))?;
+    let size = input.metadata().map_or(0, |metadata| metadata.len());
+    Ok(MeteredInput { input: Box::new(input), size, meter })
 }
 
 fn failed(path: &Path, error: &(dyn std::error::Error + 'static)) -> Failure {

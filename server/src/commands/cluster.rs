@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use kubemq_cli::client::Connection;
 use kubemq_cli::management::{self, Management, Method};
 use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
+use kubemq_node::types::resync::Resync;
 use serde_json::{Value, json};
 
 use super::recover::Recover;
@@ -171,10 +172,11 @@ fn show(status: &Value, format: Format) -> Result<CommandOutcome, Failure> {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let members = status["members"].as_array().map_or(&[][..], Vec::as_slice);
     let rows = members.iter().map(|member| {
-        let behind = match member["behind"].as_u64() {
-            Some(0) => "0 entries".to_owned(),
-            Some(entries) => format!("{entries} entries"),
-            None => "unknown".to_owned(),
+        let resync = serde_json::from_value::<Resync>(member["resync"].clone()).ok();
+        let behind = match (resync, member["behind"].as_u64()) {
+            (Some(resync), _) if resync.total_messages > 0 => format!("{} messages", resync.remaining_messages()),
+            (_, Some(entries)) => format!("{entries} entries"),
+            (_, None) => "unknown".to_owned(),
         };
         let state = member["ails"].as_str().unwrap_or("healthy").to_owned();
         vec![text(&member["name"]), text(&member["address"]), text(&member["role"]), behind, state]

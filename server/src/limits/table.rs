@@ -1497,6 +1497,27 @@ pub(super) static LIMITS: &[Limit] = &[
         "backups_are_limited_to_admins_and_to_two_at_a_time",
     ),
     Limit::fixed(
+        Bytes(kubemq_management::backup::MAX_SPOOL_MEMORY_BYTES as u64),
+        "memory for the list of a backup's messages while it is verified or restored",
+        "the rest goes to a temporary file",
+        "none: it is not part of a running node",
+        "gaps_are_found_among_more_unordered_bodies_than_fit_in_memory",
+    ),
+    Limit::fixed(
+        Bytes(broker::WALK_READ_AHEAD_BYTES),
+        "evicted index blocks that a snapshot, backup or resync reads ahead, beyond one for each channel",
+        "it reads them in smaller pieces",
+        "none: it only affects speed",
+        "the_walk_is_in_log_order_and_its_costs_are_bounded",
+    ),
+    Limit::fixed(
+        Time(raft::resync::MAX_RETRY_BACKOFF),
+        "backoff between the failed attempts of a resync",
+        "the leader keeps trying at this interval",
+        "kubemq_resync_failed_attempts",
+        "a_failing_resync_backs_off_and_says_why",
+    ),
+    Limit::fixed(
         Bytes(wire::MAX_PEER_MESSAGE_BYTES as u64),
         "size of one message from another node",
         "the connection is closed",

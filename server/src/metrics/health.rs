@@ -2,6 +2,7 @@
 
 use kubemq_node::replication::replica::Replica;
 use kubemq_node::types::health::HealthProblem;
+use kubemq_node::types::resync::Resync;
 use prometheus::proto::{MetricFamily, MetricType};
 
 use super::families::{family, metric, seconds};
@@ -35,6 +36,33 @@ pub(super) fn families(replica: &Replica) -> Vec<MetricFamily> {
             expiries.collect(),
         ),
     ];
+    families.extend(resync_families(replica));
     families.retain(|family| !family.get_metric().is_empty());
     families
+}
+
+fn resync_families(replica: &Replica) -> [MetricFamily; 2] {
+    let mut remaining = Vec::new();
+    let mut failures = Vec::new();
+    for (member, progress) in replica.raft().resyncs() {
+        let resync = Resync::from(progress);
+        let peer = member.to_string();
+        remaining.push(metric(MetricType::GAUGE, &[("peer", &peer)], resync.remaining_messages()));
+        failures.push(metric(MetricType::GAUGE, &[("peer", &peer)], u64::from(resync.failures)));
+    }
+
+    [
+        family(
+            "kubemq_resync_remaining_messages",
+            "messages that this leader has yet to send to a node that is resyncing",
+            MetricType::GAUGE,
+            remaining,
+        ),
+        family(
+            "kubemq_resync_failed_attempts",
+            "consecutive failed attempts of a resync that this leader serves",
+            MetricType::GAUGE,
+            failures,
+        ),
+    ]
 }

@@ -68,6 +68,7 @@ pub(super) struct NodeStats {
     tolerated_failures: u64,
     is_on_hold: bool,
     last_backup: u64,
+    backup_bytes: u64,
     committed: u64,
     applied: u64,
 }
@@ -127,6 +128,7 @@ impl NodeStats {
             voters: as_u64(status.voters.len()),
             tolerated_failures: replica.tolerated_failures(),
             is_on_hold: Catalog::new(replica).is_on_hold(),
+            backup_bytes: sources.backup_bytes.load(Ordering::Relaxed),
             last_backup: sources.last_backup.load(Ordering::Relaxed),
             committed: status.committed.map_or(0, |id| id.index),
             applied: status.applied.map_or(0, |id| id.index),
@@ -304,6 +306,12 @@ impl NodeStats {
                 "Unix time of the last complete backup from this node; 0 if there was none since it started",
                 &[],
                 self.last_backup,
+            ),
+            counter(
+                "kubemq_backup_sent_bytes_total",
+                "bytes of backups that this node has sent",
+                &[],
+                self.backup_bytes,
             ),
             gauge("kubemq_raft_committed_index", "index of the last entry known to be committed", &[], self.committed),
             gauge("kubemq_raft_applied_index", "index of the last entry applied on this node", &[], self.applied),

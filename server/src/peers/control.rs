@@ -10,6 +10,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use kubemq_node::cluster::request::{Request, RequestError, Transport};
 use kubemq_node::membership::{ClusterId, Difference};
+use kubemq_node::types::resync::Resync;
 use kubemq_wire::peers::Sockets;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -227,6 +228,9 @@ pub struct MemberStatus {
     pub problem: Option<String>,
     /// How many entries its log lags behind. Only the leader knows.
     pub behind: Option<u64>,
+    /// Its progress while it copies the leader's data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resync: Option<Resync>,
 }
 
 #[cfg(test)]
@@ -267,7 +271,7 @@ mod tests {
         let address = text("a:1");
         let node = text("7");
         let role = text("leader");
-        let members = vec![MemberStatus { name, address, node, role, problem: None, behind: Some(0) }];
+        let members = vec![MemberStatus { name, address, node, role, problem: None, behind: Some(0), resync: None }];
         let status = ClusterStatus {
             term: 3,
             protocol: 2,

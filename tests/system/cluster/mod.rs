@@ -10,5 +10,6 @@ mod identity;
 mod membership;
 mod network;
 mod pods;
+mod resync;
 mod runbooks;
 mod upgrade;

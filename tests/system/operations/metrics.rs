@@ -21,7 +21,7 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, wait_until};
 
 /// Metrics that a short single-node test cannot change, so only their presence is checked.
-const UNCHANGED_METRICS: [&str; 39] = [
+const UNCHANGED_METRICS: [&str; 40] = [
     // Tested in `api/conditions.rs`.
     "kubemq_condition",
     // There are no channel rules here; see `api/rules.rs`.
@@ -36,6 +36,8 @@ const UNCHANGED_METRICS: [&str; 39] = [
     "kubemq_backup_last_success_timestamp_seconds",
     "kubemq_cluster_tolerated_failures",
     "kubemq_on_hold",
+    // Tested in `cluster/resync.rs`.
+    "kubemq_backup_sent_bytes_total",
     // Tested in `cluster/health.rs`.
     "kubemq_node_problem",
     "kubemq_clock_skew_seconds",
@@ -78,7 +80,9 @@ const UNCHANGED_METRICS: [&str; 39] = [
 ];
 /// Only clusters and brokers with schedules or certificates have these. See `api/schedules.rs` and
 /// `security/certificate_expiry.rs`.
-const OPTIONAL_METRICS: [&str; 5] = [
+const OPTIONAL_METRICS: [&str; 7] = [
+    "kubemq_resync_remaining_messages",
+    "kubemq_resync_failed_attempts",
     "kubemq_condition",
     "kubemq_certificate_expiry_timestamp_seconds",
     "kubemq_raft_follower_lag_entries",

@@ -1,12 +1,18 @@
 //! Reads a whole backup and checks it: its checksums, the digest of its state, and that no body is missing.
+//!
+//! The state is loaded with all its blocks evicted, so it takes no more memory than on the node that saved it.
 
 use std::io::{ErrorKind, Read};
+use std::ops::Range;
 
+use futures_util::future::BoxFuture;
 use kubemq_broker::{Kind, SnapshotLoader, State, WalkStep};
 use serde::Serialize;
 
 use super::BackupError;
 use super::format::{BATCH_BYTES, Decoder, FormatError, Header, Record};
+use super::seen::{SeenBodies, SortedBodies, position};
+use super::spool::{Scratch, Spool};
 
 /// What a backup holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -45,37 +51,44 @@ impl KindTotals {
 /// # Errors
 ///
 /// [`BackupError`] if it cannot be read or could not be restored.
-pub fn verify(input: impl Read) -> Result<Summary, BackupError> {
-    let mut reader = CheckingReader::new(input);
-    while reader.next_record()?.is_some() {}
-    reader.finish()
+pub fn verify(input: &mut (dyn Read + Send), scratch: Scratch) -> BoxFuture<'_, Result<Summary, BackupError>> {
+    Box::pin(async move {
+        let mut reader = CheckingReader::new(input, scratch);
+        while reader.next_record().await?.is_some() {}
+        reader.finish().await
+    })
 }
 
 /// Returns the records of a backup, and collects what the final check needs.
-pub(super) struct CheckingReader<R> {
-    input: R,
+pub(super) struct CheckingReader<'a> {
+    input: &'a mut (dyn Read + Send),
     buffer: Vec<u8>,
     decoder: Decoder,
     header: Option<Header>,
     state: SnapshotLoader,
-    /// The bodies that were seen, as half-open ranges of [`position`]s.
-    bodies: Vec<(u64, u64)>,
+    /// Starts with the encoded state, because that precedes the bodies.
+    spool: Spool,
+    /// The offsets of the state's chunks in the spool.
+    chunks: Vec<Range<u64>>,
+    bodies: SeenBodies,
 }
 
-/// Numbers the parts of all entries in log order.
-fn position(entry: u64, part: u16) -> u64 {
-    entry << 16 | u64::from(part)
-}
-
-impl<R: Read> CheckingReader<R> {
-    pub(super) fn new(input: R) -> Self {
-        let buffer = vec![0; BATCH_BYTES];
-        let state = SnapshotLoader::new(u64::MAX);
-        Self { input, buffer, decoder: Decoder::default(), header: None, state, bodies: Vec::new() }
+impl<'a> CheckingReader<'a> {
+    pub(super) fn new(input: &'a mut (dyn Read + Send), scratch: Scratch) -> Self {
+        Self {
+            input,
+            buffer: vec![0; BATCH_BYTES],
+            decoder: Decoder::default(),
+            header: None,
+            state: SnapshotLoader::new(0),
+            spool: Spool::new(scratch),
+            chunks: Vec::new(),
+            bodies: SeenBodies::default(),
+        }
     }
 
     /// Returns the next record, or `None` at the end of the input.
-    pub(super) fn next_record(&mut self) -> Result<Option<Record>, BackupError> {
+    pub(super) async fn next_record(&mut self) -> Result<Option<Record>, BackupError> {
         let record = loop {
             if let Some(record) = self.decoder.next_record()? {
                 break record;
@@ -87,16 +100,17 @@ impl<R: Read> CheckingReader<R> {
                 Err(error) => return Err(error.into()),
             }
         };
+
         match &record {
             Record::Header(header) => self.header = Some(header.clone()),
             Record::Meta(_) => {}
-            Record::State(chunk) => self.state.push(chunk.clone())?,
+            Record::State(chunk) => {
+                self.state.push(chunk.clone())?;
+                self.chunks.push(self.spool.append(chunk).await?);
+            }
             Record::Bodies(bodies) => {
-                for at in bodies.iter().map(|body| position(body.entry, body.part)) {
-                    match self.bodies.last_mut() {
-                        Some((_, end)) if *end == at => *end = at.saturating_add(1),
-                        _ => self.bodies.push((at, at.saturating_add(1))),
-                    }
+                for body in bodies {
+                    self.bodies.add(position(body.entry, body.part), &mut self.spool).await?;
                 }
             }
         }
@@ -104,32 +118,51 @@ impl<R: Read> CheckingReader<R> {
     }
 
     /// Makes the final check, after the last record has been read.
-    pub(super) fn finish(mut self) -> Result<Summary, BackupError> {
+    pub(super) async fn finish(mut self) -> Result<Summary, BackupError> {
         let bytes = self.decoder.finish()?;
         let header = self.header.ok_or(FormatError::NotABackup)?;
         let state = self.state.finish()?;
         if state.digest() != header.digest {
             return Err(BackupError::Digest);
         }
-        self.bodies.sort_unstable();
-        self.bodies.dedup_by(|range, before| {
-            let is_adjacent = range.0 <= before.1;
-            before.1 = if is_adjacent { before.1.max(range.1) } else { before.1 };
-            is_adjacent
-        });
-        let mut referenced = state.snapshot().referenced();
-        // The whole state is in memory, so the walk never needs input.
-        while let WalkStep::Next(ranges) = referenced.next_step()? {
-            for range in ranges {
-                let first = position(range.entry, range.first_part);
-                let candidate = self.bodies[..self.bodies.partition_point(|(start, _)| *start <= first)].last();
-                if candidate.is_none_or(|(_, end)| *end < first + u64::from(range.count)) {
-                    return Err(BackupError::MissingBody { entry: range.entry, part: range.first_part });
-                }
-            }
-        }
+
+        let bodies = self.bodies.into_sorted(&mut self.spool).await?;
+        require_bodies(&state, self.chunks, bodies, &self.spool).await?;
+
         let queues = KindTotals::of(&state, Kind::Queue);
         let events_store = KindTotals::of(&state, Kind::EventsStore);
         Ok(Summary { header, bytes, queues, events_store })
+    }
+}
+
+/// Fails unless every body that the state references is among `bodies`.
+async fn require_bodies(
+    state: &State,
+    chunks: Vec<Range<u64>>,
+    mut bodies: SortedBodies,
+    spool: &Spool,
+) -> Result<(), BackupError> {
+    let mut chunks = chunks.into_iter();
+    let mut walk = state.snapshot().referenced();
+
+    loop {
+        match walk.next_step()? {
+            WalkStep::Next(ranges) => {
+                for range in ranges {
+                    let first = position(range.entry, range.first_part);
+                    let wanted = first..first.saturating_add(range.count.into());
+                    if let Some(missing) = bodies.first_missing(wanted, spool).await? {
+                        let part = range.first_part + (missing - first) as u16;
+                        return Err(BackupError::MissingBody { entry: range.entry, part });
+                    }
+                }
+            }
+            WalkStep::NeedsInput => match chunks.next() {
+                Some(chunk) => walk.feed(Some(spool.read(chunk).await?)),
+                None => walk.feed(None),
+            },
+            WalkStep::NeedsBytes(extent) => walk.feed(Some(spool.read(extent).await?)),
+            WalkStep::End => return Ok(()),
+        }
     }
 }

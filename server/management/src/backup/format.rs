@@ -39,6 +39,9 @@ pub struct Header {
     pub entry: u64,
     /// The digest of the state at that entry.
     pub digest: u64,
+    /// About how many bodies follow the state. Versions up to 0.4.0 did not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub messages: Option<u64>,
 }
 
 /// Why bytes are not a complete and intact backup.
@@ -139,6 +142,9 @@ pub struct Decoder {
     checksum: u32,
     /// The kind of the last record, or 0 before the first.
     last_kind: u8,
+    /// How many bodies [`Self::check`] has seen, and how many the header announced.
+    bodies: u64,
+    expected_bodies: u64,
 }
 
 impl Decoder {
@@ -149,8 +155,21 @@ impl Decoder {
     /// [`FormatError`] if the input so far is not the start of a backup.
     pub fn check(&mut self, bytes: &[u8]) -> Result<(), FormatError> {
         self.push(bytes);
-        while self.next_payload()?.is_some() {}
+
+        while let Some(record) = self.next_record()? {
+            match record {
+                Record::Header(header) => self.expected_bodies = header.messages.unwrap_or(0),
+                Record::Bodies(bodies) => self.bodies += bodies.len() as u64,
+                Record::Meta(_) | Record::State(_) => {}
+            }
+        }
         Ok(())
+    }
+
+    /// Returns the percentage of the messages that has been checked, if the backup says how many it has.
+    #[must_use]
+    pub fn percent_checked(&self) -> Option<u64> {
+        (self.bodies.min(self.expected_bodies) * 100).checked_div(self.expected_bodies)
     }
 
     /// Returns the size of the backup, once all input has been passed in.

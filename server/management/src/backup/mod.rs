@@ -8,6 +8,8 @@ mod check;
 mod format;
 mod offline;
 mod save;
+mod seen;
+mod spool;
 
 use kubemq_node::session::Unavailable;
 
@@ -15,6 +17,7 @@ pub use self::check::{KindTotals, Summary, verify};
 pub use self::format::{Decoder, FormatError, Header};
 pub use self::offline::{Directory, Survivor, recover, restore};
 pub use self::save::{STALL_TIMEOUT, save};
+pub use self::spool::{MAX_SPOOL_MEMORY_BYTES, Scratch};
 
 /// Why a backup could not be saved, verified or restored.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +42,9 @@ pub enum BackupError {
     /// The input cannot be read.
     #[error("cannot read the backup")]
     Input(#[from] std::io::Error),
+    /// The check cannot use its temporary file.
+    #[error("cannot use a temporary file to check the backup")]
+    Scratch(#[source] kubemq_storage::Error),
     /// The download has stopped or was closed.
     #[error("the download stalled or was canceled")]
     Canceled,

@@ -21,7 +21,7 @@ use kubemq_storage::snapshot::Snapshots;
 
 use super::check::CheckingReader;
 use super::format::{FormatError, Record};
-use super::{BackupError, Summary};
+use super::{BackupError, Scratch, Summary};
 
 /// A data directory on which no node runs.
 pub struct Directory {
@@ -70,7 +70,8 @@ pub fn restore<'a>(
     Box::pin(async move {
         let node = directory.open().await?;
         let restoring = async {
-            let summary = copy(input, &node).await?;
+            let scratch = Scratch { disk: Arc::clone(&directory.disk), path: directory.data.join("restore.temporary") };
+            let summary = copy(CheckingReader::new(input, scratch), &node).await?;
             Ok((summary, directory.found(&node, String::new(), true).await?))
         };
         let restored: Result<_, BackupError> = restoring.await;
@@ -82,10 +83,9 @@ pub fn restore<'a>(
 }
 
 /// Copies the state into a snapshot and the bodies into the log.
-async fn copy(input: impl Read + Send, node: &StoppedNode) -> Result<Summary, BackupError> {
-    let mut reader = CheckingReader::new(input);
+async fn copy(mut reader: CheckingReader<'_>, node: &StoppedNode) -> Result<Summary, BackupError> {
     let mut snapshot = None;
-    while let Some(record) = reader.next_record()? {
+    while let Some(record) = reader.next_record().await? {
         match (record, &mut snapshot) {
             (Record::Meta(meta), _) => snapshot = Some(node.snapshots.begin(meta).await?),
             (Record::State(chunk), Some(snapshot)) => snapshot.push(chunk).await?,
@@ -96,7 +96,8 @@ async fn copy(input: impl Read + Send, node: &StoppedNode) -> Result<Summary, Ba
             (Record::Header(_) | Record::State(_), _) => {}
         }
     }
-    let summary = reader.finish()?;
+
+    let summary = reader.finish().await?;
     node.continue_from(&snapshot.ok_or(FormatError::NotABackup)?.finish().await?).await?;
     Ok(summary)
 }

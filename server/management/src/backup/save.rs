@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_node::catalog::{self, CLUSTER_ID};
 use kubemq_node::replication::replica::{Replica, Unavailable};
-use kubemq_raft::{Export, PartRange};
+use kubemq_raft::{BodyReader, Export, PartRange};
 use kubemq_runtime::sync::mpsc;
-use kubemq_runtime::{OnFailure, Task};
+use kubemq_runtime::{Instant, OnFailure, Task};
 use kubemq_storage::Error as StorageError;
 use kubemq_storage::log::PartRead;
 
@@ -18,9 +18,8 @@ use super::format::{Encoder, Header};
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many pieces of about 1 MiB may wait for the download.
 const QUEUED_PIECES: usize = 4;
-/// How many ranges of bodies are sorted into log order at a time, so that the log is read sequentially. Each takes 16
-/// bytes of memory.
-const SORTED_RANGES: usize = 512 * 1024;
+/// The interval between log lines about the progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Starts a backup that includes every write acknowledged before this call. Returns its bytes in pieces, and the task
 /// that produces them. The backup is complete only if that task succeeds.
@@ -40,9 +39,18 @@ pub async fn save(
         saved_at: Duration::from_nanos(runtime.clock.wall().0).as_secs(),
         entry: export.entry,
         digest: export.digest,
+        messages: Some(export.estimated_parts),
     };
+
     let (sender, pieces) = mpsc::channel(QUEUED_PIECES);
-    let saver = Saver { replica: replica.clone(), encoder: Encoder::default(), sender };
+    let saver = Saver {
+        replica: replica.clone(),
+        encoder: Encoder::default(),
+        sender,
+        messages: 0,
+        total_messages: export.estimated_parts,
+        last_logged: runtime.clock.now(),
+    };
     // Copying and checksumming would hold up clients on a runtime worker.
     Ok((pieces, runtime.tasks.spawn_thread("backup", OnFailure::Log, saver.run(header, export))))
 }
@@ -51,6 +59,9 @@ struct Saver {
     replica: Replica,
     encoder: Encoder,
     sender: mpsc::Sender<Bytes>,
+    messages: u64,
+    total_messages: u64,
+    last_logged: Instant,
 }
 
 impl Saver {
@@ -61,25 +72,24 @@ impl Saver {
             let record = self.encoder.state(&chunk);
             self.send(record).await?;
         }
-        let mut ranges = Vec::new();
-        while let Some(more) = export.referenced.next().await? {
-            ranges.extend(more);
-            if ranges.len() >= SORTED_RANGES {
-                self.save_bodies(&mut ranges).await?;
-            }
+
+        while let Some(ranges) = export.referenced.next().await? {
+            self.save_bodies(&ranges).await?;
         }
-        self.save_bodies(&mut ranges).await?;
+
         let end = std::mem::take(&mut self.encoder).end();
         self.send(end).await?;
         Ok(header)
     }
 
-    /// Saves the bodies in `ranges`, and leaves the list empty.
-    async fn save_bodies(&mut self, ranges: &mut Vec<PartRange>) -> Result<(), BackupError> {
-        PartRange::sort_and_merge(ranges);
-        for PartRange { entry, first, count, .. } in ranges.drain(..) {
-            let parts = first..first.saturating_add(count);
-            match self.replica.log().read_parts(entry, parts.clone()).await {
+    async fn save_bodies(&mut self, ranges: &[PartRange]) -> Result<(), BackupError> {
+        let log = self.replica.log().clone();
+        let mut reader = BodyReader::new(&log, ranges);
+
+        while let Some((range, read)) = reader.next().await {
+            let entry = range.entry;
+            let parts = range.parts();
+            match read {
                 Ok(read) => {
                     for (part, bytes) in parts.zip(&read.bytes) {
                         self.add(entry, part, read.time, bytes).await?;
@@ -108,13 +118,21 @@ impl Saver {
     }
 
     async fn add(&mut self, entry: u64, part: u16, time: u64, bytes: &[u8]) -> Result<(), BackupError> {
+        self.messages += 1;
+
         match self.encoder.body(entry, part, time, bytes) {
             Some(batch) => self.send(batch).await,
             None => Ok(()),
         }
     }
 
-    async fn send(&self, piece: Bytes) -> Result<(), BackupError> {
+    async fn send(&mut self, piece: Bytes) -> Result<(), BackupError> {
+        let now = self.replica.runtime().clock.now();
+        if now.since(self.last_logged) >= PROGRESS_INTERVAL {
+            tracing::info!(messages = self.messages, total_messages = self.total_messages, "saving a backup");
+            self.last_logged = now;
+        }
+
         let sent = self.replica.runtime().clock.timeout(STALL_TIMEOUT, self.sender.send(piece)).await;
         sent.ok().and_then(Result::ok).ok_or(BackupError::Canceled)
     }

@@ -5,11 +5,21 @@ use kubemq_node::node::Node;
 use kubemq_node::session::Take;
 use kubemq_proto::kubemq::{QueueMessage, QueueMessagePolicy};
 use kubemq_runtime::Runtime;
-use kubemq_storage::fs::MemoryDisk;
+use kubemq_storage::fs::{Disk as _, MemoryDisk};
 
 use super::format::{Encoder, Record};
 use super::*;
 use crate::start::tests::{options, start};
+
+pub(super) async fn scratch() -> Scratch {
+    let disk = MemoryDisk::default();
+    disk.create_dir_all("/tmp".as_ref()).await.unwrap();
+    Scratch { disk: Arc::new(disk), path: "/tmp/scratch".into() }
+}
+
+async fn verify(mut backup: &[u8]) -> Result<Summary, BackupError> {
+    super::verify(&mut backup, scratch().await).await
+}
 
 async fn send(node: &Node, channel: &str, body: &str, delay_seconds: i32) {
     let policy = Some(QueueMessagePolicy { delay_seconds, ..QueueMessagePolicy::default() });
@@ -59,7 +69,7 @@ async fn a_restored_node_has_the_messages_a_new_id_and_is_on_hold() {
     assert!(summary.header.cluster_id.is_some_and(|old| old != id));
 
     let (node, _) = start(&disk).await;
-    let again = verify(&bytes_of(&node).await[..]).unwrap();
+    let again = verify(&bytes_of(&node).await).await.unwrap();
     assert_eq!((again.queues, again.header.cluster_id), (summary.queues, Some(id)));
     let session = node.session();
     let held = session.take(Take::new("q", 2, session.after(Duration::from_secs(30)))).await.unwrap();
@@ -74,7 +84,7 @@ async fn a_restored_node_has_the_messages_a_new_id_and_is_on_hold() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_cut_flipped_bit_and_appended_byte_is_detected() {
     let backup = small_backup().await;
-    assert_eq!(verify(&backup[..]).unwrap().bytes, backup.len() as u64);
+    assert_eq!(verify(&backup).await.unwrap().bytes, backup.len() as u64);
     let is_rejected = |bytes: &[u8]| {
         let mut decoder = Decoder::default();
         bytes.chunks(100).try_for_each(|piece| decoder.check(piece)).and_then(|()| decoder.finish()).is_err()
@@ -85,13 +95,13 @@ async fn every_cut_flipped_bit_and_appended_byte_is_detected() {
         assert!(is_rejected(&flipped) && is_rejected(&backup[..at]), "byte {at}");
     }
     assert!(is_rejected(&[&backup[..], b"\n"].concat()) && !is_rejected(&backup));
-    assert!(matches!(verify(&backup[..backup.len() - 1]), Err(BackupError::Format(FormatError::Truncated(_)))));
+    assert!(matches!(verify(&backup[..backup.len() - 1]).await, Err(BackupError::Format(FormatError::Truncated(_)))));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_body_or_another_state_is_detected_despite_valid_checksums() {
     let backup = small_backup().await;
-    let rewritten = |skipped_bodies: usize, digest_error: u64| {
+    let rewritten = async |skipped_bodies: usize, digest_error: u64| {
         let mut decoder = Decoder::default();
         let mut encoder = Encoder::default();
         let mut header = None;
@@ -110,9 +120,43 @@ async fn a_missing_body_or_another_state_is_detected_despite_valid_checksums() {
             }
         }
         out.extend(encoder.end());
-        verify(&out[..])
+        verify(&out).await
     };
-    assert!(rewritten(0, 0).is_ok());
-    assert!(matches!(rewritten(1, 0), Err(BackupError::MissingBody { .. })));
-    assert!(matches!(rewritten(0, 1), Err(BackupError::Digest)));
+    assert!(rewritten(0, 0).await.is_ok());
+    assert!(matches!(rewritten(1, 0).await, Err(BackupError::MissingBody { .. })));
+    assert!(matches!(rewritten(0, 1).await, Err(BackupError::Digest)));
+}
+
+/// Versions up to 0.4.0 saved large backups like this.
+#[tokio::test(flavor = "multi_thread")]
+async fn bodies_that_are_repeated_and_out_of_order_are_restored() {
+    let backup = small_backup().await;
+    let mut decoder = Decoder::default();
+    decoder.push(&backup);
+    let records: Vec<Record> = std::iter::from_fn(|| decoder.next_record().unwrap()).collect();
+    let [Record::Header(header), Record::Meta(meta), Record::State(state), Record::Bodies(bodies)] = &records[..]
+    else {
+        panic!("{records:?}")
+    };
+
+    let mut encoder = Encoder::default();
+    let mut old = encoder.start(&Header { messages: None, ..header.clone() }, meta).to_vec();
+    old.extend(encoder.state(state));
+    while old.len() < 2 * format::BATCH_BYTES {
+        for body in bodies.iter().rev() {
+            old.extend(encoder.body(body.entry, body.part, body.time, &body.bytes).unwrap_or_default());
+        }
+    }
+    old.extend(encoder.end());
+
+    let disk = MemoryDisk::default();
+    let directory =
+        Directory { disk: Arc::new(disk.clone()), data: options().data, log: options().log, runtime: Runtime::real() };
+    restore(&mut &old[..], &directory).await.unwrap();
+
+    let (node, _) = start(&disk).await;
+    for body in bodies {
+        assert_eq!(node.log().read_part(body.entry, body.part).await.unwrap().bytes, body.bytes);
+    }
+    node.stop().await;
 }

@@ -85,6 +85,7 @@ impl Monitor {
             is_disk_nearly_full: self.replica.log().is_nearly_full(),
             unreachable: self.peers.unreachable(),
             lagging: self.lag.update(&status, self.replica.runtime().clock.now()),
+            resyncs: self.replica.raft().resyncs().into_iter().map(|(id, progress)| (id, progress.into())).collect(),
         };
         let mut health = ClusterHealth { leader: status.leader, ..ClusterHealth::default() };
         health.reports.insert(status.node, own);

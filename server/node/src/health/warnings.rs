@@ -1,12 +1,17 @@
-//! Logs each health problem once, when it begins.
+//! Logs each health problem once, when it begins, and the progress of resyncs.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use kubemq_raft::Status;
+use kubemq_runtime::Instant;
 
 use crate::membership::Membership;
 use crate::replication::replica::Replica;
 use crate::types::health::{ClusterHealth, HealthProblem};
+
+/// The interval between log lines about the progress of a resync.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What has been logged.
 pub(super) struct Warnings {
@@ -15,11 +20,19 @@ pub(super) struct Warnings {
     problems: BTreeMap<u64, HealthProblem>,
     has_clock_skew: bool,
     certificates: Vec<String>,
+    next_progress: Instant,
 }
 
 impl Warnings {
     pub(super) fn new(replica: Replica, membership: Option<Membership>) -> Self {
-        Self { replica, membership, problems: BTreeMap::new(), has_clock_skew: false, certificates: Vec::new() }
+        Self {
+            replica,
+            membership,
+            problems: BTreeMap::new(),
+            has_clock_skew: false,
+            certificates: Vec::new(),
+            next_progress: Instant::default(),
+        }
     }
 
     /// Returns a member's name, or its id if it has none.
@@ -32,6 +45,26 @@ impl Warnings {
         self.log_problems(health, status);
         self.log_clock_skew(health);
         self.log_certificates();
+        self.log_resyncs(health, status);
+    }
+
+    /// Logs this node's resync, and on the leader those of all members.
+    fn log_resyncs(&mut self, health: &ClusterHealth, status: &Status) {
+        let now = self.replica.runtime().clock.now();
+        if now < self.next_progress {
+            return;
+        }
+
+        for (member, _) in status.members().filter(|(id, _)| *id == status.node || status.is_leader()) {
+            let Some(resync) = health.resync_of(member) else { continue };
+            tracing::info!(
+                node = self.name(member),
+                messages = resync.messages,
+                total_messages = resync.total_messages,
+                "a node is resyncing"
+            );
+            self.next_progress = now + PROGRESS_INTERVAL;
+        }
     }
 
     /// Logs this node's problems, and on the leader those of all members that respond.

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::resync::Resync;
+
 /// Clocks that differ by more than this are reported.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(1);
 
@@ -25,6 +27,9 @@ pub(crate) struct HealthReport {
     pub(crate) unreachable: Vec<u64>,
     /// The members that do not keep up with it. Only a leader lists any.
     pub(crate) lagging: Vec<u64>,
+    /// The members that copy its data. Only a leader lists any.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) resyncs: BTreeMap<u64, Resync>,
 }
 
 /// Why a member that runs does not do its work.
@@ -127,6 +132,12 @@ impl ClusterHealth {
             return Some(HealthProblem::NoLeaderConnection);
         }
         self.reports.values().any(|report| report.lagging.contains(&member)).then_some(HealthProblem::Lagging)
+    }
+
+    /// Returns the progress of a member that copies the leader's data.
+    #[must_use]
+    pub fn resync_of(&self, member: u64) -> Option<&Resync> {
+        self.reports.get(&self.leader?)?.resyncs.get(&member)
     }
 
     /// Returns whether `from` reports that it cannot connect to `to`.

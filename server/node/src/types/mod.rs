@@ -14,6 +14,7 @@ pub mod log_limiter;
 pub mod message;
 pub mod names;
 pub mod report;
+pub mod resync;
 pub mod routing;
 pub mod rules;
 pub mod traffic;

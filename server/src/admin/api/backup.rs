@@ -70,7 +70,13 @@ async fn save_backup(call: Call) -> Result<Response, Problem> {
         saved
     };
     let finishing = replica.runtime().tasks.spawn("backup-result", OnFailure::Log, finishing);
-    let pieces = stream::unfold(pieces, async |mut pieces| Some((Ok(pieces.recv().await?), pieces)));
+
+    let shared = call.shared.clone();
+    let pieces = stream::unfold(pieces, async |mut pieces| Some((pieces.recv().await?, pieces))).map(move |piece| {
+        shared.handles.metrics.get().inspect(|metrics| metrics.count_backup_bytes(piece.len()));
+        Ok(piece)
+    });
+
     // An error aborts the response, so that no HTTP client takes a partial backup for a whole one.
     let failure =
         stream::once(finishing).filter_map(async |saved| saved.unwrap_or(Err(BackupError::Canceled)).err().map(Err));

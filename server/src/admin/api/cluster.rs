@@ -86,6 +86,9 @@ fn local_status(call: &Call, reports: &Reports) -> ClusterStatus {
     let names = call.node_names();
     let health = call.gateway.replica().health();
     let problem_of = |id: u64| {
+        if let Some(resync) = health.resync_of(id) {
+            return Some(resync.to_string());
+        }
         if !reports.nodes.contains_key(&id) {
             return Some("it does not respond".to_owned());
         }
@@ -104,6 +107,7 @@ fn local_status(call: &Call, reports: &Reports) -> ClusterStatus {
             role: role.to_owned(),
             problem: problem_of(id),
             behind: (raft.leader == Some(id)).then_some(0),
+            resync: health.resync_of(id).cloned(),
         }
     });
     let tolerated = raft.tolerated_failures(|id| problem_of(id).is_none());

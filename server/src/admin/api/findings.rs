@@ -9,6 +9,7 @@ use kubemq_connectors::engine::DROPPED_EVENT;
 use kubemq_management::inventory::{ChannelFigures, Reports};
 use kubemq_management::schedules::ScheduleState;
 use kubemq_node::catalog::Catalog;
+use kubemq_node::types::resync::RESYNCING;
 use kubemq_runtime::UnixNanos;
 use kubemq_schema::quantities::format_size;
 
@@ -41,6 +42,9 @@ pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames
     for member in cluster.members.iter().filter(|member| member.health != HEALTHY) {
         let advice = match cluster.tolerated_failures {
             _ if cluster.standalone => "Check its disk and its log: it stores nothing until this is resolved.",
+            _ if member.health.starts_with(RESYNCING) => {
+                "Keep the other nodes running until it has copied the data. If attempts fail, remove their cause."
+            }
             0 if cluster.leader.is_some() => "Bring it back soon: if another node fails, writes stop.",
             _ => "Check its log, and start it if it is down.",
         };

@@ -12,6 +12,7 @@ use kubemq_node::membership::ClusterId;
 use kubemq_storage::fs::small;
 use serde_json::json;
 
+use super::progress::Meter;
 use super::{failed, open, show};
 use crate::commands::offline::{self, failure};
 use crate::data_dir::{self, DataDir, FORMAT_FILE, RESTORING_FILE};
@@ -40,7 +41,7 @@ pub(super) async fn run(file: PathBuf, directory: Directory, format: Format) -> 
 
 async fn restore(file: PathBuf, directory: Directory) -> Result<(Summary, ClusterId), Failure> {
     let Directory { disk, data, .. } = &directory;
-    let mut input = open(&file)?;
+    let mut input = open(&file, Meter::new("restoring", &directory.runtime.clock))?;
     disk.create_dir_all(data).await.map_err(failure)?;
     require_empty(data)?;
     let _lock = DataDir::open_without_format(Arc::clone(disk), data.clone()).await.map_err(failure)?;

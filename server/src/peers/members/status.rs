@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
+use kubemq_node::types::resync::Resync;
 use kubemq_raft::Status;
 
 use super::Members;
@@ -14,6 +15,7 @@ struct Health {
     /// What it reports, or why it does not respond.
     problem: Option<String>,
     is_replica: bool,
+    resync: Option<Resync>,
 }
 
 impl Members {
@@ -25,7 +27,7 @@ impl Members {
         let names = self.membership.names();
         let last = status.last.unwrap_or(0);
         let members = status.voters.iter().chain(&status.learners).map(|(id, member)| {
-            let Health { problem, is_replica } = health.get(id).cloned().unwrap_or_default();
+            let Health { problem, is_replica, resync } = health.get(id).cloned().unwrap_or_default();
             let role = match (status.leader == Some(*id), status.voters.contains_key(id)) {
                 (true, _) => "leader",
                 (false, true) => "follower",
@@ -41,6 +43,7 @@ impl Members {
                 role: role.to_owned(),
                 problem,
                 behind: matched.filter(|_| status.is_leader()).map(|matched| last.saturating_sub(matched)),
+                resync,
             }
         });
         let is_healthy = |id: &&u64| health.get(id).is_some_and(|health| health.problem.is_none());
@@ -65,7 +68,7 @@ impl Members {
             if member == status.node { Ok(self.membership.report()) } else { self.membership.probe(member).await };
         let report = match probed {
             Ok(report) => report,
-            Err(error) => return Health { problem: Some(error.to_string()), is_replica: false },
+            Err(error) => return Health { problem: Some(error.to_string()), ..Health::default() },
         };
         let problem = match self.membership.identity().check(u32::MAX, report.cluster_id) {
             Err(incompatible) => incompatible.to_string(),
@@ -75,10 +78,24 @@ impl Members {
             }
             Ok(()) => report.health_problem,
         };
-        let observed = || self.replica.health().problem_of(member).map(|problem| problem.to_string());
-        Health {
-            problem: Some(problem).filter(|problem| !problem.is_empty()).or_else(observed),
-            is_replica: report.is_replica,
+        let reported = Some(problem).filter(|problem| !problem.is_empty());
+
+        let resync = self.replica.raft().resyncs().remove(&member).map(Resync::from);
+        let problem = match (&resync, reported) {
+            (Some(resync), Some(reported)) => Some(format!("{resync}; {reported}")),
+            (Some(resync), None) => Some(resync.to_string()),
+            (None, reported) => reported.or_else(|| self.observed_problem(member, status)),
+        };
+        Health { problem, is_replica: report.is_replica, resync }
+    }
+
+    /// Returns what the other nodes see to be wrong with a member.
+    fn observed_problem(&self, member: u64, status: &Status) -> Option<String> {
+        if let Some(problem) = self.replica.health().problem_of(member) {
+            return Some(problem.to_string());
         }
+
+        let has_nothing = status.learners.contains_key(&member) && status.matched.get(&member) == Some(&None);
+        has_nothing.then(|| "it has not confirmed any of the leader's data yet".to_owned())
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_management::backup::{self, Directory, Summary};
+use kubemq_management::backup::{self, Directory, Scratch, Summary};
 use kubemq_storage::fs::MemoryDisk;
 
 use super::launch::Launch;
@@ -65,7 +65,10 @@ impl Operator {
             .await?;
         let bytes = save(&site, node).await?.ok_or("the restored node does not serve")?;
         site.stop_all();
-        backup::verify(&bytes[..]).map_err(|error| format!("the restored node's backup is invalid: {error}"))
+
+        let scratch = Scratch { disk: Arc::new(MemoryDisk::new()), path: "scratch".into() };
+        let verified = backup::verify(&mut &bytes[..], scratch).await;
+        verified.map_err(|error| format!("the restored node's backup is invalid: {error}"))
     }
 }
 
