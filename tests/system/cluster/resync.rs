@@ -77,7 +77,11 @@ async fn a_resync_and_a_backup_of_interleaved_queues_read_the_log_once() {
         let read = bytes_read(node) - before;
         assert!(read <= MAX_READ, "the backup read {read} bytes");
         assert_eq!(node.metric("kubemq_backup_sent_bytes_total"), file.metadata().unwrap().len() as f64);
-        assert!(printed(&kubemq(&["backup", "verify", file.to_str().unwrap()]).await, 0).contains(" 60000"));
+
+        let summary = printed(&kubemq(&["backup", "verify", file.to_str().unwrap(), "--output", "json"]).await, 0);
+        let summary: serde_json::Value = serde_json::from_str(&summary).unwrap();
+        assert_eq!(summary["queues"]["messages"], MESSAGES);
+        assert_eq!(summary["messages"], MESSAGES, "the total by which progress is measured");
     }
 }
 
@@ -107,8 +111,7 @@ async fn a_failing_resync_backs_off_and_says_why() {
 
     disk.set(1_500);
     fs::rename(&moved, &snapshots).unwrap();
-    let shows_progress = |health: &str| health.contains("% of 8000 messages");
-    Api::of(leader).get_when("/cluster", |view| shows_progress(&view["members"][2]["health"].to_string())).await;
+    Api::of(leader).get_when("/cluster", |view| view.to_string().contains("% of 8000 messages; attempt")).await;
 
     disk.set(0);
     cluster.nodes[1].wait_ready().await;

@@ -25,7 +25,7 @@ use crate::cursors::{Cursor, put_cursor, put_key};
 use crate::effect::{BlockKey, OperationError, Outcome};
 use crate::levels::{CATALOG_LEVEL, RULES_LEVEL};
 use crate::limits::{MAX_SNAPSHOT_CHUNK_BYTES, MAX_SNAPSHOT_RECORD_BYTES};
-use crate::name::{ChannelId, Kind};
+use crate::name::ChannelId;
 use crate::options::Arrival;
 use crate::origins::Origin;
 use crate::reference::Reference;
@@ -112,7 +112,7 @@ impl Snapshot {
     /// Returns the number of stored and delayed messages. Each references one body.
     #[must_use]
     pub fn messages(&self) -> u64 {
-        let channels = Kind::ALL.into_iter().flat_map(|kind| self.state.channels(kind));
+        let channels = self.state.channels_from(ChannelId::default());
         channels.map(|channel| channel.waiting() + channel.totals().delayed).sum()
     }
 
