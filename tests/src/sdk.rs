@@ -1,5 +1,6 @@
 //! Locates and installs the SDK test runners.
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
@@ -27,10 +28,30 @@ pub fn work_directory() -> PathBuf {
 }
 
 /// Returns whether `program` is on the `PATH`.
-#[must_use]
-pub fn is_installed(program: &str) -> bool {
+fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
+}
+
+/// Returns whether `program` is missing, so that the calling test must leave out what needs it. `tests/run` then lists
+/// the test as skipped.
+///
+/// # Panics
+///
+/// Panics if it is missing and the test was not started by `tests/run`, because nothing would report the skip.
+#[must_use]
+#[expect(clippy::disallowed_types, reason = "the harness runs outside the broker")]
+pub fn skips_without(program: &str) -> bool {
+    if is_installed(program) {
+        return false;
+    }
+
+    let Some(list) = std::env::var_os("KUBEMQ_SKIPPED_TESTS") else { panic!("this test needs {program}: install it") };
+    let line = format!("{} skipped: needs {program}\n", std::thread::current().name().unwrap_or("a test"));
+    let mut list =
+        std::fs::File::options().create(true).append(true).open(list).expect("to open the list of skipped tests");
+    list.write_all(line.as_bytes()).expect("to record the skipped test");
+    true
 }
 
 /// Installs a runner and returns its directory.

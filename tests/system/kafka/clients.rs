@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use kubemq_tests::sdk::{directory, install, is_installed};
+use kubemq_tests::sdk::{directory, install, skips_without};
 use kubemq_tests::secured::SecurityFiles;
 use kubemq_tests::settings::kill_rounds_and_seed;
 use kubemq_tests::wait::{WAIT_TIMEOUT, runtime};
@@ -49,15 +49,6 @@ clients! {
     kafka_streams: "kafka-streams" in "kafka/java" needs "mvn",
 }
 
-/// Returns whether a tool is missing, and says so.
-fn lacks(tool: &str) -> bool {
-    let is_missing = !is_installed(tool);
-    if is_missing {
-        eprintln!("left out: {tool} is not installed");
-    }
-    is_missing
-}
-
 fn with_timeout(program: impl AsRef<Path>) -> Command {
     let mut command = Command::new("timeout");
     command.arg(RUN_TIMEOUT_SECONDS).arg(program.as_ref());
@@ -74,7 +65,7 @@ pub(super) async fn succeed(mut command: Command) -> String {
 
 impl KafkaClient {
     pub(super) async fn run(self, bootstrap: &str, environment: &[(&str, &str)]) {
-        if lacks(self.needs) {
+        if skips_without(self.needs) {
             return;
         }
         let mut command = with_timeout(directory().join(self.runner).join("start"));
@@ -97,7 +88,7 @@ async fn works_with_one_node_and_three(client: KafkaClient) {
 #[tokio::test]
 #[ignore = "needs kcat and the Python SDK: run `tests/run sdk`"]
 async fn records_pass_between_kcat_and_the_python_sdk() {
-    if lacks("apt-get") || lacks("python3") {
+    if skips_without("apt-get") || skips_without("python3") {
         return;
     }
     install("kafka/kcat");
@@ -153,7 +144,7 @@ impl Drop for Verifiable {
 #[tokio::test]
 #[ignore = "needs Kafka's tools, and takes minutes: run `tests/run sdk`"]
 async fn verifiable_clients_lose_and_repeat_nothing_through_leader_kills() {
-    if lacks("mvn") {
+    if skips_without("mvn") {
         return;
     }
     let folder = tempfile::tempdir().unwrap();

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use futures_util::future::join_all;
 use kubemq_tests::manual::examples;
-use kubemq_tests::sdk::{install, is_installed};
+use kubemq_tests::sdk::{install, skips_without};
 use kubemq_tests::wait::runtime;
 use kubemq_tests::{Options, Server};
 
@@ -13,8 +13,8 @@ const PAGE: &str = include_str!("../../../deploy/manual/rules.md");
 #[tokio::test]
 #[ignore = "needs the Python SDK: run `tests/run sdk`"]
 async fn the_recipes_print_what_the_manual_says() {
-    if !is_installed("python3") {
-        return eprintln!("left out: python3 is not installed");
+    if skips_without("python3") {
+        return;
     }
     let python = install("python").join("bin/python");
     let recipes: Vec<&str> = PAGE.split("\n### ").filter(|section| section.contains("```python")).collect();

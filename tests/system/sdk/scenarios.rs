@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::manual::examples;
-use kubemq_tests::sdk::{directory, install, is_installed, work_directory};
+use kubemq_tests::sdk::{directory, install, skips_without, work_directory};
 use kubemq_tests::wait::{WAIT_TIMEOUT, runtime, wait_until};
 use kubemq_tests::{Server, shell, sleep};
 use serde_json::Value;
@@ -98,7 +98,7 @@ fn read_sdk(name: &str, entry: &Value, data: &Value) -> Sdk {
         outcomes: BTreeMap::new(),
     };
     let mut absent = list(entry, "needs").iter().map(|program| program.as_str().unwrap());
-    let absent = absent.find(|program| !is_installed(program)).map(|program| format!("{program} is not installed"));
+    let absent = absent.find(|program| skips_without(program)).map(|program| format!("{program} is not installed"));
     sdk.skip_reason = entry["left_out"].as_str().map(str::to_owned).or(absent);
     if sdk.skip_reason.is_some() {
         return sdk;
@@ -300,8 +300,7 @@ async fn the_programs_in_the_manual_run() {
     let manual_directory = work_directory().join("manual");
     std::fs::create_dir_all(&manual_directory).unwrap();
     for (language, needed, runner) in [("python", "python3", "python"), ("go", "go", "go1")] {
-        if !is_installed(needed) {
-            eprintln!("left out: {needed} is not installed");
+        if skips_without(needed) {
             continue;
         }
         install(runner);

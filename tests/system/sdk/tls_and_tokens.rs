@@ -7,7 +7,7 @@ use kubemq_proto::kubemq::QueueMessage;
 use kubemq_tests::Server;
 use kubemq_tests::client::message;
 use kubemq_tests::manual::examples;
-use kubemq_tests::sdk::{directory, install, is_installed};
+use kubemq_tests::sdk::{directory, install, skips_without};
 use kubemq_tests::secured::{SecurityFiles, with_token};
 use kubemq_tests::wait::runtime;
 
@@ -78,7 +78,7 @@ async fn sdks_authenticate_with_tokens_and_certificates() {
         Server::start_with(with_certificates.options(&["authentication.enable=false"])).await,
     ];
     for sdk in &SDKS {
-        if let Some(program) = sdk.needs.iter().find(|program| !is_installed(program)) {
+        if let Some(program) = sdk.needs.iter().find(|program| skips_without(program)) {
             eprintln!("{}: left out: {program} is not installed", sdk.name);
             continue;
         }
@@ -115,8 +115,7 @@ async fn sdks_authenticate_with_tokens_and_certificates() {
 #[tokio::test]
 #[ignore = "needs an SDK: run `tests/run sdk`"]
 async fn the_program_of_the_first_steps_runs() {
-    if !is_installed("python3") {
-        eprintln!("left out: python3 is not installed");
+    if skips_without("python3") {
         return;
     }
     let install_directory = install("python");
