@@ -663,9 +663,10 @@ connectors:
 
 health:
 
-  # How long a write to the log may hang, a follower may lag behind, or a node may fail to connect to another,
-  # before the node is reported as unhealthy. A leader then hands over. Keep it well above the slowest flush of a
-  # working disk. Values: 1 to 3600 seconds. Environment: HEALTH_STALL_TIMEOUT_SECONDS. Since 0.4.
+  # How long a read or write of the log may hang, a follower may lag behind, or a node may fail to connect to
+  # another, before the node is reported as unhealthy. It then hands over leadership and sends its clients away.
+  # Keep it well above the slowest flush of a working disk. Values: 1 to 3600 seconds. Environment:
+  # HEALTH_STALL_TIMEOUT_SECONDS. Since 0.4.
   stallTimeoutSeconds: 15
 
 shutdown:

@@ -251,6 +251,9 @@ pub enum Rejection {
     /// The node's own disk hangs. The request was definitely not executed.
     #[error("this node's disk hangs, the request was not executed; use another node")]
     DiskStalled,
+    /// The node is far behind the leader, or repairs its files. The request was definitely not executed.
+    #[error("this node is catching up with the cluster, the request was not executed; use another node")]
+    CatchingUp,
     /// The request was forwarded, and it is unknown whether it was executed.
     #[error("the outcome of the request did not become known")]
     OutcomeUnknown,
@@ -335,9 +338,12 @@ impl Rejection {
     pub fn code(&self) -> Code {
         match self {
             Self::EmptyBatch | Self::Crashed => Code::Unknown,
-            Self::NotReady | Self::NoLeader | Self::DiskStalled | Self::Shutdown | Self::OffsetReset => {
-                Code::Unavailable
-            }
+            Self::NotReady
+            | Self::NoLeader
+            | Self::DiskStalled
+            | Self::CatchingUp
+            | Self::Shutdown
+            | Self::OffsetReset => Code::Unavailable,
             Self::DeadlineExceeded | Self::UploadStalled => Code::DeadlineExceeded,
             Self::StreamClosedForShutdown => Code::Aborted,
             Self::MessageTooLarge(_) | Self::ExceedsReceiveLimit { .. } | Self::TooManyRequests => {

@@ -190,6 +190,40 @@ pub async fn enter_cluster(disk: &dyn Disk, dir: &Path, name: &str, is_explicit:
     Ok(true)
 }
 
+/// Rewrites the files `CLUSTER` and `FORMAT` of a node of the cluster `name`, if they are corrupt. Neither is the only
+/// guard: the peers check the cluster id and the history, and the log and the snapshots have format versions too.
+///
+/// # Errors
+///
+/// [`DataDirError::InUse`], or an I/O error while rewriting. Other faults are left to [`DataDir::open`].
+pub async fn repair_markers(disk: &dyn Disk, dir: &Path, name: &str) -> Result<(), DataDirError> {
+    let is_unreadable =
+        |error: &DataDirError| matches!(error, DataDirError::Disk { cause, .. } if cause.is_corruption());
+    let is_name_corrupt = match cluster_name(disk, dir).await {
+        Ok(Some(found)) if found == name => false,
+        Err(error) if is_unreadable(&error) => true,
+        _ => return Ok(()),
+    };
+    let is_format_corrupt = match read_format(disk, dir).await {
+        Ok(Some(_)) if is_name_corrupt => false,
+        Err(DataDirError::Foreign { .. }) => true,
+        Err(error) if is_unreadable(&error) => true,
+        _ => return Ok(()),
+    };
+
+    let _lock = lock(disk, dir).await?;
+    let warn = |file| tracing::warn!(file, "rewrote a corrupt file of the data directory. Check the disk");
+    if is_name_corrupt {
+        small::write(disk, dir, CLUSTER_FILE, format!("{name}\n")).await.map_err(disk_error(dir))?;
+        warn(CLUSTER_FILE);
+    }
+    if is_format_corrupt {
+        write_format(disk, dir).await.map_err(disk_error(dir))?;
+        warn(FORMAT_FILE);
+    }
+    Ok(())
+}
+
 /// Records that the directory belongs to a standalone node again.
 ///
 /// # Errors

@@ -1,4 +1,4 @@
-//! `LD_PRELOAD` shims that let a test shift the wall clock or slow down or stop the disk.
+//! `LD_PRELOAD` shims that let a test shift the wall clock, slow down or stop the disk, or break one link.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -51,6 +51,72 @@ int fsync(int file) { return flush("fsync", file); }
 int fdatasync(int file) { return flush("fdatasync", file); }
 "#;
 
+/// The server reads with a direct system call, which only a seccomp filter can intercept.
+const HUNG_READS: &str = r#"
+#include <errno.h>
+#include <linux/filter.h>
+#include <linux/seccomp.h>
+#include <signal.h>
+#include <sys/prctl.h>
+#include <sys/syscall.h>
+#include <sys/uio.h>
+#include <ucontext.h>
+
+static void on_read(int signal, siginfo_t *info, void *context) {
+  mcontext_t *cpu = &((ucontext_t *)context)->uc_mcontext;
+#ifdef __x86_64__
+  long arguments[] = {cpu->gregs[REG_RDI], cpu->gregs[REG_RSI], cpu->gregs[REG_RDX], cpu->gregs[REG_R10]};
+  long *result = (long *)&cpu->gregs[REG_RAX];
+#else
+  long *arguments = (long *)cpu->regs;
+  long *result = arguments;
+#endif
+  while (number()) usleep(10000);
+
+  struct iovec buffer = {(void *)arguments[1], arguments[2]};
+  long bytes = preadv(arguments[0], &buffer, 1, arguments[3]);
+  *result = bytes < 0 ? -errno : bytes;
+}
+
+__attribute__((constructor)) static void intercept_reads(void) {
+  struct sigaction action = {.sa_sigaction = on_read, .sa_flags = SA_SIGINFO};
+  sigaction(SIGSYS, &action, NULL);
+
+  struct sock_filter steps[] = {
+    BPF_STMT(BPF_LD | BPF_W | BPF_ABS, 0),
+    BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_pread64, 0, 1),
+    BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_TRAP),
+    BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
+  };
+  struct sock_fprog filter = {4, steps};
+  if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) || prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &filter)) abort();
+}
+"#;
+
+const UNREACHABLE_PORT: &str = r#"
+#include <errno.h>
+#include <netinet/in.h>
+
+static int is_unreachable(const struct sockaddr_in *peer) {
+  if (peer->sin_family != AF_INET || ntohs(peer->sin_port) != number()) return 0;
+  errno = EHOSTUNREACH;
+  return 1;
+}
+
+int connect(int socket, const struct sockaddr *peer, socklen_t length) {
+  int (*real)(int, const struct sockaddr *, socklen_t) = dlsym(RTLD_NEXT, "connect");
+  return is_unreachable((const struct sockaddr_in *)peer) ? -1 : real(socket, peer, length);
+}
+
+ssize_t recv(int socket, void *buffer, size_t bytes, int flags) {
+  ssize_t (*real)(int, void *, size_t, int) = dlsym(RTLD_NEXT, "recv");
+  struct sockaddr_in peer = {0};
+  socklen_t length = sizeof peer;
+  getpeername(socket, (struct sockaddr *)&peer, &length);
+  return is_unreachable(&peer) ? -1 : real(socket, buffer, bytes, flags);
+}
+"#;
+
 /// Returns a shim that offsets the wall clock by `seconds`. Use [`Shim::set`] to change the offset.
 #[must_use]
 pub fn wall_clock(seconds: i64) -> Shim {
@@ -67,6 +133,18 @@ pub fn slow_disk() -> Shim {
 #[must_use]
 pub fn hung_disk() -> Shim {
     Shim::build(HUNG_DISK, 0)
+}
+
+/// Returns a shim under which no read of a stored file returns while the number given to [`Shim::set`] is not zero.
+#[must_use]
+pub fn hung_reads() -> Shim {
+    Shim::build(HUNG_READS, 0)
+}
+
+/// Returns a shim that breaks the server's connections to the port given to [`Shim::set`].
+#[must_use]
+pub fn unreachable_port() -> Shim {
+    Shim::build(UNREACHABLE_PORT, 0)
 }
 
 /// A library to preload into the server, and the number that controls it.

@@ -11,6 +11,8 @@ pub const MANAGEMENT_PORT_HEADER: &str = "kubemq-management-port";
 /// The header that identifies a broker's process, by its start time in nanoseconds. The responses to a ping and to
 /// `/health` both have it.
 pub const PROCESS_HEADER: &str = "kubemq-process";
+/// The header of a ping's response that says why the node is out of service. A node that serves does not send it.
+pub const OUTAGE_HEADER: &str = "kubemq-out-of-service";
 
 /// The messaging pattern of a channel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

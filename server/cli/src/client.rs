@@ -177,7 +177,14 @@ impl Connection {
             Ok::<_, Failure>((channel, ping_result))
         };
         match runtime.clock.timeout(CONNECT_TIMEOUT, handshake).await {
-            Ok(Ok((channel, Ok(_)))) => Ok(channel),
+            Ok(Ok((channel, Ok(ping)))) => match ping.metadata().get(kubemq_api::OUTAGE_HEADER) {
+                // With one address, the command's own call fails, and `kubemq ping` still works.
+                Some(reason) if self.addresses()?.len() > 1 => {
+                    let reason = reason.to_str().unwrap_or_default();
+                    Err(Failure::Failed(format!("the node at {address} is out of service: {reason}")))
+                }
+                _ => Ok(channel),
+            },
             Ok(Ok((channel, Err(status)))) => match wrong_port::diagnose(runtime, endpoint.uri()).await {
                 Some(advice) => Err(Failure::Failed(advice)),
                 // A status without a local cause came from a server, which may simply not allow this client to ping.

@@ -4,4 +4,3 @@ pub use crate::batch::{MAX_BATCH_HEADERS, MAX_DECOMPRESSED_BYTES};
 pub use crate::connection::{MAX_LOGIN_REQUEST_BYTES, MAX_REQUESTS_IN_FLIGHT};
 pub use crate::port::{IDLE_TIMEOUT, LOGIN_TIMEOUT, MAX_REQUEST_BYTES, WRITE_TIMEOUT};
 pub use crate::protocol::codec::MAX_LIST_ITEMS;
-pub use crate::server::UNREADY_TIMEOUT;

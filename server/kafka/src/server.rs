@@ -7,6 +7,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use kubemq_listener::Stream;
 use kubemq_listener::accept::{Peer, accept};
+use kubemq_listener::disconnect::Disconnector;
 use kubemq_node::session::Gateway;
 use kubemq_node::types::log_limiter::LogLimiter;
 use kubemq_runtime::sync::{mpsc, watch};
@@ -19,9 +20,8 @@ use tokio::net::TcpListener;
 use crate::connection;
 use crate::port::{KafkaOptions, Port};
 
-/// A node that is not ready for this long closes its connections, so that their clients move to another node.
-pub const UNREADY_TIMEOUT: Duration = Duration::from_secs(10);
-const READINESS_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a node waits for the cluster to support Kafka clients before it logs that an upgrade is needed.
+const UPGRADE_WAIT: Duration = Duration::from_secs(10);
 /// How long a connection waits for a starting node. Clients give up on a silent connection after ten seconds.
 const STARTUP_WAIT: Duration = Duration::from_secs(5);
 /// How long a connection that is turned away may take to send its first request.
@@ -44,15 +44,16 @@ pub fn serve(listener: TcpListener, admission: Arc<Admission>, options: KafkaOpt
         let (announce, availability) = watch::channel(Availability::Starting);
         // Nothing is sent: the channel closes when the last connection has dropped its sender.
         let (open, mut all_closed) = mpsc::channel::<()>(1);
+        let accept_options = admission.client_port(auth::Port::Kafka);
+        let disconnector = accept_options.disconnector.clone();
         let serve = move |stream, peer| async move {
             let _open = open;
-            serve_while_available(&port, availability, stream, peer).await;
+            serve_while_available(&port, availability, &disconnector, stream, peer).await;
         };
-        let accept_options = admission.security.accept_options(auth::Port::Kafka);
         tokio::select! {
             biased;
             () = admission.stopping() => {}
-            () = watch_readiness(&admission, &announce) => {}
+            () = announce_start(&admission, &announce) => {}
             () = accept(&listener, &accept_options, runtime, serve) => {}
         }
         drop(listener);
@@ -65,6 +66,7 @@ pub fn serve(listener: TcpListener, admission: Arc<Admission>, options: KafkaOpt
 async fn serve_while_available(
     port: &Port,
     mut availability: watch::Receiver<Availability>,
+    disconnector: &Disconnector,
     stream: Stream,
     peer: Peer,
 ) {
@@ -73,9 +75,15 @@ async fn serve_while_available(
     port.admission.runtime.clock.timeout(STARTUP_WAIT, started).await.ok();
     let current = availability.borrow().clone();
     let Availability::Serving(gateway) = current else { return reset(port, stream).await };
+    if gateway.replica().outage().is_some() {
+        return reset(port, stream).await;
+    }
+
+    let disconnect = disconnector.next_disconnect();
     let unready = async { availability.wait_for(|it| matches!(it, Availability::Unready)).await.is_ok() };
     tokio::select! {
         biased;
+        () = disconnect => {}
         () = Box::pin(connection::serve(port, gateway, stream, peer)) => {}
         _ = unready => {}
     }
@@ -89,33 +97,20 @@ async fn reset(port: &Port, stream: Stream) {
     SockRef::from(stream.socket()).set_linger(Some(Duration::ZERO)).ok();
 }
 
-/// Announces whether the port serves. It returns only if the node fails to start.
-async fn watch_readiness(admission: &Admission, announce: &watch::Sender<Availability>) {
+/// Announces when the port starts to serve. It returns only if the node fails to start.
+async fn announce_start(admission: &Admission, announce: &watch::Sender<Availability>) {
     let Some(gateway) = admission.serving().await else { return };
     if let Some(membership) = admission.membership.get() {
         membership.admitted().await;
     }
     gateway.replica().leadership().wait_until_serving().await;
     let clock = &admission.runtime.clock;
-    if clock.timeout(UNREADY_TIMEOUT, gateway.wait_for_kafka_support()).await.is_err() {
+    if clock.timeout(UPGRADE_WAIT, gateway.wait_for_kafka_support()).await.is_err() {
         tracing::warn!("the Kafka port stays closed until all nodes are upgraded");
         announce.send(Availability::Unready);
         gateway.wait_for_kafka_support().await;
     }
-    loop {
-        announce.send(Availability::Serving(gateway.clone()));
-        let mut ready_at = clock.now();
-        // Requests have waited for a hung disk long enough by the time that it is detected.
-        while clock.now().since(ready_at) < UNREADY_TIMEOUT && !gateway.replica().is_disk_stalled() {
-            clock.sleep(READINESS_INTERVAL).await;
-            if admission.is_ready() {
-                ready_at = clock.now();
-            }
-        }
-        tracing::warn!("the node is not ready; closing its Kafka connections, so that clients use another node");
-        announce.send(Availability::Unready);
-        while !admission.is_ready() {
-            clock.sleep(READINESS_INTERVAL).await;
-        }
-    }
+
+    announce.send(Availability::Serving(gateway));
+    std::future::pending().await
 }

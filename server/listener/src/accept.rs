@@ -15,6 +15,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::Stream;
 use crate::bind::is_reachable_remotely;
+use crate::disconnect::Disconnector;
 use crate::open_files::{ConnectionLimit, FDS_RESERVED_FROM_CLIENTS};
 
 /// The backoff after a failed accept.
@@ -44,6 +45,8 @@ pub struct Options {
     pub tls: Option<Arc<dyn Tls>>,
     /// The timeout for the TLS handshake.
     pub handshake_timeout: Duration,
+    /// Tells the port's protocol when to close its open connections.
+    pub disconnector: Disconnector,
 }
 
 impl Options {
@@ -56,6 +59,7 @@ impl Options {
             max_connections: Semaphore::MAX_PERMITS,
             tls: None,
             handshake_timeout: HANDSHAKE_TIMEOUT,
+            disconnector: Disconnector::default(),
         }
     }
 }

@@ -31,6 +31,7 @@ use tower::ServiceExt as _;
 pub use self::stream::{HttpStream, LINGER_TIMEOUT};
 use crate::Stream;
 use crate::accept::{Options, Peer, accept};
+use crate::disconnect::Disconnector;
 
 /// The timeout for the first line of a connection's first request, or for the HTTP/2 preface.
 pub const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,7 +43,7 @@ pub const MAX_HEADER_LIST_BYTES: u32 = 16 * 1024;
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the client may take to acknowledge that ping.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a connection may stay open after the server has stopped.
+/// How long a connection may stay open after the server has stopped or told it to close.
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The flow-control window of one gRPC stream.
@@ -111,7 +112,8 @@ impl Server {
         let (is_open, mut all_closed) = mpsc::channel::<()>(1);
         let weak_is_open = is_open.downgrade();
         let clock = runtime.clock.clone();
-        let shared = Arc::new(Shared { builder: builder(is_grpc), is_grpc, open, clock, stopping });
+        let disconnector = options.disconnector.clone();
+        let shared = Arc::new(Shared { builder: builder(is_grpc), is_grpc, open, clock, stopping, disconnector });
         let serve = move |stream, peer| async move {
             if let Some(_is_open) = weak_is_open.upgrade() {
                 shared.serve_connection(stream, peer).await;
@@ -134,6 +136,7 @@ struct Shared {
     open: Open,
     clock: Clock,
     stopping: CancellationToken,
+    disconnector: Disconnector,
 }
 
 fn builder(is_grpc: bool) -> Builder<TokioExecutor> {
@@ -194,11 +197,13 @@ impl Shared {
             }
             !self.is_grpc && !has_request.load(Ordering::Relaxed)
         };
+        let must_close = stopping.run_until_cancelled(self.disconnector.next_disconnect());
+
         let result = tokio::select! {
             biased;
             result = serving.as_mut() => result,
             true = stays_unused => return,
-            () = stopping.cancelled() => {
+            _ = must_close => {
                 serving.as_mut().graceful_shutdown();
                 clock.timeout(CLOSE_TIMEOUT, serving).await.unwrap_or(Ok(()))
             }

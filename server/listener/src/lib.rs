@@ -2,7 +2,7 @@
 //!
 //! [`bind`] opens a port, and [`accept`] is the only accept loop: it applies the connection limits and does the [`tls`]
 //! handshake. On top of it, [`http`] is the only HTTP server. Requests reserve their memory from one [`ingest`] budget,
-//! and [`browser`] keeps foreign web pages out.
+//! and [`browser`] keeps foreign web pages out. [`disconnect`] ends the connections of a node that cannot serve.
 //!
 //! Start reading at [`accept`].
 #![expect(clippy::disallowed_types, reason = "this crate owns the sockets")]
@@ -11,6 +11,7 @@ pub mod accept;
 pub mod bind;
 pub mod body;
 pub mod browser;
+pub mod disconnect;
 pub mod http;
 pub mod ingest;
 pub mod open_files;

@@ -12,7 +12,7 @@
 //! | [`node`] | Assembles, starts and stops a node, and serves the links that other nodes open |
 //! | [`kubemq`] | KubeMQ's stream protocols and message mapping |
 //! | [`session`] | Sending, receiving and settling for an authenticated caller, with every permission check |
-//! | `health` | Detects stalled disks, lagging followers and broken connections, and hands over leadership |
+//! | `health` | Detects stalled disks, lagging followers and broken connections; hands over leadership, and takes the node out of service |
 //! | [`maintenance`], [`pubsub`], [`membership`] | Background work; messages that bypass the log; founding and joining |
 //! | [`catalog`] | Replicated documents, with a watch |
 //! | [`replication`] | The outbox, the state machine, leader changes, and the local or remote leader |

@@ -137,3 +137,8 @@ pub mod traffic {
 pub mod transactions {
     pub use crate::session::transactions::{MAX_REMEMBERED, MAX_REMEMBERED_TIMEOUTS};
 }
+
+/// When a node sends its clients away.
+pub mod service {
+    pub use crate::health::service::{FAILOVER_TIMEOUT, OUT_OF_SERVICE_TIMEOUT};
+}

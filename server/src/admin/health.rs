@@ -37,8 +37,10 @@ fn problem(shared: &Shared) -> Option<String> {
     if shared.gateway().is_some_and(|gateway| gateway.replica().is_disk_stalled()) {
         return Some(HealthProblem::DiskStalled.to_string());
     }
+
+    let outage = || Some(shared.gateway()?.replica().why_not_serving()?.to_string());
     match shared.handles.members.get() {
-        Some(members) => members.membership().problem(),
+        Some(members) => members.membership().problem().or_else(outage),
         None => shared.handles.startup.reason(),
     }
 }

@@ -52,6 +52,7 @@ pub(super) async fn pause_on_peers(members: &Members, binding: &str, is_paused: 
     let request = PauseBinding { binding: binding.to_owned(), is_paused };
     let responses = members.call_others(&request, HANDSHAKE_TIMEOUT + CHANGE_TIMEOUT).await;
     for (node, error) in responses.missing {
+        let node = members.name_of(node);
         tracing::warn!(binding, is_paused, node, %error, "a node did not confirm pausing or resuming a binding; repeat the command when it is back");
     }
     Ok(responses.received.into_values().any(|runs_there| runs_there))

@@ -27,7 +27,7 @@ A node whose --peers lists the other nodes joins automatically, and a node that
 lost its data rejoins in the same way. Use `add` and `replace` for nodes that
 are not in the other nodes' --peers.
 
-Exit codes: 0 success, 1 rejected or invalid, 2 usage error.")]
+Exit codes: 0 success, 1 rejected, invalid or no leader, 2 usage error.")]
 pub struct ClusterArguments {
     #[command(subcommand)]
     command: ClusterCommand,
@@ -166,7 +166,7 @@ fn summary(status: &Value) -> Vec<String> {
 fn show(status: &Value, format: Format) -> Result<CommandOutcome, Failure> {
     if format == Format::Json {
         output::json(status)?;
-        return Ok(CommandOutcome::Done);
+        return outcome(status);
     }
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let members = status["members"].as_array().map_or(&[][..], Vec::as_slice);
@@ -181,10 +181,13 @@ fn show(status: &Value, format: Format) -> Result<CommandOutcome, Failure> {
     });
     output::table(&["NODE", "ADDRESS", "ROLE", "BEHIND", "STATE"], &rows.collect::<Vec<_>>())?;
     summary(status).iter().for_each(|line| output::note(format_args!("{line}")));
-    if let Some(problem) = status["problem"].as_str() {
-        output::note(format_args!(
-            "no leader responded, so this is the node's own view, which may be outdated: {problem}"
-        ));
-    }
-    Ok(CommandOutcome::Done)
+    outcome(status)
+}
+
+/// Fails if the status is not that of a leader with a majority.
+fn outcome(status: &Value) -> Result<CommandOutcome, Failure> {
+    let Some(problem) = status["problem"].as_str() else { return Ok(CommandOutcome::Done) };
+    Err(Failure::Failed(format!(
+        "no leader responded, so this node cannot store or deliver messages, and its view may be outdated: {problem}"
+    )))
 }

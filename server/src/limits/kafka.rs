@@ -46,7 +46,7 @@ pub(super) static LIMITS: &[Limit] = &[
         "produce requests of one Kafka connection that wait for their responses",
         "further requests are not read until one is complete",
         "none: the sender is slowed down",
-        "a_follower_serves_every_request",
+        "produce_requests_beyond_the_limit_are_not_read",
     ),
     Limit::fixed(
         Time(kafka::LOGIN_TIMEOUT),
@@ -68,12 +68,5 @@ pub(super) static LIMITS: &[Limit] = &[
         "the connection is closed",
         "none: a warning is logged",
         "a_client_that_does_not_read_is_disconnected",
-    ),
-    Limit::fixed(
-        Time(kafka::UNREADY_TIMEOUT),
-        "time for which a node that is not ready keeps its Kafka connections",
-        "they are closed, and new ones too until the node is ready",
-        "none: a warning is logged",
-        "a_node_without_a_majority_closes_its_connections_and_serves_again_later",
     ),
 ];

@@ -33,12 +33,12 @@ impl Ages {
         let mut reads = 0;
         let now = gateway.replica().time().0;
         for (id, name, sequence) in oldest {
-            let sent = match known.remove(&id).filter(|(oldest, _)| *oldest == sequence) {
+            let sent = match known.remove(&id).filter(|(oldest, sent)| *oldest == sequence && sent.is_some()) {
                 Some((_, sent)) => sent,
                 None if reads < MAX_READS_PER_SCRAPE => {
                     reads += 1;
                     // A read error is logged elsewhere, once.
-                    gateway.replica().index().stored_at(id, sequence).await.ok().flatten()
+                    gateway.replica().stored_at_for_display(id, sequence).await
                 }
                 None => continue,
             };

@@ -123,7 +123,7 @@ impl NodeStats {
             index: sources.index.stats(),
             term: status.term,
             is_leader: status.is_leader(),
-            is_ready: replica.is_ready(),
+            is_ready: replica.accepts_clients(),
             voters: as_u64(status.voters.len()),
             tolerated_failures: replica.tolerated_failures(),
             is_on_hold: Catalog::new(replica).is_on_hold(),

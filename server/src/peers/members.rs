@@ -25,6 +25,7 @@ use super::control::{
 };
 use super::liveness::{LiveMembers, MEMBER_TIMEOUT};
 
+const NO_LEADER: &str = "there is no leader: a majority of the nodes must be up and able to reach each other";
 /// How long an operator's change waits for a leader to be elected.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new leader may take to commit its first entry after a transfer.
@@ -73,6 +74,11 @@ impl Members {
     pub(crate) fn is_own_name(&self, member: &str) -> bool {
         let node = self.own_id();
         member == node.to_string() || self.membership.names().get(&node).is_some_and(|name| name == member)
+    }
+
+    /// Returns the name by which logs call a member.
+    pub(crate) fn name_of(&self, member: u64) -> String {
+        self.replica.name_of(member)
     }
 
     /// Returns this node's id.
@@ -132,11 +138,15 @@ impl Members {
     ///
     /// # Errors
     ///
-    /// If the leader did not respond, or this node cannot work because its disk hangs.
+    /// If the leader did not respond, or this node is out of service or its disk hangs. Its bindings then move.
     pub async fn heartbeat(&self) -> Result<Option<BTreeSet<u64>>, String> {
         if self.replica.is_disk_stalled() {
             return Err(HealthProblem::DiskStalled.to_string());
         }
+        if let Some(outage) = self.replica.outage() {
+            return Err(outage.to_string());
+        }
+
         let all = self.call_leader(Heartbeat { node: self.own_id() }).await?;
         if let Some(all) = &all {
             self.live_members.update(all.clone());
@@ -177,17 +187,20 @@ impl Members {
         }
     }
 
-    /// Returns the leader's view of the cluster, or this follower's own if the leader does not respond.
+    /// Returns the leader's view of the cluster. If no leader with a quorum responds, the view has a problem and shows
+    /// no member as the leader.
     pub(crate) async fn status(&self) -> Result<ClusterStatus, String> {
-        let status = self.node.status();
-        match self.call_leader(GetStatus).await {
-            Err(why) if !status.is_leader() => {
-                let stalled = self.replica.is_disk_stalled().then(|| HealthProblem::DiskStalled.to_string());
-                let problem = stalled.or_else(|| self.membership.problem()).unwrap_or(why);
-                Ok(ClusterStatus { problem: Some(problem), ..self.local_view(&status).await })
+        let why = match self.call_leader(GetStatus).await {
+            Ok(view) if view.quorum => return Ok(view),
+            Ok(view) => {
+                return Ok(view.without_leader(self.membership.problem().unwrap_or_else(|| NO_LEADER.to_owned())));
             }
-            response => response,
-        }
+            Err(why) => why,
+        };
+
+        let stalled = self.replica.is_disk_stalled().then(|| HealthProblem::DiskStalled.to_string());
+        let problem = stalled.or_else(|| self.membership.problem()).unwrap_or(why);
+        Ok(self.local_view(&self.node.status()).await.without_leader(problem))
     }
 
     async fn forward<R: Request<Transport = Control>>(&self, request: R) -> Result<Value, String>
@@ -251,9 +264,7 @@ impl Members {
         let status = self.node.status();
         match status.leader.filter(|leader| status.voters.contains_key(leader)) {
             Some(leader) => self.control(leader)?.call(request).await.map_err(|error| error.to_string()),
-            None => {
-                Err("there is no leader: a majority of the nodes must be up and able to reach each other".to_owned())
-            }
+            None => Err(NO_LEADER.to_owned()),
         }
     }
 

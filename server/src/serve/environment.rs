@@ -82,6 +82,10 @@ pub(super) async fn open(
     cluster: Option<(String, bool)>,
 ) -> Result<OpenedDataDir, ServerError> {
     let NodeEnvironment { disk, data, boot_id, runtime, .. } = environment;
+    if let Some((name, _)) = &cluster {
+        data_dir::repair_markers(&*disk, &data, name).await?;
+    }
+
     let data_dir = DataDir::open(Arc::clone(&disk), data.clone()).await?;
     let is_in_cluster = match &cluster {
         Some((name, is_explicit)) => data_dir::enter_cluster(&*disk, &data, name, *is_explicit).await?,

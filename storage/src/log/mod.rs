@@ -536,6 +536,13 @@ impl Log {
         shared.write_timer.elapsed(now).max(shared.background_sync_timer.elapsed(now))
     }
 
+    /// Returns how long the oldest read in progress has been waiting for the disk, without its time in the queue.
+    #[must_use]
+    pub fn read_stalled_for(&self) -> Duration {
+        let now = self.0.shared.clock.now();
+        self.0.shared.read_timers.iter().map(|timer| timer.elapsed(now)).max().unwrap_or_default()
+    }
+
     /// Returns statistics since the log was opened.
     #[must_use]
     pub fn stats(&self) -> Stats {
@@ -655,14 +662,15 @@ async fn start(
         counters: LogCounters::default(),
         write_timer: StallTimer::default(),
         background_sync_timer: StallTimer::default(),
+        read_timers: Default::default(),
         next_number: AtomicU64::new(recovered.next_number),
         disk_check_queued: AtomicBool::new(false),
         nearly_full: AtomicBool::new(false),
         free_bytes: AtomicU64::new(u64::MAX),
         page_cache: Mutex::new(PageCache::new(options.page_cache_bytes)),
     });
-    for _ in 0..READER_THREADS {
-        drop(runtime.tasks.spawn_thread("log-reader", OnFailure::StopNode, reader::run(Arc::clone(&shared))));
+    for thread in 0..READER_THREADS {
+        drop(runtime.tasks.spawn_thread("log-reader", OnFailure::StopNode, reader::run(Arc::clone(&shared), thread)));
     }
     let file_manager = FileManager::new(Arc::clone(&shared));
     drop(runtime.tasks.spawn_thread("log-keeper", OnFailure::StopNode, file_manager.run()));

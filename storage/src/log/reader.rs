@@ -136,8 +136,10 @@ impl LogIndex {
 }
 
 /// Serves reads until the queue is closed.
-pub(crate) async fn run(shared: Arc<Shared>) {
+pub(crate) async fn run(shared: Arc<Shared>, thread: usize) {
+    let timer = &shared.read_timers[thread];
     while let Some(job) = shared.reads.pop().await {
+        timer.start(shared.clock.now());
         // The requester may have stopped waiting.
         match job {
             ReadJob::Entries { from, reply } => drop(reply.send(read_chunk(&shared, from).await)),
@@ -146,6 +148,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 drop(reply.send(scrub::scrub(&shared, cursor, budget).await));
             }
         }
+        timer.stop();
     }
 }
 

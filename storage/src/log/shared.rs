@@ -45,6 +45,7 @@ pub(crate) struct Shared {
     pub(crate) counters: LogCounters,
     pub(crate) write_timer: StallTimer,
     pub(crate) background_sync_timer: StallTimer,
+    pub(crate) read_timers: [StallTimer; super::READER_THREADS],
     pub(crate) next_number: AtomicU64,
     /// A disk space check is queued and has not started yet.
     pub(crate) disk_check_queued: AtomicBool,

@@ -18,10 +18,10 @@ use kubemq_tests::{Client, Options, Server, wait_until};
 use serde_json::Value;
 
 /// Stall timeouts in seconds: one that a test waits for, and one that it never reaches.
-const SHORT: u32 = 2;
-const NEVER: u32 = 3600;
+pub(super) const SHORT: u32 = 2;
+pub(super) const NEVER: u32 = 3600;
 
-fn options(shim: Option<&Shim>, stall_timeout: u32) -> Options {
+pub(super) fn options(shim: Option<&Shim>, stall_timeout: u32) -> Options {
     let mut environment = shim.map(Shim::environment).unwrap_or_default();
     environment.insert("HEALTH_STALL_TIMEOUT_SECONDS".to_owned(), stall_timeout.to_string());
     Options { environment, errors_expected: true, ..Options::default() }
@@ -31,7 +31,7 @@ async fn transfer(through: &Server, to: &str) -> std::process::Output {
     kubemq(&["cluster", "transfer", to, "--management", &through.http()]).await
 }
 
-async fn make_leader(cluster: &Cluster, node: usize) {
+pub(super) async fn make_leader(cluster: &Cluster, node: usize) {
     let is_done = async || transfer(&cluster.nodes[node], NAMES[node]).await.status.success().then_some(());
     wait_until("the transfer", WAIT_TIMEOUT, is_done).await;
 }
@@ -41,14 +41,14 @@ async fn wait_for_metric(node: &Server, line: &str) {
     wait_until(line, WAIT_TIMEOUT, has_line).await;
 }
 
-async fn wait_for_finding(node: &Server, code: &str, text: &str) {
+pub(super) async fn wait_for_finding(node: &Server, code: &str, text: &str) {
     let is_it = |found: &Value| found["code"] == code && found["summary"].as_str().is_some_and(|it| it.contains(text));
     let has_it = |overview: &Value| overview["problems"].as_array().is_some_and(|all| all.iter().any(is_it));
     Api::of(node).get_when("/overview", has_it).await;
 }
 
 /// Waits until the status, the overview and the metrics of all nodes agree that a member has a problem.
-async fn wait_until_reported(cluster: &Cluster, member: usize, problem: &str, description: &str) {
+pub(super) async fn wait_until_reported(cluster: &Cluster, member: usize, problem: &str, description: &str) {
     let observer = (member + 1) % 3;
     wait_until("the problem in the status", WAIT_TIMEOUT, async || {
         let is_shown = cluster.member(observer, member)?["ails"].as_str()?.contains(description);
@@ -62,7 +62,7 @@ async fn wait_until_reported(cluster: &Cluster, member: usize, problem: &str, de
     }
 }
 
-async fn wait_until_recovered(cluster: &Cluster) {
+pub(super) async fn wait_until_recovered(cluster: &Cluster) {
     cluster.wait_until_healthy().await;
     for node in &cluster.nodes {
         wait_for_metric(node, "kubemq_cluster_tolerated_failures 1").await;
@@ -70,7 +70,7 @@ async fn wait_until_recovered(cluster: &Cluster) {
     }
 }
 
-async fn wait_for_other_leader(cluster: &Cluster, former: usize) {
+pub(super) async fn wait_for_other_leader(cluster: &Cluster, former: usize) {
     let leads = |node: usize| cluster.nodes[node].metric("kubemq_raft_leader") == 1.0;
     let has_moved = async || (!leads(former) && (0..3).any(leads)).then_some(());
     wait_until("another leader", WAIT_TIMEOUT, has_moved).await;

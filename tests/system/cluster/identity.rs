@@ -166,3 +166,29 @@ async fn a_copy_at_other_addresses_leaves_the_original_cluster_alone() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_rewrites_the_files_that_identify_it_if_they_are_unreadable() {
+    let mut cluster = Cluster::start().await;
+    cluster.id().await;
+    cluster.nodes[0].fill("work", &["kept"]).await;
+    let files = ["FORMAT", "CLUSTER", "CLUSTER_ID"].map(|name| cluster.nodes[2].data().join(name));
+    let contents = || files.each_ref().map(|file| std::fs::read_to_string(file).ok());
+    let before = contents();
+
+    cluster.nodes[2].stop().await;
+    for file in &files {
+        std::fs::remove_file(file).unwrap();
+        // Reading the start of this file fails with EIO, as a bad sector does.
+        std::os::unix::fs::symlink("/proc/self/mem", file).unwrap();
+    }
+    cluster.nodes[2].restart().await;
+    cluster.id().await;
+    assert_eq!(contents(), before);
+
+    cluster.nodes[2].stop().await;
+    std::fs::write(&files[0], [0; 32]).unwrap();
+    cluster.nodes[2].restart().await;
+    assert_eq!(contents(), before);
+    cluster.nodes[2].wait_for_queue("work", &["kept"]).await;
+}

@@ -9,6 +9,7 @@ mod health;
 mod identity;
 mod membership;
 mod network;
+mod out_of_service;
 mod pods;
 mod runbooks;
 mod upgrade;

@@ -6,9 +6,11 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::{ApiVersionsRequest, ProduceRequest};
 use kafka_protocol::records::{Compression, RecordBatchEncoder, RecordEncodeOptions};
+use kubemq_tests::cluster::Cluster;
+use kubemq_tests::http::http_get;
 use kubemq_tests::shim::hung_disk;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Options, Server, timed, wait_until};
+use kubemq_tests::{Options, Server, sleep, timed, wait_until};
 
 use super::connection::Connection;
 use super::raw::*;
@@ -132,12 +134,46 @@ async fn timing_kafka_connection_is_closed_as_soon_as_a_hung_disk_is_detected() 
     let mut environment = disk.environment();
     environment.insert("HEALTH_STALL_TIMEOUT_SECONDS".to_owned(), "2".to_owned());
     let options = Options { environment, errors_expected: true, ..Options::default() };
-    let server = Server::start_with(with_kafka(options, &[])).await;
-    let mut kafka = Connection::open(&address(&server)).await;
+    let options = |node| with_kafka(if node == 0 { options.clone() } else { Options::default() }, &[]);
+    let cluster = Cluster::start_each(options).await;
+    let mut kafka = Connection::open(&address(&cluster.nodes[0])).await;
     kafka.create("orders", 1).await;
+
     disk.set(1);
-    kafka.send(9, &produce_request("orders", 0, batch_of(&["a"]))).await;
+    cluster.nodes[1].fill("work", &["a"]).await;
     let ((), took) = timed(kafka.assert_closed()).await;
     disk.set(0);
     assert!(took < Duration::from_secs(9), "{took:?}");
+}
+
+#[tokio::test]
+async fn produce_requests_beyond_the_limit_are_not_read() {
+    let disk = hung_disk();
+    let options = Options { environment: disk.environment(), ..Options::default() };
+    let server = Server::start_with(with_kafka(options, &["health.stallTimeoutSeconds=3600"])).await;
+    let mut kafka = Connection::open(&address(&server)).await;
+    kafka.create("orders", 1).await;
+    let pending_operations = || -> usize {
+        let (_, metrics) = http_get(&server.http(), "/metrics").unwrap();
+        let name = "kubemq_buffer_used{buffer=\"outbox_operations\"} ";
+        metrics.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).unwrap()
+    };
+
+    disk.set(1);
+    for _ in 0..100 {
+        kafka.send(9, &produce_request("orders", 0, batch_of(&["a"]))).await;
+        // The metric leaves out what is on its way to the disk, so let only the first few requests get there.
+        if pending_operations() < 8 {
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    // A request has one operation for its batch, and one for its record.
+    wait_until("the limit", WAIT_TIMEOUT, async || (pending_operations() / 2 >= 32).then_some(())).await;
+    assert!(pending_operations() / 2 <= 64, "{} operations", pending_operations());
+
+    disk.set(0);
+    for offset in 0..100 {
+        assert_eq!(produced(&kafka.receive::<ProduceRequest>(9).await), Ok(offset));
+    }
 }

@@ -12,6 +12,7 @@ use kubemq_runtime::Clock;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::transport::{Channel, Error};
+use tonic::{Code, Status};
 use tower::{Service, ServiceExt as _};
 
 use crate::output::Failure;
@@ -80,7 +81,9 @@ impl Service<Request<Body>> for Failover {
         Box::pin(async move {
             let index = current.load(Ordering::Relaxed);
             let response = channels[index].clone().oneshot(request).await;
-            if response.is_err() {
+
+            let status = response.as_ref().ok().and_then(|response| Status::from_header_map(response.headers()));
+            if response.is_err() || status.is_some_and(|status| status.code() == Code::Unavailable) {
                 // Of several calls that fail together, only one moves on.
                 current
                     .compare_exchange(index, (index + 1) % channels.len(), Ordering::Relaxed, Ordering::Relaxed)

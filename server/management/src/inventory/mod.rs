@@ -216,9 +216,7 @@ impl Inventory {
         let replica = self.session.gateway().replica();
         let time = match oldest.since {
             Since::Time(time) => time,
-            Since::Entry(_) | Since::Unknown => {
-                replica.index().stored_at(oldest.channel, oldest.sequence).await.ok()??
-            }
+            Since::Entry(_) | Since::Unknown => replica.stored_at_for_display(oldest.channel, oldest.sequence).await?,
         };
         Some(replica.offset().to_wall_time(time))
     }

@@ -14,6 +14,7 @@ pub(crate) mod followers;
 pub mod fuzzing;
 mod link;
 pub(crate) mod message;
+mod names;
 pub(crate) mod outgoing;
 pub mod request;
 pub(crate) mod requests;
@@ -84,6 +85,7 @@ struct LinksInner {
     incarnations: watch::Sender<BTreeMap<u64, u64>>,
     /// The nodes whose process this node saw exit, and that it has had no contact with since.
     exited: Mutex<BTreeSet<u64>>,
+    names: Mutex<names::Names>,
 }
 
 impl Links {
@@ -96,7 +98,17 @@ impl Links {
     ) -> Self {
         let open = watch::channel(BTreeMap::new()).0;
         let incarnations = watch::channel(BTreeMap::new()).0;
-        Self(Arc::new(LinksInner { own, peers, raft, observer, runtime, open, incarnations, exited: Mutex::default() }))
+        Self(Arc::new(LinksInner {
+            own,
+            peers,
+            raft,
+            observer,
+            runtime,
+            open,
+            incarnations,
+            exited: Mutex::default(),
+            names: Mutex::default(),
+        }))
     }
 
     /// Returns the handshake of this node.
@@ -274,7 +286,7 @@ impl Links {
     /// waiting for its lease to expire.
     fn on_peer_exit(&self, peer: &Peer) {
         if self.0.raft.status().leader == Some(peer.id) {
-            tracing::info!(node = peer.id, "the leader's process has exited; starting an election");
+            tracing::info!(node = self.name_of(peer.id), "the leader's process has exited; starting an election");
         }
         // The status does not show a leader whose vote this node is still saving.
         self.0.raft.on_leader_exit(peer.id);
@@ -321,15 +333,15 @@ impl Links {
             open.insert(peer.id, link.clone());
             true
         });
-        tracing::debug!(node = peer.id, "linked");
+        tracing::debug!(node = self.name_of(peer.id), "linked");
         let is_later = |incarnation: &u64| *incarnation != found && Some(*incarnation) != known_before;
         tokio::select! {
             biased;
             failure = receive_loop(&link, observer, replies, &runtime.clock) => if let Some(error) = failure {
-                tracing::debug!(node = peer.id, %error, "link failed");
+                tracing::debug!(node = self.name_of(peer.id), %error, "link failed");
             },
             _ = incarnations.wait_for(|incarnations| incarnations.get(&peer.id).is_some_and(is_later)) => {
-                tracing::debug!(node = peer.id, "closing a link to a peer that has restarted");
+                tracing::debug!(node = self.name_of(peer.id), "closing a link to a peer that has restarted");
             }
             () = ping_loop(&link, &runtime.clock) => {}
         }

@@ -1,4 +1,4 @@
-//! Detects a node that runs but does not do its work, and moves leadership away from it.
+//! Detects a node that runs but does not do its work, and moves leadership and clients away from it.
 //!
 //! Each node watches its own disk and its connections, the leader also its followers' progress, and all exchange what
 //! they see. The conclusions are in [`ClusterHealth`]. Only a fault that lasts for the whole stall timeout counts, so a
@@ -6,6 +6,7 @@
 
 mod lag;
 mod peers;
+pub(crate) mod service;
 mod warnings;
 
 use std::time::Duration;
@@ -16,10 +17,12 @@ use kubemq_runtime::{Instant, OnFailure};
 
 use self::lag::FollowerLag;
 use self::peers::PeerChecks;
+use self::service::{Observation, ServiceRule};
 use self::warnings::Warnings;
 use crate::membership::Membership;
 use crate::replication::replica::Replica;
 use crate::types::health::{ClusterHealth, HealthReport};
+use crate::types::service::ServiceState;
 
 /// The default time for which a disk, a follower or a connection must be stalled before that is reported.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -38,10 +41,13 @@ pub(crate) async fn monitor(replica: Replica, membership: Option<Membership>, st
     let mut monitor = Monitor {
         peers: PeerChecks::new(replica.clone(), membership.clone(), stall_timeout),
         lag: FollowerLag::new(stall_timeout),
-        warnings: Warnings::new(replica.clone(), membership),
+        warnings: Warnings::new(replica.clone()),
+        service: ServiceRule::default(),
+        membership,
         replica,
         stall_timeout,
-        overdue_checks: 0,
+        overdue_writes: 0,
+        overdue_reads: 0,
         handover_checks: 0,
         handover: None,
     };
@@ -57,8 +63,12 @@ struct Monitor {
     peers: PeerChecks,
     lag: FollowerLag,
     warnings: Warnings,
+    service: ServiceRule,
+    membership: Option<Membership>,
     /// The consecutive checks in which a write was overdue.
-    overdue_checks: u32,
+    overdue_writes: u32,
+    /// The same for a read.
+    overdue_reads: u32,
     /// The consecutive checks in which another node would have been the better leader.
     handover_checks: u32,
     handover: Option<Handover>,
@@ -73,23 +83,12 @@ struct Handover {
 
 impl Monitor {
     fn check(&mut self) {
-        let is_overdue = self.replica.log().stalled_for() >= self.stall_timeout;
-        self.overdue_checks = if is_overdue { self.overdue_checks.saturating_add(1) } else { 0 };
-        let is_disk_stalled = self.overdue_checks >= DISK_CHECKS;
-
         let status = self.replica.raft().status();
-        let own = HealthReport {
-            wall_time: 0,
-            is_disk_stalled,
-            is_corrupt: self.replica.corruption().repairs().is_corrupt,
-            is_disk_nearly_full: self.replica.log().is_nearly_full(),
-            unreachable: self.peers.unreachable(),
-            lagging: self.lag.update(&status, self.replica.runtime().clock.now()),
-        };
         let mut health = ClusterHealth { leader: status.leader, ..ClusterHealth::default() };
-        health.reports.insert(status.node, own);
+        health.reports.insert(status.node, self.own_report(&status));
         health.clock_offsets.insert(status.node, 0);
         self.peers.add_reports_to(&mut health);
+
         self.warnings.log_changes(&health, &status);
         self.replica.set_health(health.clone());
         // A single voter checks its own disk with each send, and a report of it would only be older.
@@ -97,16 +96,61 @@ impl Monitor {
         self.replica.set_majority_lacks_space(voters != [status.node] && health.majority_lacks_space(&voters));
 
         // The only voter has no node to leave its work to.
-        let must_withdraw = is_disk_stalled && status.voters.len() > 1;
+        let must_withdraw = self.replica.is_disk_stalled() && voters.len() > 1;
         self.replica.raft().suspend(must_withdraw);
-        let better = health.better_leader(status.node, status.voters.keys().copied()).filter(|_| status.quorum_contact);
+        self.update_service(&health, &status);
+        self.consider_handover(&health, &status, must_withdraw);
+    }
+
+    fn own_report(&mut self, status: &Status) -> HealthReport {
+        let log = self.replica.log();
+        let count = |checks: u32, waited| if waited >= self.stall_timeout { checks.saturating_add(1) } else { 0 };
+        self.overdue_writes = count(self.overdue_writes, log.stalled_for());
+        self.overdue_reads = count(self.overdue_reads, log.read_stalled_for());
+
+        HealthReport {
+            wall_time: 0,
+            is_disk_stalled: self.overdue_writes >= DISK_CHECKS,
+            are_reads_stalled: self.overdue_reads >= DISK_CHECKS,
+            is_corrupt: self.replica.corruption().repairs().is_corrupt,
+            is_disk_nearly_full: log.is_nearly_full(),
+            lacks_quorum: status.is_leader() && !status.quorum_contact,
+            unreachable: self.peers.unreachable(),
+            connected: self.peers.connected(),
+            lagging: self.lag.update(status, self.replica.runtime().clock.now()),
+        }
+    }
+
+    fn update_service(&mut self, health: &ClusterHealth, status: &Status) {
+        let seen = Observation { node: status.node, health, has_leader: self.replica.has_leader() };
+        let service = self.service.update(&seen, |timeout| self.replica.raft().stretch(timeout));
+
+        // The only voter keeps its clients, because no other node could serve them.
+        let is_cleared = self.membership.as_ref().is_none_or(Membership::is_cleared);
+        let is_only_voter = is_cleared && status.voters.keys().eq([&status.node]);
+        let keeps_clients = is_only_voter && self.replica.leadership().has_caught_up();
+        self.replica.leadership().set_service(if keeps_clients { ServiceState::Serving } else { service });
+    }
+
+    fn consider_handover(&mut self, health: &ClusterHealth, status: &Status, must_withdraw: bool) {
+        let voters = || status.voters.keys().copied();
+        let better = health.better_leader(status.node, voters()).filter(|_| status.quorum_contact);
         self.handover_checks = if better.is_some() { self.handover_checks.saturating_add(1) } else { 0 };
-        if !self.may_hand_over(&status) {
+        if !self.may_hand_over(status) {
             return;
         }
+
         if must_withdraw {
             tracing::warn!("handing over leadership, because this node's disk hangs");
             self.hand_over(status.term, None);
+        } else if self.overdue_reads >= DISK_CHECKS
+            && let Some(successor) = voters().find(|voter| health.is_healthy(*voter))
+        {
+            tracing::warn!(
+                to = self.replica.name_of(successor),
+                "handing over leadership, because this node cannot read its disk"
+            );
+            self.hand_over(status.term, Some(successor));
         } else if self.replica.raft().cannot_replicate(self.stall_timeout) {
             tracing::warn!(
                 "handing over leadership, because the other nodes get this node's heartbeats but not its entries; check \
@@ -115,7 +159,7 @@ impl Monitor {
             self.hand_over(status.term, None);
         } else if let Some(successor) = better.filter(|_| self.handover_checks >= HANDOVER_CHECKS) {
             tracing::warn!(
-                to = self.warnings.name(successor),
+                to = self.replica.name_of(successor),
                 "handing over leadership, because other nodes cannot connect to this one; check its peer address and \
                  firewall"
             );

@@ -31,6 +31,8 @@ struct PeerState {
     is_being_checked: bool,
     /// When the first of the consecutive failed checks ended.
     failing_since: Option<Instant>,
+    /// Since when the member has responded to every check, without reporting this node as unreachable.
+    connected_since: Option<Instant>,
     /// The response to the last check.
     response: Option<Response>,
 }
@@ -67,6 +69,9 @@ impl PeerChecks {
             let Some(peer) = self.peers.get_mut(&outcome.member) else { continue };
             peer.is_being_checked = false;
             peer.failing_since = (!outcome.is_reachable).then(|| peer.failing_since.unwrap_or(clock.now()));
+            let is_connected =
+                outcome.response.as_ref().is_some_and(|it| !it.report.unreachable.contains(&status.node));
+            peer.connected_since = is_connected.then(|| peer.connected_since.unwrap_or(clock.now()));
             peer.response = outcome.response;
         }
         clock.sleep_until(deadline).await;
@@ -74,9 +79,18 @@ impl PeerChecks {
 
     /// Returns the members that this node has failed to connect to for the stall timeout.
     pub(super) fn unreachable(&self) -> Vec<u64> {
+        self.lasting(|peer| peer.failing_since)
+    }
+
+    /// Returns the members with which connections have worked both ways for the stall timeout.
+    pub(super) fn connected(&self) -> Vec<u64> {
+        self.lasting(|peer| peer.connected_since)
+    }
+
+    fn lasting(&self, since: impl Fn(&PeerState) -> Option<Instant>) -> Vec<u64> {
         let now = self.checker.replica.runtime().clock.now();
-        let has_timed_out = |since: Instant| now.since(since) >= self.stall_timeout;
-        self.peers.iter().filter(|(_, peer)| peer.failing_since.is_some_and(has_timed_out)).map(|(id, _)| *id).collect()
+        let has_lasted = |since: Instant| now.since(since) >= self.stall_timeout;
+        self.peers.iter().filter(|(_, peer)| since(peer).is_some_and(has_lasted)).map(|(id, _)| *id).collect()
     }
 
     pub(super) fn add_reports_to(&self, health: &mut ClusterHealth) {

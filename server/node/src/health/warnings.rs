@@ -4,28 +4,20 @@ use std::collections::BTreeMap;
 
 use kubemq_raft::Status;
 
-use crate::membership::Membership;
 use crate::replication::replica::Replica;
 use crate::types::health::{ClusterHealth, HealthProblem};
 
 /// What has been logged.
 pub(super) struct Warnings {
     replica: Replica,
-    membership: Option<Membership>,
     problems: BTreeMap<u64, HealthProblem>,
     has_clock_skew: bool,
     certificates: Vec<String>,
 }
 
 impl Warnings {
-    pub(super) fn new(replica: Replica, membership: Option<Membership>) -> Self {
-        Self { replica, membership, problems: BTreeMap::new(), has_clock_skew: false, certificates: Vec::new() }
-    }
-
-    /// Returns a member's name, or its id if it has none.
-    pub(super) fn name(&self, member: u64) -> String {
-        let name = self.membership.as_ref().and_then(|membership| membership.names().remove(&member));
-        name.unwrap_or_else(|| member.to_string())
+    pub(super) fn new(replica: Replica) -> Self {
+        Self { replica, problems: BTreeMap::new(), has_clock_skew: false, certificates: Vec::new() }
     }
 
     pub(super) fn log_changes(&mut self, health: &ClusterHealth, status: &Status) {
@@ -37,6 +29,8 @@ impl Warnings {
     /// Logs this node's problems, and on the leader those of all members that respond.
     fn log_problems(&mut self, health: &ClusterHealth, status: &Status) {
         let before = std::mem::take(&mut self.problems);
+        let is_write_stalled = health.reports.get(&status.node).is_some_and(|own| own.is_disk_stalled);
+
         for member in health.reports.keys().copied().filter(|id| *id == status.node || status.is_leader()) {
             let problem = health.problem_of(member);
             self.problems.extend(problem.map(|problem| (member, problem)));
@@ -44,12 +38,18 @@ impl Warnings {
                 continue;
             }
             match problem {
-                None => tracing::info!(node = self.name(member), "a node is healthy again"),
+                None => tracing::info!(node = self.replica.name_of(member), "a node is healthy again"),
+                Some(HealthProblem::DiskStalled) if member == status.node && !is_write_stalled => tracing::error!(
+                    seconds = self.replica.log().read_stalled_for().as_secs(),
+                    "a read of the log does not return. Check the disk"
+                ),
                 Some(HealthProblem::DiskStalled) if member == status.node => tracing::error!(
                     seconds = self.replica.log().stalled_for().as_secs(),
                     "a write to the log does not return; this node is not ready until it does. Check the disk"
                 ),
-                Some(problem) => tracing::warn!(node = self.name(member), "a node is not healthy: {problem}"),
+                Some(problem) => {
+                    tracing::warn!(node = self.replica.name_of(member), "a node is not healthy: {problem}")
+                }
             }
         }
     }
@@ -58,8 +58,8 @@ impl Warnings {
         let skew = health.clock_skew();
         if skew.is_excessive() && !self.has_clock_skew {
             tracing::warn!(
-                ahead = self.name(skew.ahead),
-                behind = self.name(skew.behind),
+                ahead = self.replica.name_of(skew.ahead),
+                behind = self.replica.name_of(skew.behind),
                 seconds = skew.amount.as_secs_f64(),
                 "the clocks of two nodes differ, so timestamps and schedules depend on which one leads; synchronize them"
             );

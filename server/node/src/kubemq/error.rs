@@ -67,6 +67,7 @@ impl From<Unavailable> for Rejection {
         match unavailable {
             Unavailable::NotLeader => Self::NoLeader,
             Unavailable::DiskStalled => Self::DiskStalled,
+            Unavailable::CatchingUp => Self::CatchingUp,
             Unavailable::Unknown => Self::OutcomeUnknown,
             Unavailable::OffsetReset => Self::OffsetReset,
             Unavailable::Unreadable(_) => Self::Unreadable,

@@ -183,7 +183,7 @@ impl Membership {
         let member = Member { address };
         if let Some(known) = status.member(node).filter(|known| **known != member) {
             self.check_move(&known.address, &member.address, report).await?;
-            tracing::info!(node, from = known.address, to = member.address, "a member has a new address");
+            tracing::info!(node = report.name, from = known.address, to = member.address, "a member has a new address");
             return Ok(raft.set_member_address(node, member).await?);
         }
         let same_role = if is_replica { &status.learners } else { &status.voters };
@@ -195,7 +195,15 @@ impl Membership {
         if status.member(node).is_none() {
             self.check_name(&status, &report.name, &replaced)?;
         }
-        tracing::info!(node, address = member.address, is_replica, ?replaced, "adding a node to the cluster");
+
+        let replaced_names: Vec<String> = replaced.iter().map(|id| self.0.replica.name_of(*id)).collect();
+        tracing::info!(
+            node = report.name,
+            address = member.address,
+            is_replica,
+            replaced = replaced_names.join(", "),
+            "adding a node to the cluster"
+        );
         raft.add_learner(node, member, true).await?;
         let before: BTreeSet<u64> = raft.status().voters.into_keys().collect_tree();
         let mut voters: BTreeSet<u64> = before.difference(&replaced).copied().collect_tree();

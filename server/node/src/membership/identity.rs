@@ -104,8 +104,15 @@ impl Identity {
         let runtime = runtime.clone();
         let identity =
             Self(Arc::new(Inner { disk, data, runtime, process, cluster_id: Mutex::default(), level: 0.into() }));
+
         // If the file is corrupt, the id is taken from the log again.
-        let stored = identity.read(CLUSTER_ID_FILE).await?.and_then(|text| ClusterId::try_from(text).ok());
+        let stored = match identity.read(CLUSTER_ID_FILE).await {
+            Err(error) if error.is_corruption() => {
+                tracing::warn!(%error, "the cluster id is unreadable; restoring it from the log. Check the disk");
+                None
+            }
+            text => text?.and_then(|text| ClusterId::try_from(text).ok()),
+        };
         *identity.0.cluster_id.lock() = stored;
         Ok(identity)
     }

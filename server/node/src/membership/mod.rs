@@ -153,6 +153,8 @@ impl Membership {
         standing: watch::Sender<Standing>,
     ) -> Self {
         let ClusterSetup { topology, discovery, identity } = setup;
+        replica.links().set_configured_names(topology.nodes.clone());
+
         Self(Arc::new(Inner {
             replica,
             topology,

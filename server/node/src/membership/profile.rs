@@ -58,6 +58,9 @@ pub(crate) async fn publish_and_compare(replica: Replica, own: Profile) {
         let mut logged = Vec::new();
         replica.leadership().wait_until_serving().await;
         loop {
+            let profiles = catalog.of_members::<Profile>(DOCUMENT);
+            replica.links().set_published_names(profiles.into_iter().map(|(id, it)| (id, it.name)).collect_tree());
+
             // The published profile may still be that of this node's previous start.
             if catalog.of_member::<Profile>(replica.node(), DOCUMENT).is_some_and(|published| published == own) {
                 let current = differences(&catalog);

@@ -18,6 +18,7 @@ use crate::cluster::request::Transport as _;
 use crate::cluster::requests::Register;
 use crate::cluster::{FollowerRegistry, Link, Links};
 use crate::dispatch::Dispatcher;
+use crate::types::service::ServiceState;
 
 /// How long a call waits for a leader before it fails.
 pub const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,6 +37,8 @@ pub struct Leadership {
     leading: watch::Sender<bool>,
     /// Whether this node is connected to a leader, and can therefore serve calls.
     serving: watch::Sender<bool>,
+    /// The conclusion of the last health check.
+    service: watch::Sender<ServiceState>,
     /// Whether this node has caught up with a leader since it started.
     has_caught_up: AtomicBool,
     /// How many times this node became the leader.
@@ -76,6 +79,7 @@ impl Leadership {
             outbox,
             leading: watch::channel(false).0,
             serving: watch::channel(false).0,
+            service: watch::channel(ServiceState::Starting).0,
             has_caught_up: AtomicBool::new(false),
             leaderships: AtomicU64::new(0),
             losses: AtomicU64::new(0),
@@ -121,13 +125,40 @@ impl Leadership {
     ///
     /// # Errors
     ///
-    /// [`Unavailable::NotLeader`] or [`Unavailable::DiskStalled`] when it cannot within ten seconds.
+    /// [`Unavailable::NotLeader`] or [`Unavailable::DiskStalled`] when it cannot within ten seconds, or goes out of
+    /// service meanwhile.
     pub async fn available(&self) -> Result<(), Unavailable> {
         if self.is_serving() {
             return Ok(());
         }
-        let clock = &self.clock;
-        clock.timeout(LEADER_TIMEOUT, self.wait_until_serving()).await.map_err(|_| self.why_unavailable())
+
+        // Boxed, because every send has this future, and few get here.
+        if Box::pin(self.serves_soon()).await { Ok(()) } else { Err(self.why_unavailable()) }
+    }
+
+    async fn serves_soon(&self) -> bool {
+        // A client must learn that nothing was done before its connection is closed. Calls that start during an outage
+        // come from this process, and wait so that their retries do not spin.
+        let was_in_service = !matches!(self.service(), ServiceState::OutOfService(_));
+        tokio::select! {
+            biased;
+            serving = self.clock.timeout(LEADER_TIMEOUT, self.wait_until_serving()) => serving.is_ok(),
+            () = self.wait_for_outage(), if was_in_service => false,
+        }
+    }
+
+    pub(super) fn service(&self) -> ServiceState {
+        *self.service.borrow()
+    }
+
+    pub(crate) fn set_service(&self, service: ServiceState) {
+        self.service.send_if_modified(|current| std::mem::replace(current, service) != service);
+    }
+
+    /// Waits until a health check finds this node out of service. Cancel safe.
+    pub async fn wait_for_outage(&self) {
+        // `self` owns the sender, so this cannot fail.
+        self.service.subscribe().wait_for(|service| matches!(service, ServiceState::OutOfService(_))).await.ok();
     }
 
     /// Returns the error for a call that did nothing because this node is not connected to a leader. A node whose disk
@@ -288,13 +319,15 @@ impl Leadership {
                     remote.release(*node, channel, &mut sequences.into_iter());
                 }
                 self.serving.send(true);
-                tracing::info!(term, leader, "this node is now a follower");
+                tracing::info!(term, leader = routing.links.name_of(leader), "this node is now a follower");
             }
             link.ended().await;
         };
         tokio::select! {
             biased;
-            () = remote.wait_for_stall() => tracing::info!(leader, "this node stalled; reconnecting to the leader"),
+            () = remote.wait_for_stall() => {
+                tracing::info!(leader = routing.links.name_of(leader), "this node stalled; reconnecting to the leader");
+            }
             () = following => {}
         }
     }

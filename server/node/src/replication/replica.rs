@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::{ChannelId, Documents, State};
@@ -23,6 +24,12 @@ use crate::dispatch::Dispatcher;
 use crate::types::certificates::CertificateExpiries;
 use crate::types::health::{ClusterHealth, HealthReport};
 use crate::types::rules::Rules;
+use crate::types::service::{Outage, ServiceState};
+
+/// A follower that has heard nothing from its leader for this long has none, even if their link is still open.
+const LEADER_SILENCE: Duration = Duration::from_secs(1);
+/// How long the metrics and the management API wait for the disk in order to show the age of a message.
+const DISPLAY_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a call cannot be served now. None of these is the client's fault.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,6 +40,9 @@ pub enum Unavailable {
     /// Nothing was done: this node has stopped serving because its disk hangs. The cluster may well have a leader.
     #[error("this node's disk hangs, so nothing was done")]
     DiskStalled,
+    /// Nothing was done: this node is far behind the leader, or repairs its files.
+    #[error("this node is catching up with the cluster, so nothing was done")]
+    CatchingUp,
     /// The call may or may not have been executed: the leader changed before this node learned the outcome.
     #[error("the outcome is not known: the leader changed while the call was in progress")]
     Unknown,
@@ -42,6 +52,16 @@ pub enum Unavailable {
     /// A subscription to stored events has ended because an operator reset or deleted its offset.
     #[error("the subscriber's offset was reset")]
     OffsetReset,
+}
+
+impl From<Outage> for Unavailable {
+    fn from(outage: Outage) -> Self {
+        match outage {
+            Outage::NoLeader => Self::NotLeader,
+            Outage::DiskStalled => Self::DiskStalled,
+            Outage::Lagging | Outage::Corrupt => Self::CatchingUp,
+        }
+    }
 }
 
 impl Unavailable {
@@ -110,6 +130,16 @@ impl Replica {
     #[must_use]
     pub fn index(&self) -> IndexLookup<'_> {
         IndexLookup { dispatcher: &self.0.dispatcher, log: &self.0.log, clock: &self.0.runtime.clock }
+    }
+
+    /// Returns when a message was stored, unless the disk fails or hangs. Operators must get the other figures then.
+    pub async fn stored_at_for_display(&self, channel: ChannelId, sequence: u64) -> Option<u64> {
+        if self.0.log.read_stalled_for() >= DISPLAY_READ_TIMEOUT / 2 {
+            return None;
+        }
+
+        let reading = self.index().stored_at(channel, sequence);
+        self.0.runtime.clock.timeout(DISPLAY_READ_TIMEOUT, reading).await.ok()?.ok()?
     }
 
     /// Returns the memory limit of the index and its statistics.
@@ -217,8 +247,8 @@ impl Replica {
         self.offset().to_wall_time(self.time().0)
     }
 
-    /// Returns whether clients may be routed here: this node is the leader or is connected to it, its disk works,
-    /// and no repair is in progress.
+    /// Returns whether at this moment this node is the leader or is connected to it, its disk works, and
+    /// no repair is in progress.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         if self.0.corruption.repairs().is_corrupt || self.is_disk_stalled() {
@@ -226,6 +256,75 @@ impl Replica {
         }
         let status = self.0.raft.status();
         if status.is_leader() { status.quorum_contact } else { self.0.leadership.is_serving() }
+    }
+
+    /// Returns whether clients may be routed here. Unlike [`Self::is_ready`], it stays true during a failover.
+    #[must_use]
+    pub fn accepts_clients(&self) -> bool {
+        match self.service() {
+            ServiceState::Starting => self.is_ready(),
+            ServiceState::Serving => !self.0.corruption.repairs().is_corrupt && !self.is_disk_stalled(),
+            ServiceState::Leaderless | ServiceState::OutOfService(_) => false,
+        }
+    }
+
+    /// Returns why this node is out of service, if it is. It then rejects calls and closes its client connections.
+    #[must_use]
+    pub fn outage(&self) -> Option<Outage> {
+        if let ServiceState::OutOfService(outage) = self.service() { Some(outage) } else { None }
+    }
+
+    /// Like [`Self::outage`], but also while a node that has had no leader for longer than a failover still keeps its
+    /// connections.
+    #[must_use]
+    pub fn why_not_serving(&self) -> Option<Outage> {
+        match self.service() {
+            ServiceState::Starting | ServiceState::Serving => None,
+            ServiceState::Leaderless => Some(Outage::NoLeader),
+            ServiceState::OutOfService(outage) => Some(outage),
+        }
+    }
+
+    fn service(&self) -> ServiceState {
+        match self.0.leadership.service() {
+            // A node serves as soon as it has a leader, without waiting for the next health check.
+            ServiceState::Leaderless | ServiceState::OutOfService(Outage::NoLeader) if self.has_leader() => {
+                ServiceState::Serving
+            }
+            service => service,
+        }
+    }
+
+    /// Returns whether this node works with a leader that has a quorum, which may be itself.
+    pub(crate) fn has_leader(&self) -> bool {
+        if !self.0.leadership.is_serving() {
+            return false;
+        }
+
+        let raft = &self.0.raft;
+        let status = raft.status();
+        if status.is_leader() {
+            return status.quorum_contact;
+        }
+
+        let lacks_quorum = |leader| self.0.health.lock().reports.get(&leader).is_some_and(|report| report.lacks_quorum);
+        // The leader's report may be outdated, and is not needed where these two nodes are a majority.
+        let completes_quorum = status.voters.len() <= 3 && status.voters.contains_key(&status.node);
+        let has_quorum = |leader| completes_quorum || !lacks_quorum(leader);
+        raft.heard_from_leader_within(raft.stretch(LEADER_SILENCE)) && status.leader.is_some_and(has_quorum)
+    }
+
+    /// Describes a member's problem for the cluster's status, if this node knows of one.
+    #[must_use]
+    pub fn describe_problem_of(&self, member: u64) -> Option<String> {
+        let own = || self.why_not_serving().filter(|_| member == self.0.node).map(|outage| outage.to_string());
+        self.health().problem_of(member).map(|problem| problem.to_string()).or_else(own)
+    }
+
+    /// Returns the name by which logs call a member.
+    #[must_use]
+    pub fn name_of(&self, member: u64) -> String {
+        self.0.links.name_of(member)
     }
 
     /// Submits encoded operations, in order with every other call of this function. They are queued when this returns.

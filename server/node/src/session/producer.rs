@@ -370,6 +370,7 @@ impl Batch {
         let without_outcome = match outcomes {
             Err(Unavailable::NotLeader) => gateway.replica().leadership().why_unavailable().into(),
             Err(Unavailable::DiskStalled) => Unavailable::DiskStalled.into(),
+            Err(Unavailable::CatchingUp) => Unavailable::CatchingUp.into(),
             _ => Error::Unconfirmed,
         };
         let outcomes = outcomes.unwrap_or_default();

@@ -89,7 +89,10 @@ impl Consumer {
         tokio::select! {
             biased;
             result = wait => result,
-            () = self.session.caller.stop.raised() => Err(Error::ShuttingDown),
+            () = self.session.caller.stop.raised() => {
+                self.session.gateway.check_serving()?;
+                Err(Error::ShuttingDown)
+            }
         }
     }
 }

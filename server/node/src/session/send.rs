@@ -25,11 +25,12 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// If there is no leader or no space, or the disk hangs.
+    /// If there is no leader or no space, the disk hangs, or the node is out of service.
     pub fn can_store(&self) -> Result<(), Error> {
         if self.gateway.replica().is_disk_stalled() {
             return Err(Unavailable::DiskStalled.into());
         }
+        self.gateway.check_serving()?;
         if !self.gateway.replica().is_ready() {
             return Err(Unavailable::NotLeader.into());
         }

@@ -70,8 +70,8 @@ impl Session {
     /// messages are removed and counted.
     ///
     /// Only the leader delivers messages, and only within its lease. If the leader changes meanwhile, the messages are
-    /// released and the call retries with the new one. If there is no leader until the deadline, the result is empty,
-    /// so that clients keep polling.
+    /// released and the call retries with the new one. If the deadline falls into a failover, the result is empty, so
+    /// that clients keep polling. If the node has had no leader for longer, the call fails.
     ///
     /// Cancel safe: dropping the future releases the messages.
     ///
@@ -86,6 +86,10 @@ impl Session {
     pub(super) async fn take_as(&self, client: &str, take: Take, buffers: Buffers) -> Result<Held, Error> {
         let mut permit = self.permit(client, Kind::Queue, &take.channel, Action::Read)?;
         let mut held = permit.guard(pin!(self.take_authorized(take, buffers))).await??;
+        if held.deliveries.is_empty() {
+            self.gateway.check_serving()?;
+        }
+
         held.count_toward(permit.consumer);
         if self.caller.address.is_none() {
             // A binding keeps its messages outside any transaction.
@@ -179,8 +183,8 @@ impl Session {
         Ok(false)
     }
 
-    /// Returns messages without taking them, once it has `max` of them or at the deadline. The result is empty if there
-    /// is no leader until then. Expired messages are removed and counted. Cancel safe.
+    /// Returns messages without taking them, once it has `max` of them or at the deadline. Without a leader it ends as
+    /// [`Session::take`] does. Expired messages are removed and counted. Cancel safe.
     ///
     /// # Errors
     ///
@@ -192,7 +196,12 @@ impl Session {
     /// Peeks for `client`, for as long as it may read the queue.
     pub(super) async fn peek_as(&self, client: &str, take: Take) -> Result<Peeked, Error> {
         let mut permit = self.permit(client, Kind::Queue, &take.channel, Action::Read)?;
-        Ok(permit.guard(pin!(self.peek_authorized(take))).await??)
+        let peeked = permit.guard(pin!(self.peek_authorized(take))).await??;
+
+        if peeked.deliveries.is_empty() {
+            self.gateway.check_serving()?;
+        }
+        Ok(peeked)
     }
 
     async fn peek_authorized(&self, take: Take) -> Result<Peeked, Unavailable> {
@@ -250,6 +259,11 @@ impl Session {
 }
 
 impl Gateway {
+    /// Fails if this node cannot serve, and so does not know whether a queue is empty.
+    pub(super) fn check_serving(&self) -> Result<(), Unavailable> {
+        self.replica().why_not_serving().map_or(Ok(()), |outage| Err(outage.into()))
+    }
+
     /// Waits for a leader connection. Returns whether there is one before `deadline`. Cancel safe.
     async fn wait_for_leader(&self, deadline: Instant) -> bool {
         self.replica().leadership().is_serving()

@@ -3,7 +3,7 @@
 //! Every node draws the same conclusions from the same reports, so the status, the metrics and the leader's decision to
 //! hand over agree.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -19,8 +19,14 @@ pub(crate) struct HealthReport {
     /// Its wall clock when it responded, in nanoseconds since the Unix epoch.
     pub(crate) wall_time: u64,
     pub(crate) is_disk_stalled: bool,
+    /// Such a node still stores entries and votes.
+    pub(crate) are_reads_stalled: bool,
     pub(crate) is_corrupt: bool,
     pub(crate) is_disk_nearly_full: bool,
+    /// Whether it takes itself for the leader, but no majority confirms that.
+    pub(crate) lacks_quorum: bool,
+    /// The members with which its connections work both ways.
+    pub(crate) connected: Vec<u64>,
     /// The members that it cannot connect to.
     pub(crate) unreachable: Vec<u64>,
     /// The members that do not keep up with it. Only a leader lists any.
@@ -30,7 +36,7 @@ pub(crate) struct HealthReport {
 /// Why a member that runs does not do its work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HealthProblem {
-    /// A write or sync of its log does not return.
+    /// A read, write or sync of its log does not return.
     DiskStalled,
     /// It is repairing corrupt files.
     Corrupt,
@@ -112,7 +118,7 @@ impl ClusterHealth {
     #[must_use]
     pub fn problem_of(&self, member: u64) -> Option<HealthProblem> {
         let report = self.reports.get(&member);
-        if report.is_some_and(|report| report.is_disk_stalled) {
+        if report.is_some_and(|report| report.is_disk_stalled || report.are_reads_stalled) {
             return Some(HealthProblem::DiskStalled);
         }
         if report.is_some_and(|report| report.is_corrupt) {
@@ -129,6 +135,20 @@ impl ClusterHealth {
         self.reports.values().any(|report| report.lagging.contains(&member)).then_some(HealthProblem::Lagging)
     }
 
+    /// Returns whether a member responds and has no problem.
+    pub(crate) fn is_healthy(&self, member: u64) -> bool {
+        self.reports.contains_key(&member) && self.problem_of(member).is_none()
+    }
+
+    /// Returns whether the clients of `member` have a better node to go to.
+    pub(crate) fn has_healthy_member_besides(&self, member: u64) -> bool {
+        self.reports.keys().any(|other| *other != member && self.is_healthy(*other))
+    }
+
+    pub(crate) fn leader_report(&self) -> Option<&HealthReport> {
+        self.reports.get(&self.leader?)
+    }
+
     /// Returns whether `from` reports that it cannot connect to `to`.
     pub(crate) fn cannot_connect(&self, from: u64, to: u64) -> bool {
         self.reports.get(&from).is_some_and(|report| report.unreachable.contains(&to))
@@ -142,9 +162,17 @@ impl ClusterHealth {
     /// Returns the one of the `voters` under which the fewest members would be cut off, if those are fewer than under
     /// `leader`. Each handover lowers that number, so leadership does not move back and forth.
     pub(crate) fn better_leader(&self, leader: u64, voters: impl Iterator<Item = u64>) -> Option<u64> {
-        let is_fit = |voter: &u64| self.reports.contains_key(voter) && self.problem_of(*voter).is_none();
-        let best = voters.filter(is_fit).min_by_key(|voter| self.cut_off_under(*voter))?;
-        (self.cut_off_under(best) < self.cut_off_under(leader)).then_some(best)
+        // These run, but the leader knows that only from other members.
+        let mut hidden = BTreeSet::new();
+        hidden.extend(self.reports.values().flat_map(|report| report.connected.iter().copied()));
+        hidden.retain(|member| !self.reports.contains_key(member) && self.cannot_connect(leader, *member));
+        let cut_off = |candidate: u64| {
+            let connected = self.reports.get(&candidate).map_or(&[][..], |report| &report.connected);
+            self.cut_off_under(candidate) + hidden.iter().filter(|member| !connected.contains(member)).count()
+        };
+
+        let best = voters.filter(|voter| self.is_healthy(*voter)).min_by_key(|voter| cut_off(*voter))?;
+        (cut_off(best) < cut_off(leader)).then_some(best)
     }
 
     /// Returns how many of the reporting members could not work with this leader, which takes a connection each way.
@@ -214,6 +242,17 @@ mod tests {
         health.reports.get_mut(&1).unwrap().lagging.push(3);
         assert_eq!(health.problem_of(3), Some(HealthProblem::Lagging));
         assert_eq!(better_leader(&health), None, "the third node is not fit to lead");
+    }
+
+    #[test]
+    fn one_broken_link_moves_leadership_to_the_node_that_reaches_both_others() {
+        let mut health = view(1, &[(1, &[3]), (2, &[])]);
+        health.reports.get_mut(&2).unwrap().connected = vec![1, 3];
+        assert_eq!(better_leader(&health), Some(2));
+
+        health.reports.get_mut(&1).unwrap().unreachable.clear();
+        assert_eq!(better_leader(&health), None, "only one report of 3 is missing");
+        assert_eq!(better_leader(&view(2, &[(1, &[3]), (2, &[]), (3, &[1])])), None, "2 keeps leading");
     }
 
     #[test]

@@ -16,5 +16,6 @@ pub mod names;
 pub mod report;
 pub mod routing;
 pub mod rules;
+pub mod service;
 pub mod traffic;
 pub(crate) mod wildcard;

@@ -84,12 +84,11 @@ pub(super) fn describe(call: &Call, status: Option<ClusterStatus>, reports: &Rep
 fn local_status(call: &Call, reports: &Reports) -> ClusterStatus {
     let raft = call.gateway.replica().raft().status();
     let names = call.node_names();
-    let health = call.gateway.replica().health();
     let problem_of = |id: u64| {
         if !reports.nodes.contains_key(&id) {
             return Some("it does not respond".to_owned());
         }
-        health.problem_of(id).map(|problem| problem.to_string())
+        call.gateway.replica().describe_problem_of(id)
     };
     let members = raft.members().map(|(id, member)| {
         let role = match (raft.leader == Some(id), raft.voters.contains_key(&id)) {

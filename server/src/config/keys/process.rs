@@ -71,9 +71,9 @@ keys! {
         env: &["HEALTH_STALL_TIMEOUT_SECONDS"],
         kind: Kind::Number { min: 1, max: 3600, unit: "seconds" },
         default: "15",
-        doc: "How long a write to the log may hang, a follower may lag behind, or a node may fail to connect to another, \
-             before the node is reported as unhealthy. A leader then hands over. Keep it well above the slowest flush \
-             of a working disk.",
+        doc: "How long a read or write of the log may hang, a follower may lag behind, or a node may fail to connect to \
+             another, before the node is reported as unhealthy. It then hands over leadership and sends its clients \
+             away. Keep it well above the slowest flush of a working disk.",
         since: "0.4",
     }
 

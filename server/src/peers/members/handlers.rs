@@ -116,6 +116,7 @@ fn completed<E: std::error::Error + 'static>(result: Result<(), E>) -> Result<Co
 
 impl Handler<GetStatus> for Members {
     async fn handle(&self, _: GetStatus) -> Result<ClusterStatus, String> {
+        self.wait_for_quorum().await;
         Ok(self.local_view(&self.status_as_leader()?).await)
     }
 }

@@ -1,12 +1,16 @@
 //! Builds the cluster's status from this node's log and a probe of every member.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use kubemq_raft::Status;
 
 use super::Members;
 use crate::peers::control::{ClusterStatus, MemberStatus};
+
+/// How long a status waits for a majority to confirm the leader, which may be new or busy.
+const QUORUM_WAIT: Duration = Duration::from_secs(1);
 
 /// The result of probing a member.
 #[derive(Clone, Default)]
@@ -16,7 +20,32 @@ struct Health {
     is_replica: bool,
 }
 
+impl ClusterStatus {
+    /// Marks this as a view that no majority confirms. A node remembers its last leader, which may be itself.
+    pub(super) fn without_leader(mut self, problem: String) -> Self {
+        for member in &mut self.members {
+            member.behind = None;
+            if member.role == "leader" {
+                "follower".clone_into(&mut member.role);
+            }
+        }
+
+        Self { problem: Some(problem), ..self }
+    }
+}
+
 impl Members {
+    /// Waits briefly if this node leads without a quorum, unless that has lasted for longer than a failover.
+    pub(super) async fn wait_for_quorum(&self) {
+        if self.replica.why_not_serving().is_some() {
+            return;
+        }
+
+        let mut status = self.node.watch();
+        let decided = async { status.wait_for(|now| now.quorum_contact || !now.is_leader()).await.is_ok() };
+        self.sockets.clock().timeout(QUORUM_WAIT, decided).await.ok();
+    }
+
     /// Returns this node's view of the cluster.
     pub(super) async fn local_view(&self, status: &Status) -> ClusterStatus {
         let probes = status.members().map(|(id, _)| async move { (id, self.probe_health(id, status).await) });
@@ -75,7 +104,7 @@ impl Members {
             }
             Ok(()) => report.health_problem,
         };
-        let observed = || self.replica.health().problem_of(member).map(|problem| problem.to_string());
+        let observed = || self.replica.describe_problem_of(member);
         Health {
             problem: Some(problem).filter(|problem| !problem.is_empty()).or_else(observed),
             is_replica: report.is_replica,

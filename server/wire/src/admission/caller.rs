@@ -64,7 +64,8 @@ impl Admission {
             false => self.security.authenticate(call.headers, &peer)?,
         };
         let is_request_response = call.method.is_some_and(|method| REQUEST_RESPONSE_METHODS.contains(&method));
-        let stop = if is_request_response { &self.final_stop } else { &self.stop };
+        let stops = self.call_stops.read();
+        let stop = if is_request_response { &stops.final_stop } else { &stops.stop };
         let deadline = timeout(call.headers).map(|time| Deadline::after(time, self.runtime.clock.now()));
         Ok(Caller {
             identity: client.map(Identity::of).unwrap_or_default(),

@@ -9,18 +9,21 @@ mod connections;
 mod durations;
 pub(crate) mod elements;
 mod in_progress;
+mod outage;
 mod phase;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kubemq_listener::disconnect::Disconnector;
 pub use kubemq_listener::ingest::IngestBudget;
 use kubemq_node::membership::Membership;
 use kubemq_node::session::stream::Stop;
-use kubemq_node::session::{Gateway, Session};
+use kubemq_node::session::{Gateway, Session, Unavailable};
 use kubemq_proto::strings::Rejection;
 use kubemq_runtime::sync::{Semaphore, watch};
 use kubemq_runtime::{Instant, Runtime, UnixNanos};
+use parking_lot::RwLock;
 
 use crate::auth::Security;
 
@@ -28,6 +31,7 @@ pub(crate) use self::caller::IncomingCall;
 pub use self::connections::{Connections, OpenConnection};
 pub use self::durations::Durations;
 pub(crate) use self::in_progress::{CallGuard, InProgress};
+use self::outage::CallStops;
 pub use self::phase::Phase;
 
 /// How long a call waits for the node to start.
@@ -38,6 +42,8 @@ pub const MAX_CALLS_AWAITING_STARTUP: usize = 10_000;
 pub const MAX_CONTROL_REQUEST_BYTES: usize = 4 * 1024 * 1024;
 /// The method that responders use to send a response.
 const RESPONSE_METHOD: &str = "SendResponse";
+/// The method that works while the node is out of service. The command line finds the management port with it.
+const PING_METHOD: &str = "Ping";
 
 /// The information that a ping reports about the node.
 #[derive(Clone, Debug)]
@@ -78,6 +84,8 @@ pub struct Admission {
     /// The open connections of Kafka clients.
     pub kafka_connections: Connections,
     phase: watch::Receiver<Phase>,
+    call_stops: RwLock<CallStops>,
+    disconnector: Disconnector,
     startup_waiters: Semaphore,
 }
 
@@ -103,6 +111,8 @@ impl Admission {
             calls: InProgress::default(),
             web_sockets: InProgress::default(),
             kafka_connections: Connections::default(),
+            call_stops: RwLock::default(),
+            disconnector: Disconnector::default(),
             startup_waiters: Semaphore::new(MAX_CALLS_AWAITING_STARTUP),
         })
     }
@@ -121,7 +131,11 @@ impl Admission {
             Phase::Stopping(_) if call.method != Some(RESPONSE_METHOD) => return Err(Rejection::Shutdown),
             Phase::Serving(gateway) | Phase::Stopping(gateway) => gateway.clone(),
         };
-        Ok(gateway.session(caller))
+
+        match gateway.replica().outage() {
+            Some(outage) if call.method != Some(PING_METHOD) => Err(Unavailable::from(outage).into()),
+            _ => Ok(gateway.session(caller)),
+        }
     }
 
     async fn wait_for_startup(&self, deadline: Option<Instant>) {
@@ -140,7 +154,7 @@ impl Admission {
 
     /// Returns whether clients should be routed to this node.
     pub fn is_ready(&self) -> bool {
-        matches!(self.phase(), Phase::Serving(gateway) if gateway.replica().is_ready())
+        matches!(self.phase(), Phase::Serving(gateway) if gateway.replica().accepts_clients())
             && self.membership.get().is_none_or(Membership::is_admitted)
     }
 

@@ -132,6 +132,12 @@ struct Client {
 }
 
 impl Client {
+    /// Fails while the node is out of service, so that the caller of an `http` source tries another one.
+    fn check_in_service(&self) -> Result<(), Failure> {
+        let outage = self.session.gateway().replica().outage();
+        outage.map_or(Ok(()), |outage| Err(classify(session::Error::Unavailable(outage.into()))))
+    }
+
     /// Converts a message to send. It is from this client unless it names another.
     fn outgoing(&self, message: Message) -> session::Message {
         let Message { id, client, channel, metadata, body, tags, .. } = message;
@@ -169,6 +175,8 @@ impl Broker for Client {
         policy: &Policy,
         key: &str,
     ) -> Result<bool, Failure> {
+        self.check_in_service()?;
+
         let mut session = Cow::Borrowed(&self.session);
         if let Some(key) = IdempotencyKey::new(key) {
             session.to_mut().caller.idempotency_key = Some(key.with_generated_ids());
@@ -194,6 +202,10 @@ impl Broker for Client {
     }
 
     async fn enqueue_all(&self, messages: Vec<(Message, Policy)>) -> Vec<Result<(), Failure>> {
+        if let Err(failure) = self.check_in_service() {
+            return vec![Err(failure); messages.len()];
+        }
+
         let messages: Vec<Enqueue> =
             messages.into_iter().map(|(message, policy)| queue_message(self.outgoing(message), &policy)).collect();
         let all = self.session.send_all(messages).await;
@@ -209,6 +221,8 @@ impl Broker for Client {
     }
 
     async fn request(&self, pattern: Pattern, message: Message, timeout: Duration) -> Result<RpcResponse, Failure> {
+        self.check_in_service()?;
+
         let is_relayed = !message.client.is_empty();
         let kind = if pattern == Pattern::Queries { RequestKind::Query } else { RequestKind::Command };
         let request = Request { kind, message: self.outgoing(message), timeout, ..Request::default() };

@@ -17,7 +17,11 @@ pub(super) fn classify(error: Error) -> Failure {
         | Error::TooManyKeys
         | Error::RulesNotSupported
         | Error::Unavailable(
-            Unavailable::NotLeader | Unavailable::DiskStalled | Unavailable::Unknown | Unavailable::OffsetReset,
+            Unavailable::NotLeader
+            | Unavailable::DiskStalled
+            | Unavailable::CatchingUp
+            | Unavailable::Unknown
+            | Unavailable::OffsetReset,
         )
         | Error::Interrupted
         | Error::Unconfirmed

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kubemq_api::{MANAGEMENT_PORT_HEADER, PROCESS_HEADER};
+use kubemq_api::{MANAGEMENT_PORT_HEADER, OUTAGE_HEADER, PROCESS_HEADER};
 use kubemq_proto::kubemq::{PingResult, QueuesInfoRequest, QueuesInfoResponse};
 use tonic::{Request, Response};
 
@@ -25,11 +25,16 @@ pub(crate) fn ping(admission: &Arc<Admission>) -> PingResult {
     }
 }
 
-/// Returns the response to a ping over gRPC. It tells the command line where this process's management port is.
+/// Returns the response to a ping over gRPC. It tells the command line where this process's management port is,
+/// and whether to prefer another node.
 pub(super) fn ping_response(admission: &Arc<Admission>) -> Response<PingResult> {
     let mut response = Response::new(ping(admission));
     response.metadata_mut().insert(MANAGEMENT_PORT_HEADER, admission.server_info.management_port.into());
     response.metadata_mut().insert(PROCESS_HEADER, admission.server_info.started.0.into());
+
+    if let Some(reason) = admission.outage().and_then(|outage| outage.to_string().parse().ok()) {
+        response.metadata_mut().insert(OUTAGE_HEADER, reason);
+    }
     response
 }
 

@@ -103,18 +103,23 @@ pub fn serve(
         .max_encoding_message_size(options.max_message_bytes)
         .accept_compressed(CompressionEncoding::Gzip);
     let open = open_connection(Arc::clone(&admission), other_services.add_service(service).prepare(), options);
-    let server = Server { listener, options: admission.security.accept_options(Port::Grpc), is_grpc: true, open };
+    let server = Server { listener, options: admission.client_port(Port::Grpc), is_grpc: true, open };
     server.serve(admission.runtime.clone(), drain(admission))
 }
 
-/// Waits for the shutdown, and then ends the calls in progress.
+/// Ends the calls in progress on all client ports: during each outage, and finally at the shutdown.
 async fn drain(admission: Arc<Admission>) {
-    admission.stopping().await;
-    admission.stop.raise();
+    tokio::select! {
+        biased;
+        () = admission.stopping() => {}
+        () = admission.disconnect_during_outages() => {}
+    }
+
+    admission.raise_stop();
     if admission.runtime.clock.timeout(DRAIN_TIMEOUT, admission.calls.idle()).await.is_err() {
         tracing::warn!("shutdown timed out; aborted the calls still in progress");
     }
-    admission.final_stop.raise();
+    admission.raise_final_stop();
 }
 
 /// Returns the function that sets up each connection.

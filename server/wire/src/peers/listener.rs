@@ -5,6 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use kubemq_listener::accept;
+use kubemq_listener::disconnect::Disconnector;
 use kubemq_listener::open_files::FDS_RESERVED_FROM_PEERS;
 use kubemq_node::membership::{JoinRequest, Membership, Report};
 use kubemq_node::node::Endpoint;
@@ -70,6 +71,7 @@ pub async fn serve_during_startup(listener: &TcpListener, sockets: &Arc<Sockets>
 
 fn accept_options(sockets: &Sockets, runtime: &Runtime) -> accept::Options {
     accept::Options {
+        disconnector: Disconnector::default(),
         name: "peer",
         reserved_fds: FDS_RESERVED_FROM_PEERS,
         max_connections: MAX_CONNECTIONS,

@@ -104,7 +104,7 @@ pub(crate) fn endpoints() -> [(&'static str, &'static str, MethodRouter<Rest>); 
 #[must_use]
 pub fn serve(listener: TcpListener, admission: Arc<Admission>, options: RestOptions) -> BoxFuture<'static, ()> {
     let open = open_connection(Arc::clone(&admission), options);
-    let server = Server { listener, options: admission.security.accept_options(Port::Rest), is_grpc: false, open };
+    let server = Server { listener, options: admission.client_port(Port::Rest), is_grpc: false, open };
     Box::pin(async move {
         let runtime = &admission.runtime;
         let web_sockets = async {

@@ -311,7 +311,9 @@ impl ClientContext {
 /// error.
 pub(super) fn outcome_of(error: &str) -> Option<Outcome> {
     let matches_error = |rejection: Rejection| error.ends_with(&rejection.to_string());
-    if matches_error(Rejection::NoLeader) || matches_error(Rejection::DiskStalled) || matches_error(Rejection::NoSpace)
+    if [Rejection::NoLeader, Rejection::DiskStalled, Rejection::CatchingUp, Rejection::NoSpace]
+        .into_iter()
+        .any(matches_error)
     {
         Some(Outcome::NotDone)
     } else {

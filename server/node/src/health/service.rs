@@ -1,0 +1,152 @@
+//! The one rule for when a node sends its clients away.
+//!
+//! Load alone must never take all nodes out of service. So lag and slow reads count only while another node is healthy,
+//! and time is counted in checks, of which a process that gets no CPU makes none.
+
+use std::time::Duration;
+
+use super::CHECK_INTERVAL;
+use crate::types::health::ClusterHealth;
+use crate::types::service::{Outage, ServiceState};
+
+/// How long a node without a leader stays ready, and its receives may return empty. It outlasts a failover.
+pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node keeps its clients while it has no leader or repairs its files.
+pub const OUT_OF_SERVICE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the leader must keep reporting a follower's lag. The report is outdated when a node has just caught up.
+const LAG_CONFIRMATION_TIME: Duration = Duration::from_secs(3);
+
+/// What one health check has found.
+pub(super) struct Observation<'a> {
+    pub(super) node: u64,
+    pub(super) health: &'a ClusterHealth,
+    /// Whether the node works with a leader that has a quorum.
+    pub(super) has_leader: bool,
+}
+
+/// Tracks for how long each fault has lasted without interruption.
+#[derive(Default)]
+pub(super) struct ServiceRule {
+    has_had_leader: bool,
+    leaderless_for: Duration,
+    lagging_for: Duration,
+    corrupt_for: Duration,
+}
+
+impl ServiceRule {
+    /// Records one check and returns its conclusion. `stretch` adapts a timeout to the cluster's network.
+    pub(super) fn update(&mut self, seen: &Observation<'_>, stretch: impl Fn(Duration) -> Duration) -> ServiceState {
+        let Observation { node, health, has_leader } = *seen;
+        let own = health.reports.get(&node).cloned().unwrap_or_default();
+        let extend = |time: Duration, lasts: bool| if lasts { time + CHECK_INTERVAL } else { Duration::ZERO };
+
+        self.has_had_leader |= has_leader;
+        self.leaderless_for = extend(self.leaderless_for, !has_leader);
+        self.corrupt_for = extend(self.corrupt_for, own.is_corrupt);
+        // On a congested link some of the leader's reports time out, which says nothing about the lag.
+        if let Some(leader) = health.leader_report() {
+            let counts = has_leader || !self.lagging_for.is_zero();
+            self.lagging_for = extend(self.lagging_for, counts && leader.lagging.contains(&node));
+        }
+
+        let has_substitute = health.has_healthy_member_besides(node);
+        if own.is_disk_stalled || (own.are_reads_stalled && has_substitute) {
+            ServiceState::OutOfService(Outage::DiskStalled)
+        } else if self.leaderless_for > stretch(OUT_OF_SERVICE_TIMEOUT) {
+            ServiceState::OutOfService(Outage::NoLeader)
+        } else if self.lagging_for > LAG_CONFIRMATION_TIME && has_substitute {
+            ServiceState::OutOfService(Outage::Lagging)
+        } else if self.corrupt_for > OUT_OF_SERVICE_TIMEOUT && has_substitute {
+            ServiceState::OutOfService(Outage::Corrupt)
+        } else if self.leaderless_for > stretch(FAILOVER_TIMEOUT) {
+            ServiceState::Leaderless
+        } else if self.has_had_leader {
+            ServiceState::Serving
+        } else {
+            ServiceState::Starting
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::health::HealthReport;
+
+    /// Returns the health of three nodes, of which node 1 leads.
+    fn cluster(report: impl Fn(u64) -> HealthReport) -> ClusterHealth {
+        let reports = [1, 2, 3].map(|node| (node, report(node))).into();
+        ClusterHealth { leader: Some(1), reports, ..ClusterHealth::default() }
+    }
+
+    fn observe(rule: &mut ServiceRule, seen: &Observation<'_>, time: Duration) -> ServiceState {
+        for _ in 1..time.as_millis() / CHECK_INTERVAL.as_millis() {
+            rule.update(seen, |timeout| timeout);
+        }
+        rule.update(seen, |timeout| timeout)
+    }
+
+    fn after_a_minute(health: &ClusterHealth) -> [ServiceState; 3] {
+        let minute = Duration::from_secs(60);
+        [1, 2, 3]
+            .map(|node| observe(&mut ServiceRule::default(), &Observation { node, health, has_leader: true }, minute))
+    }
+
+    #[test]
+    fn a_node_without_a_leader_becomes_unready_and_then_goes_out_of_service() {
+        let health = &cluster(|_| HealthReport::default());
+        let mut rule = ServiceRule::default();
+        let mut after = |has_leader, time| observe(&mut rule, &Observation { node: 2, health, has_leader }, time);
+
+        assert_eq!(after(false, CHECK_INTERVAL), ServiceState::Starting);
+        for _failover in 0..5 {
+            assert_eq!(after(true, CHECK_INTERVAL), ServiceState::Serving);
+            assert_eq!(after(false, FAILOVER_TIMEOUT), ServiceState::Serving);
+        }
+
+        assert_eq!(after(false, CHECK_INTERVAL), ServiceState::Leaderless);
+        assert_eq!(after(false, OUT_OF_SERVICE_TIMEOUT - FAILOVER_TIMEOUT - CHECK_INTERVAL), ServiceState::Leaderless);
+        assert_eq!(after(false, CHECK_INTERVAL), ServiceState::OutOfService(Outage::NoLeader));
+        assert_eq!(after(true, CHECK_INTERVAL), ServiceState::Serving);
+    }
+
+    #[test]
+    fn no_combination_of_lag_and_slow_reads_takes_all_nodes_out_of_service() {
+        for lagging in [vec![], vec![2], vec![3], vec![2, 3]] {
+            for slow_nodes in 0..8 {
+                let health = cluster(|node| HealthReport {
+                    are_reads_stalled: slow_nodes >> (node - 1) & 1 == 1,
+                    lagging: if node == 1 { lagging.clone() } else { Vec::new() },
+                    ..HealthReport::default()
+                });
+                assert!(after_a_minute(&health).contains(&ServiceState::Serving), "{health:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_nodes_with_a_fault_go_out_of_service() {
+        let health = cluster(|node| HealthReport {
+            lagging: if node == 1 { vec![2] } else { Vec::new() },
+            is_corrupt: node == 3,
+            ..HealthReport::default()
+        });
+
+        let expected = [
+            ServiceState::Serving,
+            ServiceState::OutOfService(Outage::Lagging),
+            ServiceState::OutOfService(Outage::Corrupt),
+        ];
+        assert_eq!(after_a_minute(&health), expected);
+    }
+
+    #[test]
+    fn a_node_that_has_just_caught_up_ignores_an_outdated_report_of_its_lag() {
+        let health = &cluster(|_| HealthReport { lagging: vec![2], ..HealthReport::default() });
+        let mut rule = ServiceRule::default();
+        observe(&mut rule, &Observation { node: 2, health, has_leader: false }, Duration::from_secs(60));
+
+        let caught_up = Observation { node: 2, health, has_leader: true };
+        assert_eq!(observe(&mut rule, &caught_up, LAG_CONFIRMATION_TIME), ServiceState::Serving);
+    }
+}

@@ -1,0 +1,42 @@
+//! Whether a node serves clients. `health::service` decides that, and every port follows it.
+
+use std::fmt;
+
+use super::health::HealthProblem;
+
+/// How far a node serves clients, as of its last health check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ServiceState {
+    /// It has just started, and has had no leader yet.
+    Starting,
+    /// It has a leader, or lost it so recently that this may be a failover.
+    Serving,
+    /// It has had no leader for longer than a failover takes. It is not ready, but calls still wait for a leader.
+    Leaderless,
+    /// It rejects calls and closes its client connections.
+    OutOfService(Outage),
+}
+
+/// Why a node is out of service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outage {
+    /// The cluster has no leader, or this node is cut off from it or was removed.
+    NoLeader,
+    /// A write or a read of its log does not return.
+    DiskStalled,
+    /// It is far behind the leader.
+    Lagging,
+    /// The repair of its files takes long.
+    Corrupt,
+}
+
+impl fmt::Display for Outage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NoLeader => "it has no leader",
+            Self::DiskStalled => HealthProblem::DiskStalled.description(),
+            Self::Lagging => HealthProblem::Lagging.description(),
+            Self::Corrupt => HealthProblem::Corrupt.description(),
+        })
+    }
+}

@@ -1,0 +1,90 @@
+//! Sends the clients of a node that is out of service to other nodes.
+//!
+//! Their streams end as at a shutdown, after which the SDKs reconnect. The ports stay open, so that a new call gets an
+//! error with the cause, and pings and health checks still work.
+
+use std::time::Duration;
+
+use kubemq_listener::accept::Options;
+use kubemq_node::session::stream::Stop;
+use kubemq_node::types::service::Outage;
+
+use super::{Admission, Phase};
+use crate::auth::Port;
+
+/// How often the connections are closed during an outage. A client that has reconnected to this node would otherwise
+/// stay here.
+const DISCONNECT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The stop signals of the calls that were admitted since clients were last sent away.
+#[derive(Default)]
+pub(super) struct CallStops {
+    pub(super) stop: Stop,
+    pub(super) final_stop: Stop,
+}
+
+impl Admission {
+    /// Returns why the node is out of service, if it is.
+    pub fn outage(&self) -> Option<Outage> {
+        if let Phase::Serving(gateway) = self.phase() { gateway.replica().outage() } else { None }
+    }
+
+    /// Returns the options of a port whose connections end when the node is out of service.
+    pub fn client_port(&self, port: Port) -> Options {
+        Options { disconnector: self.disconnector.clone(), ..self.security.accept_options(port) }
+    }
+
+    /// Ends the calls and connections of clients whenever the node is out of service. It never returns.
+    pub(crate) async fn disconnect_during_outages(&self) {
+        let Some(gateway) = self.serving().await else { return std::future::pending().await };
+        let replica = gateway.replica();
+        let mut logged = None;
+
+        loop {
+            if logged.is_none() {
+                replica.leadership().wait_for_outage().await;
+            }
+
+            let outage = replica.outage();
+            if std::mem::replace(&mut logged, outage) != outage {
+                log_change(outage);
+            }
+            if outage.is_some() {
+                self.disconnect_clients();
+            }
+            self.runtime.clock.sleep(DISCONNECT_INTERVAL).await;
+        }
+    }
+
+    fn disconnect_clients(&self) {
+        // The calls come first, so that no connection stays open with a signal that is raised.
+        let stops = std::mem::take(&mut *self.call_stops.write());
+        stops.stop.raise();
+        stops.final_stop.raise();
+
+        self.disconnector.disconnect_all();
+    }
+
+    /// Raises [`Self::stop`], also for the calls of clients.
+    pub(crate) fn raise_stop(&self) {
+        self.stop.raise();
+        self.call_stops.read().stop.raise();
+    }
+
+    /// Raises [`Self::final_stop`], also for the calls of clients.
+    pub(crate) fn raise_final_stop(&self) {
+        self.call_stops.read().final_stop.raise();
+        self.final_stop.raise();
+    }
+}
+
+fn log_change(outage: Option<Outage>) {
+    match outage {
+        Some(reason) => tracing::warn!(
+            %reason,
+            "this node is out of service; it rejects calls and closes its client connections, so that clients use \
+             another node"
+        ),
+        None => tracing::info!("this node is in service again"),
+    }
+}
