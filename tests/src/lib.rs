@@ -36,6 +36,7 @@ pub mod settings;
 pub mod shell;
 pub mod shim;
 pub mod small_disk;
+pub mod sources;
 pub mod stored;
 pub mod wait;
 pub mod walkthrough;

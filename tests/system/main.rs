@@ -16,6 +16,7 @@ mod limits;
 mod operations;
 mod sdk;
 mod security;
+mod settings;
 
 #[path = "../../connectors/drivers/tests/drivers/servers/mod.rs"]
 mod servers;

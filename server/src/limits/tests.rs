@@ -1,4 +1,5 @@
-//! Checks the list of limits against the configuration keys, the tests and the manual.
+//! Checks the list of limits against the configuration keys and the manual. `tests/system/limits/coverage.rs` checks
+//! their tests.
 
 use std::path::{Path, PathBuf};
 
@@ -22,16 +23,6 @@ fn path(relative: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(relative)
 }
 
-/// Returns the text of all Rust files under a directory.
-fn sources(directory: PathBuf) -> String {
-    let read = |path: PathBuf| match path.extension() {
-        Some(extension) if extension == "rs" => std::fs::read_to_string(path).unwrap(),
-        None if path.is_dir() => sources(path),
-        _ => String::new(),
-    };
-    std::fs::read_dir(directory).unwrap().map(|entry| read(entry.unwrap().path())).collect()
-}
-
 #[test]
 fn every_key_that_is_a_limit_is_listed_once() {
     for key in keys::all() {
@@ -40,19 +31,6 @@ fn every_key_that_is_a_limit_is_listed_once() {
         let expected = usize::from(is_numeric && !NOT_LIMITS.contains(&key.name));
         assert_eq!(all().filter(is_this_key).count(), expected, "{}", key.name);
     }
-}
-
-#[test]
-fn every_limit_names_a_test_that_exists() {
-    let code = ["connectors", "proto", "raft", "server", "storage", "tests/system"]
-        .map(|folder| sources(path(folder)))
-        .concat();
-    let is_test = |name: &&str| {
-        let has_attribute = |at: usize| code[..at].rsplit("\n\n").next().is_some_and(|head| head.contains("test"));
-        code.match_indices(&format!("fn {name}(")).any(|(at, _)| has_attribute(at))
-    };
-    let missing: Vec<&str> = all().map(|limit| limit.test).filter(|name| !is_test(name)).collect();
-    assert_eq!(missing, [""; 0]);
 }
 
 #[test]

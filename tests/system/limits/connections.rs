@@ -6,14 +6,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_proto::kubemq::Empty;
+use kubemq_proto::kubemq::{Empty, Event, QueuesDownstreamRequest, QueuesUpstreamRequest, StreamQueueMessagesRequest};
 use kubemq_runtime::OnFailure;
-use kubemq_tests::client::message;
+use kubemq_tests::client::{get, legacy_receive, message};
 use kubemq_tests::process::Options;
 use kubemq_tests::pubsub::event;
 use kubemq_tests::raw::{Raw, unary_with_delayed_body};
+use kubemq_tests::rest::Rest;
+use kubemq_tests::shim::hung_disk;
 use kubemq_tests::wait::{WAIT_TIMEOUT, runtime};
-use kubemq_tests::{Client, Server, connected, wait_until};
+use kubemq_tests::{Client, Server, connected, timed, wait_until};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::codegen::http::uri::PathAndQuery;
@@ -28,15 +30,20 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5 + 2);
 /// Opens a stream of invalid events and never reads the error responses, so that the node stops reading. Adds the bytes
 /// that the library accepts to `sent`. The stream stays open until the returned value is dropped.
 async fn unread_stream(client: &Client, sent: &Arc<AtomicUsize>) -> impl Sized + use<> {
-    let invalid_event = Bytes::from(event("not a name", vec![7; 4096]).encode_to_vec());
+    let invalid_event = event("not a name", vec![7; 4096]).encode_to_vec();
+    repeat_unread(client, "SendEventsStream", invalid_event.into(), sent).await
+}
+
+/// The same for any method and request.
+async fn repeat_unread(client: &Client, method: &str, request: Bytes, sent: &Arc<AtomicUsize>) -> impl Sized + use<> {
     let sent = Arc::clone(sent);
     let requests = futures_util::stream::repeat_with(move || {
-        sent.fetch_add(invalid_event.len(), Ordering::Relaxed);
-        invalid_event.clone()
+        sent.fetch_add(request.len(), Ordering::Relaxed);
+        request.clone()
     });
     let mut grpc = tonic::client::Grpc::new(client.channel().clone());
     grpc.ready().await.unwrap();
-    let path = PathAndQuery::from_static("/kubemq.kubemq/SendEventsStream");
+    let path = PathAndQuery::try_from(format!("/kubemq.kubemq/{method}")).unwrap();
     grpc.streaming(tonic::Request::new(requests), path, Raw::default()).await.unwrap().into_inner()
 }
 
@@ -131,4 +138,60 @@ async fn stopping_takes_no_longer_than_configured() {
     let log = server.log();
     assert!(log.contains("shutdown exceeded the grace period and was aborted"), "{log}");
     assert!(!log.contains("shutdown timed out; aborted the calls still in progress"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_stream_is_read_while_its_responses_are_not() {
+    // Each request is invalid, and its response repeats this id.
+    let id = || "i".repeat(2048);
+    let upstream = QueuesUpstreamRequest { request_id: id(), messages: vec![message("not a name", "x")] };
+    let downstream = QueuesDownstreamRequest { request_id: id(), ..get("", 1, 1) };
+    let legacy = StreamQueueMessagesRequest { request_id: id(), ..legacy_receive("q", -1, 1) };
+    let server = Server::start().await;
+
+    for (method, request) in [
+        ("SendEventsStream", Event { event_id: id(), ..event("not a name", "x") }.encode_to_vec()),
+        ("QueuesUpstream", upstream.encode_to_vec()),
+        ("QueuesDownstream", downstream.encode_to_vec()),
+        ("StreamQueueMessage", legacy.encode_to_vec()),
+    ] {
+        let client = Client::connect(&server.grpc()).await;
+        let sent = Arc::new(AtomicUsize::new(0));
+        let _stream = repeat_unread(&client, method, request.into(), &sent).await;
+        wait_for_stall(method, &sent, STREAM_WINDOW).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_web_socket_is_not_read_while_its_responses_are_not() {
+    let server = Server::start().await;
+    let mut socket = Rest::new(server.rest()).open("/queue/stream").await.unwrap();
+    let invalid = serde_json::json!({"RequestID": "i".repeat(32 << 10), "StreamRequestTypeData": 1}).to_string();
+
+    let sent = AtomicUsize::new(0);
+    let sending = async {
+        while sent.fetch_add(invalid.len(), Ordering::Relaxed) < 256 << 20 {
+            socket.send(&invalid).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = wait_for_stall("the WebSocket to stall", &sent, 1 << 20) => {}
+        () = sending => panic!("the server read every request"),
+    }
+}
+
+#[tokio::test]
+#[ignore = "depends on a duration: tests/run timing"]
+async fn timing_a_call_waits_a_minute_for_a_node_that_does_not_start() {
+    let disk = hung_disk();
+    disk.set(1);
+    let server = Server::start_without_waiting(Options { environment: disk.environment(), ..Options::default() });
+    let mut client =
+        wait_until("the port", WAIT_TIMEOUT, async || Client::try_connect(&server.grpc()).await.ok()).await;
+
+    let (result, took) = timed(client.api.send_queue_message(message("q", "x"))).await;
+
+    assert_eq!(result.unwrap_err().code(), tonic::Code::Unavailable);
+    assert!((60..70).contains(&took.as_secs()), "{took:?}");
 }

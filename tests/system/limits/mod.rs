@@ -2,6 +2,7 @@
 
 mod channels;
 mod connections;
+mod coverage;
 mod delayed_memory;
 mod disk_space;
 mod fairness;

@@ -1,5 +1,6 @@
 //! The impact of many subscriptions, and of a stalled subscriber, on other clients.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -7,6 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use kubemq_proto::kubemq::EventReceive;
 use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
+use kubemq_tests::cluster::Cluster;
 use kubemq_tests::pubsub::{PubSubSubscription, event, request, texts};
 use kubemq_tests::stored::{StoreSubscription, from_first, stored};
 use kubemq_tests::wait::WAIT_TIMEOUT;
@@ -203,4 +205,21 @@ async fn shutdown_notifies_subscribers_and_limits_the_wait_for_responses() {
     assert!(response.is_err_and(|status| status.code() == Code::Internal), "the request had no response");
     let status = server.wait_exit(WAIT_TIMEOUT).await;
     assert_eq!(status.code(), Some(0), "{}", server.log());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_member_on_a_follower_reads_a_backlog_that_exceeds_its_buffer() {
+    let cluster = Cluster::start().await;
+    let follower = Client::connect(&cluster.nodes[(cluster.leader().await + 1) % 3].grpc()).await;
+    follower.store("backlog", 1..=300).await;
+
+    let mut subscribe = from_first("backlog", "member");
+    subscribe.group = "group".to_owned();
+    let mut member = follower.read(subscribe).await;
+
+    // A member that stalls may get events twice.
+    let mut missing: BTreeSet<u64> = (1..=300).collect();
+    while !missing.is_empty() {
+        missing.remove(&member.next().await.sequence);
+    }
 }

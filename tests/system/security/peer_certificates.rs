@@ -18,8 +18,9 @@ fn create(directory: &Path) {
 
 /// Returns the options of a node that uses the certificates in a directory.
 fn options(directory: &Path) -> Options {
-    let files = [("cert", "server.pem"), ("key", "server.key"), ("ca", "ca.pem")];
-    let set = files.map(|(key, file)| format!("cluster.tls.{key}={}", directory.join(file).display()));
+    let files =
+        [("cluster.tls.cert=", "server.pem"), ("cluster.tls.key=", "server.key"), ("cluster.tls.ca=", "ca.pem")];
+    let set = files.map(|(key, file)| format!("{key}{}", directory.join(file).display()));
     Options { arguments: set.into_iter().flat_map(|set| ["--set".to_owned(), set]).collect(), ..Options::default() }
 }
 

@@ -270,7 +270,8 @@ mod tests {
             ("(", "a(b", true),
             ("(", "ab", false),
             // An expression over the size limit is matched as plain text.
-            ("(a{999}){999}", "aaa", false),
+            ("(a{9}){9}|b", "b", true),
+            ("(a{999}){99}|b", "b", false),
             ("(a{999}){999}", "(a{999}){999}", true),
         ];
         for (filter, name, expected) in rows {

@@ -190,6 +190,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_oversized_message_is_rejected_by_its_length() {
+        for (excess, expected) in [(0, io::ErrorKind::UnexpectedEof), (1, io::ErrorKind::InvalidData)] {
+            let message = length(MAX_MESSAGE_BYTES + excess).unwrap().to_le_bytes();
+            assert_eq!(read(&mut &message[..]).await.unwrap_err().kind(), expected);
+
+            let handshake = length(MAX_HANDSHAKE_BYTES + excess).unwrap().to_le_bytes();
+            assert_eq!(read_handshake::<_, HandshakeRequest>(&mut &handshake[..]).await.unwrap_err().kind(), expected);
+        }
+    }
+
+    #[tokio::test]
     async fn malformed_input_is_rejected() {
         let longest = [0xff; 64];
         assert!(read(&mut &longest[..]).await.is_err());

@@ -1,0 +1,39 @@
+//! Guarantee: every setting has the effect that the manual describes, when it is given to the real program.
+//!
+//! This folder tests the settings that no other test sets. `coverage` fails for a setting without a test.
+
+mod access;
+mod cluster;
+mod coverage;
+mod messages;
+mod ports;
+mod store;
+mod telemetry;
+mod web_server;
+
+use kubemq_tests::{Client, Options, Server};
+
+/// Returns the options for `key=value` settings. A key in upper case is an environment variable, as secrets require.
+fn options(settings: &[&str]) -> Options {
+    let mut options = Options::default();
+    for setting in settings {
+        let (name, value) = setting.split_once('=').unwrap();
+        if name.contains(char::is_lowercase) {
+            options.arguments.extend(["--set".to_owned(), (*setting).to_owned()]);
+        } else {
+            options.environment.insert(name.to_owned(), value.to_owned());
+        }
+    }
+
+    options
+}
+
+async fn start(settings: &[&str]) -> Server {
+    Server::start_with(options(settings)).await
+}
+
+async fn connected(settings: &[&str]) -> (Server, Client) {
+    let server = start(settings).await;
+    let client = Client::connect(&server.grpc()).await;
+    (server, client)
+}
