@@ -1,0 +1,170 @@
+// Package ledger checks what applications received against what they sent. It does no I/O.
+package ledger
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+)
+
+type outcome uint8
+
+const (
+	// The send failed or is in progress, so the message may be stored once or not at all.
+	unknown outcome = iota
+	acknowledged
+	// The message was sent after a backup that has been restored since.
+	rolledBack
+)
+
+type message struct {
+	outcome outcome
+	// Zero until the message is received.
+	sequence uint64
+}
+
+// Channel is the history of a queue, an events store channel or a partition. It has one sender, which sends one message
+// at a time and never repeats one. Messages are numbered from 0, and the broker's sequences start at 1.
+type Channel struct {
+	Name string
+
+	// The lock also guards the channel's consumers.
+	lock      sync.Mutex
+	bodyBytes int
+	messages  []message
+	numberAt  map[uint64]int
+	onRestore []func()
+}
+
+// NewChannel returns an empty history. A body has at least 8 bytes.
+func NewChannel(name string, bodyBytes int) *Channel {
+	return &Channel{Name: name, bodyBytes: bodyBytes, numberAt: map[uint64]int{}}
+}
+
+// body returns the number, followed by incompressible bytes that no other message has.
+func (c *Channel) body(number int) []byte {
+	body := make([]byte, c.bodyBytes)
+	binary.BigEndian.PutUint64(body, uint64(number))
+	rand.NewChaCha8(sha256.Sum256(fmt.Appendf(nil, "%s %d", c.Name, number))).Read(body[8:])
+	return body
+}
+
+// Send passes the next body to the function, which returns nil if the broker acknowledged it.
+func (c *Channel) Send(send func(body []byte) error) error {
+	c.lock.Lock()
+	number := len(c.messages)
+	c.messages = append(c.messages, message{})
+	c.lock.Unlock()
+
+	if err := send(c.body(number)); err != nil {
+		return err
+	}
+
+	c.lock.Lock()
+	defer c.lock.Unlock()
+	c.messages[number].outcome = acknowledged
+	return nil
+}
+
+// Sent returns how many sends have begun.
+func (c *Channel) Sent() int {
+	c.lock.Lock()
+	defer c.lock.Unlock()
+	return len(c.messages)
+}
+
+// BodyBytes returns the size of all bodies that the channel holds at most.
+func (c *Channel) BodyBytes() (total int64) {
+	c.lock.Lock()
+	defer c.lock.Unlock()
+
+	for _, message := range c.messages {
+		if message.outcome != rolledBack {
+			total += int64(c.bodyBytes)
+		}
+	}
+	return total
+}
+
+// identify returns the number of a received message, after the checks that hold for every kind of consumer.
+func (c *Channel) identify(sequence uint64, body []byte) (int, error) {
+	if len(body) != c.bodyBytes || binary.BigEndian.Uint64(body) >= uint64(len(c.messages)) {
+		return 0, c.errorf("sequence %d has a body that was never sent", sequence)
+	}
+
+	number := int(binary.BigEndian.Uint64(body))
+	message := &c.messages[number]
+	earlier, isTaken := c.numberAt[sequence]
+	switch {
+	case !bytes.Equal(body, c.body(number)):
+		return 0, c.errorf("sequence %d has a body that was never sent", sequence)
+	case message.outcome == rolledBack:
+		return 0, c.errorf("message %d was sent after the restored backup", number)
+	case message.sequence != 0 && message.sequence != sequence:
+		return 0, c.errorf("message %d is stored twice, at sequences %d and %d", number, message.sequence, sequence)
+	case isTaken && earlier != number:
+		return 0, c.errorf("sequence %d changed from message %d to message %d", sequence, earlier, number)
+	}
+
+	message.sequence = sequence
+	c.numberAt[sequence] = number
+	return number, nil
+}
+
+func (c *Channel) errorf(format string, values ...any) error {
+	return fmt.Errorf("%s: %s", c.Name, fmt.Sprintf(format, values...))
+}
+
+// Backup says which messages of a channel a backup must hold, and which it cannot.
+type Backup struct {
+	channel *Channel
+	// The messages below this number had their outcome when the backup began.
+	included int
+	// The messages from this number on were sent after it ended.
+	excluded int
+}
+
+// BeginBackup must be called before the backup begins.
+func (c *Channel) BeginBackup() *Backup {
+	c.lock.Lock()
+	defer c.lock.Unlock()
+
+	included := len(c.messages)
+	if included > 0 && c.messages[included-1].outcome == unknown {
+		included--
+	}
+	return &Backup{channel: c, included: included}
+}
+
+// End must be called after the backup has ended.
+func (b *Backup) End() {
+	b.excluded = b.channel.Sent()
+}
+
+// Restore rolls the channel and its consumers back. No application may be running.
+func (b *Backup) Restore() {
+	c := b.channel
+	c.lock.Lock()
+	defer c.lock.Unlock()
+
+	for number := range c.messages {
+		message := &c.messages[number]
+		if number >= b.excluded {
+			message.outcome = rolledBack
+		} else if number >= b.included {
+			message.outcome = unknown
+		}
+
+		if message.outcome != acknowledged {
+			delete(c.numberAt, message.sequence)
+			message.sequence = 0
+		}
+	}
+
+	for _, rollBack := range c.onRestore {
+		rollBack()
+	}
+}

@@ -1,0 +1,81 @@
+package main
+
+import (
+	"fmt"
+	"log"
+	"os"
+	"os/exec"
+	"syscall"
+	"time"
+
+	"kubemq-tests/soak/harness"
+)
+
+const (
+	namespaceVariable = "KUBEMQ_OLD_DATA_NAMESPACE"
+	// A node with the default settings rejects sends below four segments of 64 MiB.
+	shortFreeBytes = 240 * harness.MiB
+	resizeInterval = 200 * time.Millisecond
+	// Of the machine's memory.
+	maxDiskSize = "size=75%"
+)
+
+// enterMountNamespace starts the program again where its mounts are private, and end with it.
+func enterMountNamespace() {
+	if os.Getenv(namespaceVariable) != "" {
+		return
+	}
+
+	arguments := []string{"unshare", "--mount"}
+	if os.Geteuid() != 0 {
+		arguments = append(arguments, "--map-root-user")
+	}
+
+	path, err := exec.LookPath("unshare")
+	if err == nil {
+		err = syscall.Exec(path, append(arguments, os.Args...), append(os.Environ(), namespaceVariable+"=1"))
+	}
+	log.Fatalf("%v; install util-linux, or leave `reclaimed` out of --states", err)
+}
+
+// smallDisk is the path of a tmpfs, which can change its size under a running node.
+type smallDisk string
+
+func mountSmallDisk(path string) smallDisk {
+	harness.Check(os.Mkdir(path, 0o700))
+	harness.Check(syscall.Mount("none", path, "tmpfs", 0, "mode=700,"+maxDiskSize))
+	return smallDisk(path)
+}
+
+// whileShort keeps the disk nearly full while the function runs, however much the node frees.
+func (d smallDisk) whileShort(run func()) {
+	done := make(chan struct{})
+	go func() {
+		run()
+		close(done)
+	}()
+
+	for {
+		harness.Wait(d.shrink)
+
+		select {
+		case <-time.After(resizeInterval):
+		case <-done:
+			harness.Check(d.resize(maxDiskSize))
+			return
+		}
+	}
+}
+
+// shrink fails if the node takes more than the free space between its two steps.
+func (d smallDisk) shrink() error {
+	var usage syscall.Statfs_t
+	harness.Check(syscall.Statfs(string(d), &usage))
+
+	used := int64(usage.Blocks-usage.Bfree) * usage.Bsize
+	return d.resize(fmt.Sprintf("size=%d", used+shortFreeBytes))
+}
+
+func (d smallDisk) resize(option string) error {
+	return syscall.Mount("none", string(d), "tmpfs", syscall.MS_REMOUNT, option)
+}
