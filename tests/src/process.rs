@@ -267,6 +267,8 @@ impl Server {
         if self.options.arguments.iter().any(|argument| argument == "--peers") {
             command.env("KUBEMQ_WORKER_THREADS", CLUSTER_WORKER_THREADS);
         }
+        // This passes on the library of `tests/stalls`. A test's own shim replaces it.
+        command.envs(std::env::var_os("LD_PRELOAD").map(|library| ("LD_PRELOAD", library)));
         command.envs(&self.options.environment);
         for name in ["PATH", "HOME", "RUST_BACKTRACE"] {
             command.envs(std::env::var_os(name).map(|value| (name, value)));
