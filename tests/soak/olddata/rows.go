@@ -191,14 +191,14 @@ func (s *store) measureDelete() {
 	err := harness.Poll(deleteTimeout, func() error {
 		s.kind.send(s.Node, []item{{"trickle", make([]byte, bodyBytes)}}, 1)
 		if s.LogBytes() > before-freedBytes {
-			return fmt.Errorf("over %.0f", deleteTimeout.Seconds())
+			return fmt.Errorf("%s has not freed the deleted channel", s.Name)
 		}
 		return nil
 	})
 
 	result := figure{value: time.Since(deleted).Seconds()}
 	if err != nil {
-		result.failure = err.Error()
+		result.failure = fmt.Sprintf("over %.0f", deleteTimeout.Seconds())
 	}
 	s.table.record(deleteSeconds, s.state, result)
 

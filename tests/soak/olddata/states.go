@@ -113,7 +113,7 @@ func (s *store) waitForReclamation(live int64) {
 		}
 
 		if time.Since(shrunk) < pause {
-			return fmt.Errorf("the log of %s still shrinks", s.Name)
+			return fmt.Errorf("the log of %s may shrink further", s.Name)
 		}
 		return nil
 	})
