@@ -170,12 +170,7 @@ impl<R: AsyncRuntime> Core<R> {
     pub(crate) async fn run(&self) -> Result<(), Error> {
         self.raft.run();
         // openraft publishes its first status before it handles a request.
-        let vote = self.vote().await?;
-        // Only with `Options::leader_restore` does a node start as the leader.
-        if vote.committed && vote.leader_id.node_id == self.options.node {
-            self.elections.record_win(vote);
-        }
-        Ok(())
+        self.vote().await.map(drop)
     }
 
     /// Fails if consensus has stopped. For the requests that openraft does not see.
@@ -473,7 +468,7 @@ impl<R: AsyncRuntime> Engine for Core<R> {
     }
 
     async fn shutdown(&self) {
-        if let Err(error) = self.raft.shutdown().await {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::error!(%error, "consensus did not stop cleanly");
         }
     }

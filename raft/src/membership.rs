@@ -10,8 +10,8 @@ use std::time::Duration;
 use kubemq_runtime::Clock;
 use kubemq_runtime::sync::{Mutex, watch};
 
-use crate::core::Engine;
-use crate::error::Error;
+use crate::core::{Engine, Progress};
+use crate::error::{Error, Unavailable};
 use crate::status::Status;
 
 /// The backoff between attempts to finish a change.
@@ -40,9 +40,12 @@ impl MembershipChanges {
 
     async fn run_exclusively(&self, change: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
         let _guard = self.exclusive.lock().await;
+        self.wait_for_first_commit().await;
+
         if self.engine.status().is_joint {
             self.engine.leave_joint().await?;
         }
+
         // A removed leader keeps running briefly, and openraft would still accept a change from it during that time.
         let status = self.engine.status();
         if status.is_leader()
@@ -51,7 +54,26 @@ impl MembershipChanges {
         {
             return Err(Error::NotLeader { leader: None });
         }
+
         change.await
+    }
+
+    /// Waits while this node is a leader that has committed nothing in its term. openraft rejects changes until then.
+    async fn wait_for_first_commit(&self) {
+        loop {
+            let status = self.engine.status();
+            if !status.is_leader() || status.applied.is_some_and(|id| id.term == status.term && id.node == status.node)
+            {
+                return;
+            }
+
+            let next = status.applied.map_or(0, |id| id.index + 1);
+            if self.engine.wait_for_index(Progress::Applied, next, FINISH_RETRY_BACKOFF).await
+                == Err(Unavailable::Stopped)
+            {
+                return;
+            }
+        }
     }
 
     /// Whenever this node is the leader, finishes a change that an earlier leader or a canceled caller left incomplete.

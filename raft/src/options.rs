@@ -61,10 +61,6 @@ pub struct Options {
     pub max_compaction_ranges: usize,
     /// How often an idle leader with peers appends an entry that carries only a timestamp.
     pub tick_interval: Duration,
-    /// Lets a restarted leader resume its old term, which loses acknowledged writes after a power loss. Only the
-    /// simulation sets this, to show that it would detect the loss.
-    #[doc(hidden)]
-    pub leader_restore: bool,
 }
 
 impl Options {
@@ -88,7 +84,6 @@ impl Options {
             retention_bytes: RETENTION_BYTES,
             max_compaction_ranges: MAX_COMPACTION_RANGES,
             tick_interval: Duration::from_secs(1),
-            leader_restore: false,
         }
     }
 
@@ -139,9 +134,8 @@ impl Options {
             election_timeout_max: NEVER_MILLIS + 1,
             // A removed leader waits this long for its successor.
             heartbeat_interval: milliseconds(self.heartbeat_interval),
-            // A leader that resumes its old term may have lost entries that its followers hold, and would reuse their
-            // log ids for different content.
-            enable_leader_restore: Some(self.leader_restore),
+            // A restarted leader would campaign without a pre-vote, and depose its successor.
+            enable_leader_restore: Some(false),
             // A follower that lost its log rejoins under a new id instead.
             allow_log_reversion: Some(false),
             // This crate triggers snapshots and purges, based on bytes. A snapshot is sent only when a needed entry was
@@ -178,7 +172,7 @@ mod tests {
     #[test]
     fn safety_critical_settings_have_their_required_values() {
         let config = Options::new(1).config().unwrap();
-        assert_eq!(config.enable_leader_restore, Some(false), "loses acknowledged writes after a power loss");
+        assert_eq!(config.enable_leader_restore, Some(false), "a restarted leader would depose its successor");
         assert!(!config.enable_elect, "openraft would campaign without regard to this node's promises");
         assert_eq!(config.allow_log_reversion, Some(false));
         assert_eq!(config.snapshot_policy, SnapshotPolicy::Never);

@@ -23,9 +23,8 @@ use crate::options::Options;
 use crate::state_machine::{
     CommittedEntry, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker, WalkStep,
 };
-use crate::status::Member;
 use crate::time::{ClusterTime, Stamp};
-use crate::types::{LeaderId, LogId, SnapshotMeta, StoredMembership, Types};
+use crate::types::{LeaderId, LogId, Membership, SnapshotMeta, StoredMembership, Types};
 
 type C = Types<TokioRuntime>;
 
@@ -140,7 +139,7 @@ impl RaftStateMachine<C> for InstallingMachine {
 
     async fn get_current_snapshot(
         &mut self,
-    ) -> Result<Option<Snapshot<LeaderId, u64, Member, SnapshotHandle>>, std::io::Error> {
+    ) -> Result<Option<Snapshot<LeaderId, Membership, SnapshotHandle>>, std::io::Error> {
         self.0.get_current_snapshot().await
     }
 }

@@ -11,7 +11,7 @@ use kubemq_storage::{self as storage, EntryKind, Parts};
 use openraft::impls::leader_id_adv;
 use openraft::raft::ClientWriteResult;
 use openraft::raft::responder::Responder;
-use openraft::{AsyncRuntime, EntryPayload, Membership, RaftTypeConfig};
+use openraft::{AsyncRuntime, EntryPayload, RaftTypeConfig};
 
 use crate::batch;
 use crate::status::Member;
@@ -20,10 +20,11 @@ use crate::time::Stamp;
 pub(crate) type LeaderId = leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
-pub(crate) type Payload = EntryPayload<Proposal, u64, Member>;
+pub(crate) type Membership = openraft::Membership<u64, Member>;
+pub(crate) type Payload = EntryPayload<Proposal, Membership>;
 pub(crate) type Entry = openraft::Entry<LeaderId, Payload>;
-pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, u64, Member>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, u64, Member>;
+pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, Membership>;
 
 /// An id that no node has. A vote for it only raises the term.
 pub(crate) const NO_NODE: u64 = 0;
@@ -85,6 +86,8 @@ impl<R: AsyncRuntime> RaftTypeConfig for Types<R> {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, Member>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = R;
@@ -205,7 +208,7 @@ impl From<bytes::TryGetError> for Malformed {
 
 const MEMBERSHIP_VERSION: u8 = 1;
 
-pub(crate) fn encode_membership(membership: &Membership<u64, Member>) -> Bytes {
+pub(crate) fn encode_membership(membership: &Membership) -> Bytes {
     let mut bytes = BytesMut::new();
     bytes.put_u8(MEMBERSHIP_VERSION);
     let configurations = membership.get_joint_config();
@@ -225,7 +228,7 @@ pub(crate) fn encode_membership(membership: &Membership<u64, Member>) -> Bytes {
     bytes.freeze()
 }
 
-pub(crate) fn decode_membership(bytes: &mut Bytes) -> Result<Membership<u64, Member>, Malformed> {
+pub(crate) fn decode_membership(bytes: &mut Bytes) -> Result<Membership, Malformed> {
     if bytes.try_get_u8()? != MEMBERSHIP_VERSION {
         return Err(Malformed);
     }

@@ -17,7 +17,7 @@ use kubemq_storage as storage;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::RPCError;
 use openraft::network::{NetStreamAppend, RPCOption, RPCTypes};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::{AsyncRuntime, OptionalSend};
 
 use super::window::Window;
@@ -34,7 +34,7 @@ pub(super) const OPEN_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_STALL_DOUBLINGS: u32 = 5;
 
 type Request<R> = AppendEntriesRequest<Types<R>>;
-type Results<'a, R> = BoxStream<'a, Result<StreamAppendResult<Types<R>>, RPCError<Types<R>>>>;
+type Results<'a, R> = BoxStream<'a, Result<AppendResult<Types<R>>, RPCError<Types<R>>>>;
 
 impl<R: AsyncRuntime> NetStreamAppend<Types<R>> for Client<R> {
     fn stream_append<'s, S>(
@@ -157,11 +157,9 @@ impl<R: AsyncRuntime> Client<R> {
         (alive + self.options.append_stall_timeout * (1 << doublings)).min(progress + self.options.max_stall)
     }
 
-    fn decode_append_response(&self, reply: Frame) -> Result<StreamAppendResult<Types<R>>, PeerError> {
+    fn decode_append_response(&self, reply: Frame) -> Result<AppendResult<Types<R>>, PeerError> {
         Ok(match frame::decode_append_response::<R>(reply)? {
-            Err(StreamAppendError::HigherVote(vote)) => {
-                Err(StreamAppendError::HigherVote(types::vote_to_adopt(vote, self.node)))
-            }
+            Err(AppendError::HigherVote(vote)) => Err(AppendError::HigherVote(types::vote_to_adopt(vote, self.node))),
             result => result,
         })
     }
@@ -171,16 +169,18 @@ impl<R: AsyncRuntime> Client<R> {
     /// # Errors
     ///
     /// Fails if the peer lacks an entry that it has acknowledged. openraft assumes that this never happens.
-    fn record_response(&self, result: &StreamAppendResult<Types<R>>, sent: SentAt) -> Result<(), PeerError> {
+    fn record_response(&self, result: &AppendResult<Types<R>>, sent: SentAt) -> Result<(), PeerError> {
         let peer = self.peer.id;
         let contact = &self.contact;
         match result {
-            Err(StreamAppendError::HigherVote(_)) => return Ok(()),
-            Err(StreamAppendError::Conflict(id)) if contact.acknowledged(peer, sent.term) >= Some(id.index) => {
+            Err(AppendError::HigherVote(_)) => return Ok(()),
+            Err(AppendError::Conflict { log_id, .. })
+                if contact.acknowledged(peer, sent.term) >= Some(log_id.index) =>
+            {
                 return Err(PeerError::Rejected(Mismatch::LostEntries.to_string()));
             }
             Ok(Some(id)) => contact.record_acknowledged(peer, sent.term, id.index),
-            Ok(None) | Err(StreamAppendError::Conflict(_)) => {}
+            Ok(None) | Err(AppendError::Conflict { .. }) => {}
         }
         contact.record_response(peer, sent, self.options.implied_lease());
         Ok(())

@@ -31,7 +31,7 @@ use crate::machine::snapshot::Sender;
 use crate::network::{Addresses, Call, Frame, Peer, Peers, frame};
 use crate::options::Options;
 use crate::status::Member;
-use crate::types::{self, LeaderId, Types, Vote};
+use crate::types::{self, LeaderId, Membership, Types, Vote};
 
 /// Creates a [`Client`] for each peer.
 pub(crate) struct ClientFactory<R> {
@@ -158,7 +158,7 @@ impl<R: AsyncRuntime> NetSnapshot<Types<R>> for Client<R> {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<LeaderId, u64, Member, SnapshotHandle>,
+        snapshot: Snapshot<LeaderId, Membership, SnapshotHandle>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types<R>>, StreamingError<Types<R>>> {

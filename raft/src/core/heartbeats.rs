@@ -12,7 +12,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kubemq_runtime::OnFailure;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use openraft::{AsyncRuntime, ServerState};
 
 use super::{Core, check_history, electing};
@@ -168,10 +168,10 @@ impl<R: AsyncRuntime> Core<R> {
                 self.contact.record_response(peer.id, sent, self.options.implied_lease());
                 Outcome::Accepted { round_trip: now.since(sent.at) }
             }
-            Ok(HeartbeatResponse::Plain(Err(StreamAppendError::HigherVote(vote)))) => {
+            Ok(HeartbeatResponse::Plain(Err(AppendError::HigherVote(vote)))) => {
                 Outcome::Deposed(types::vote_to_adopt(vote, self.options.node))
             }
-            Ok(HeartbeatResponse::Plain(Err(StreamAppendError::Conflict(_)))) | Err(_) => Outcome::Failed,
+            Ok(HeartbeatResponse::Plain(Err(AppendError::Conflict { .. }))) | Err(_) => Outcome::Failed,
         };
         (peer.id, outcome)
     }
@@ -185,7 +185,7 @@ impl<R: AsyncRuntime> Core<R> {
             Ok(()) => {}
             Err(NotAccepted::Electing) => return Err(electing()),
             Err(NotAccepted::Deposed(vote)) => {
-                return Ok(frame::encode_append_response::<R>(&Err(StreamAppendError::HigherVote(vote))));
+                return Ok(frame::encode_append_response::<R>(&Err(AppendError::HigherVote(vote))));
             }
         }
         let matched = request.prev_log_id;
@@ -210,7 +210,7 @@ impl<R: AsyncRuntime> Core<R> {
         self.machine.shared.runtime.tasks.spawn("raft-heartbeat", OnFailure::Log, async move {
             let leader = request.vote.leader_id.node_id;
             // A heartbeat names the last entry that this node has acknowledged to that leader.
-            if matches!(raft.append_entries(request).await, Ok(AppendEntriesResponse::Conflict)) {
+            if matches!(raft.append_entries(request).await, Ok(Err(AppendError::Conflict { .. }))) {
                 candidacy.withdraw();
                 shared.leaders.reject(leader, Mismatch::LostEntries);
             }

@@ -24,7 +24,7 @@ impl<R: AsyncRuntime> Core<R> {
 
     pub(super) async fn handle_vote(&self, request: Frame) -> Result<Frame, PeerError> {
         let mut request = self.vote_request(request)?;
-        let is_transfer = request.leadership_transfer;
+        let is_transfer = request.leadership_transfer_from.is_some();
         let keeps_leading = !is_transfer && self.is_confirmed(&self.metrics.borrow_watched());
         let deciding = if keeps_leading { None } else { self.elections.begin_vote(request.vote, is_transfer).await };
         let Some(_deciding) = deciding else {
@@ -32,7 +32,7 @@ impl<R: AsyncRuntime> Core<R> {
             return Ok(frame::encode_vote_response::<R>(&rejection));
         };
         // This makes openraft ignore its own lease, which never expires.
-        request.leadership_transfer = true;
+        request.leadership_transfer_from = self.vote().await.ok();
         let response = self.raft.vote(request).await.map_err(|error| rejected(&error.unwrap_fatal()))?;
         Ok(frame::encode_vote_response(&response))
     }
@@ -55,7 +55,7 @@ impl<R: AsyncRuntime> Core<R> {
         } else {
             let longest = LogId { leader_id: LeaderId { term: u64::MAX, node_id: u64::MAX }, index: u64::MAX };
             let mut request = VoteRequest::new(vote, Some(longest));
-            request.leadership_transfer = true;
+            request.leadership_transfer_from = Some(self.vote().await?);
             self.raft.vote(request).await.map(drop)
         };
         adopted.map_err(|error| stopped(&error.unwrap_fatal()))

@@ -31,9 +31,8 @@ use crate::history::History;
 use crate::leader_check::LeaderCheck;
 use crate::options::Options;
 use crate::state_machine::{CommittedEntry, PartRange, RestoreError, SnapshotSource, StateMachine};
-use crate::status::Member;
 use crate::time::{ClockOffset, Stamp};
-use crate::types::{self, Entry, LeaderId, LogId, Malformed, SnapshotMeta, StoredMembership, Types};
+use crate::types::{self, Entry, LeaderId, LogId, Malformed, Membership, SnapshotMeta, StoredMembership, Types};
 use crate::walk::{BackgroundWalk, Walk};
 
 /// Max entries applied per lock acquisition.
@@ -538,7 +537,7 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for MachineAdapter<R> {
 
     async fn get_current_snapshot(
         &mut self,
-    ) -> Result<Option<Snapshot<LeaderId, u64, Member, SnapshotHandle>>, io::Error> {
+    ) -> Result<Option<Snapshot<LeaderId, Membership, SnapshotHandle>>, io::Error> {
         let (running, durable) = {
             let tracker = self.shared.tracker.lock();
             (tracker.running, tracker.durable.as_ref().map(|durable| durable.meta.clone()))
@@ -589,7 +588,7 @@ pub(crate) enum Builder<R> {
 impl<R: AsyncRuntime> RaftSnapshotBuilder<Types<R>> for Builder<R> {
     type SnapshotData = SnapshotHandle;
 
-    async fn build_snapshot(&mut self) -> Result<Snapshot<LeaderId, u64, Member, SnapshotHandle>, io::Error> {
+    async fn build_snapshot(&mut self) -> Result<Snapshot<LeaderId, Membership, SnapshotHandle>, io::Error> {
         let meta = match self {
             Self::Prepared(meta) => meta.clone(),
             Self::Pending(machine, state_view) => {

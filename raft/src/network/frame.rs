@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kubemq_storage::{self as storage, EntryKind, Parts};
 use openraft::AsyncRuntime;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
@@ -213,22 +213,22 @@ pub(crate) fn decode_append<R: AsyncRuntime>(frame: Frame) -> Result<AppendEntri
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
 }
 
-pub(crate) fn encode_append_response<R: AsyncRuntime>(result: &StreamAppendResult<Types<R>>) -> Frame {
+pub(crate) fn encode_append_response<R: AsyncRuntime>(result: &AppendResult<Types<R>>) -> Frame {
     let mut writer = Writer::new(Kind::AppendResponse);
     match result {
         Ok(upto) => writer.u8(0).id(upto.as_ref()),
-        Err(StreamAppendError::Conflict(id)) => writer.u8(1).id(Some(id)),
-        Err(StreamAppendError::HigherVote(vote)) => writer.u8(2).vote(vote),
+        Err(AppendError::Conflict { log_id, .. }) => writer.u8(1).id(Some(log_id)),
+        Err(AppendError::HigherVote(vote)) => writer.u8(2).vote(vote),
     };
     writer.finish()
 }
 
-pub(crate) fn decode_append_response<R: AsyncRuntime>(frame: Frame) -> Result<StreamAppendResult<Types<R>>, Malformed> {
+pub(crate) fn decode_append_response<R: AsyncRuntime>(frame: Frame) -> Result<AppendResult<Types<R>>, Malformed> {
     let mut reader = Reader::expect_kind(frame, Kind::AppendResponse)?;
     let result = match reader.u8()? {
         0 => Ok(reader.id()?),
-        1 => Err(StreamAppendError::Conflict(reader.id()?.ok_or(Malformed)?)),
-        2 => Err(StreamAppendError::HigherVote(reader.vote()?)),
+        1 => Err(AppendError::Conflict { log_id: reader.id()?.ok_or(Malformed)?, hint: None }),
+        2 => Err(AppendError::HigherVote(reader.vote()?)),
         _ => return Err(Malformed),
     };
     reader.end()?;
@@ -237,13 +237,20 @@ pub(crate) fn decode_append_response<R: AsyncRuntime>(frame: Frame) -> Result<St
 
 pub(crate) fn vote<R: AsyncRuntime>(request: &VoteRequest<Types<R>>) -> Frame {
     let mut writer = Writer::new(Kind::Vote);
-    writer.vote(&request.vote).id(request.last_log_id.as_ref()).u8(u8::from(request.leadership_transfer)).finish()
+    let is_transfer = request.leadership_transfer_from.is_some();
+    writer.vote(&request.vote).id(request.last_log_id.as_ref()).u8(u8::from(is_transfer)).finish()
 }
 
 pub(crate) fn decode_vote<R: AsyncRuntime>(frame: Frame) -> Result<VoteRequest<Types<R>>, Malformed> {
     let mut reader = Reader::expect_kind(frame, Kind::Vote)?;
     let mut request = VoteRequest::new(reader.vote()?, reader.id()?);
-    request.leadership_transfer = reader.flag()?;
+
+    if reader.flag()? {
+        // A successor has the whole log of the leader that chose it, so its last entry names that leader.
+        let leader_id = request.last_log_id.ok_or(Malformed)?.leader_id;
+        request.leadership_transfer_from = Some(Vote { leader_id, committed: true });
+    }
+
     reader.end()?;
     Ok(request)
 }
@@ -387,17 +394,17 @@ mod tests {
 
     #[test]
     fn responses_round_trip() {
-        let results: [StreamAppendResult<Types<R>>; 4] = [
+        let results: [AppendResult<Types<R>>; 4] = [
             Ok(Some(id(4))),
             Ok(None),
-            Err(StreamAppendError::Conflict(id(5))),
-            Err(StreamAppendError::HigherVote(Vote::new(4, 1))),
+            Err(AppendError::Conflict { log_id: id(5), hint: None }),
+            Err(AppendError::HigherVote(Vote::new(4, 1))),
         ];
         for result in results {
             assert_eq!(decode_append_response::<R>(encode_append_response::<R>(&result)), Ok(result));
         }
         let mut request = VoteRequest::<Types<R>>::new(Vote::new(4, 1), Some(id(9)));
-        request.leadership_transfer = true;
+        request.leadership_transfer_from = Some(Vote::new_committed(3, 2));
         assert_eq!(decode_vote::<R>(vote(&request)), Ok(request));
         let response = VoteResponse::<Types<R>>::new(Vote::new(4, 1), None, true);
         assert_eq!(decode_vote_response::<R>(encode_vote_response(&response)), Ok(response));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use openraft::AsyncRuntime;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 
 use super::Frame;
 use super::frame::{self, Kind, Reader, Writer};
@@ -35,7 +35,7 @@ pub(crate) enum HeartbeatResponse<R: AsyncRuntime> {
     /// The follower granted the lease that the heartbeat named.
     Leased(FollowerReport),
     /// The heartbeat named no lease, or the follower rejected it.
-    Plain(StreamAppendResult<Types<R>>),
+    Plain(AppendResult<Types<R>>),
 }
 
 pub(crate) fn encode_request<R: AsyncRuntime>(

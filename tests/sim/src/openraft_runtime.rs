@@ -74,6 +74,14 @@ impl Instant for SimInstant {
         let (world, incarnation) = current_context();
         Self(world.monotonic(incarnation.node))
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_add(nanos(duration)).map(Self)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_sub(nanos(duration)).map(Self)
+    }
 }
 
 /// The task ended without a value: its node was killed, or it panicked (which fails the run by itself).

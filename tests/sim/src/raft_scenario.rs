@@ -241,7 +241,6 @@ impl Program for Recording {
             options.snapshot_bytes = sizes.snapshot;
             options.retention_bytes = sizes.keep;
             options.snapshot_idle = Duration::from_secs(5);
-            options.leader_restore = planted_bug == PlantedBug::LeaderRestore;
             let raft = kubemq_raft::start_on::<SimRuntime>(options, store, Box::new(machine), peers, runtime.clone());
             let raft = raft.await.map_err(|error| chained(&error))?;
             let status = raft.status();

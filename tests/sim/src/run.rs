@@ -15,8 +15,6 @@ pub enum PlantedBug {
     Nothing,
     /// Syncs report success without making anything durable.
     AckBeforeSync,
-    /// A restarted leader resumes in its old term.
-    LeaderRestore,
     /// A node applies writes in the iteration order of a hash map instead of log order.
     HashOrder,
     /// A subscriber's offset is saved before its connection has accepted any event (`early-place`).
@@ -52,7 +50,6 @@ impl PlantedBug {
         let all = [
             Self::Nothing,
             Self::AckBeforeSync,
-            Self::LeaderRestore,
             Self::HashOrder,
             Self::EarlyOffset,
             Self::EarlyResponse,
@@ -76,7 +73,6 @@ impl fmt::Display for PlantedBug {
         f.write_str(match self {
             Self::Nothing => "nothing",
             Self::AckBeforeSync => "ack-before-sync",
-            Self::LeaderRestore => "leader-restore",
             Self::HashOrder => "hash-order",
             Self::EarlyOffset => "early-place",
             Self::EarlyResponse => "early-answer",

@@ -78,12 +78,6 @@ fn hash_map_order_is_detected() {
 }
 
 #[test]
-fn leader_resuming_its_old_term_is_detected() {
-    let (seed, reason) = first_failure(PlantedBug::LeaderRestore, Scenario::Raft, 60, 20).unwrap();
-    assert!(reason.contains("is leader of term") || reason.contains("conflicting content"), "{seed}: {reason}");
-}
-
-#[test]
 fn offset_saved_before_delivery_is_detected() {
     let (seed, reason) = first_failure(PlantedBug::EarlyOffset, Scenario::Nodes, 10, 20).unwrap();
     assert!(reason.contains("the saved offset of") || reason.contains("has a gap after"), "{seed}: {reason}");
