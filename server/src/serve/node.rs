@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use kubemq_management::Management;
@@ -47,7 +48,8 @@ pub(super) async fn start(
         opened.map_err(|_| ServerError::Task { task: "data-directory" })??;
 
     let certificates = environment.certificates.clone();
-    let options = Options { routing, certificates, ..options(config, environment.data.clone()) };
+    let election_timeout = cluster.as_ref().map(|(cluster, _)| cluster.election_timeout);
+    let options = Options { routing, certificates, ..options(config, election_timeout, environment.data.clone()) };
     let management = kubemq_management::Options {
         access: security.access().clone(),
         schedules: config.schedules.items.clone(),
@@ -80,12 +82,13 @@ pub(super) async fn start(
     Ok(StartedNode { node, management, member, data_dir, running })
 }
 
-fn options(config: &Config, data: PathBuf) -> Options {
+fn options(config: &Config, election_timeout: Option<Duration>, data: PathBuf) -> Options {
     let index_bytes = config.memory.index_bytes.unwrap_or_else(memory::default_index_bytes);
     let mut raft = kubemq_raft::Options { snapshot_idle: config.snapshot_idle, ..kubemq_raft::Options::new(0) };
-    if let Some(cluster) = &config.cluster {
-        raft.set_election_timeout(cluster.election_timeout);
+    if let Some(timeout) = election_timeout {
+        raft.set_election_timeout(timeout);
     }
+
     Options {
         log: kubemq_storage::log::Options {
             segment_bytes: config.segment_bytes,
