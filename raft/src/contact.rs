@@ -7,9 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kubemq_runtime::Instant;
-use kubemq_runtime::sync::Notify;
 use kubemq_storage::LogId;
 use parking_lot::Mutex;
+
+/// The leader ends a lease early by one part in this many, because a follower's clock may run faster than its own.
+const CLOCK_DRIFT_DIVISOR: u32 = 100;
 
 /// When, and in which term, a leader sent a request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -23,7 +25,6 @@ pub(crate) struct SentAt {
 pub(crate) struct FollowerContact {
     node: u64,
     followers: Mutex<BTreeMap<u64, Follower>>,
-    responded: Notify,
 }
 
 #[derive(Default)]
@@ -32,6 +33,8 @@ struct Follower {
     latest: Option<SentAt>,
     /// The term of its longest lease, and when that lease ends.
     lease: (u64, Instant),
+    /// Requests that were sent before this grant no lease.
+    revoked_at: Instant,
     /// The term in which it last acknowledged entries, and the highest index in that term.
     acknowledged: Option<(u64, u64)>,
     /// Entries that it has reported as present in its log, the later one first.
@@ -42,6 +45,12 @@ struct Follower {
     broken_transfers: Option<(SentAt, Instant)>,
 }
 
+impl Follower {
+    fn grants_lease(&self, term: u64, now: Instant) -> bool {
+        self.lease.0 == term && self.lease.1 > now
+    }
+}
+
 /// Returns whether `counts` holds for a majority of each voter set.
 pub(crate) fn is_quorum(voters: &[BTreeSet<u64>], counts: impl Fn(u64) -> bool) -> bool {
     voters.iter().all(|voters| voters.iter().filter(|id| counts(**id)).count() > voters.len() / 2)
@@ -50,7 +59,7 @@ pub(crate) fn is_quorum(voters: &[BTreeSet<u64>], counts: impl Fn(u64) -> bool) 
 impl FollowerContact {
     /// Creates the tracker for `node`, which has no followers yet.
     pub(crate) fn new(node: u64) -> Self {
-        Self { node, followers: Mutex::default(), responded: Notify::new() }
+        Self { node, followers: Mutex::default() }
     }
 
     fn update<T>(&self, follower: u64, change: impl FnOnce(&mut Follower) -> T) -> T {
@@ -61,14 +70,19 @@ impl FollowerContact {
     pub(crate) fn record_response(&self, follower: u64, sent: SentAt, lease: Duration) {
         self.update(follower, |known| {
             known.latest = known.latest.max(Some(sent));
-            known.lease = known.lease.max((sent.term, sent.at + lease));
+            if sent.at >= known.revoked_at {
+                known.lease = known.lease.max((sent.term, sent.at + (lease - lease / CLOCK_DRIFT_DIVISOR)));
+            }
         });
-        self.responded.notify_waiters();
     }
 
-    /// Returns a future that completes at the next response after this call.
-    pub(crate) fn responded(&self) -> impl Future<Output = ()> + Send + '_ {
-        self.responded.notified()
+    /// Gives up the leases that were requested from `follower` before `now`, because a connection to it was reset or
+    /// refused. The follower may take the same signs for this node's exit.
+    pub(crate) fn revoke_lease(&self, follower: u64, now: Instant) {
+        self.update(follower, |known| {
+            known.revoked_at = known.revoked_at.max(now);
+            known.lease.1 = known.lease.1.min(now);
+        });
     }
 
     /// Records which entries `follower` says it has and, if it has an open replication stream, the current time.
@@ -128,14 +142,17 @@ impl FollowerContact {
         self.followers.lock().get(&follower).and_then(|known| known.latest).is_some_and(|sent| sent.at >= since)
     }
 
-    /// Returns whether a quorum responded to a request sent at `since` or later in the same term.
-    pub(crate) fn has_quorum(&self, voters: &[BTreeSet<u64>], since: SentAt) -> bool {
-        self.holds_for_quorum(voters, |known| known.latest.is_some_and(|sent| sent.term == since.term && sent >= since))
-    }
-
     /// Returns whether a quorum has granted leases in `term` that last beyond `now`.
     pub(crate) fn has_lease(&self, voters: &[BTreeSet<u64>], term: u64, now: Instant) -> bool {
-        self.holds_for_quorum(voters, |known| known.lease.0 == term && known.lease.1 > now)
+        self.holds_for_quorum(voters, |known| known.grants_lease(term, now))
+    }
+
+    /// Like [`Self::has_lease`], but counts only the followers that would keep their promise after a restart. One that
+    /// has acknowledged an entry has this leader's vote on its disk.
+    pub(crate) fn has_durable_lease(&self, voters: &[BTreeSet<u64>], term: u64, now: Instant) -> bool {
+        self.holds_for_quorum(voters, |known| {
+            known.grants_lease(term, now) && known.acknowledged.is_some_and(|(acknowledged, _)| acknowledged == term)
+        })
     }
 
     /// This node counts as part of the quorum.
@@ -156,21 +173,17 @@ mod tests {
     #[test]
     fn a_quorum_needs_a_majority_of_each_voter_set() {
         let contact = FollowerContact::new(1);
-        assert!(contact.has_quorum(&[BTreeSet::from([1])], sent(1, 9)), "a single voter is its own quorum");
-        let five = BTreeSet::from([1, 2, 3, 4, 5]);
-        contact.record_response(2, sent(1, 7), Duration::ZERO);
-        assert!(!contact.has_quorum(std::slice::from_ref(&five), sent(1, 7)), "two of five is not a quorum");
-        contact.record_response(3, sent(1, 8), Duration::ZERO);
-        assert!(contact.has_quorum(std::slice::from_ref(&five), sent(1, 7)));
-        assert!(!contact.has_quorum(std::slice::from_ref(&five), sent(1, 8)), "node 2 responded to an earlier request");
-        assert!(
-            !contact.has_quorum(&[five, BTreeSet::from([1, 6, 7])], sent(1, 7)),
-            "none of the added voters responded"
-        );
-        assert!(
-            !contact.has_quorum(&[BTreeSet::from([2, 4])], sent(1, 7)),
-            "a leader that is not a voter does not count"
-        );
+        let has_lease = |voters: &[BTreeSet<u64>]| contact.has_lease(voters, 1, Instant::from_nanos(9));
+        let five = || BTreeSet::from([1, 2, 3, 4, 5]);
+        assert!(has_lease(&[BTreeSet::from([1])]), "a single voter is its own quorum");
+
+        contact.record_response(2, sent(1, 7), Duration::from_nanos(10));
+        assert!(!has_lease(&[five()]), "two of five is not a quorum");
+
+        contact.record_response(3, sent(1, 8), Duration::from_nanos(10));
+        assert!(has_lease(&[five()]));
+        assert!(!has_lease(&[five(), BTreeSet::from([1, 6, 7])]), "none of the added voters responded");
+        assert!(!has_lease(&[BTreeSet::from([2, 4])]), "a leader that is not a voter does not count");
     }
 
     #[test]
@@ -209,19 +222,29 @@ mod tests {
     }
 
     #[test]
-    fn responses_count_only_in_their_term_and_never_move_back() {
+    fn a_lease_leaves_a_margin_for_clock_drift_and_ends_with_the_connection() {
         let contact = FollowerContact::new(1);
-        let three = [BTreeSet::from([1, 2, 3])];
+        let has_lease = |at| contact.has_lease(&[BTreeSet::from([1, 2, 3])], 1, Instant::from_nanos(at));
+        let lease = Duration::from_nanos(1000);
+        contact.record_response(2, sent(1, 0), lease);
+        assert!(has_lease(989) && !has_lease(990));
+
+        contact.revoke_lease(2, Instant::from_nanos(100));
+        contact.record_response(2, sent(1, 99), lease);
+        assert!(!has_lease(101), "that response was already in transit");
+
+        contact.record_response(2, sent(1, 101), lease);
+        assert!(has_lease(102));
+    }
+
+    #[test]
+    fn a_late_response_does_not_undo_a_newer_one() {
+        let contact = FollowerContact::new(1);
         contact.record_response(2, sent(1, 9), Duration::ZERO);
         contact.record_response(2, sent(1, 5), Duration::ZERO);
-        assert!(contact.has_quorum(&three, sent(1, 9)), "a late response does not undo a newer one");
-        assert!(
-            contact.responded_since(2, sent(1, 9).at)
-                && !contact.responded_since(2, sent(1, 10).at)
-                && !contact.responded_since(3, sent(1, 0).at)
-        );
-        assert!(!contact.has_quorum(&three, sent(3, 8)), "the response was from term 1");
-        contact.record_response(2, sent(3, 10), Duration::ZERO);
-        assert!(contact.has_quorum(&three, sent(3, 10)) && !contact.has_quorum(&three, sent(1, 9)));
+
+        assert!(contact.responded_since(2, sent(1, 9).at));
+        assert!(!contact.responded_since(2, sent(1, 10).at));
+        assert!(!contact.responded_since(3, sent(1, 0).at));
     }
 }

@@ -2,7 +2,6 @@
 
 mod campaign;
 mod heartbeats;
-mod term_skip;
 mod voting;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,27 +12,28 @@ use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use futures_util::task::noop_waker;
 use futures_util::{FutureExt, StreamExt, stream};
-use kubemq_runtime::sync::{Notify, Semaphore};
+use kubemq_runtime::sync::Semaphore;
 use kubemq_runtime::{Clock, Instant};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardReason, ForwardToLeader, InitializeError, RaftError};
 use openraft::raft::AppendEntriesRequest;
 use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::type_config::alias::WatchReceiverOf;
-use openraft::{AsyncRuntime, Raft, RaftMetrics, ServerState, Snapshot};
+use openraft::{AsyncRuntime, Raft, RaftMetrics, ReadPolicy, ServerState, Snapshot};
 
 use self::heartbeats::AppendStreams;
 use crate::batcher::{Completion, Outcome, Proposer};
 use crate::candidacy::Candidacy;
-use crate::contact::{FollowerContact, SentAt};
+use crate::contact::FollowerContact;
 use crate::election_state::{ElectionState, NotAccepted};
 use crate::error::{Error, PeerError, Unavailable};
 use crate::leader_check::Mismatch;
 use crate::machine::snapshot::Install;
 use crate::machine::{DurableSnapshot, Export, MachineAdapter, Shared, SnapshotHandle, State, StateView};
-use crate::network::{Call, Frame, Peers, Replies, frame};
+use crate::network::{Call, Frame, Replies, frame};
 use crate::options::Options;
 use crate::status::{Member, Role, Status};
+use crate::term_skip::TermSkip;
 use crate::types::{self, Callback, LogId, Proposal, Types, Vote, WriteResult};
 
 /// A kind of progress through the log.
@@ -57,6 +57,8 @@ pub(crate) trait Engine: Send + Sync + 'static {
     async fn publish_status(&self, publish: &(dyn Fn(Status) + Send + Sync));
     /// Confirms leadership with a quorum and returns the index that must be applied before a read is served.
     async fn read_index(&self) -> Result<u64, Unavailable>;
+    /// Gives up the lease that `follower` has granted, and requests a new one.
+    async fn renew_lease(&self, follower: u64);
     /// Waits until the given kind of progress reaches `index` on this node.
     async fn wait_for_index(&self, progress: Progress, index: u64, timeout: Duration) -> Result<(), Unavailable>;
     async fn initialize(&self, members: BTreeMap<u64, Member>) -> Result<(), Error>;
@@ -103,11 +105,9 @@ pub(crate) struct Core<R: AsyncRuntime> {
     contact: Arc<FollowerContact>,
     candidacy: Candidacy,
     elections: ElectionState,
-    peers: Arc<dyn Peers>,
+    term_skip: TermSkip,
     options: Arc<Options>,
     clock: Clock,
-    /// Notified when a read needs a round of heartbeats.
-    read_started: Notify,
     /// Held while openraft handles a heartbeat.
     heartbeat_permit: Arc<Semaphore>,
     append_streams: AppendStreams,
@@ -118,13 +118,13 @@ pub(crate) struct CoreParts {
     pub(crate) contact: Arc<FollowerContact>,
     pub(crate) candidacy: Candidacy,
     pub(crate) elections: ElectionState,
-    pub(crate) peers: Arc<dyn Peers>,
+    pub(crate) term_skip: TermSkip,
     pub(crate) options: Arc<Options>,
 }
 
 impl<R: AsyncRuntime> Core<R> {
     pub(crate) fn new(raft: Raft<Types<R>, MachineAdapter<R>>, machine: MachineAdapter<R>, parts: CoreParts) -> Self {
-        let CoreParts { contact, candidacy, elections, peers, options } = parts;
+        let CoreParts { contact, candidacy, elections, term_skip, options } = parts;
         Self {
             metrics: raft.metrics(),
             clock: machine.shared.runtime.clock.clone(),
@@ -133,9 +133,8 @@ impl<R: AsyncRuntime> Core<R> {
             contact,
             candidacy,
             elections,
-            peers,
+            term_skip,
             options,
-            read_started: Notify::new(),
             heartbeat_permit: Arc::new(Semaphore::new(1)),
             append_streams: AppendStreams::default(),
         }
@@ -151,18 +150,19 @@ impl<R: AsyncRuntime> Core<R> {
 
     /// Returns whether this node holds a lease that it can trust: it is neither handing over nor voting.
     fn is_confirmed(&self, metrics: &RaftMetrics<Types<R>>) -> bool {
-        self.holds_lease(metrics) && self.elections.leads_with(metrics.vote)
+        let voters = metrics.membership_config.membership().get_joint_config();
+        metrics.state == ServerState::Leader
+            && metrics.running_state.is_ok()
+            && self.contact.has_durable_lease(voters, metrics.current_term, self.clock.now())
+            && self.elections.leads_with(metrics.vote)
     }
 
-    /// Waits until a quorum has responded to requests that this leader sent at `since` or later.
-    async fn wait_for_quorum(&self, since: SentAt) {
-        loop {
-            let responded = self.contact.responded();
-            let membership = Arc::clone(&self.metrics.borrow_watched().membership_config);
-            if self.contact.has_quorum(membership.membership().get_joint_config(), since) {
-                return;
-            }
-            responded.await;
+    /// Runs openraft's heartbeat timer only if there are other members, so that it does not wake a standalone node.
+    fn update_heartbeat_timer(&self, status: &Status) {
+        let has_peers = status.members().any(|(id, _)| id != status.node);
+        let config = self.raft.runtime_config();
+        if config.is_tick_enabled() != has_peers {
+            config.tick(has_peers);
         }
     }
 
@@ -347,7 +347,11 @@ impl<R: AsyncRuntime> Engine for Core<R> {
                         || all.current_leader != server.current_leader
                         || all.membership_config != server.membership_config)
             };
-            publish(self.status());
+
+            let status = self.status();
+            self.update_heartbeat_timer(&status);
+            publish(status);
+
             // openraft announces a change just before it updates the metrics that the status is read from.
             if is_stale && metrics.changed().await.is_ok() {
                 continue;
@@ -368,22 +372,21 @@ impl<R: AsyncRuntime> Engine for Core<R> {
     }
 
     async fn read_index(&self) -> Result<u64, Unavailable> {
-        let requested_at = self.clock.now();
-        self.read_started.notify_one();
-        let timeout = self.elections.lease();
-        // openraft's own lease never ends, so it responds as soon as it has replicated anything in its term.
-        let option = LinearizerOption::new(None, false).with_wait_timeout(timeout);
-        let read = match self.raft.get_read_linearizer(option).await {
-            Ok(linearizer) => *linearizer.read_log_id().log_id(),
-            Err(RaftError::Fatal(_)) => return Err(Unavailable::Stopped),
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(self.elections.lease());
+        match self.raft.get_read_linearizer(option).await {
+            Ok(linearizer) => Ok(linearizer.read_log_id().log_id().index),
+            Err(RaftError::Fatal(_)) => Err(Unavailable::Stopped),
             Err(error) => {
                 let leader = error.forward_to_leader().and_then(|forward| forward.leader_id);
-                return Err(Unavailable::NoLeader { leader });
+                Err(Unavailable::NoLeader { leader })
             }
-        };
-        let confirmed = self.wait_for_quorum(SentAt { term: read.leader_id.term, at: requested_at });
-        self.clock.timeout(timeout, confirmed).await.map_err(|_| Unavailable::NoLeader { leader: None })?;
-        Ok(read.index)
+        }
+    }
+
+    async fn renew_lease(&self, follower: u64) {
+        self.contact.revoke_lease(follower, self.clock.now());
+        // This fails only if consensus has stopped.
+        self.raft.trigger().heartbeat().await.ok();
     }
 
     async fn wait_for_index(&self, progress: Progress, index: u64, timeout: Duration) -> Result<(), Unavailable> {
@@ -477,7 +480,7 @@ impl<R: AsyncRuntime> Engine for Core<R> {
         match call {
             Call::Heartbeat => self.handle_heartbeat(request),
             Call::Vote => self.handle_vote(request).await,
-            Call::PreVote => self.handle_pre_vote(request),
+            Call::PreVote => self.handle_pre_vote(request).await,
             Call::TransferLeader => self.handle_transfer(request).await,
             Call::ReadIndex => Ok(frame::encode_read_index_response(match self.read_index().await {
                 Ok(index) => Ok(index),

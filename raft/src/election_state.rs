@@ -1,7 +1,7 @@
 //! What this node has promised to leaders and candidates, and when it may campaign.
 //!
-//! openraft's timers are fixed, and its requests wait for the disk, so a slow disk or network would stop it. They are
-//! switched off, and this state takes their place. It is in memory, and every request passes it before openraft:
+//! openraft's lease and election timeout are fixed, and they keep running while it waits for the disk. This state times
+//! both instead. It is in memory, and every request passes it before openraft:
 //!
 //! - A node that accepts a leader's request promises to vote for nobody else during a lease. A leader that holds such
 //!   promises from a majority knows that there is no other leader.
@@ -15,6 +15,7 @@ use kubemq_runtime::sync::Notify;
 use kubemq_runtime::{Clock, Instant};
 use parking_lot::Mutex;
 
+use crate::options::MAX_LEASE_FACTOR;
 use crate::types::{NO_NODE, Vote};
 
 /// The election timeout doubles at most this many times.
@@ -44,6 +45,8 @@ struct State {
     vote: Vote,
     /// This node votes for no candidate until then.
     promised_until: Instant,
+    /// The leader that has this promise, if only the previous process can have made it.
+    promised_before_start: Option<u64>,
     /// The length of the leases that are in use now.
     lease: Duration,
     /// Requests under `vote` renew no promise until then: they were sent before their leader exited or handed over.
@@ -54,8 +57,6 @@ struct State {
     won_at: Option<Instant>,
     /// The votes that candidates have requested and openraft has not decided yet.
     undecided: Vec<Vote>,
-    /// Whether openraft has been told to start an election, and may not have done so yet.
-    is_starting: bool,
     /// Whether a vote is being written to disk. openraft does nothing else meanwhile.
     is_saving: bool,
     /// The election timeout starts no earlier than this.
@@ -97,7 +98,6 @@ pub(crate) struct InProgress {
 
 enum Step {
     Deciding(Vote),
-    Starting,
     Saving,
 }
 
@@ -107,7 +107,11 @@ impl State {
         let is_higher = vote > self.vote;
         if is_higher {
             self.vote = vote;
-            self.promised_until = Instant::default();
+            // A vote that no quorum has granted does not end the old leader's lease.
+            if vote.committed {
+                self.promised_until = Instant::default();
+                self.promised_before_start = None;
+            }
             self.revoked_until = Instant::default();
             self.exited_at = None;
             self.won_at = None;
@@ -119,11 +123,17 @@ impl State {
 
     /// Returns whether this node may be about to accept a vote above `vote`.
     fn may_leave(&self, vote: Vote) -> bool {
-        self.is_starting || self.undecided.iter().any(|requested| *requested > vote)
+        self.undecided.iter().any(|requested| *requested > vote)
+    }
+
+    /// Returns whether a promise forbids supporting `vote`. After a restart of all nodes, the former leader need not wait
+    /// for its own lease to end.
+    fn is_promised_against(&self, vote: Vote, now: Instant) -> bool {
+        now < self.promised_until && self.promised_before_start != Some(vote.leader_id.node_id)
     }
 
     fn is_voting(&self) -> bool {
-        self.is_starting || self.is_saving || !self.undecided.is_empty()
+        self.is_saving || !self.undecided.is_empty()
     }
 }
 
@@ -131,18 +141,19 @@ impl ElectionState {
     /// Creates the state of `node`, which starts with the `stored` vote.
     pub(crate) fn new(node: u64, stored: Vote, min_lease: Duration, clock: Clock) -> Self {
         let now = clock.now();
-        // The previous process may have made a promise just before it exited.
+        // The previous process may have promised the longest lease just before it exited.
         let was_following = stored.committed && stored.leader_id.node_id != node;
-        let promised_until = if was_following { now + min_lease } else { Instant::default() };
+        let promised_until = if was_following { now + min_lease * MAX_LEASE_FACTOR } else { Instant::default() };
+
         let state = State {
             vote: stored,
             promised_until,
+            promised_before_start: was_following.then_some(stored.leader_id.node_id),
             lease: min_lease,
             revoked_until: Instant::default(),
             exited_at: None,
             won_at: None,
             undecided: Vec::new(),
-            is_starting: false,
             is_saving: false,
             quiet_from: now,
             elections: 0,
@@ -171,15 +182,6 @@ impl ElectionState {
         self.0.state.lock().vote
     }
 
-    /// Records a vote that openraft has accepted, or is about to.
-    pub(crate) fn observe(&self, vote: Vote) {
-        self.update(|state, now| {
-            if state.raise(vote) {
-                state.quiet_from = now;
-            }
-        });
-    }
-
     /// Records that openraft is writing `vote` to disk.
     pub(crate) fn begin_save(&self, vote: Vote) -> InProgress {
         self.update(|state, _| {
@@ -193,7 +195,7 @@ impl ElectionState {
     }
 
     /// Records that this node leads with `vote`. It supports no candidate while its first heartbeats are in transit.
-    pub(crate) fn record_win(&self, vote: Vote) {
+    fn record_win(&self, vote: Vote) {
         self.update(|state, now| {
             if state.vote == vote {
                 state.won_at = Some(now);
@@ -203,11 +205,10 @@ impl ElectionState {
         });
     }
 
-    /// Returns the vote under which this node should send heartbeats, if any.
-    pub(crate) fn winning_vote(&self) -> Option<Vote> {
+    /// Returns the vote with which this node has won, while openraft is still writing it to a disk that does not hang.
+    pub(crate) fn unsaved_win(&self) -> Option<Vote> {
         let state = self.0.state.lock();
-        let hangs = state.is_saving && self.0.clock.now().since(state.won_at?) >= MAX_VOTE_SAVE;
-        (state.won_at.is_some() && !hangs).then_some(state.vote)
+        (state.is_saving && self.0.clock.now().since(state.won_at?) < MAX_VOTE_SAVE).then_some(state.vote)
     }
 
     /// Returns whether this node won with `vote`, and has neither resigned nor begun to vote for another node.
@@ -236,18 +237,22 @@ impl ElectionState {
         if state.may_leave(vote) {
             return Err(NotAccepted::Electing);
         }
+
         let is_new = state.raise(vote);
         if now < state.revoked_until {
             // Late entries from a leader that has exited would change the logs that the candidates have just compared.
             return if state.exited_at.is_some() { Err(NotAccepted::Electing) } else { Ok(()) };
         }
+
         if let Some(lease) = lease {
             state.lease = lease.max(self.0.min_lease);
         }
         state.promised_until = state.promised_until.max(now + state.lease);
+        state.promised_before_start = None;
         state.exited_at = None;
         state.elections = 0;
         drop(state);
+
         if is_new {
             self.0.changed.notify_waiters();
         }
@@ -293,36 +298,31 @@ impl ElectionState {
         let now = self.0.clock.now();
         let is_candidate = !state.vote.committed && state.vote.leader_id.node_id == self.0.node;
         let awaits_votes = is_candidate && !is_ahead && now < state.quiet_from + timeout;
-        vote >= state.vote && now >= state.promised_until && !state.is_voting() && !awaits_votes
+        vote >= state.vote && !state.is_promised_against(vote, now) && !state.is_voting() && !awaits_votes
     }
 
-    /// Lets a request for `vote` through to openraft, unless a promise forbids it. A leader transfer overrides that.
-    pub(crate) async fn begin_vote(&self, vote: Vote, is_transfer: bool) -> Option<InProgress> {
-        loop {
-            let changed = self.changed();
-            {
-                let mut state = self.0.state.lock();
-                // Otherwise this node could grant the vote, and then start its own election in a later term.
-                if !state.is_starting {
-                    if vote < state.vote || (!is_transfer && self.0.clock.now() < state.promised_until) {
-                        return None;
-                    }
-                    state.undecided.push(vote);
-                    return Some(self.in_progress(Step::Deciding(vote)));
-                }
-            }
-            changed.await;
-        }
-    }
-
-    /// Allows this node to start an election, unless it has heard from a leader or a candidate since its vote was `seen`.
-    pub(crate) fn begin_election(&self, seen: Vote) -> Option<InProgress> {
+    /// Lets a request for `vote` through to openraft, unless a promise forbids it. The leader that has the promise may
+    /// waive it, by a transfer.
+    pub(crate) fn begin_vote(&self, vote: Vote, transfer_from: Option<Vote>) -> Option<InProgress> {
         let mut state = self.0.state.lock();
-        if state.vote != seen || state.is_voting() || self.0.clock.now() < state.promised_until {
+        let is_waived = transfer_from >= Some(state.vote);
+        if vote < state.vote || (!is_waived && state.is_promised_against(vote, self.0.clock.now())) {
             return None;
         }
-        state.is_starting = true;
-        Some(self.in_progress(Step::Starting))
+
+        state.undecided.push(vote);
+        Some(self.in_progress(Step::Deciding(vote)))
+    }
+
+    /// Returns this node's vote, unless the node is voting or bound by a promise.
+    pub(crate) fn vote_if_free(&self) -> Option<Vote> {
+        let state = self.0.state.lock();
+        (!state.is_voting() && self.0.clock.now() >= state.promised_until).then_some(state.vote)
+    }
+
+    /// Returns when this node's latest promise ends.
+    pub(crate) fn promised_until(&self) -> Instant {
+        self.0.state.lock().promised_until
     }
 
     /// Requests a campaign ahead of the timeout. It is skipped while a promise lasts.
@@ -360,7 +360,6 @@ impl Drop for InProgress {
                     state.undecided.swap_remove(position);
                 }
             }
-            Step::Starting => state.is_starting = false,
             Step::Saving => {
                 state.is_saving = false;
                 // Another node needs time to learn of this vote, and to send its first heartbeat.

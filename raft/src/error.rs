@@ -123,7 +123,7 @@ pub enum PeerError {
     /// The peer is unreachable. Back off before retrying.
     #[error("unreachable: {0}")]
     Unreachable(String),
-    /// The peer's host responds but nothing listens on the port, so the peer's process has exited.
+    /// The peer's host responds but refuses the connection: the process has exited, or a firewall rejects it.
     #[error("not running: {0}")]
     Gone(String),
     /// The connection failed during the call.

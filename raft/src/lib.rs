@@ -18,7 +18,8 @@
 //! | [`node`] | Starts and stops a node: proposals, reads and membership |
 //! | `client`, `maintenance`, `membership` | Requests to peers; background work; membership changes |
 //! | `restore` | What a node does when it starts on existing files |
-//! | `core` | Wraps openraft; runs the elections and the heartbeats |
+//! | `core` | Wraps openraft; times its elections, and checks requests against this node's promises |
+//! | `term_skip` | Keeps a restored node from reusing a term |
 //! | `machine` | Applies entries; writes and transfers snapshots; reclaims disk space |
 //! | `leader_check`, `batcher`, `log_store` | Checks a leader's history; combines batches into entries; stores the log |
 //! | [`network`], `history`, `election_state` | The interface to peers and its frames; which leader wrote each entry; promises and election timers |
@@ -52,6 +53,7 @@ mod state_machine;
 mod status;
 #[cfg(test)]
 mod suite;
+mod term_skip;
 mod time;
 mod types;
 mod walk;

@@ -18,9 +18,7 @@ pub const MAX_STALL: Duration = Duration::from_secs(30);
 /// The default of [`Options::election_timeout_max`], and the lease that every release grants.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// The longest lease that a leader requests on a slow network, as a multiple of the configured one.
-const MAX_LEASE_FACTOR: u32 = 4;
-/// The lease and the timeouts that openraft is given, so that they never end. See [`crate::election_state`].
-const NEVER_MILLIS: u64 = 24 * 3600 * 1000;
+pub(crate) const MAX_LEASE_FACTOR: u32 = 4;
 /// The default of [`Options::max_compaction_ranges`].
 pub const MAX_COMPACTION_RANGES: usize = 512 * 1024;
 
@@ -124,15 +122,15 @@ impl Options {
             let rule = "the heartbeat interval, the min and the max election timeout must be in ascending order";
             return Err(Error::Settings(rule.to_owned()));
         }
+
+        let max_lease = milliseconds(self.max_lease());
         let config = Config {
             cluster_name: self.group.clone(),
-            // This crate sends the heartbeats, starts the elections and keeps the leases.
-            enable_tick: false,
-            enable_heartbeat: false,
+            // This crate triggers the elections, so the two timeouts only set openraft's lease. It cannot change at run
+            // time, so it is the longest that a leader may request. See `crate::election_state`.
             enable_elect: false,
-            election_timeout_min: NEVER_MILLIS,
-            election_timeout_max: NEVER_MILLIS + 1,
-            // A removed leader waits this long for its successor.
+            election_timeout_min: max_lease - 1,
+            election_timeout_max: max_lease,
             heartbeat_interval: milliseconds(self.heartbeat_interval),
             // A restarted leader would campaign without a pre-vote, and depose its successor.
             enable_leader_restore: Some(false),
@@ -149,6 +147,7 @@ impl Options {
             install_snapshot_timeout: milliseconds(self.max_stall),
             ..Config::default()
         };
+
         let config = config.validate().map_err(|error| Error::Settings(error.to_string()))?;
         Ok(Arc::new(config))
     }

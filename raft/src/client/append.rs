@@ -3,13 +3,12 @@
 //! Entries go through one pipelined stream: any number of requests may be in flight, but the unacknowledged bytes are
 //! limited by a window. A stream is reopened only if it makes no progress.
 //!
-//! A new leader finds the end of a follower's log by a binary search, and openraft puts entries into each probe. Those
-//! entries are never sent. A probe within the part that the follower is known to have is answered here, and any other
-//! is sent empty.
+//! A new leader probes for the end of a follower's log, and openraft puts entries into each probe. They may be large, so
+//! the probe is reduced to a request without entries: at its end if the follower is known to have them, and at its start
+//! if the follower may reject them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
 use kubemq_runtime::Instant;
@@ -17,19 +16,19 @@ use kubemq_storage as storage;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::RPCError;
 use openraft::network::{NetStreamAppend, RPCOption, RPCTypes};
-use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
-use openraft::{AsyncRuntime, OptionalSend};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, ConflictHint};
+use openraft::{AsyncRuntime, EntryPayload, OptionalSend};
 
+use super::heartbeats::empty_request;
 use super::window::Window;
 use super::{Client, commit_notices};
 use crate::contact::SentAt;
 use crate::error::PeerError;
 use crate::leader_check::Mismatch;
+use crate::network::heartbeat::{FollowerReport, HeartbeatResponse};
 use crate::network::{Frame, Replies, StreamKind, frame};
-use crate::types::{self, Types};
+use crate::types::{self, Entry, Types, Vote};
 
-/// The backoff after a replication stream could not be opened.
-pub(super) const OPEN_BACKOFF: Duration = Duration::from_millis(50);
 /// The stall timeout doubles at most this many times while streams keep stalling.
 const MAX_STALL_DOUBLINGS: u32 = 5;
 
@@ -47,34 +46,87 @@ impl<R: AsyncRuntime> NetStreamAppend<Types<R>> for Client<R> {
     {
         let this = &*self;
         Box::pin(async move {
-            let Some(mut first) = input.next().await else { return Ok(stream::empty().boxed()) };
-            if !first.entries.is_empty() {
-                this.confirm_log_end(&first).await?;
-                let known = this.contact.acknowledged(this.peer.id, first.vote.leader_id.term);
-                let present = first.entries.iter().map(|entry| entry.log_id).rfind(|id| Some(id.index) <= known);
-                if present.is_some() {
-                    return Ok(stream::iter([Ok(Ok(present))]).boxed());
-                }
-                if first.prev_log_id.map(|id| id.index) > known {
-                    first.entries.clear();
-                    return this.open_stream(stream::iter([first]).boxed()).await;
-                }
+            let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
+            if this.is_for_heartbeats {
+                return this.single_result(this.context.repeat_heartbeat(&this.peer, first).await);
             }
-            let requests = commit_notices::merge(stream::iter([first]).chain(input), this.peer.id, this.clock.clone());
-            this.open_stream(requests.boxed()).await
+
+            let vote = first.vote;
+            let results = this.replicate(first, input.boxed()).await?;
+            let hinted = results.then(move |mut result| async move {
+                if let Ok(Err(AppendError::Conflict { hint, .. })) = &mut result {
+                    *hint = Box::pin(this.fetch_report(vote)).await.map(conflict_hint);
+                }
+                result
+            });
+            Ok(hinted.boxed())
         })
     }
 }
 
 impl<R: AsyncRuntime> Client<R> {
+    async fn replicate(
+        &self,
+        mut first: Request<R>,
+        rest: BoxStream<'static, Request<R>>,
+    ) -> Result<Results<'_, R>, RPCError<Types<R>>> {
+        // A new leader's first probe has only its blank entry, for which all clients wait.
+        let is_own_blank = |entry: &Entry| {
+            matches!(entry.payload, EntryPayload::Blank) && entry.log_id.leader_id == first.vote.leader_id
+        };
+
+        if !first.entries.iter().all(is_own_blank) {
+            self.confirm_log_end(&first).await?;
+            let known = self.context.contact.acknowledged(self.peer.id, first.vote.leader_id.term);
+
+            let present = first.entries.iter().map(|entry| entry.log_id).rfind(|id| Some(id.index) <= known);
+            if present.is_some() {
+                // This needs no new connection.
+                let probe = empty_request(first.vote, present);
+                return self.single_result(self.context.repeat_heartbeat(&self.peer, probe).await);
+            }
+
+            if first.prev_log_id.map(|id| id.index) > known {
+                first.entries.clear();
+                return self.open_stream(stream::iter([first]).boxed()).await;
+            }
+        }
+
+        let requests = stream::iter([first]).chain(rest);
+        self.open_stream(commit_notices::merge(requests, self.peer.id, self.context.clock.clone()).boxed()).await
+    }
+
+    fn single_result(
+        &self,
+        result: Result<AppendResult<Types<R>>, PeerError>,
+    ) -> Result<Results<'_, R>, RPCError<Types<R>>> {
+        let timeout = self.context.options.call_timeout();
+        let result = result.map_err(|error| self.rpc_error(error, RPCTypes::AppendEntries, timeout))?;
+        Ok(stream::iter([Ok(result)]).boxed())
+    }
+
+    /// Asks where the peer's log ends, and records the response.
+    async fn fetch_report(&self, vote: Vote) -> Option<FollowerReport> {
+        let context = &self.context;
+        let exchange = context.exchange_heartbeat::<R>(&self.peer, empty_request(vote, None));
+        match context.clock.timeout(context.elections.lease(), exchange).await {
+            Ok(Ok(HeartbeatResponse::Leased(report))) => Some(report),
+            _ => None,
+        }
+    }
+
     /// If the peer has reported entries that `request` would send again, lets it acknowledge them.
     async fn confirm_log_end(&self, request: &Request<R>) -> Result<(), RPCError<Types<R>>> {
-        let known = self.contact.acknowledged(self.peer.id, request.vote.leader_id.term);
+        let known = self.context.contact.acknowledged(self.peer.id, request.vote.leader_id.term);
+        if known.is_none() {
+            // A peer that has just returned may not have answered a heartbeat yet.
+            self.fetch_report(request.vote).await;
+        }
+
         let known = known.max(request.prev_log_id.map(|id| id.index));
-        for end in self.contact.take_log_ends(self.peer.id).into_iter().flatten() {
+        for end in self.context.contact.take_log_ends(self.peer.id).into_iter().flatten() {
             if Some(end.index) > known && self.has_entry(end).await {
-                let prev_log_id = Some(types::raft_id(end));
-                let probe = Request::<R> { vote: request.vote, prev_log_id, entries: Vec::new(), leader_commit: None };
+                let probe = empty_request(request.vote, Some(types::raft_id(end)));
                 // The stream records an acknowledgment. After a rejection, `request` is sent and rejected too.
                 let mut results = self.open_stream(stream::iter([probe]).boxed()).await?;
                 return results.next().await.transpose().map(drop);
@@ -84,30 +136,28 @@ impl<R: AsyncRuntime> Client<R> {
     }
 
     async fn has_entry(&self, id: storage::LogId) -> bool {
-        let read = self.log.entries(id.index, id.index.saturating_add(1), 0).await;
+        let read = self.context.log.entries(id.index, id.index.saturating_add(1), 0).await;
         read.is_ok_and(|entries| entries.first().is_some_and(|entry| entry.id == id))
     }
 
     async fn open_stream(&self, input: BoxStream<'static, Request<R>>) -> Result<Results<'_, R>, RPCError<Types<R>>> {
-        let rpc_error = |error| self.rpc_error(error, RPCTypes::AppendEntries, self.options.append_stall_timeout);
-        let window = Arc::new(Window::new(self.options.window_bytes));
+        let rpc_error =
+            |error| self.rpc_error(error, RPCTypes::AppendEntries, self.context.options.append_stall_timeout);
+        let window = Arc::new(Window::new(self.context.options.window_bytes));
         let frames = input.map(|request| (request.vote.leader_id.term, frame::encode_append(request)));
-        let requests = window.requests(frames, &self.clock);
-        let replies = self.peers.open(&self.addresses.current(&self.peer), StreamKind::Append, requests).await;
-        if replies.is_err() {
-            // openraft backs off only after several errors.
-            self.clock.sleep(OPEN_BACKOFF).await;
-        }
+        let requests = window.requests(frames, &self.context.clock);
+        let replies = self.context.peers.open(&self.peer, StreamKind::Append, requests).await;
+
         let state = Some((replies.map_err(rpc_error)?, window));
         let results = stream::unfold(state, move |state| async move {
             let (mut replies, window) = state?;
             let reply = self.next_reply(&mut replies, &window).await;
             if !matches!(reply, Some(Ok(_))) && !window.is_fully_acknowledged() {
-                self.contact.record_broken_transfer(self.peer.id, self.clock.now());
+                self.context.contact.record_broken_transfer(self.peer.id, self.context.clock.now());
             }
             let recorded = reply?.and_then(|reply| {
                 let result = self.decode_append_response(reply)?;
-                if let Some(sent) = window.acknowledge(&self.clock) {
+                if let Some(sent) = window.acknowledge(&self.context.clock) {
                     self.record_response(&result, sent)?;
                 }
                 Ok(result)
@@ -129,13 +179,13 @@ impl<R: AsyncRuntime> Client<R> {
                 biased;
                 reply = replies.next() => reply?,
                 () = window.finished() => return None,
-                () = window.stalled(|progress| self.stall_deadline(progress), &self.clock) => {
+                () = window.stalled(|progress| self.stall_deadline(progress), &self.context.clock) => {
                     self.stalls.fetch_add(1, Ordering::Relaxed);
                     return Some(Err(PeerError::Timeout));
                 }
             };
             match reply {
-                Ok(frame) if frame.is_progress() => window.record_progress(&self.clock),
+                Ok(frame) if frame.is_progress() => window.record_progress(&self.context.clock),
                 Ok(frame) => {
                     self.stalls.store(0, Ordering::Relaxed);
                     return Some(Ok(frame));
@@ -153,13 +203,16 @@ impl<R: AsyncRuntime> Client<R> {
     /// open is only slow, because bytes are in transit or it is flushing them, and gets much longer.
     fn stall_deadline(&self, progress: Instant) -> Instant {
         let doublings = self.stalls.load(Ordering::Relaxed).min(MAX_STALL_DOUBLINGS);
-        let alive = self.contact.last_receiving(self.peer.id).max(progress);
-        (alive + self.options.append_stall_timeout * (1 << doublings)).min(progress + self.options.max_stall)
+        let alive = self.context.contact.last_receiving(self.peer.id).max(progress);
+        (alive + self.context.options.append_stall_timeout * (1 << doublings))
+            .min(progress + self.context.options.max_stall)
     }
 
     fn decode_append_response(&self, reply: Frame) -> Result<AppendResult<Types<R>>, PeerError> {
         Ok(match frame::decode_append_response::<R>(reply)? {
-            Err(AppendError::HigherVote(vote)) => Err(AppendError::HigherVote(types::vote_to_adopt(vote, self.node))),
+            Err(AppendError::HigherVote(vote)) => {
+                Err(AppendError::HigherVote(types::vote_to_adopt(vote, self.context.options.node)))
+            }
             result => result,
         })
     }
@@ -171,7 +224,7 @@ impl<R: AsyncRuntime> Client<R> {
     /// Fails if the peer lacks an entry that it has acknowledged. openraft assumes that this never happens.
     fn record_response(&self, result: &AppendResult<Types<R>>, sent: SentAt) -> Result<(), PeerError> {
         let peer = self.peer.id;
-        let contact = &self.contact;
+        let contact = &self.context.contact;
         match result {
             Err(AppendError::HigherVote(_)) => return Ok(()),
             Err(AppendError::Conflict { log_id, .. })
@@ -182,7 +235,13 @@ impl<R: AsyncRuntime> Client<R> {
             Ok(Some(id)) => contact.record_acknowledged(peer, sent.term, id.index),
             Ok(None) | Err(AppendError::Conflict { .. }) => {}
         }
-        contact.record_response(peer, sent, self.options.implied_lease());
+        contact.record_response(peer, sent, self.context.options.implied_lease());
         Ok(())
     }
+}
+
+/// Returns the hint that spares openraft a binary search. The frame of a conflict has no field for it.
+fn conflict_hint<R: AsyncRuntime>(report: FollowerReport) -> ConflictHint<Types<R>> {
+    let committed = report.committed.filter(|committed| Some(*committed) < report.last);
+    ConflictHint::new(committed.into_iter().chain(report.last).collect())
 }

@@ -1,10 +1,10 @@
 //! Implements openraft's network on top of [`Peers`].
 //!
-//! Votes are unary calls with a timeout, and entries and snapshots are streamed. Heartbeats and pre-votes do not come
-//! from openraft; see [`crate::election_state`].
+//! Heartbeats, pre-votes and votes are unary calls with a timeout. Entries and snapshots are streamed.
 
 mod append;
 mod commit_notices;
+mod heartbeats;
 mod window;
 
 use std::future::Future;
@@ -21,89 +21,107 @@ use openraft::network::{
 };
 use openraft::raft::{SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
 use openraft::{AsyncRuntime, OptionalSend, Snapshot};
+use parking_lot::Mutex;
 
+use self::heartbeats::RoundTrips;
 use crate::candidacy::Candidacy;
 use crate::contact::FollowerContact;
 use crate::election_state::ElectionState;
 use crate::error::PeerError;
 use crate::machine::SnapshotHandle;
 use crate::machine::snapshot::Sender;
-use crate::network::{Addresses, Call, Frame, Peer, Peers, frame};
+use crate::network::{Call, Frame, Peer, Peers, frame};
 use crate::options::Options;
 use crate::status::Member;
+use crate::term_skip::TermSkip;
 use crate::types::{self, LeaderId, Membership, Types, Vote};
 
-/// Creates a [`Client`] for each peer.
-pub(crate) struct ClientFactory<R> {
-    pub(crate) node: u64,
+/// The first and the longest backoff after a peer was unreachable. The first is short because a follower may reject a new
+/// leader for a moment, while it votes.
+const MIN_BACKOFF: Duration = Duration::from_millis(5);
+const MAX_BACKOFF: Duration = Duration::from_millis(100);
+
+/// What the clients for all peers share.
+pub(crate) struct ClientContext {
     pub(crate) peers: Arc<dyn Peers>,
-    pub(crate) addresses: Addresses,
     pub(crate) log: Log,
     pub(crate) clock: Clock,
     pub(crate) tasks: Tasks,
     pub(crate) contact: Arc<FollowerContact>,
     pub(crate) candidacy: Candidacy,
     pub(crate) elections: ElectionState,
+    pub(crate) term_skip: TermSkip,
     pub(crate) options: Arc<Options>,
-    pub(crate) runtime: PhantomData<fn() -> R>,
+    pub(crate) round_trips: Mutex<RoundTrips>,
 }
 
-/// The client for one peer.
+/// Creates a [`Client`] for each peer.
+pub(crate) struct ClientFactory(pub(crate) Arc<ClientContext>);
+
+/// A client for one peer. openraft replaces it when the peer's address changes.
 pub(crate) struct Client<R> {
-    node: u64,
-    /// The peer, with the address that it had when this client was created.
+    context: Arc<ClientContext>,
     peer: Peer,
-    addresses: Addresses,
-    peers: Arc<dyn Peers>,
-    log: Log,
-    clock: Clock,
-    tasks: Tasks,
-    contact: Arc<FollowerContact>,
-    candidacy: Candidacy,
-    elections: ElectionState,
-    options: Arc<Options>,
+    /// Whether its append requests are heartbeats.
+    is_for_heartbeats: bool,
     /// How many replication streams in a row have stalled.
     stalls: AtomicU32,
     runtime: PhantomData<fn() -> R>,
 }
 
-impl<R> ClientFactory<R> {
-    fn client(&self, target: u64, member: &Member) -> Client<R> {
+impl ClientFactory {
+    fn client<R>(&self, target: u64, member: &Member) -> Client<R> {
         Client {
-            node: self.node,
+            context: Arc::clone(&self.0),
             peer: Peer { id: target, address: member.address.as_str().into() },
-            addresses: self.addresses.clone(),
-            peers: Arc::clone(&self.peers),
-            log: self.log.clone(),
-            clock: self.clock.clone(),
-            tasks: self.tasks.clone(),
-            contact: Arc::clone(&self.contact),
-            candidacy: self.candidacy.clone(),
-            elections: self.elections.clone(),
-            options: Arc::clone(&self.options),
+            is_for_heartbeats: false,
             stalls: AtomicU32::new(0),
             runtime: PhantomData,
         }
     }
 }
 
-impl<R: AsyncRuntime> RaftNetworkFactory<Types<R>> for ClientFactory<R> {
+impl<R: AsyncRuntime> RaftNetworkFactory<Types<R>> for ClientFactory {
     type Network = Client<R>;
 
     async fn new_client(&mut self, target: u64, member: &Member) -> Client<R> {
         self.client(target, member)
     }
+
+    async fn new_heartbeat_client(&mut self, target: u64, member: &Member) -> Client<R> {
+        Client { is_for_heartbeats: true, ..self.client(target, member) }
+    }
 }
 
 impl<R: AsyncRuntime> Client<R> {
     async fn call(&self, call: Call, request: Frame, timeout: Duration) -> Result<Frame, PeerError> {
-        let peer = self.addresses.current(&self.peer);
-        self.clock.timeout(timeout, self.peers.call(&peer, call, request, timeout)).await?
+        self.context.clock.timeout(timeout, self.context.peers.call(&self.peer, call, request, timeout)).await?
+    }
+
+    /// Requests the peer's vote or pre-vote, if this node is eligible to lead.
+    async fn request_vote(
+        &self,
+        call: Call,
+        request: &VoteRequest<Types<R>>,
+        timeout: Duration,
+    ) -> Result<VoteResponse<Types<R>>, PeerError> {
+        if !self.context.candidacy.is_eligible(request.last_log_id.as_ref().map(types::stored_id)) {
+            return Err(PeerError::Rejected("this node is not eligible to become leader".to_owned()));
+        }
+
+        let reply = self.call(call, frame::vote(request), timeout).await?;
+        let mut response = frame::decode_vote_response::<R>(reply)?;
+        if !response.vote_granted {
+            response.vote = types::vote_to_adopt(response.vote, self.context.options.node);
+        }
+        Ok(response)
     }
 
     fn rpc_error(&self, error: PeerError, action: RPCTypes, timeout: Duration) -> RPCError<Types<R>> {
         match error {
-            PeerError::Timeout => RPCError::Timeout(Timeout { action, id: self.node, target: self.peer.id, timeout }),
+            PeerError::Timeout => {
+                RPCError::Timeout(Timeout { action, id: self.context.options.node, target: self.peer.id, timeout })
+            }
             PeerError::Unreachable(_) | PeerError::Gone(_) => RPCError::Unreachable(Unreachable::new(&error)),
             // The peer would reject an immediate retry too. openraft backs off only if a peer is unreachable.
             PeerError::Rejected(_) if action != RPCTypes::Vote => RPCError::Unreachable(Unreachable::new(&error)),
@@ -113,27 +131,42 @@ impl<R: AsyncRuntime> Client<R> {
 }
 
 impl<R: AsyncRuntime> NetVote<Types<R>> for Client<R> {
-    /// Requests the peer's vote, if this node is eligible to lead.
     async fn vote(
         &mut self,
         request: VoteRequest<Types<R>>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types<R>>, RPCError<Types<R>>> {
-        let timeout = self.options.disk_call_timeout();
-        let response = async {
-            if !self.candidacy.is_eligible(request.last_log_id.as_ref().map(types::stored_id)) {
-                return Err(PeerError::Rejected("this node is not eligible to become leader".to_owned()));
+        let ClientContext { clock, elections, options, .. } = &*self.context;
+        // This node may have answered a heartbeat just before its pre-vote succeeded.
+        let promised_until = elections.promised_until();
+        if request.leadership_transfer_from.is_none() && clock.now() < promised_until {
+            clock.sleep_until(promised_until).await;
+        }
+
+        let timeout = options.disk_call_timeout();
+        let response = self.request_vote(Call::Vote, &request, timeout).await;
+        response.map_err(|error| self.rpc_error(error, RPCTypes::Vote, timeout))
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types<R>>,
+        _option: RPCOption,
+    ) -> Result<VoteResponse<Types<R>>, RPCError<Types<R>>> {
+        let ClientContext { elections, term_skip, options, .. } = &*self.context;
+        let own = elections.vote();
+        let timeout = options.call_timeout();
+        let rpc_error = |error| self.rpc_error(error, RPCTypes::Vote, timeout);
+        let response = self.request_vote(Call::PreVote, &request, timeout).await.map_err(rpc_error)?;
+
+        // openraft would start the election in the next term.
+        if response.vote_granted && term_skip.skips(request.vote.leader_id.term) {
+            if term_skip.record_grant(own, self.peer.id) && elections.vote() == own {
+                elections.request_campaign();
             }
-            let reply = self.call(Call::Vote, frame::vote(&request), timeout).await?;
-            let mut response = frame::decode_vote_response::<R>(reply)?;
-            if !response.vote_granted {
-                response.vote = types::vote_to_adopt(response.vote, self.node);
-            }
-            let last = response.last_log_id.as_ref().map(types::stored_id);
-            self.contact.record_report(self.peer.id, [last, None], None);
-            Ok(response)
-        };
-        response.await.map_err(|error| self.rpc_error(error, RPCTypes::Vote, timeout))
+            return Err(rpc_error(PeerError::Rejected("this node skips terms first".to_owned())));
+        }
+        Ok(response)
     }
 }
 
@@ -144,8 +177,8 @@ impl<R: AsyncRuntime> NetTransferLeader<Types<R>> for Client<R> {
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types<R>>, RPCError<Types<R>>> {
         // openraft also starts a transfer by itself, when the leader has been removed.
-        self.elections.resign(*request.from_leader());
-        let timeout = self.options.disk_call_timeout();
+        self.context.elections.resign(*request.from_leader());
+        let timeout = self.context.options.disk_call_timeout();
         let reply = self.call(Call::TransferLeader, frame::encode_transfer(&request), timeout).await;
         let response = reply.and_then(|reply| Ok(frame::decode_transfer_response(reply)?));
         response.map_err(|error| self.rpc_error(error, RPCTypes::TransferLeader, timeout))
@@ -166,20 +199,20 @@ impl<R: AsyncRuntime> NetSnapshot<Types<R>> for Client<R> {
             return Err(StreamingError::Network(NetworkError::from_string("not an outgoing snapshot")));
         };
         let sender = Sender {
-            peers: Arc::clone(&self.peers),
-            peer: self.addresses.current(&self.peer),
-            log: self.log.clone(),
-            clock: self.clock.clone(),
-            tasks: self.tasks.clone(),
-            stall_timeout: self.options.max_stall,
+            peers: Arc::clone(&self.context.peers),
+            peer: self.peer.clone(),
+            log: self.context.log.clone(),
+            clock: self.context.clock.clone(),
+            tasks: self.context.tasks.clone(),
+            stall_timeout: self.context.options.max_stall,
         };
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sender.send(&vote, *outgoing) => match sent {
-                Ok(other) if other > vote => Ok(SnapshotResponse::new(types::vote_to_adopt(other, self.node))),
+                Ok(other) if other > vote => Ok(SnapshotResponse::new(types::vote_to_adopt(other, self.context.options.node))),
                 Ok(own) => Ok(SnapshotResponse::new(own)),
-                Err(error) => Err(self.rpc_error(error, RPCTypes::InstallSnapshot, self.options.max_stall).into()),
+                Err(error) => Err(self.rpc_error(error, RPCTypes::InstallSnapshot, self.context.options.max_stall).into()),
             },
         }
     }
@@ -187,14 +220,13 @@ impl<R: AsyncRuntime> NetSnapshot<Types<R>> for Client<R> {
 
 impl<R: AsyncRuntime> NetBackoff<Types<R>> for Client<R> {
     fn backoff(&self) -> Option<Backoff> {
-        // Retry an unreachable peer quickly, so that it does not miss an election when it comes back.
-        Some(Backoff::new(std::iter::repeat(Duration::from_millis(100))))
+        let delays = std::iter::successors(Some(MIN_BACKOFF), |delay| Some((*delay * 2).min(MAX_BACKOFF)));
+        Some(Backoff::new(delays))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
     use std::path::PathBuf;
 
     use async_trait::async_trait;
@@ -205,11 +237,8 @@ mod tests {
     use openraft::impls::TokioRuntime;
     use openraft::network::NetStreamAppend as _;
     use openraft::raft::AppendEntriesRequest;
-    use parking_lot::Mutex;
 
-    use super::append::OPEN_BACKOFF;
     use super::*;
-    use crate::contact::SentAt;
     use crate::network::{Replies, Requests, StreamKind};
 
     /// How the mock peer handles a replication stream.
@@ -221,8 +250,6 @@ mod tests {
         NeverCloses,
         /// Acknowledges each request only after the next one was sent.
         AcksLate,
-        /// Cannot be dialed.
-        Unreachable,
     }
 
     #[async_trait]
@@ -238,7 +265,6 @@ mod tests {
                 Self::ResetsAfter(after) => acknowledged.take(after).chain(reset).boxed(),
                 Self::NeverCloses => acknowledged.chain(stream::pending()).boxed(),
                 Self::AcksLate => acknowledged.skip(1).chain(stream::pending()).boxed(),
-                Self::Unreachable => return Err(PeerError::Unreachable("not dialed".to_owned())),
             })
         }
     }
@@ -247,10 +273,9 @@ mod tests {
     async fn client(mock_peer: MockPeer, runtime: &Runtime) -> Client<TokioRuntime> {
         let disk = Arc::new(MemoryDisk::new());
         let log = Log::open(disk, PathBuf::from("/log"), log::Options::default(), runtime).await.unwrap();
-        let clients = ClientFactory {
-            node: 1,
+        let context = ClientContext {
             peers: Arc::new(mock_peer),
-            addresses: Addresses::default(),
+            term_skip: TermSkip::default(),
             log,
             clock: runtime.clock.clone(),
             tasks: runtime.tasks.clone(),
@@ -258,9 +283,9 @@ mod tests {
             candidacy: Candidacy::default(),
             elections: ElectionState::new(1, Vote::new(0, 0), Duration::ZERO, runtime.clock.clone()),
             options: Arc::new(Options::new(1)),
-            runtime: PhantomData,
+            round_trips: Mutex::default(),
         };
-        clients.client(2, &Member { address: "two".to_owned() })
+        ClientFactory(Arc::new(context)).client(2, &Member { address: "two".to_owned() })
     }
 
     /// An empty append request from the leader of term 1.
@@ -300,16 +325,6 @@ mod tests {
         }
     }
 
-    /// Found by the simulation: the leader retried in a busy loop.
-    #[tokio::test]
-    async fn a_stream_that_cannot_be_opened_fails_only_after_a_backoff() {
-        let runtime = Runtime::real();
-        let mut client = client(MockPeer::Unreachable, &runtime).await;
-        let start = runtime.clock.now();
-        let opened = client.stream_append(stream::iter([request()]), RPCOption::new(Duration::from_secs(1))).await;
-        assert!(opened.is_err() && runtime.clock.now().since(start) >= OPEN_BACKOFF);
-    }
-
     #[tokio::test]
     async fn a_probe_does_not_wait_for_a_dead_peer_to_close_the_stream() {
         let (acknowledged, error) = run_stream(MockPeer::NeverCloses, true).await;
@@ -322,7 +337,7 @@ mod tests {
     async fn a_response_is_matched_to_its_own_request() {
         let runtime = Runtime::real();
         let mut client = client(MockPeer::AcksLate, &runtime).await;
-        let contact = Arc::clone(&client.contact);
+        let contact = Arc::clone(&client.context.contact);
         let clock = runtime.clock.clone();
         let times = Arc::new(Mutex::new(Vec::new()));
         let recorded = Arc::clone(&times);
@@ -341,8 +356,7 @@ mod tests {
             assert!(matches!(results.next().await, Some(Ok(Ok(None)))));
         };
         runtime.clock.timeout(Duration::from_secs(20), first_response).await.unwrap();
-        let voters = [BTreeSet::from([1, 2])];
-        let since = |request: usize| contact.has_quorum(&voters, SentAt { term: 1, at: times.lock()[request] });
+        let since = |request: usize| contact.responded_since(2, times.lock()[request]);
         assert!(
             since(0) && !since(1),
             "the second request was sent before the first response arrived, and has no response yet"

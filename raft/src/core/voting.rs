@@ -1,38 +1,38 @@
-//! Responds to candidates and to leader transfers. The promises are checked in [`crate::election_state`].
+//! Passes pre-votes, votes and leader transfers to openraft, unless [`crate::election_state`] rules them out.
 
 use kubemq_storage as storage;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
+use openraft::errors::Fatal;
+use openraft::raft::{TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse};
 
-use super::{Core, rejected, stopped};
-use crate::error::{Error, PeerError};
+use super::{Core, rejected};
+use crate::error::PeerError;
 use crate::network::{Frame, frame};
-use crate::types::{self, LeaderId, LogId, Types, Vote};
+use crate::types::{self, LogId, Types};
 
 impl<R: AsyncRuntime> Core<R> {
-    /// Tells a node whether it would get this node's vote. This changes nothing, and never waits for the disk.
-    pub(super) fn handle_pre_vote(&self, request: Frame) -> Result<Frame, PeerError> {
+    pub(super) async fn handle_pre_vote(&self, request: Frame) -> Result<Frame, PeerError> {
         let request = self.vote_request(request)?;
-        let last = self.last_id();
-        let is_ahead = request.last_log_id > last;
-        let is_granted = request.last_log_id >= last
-            && !self.is_confirmed(&self.metrics.borrow_watched())
-            && self.elections.grants_pre_vote(request.vote, is_ahead, self.options.election_timeout_min);
-        Ok(frame::encode_vote_response::<R>(&VoteResponse::new(self.elections.vote(), last, is_granted)))
+        let is_ahead = request.last_log_id > self.last_id();
+        if !self.elections.grants_pre_vote(request.vote, is_ahead, self.options.election_timeout_min) {
+            return Ok(self.denial());
+        }
+
+        self.end_lease().await.map_err(|fatal| rejected(&fatal))?;
+        let response = self.clock.timeout(self.options.call_timeout(), self.raft.pre_vote(request)).await?;
+        Ok(frame::encode_vote_response(&response.map_err(|error| rejected(&error.unwrap_fatal()))?))
     }
 
     pub(super) async fn handle_vote(&self, request: Frame) -> Result<Frame, PeerError> {
-        let mut request = self.vote_request(request)?;
-        let is_transfer = request.leadership_transfer_from.is_some();
-        let keeps_leading = !is_transfer && self.is_confirmed(&self.metrics.borrow_watched());
-        let deciding = if keeps_leading { None } else { self.elections.begin_vote(request.vote, is_transfer).await };
-        let Some(_deciding) = deciding else {
-            let rejection = VoteResponse::new(self.elections.vote(), self.last_id(), false);
-            return Ok(frame::encode_vote_response::<R>(&rejection));
-        };
-        // This makes openraft ignore its own lease, which never expires.
-        request.leadership_transfer_from = self.vote().await.ok();
+        let request = self.vote_request(request)?;
+        let transfer_from = request.leadership_transfer_from;
+        if transfer_from.is_none() && self.is_confirmed(&self.metrics.borrow_watched()) {
+            return Ok(self.denial());
+        }
+        let Some(_deciding) = self.elections.begin_vote(request.vote, transfer_from) else { return Ok(self.denial()) };
+
+        self.end_lease().await.map_err(|fatal| rejected(&fatal))?;
         let response = self.raft.vote(request).await.map_err(|error| rejected(&error.unwrap_fatal()))?;
         Ok(frame::encode_vote_response(&response))
     }
@@ -41,24 +41,34 @@ impl<R: AsyncRuntime> Core<R> {
         self.check_eligible(self.machine.shared.log.state().last)?;
         let request = frame::decode_transfer::<R>(request)?;
         self.elections.on_transfer(*request.from_leader());
-        // The successor first waits until it has flushed the leader's last entry.
-        let response = self.clock.timeout(self.options.disk_call_timeout(), self.raft.handle_transfer_leader(request));
-        Ok(frame::encode_transfer_response(&response.await?.map_err(|fatal| rejected(&fatal))?))
+
+        // The successor must first flush the leader's last entry. openraft waits only one lease for that.
+        let transfer = async {
+            loop {
+                match self.raft.handle_transfer_leader(request.clone()).await {
+                    Ok(Err(TransferLeaderError::LogNotFlushed { .. })) => {}
+                    response => return response,
+                }
+            }
+        };
+        let response = self.clock.timeout(self.options.disk_call_timeout(), transfer).await?;
+        Ok(frame::encode_transfer_response(&response.map_err(|fatal| rejected(&fatal))?))
     }
 
-    /// Makes openraft accept a higher vote that no candidate has requested. A leader steps down.
-    pub(super) async fn adopt(&self, vote: Vote) -> Result<(), Error> {
-        self.elections.observe(vote);
-        let adopted = if vote.committed {
-            let request = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-            self.raft.append_entries(request).await.map(drop)
-        } else {
-            let longest = LogId { leader_id: LeaderId { term: u64::MAX, node_id: u64::MAX }, index: u64::MAX };
-            let mut request = VoteRequest::new(vote, Some(longest));
-            request.leadership_transfer_from = Some(self.vote().await?);
-            self.raft.vote(request).await.map(drop)
-        };
-        adopted.map_err(|error| stopped(&error.unwrap_fatal()))
+    /// Ends the lease that openraft keeps for the leader that this node follows. Call it once the promise has ended.
+    pub(super) async fn end_lease(&self) -> Result<(), Fatal<Types<R>>> {
+        let vote = types::raft_vote(self.machine.shared.log.state().vote);
+        let leader = vote.leader_id.node_id;
+        if !vote.committed || leader == self.options.node {
+            return Ok(());
+        }
+
+        // On a node that is not its target, a transfer only resets the lease, and only if `vote` is still current.
+        self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None)).await.map(drop)
+    }
+
+    fn denial(&self) -> Frame {
+        frame::encode_vote_response::<R>(&VoteResponse::new(self.elections.vote(), self.last_id(), false))
     }
 
     /// Returns the id of this node's last entry.

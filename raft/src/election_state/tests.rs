@@ -1,5 +1,3 @@
-use futures_util::FutureExt as _;
-
 use super::*;
 
 /// Longer than any test, so that no promise expires.
@@ -11,33 +9,45 @@ fn fresh() -> ElectionState {
     ElectionState::new(1, Vote::new(0, 0), LEASE, Clock::real())
 }
 
-fn begin_vote(elections: &ElectionState, vote: Vote, is_transfer: bool) -> Option<InProgress> {
-    elections.begin_vote(vote, is_transfer).now_or_never().expect("no election is starting")
-}
-
 #[test]
 fn a_promise_blocks_every_election_except_a_transfer() {
     let elections = fresh();
     let leader = Vote::new_committed(1, 2);
     assert_eq!(elections.accept_leader(leader, None), Ok(()));
     assert!(!elections.grants_pre_vote(Vote::new(2, 3), true, TIMEOUT));
-    assert!(begin_vote(&elections, Vote::new(2, 3), false).is_none());
-    assert!(elections.begin_election(leader).is_none());
-    assert!(begin_vote(&elections, Vote::new(2, 3), true).is_some());
+    assert!(elections.begin_vote(Vote::new(2, 3), None).is_none());
+    assert!(elections.vote_if_free().is_none());
+    assert!(elections.begin_vote(Vote::new(2, 3), Some(Vote::new_committed(1, 1))).is_none(), "an earlier leader");
+    assert!(elections.begin_vote(Vote::new(2, 3), Some(leader)).is_some());
 }
 
 #[test]
-fn a_restarted_follower_keeps_its_promise() {
-    let elections = ElectionState::new(1, Vote::new_committed(1, 2), LEASE, Clock::real());
-    assert!(begin_vote(&elections, Vote::new(2, 3), false).is_none());
+fn a_restarted_follower_keeps_the_longest_promise() {
+    let clock = Clock::real();
+    let started_at = clock.now();
+    let elections = ElectionState::new(1, Vote::new_committed(1, 2), LEASE, clock);
+
+    assert!(elections.promised_until() >= started_at + LEASE * 4);
+    assert!(elections.begin_vote(Vote::new(2, 3), None).is_none());
+    assert!(elections.begin_vote(Vote::new(2, 2), None).is_some(), "the leader itself campaigns");
+}
+
+#[test]
+fn a_promise_outlasts_an_election_that_a_late_pre_vote_started() {
+    let elections = fresh();
+    assert_eq!(elections.accept_leader(Vote::new_committed(1, 2), None), Ok(()));
+    let promised_until = elections.promised_until();
+
+    drop(elections.begin_save(Vote::new(2, 1)));
+    assert_eq!(elections.promised_until(), promised_until);
 }
 
 #[test]
 fn no_promise_is_made_while_a_higher_vote_is_undecided() {
     let elections = fresh();
-    let deciding = begin_vote(&elections, Vote::new(2, 3), false);
+    let deciding = elections.begin_vote(Vote::new(2, 3), None);
     assert_eq!(elections.accept_leader(Vote::new_committed(1, 2), None), Err(NotAccepted::Electing));
-    elections.observe(Vote::new(2, 3));
+    drop(elections.begin_save(Vote::new(2, 3)));
     assert_eq!(elections.accept_leader(Vote::new_committed(1, 2), None), Err(NotAccepted::Deposed(Vote::new(2, 3))));
     assert_eq!(elections.accept_leader(Vote::new_committed(2, 3), None), Ok(()), "the winner need not wait");
     drop(deciding);
@@ -48,14 +58,14 @@ fn a_leader_that_votes_or_resigns_no_longer_leads() {
     let elections = fresh();
     let own = Vote::new_committed(1, 1);
     let saving = elections.begin_save(own);
-    assert_eq!(elections.winning_vote(), Some(own), "heartbeats do not wait for the disk");
+    assert_eq!(elections.unsaved_win(), Some(own), "heartbeats do not wait for the disk");
     drop(saving);
-    let deciding = begin_vote(&elections, Vote::new(2, 3), true);
+    let deciding = elections.begin_vote(Vote::new(2, 3), Some(own));
     assert!(!elections.leads_with(own));
     drop(deciding);
     assert!(elections.leads_with(own), "the vote was not granted");
     elections.resign(own);
-    assert!(!elections.leads_with(own) && elections.winning_vote().is_none());
+    assert!(!elections.leads_with(own));
 }
 
 #[test]
@@ -80,7 +90,6 @@ fn an_election_in_progress_is_not_interrupted() {
     drop(saving);
     assert!(!elections.grants_pre_vote(Vote::new(2, 3), false, TIMEOUT));
     assert!(elections.grants_pre_vote(Vote::new(2, 3), true, TIMEOUT), "this candidate cannot get that node's vote");
-    assert!(elections.begin_election(Vote::new(0, 0)).is_none(), "that pre-vote is out of date");
 }
 
 #[test]

@@ -14,10 +14,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::stream::BoxStream;
 use kubemq_runtime::UnixNanos;
 use kubemq_storage::LogId;
-use parking_lot::Mutex;
 
 use crate::error::{LeftBehind, PeerError};
-use crate::status::{Member, Status};
+use crate::status::Member;
 
 pub mod frame;
 pub mod fuzzing;
@@ -121,22 +120,6 @@ pub struct Peer {
     pub id: u64,
     /// Its address in the membership.
     pub address: Arc<str>,
-}
-
-/// The members' current addresses. openraft keeps a peer's client when its address changes, so clients look here.
-/// Clones share their state.
-#[derive(Clone, Default)]
-pub(crate) struct Addresses(Arc<Mutex<BTreeMap<u64, Arc<str>>>>);
-
-impl Addresses {
-    pub(crate) fn update(&self, status: &Status) {
-        *self.0.lock() = status.members().map(|(id, member)| (id, member.address.as_str().into())).collect();
-    }
-
-    /// Returns `peer` with its current address.
-    pub(crate) fn current(&self, peer: &Peer) -> Peer {
-        Peer { id: peer.id, address: Arc::clone(self.0.lock().get(&peer.id).unwrap_or(&peer.address)) }
-    }
 }
 
 /// Frames that this node sends.

@@ -1,7 +1,6 @@
 //! Starts a node: recovers its state, builds openraft around it, and spawns its tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::marker::PhantomData;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -18,7 +17,7 @@ use parking_lot::Mutex;
 use super::{Node, NodeInner};
 use crate::batcher::Batcher;
 use crate::candidacy::Candidacy;
-use crate::client::ClientFactory;
+use crate::client::{ClientContext, ClientFactory};
 use crate::contact::FollowerContact;
 use crate::core::{Core, CoreParts, Engine, RaftProposer};
 use crate::election_state::ElectionState;
@@ -28,11 +27,12 @@ use crate::machine::reclaim::ReclaimPlan;
 use crate::machine::{MachineAdapter, Shared};
 use crate::maintenance::{EarlySnapshotSchedule, Maintenance, RetryState, reserve_space};
 use crate::membership::MembershipChanges;
-use crate::network::{Addresses, LogEnd, Peers};
+use crate::network::{LogEnd, Peers};
 use crate::options::Options;
 use crate::restore::{apply_committed, restore};
 use crate::state_machine::StateMachine;
 use crate::status::{Member, Status};
+use crate::term_skip::TermSkip;
 use crate::time::{ClusterTime, Stamp, TimeFile, save_time_loop};
 use crate::types;
 
@@ -101,12 +101,14 @@ async fn recover<R: AsyncRuntime>(
     let reclaim_plan = restore(&machine).await?;
     // Do this before the first message is stored, or a disk that fills up right away could never be reclaimed.
     reserve_space(&machine.shared, Reserve::Normal).await;
+
     let restored = machine.state.lock().meta.last;
     let last = last_stamp(&log).await?.filter(|last| last.time > restored.time).unwrap_or(restored);
     let saved_time = time_file.read(&runtime).await;
     let transport = Arc::clone(&peers);
     let peer_clock = Box::new(move || transport.earliest_wall_time());
     let time = ClusterTime::new(runtime.clock.clone(), peer_clock, last, saved_time.as_ref());
+
     let vote = types::raft_vote(log.state().vote);
     let elections = ElectionState::new(options.node, vote, options.election_timeout_max, runtime.clock.clone());
     let mut store = LogStore::<R>::new(log.clone(), time.clone(), elections.clone(), options.max_append_bytes);
@@ -115,14 +117,19 @@ async fn recover<R: AsyncRuntime>(
     // openraft reports corruption only as text, so recover the typed error.
     let typed_error = |error| corruption.get().map_or(error, |corruption| Error::Storage(corruption.clone()));
     apply_committed(&mut machine, &mut store).await.map_err(typed_error)?;
+
     let required_end = required_log_end(&mut machine, &mut store, &options, &*peers).await;
     let candidacy = Candidacy::new(required_end.map_err(typed_error)?);
     let contact = Arc::new(FollowerContact::new(options.node));
-    let addresses = Addresses::default();
-    let network = ClientFactory::<R> {
-        node: options.node,
+    let term_skip = match log.state().last {
+        Some(_) => TermSkip::new(vote.leader_id.term, &runtime.random.branch("term")),
+        // A node that starts without a log has nothing to forget.
+        None => TermSkip::default(),
+    };
+
+    let clients = Arc::new(ClientContext {
         peers: Arc::clone(&peers),
-        addresses: addresses.clone(),
+        term_skip: term_skip.clone(),
         log,
         clock: runtime.clock.clone(),
         tasks: runtime.tasks.clone(),
@@ -130,34 +137,34 @@ async fn recover<R: AsyncRuntime>(
         candidacy: candidacy.clone(),
         elections: elections.clone(),
         options: Arc::clone(&options),
-        runtime: PhantomData,
-    };
+        round_trips: Mutex::default(),
+    });
+    let network = ClientFactory(Arc::clone(&clients));
+
     let shared = Arc::clone(&machine.shared);
     let raft = Raft::build(options.node, config, network, store, machine.clone()).await;
     let raft = raft.map_err(|fatal| typed_error(Error::Stopped(chain(&fatal).to_string())))?;
     shared.tracker.lock().running = true;
-    let parts = CoreParts {
-        contact,
-        candidacy,
-        elections: elections.clone(),
-        peers: Arc::clone(&peers),
-        options: Arc::clone(&options),
-    };
+
+    let parts =
+        CoreParts { contact, candidacy, elections: elections.clone(), term_skip, options: Arc::clone(&options) };
     let core = Arc::new(Core::new(raft, machine, parts));
     core.run().await.map_err(typed_error)?;
+
     let batcher = Batcher::new(Box::new(RaftProposer(Arc::clone(&core))), backlog, time.clone(), runtime.clone());
     let time_saver = save_time_loop(time.clone(), time_file, runtime.clone());
     let time_saver = runtime.tasks.spawn("raft-time", OnFailure::StopNode, time_saver).abort_on_drop();
     let campaign = runtime.tasks.spawn("raft-elections", OnFailure::StopNode, Arc::clone(&core).campaign());
-    let heartbeats = runtime.tasks.spawn("raft-heartbeats", OnFailure::StopNode, Arc::clone(&core).send_heartbeats());
-    let tasks = [time_saver, campaign.abort_on_drop(), heartbeats.abort_on_drop()];
+    let announcer = clients.announce_wins::<R>(Arc::clone(&core) as Arc<dyn Engine>);
+    let announcer = runtime.tasks.spawn("raft-wins", OnFailure::StopNode, announcer);
+    let tasks = [time_saver, campaign.abort_on_drop(), announcer.abort_on_drop()];
+
     Ok(assemble(NodeParts {
         engine: core,
         elections,
         shared,
         batcher,
         peers,
-        addresses,
         time,
         options,
         runtime,
@@ -221,7 +228,6 @@ struct NodeParts {
     shared: Arc<Shared>,
     batcher: Batcher,
     peers: Arc<dyn Peers>,
-    addresses: Addresses,
     time: ClusterTime,
     options: Arc<Options>,
     runtime: Runtime,
@@ -230,9 +236,8 @@ struct NodeParts {
 }
 
 fn assemble(parts: NodeParts) -> Node {
-    let NodeParts { engine, elections, shared, batcher, peers, addresses, time, options, runtime, reclaim_plan, tasks } =
-        parts;
-    let [time_saver, campaign, heartbeats] = tasks;
+    let NodeParts { engine, elections, shared, batcher, peers, time, options, runtime, reclaim_plan, tasks } = parts;
+    let [time_saver, campaign, announcer] = tasks;
     let (sender, status) = watch::channel(engine.status());
     let (requests, receiver) = mpsc::channel(SNAPSHOT_REQUEST_CAPACITY);
     let status_publisher = {
@@ -242,7 +247,6 @@ fn assemble(parts: NodeParts) -> Node {
         async move {
             let publish = |status: Status| {
                 time.set_leader(status.is_leader());
-                addresses.update(&status);
                 sender.send(status);
             };
             engine.publish_status(&publish).await;
@@ -267,7 +271,7 @@ fn assemble(parts: NodeParts) -> Node {
     let tasks = vec![
         time_saver,
         campaign,
-        heartbeats,
+        announcer,
         runtime.tasks.spawn("raft-changes", OnFailure::StopNode, finishing).abort_on_drop(),
         runtime.tasks.spawn("raft-status", OnFailure::StopNode, status_publisher).abort_on_drop(),
         runtime.tasks.spawn("raft-maintenance", OnFailure::StopNode, maintenance.run()).abort_on_drop(),

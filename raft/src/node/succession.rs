@@ -21,10 +21,16 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Node {
     /// Reports that this node saw the process of `leader` exit, and starts an election without waiting for the lease to
-    /// expire. Voters that did not see the exit reject the candidate, so a quorum must have seen it, and a live leader
-    /// is never deposed.
+    /// expire. Voters that did not see the exit reject the candidate, so a quorum must have seen it. A network that resets
+    /// and refuses connections can make a live leader look the same; see [`Node::on_connection_lost`].
     pub fn on_leader_exit(&self, leader: u64) {
         self.0.elections.on_exit(leader);
+    }
+
+    /// Reports that a connection to `peer` broke. The peer may take that for this node's exit, so a leader no longer relies
+    /// on its promise until it has answered another heartbeat.
+    pub async fn on_connection_lost(&self, peer: u64) {
+        self.0.engine.renew_lease(peer).await;
     }
 
     /// Transfers leadership to `to`, if this node is the leader.
@@ -33,8 +39,7 @@ impl Node {
     ///
     /// Fails if the node has stopped.
     pub async fn transfer_leader(&self, to: u64) -> Result<(), Error> {
-        // During a transfer, peers vote without regard to their promises, so this node's lease is void. Its heartbeats
-        // end too, so that the others elect a leader even if openraft is blocked by a hung disk.
+        // During a transfer, peers vote without regard to their promises, so this node's lease is void.
         self.0.elections.resign(self.0.elections.vote());
         self.0.engine.transfer_leader(to).await
     }

@@ -309,6 +309,11 @@ impl Node {
         {
             tracing::warn!("stopping although some operations are not committed yet");
         }
+
+        if replica.leadership().is_leader() {
+            replica.links().announce_leaving().await;
+        }
+
         abort_all(self.tasks).await;
         log_drops(replica);
         replica.raft().shutdown().await;

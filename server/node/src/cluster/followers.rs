@@ -20,6 +20,9 @@ const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_millis(200);
 /// How often a new leader checks whether a member that it is waiting for has become unresponsive.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The term in the claims of a leader that shuts down: its clients hold nothing in any later term.
+pub(super) const ALL_TERMS: u64 = u64::MAX;
+
 /// See the module documentation. Clones share the registry.
 #[derive(Clone, Default)]
 pub(crate) struct FollowerRegistry(Arc<FollowerRegistryInner>);
@@ -38,6 +41,8 @@ struct RegistryState {
     last: Option<u64>,
     /// For each node with a link to this one: the number of links, and the term in which it claimed.
     linked: BTreeMap<u64, (usize, Option<u64>)>,
+    /// The last node that claimed for [`ALL_TERMS`], unless it has connected again.
+    left: Option<u64>,
 }
 
 impl FollowerRegistry {
@@ -78,7 +83,9 @@ impl FollowerRegistry {
     }
 
     pub(crate) fn connected(&self, node: u64) {
-        self.0.state.lock().linked.entry(node).or_default().0 += 1;
+        let mut state = self.0.state.lock();
+        state.left.take_if(|left| *left == node);
+        state.linked.entry(node).or_default().0 += 1;
     }
 
     /// Records that a link from `node` has closed. Returns whether it was the last one.
@@ -100,7 +107,27 @@ impl FollowerRegistry {
         self.0.state.lock().linked.contains_key(&node)
     }
 
+    /// Waits until `node` has no link to this one. Cancel safe.
+    pub(super) async fn wait_until_unlinked(&self, node: u64) {
+        loop {
+            let changed = self.0.changed.notified();
+            if !self.is_linked(node) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Returns whether `node` has announced that it is shutting down.
+    pub(crate) fn has_left(&self, node: u64) -> bool {
+        self.0.state.lock().left == Some(node)
+    }
+
     pub(crate) fn claimed(&self, node: u64, term: u64) {
+        if term == ALL_TERMS {
+            self.0.state.lock().left = Some(node);
+        }
+
         if let Some((_, claimed)) = self.0.state.lock().linked.get_mut(&node) {
             *claimed = Some(term);
         }
@@ -189,6 +216,20 @@ mod tests {
             .await
             .unwrap();
         assert!(!registry.is_new(7) && registry.is_new(8));
+    }
+
+    #[test]
+    fn a_node_has_left_until_it_connects_again() {
+        let registry = FollowerRegistry::default();
+        registry.connected(2);
+        registry.claimed(2, 7);
+        assert!(!registry.has_left(2));
+
+        registry.claimed(2, ALL_TERMS);
+        assert!(registry.disconnected(2) && registry.has_left(2));
+
+        registry.connected(2);
+        assert!(!registry.has_left(2));
     }
 
     #[tokio::test]

@@ -33,9 +33,10 @@ use kubemq_runtime::{Clock, OnFailure, Runtime};
 use kubemq_storage::log::PartRead;
 use parking_lot::Mutex;
 
+use self::followers::ALL_TERMS;
 pub(crate) use self::followers::FollowerRegistry;
 pub(crate) use self::link::{Link, OnSubmitError, PollInbox};
-use self::message::{Hello, LinkMessage, Notification, PubSubBatch, ServerMessage};
+use self::message::{Claims, Hello, LinkMessage, Notification, PubSubBatch, ServerMessage};
 pub(crate) use self::outgoing::Outgoing;
 use self::request::{Broadcast, Request, RequestError, Transport as _};
 use self::requests::{Flush, ReadPart};
@@ -48,6 +49,10 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
 /// A link that stayed open this long is reopened at once.
 const STABLE_LINK_AGE: Duration = Duration::from_secs(1);
+/// How long a refused connection remains evidence that the peer's process has exited.
+const EXIT_TIMEOUT: Duration = Duration::from_millis(50);
+/// How long a leader that shuts down waits for the other nodes to take note.
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The time between the response to a ping and the next ping on a link.
 const PING_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a ping waits for its response, which may be behind a large message. The peer closes a silent link.
@@ -77,6 +82,8 @@ struct LinksInner {
     own: Hello,
     peers: Arc<dyn Peers>,
     raft: Raft,
+    /// The links that other nodes have opened to this one.
+    incoming: FollowerRegistry,
     observer: Box<dyn LinkObserver>,
     runtime: Runtime,
     open: watch::Sender<BTreeMap<u64, Link>>,
@@ -91,12 +98,23 @@ impl Links {
         own: Hello,
         peers: Arc<dyn Peers>,
         raft: Raft,
+        incoming: FollowerRegistry,
         observer: Box<dyn LinkObserver>,
         runtime: Runtime,
     ) -> Self {
         let open = watch::channel(BTreeMap::new()).0;
         let incarnations = watch::channel(BTreeMap::new()).0;
-        Self(Arc::new(LinksInner { own, peers, raft, observer, runtime, open, incarnations, exited: Mutex::default() }))
+        Self(Arc::new(LinksInner {
+            own,
+            peers,
+            raft,
+            incoming,
+            observer,
+            runtime,
+            open,
+            incarnations,
+            exited: Mutex::default(),
+        }))
     }
 
     /// Returns the handshake of this node.
@@ -200,6 +218,14 @@ impl Links {
         self.0.open.borrow().values().for_each(|link| link.notify(notification.clone()));
     }
 
+    /// Tells the other nodes that this node has no clients any more, so that the next leader does not wait for its claims.
+    pub(crate) async fn announce_leaving(&self) {
+        self.notify_all(&Notification::Claims(Claims { term: ALL_TERMS, held: Vec::new(), received: Vec::new() }));
+
+        let flushed = self.broadcast(&Flush).into_stream().count();
+        self.0.runtime.clock.timeout(self.stretch(LEAVE_TIMEOUT), flushed).await.ok();
+    }
+
     /// Maintains a link to every other member of the cluster until the node stops.
     pub(crate) async fn maintain(self) {
         let mut status = self.0.raft.watch();
@@ -234,12 +260,14 @@ impl Links {
         // A link that was open shows that the peer was running, and how it ended is found out by the next attempt. So
         // links that keep ending early have a backoff of their own.
         let mut flapping = Backoff::new(RECONNECT_BACKOFF.0, RECONNECT_BACKOFF.1);
-        let mut incarnation = None;
+        let mut was_running = false;
         let leader_term = |now: &Status| (now.leader == Some(peer.id)).then_some(now.term);
         loop {
             let started_at = clock.now();
             let mut status = self.0.raft.watch();
             let known = leader_term(&status.borrow_and_update());
+            let mut incarnations = self.0.incarnations.subscribe();
+            let incarnation = incarnations.borrow_and_update().get(&peer.id).copied();
             // A new leader waits for its followers, so reconnect at once. An attempt that started while the peer was
             // unreachable may hang until its timeout.
             let became_leader = async |status: &mut watch::Receiver<Status>| {
@@ -248,7 +276,14 @@ impl Links {
                     std::future::pending::<()>().await;
                 }
             };
-            let delay = match self.run_link(&peer, &mut incarnation, became_leader(&mut status)).await {
+
+            let ended = self.run_link(&peer, became_leader(&mut status)).await;
+            if ended.is_ok() {
+                was_running = true;
+                self.0.raft.on_connection_lost(peer.id).await;
+            }
+
+            let delay = match ended {
                 Ok(()) if clock.now().since(started_at) >= STABLE_LINK_AGE => {
                     backoff.reset();
                     flapping.reset();
@@ -258,16 +293,31 @@ impl Links {
                     backoff.reset();
                     flapping.next_delay()
                 }
-                // The peer was running a moment ago.
-                Err(PeerError::Gone(_)) if incarnation.take().is_some() => {
+                Err(PeerError::Gone(_)) if was_running && self.has_closed_its_link(peer.id).await => {
+                    was_running = false;
+                    // The next process must not inherit this backoff, which delays the discovery of its exit.
+                    flapping.reset();
                     self.0.exited.lock().insert(peer.id);
                     self.on_peer_exit(&peer);
                     backoff.next_delay()
                 }
                 Err(_) => backoff.next_delay(),
             };
-            clock.timeout(delay, became_leader(&mut status)).await.ok();
+
+            // A peer that has restarted may have the only readable copy of a message.
+            tokio::select! {
+                biased;
+                _ = incarnations.wait_for(|now| now.get(&peer.id).copied() != incarnation) => {}
+                () = became_leader(&mut status) => {}
+                () = clock.sleep(delay) => {}
+            }
         }
+    }
+
+    /// Returns whether the link from `peer` to this node has ended, or does so in a moment. A process that exits closes all
+    /// its connections, whereas a firewall resets only those on which this node sends.
+    async fn has_closed_its_link(&self, peer: u64) -> bool {
+        self.0.runtime.clock.timeout(EXIT_TIMEOUT, self.0.incoming.wait_until_unlinked(peer)).await.is_ok()
     }
 
     /// Handles direct evidence that a peer's process has exited. If the peer was the leader, starts an election without
@@ -280,14 +330,8 @@ impl Links {
         self.0.raft.on_leader_exit(peer.id);
     }
 
-    /// Opens a link, unless `canceled` completes first, and serves it until it ends. `incarnation` is the peer's last
-    /// known incarnation.
-    async fn run_link(
-        &self,
-        peer: &Peer,
-        incarnation: &mut Option<u64>,
-        canceled: impl Future<Output = ()>,
-    ) -> Result<(), PeerError> {
+    /// Opens a link, unless `canceled` completes first, and serves it until it ends.
+    async fn run_link(&self, peer: &Peer, canceled: impl Future<Output = ()>) -> Result<(), PeerError> {
         let LinksInner { own, peers, observer, runtime, open, incarnations, .. } = &*self.0;
         let mut incarnations = incarnations.subscribe();
         let known_before = incarnations.borrow_and_update().get(&peer.id).copied();
@@ -309,9 +353,7 @@ impl Links {
             () = canceled => return Err(PeerError::Timeout),
         };
         self.0.exited.lock().remove(&peer.id);
-        if incarnation.replace(found).is_some_and(|known| known != found) {
-            self.on_peer_exit(peer);
-        }
+
         let link = Link::new(peer.id, sender);
         link.record_received(runtime.clock.now());
         let observer = observer.as_ref();

@@ -219,8 +219,8 @@ impl GatewayParts {
             pubsub.set_clustered(id);
         }
         let own = Hello { node: id, incarnation: runtime.random.branch("life").u64() };
-        let links = Links::new(own, peers, raft.clone(), Box::new(pubsub.clone()), runtime.clone());
         let followers = FollowerRegistry::default();
+        let links = Links::new(own, peers, raft.clone(), followers.clone(), Box::new(pubsub.clone()), runtime.clone());
         let routing = LeaderRouting {
             leader,
             local: Arc::clone(&local),

@@ -256,8 +256,10 @@ impl Leadership {
     async fn wait_for_claims(&self, term: u64) {
         let status = self.raft.status();
         let others: Vec<u64> = status.members().map(|(node, _)| node).filter(|node| *node != self.node).collect();
-        // A process that has exited has no clients.
-        let running = others.iter().filter(|node| !self.routing.links.has_exited(**node)).count();
+        // A process that has exited, or is about to, has no clients.
+        let is_gone = |node| self.routing.links.has_exited(node) || self.routing.followers.has_left(node);
+        let running = others.iter().filter(|node| !is_gone(**node)).count();
+
         // A node's silence counts from its last response, not from the election. A leader that was replaced because it
         // fell silent has used up most of its time, while one that handed over has all of it.
         let stretch = |timeout| self.raft.stretch(timeout);
