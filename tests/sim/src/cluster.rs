@@ -21,7 +21,7 @@ use crate::disk::{DiskFaults, SimDisk};
 use crate::excuses::Excuses;
 use crate::network::{Endpoint, Network};
 use crate::run::RunReport;
-use crate::world::{Cause, Failure, Incarnation, Simulation, World};
+use crate::world::{Cause, Failure, Incarnation, Outage, Simulation, World};
 
 /// The resources that a node starts with.
 pub struct Boot {
@@ -140,6 +140,9 @@ struct Invariants {
 const ENTRIES_TO_LEARN_TIME: u64 = 3;
 /// Nanoseconds after that until it has certainly saved the time.
 const TIME_SAVE_DELAY_NANOS: u64 = 1_000_000_000;
+
+/// The longest lease with default settings.
+const MAX_LEASE_NANOS: u64 = 2_000_000_000;
 
 struct Inner<P: Program> {
     world: World,
@@ -702,6 +705,8 @@ impl<P: Program> Cluster<P> {
     pub fn check_instant(&self) -> Result<(), String> {
         let members = self.0.members.lock();
         let mut invariants = self.0.invariants.lock();
+        let mut confirmed = Vec::new();
+
         for (node, member) in members.iter() {
             let Some(process) = &member.process else { continue };
             let Some(running) = &process.running else { continue };
@@ -716,9 +721,40 @@ impl<P: Program> Cluster<P> {
                 ));
             }
             invariants.track_saved_time(*node, &process.incarnation, self.0.world.now());
+
+            if self.0.world.within(&process.incarnation, || P::raft(running).is_confirmed_leader()) {
+                confirmed.push(status);
+            }
         }
-        Ok(())
+
+        match rival_leaders(&confirmed) {
+            Some(rivals) if !self.may_have_missed_a_rejection(members.keys().copied()) => {
+                Err(format!("two nodes are confirmed leaders at once: {rivals:?}"))
+            }
+            _ => Ok(()),
+        }
     }
+
+    /// Returns whether a firewall rejected connections during the last lease, while one of `nodes` was stalled and could
+    /// not notice. The manual allows two leaders then.
+    fn may_have_missed_a_rejection(&self, mut nodes: impl Iterator<Item = usize>) -> bool {
+        let world = &self.0.world;
+        let now = world.now();
+        let Some(rejected) = self.0.network.last_rejection().filter(|at| now - at <= MAX_LEASE_NANOS) else {
+            return false;
+        };
+
+        let is_stall = |outage: &Outage| outage.cause == Cause::Stall && outage.overlaps(&(rejected..=now));
+        nodes.any(|node| world.outages().between(node, node).any(is_stall))
+    }
+}
+
+/// Returns two of `leaders` that belong to the same cluster.
+fn rival_leaders(leaders: &[Status]) -> Option<[&Status; 2]> {
+    leaders.iter().enumerate().find_map(|(position, first)| {
+        let shares_a_voter = |other: &&Status| other.voters.keys().any(|id| first.voters.contains_key(id));
+        Some([first, leaders.iter().skip(position + 1).find(shares_a_voter)?])
+    })
 }
 
 impl Invariants {

@@ -30,7 +30,7 @@ pub enum Excuse {
     /// A first delivery came late: a consumer at a follower left during a poll, and the leader served the next consumer
     /// before it learned of that.
     OvertakenAfterCanceledPoll,
-    /// A node delivered messages under a leader that had been replaced less than a lease ago.
+    /// A node delivered messages under a leader that had been replaced while they were on their way.
     DeposedLeader,
     /// A message expired between the request and the response.
     ExpiredDuringPoll,
@@ -64,10 +64,12 @@ pub enum Excuse {
     DropUncheckedAtFailover,
     /// A lower priority came first: the leader could not reach a node, for which it may have kept the higher one.
     PriorityOvertakenDuringOutage,
+    /// A receive failed: its node's copy of a message was corrupt, and another node was unreachable.
+    UnreadableDuringOutage,
 }
 
 impl Excuse {
-    const ALL: [Self; 25] = [
+    const ALL: [Self; 26] = [
         Self::DuplicateAtFailover,
         Self::DuplicateAtFailoverAfterReset,
         Self::DuplicateAfterLinkLoss,
@@ -93,7 +95,40 @@ impl Excuse {
         Self::DroppedWhileCutOff,
         Self::DropUncheckedAtFailover,
         Self::PriorityOvertakenDuringOutage,
+        Self::UnreadableDuringOutage,
     ];
+
+    /// Returns how often all fixed seeds together may use this excuse. Every change to the code shifts their schedules,
+    /// so a ceiling is a few times the usual count: it catches an exception that has become the rule.
+    fn ceiling(self) -> u64 {
+        match self {
+            Self::EventRedeliveredAfterResubscribe | Self::EventRedeliveredToGroup => 30_000,
+            Self::CountRaisedByBrokenConnection | Self::GroupDuplicateDuringOutage => 4_500,
+            // One fault affects a whole batch of events.
+            Self::GroupDuplicateAfterReset | Self::GroupDuplicateAfterPause => 600,
+            Self::DuplicateAtFailover
+            | Self::ExpiredDuringPoll
+            | Self::ExpiryUncheckedAfterClockStep
+            | Self::AutoAckExpiryUnchecked => 350,
+            Self::DuplicateAfterLinkLoss
+            | Self::FirstSettlementWins
+            | Self::OvertakenDuringOutage
+            | Self::AutoAckResponseLost
+            | Self::EarlyAfterColdStart => 150,
+            // These are rarely used at all.
+            Self::DuplicateAtFailoverAfterReset
+            | Self::ReceiveLimitExceeded
+            | Self::OvertakenAfterReset
+            | Self::OvertakenAfterCanceledPoll
+            | Self::DeposedLeader
+            | Self::ExpiredAtLaggingFollower
+            | Self::AutoAckDuplicateAtFailover
+            | Self::DroppedWhileCutOff
+            | Self::DropUncheckedAtFailover
+            | Self::PriorityOvertakenDuringOutage
+            | Self::UnreadableDuringOutage => 40,
+        }
+    }
 }
 
 /// How often each excuse was used. Displays one line per excuse, unused ones included.
@@ -113,6 +148,15 @@ impl Excuses {
         }
     }
 
+    /// Describes each excuse that was used more often than the fixed seeds may use it.
+    #[must_use]
+    pub fn above_ceilings(&self) -> Vec<String> {
+        let excessive = self.0.iter().filter(|(excuse, count)| **count > excuse.ceiling());
+        excessive
+            .map(|(excuse, count)| format!("{excuse:?} was used {count} times; its ceiling is {}", excuse.ceiling()))
+            .collect()
+    }
+
     /// Returns how often `excuse` was used.
     #[must_use]
     pub fn count(&self, excuse: Excuse) -> u64 {
@@ -124,5 +168,20 @@ impl fmt::Display for Excuses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("excuses used:")?;
         Excuse::ALL.into_iter().try_for_each(|excuse| write!(f, "\n{:>9}  {excuse:?}", self.count(excuse)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_use_above_a_ceiling_is_reported() {
+        let mut excuses = Excuses::default();
+        (0..Excuse::DeposedLeader.ceiling()).for_each(|_| excuses.record(Excuse::DeposedLeader));
+        assert!(excuses.above_ceilings().is_empty());
+
+        excuses.record(Excuse::DeposedLeader);
+        assert!(excuses.above_ceilings()[0].starts_with("DeposedLeader"));
     }
 }

@@ -10,7 +10,7 @@ use kubemq_storage::fs::{Disk, MemoryDisk};
 
 use crate::cluster::{Cluster, KillMode, Program};
 use crate::membership::Change;
-use crate::network::NetworkFaults;
+use crate::network::{Network, NetworkFaults};
 use crate::world::{Order, random};
 
 /// The maximum clock drift in either direction, in parts per million.
@@ -44,7 +44,7 @@ pub enum FaultKind {
     PowerLoss,
     /// All machines lose power at once.
     PowerLossOfAll,
-    /// One node is partitioned from all others, in both directions.
+    /// One node is partitioned from all others, in both directions. Half of all partitions reject instead of dropping.
     Isolate,
     /// The leader is isolated.
     IsolateLeader,
@@ -288,10 +288,11 @@ pub(crate) fn start<P: Program>(cluster: &Cluster<P>, kind: FaultKind, rng: &Ran
         }
         FaultKind::Isolate | FaultKind::IsolateLeader | FaultKind::OneWay => {
             let node = if kind == FaultKind::IsolateLeader { leader } else { node };
+            let cut = if silent { Network::partition } else { Network::reject };
             for other in nodes.into_iter().filter(|other| *other != node) {
-                cluster.network().partition(node, other);
+                cut(cluster.network(), node, other);
                 if kind != FaultKind::OneWay {
-                    cluster.network().partition(other, node);
+                    cut(cluster.network(), other, node);
                 }
             }
             let network = cluster.network().clone();

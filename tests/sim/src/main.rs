@@ -166,7 +166,14 @@ fn fixed(arguments: &Arguments) -> anyhow::Result<bool> {
     let mut seeds = seeds::checked_in()?;
     seeds.retain(|seed| arguments.scenario.is_none_or(|only| only == seed.scenario));
     let jobs = arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    Batch { arguments, jobs, report_each: true }.run(seeds.into_iter())
+    let totals = Batch { arguments, jobs, report_each: true }.run(seeds.into_iter())?;
+
+    // The ceilings are for runs of the default length.
+    let excessive = if arguments.seconds.is_none() { totals.excuses.above_ceilings() } else { Vec::new() };
+    for excess in &excessive {
+        print_line(&format!("FAILED: {excess}"))?;
+    }
+    Ok(totals.failed == 0 && excessive.is_empty())
 }
 
 #[expect(clippy::disallowed_methods, reason = "this code drives the simulation and is not simulated itself")]
@@ -190,7 +197,9 @@ fn sweep(arguments: &Arguments) -> anyhow::Result<bool> {
         });
         Seed { scenario, seed }
     });
-    Batch { arguments, jobs: arguments.jobs.unwrap_or(1), report_each: false }.run(seeds)
+    Batch { arguments, jobs: arguments.jobs.unwrap_or(1), report_each: false }
+        .run(seeds)
+        .map(|totals| totals.failed == 0)
 }
 
 /// Runs many seeds on several threads.
@@ -212,9 +221,9 @@ struct Totals {
 }
 
 impl Batch<'_> {
-    /// Runs the seeds until they end or too many have failed, and prints the totals. Returns whether all passed.
+    /// Runs the seeds until they end or too many have failed, and prints the totals.
     #[expect(clippy::disallowed_methods, reason = "these threads run simulations and are not part of one")]
-    fn run(&self, seeds: impl Iterator<Item = Seed> + Send) -> anyhow::Result<bool> {
+    fn run(&self, seeds: impl Iterator<Item = Seed> + Send) -> anyhow::Result<Totals> {
         let (start, seeds, totals) = (now(), Mutex::new(seeds), Mutex::new(Totals::default()));
         let work = || -> anyhow::Result<()> {
             while totals.lock().failed < self.arguments.failures {
@@ -227,14 +236,16 @@ impl Batch<'_> {
             let threads: Vec<_> = (0..self.jobs.max(1)).map(|_| scope.spawn(work)).collect();
             threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| anyhow::anyhow!("a job panicked"))?)
         })?;
-        let Totals { seeds, failed, simulated, polls, excuses } = totals.into_inner();
+
+        let totals = totals.into_inner();
+        let Totals { seeds, failed, simulated, polls, excuses } = &totals;
         let (simulated, elapsed) = (simulated.as_secs_f64(), start.elapsed().as_secs_f64());
         print_line(&excuses.to_string())?;
         print_line(&format!(
             "{seeds} seeds, {simulated:.0} simulated s in {elapsed:.0} s ({:.0} s/s), {polls} polls, {failed} failed",
             simulated / elapsed
         ))?;
-        Ok(failed == 0)
+        Ok(totals)
     }
 
     fn run_one(&self, seed: Seed, totals: &Mutex<Totals>) -> anyhow::Result<()> {

@@ -73,6 +73,10 @@ struct State {
     attached: BTreeMap<usize, AttachedNode>,
     /// The `(from, to)` pairs whose traffic is blocked.
     partitions: BTreeSet<(usize, usize)>,
+    /// The partitions at which a firewall resets each connection that sends, and refuses new ones.
+    rejecting: BTreeSet<(usize, usize)>,
+    /// When such a firewall last refused a connection.
+    last_rejection: Option<u64>,
     /// Nodes that died without resetting their connections.
     silent: BTreeSet<usize>,
     faults: NetworkFaults,
@@ -120,6 +124,8 @@ impl Network {
         let state = State {
             attached: BTreeMap::new(),
             partitions: BTreeSet::new(),
+            rejecting: BTreeSet::new(),
+            last_rejection: None,
             silent: BTreeSet::new(),
             faults: NetworkFaults::NONE,
             latency: Duration::ZERO,
@@ -190,6 +196,11 @@ impl Network {
     }
 
     async fn check_reachable(&self, from: usize, to: usize) -> Result<(), PeerError> {
+        if self.is_rejecting(from, to) {
+            self.state.lock().last_rejection = Some(self.world.now());
+            return Err(refused(to));
+        }
+
         if self.is_partitioned(from, to) || self.is_partitioned(to, from) || self.is_silent(to) {
             self.world.sleep(CONNECT_TIMEOUT).await;
             return Err(PeerError::Unreachable(format!("node {to} does not respond")));
@@ -203,8 +214,21 @@ impl Network {
         self.world.begin_outage(from, Cause::Partition(to));
     }
 
+    /// Like [`Self::partition`], but `from` gets a reset for whatever it sends, as if the process of `to` had exited.
+    pub fn reject(&self, from: usize, to: usize) {
+        self.partition(from, to);
+        self.state.lock().rejecting.insert((from, to));
+    }
+
+    /// Returns when a connection was last [rejected](Self::reject).
+    #[must_use]
+    pub fn last_rejection(&self) -> Option<u64> {
+        self.state.lock().last_rejection
+    }
+
     /// Removes all partitions.
     pub fn heal(&self) {
+        self.state.lock().rejecting.clear();
         let partitions = std::mem::take(&mut self.state.lock().partitions);
         for (from, to) in partitions {
             self.world.end_outage(from, Cause::Partition(to));
@@ -272,6 +296,10 @@ impl Network {
         self.state.lock().partitions.contains(&(from, to))
     }
 
+    fn is_rejecting(&self, from: usize, to: usize) -> bool {
+        self.state.lock().rejecting.contains(&(from, to))
+    }
+
     fn is_silent(&self, node: usize) -> bool {
         self.state.lock().silent.contains(&node)
     }
@@ -323,6 +351,11 @@ impl Network {
     ) -> Option<Result<Frame, PeerError>> {
         let to = destination.node;
         self.world.trace(from, format_args!("send {call:?} to {to} {:x}", fingerprint(&request)));
+        if self.is_rejecting(from, to) {
+            self.world.sleep(self.delay()).await;
+            return Some(Err(refused(to)));
+        }
+
         if !self.transmit(from, to).await {
             return None;
         }
@@ -640,7 +673,7 @@ impl Connection {
         let mut time_left = Duration::from_millis(200 + network.random.below(4000));
         while network.is_partitioned(from, to) {
             let step = Duration::from_millis(20);
-            if time_left < step {
+            if time_left < step || network.is_rejecting(from, to) {
                 return false;
             }
             time_left -= step;

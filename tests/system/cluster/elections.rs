@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kubemq_tests::cluster::{Cluster, take_all};
+use kubemq_tests::cluster::{Cluster, NAMES, take_all};
 use kubemq_tests::settings::setting;
 use kubemq_tests::shim::slow_disk;
 use kubemq_tests::wait::WAIT_TIMEOUT;
@@ -28,14 +28,36 @@ async fn a_leader_is_elected_although_each_flush_outlasts_the_election_timeout()
     take_all(&client, "queue", &["before"]).await;
 }
 
-/// Kills the leader while sixty clients use the other nodes. Returns how long the slowest send took.
-async fn pause_of_one_failover(cluster: &mut Cluster) -> Duration {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_leader_stays_for_the_configured_election_timeout() {
+    let arguments = ["--set", "cluster.electionTimeoutMilliseconds=10000"].map(str::to_owned).into();
+    let cluster = Cluster::start_with(&Options { arguments, ..Options::default() }).await;
+    let leader = cluster.leader().await;
+    let follower = &cluster.nodes[(leader + 1) % 3];
+    let term = follower.metric("kubemq_raft_term");
+
+    cluster.nodes[leader].freeze(Duration::from_secs(3)).await;
+    follower.fill("queue", &["after"]).await;
+    assert_eq!(follower.metric("kubemq_raft_term"), term);
+}
+
+/// How a leader is replaced.
+#[derive(Clone, Copy, Debug)]
+enum Change {
+    Kill,
+    Shutdown,
+    Transfer,
+}
+
+/// Replaces the leader while sixty clients use the other nodes. Returns how long the slowest send took.
+async fn pause_of_one_failover(cluster: &mut Cluster, change: Change) -> Duration {
     let leader = cluster.leader().await;
     let mut clients = Vec::new();
     for number in 0..SENDERS + RECEIVERS {
         clients.push(Client::connect(&cluster.nodes[(leader + 1 + number % 2) % 3].grpc()).await);
     }
-    let is_killed = Cell::new(false);
+
+    let has_begun = Cell::new(false);
     let is_done = Cell::new(false);
     let pause = Cell::new(Duration::ZERO);
     let run = async |(number, client): (usize, &Client)| {
@@ -47,20 +69,28 @@ async fn pause_of_one_failover(cluster: &mut Cluster) -> Duration {
             }
             let started = now();
             client.fill(&queue, [vec![0; 1000]]).await;
-            if is_killed.get() {
+            if has_begun.get() {
                 pause.set(pause.get().max(now().since(started)));
             }
         }
     };
-    let kill = async {
+    let replace = async {
         sleep(Duration::from_millis(500)).await;
-        is_killed.set(true);
-        cluster.nodes[leader].kill();
+        has_begun.set(true);
+        let node = &mut cluster.nodes[leader];
+        match change {
+            Change::Kill => node.kill(),
+            Change::Shutdown => node.stop().await,
+            Change::Transfer => drop(node.manage(&["cluster", "transfer", NAMES[(leader + 1) % 3]]).await),
+        }
         sleep(Duration::from_millis(500)).await;
         is_done.set(true);
     };
-    tokio::join!(join_all(clients.iter().enumerate().map(run)), kill);
-    cluster.nodes[leader].restart().await;
+    tokio::join!(join_all(clients.iter().enumerate().map(run)), replace);
+
+    if !cluster.nodes[leader].is_running() {
+        cluster.nodes[leader].restart().await;
+    }
     pause.get()
 }
 
@@ -71,12 +101,19 @@ async fn pause_of_one_failover(cluster: &mut Cluster) -> Duration {
 async fn timing_sixty_clients_wait_briefly_for_the_next_leader() {
     let environment = [("KUBEMQ_WORKER_THREADS".to_owned(), "1".to_owned())].into();
     let mut cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
-    let mut pauses = Vec::new();
-    for _ in 0..setting::<u64>("KUBEMQ_KILL_ROUNDS", 5) {
-        pauses.push(pause_of_one_failover(&mut cluster).await);
+
+    let mut worst = Duration::ZERO;
+    for change in [Change::Kill, Change::Shutdown, Change::Transfer] {
+        let mut pauses = Vec::new();
+        for _ in 0..setting::<u64>("KUBEMQ_KILL_ROUNDS", 5) {
+            pauses.push(pause_of_one_failover(&mut cluster, change).await);
+        }
+
+        pauses.sort();
+        let at = |percent: usize| pauses[(pauses.len() * percent).div_ceil(100) - 1];
+        eprintln!("{change:?}, {} times: p50 {:.0?}, p99 {:.0?}, max {:.0?}", pauses.len(), at(50), at(99), at(100));
+        worst = worst.max(at(99));
     }
-    pauses.sort();
-    let at = |percent: usize| pauses[(pauses.len() * percent).div_ceil(100) - 1];
-    eprintln!("{} deaths: p50 {:?}, p99 {:?}, max {:?}", pauses.len(), at(50), at(99), at(100));
-    assert!(at(99) < Duration::from_millis(setting("KUBEMQ_MAX_PAUSE_MS", 750)), "{pauses:?}");
+
+    assert!(worst < Duration::from_millis(setting("KUBEMQ_MAX_PAUSE_MS", 750)), "p99 is {worst:?}");
 }

@@ -1,21 +1,24 @@
 //! Guarantee: a cluster of the previous release is upgraded node by node under load, and loses nothing.
 
 use std::path::PathBuf;
-use std::process::Command;
 
-use kubemq_tests::cluster::{Cluster, send_until, take_sent};
+use kubemq_tests::cluster::{Cluster, NAMES, send_until, take_sent};
 use kubemq_tests::{Client, Options};
+
+fn previous_release() -> Options {
+    let program = PathBuf::from(std::env::var_os("KUBEMQ_PREVIOUS").expect("KUBEMQ_PREVIOUS"));
+    Options { program: Some(program), ..Options::default() }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a build of the previous release in KUBEMQ_PREVIOUS"]
 async fn the_previous_release_is_upgraded_node_by_node() {
-    let program = PathBuf::from(std::env::var_os("KUBEMQ_PREVIOUS").expect("KUBEMQ_PREVIOUS"));
-    let version = Command::new(&program).arg("--version").output().unwrap().stdout;
-    let protocol = if version.starts_with(b"kubemq 0.2.") { 2 } else { 4 };
-    let mut cluster = Cluster::start_with(&Options { program: Some(program), ..Options::default() }).await;
+    let mut cluster = Cluster::start_with(&previous_release()).await;
+    cluster.id().await;
     cluster.nodes[0].fill("kept", &["from before"]).await;
+
     for node in 0..3 {
-        assert_eq!(cluster.status(0).unwrap()["protocol"], protocol);
+        assert_eq!(cluster.status(0).unwrap()["protocol"], 5);
         // Both versions get to lead nodes of the other.
         let client = Client::connect(&cluster.nodes[(node + 1) % 3].grpc()).await;
         let upgrade = async {
@@ -23,11 +26,12 @@ async fn the_previous_release_is_upgraded_node_by_node() {
             cluster.nodes[node].options().program = None;
             cluster.nodes[node].restart().await;
             cluster.wait_until_healthy().await;
-            cluster.nodes[node].manage(&["cluster", "transfer", kubemq_tests::cluster::NAMES[node]]).await;
+            cluster.nodes[node].manage(&["cluster", "transfer", NAMES[node]]).await;
         };
         let (count, _) = send_until(&client, upgrade).await;
         take_sent(&client, count).await;
     }
+
     let id = cluster.id().await;
     cluster.stop_all().await;
     cluster.start_all().await;
@@ -35,5 +39,36 @@ async fn the_previous_release_is_upgraded_node_by_node() {
     for node in &cluster.nodes {
         node.wait_for_queue("kept", &["from before"]).await;
         assert!(!node.log().contains("quarantine"), "no node may have resynced: {}", node.log());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a build of the previous release in KUBEMQ_PREVIOUS"]
+async fn either_version_leads_a_mixed_cluster_and_is_replaced() {
+    for old_nodes in [1, 2] {
+        let options = |node| if node < old_nodes { previous_release() } else { Options::default() };
+        let mut cluster = Cluster::start_each(options).await;
+        let client = Client::connect(&cluster.nodes[1].grpc()).await;
+
+        let failovers = async {
+            for (leader, is_killed) in [(0, true), (2, true), (0, false), (2, false)] {
+                cluster.wait_until_healthy().await;
+                if cluster.leader().await != leader {
+                    cluster.nodes[leader].manage(&["cluster", "transfer", NAMES[leader]]).await;
+                }
+                client.fill("probe", ["under this leader"]).await;
+
+                if is_killed {
+                    cluster.nodes[leader].kill();
+                } else {
+                    cluster.nodes[leader].stop().await;
+                }
+                client.fill("probe", ["under the next"]).await;
+                cluster.nodes[leader].restart().await;
+            }
+        };
+
+        let (count, _) = send_until(&client, failovers).await;
+        take_sent(&client, count).await;
     }
 }

@@ -189,6 +189,27 @@ impl ClientContext {
         self.scenario.cluster.world().fail(reason);
     }
 
+    /// Returns whether `error` is the one that the manual allows for a corrupt message while another node is unreachable.
+    pub(super) fn excuse_unreadable(&self, error: &str) -> bool {
+        let cluster = &self.scenario.cluster;
+        if !error.ends_with(&Rejection::Unreadable.to_string()) || cluster.corrupt_node() != Some(self.node) {
+            return false;
+        }
+
+        let now = cluster.world().now();
+        let poll = now.saturating_sub(MAX_POLL_NANOS)..=now;
+        let is_unreachable = |node| {
+            cluster.running(node).is_none()
+                || cluster.world().outages().between(node, self.node).any(|outage| outage.overlaps(&poll))
+        };
+
+        let is_excused = cluster.nodes().into_iter().filter(|node| *node != self.node).any(is_unreachable);
+        if is_excused {
+            self.scenario.oracle.lock().excuses.record(Excuse::UnreadableDuringOutage);
+        }
+        is_excused
+    }
+
     /// Converts the messages of a response from `channel` to observations. Fails the run and returns `None` if one of
     /// them was never sent.
     pub(super) fn observations(

@@ -295,7 +295,7 @@ impl Consumer {
             pending.arrived();
         }
         if response.is_error {
-            if outcome_of(&response.error).is_none() {
+            if outcome_of(&response.error).is_none() && !self.context.excuse_unreadable(&response.error) {
                 self.context.fail(format!("a Get was rejected: {}", response.error));
             }
             self.behavior.gets = 0;

@@ -9,6 +9,8 @@
 mod claims;
 mod clients;
 mod consumers;
+#[cfg(test)]
+mod elections;
 mod events;
 mod final_checks;
 #[cfg(test)]

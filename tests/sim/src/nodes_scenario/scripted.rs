@@ -41,9 +41,20 @@ pub(super) fn scripted_with(
     sizes: Sizes,
     script: impl FnOnce(Scenario, usize) -> BoxFuture<'static, Result<(), String>> + Send + 'static,
 ) -> Option<String> {
-    let mut simulation = Simulation::new(1, Order::Any, Duration::from_secs(300), false);
+    scripted_within(Duration::from_secs(300), sizes, script)
+}
+
+pub(super) fn scripted_within(
+    time_limit: Duration,
+    sizes: Sizes,
+    script: impl FnOnce(Scenario, usize) -> BoxFuture<'static, Result<(), String>> + Send + 'static,
+) -> Option<String> {
+    let mut simulation = Simulation::new(1, Order::Any, time_limit, false);
     let cluster = Cluster::new(&simulation, NODES, Nodes::new(sizes));
     let scenario = Scenario::new(cluster.clone(), PlantedBug::Nothing);
+    let inspected = cluster.clone();
+    simulation.at_each_instant(move || inspected.check_instant());
+
     let result = simulation.run(async move {
         for node in scenario.cluster.nodes() {
             scenario.cluster.start(node);
@@ -460,6 +471,35 @@ fn corrupt_node_is_replaced_by_one_with_an_empty_disk() {
             let leader = scenario.leader().await?;
             let took = cluster.call(leader, Duration::from_secs(60), |running| take(running, Duration::from_secs(5)));
             assert_eq!(took.await, Some(1));
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
+
+#[test]
+fn a_copy_is_read_from_a_node_as_soon_as_it_has_restarted() {
+    let failure = scripted(|scenario, leader| {
+        Box::pin(async move {
+            let cluster = &scenario.cluster;
+            let others = scenario.others(leader);
+            send(&scenario, leader).await?;
+            cluster.wait_until_converged().await?;
+            let entry = cluster.statuses()[&leader].last.ok_or("an empty log")?;
+            cluster.stop(others[1]);
+
+            for _ in 0..3 {
+                // The backoff of the link grows to its maximum.
+                cluster.stop(others[0]);
+                cluster.world().sleep(Duration::from_secs(3)).await;
+                cluster.resume(others[0]);
+                cluster.world().sleep(Duration::from_millis(30)).await;
+
+                let read = cluster.call(leader, Duration::from_secs(60), move |running| async move {
+                    matches!(running.node.replica().read_remote_copy(entry, 0).await, Ok(Some(_)))
+                });
+                assert_eq!(read.await, Some(true));
+            }
             Ok(())
         })
     });

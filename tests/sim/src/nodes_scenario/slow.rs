@@ -21,16 +21,16 @@ impl Scenario {
         is_stored.then_some(()).ok_or_else(|| format!("node {node} did not store {bytes} bytes"))
     }
 
-    async fn expect_progress(&self, nodes: &[usize]) -> Result<(), String> {
+    pub(super) async fn expect_progress(&self, nodes: &[usize]) -> Result<(), String> {
         expect_progress(&self.cluster, nodes, |node| self.try_store(node, "progress", 10, Duration::from_secs(30)))
             .await
     }
 
-    fn others(&self, node: usize) -> Vec<usize> {
+    pub(super) fn others(&self, node: usize) -> Vec<usize> {
         self.cluster.nodes().into_iter().filter(|other| *other != node).collect()
     }
 
-    fn term(&self) -> Option<u64> {
+    pub(super) fn term(&self) -> Option<u64> {
         self.cluster.statuses().values().map(|status| status.term).max()
     }
 
@@ -164,6 +164,32 @@ fn a_large_part_is_read_from_another_node_over_a_slow_link() {
                 Some(largest / MEGABYTE)
             });
             assert_eq!(largest.await, Some(Some(10)));
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
+
+#[test]
+fn a_follower_that_returns_to_a_new_leader_gets_only_what_it_lacks() {
+    let failure = scripted(|scenario, old| {
+        Box::pin(async move {
+            let cluster = &scenario.cluster;
+            let others = scenario.others(old);
+            for _ in 0..4 {
+                scenario.store_bytes(old, MEGABYTE).await?;
+            }
+            cluster.wait_until_converged().await?;
+
+            cluster.kill(others[0], None, KillMode::Crash, false);
+            scenario.store_bytes(old, MEGABYTE).await?;
+            scenario.transfer_leader(old, others[1]).await;
+            scenario.expect_progress(&[old]).await?;
+
+            let before = scenario.megabytes_sent();
+            cluster.start(others[0]);
+            cluster.wait_until_converged().await?;
+            assert_eq!(scenario.megabytes_sent() - before, 1);
             Ok(())
         })
     });

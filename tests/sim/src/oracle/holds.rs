@@ -8,7 +8,8 @@ use crate::world::{Cause, Outage, Outages};
 
 /// How long a leader keeps the messages of a node whose link has broken, less the drift of its clock.
 const LINK_GRACE: u64 = SECOND * 985 / 1000;
-/// How long a deposed leader may still deliver messages: its lease, plus the time for one step.
+/// How long what a deposed leader has assigned may still reach consumers through a follower. That two leaders never
+/// assign messages at once is an invariant of the [cluster](crate::cluster).
 const DEPOSED_LEADER_GRACE: u64 = 2_000_000_000;
 
 /// A consumer, and the request that a response belongs to.
