@@ -224,6 +224,12 @@ pub enum Rejection {
     /// The disk is nearly full: sends are rejected, settlements are not.
     #[error("no space left to store messages")]
     NoSpace,
+    /// The index has reached its memory limit. The text starts like that of [`Self::NoSpace`], which clients may look for.
+    #[error(
+        "no space left to store messages: the index has reached its memory limit; raise limits.index, or remove \
+         messages or channels"
+    )]
+    IndexFull,
     /// The queue has reached a bound of its rule.
     #[error("queue is full")]
     QueueFull,
@@ -251,6 +257,9 @@ pub enum Rejection {
     /// The node's own disk hangs. The request was definitely not executed.
     #[error("this node's disk hangs, the request was not executed; use another node")]
     DiskStalled,
+    /// The node is far behind the leader, or repairs its files. The request was definitely not executed.
+    #[error("this node is catching up with the cluster, the request was not executed; use another node")]
+    CatchingUp,
     /// The request was forwarded, and it is unknown whether it was executed.
     #[error("the outcome of the request did not become known")]
     OutcomeUnknown,
@@ -335,9 +344,12 @@ impl Rejection {
     pub fn code(&self) -> Code {
         match self {
             Self::EmptyBatch | Self::Crashed => Code::Unknown,
-            Self::NotReady | Self::NoLeader | Self::DiskStalled | Self::Shutdown | Self::OffsetReset => {
-                Code::Unavailable
-            }
+            Self::NotReady
+            | Self::NoLeader
+            | Self::DiskStalled
+            | Self::CatchingUp
+            | Self::Shutdown
+            | Self::OffsetReset => Code::Unavailable,
             Self::DeadlineExceeded | Self::UploadStalled => Code::DeadlineExceeded,
             Self::StreamClosedForShutdown => Code::Aborted,
             Self::MessageTooLarge(_) | Self::ExceedsReceiveLimit { .. } | Self::TooManyRequests => {

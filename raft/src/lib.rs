@@ -18,17 +18,19 @@
 //! | [`node`] | Starts and stops a node: proposals, reads and membership |
 //! | `client`, `maintenance`, `membership` | Requests to peers; background work; membership changes |
 //! | `restore` | What a node does when it starts on existing files |
-//! | `core` | Wraps openraft; runs the elections and the heartbeats |
+//! | `core` | Wraps openraft; times its elections, and checks requests against this node's promises |
+//! | `term_skip` | Keeps a restored node from reusing a term |
 //! | `machine` | Applies entries; writes and transfers snapshots; reclaims disk space |
 //! | `leader_check`, `batcher`, `log_store` | Checks a leader's history; combines batches into entries; stores the log |
 //! | [`network`], `history`, `election_state` | The interface to peers and its frames; which leader wrote each entry; promises and election timers |
-//! | `types`, `options`, `walk` | The types for openraft; the settings; walks over the state |
+//! | `types`, `options`, `walk`, `body_reader`, `resync` | The types for openraft; the settings; walks over the state and its bodies; the progress of resyncs |
 //! | [`batch`], [`error`] | Batches of operations; errors |
 //! | `state_machine`, `status`, `time`, `backlog`, `candidacy`, `contact`, `watch` | Interfaces and small parts without dependencies |
 
 mod backlog;
 pub mod batch;
 mod batcher;
+mod body_reader;
 mod candidacy;
 mod client;
 mod contact;
@@ -48,16 +50,19 @@ pub mod node;
 mod offline;
 mod options;
 mod restore;
+mod resync;
 mod state_machine;
 mod status;
 #[cfg(test)]
 mod suite;
+mod term_skip;
 mod time;
 mod types;
 mod walk;
 mod watch;
 
 pub use batch::{Batch, Envelope, Origin};
+pub use body_reader::BodyReader;
 pub use error::{Error, LeftBehind, PeerError, ProposeError, Unavailable};
 pub use leader_check::Mismatch;
 pub use machine::snapshot_file::SnapshotStats;
@@ -69,6 +74,7 @@ pub use offline::StoppedNode;
 pub use openraft::AsyncRuntime;
 pub use openraft::impls::TokioRuntime;
 pub use options::{ELECTION_TIMEOUT, Options, scale_timeout};
+pub use resync::ResyncProgress;
 pub use state_machine::{
     CommittedEntry, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker, Unsupported, WalkStep,
 };

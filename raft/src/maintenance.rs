@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_runtime::sync::{mpsc, oneshot};
+use kubemq_runtime::sync::mpsc;
 use kubemq_runtime::{Backoff, Instant, chain};
 use kubemq_storage::log::Log;
 use kubemq_storage::snapshot::Reserve;
@@ -15,8 +15,8 @@ use kubemq_storage::snapshot::Reserve;
 use crate::batcher::Batcher;
 use crate::core::{Engine, Progress};
 use crate::error::Error;
-use crate::machine::reclaim::ReclaimPlan;
 use crate::machine::reclaim::dead_bytes::DeadBytes;
+use crate::machine::reclaim::{ReclaimPlan, SnapshotRequest};
 use crate::machine::snapshot_file;
 use crate::machine::{DurableSnapshot, Shared};
 use crate::options::Options;
@@ -39,9 +39,6 @@ const MIN_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// The backoff is at least this many times as long as the last attempt took.
 const BACKOFF_FACTOR: u32 = 3;
-
-/// Requests a snapshot now and receives the result.
-pub(crate) type SnapshotRequest = oneshot::Sender<Result<(), Error>>;
 
 /// The background task; see the module documentation.
 pub(crate) struct Maintenance {
@@ -308,14 +305,6 @@ impl Maintenance {
             upto = upto.min(slowest.max(retention_start(&self.shared.log, self.options.retention_bytes)));
         }
         (upto > 0).then_some(upto)
-    }
-}
-
-/// Writes a snapshot and reclaims space. The maintenance task logs a failure, after which the caller can only go on.
-pub(crate) async fn reclaim_now(requests: &mpsc::Sender<SnapshotRequest>) {
-    let (request, response) = oneshot::channel();
-    if requests.send(request).await.is_ok() {
-        response.await.ok();
     }
 }
 

@@ -26,13 +26,14 @@ use crate::core::Engine;
 use crate::election_state::ElectionState;
 use crate::error::{Error, PeerError, ProposeError};
 use crate::leader_check::Mismatch;
+use crate::machine::reclaim::SnapshotRequest;
 use crate::machine::snapshot::{Install, Receiver};
 use crate::machine::snapshot_file::SnapshotStats;
 use crate::machine::{Export, Shared};
-use crate::maintenance::SnapshotRequest;
 use crate::membership::MembershipChanges;
 use crate::network::{Call, Frame, Peers, Replies, StreamKind};
 use crate::options::{Options, scale_timeout};
+use crate::resync::ResyncProgress;
 use crate::state_machine::PartRange;
 use crate::status::{Member, Status};
 use crate::time::ClusterTime;
@@ -116,6 +117,12 @@ impl Node {
         self.0.shared.tracker.lock().missing_parts
     }
 
+    /// Returns the members to which this node, as leader, is sending a snapshot.
+    #[must_use]
+    pub fn resyncs(&self) -> BTreeMap<u64, ResyncProgress> {
+        self.0.shared.resyncs.progress()
+    }
+
     /// Returns statistics about the snapshots that this node wrote.
     #[must_use]
     pub fn snapshot_stats(&self) -> SnapshotStats {
@@ -162,8 +169,8 @@ impl Node {
         self.0.shared.leaders.last_contact().is_some_and(|at| self.0.runtime.clock.now().since(at) <= window)
     }
 
-    /// Folds over the ranges of log parts that the current state references, on a dedicated thread. The order is
-    /// arbitrary, and a range may appear twice. `visit` receives the accumulator and each range.
+    /// Folds over the ranges of log parts that the current state references, on a dedicated thread. They are in log
+    /// order. `visit` receives the accumulator and each range.
     ///
     /// # Errors
     ///

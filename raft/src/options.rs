@@ -18,9 +18,7 @@ pub const MAX_STALL: Duration = Duration::from_secs(30);
 /// The default of [`Options::election_timeout_max`], and the lease that every release grants.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// The longest lease that a leader requests on a slow network, as a multiple of the configured one.
-const MAX_LEASE_FACTOR: u32 = 4;
-/// The lease and the timeouts that openraft is given, so that they never end. See [`crate::election_state`].
-const NEVER_MILLIS: u64 = 24 * 3600 * 1000;
+pub(crate) const MAX_LEASE_FACTOR: u32 = 4;
 /// The default of [`Options::max_compaction_ranges`].
 pub const MAX_COMPACTION_RANGES: usize = 2 * 1024 * 1024;
 
@@ -61,10 +59,6 @@ pub struct Options {
     pub max_compaction_ranges: usize,
     /// How often an idle leader with peers appends an entry that carries only a timestamp.
     pub tick_interval: Duration,
-    /// Lets a restarted leader resume its old term, which loses acknowledged writes after a power loss. Only the
-    /// simulation sets this, to show that it would detect the loss.
-    #[doc(hidden)]
-    pub leader_restore: bool,
 }
 
 impl Options {
@@ -88,7 +82,6 @@ impl Options {
             retention_bytes: RETENTION_BYTES,
             max_compaction_ranges: MAX_COMPACTION_RANGES,
             tick_interval: Duration::from_secs(1),
-            leader_restore: false,
         }
     }
 
@@ -129,19 +122,18 @@ impl Options {
             let rule = "the heartbeat interval, the min and the max election timeout must be in ascending order";
             return Err(Error::Settings(rule.to_owned()));
         }
+
+        let max_lease = milliseconds(self.max_lease());
         let config = Config {
             cluster_name: self.group.clone(),
-            // This crate sends the heartbeats, starts the elections and keeps the leases.
-            enable_tick: false,
-            enable_heartbeat: false,
+            // This crate triggers the elections, so the two timeouts only set openraft's lease. It cannot change at run
+            // time, so it is the longest that a leader may request. See `crate::election_state`.
             enable_elect: false,
-            election_timeout_min: NEVER_MILLIS,
-            election_timeout_max: NEVER_MILLIS + 1,
-            // A removed leader waits this long for its successor.
+            election_timeout_min: max_lease - 1,
+            election_timeout_max: max_lease,
             heartbeat_interval: milliseconds(self.heartbeat_interval),
-            // A leader that resumes its old term may have lost entries that its followers hold, and would reuse their
-            // log ids for different content.
-            enable_leader_restore: Some(self.leader_restore),
+            // A restarted leader would campaign without a pre-vote, and depose its successor.
+            enable_leader_restore: Some(false),
             // A follower that lost its log rejoins under a new id instead.
             allow_log_reversion: Some(false),
             // This crate triggers snapshots and purges, based on bytes. A snapshot is sent only when a needed entry was
@@ -155,6 +147,7 @@ impl Options {
             install_snapshot_timeout: milliseconds(self.max_stall),
             ..Config::default()
         };
+
         let config = config.validate().map_err(|error| Error::Settings(error.to_string()))?;
         Ok(Arc::new(config))
     }
@@ -178,7 +171,7 @@ mod tests {
     #[test]
     fn safety_critical_settings_have_their_required_values() {
         let config = Options::new(1).config().unwrap();
-        assert_eq!(config.enable_leader_restore, Some(false), "loses acknowledged writes after a power loss");
+        assert_eq!(config.enable_leader_restore, Some(false), "a restarted leader would depose its successor");
         assert!(!config.enable_elect, "openraft would campaign without regard to this node's promises");
         assert_eq!(config.allow_log_reversion, Some(false));
         assert_eq!(config.snapshot_policy, SnapshotPolicy::Never);

@@ -7,6 +7,7 @@
 //! snapshot is never held in memory as a whole, whether it is being written or read.
 
 use std::any::Any;
+use std::ops::Range;
 
 use bytes::Bytes;
 use kubemq_storage::log::PartSpan;
@@ -104,9 +105,14 @@ pub trait SnapshotSource: Send + 'static {
     /// Returns a walk over the encoded state, chunk by chunk. Repeated calls produce the same chunks.
     fn chunks(&self) -> Box<dyn StateWalker<Bytes>>;
 
-    /// Returns a walk over the log parts that the state references, a few ranges at a time. The order is arbitrary, and
-    /// a range may appear twice.
+    /// Returns a walk over the log parts that the state references, a few ranges at a time. The ranges are in log
+    /// order, and do not overlap.
     fn referenced_parts(&self) -> Box<dyn StateWalker<Vec<PartRange>>>;
+
+    /// Estimates how many parts that walk lists, for reports of progress. 0 means that it is unknown.
+    fn estimated_parts(&self) -> u64 {
+        0
+    }
 }
 
 /// Walks a state that may be stored partly in the previous snapshot. The walker does no I/O: it signals when it needs
@@ -121,8 +127,8 @@ pub trait StateWalker<T>: Send {
     /// the walk.
     fn next(&mut self) -> Result<WalkStep<T>, RestoreError>;
 
-    /// Supplies the next chunk of the previous snapshot, or `None` at its end. Called exactly once after each
-    /// [`WalkStep::NeedPreviousChunk`], and never otherwise.
+    /// Supplies the requested part of the previous snapshot, or `None` at its end. Called exactly once after each
+    /// [`WalkStep::NeedPreviousChunk`] and [`WalkStep::NeedPreviousBytes`], and never otherwise.
     fn feed(&mut self, chunk: Option<Bytes>);
 }
 
@@ -133,6 +139,9 @@ pub enum WalkStep<T> {
     Item(T),
     /// The next chunk of the previous snapshot is needed.
     NeedPreviousChunk,
+    /// These bytes of the previous snapshot are needed again, before its end has been reported. The offsets count
+    /// through the chunks that were supplied. The walker must verify the bytes.
+    NeedPreviousBytes(Range<u64>),
     /// The walk is complete.
     End,
 }
@@ -151,33 +160,16 @@ pub struct PartRange {
 }
 
 impl PartRange {
-    /// Sorts ranges in log order and merges those that overlap or are adjacent, so that each part is in exactly one
-    /// range. Duplicate parts count twice in the byte totals.
-    pub fn sort_and_merge(ranges: &mut Vec<Self>) {
-        ranges.sort_unstable();
-        ranges.dedup_by(|range, before| {
-            let end = range.end();
-            let before_end = before.end();
-            let merged = range.entry == before.entry
-                && u32::from(range.first) <= before_end
-                && end.max(before_end) - u32::from(before.first) <= u32::from(u16::MAX);
-            if merged {
-                before.count = u16::try_from(end.max(before_end) - u32::from(before.first)).unwrap_or(u16::MAX);
-                before.bytes = before.bytes.saturating_add(range.bytes);
-            }
-            merged
-        });
+    /// Returns the numbers of its parts.
+    #[must_use]
+    pub fn parts(&self) -> Range<u16> {
+        self.first..self.first.saturating_add(self.count)
     }
 
     /// Returns the range as the log names it.
     #[must_use]
-    pub const fn span(&self) -> PartSpan {
-        PartSpan { entry: self.entry, parts: self.first..self.first.saturating_add(self.count) }
-    }
-
-    /// Returns the exclusive end of the range.
-    fn end(&self) -> u32 {
-        u32::from(self.first) + u32::from(self.count)
+    pub fn span(&self) -> PartSpan {
+        PartSpan { entry: self.entry, parts: self.parts() }
     }
 }
 
@@ -195,25 +187,3 @@ pub struct Unsupported {
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("cannot restore the state: {0}")]
 pub struct RestoreError(pub String);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn merged_ranges_contain_each_part_once() {
-        let range = |entry, first, count| PartRange { entry, first, count, bytes: 0 };
-        let mut ranges = vec![
-            range(7, 5, 2),
-            range(3, 9, 1),
-            range(7, 1, 2),
-            range(7, 5, 2),
-            range(7, 6, 4),
-            range(7, 3, 1),
-            range(8, 1, u16::MAX),
-            range(8, 2, 1),
-        ];
-        PartRange::sort_and_merge(&mut ranges);
-        assert_eq!(ranges, [range(3, 9, 1), range(7, 1, 3), range(7, 5, 5), range(8, 1, u16::MAX)]);
-    }
-}

@@ -30,10 +30,10 @@ use crate::error::Error;
 use crate::history::History;
 use crate::leader_check::LeaderCheck;
 use crate::options::Options;
+use crate::resync::Resyncs;
 use crate::state_machine::{CommittedEntry, PartRange, RestoreError, SnapshotSource, StateMachine};
-use crate::status::Member;
 use crate::time::{ClockOffset, Stamp};
-use crate::types::{self, Entry, LeaderId, LogId, Malformed, SnapshotMeta, StoredMembership, Types};
+use crate::types::{self, Entry, LeaderId, LogId, Malformed, Membership, SnapshotMeta, StoredMembership, Types};
 use crate::walk::{BackgroundWalk, Walk};
 
 /// Max entries applied per lock acquisition.
@@ -134,6 +134,7 @@ pub(crate) struct Shared {
     /// Held while a snapshot is written or installed, so that the snapshot pointer never moves backward.
     pub(crate) writing: sync::Mutex<()>,
     pub(crate) leaders: LeaderCheck,
+    pub(crate) resyncs: Resyncs,
 }
 
 #[derive(Default)]
@@ -233,8 +234,10 @@ pub struct Export {
     pub digest: u64,
     /// The encoded state.
     pub chunks: BackgroundWalk<Bytes>,
-    /// The log parts that the state references. The order is arbitrary, and a range may appear twice.
+    /// The log parts that the state references, in log order.
     pub referenced: BackgroundWalk<Vec<PartRange>>,
+    /// About how many parts those are.
+    pub estimated_parts: u64,
     _lease: RetentionLease,
 }
 
@@ -268,6 +271,7 @@ impl<R: AsyncRuntime> MachineAdapter<R> {
                 tracker: Mutex::default(),
                 writing: sync::Mutex::new(()),
                 leaders: LeaderCheck::default(),
+                resyncs: Resyncs::default(),
             }),
             state: Arc::new(Mutex::new(state)),
             runtime: PhantomData,
@@ -293,6 +297,7 @@ impl<R: AsyncRuntime> MachineAdapter<R> {
             digest,
             chunks: view.chunks().in_background(tasks, "export-state"),
             referenced: view.referenced_parts().in_background(tasks, "export-parts"),
+            estimated_parts: view.source.estimated_parts(),
             _lease: lease,
         }
     }
@@ -542,7 +547,7 @@ impl<R: AsyncRuntime> RaftStateMachine<Types<R>> for MachineAdapter<R> {
 
     async fn get_current_snapshot(
         &mut self,
-    ) -> Result<Option<Snapshot<LeaderId, u64, Member, SnapshotHandle>>, io::Error> {
+    ) -> Result<Option<Snapshot<LeaderId, Membership, SnapshotHandle>>, io::Error> {
         let (running, durable) = {
             let tracker = self.shared.tracker.lock();
             (tracker.running, tracker.durable.as_ref().map(|durable| durable.meta.clone()))
@@ -593,7 +598,7 @@ pub(crate) enum Builder<R> {
 impl<R: AsyncRuntime> RaftSnapshotBuilder<Types<R>> for Builder<R> {
     type SnapshotData = SnapshotHandle;
 
-    async fn build_snapshot(&mut self) -> Result<Snapshot<LeaderId, u64, Member, SnapshotHandle>, io::Error> {
+    async fn build_snapshot(&mut self) -> Result<Snapshot<LeaderId, Membership, SnapshotHandle>, io::Error> {
         let meta = match self {
             Self::Prepared(meta) => meta.clone(),
             Self::Pending(machine, state_view) => {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::StreamExt as _;
 
 use super::Node;
-use crate::maintenance::reclaim_now;
+use crate::machine::reclaim::reclaim_now;
 use crate::network::Replies;
 
 impl Node {

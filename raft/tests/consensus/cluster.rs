@@ -320,6 +320,8 @@ async fn a_membership_change_completes_after_its_caller_cancels() {
     cluster.write([1]).await;
     let leader = cluster.leader().await;
     let node = &cluster.running[&leader].node;
+    cluster.until("the first commit of the term", || node.status().applied.filter(|id| id.term > 0)).await;
+
     // Poll the change once and drop it. That is enough to propose the first of its two entries.
     let result = node.change_voters([leader, leader % 3 + 1].into(), false).now_or_never();
     assert!(result.is_none(), "{result:?}");
@@ -414,7 +416,7 @@ async fn a_single_voter_is_ready_immediately_and_reclaims_disk_space() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compaction_runs_in_rounds_until_disk_space_is_reclaimed() {
-    let cluster = Cluster::start(1, |options| options.max_compaction_ranges = 8).await;
+    let cluster = Cluster::start(1, |options| options.max_compaction_ranges = 3).await;
     let voter = &cluster.running[&1];
     voter.node.start_standalone(harness::TEST_TIMEOUT).await.unwrap();
     // One key per segment is never overwritten.

@@ -90,8 +90,7 @@ impl Log {
     }
 
     /// Returns parts of an entry if they are in memory. They pin at most twice their size.
-    #[must_use]
-    pub fn cached_parts(&self, entry: u64, parts: Range<u16>) -> Option<PartsRead> {
+    pub(super) fn cached_parts(&self, entry: u64, parts: Range<u16>) -> Option<PartsRead> {
         self.cached_entry(entry)?.parts(parts)
     }
 }

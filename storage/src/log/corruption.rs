@@ -5,8 +5,8 @@ use std::path::Path;
 
 use kubemq_runtime::sync::watch;
 
-use super::reader::Caches;
-use super::{Log, PartRead, segment};
+use super::reader::{Caches, ReadJob};
+use super::{Log, PartRead, PartSpan, segment};
 use crate::Error;
 
 impl Log {
@@ -32,6 +32,16 @@ impl Log {
     /// Same as [`Log::read_part`].
     pub async fn read_part_uncached(&self, entry: u64, part: u16) -> Result<PartRead, Error> {
         self.read_one(entry, part, Caches::Bypass).await
+    }
+
+    /// Returns for each span whether all its parts can be read from the files.
+    pub async fn verify_ranges(&self, spans: Vec<PartSpan>) -> Vec<bool> {
+        let count = spans.len();
+
+        match self.read(|reply| ReadJob::Parts { spans, caches: Caches::Bypass, reply }).await {
+            Ok(reads) => reads.iter().map(Result::is_ok).collect(),
+            Err(_) => vec![false; count],
+        }
     }
 
     /// Returns a watch on the set of segments in which corruption was found.

@@ -1,7 +1,5 @@
 //! Reads for consumers: parts of entries, their locations, and lookups by timestamp.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 
 use super::reader::{Caches, ReadJob};
@@ -55,15 +53,6 @@ impl Log {
 
         let mut read = results.pop().transpose()?.unwrap_or_default();
         Ok(PartRead { time: read.time, bytes: read.bytes.pop().ok_or(Error::NotFound { entry, part })? })
-    }
-
-    /// Like [`Log::read_ranges`], for one span.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`Log::read_part`], for the first part that cannot be read.
-    pub async fn read_parts(&self, entry: u64, parts: Range<u16>) -> Result<PartsRead, Error> {
-        self.read_ranges(&[PartSpan { entry, parts }]).await.pop().unwrap_or(Err(Error::Closed))
     }
 
     /// Returns the parts of each span, or an error of [`Log::read_part`]. A result pins at most twice its size in

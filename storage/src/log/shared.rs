@@ -49,11 +49,13 @@ pub(crate) struct Shared {
     pub(crate) counters: LogCounters,
     pub(crate) write_timer: StallTimer,
     pub(crate) background_sync_timer: StallTimer,
+    pub(crate) read_timers: [StallTimer; super::READER_THREADS],
     pub(crate) next_number: AtomicU64,
     /// A disk space check is queued and has not started yet.
     pub(crate) disk_check_queued: AtomicBool,
     /// The free disk space is below the reserve.
     pub(crate) nearly_full: AtomicBool,
+    pub(crate) disk_status: Mutex<super::disk_status::DiskStatus>,
     /// The free disk space at the last check, or `u64::MAX` before the first.
     pub(crate) free_bytes: AtomicU64,
     pub(crate) page_cache: Mutex<PageCache>,

@@ -213,6 +213,10 @@ impl Log {
         result.await.unwrap_or(Err(Error::Closed))
     }
 
+    pub(super) async fn read_parts(&self, entry: u64, parts: std::ops::Range<u16>) -> Result<PartsRead, Error> {
+        self.read_ranges(&[PartSpan { entry, parts }]).await.remove(0)
+    }
+
     /// Clears the read-ahead cache, so that the next read goes to the disk.
     pub(super) fn clear_read_ahead(&self) {
         self.0.shared.index.lock().invalidate_read_ahead(0);

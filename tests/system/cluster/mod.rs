@@ -10,6 +10,8 @@ mod identity;
 mod low_disk;
 mod membership;
 mod network;
+mod out_of_service;
 mod pods;
+mod resync;
 mod runbooks;
 mod upgrade;

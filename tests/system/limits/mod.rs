@@ -2,6 +2,7 @@
 
 mod channels;
 mod connections;
+mod coverage;
 mod delayed_memory;
 mod disk_space;
 mod fairness;
@@ -14,5 +15,6 @@ mod open_files;
 mod ports;
 mod slow_consumers;
 mod slow_subscribers;
+mod small_container;
 mod small_frames;
 mod streams;

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use kubemq_runtime::sync::{mpsc, oneshot};
 use kubemq_runtime::{OnFailure, chain};
 use kubemq_storage::log::{Body, Log, PartSpan, SegmentInfo};
 use kubemq_storage::snapshot::Reserve;
@@ -27,6 +28,17 @@ mod tests;
 
 /// After copying this much, compaction gives way to a snapshot that may be due.
 const MAX_COPIED_BYTES_PER_CALL: u64 = 512 << 20;
+
+/// Requests a snapshot now and receives the result.
+pub(crate) type SnapshotRequest = oneshot::Sender<Result<(), Error>>;
+
+/// Writes a snapshot and reclaims space. The maintenance task logs a failure, after which the caller can only go on.
+pub(crate) async fn reclaim_now(requests: &mpsc::Sender<SnapshotRequest>) {
+    let (request, response) = oneshot::channel();
+    if requests.send(request).await.is_ok() {
+        response.await.ok();
+    }
+}
 
 /// The segments that can be reclaimed as of one snapshot.
 #[derive(Default)]

@@ -103,10 +103,17 @@ impl Snapshot {
         self.state.digest()
     }
 
-    /// Returns a walk over every body that the snapshot references.
+    /// Returns a walk over every body that the snapshot references, in log order.
     #[must_use]
     pub fn referenced(&self) -> ReferenceWalk {
         ReferenceWalk::new(self.state.clone())
+    }
+
+    /// Returns the number of stored and delayed messages. Each references one body.
+    #[must_use]
+    pub fn messages(&self) -> u64 {
+        let channels = self.state.channels_from(ChannelId::default());
+        channels.map(|channel| channel.waiting() + channel.totals().delayed).sum()
     }
 
     /// Returns every resident block that the on-disk index should hold. These are the blocks that
@@ -212,7 +219,7 @@ impl SnapshotChunks {
         loop {
             match self.next_step()? {
                 WalkStep::Next(chunk) => chunks.push(chunk),
-                WalkStep::NeedsInput => self.feed(None),
+                WalkStep::NeedsInput | WalkStep::NeedsBytes(_) => self.feed(None),
                 WalkStep::End => return Ok(chunks),
             }
         }

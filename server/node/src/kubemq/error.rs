@@ -40,6 +40,7 @@ impl From<Error> for Rejection {
             Error::TooManySubscriptions => Self::TooManySubscriptions,
             Error::TooManyRequests => Self::TooManyRequests,
             Error::NoSpace => Self::NoSpace,
+            Error::IndexFull => Self::IndexFull,
             Error::QueueFull => Self::QueueFull,
             Error::LargerThanQueue(max) => Self::LargerThanQueue(max),
             Error::TooManyKeys => Self::TooManyKeys,
@@ -67,6 +68,7 @@ impl From<Unavailable> for Rejection {
         match unavailable {
             Unavailable::NotLeader => Self::NoLeader,
             Unavailable::DiskStalled => Self::DiskStalled,
+            Unavailable::CatchingUp => Self::CatchingUp,
             Unavailable::Unknown => Self::OutcomeUnknown,
             Unavailable::OffsetReset => Self::OffsetReset,
             Unavailable::Unreadable(_) => Self::Unreadable,

@@ -118,7 +118,8 @@ async fn lost_parts(replica: &Replica, segments: &BTreeSet<u64>) -> Result<Vec<L
 
     let mut lost = Vec::new();
     while let Some(ranges) = referenced.next().await? {
-        for Location { position, span, holder, .. } in suspects(log, &ranges, segments, expects_all).await? {
+        let suspects = suspects(log, &ranges, segments, expects_all).await?;
+        for Location { position, span, holder, .. } in unreadable(log, &ranges, suspects).await {
             let entry = span.entry;
             let bytes = u64::from(ranges[position].bytes) / u64::from(ranges[position].count);
 
@@ -162,6 +163,24 @@ async fn suspects(
         }
         Err(error) => Err(error),
     }
+}
+
+/// Reads the suspects in batches, and returns those that must be read again part by part.
+async fn unreadable(log: &Log, ranges: &[PartRange], suspects: Vec<Location>) -> Vec<Location> {
+    let mut intact = Vec::new();
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    for (index, suspect) in suspects.iter().enumerate() {
+        batch.push(suspect.span.clone());
+        bytes += u64::from(ranges[suspect.position].bytes);
+
+        if bytes >= SCRUB_STEP_BYTES || index + 1 == suspects.len() {
+            intact.extend(log.verify_ranges(std::mem::take(&mut batch)).await);
+            bytes = 0;
+        }
+    }
+
+    suspects.into_iter().zip(intact).filter(|(_, is_intact)| !is_intact).map(|(suspect, _)| suspect).collect()
 }
 
 /// Returns the last entry in those of the segments that are corrupt. Raft may need it until it is purged.

@@ -98,7 +98,7 @@ mod tests {
             };
             held.deliveries.iter().filter(is_shared).count()
         };
-        for (max, expected) in [(10, 0), (50, 50), (110, 100), (200, 200)] {
+        for (max, expected) in [(10, 0), (40, 0), (60, 60), (110, 100), (200, 200)] {
             assert_eq!(count_shared(consumer.take_for_response(fetch(max)).await.unwrap()), expected, "of {max}");
         }
         assert_eq!(count_shared(consumer.take(fetch(200)).await.unwrap()), 0);

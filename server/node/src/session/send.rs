@@ -25,11 +25,12 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// If there is no leader or no space, or the disk hangs.
+    /// If there is no leader or no space, the disk hangs, or the node is out of service.
     pub fn can_store(&self) -> Result<(), Error> {
         if self.gateway.replica().is_disk_stalled() {
             return Err(Unavailable::DiskStalled.into());
         }
+        self.gateway.check_serving()?;
         if !self.gateway.replica().is_ready() {
             return Err(Unavailable::NotLeader.into());
         }
@@ -58,6 +59,12 @@ impl Gateway {
     /// settlements, which free space.
     #[must_use]
     pub fn no_space_error(&self) -> Option<Error> {
-        (self.replica().lacks_disk_space() || self.replica().index_memory().is_full()).then_some(Error::NoSpace)
+        if self.replica().lacks_disk_space() { Some(Error::NoSpace) } else { self.full_index_error() }
+    }
+
+    /// Returns an error if the index has no memory for anything new, such as a subscriber's first offset. A full disk
+    /// still takes offsets, so that its events can be read before they are deleted.
+    pub(super) fn full_index_error(&self) -> Option<Error> {
+        self.replica().index_memory().is_full().then_some(Error::IndexFull)
     }
 }

@@ -14,14 +14,15 @@ use kubemq_storage::Error as StorageError;
 
 use super::entry_reader::{Buffers, EntryReader};
 use super::held::{Delivery, ENVELOPE_BYTES, Held};
+use super::prefetch::Prefetch;
 use super::receive::DELIVERY_MARGIN;
-use super::response_budget::BudgetExhausted;
 use super::{Error, Gateway, LEADER_RETRY_BACKOFF, MemoryReservation, Session, Unavailable};
 use crate::dispatch::PollRequest;
 use crate::dispatch::Reserved;
 use crate::replication::corruption::{MessageLocation, Unreadable};
 use crate::replication::leadership::LEADER_TIMEOUT;
 use crate::types::access::Action;
+use crate::types::response_budget::BudgetExhausted;
 
 /// The maximum number of messages examined in one step of a peek.
 const PEEK_BATCH_SIZE: usize = 1024;
@@ -70,8 +71,8 @@ impl Session {
     /// messages are removed and counted.
     ///
     /// Only the leader delivers messages, and only within its lease. If the leader changes meanwhile, the messages are
-    /// released and the call retries with the new one. If there is no leader until the deadline, the result is empty,
-    /// so that clients keep polling.
+    /// released and the call retries with the new one. If the deadline falls into a failover, the result is empty, so
+    /// that clients keep polling. If the node has had no leader for longer, the call fails.
     ///
     /// Cancel safe: dropping the future releases the messages.
     ///
@@ -86,6 +87,10 @@ impl Session {
     pub(super) async fn take_as(&self, client: &str, take: Take, buffers: Buffers) -> Result<Held, Error> {
         let mut permit = self.permit(client, Kind::Queue, &take.channel, Action::Read)?;
         let mut held = permit.guard(pin!(self.take_authorized(take, buffers))).await??;
+        if held.deliveries.is_empty() {
+            self.gateway.check_serving()?;
+        }
+
         held.count_toward(permit.consumer);
         if self.caller.address.is_none() {
             // A binding keeps its messages outside any transaction.
@@ -179,8 +184,8 @@ impl Session {
         Ok(false)
     }
 
-    /// Returns messages without taking them, once it has `max` of them or at the deadline. The result is empty if there
-    /// is no leader until then. Expired messages are removed and counted. Cancel safe.
+    /// Returns messages without taking them, once it has `max` of them or at the deadline. Without a leader it ends as
+    /// [`Session::take`] does. Expired messages are removed and counted. Cancel safe.
     ///
     /// # Errors
     ///
@@ -192,7 +197,12 @@ impl Session {
     /// Peeks for `client`, for as long as it may read the queue.
     pub(super) async fn peek_as(&self, client: &str, take: Take) -> Result<Peeked, Error> {
         let mut permit = self.permit(client, Kind::Queue, &take.channel, Action::Read)?;
-        Ok(permit.guard(pin!(self.peek_authorized(take))).await??)
+        let peeked = permit.guard(pin!(self.peek_authorized(take))).await??;
+
+        if peeked.deliveries.is_empty() {
+            self.gateway.check_serving()?;
+        }
+        Ok(peeked)
     }
 
     async fn peek_authorized(&self, take: Take) -> Result<Peeked, Unavailable> {
@@ -250,6 +260,11 @@ impl Session {
 }
 
 impl Gateway {
+    /// Fails if this node cannot serve, and so does not know whether a queue is empty.
+    pub(super) fn check_serving(&self) -> Result<(), Unavailable> {
+        self.replica().why_not_serving().map_or(Ok(()), |outage| Err(outage.into()))
+    }
+
     /// Waits for a leader connection. Returns whether there is one before `deadline`. Cancel safe.
     async fn wait_for_leader(&self, deadline: Instant) -> bool {
         self.replica().leadership().is_serving()
@@ -279,8 +294,14 @@ impl Gateway {
             };
             let mut expired = Vec::new();
             let mut fill = Fill::HasSpace;
-            for message in visible {
-                let Some(delivery) = self.read_message(&take.channel, &message, false).await? else { continue };
+            let mut prefetch = Prefetch::new(Buffers::Separate);
+            for (index, message) in visible.iter().enumerate() {
+                let mut delivery = prefetch.next(self, &visible[index..], full.saturating_sub(bytes)).await;
+                if delivery.is_none() {
+                    delivery = self.read_message(&take.channel, message, false).await?;
+                }
+                let Some(delivery) = delivery else { continue };
+
                 if delivery.has_expired(self.replica().time()) {
                     expired.push(message.to_dead_letter());
                     continue;
@@ -329,10 +350,17 @@ impl Gateway {
         let mut fill = Fill::HasSpace;
         let now = self.replica().time();
         let mut entries = EntryReader::default();
-        while let Some(message) = reserved.messages.front() {
+        let mut prefetch = Prefetch::new(held.buffers);
+        loop {
+            let remaining = &*reserved.messages.make_contiguous();
+            let Some(message) = remaining.first() else { break };
+
             let mut delivery = None;
-            if held.buffers == Buffers::Shared {
+            if held.buffers == Buffers::Shared && prefetch.is_empty() {
                 delivery = entries.read(self, message, &mut held.deliveries);
+            }
+            if delivery.is_none() {
+                delivery = prefetch.next(self, remaining, full.saturating_sub(*bytes)).await;
             }
             if delivery.is_none() {
                 delivery = self.read_message(held.channel(), message, true).await?;
@@ -341,6 +369,7 @@ impl Gateway {
                 reserved.messages.pop_front();
                 continue;
             };
+
             let channel = message.channel;
             let sequence = message.sequence;
             let size = delivery.bytes(held.channel());

@@ -86,10 +86,13 @@ fn local_status(call: &Call, reports: &Reports) -> ClusterStatus {
     let names = call.node_names();
     let health = call.gateway.replica().health();
     let problem_of = |id: u64| {
+        if let Some(resync) = health.resync_of(id) {
+            return Some(resync.to_string());
+        }
         if !reports.nodes.contains_key(&id) {
             return Some("it does not respond".to_owned());
         }
-        health.problem_of(id).map(|problem| problem.to_string())
+        call.gateway.replica().describe_problem_of(id)
     };
     let members = raft.members().map(|(id, member)| {
         let role = match (raft.leader == Some(id), raft.voters.contains_key(&id)) {
@@ -104,6 +107,7 @@ fn local_status(call: &Call, reports: &Reports) -> ClusterStatus {
             role: role.to_owned(),
             problem: problem_of(id),
             behind: (raft.leader == Some(id)).then_some(0),
+            resync: health.resync_of(id).cloned(),
         }
     });
     let tolerated = raft.tolerated_failures(|id| problem_of(id).is_none());

@@ -105,7 +105,9 @@ impl From<Unavailable> for Problem {
             Unavailable::NotLeader => Self::unavailable(
                 "there is no leader, so nothing was done: a majority of the nodes must be up and able to reach each other",
             ),
-            Unavailable::DiskStalled => Self::unavailable(format!("{error}: use another node")),
+            Unavailable::DiskStalled | Unavailable::CatchingUp => {
+                Self::unavailable(format!("{error}: use another node"))
+            }
             Unavailable::Unknown => Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()),
             Unavailable::OffsetReset => Self::unavailable(error.to_string()),
             Unavailable::Unreadable(_) => Self::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
@@ -154,7 +156,7 @@ impl From<Error> for Problem {
             Error::CredentialsExpired => Self::new(StatusCode::UNAUTHORIZED, text),
             Error::Unconfirmed | Error::Interrupted => Self::new(StatusCode::GATEWAY_TIMEOUT, text),
             Error::ShuttingDown | Error::RulesNotSupported => Self::unavailable(text),
-            Error::NoSpace | Error::TooManyChannels | Error::QueueFull | Error::TooManyKeys => {
+            Error::NoSpace | Error::IndexFull | Error::TooManyChannels | Error::QueueFull | Error::TooManyKeys => {
                 Self::new(StatusCode::INSUFFICIENT_STORAGE, text)
             }
             Error::ChannelName

@@ -1,12 +1,17 @@
 //! Builds the cluster's status from this node's log and a probe of every member.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::future::join_all;
+use kubemq_node::types::resync::Resync;
 use kubemq_raft::Status;
 
 use super::Members;
 use crate::peers::control::{ClusterStatus, MemberStatus};
+
+/// How long a status waits for a majority to confirm the leader, which may be new or busy.
+const QUORUM_WAIT: Duration = Duration::from_secs(1);
 
 /// The result of probing a member.
 #[derive(Clone, Default)]
@@ -14,9 +19,35 @@ struct Health {
     /// What it reports, or why it does not respond.
     problem: Option<String>,
     is_replica: bool,
+    resync: Option<Resync>,
+}
+
+impl ClusterStatus {
+    /// Marks this as a view that no majority confirms. A node remembers its last leader, which may be itself.
+    pub(super) fn without_leader(mut self, problem: String) -> Self {
+        for member in &mut self.members {
+            member.behind = None;
+            if member.role == "leader" {
+                "follower".clone_into(&mut member.role);
+            }
+        }
+
+        Self { problem: Some(problem), ..self }
+    }
 }
 
 impl Members {
+    /// Waits briefly if this node leads without a quorum, unless that has lasted for longer than a failover.
+    pub(super) async fn wait_for_quorum(&self) {
+        if self.replica.why_not_serving().is_some() {
+            return;
+        }
+
+        let mut status = self.node.watch();
+        let decided = async { status.wait_for(|now| now.quorum_contact || !now.is_leader()).await.is_ok() };
+        self.sockets.clock().timeout(QUORUM_WAIT, decided).await.ok();
+    }
+
     /// Returns this node's view of the cluster.
     pub(super) async fn local_view(&self, status: &Status) -> ClusterStatus {
         let probes = status.members().map(|(id, _)| async move { (id, self.probe_health(id, status).await) });
@@ -25,7 +56,7 @@ impl Members {
         let names = self.membership.names();
         let last = status.last.unwrap_or(0);
         let members = status.voters.iter().chain(&status.learners).map(|(id, member)| {
-            let Health { problem, is_replica } = health.get(id).cloned().unwrap_or_default();
+            let Health { problem, is_replica, resync } = health.get(id).cloned().unwrap_or_default();
             let role = match (status.leader == Some(*id), status.voters.contains_key(id)) {
                 (true, _) => "leader",
                 (false, true) => "follower",
@@ -41,6 +72,7 @@ impl Members {
                 role: role.to_owned(),
                 problem,
                 behind: matched.filter(|_| status.is_leader()).map(|matched| last.saturating_sub(matched)),
+                resync,
             }
         });
         let is_healthy = |id: &&u64| health.get(id).is_some_and(|health| health.problem.is_none());
@@ -65,7 +97,7 @@ impl Members {
             if member == status.node { Ok(self.membership.report()) } else { self.membership.probe(member).await };
         let report = match probed {
             Ok(report) => report,
-            Err(error) => return Health { problem: Some(error.to_string()), is_replica: false },
+            Err(error) => return Health { problem: Some(error.to_string()), ..Health::default() },
         };
         let problem = match self.membership.identity().check(u32::MAX, report.cluster_id) {
             Err(incompatible) => incompatible.to_string(),
@@ -75,10 +107,24 @@ impl Members {
             }
             Ok(()) => report.health_problem,
         };
-        let observed = || self.replica.health().problem_of(member).map(|problem| problem.to_string());
-        Health {
-            problem: Some(problem).filter(|problem| !problem.is_empty()).or_else(observed),
-            is_replica: report.is_replica,
+        let reported = Some(problem).filter(|problem| !problem.is_empty());
+
+        let resync = self.replica.raft().resyncs().remove(&member).map(Resync::from);
+        let problem = match (&resync, reported) {
+            (Some(resync), Some(reported)) => Some(format!("{resync}; {reported}")),
+            (Some(resync), None) => Some(resync.to_string()),
+            (None, reported) => reported.or_else(|| self.observed_problem(member, status)),
+        };
+        Health { problem, is_replica: report.is_replica, resync }
+    }
+
+    /// Returns what the other nodes see to be wrong with a member.
+    fn observed_problem(&self, member: u64, status: &Status) -> Option<String> {
+        if let Some(problem) = self.replica.describe_problem_of(member) {
+            return Some(problem);
         }
+
+        let has_nothing = status.learners.contains_key(&member) && status.matched.get(&member) == Some(&None);
+        has_nothing.then(|| "it has not confirmed any of the leader's data yet".to_owned())
     }
 }

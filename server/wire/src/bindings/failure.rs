@@ -13,11 +13,16 @@ pub(super) fn classify(error: Error) -> Failure {
         Error::RequestTimedOut | Error::RequestTooLarge => Failure::timed_out(error_text(error)),
         Error::AccessDenied => Failure::denied(error_text(error)),
         Error::NoSpace
+        | Error::IndexFull
         | Error::QueueFull
         | Error::TooManyKeys
         | Error::RulesNotSupported
         | Error::Unavailable(
-            Unavailable::NotLeader | Unavailable::DiskStalled | Unavailable::Unknown | Unavailable::OffsetReset,
+            Unavailable::NotLeader
+            | Unavailable::DiskStalled
+            | Unavailable::CatchingUp
+            | Unavailable::Unknown
+            | Unavailable::OffsetReset,
         )
         | Error::Interrupted
         | Error::Unconfirmed
