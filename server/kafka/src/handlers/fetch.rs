@@ -47,7 +47,7 @@ pub(super) async fn fetch(session: &KafkaSession, header: &Header, mut request: 
         max_bytes: unsigned(request.max_bytes),
     };
     let fetched = session.fetch(&query).await;
-    let mut results = fetched.partitions.into_iter();
+    let mut results = fetched.partitions;
     let topics = request.topics.into_iter().map(|topic| FetchedTopic {
         topic: topic.topic,
         partitions: topic.partitions.iter().zip(&mut results).map(|(wanted, result)| encode(wanted, result)).collect(),

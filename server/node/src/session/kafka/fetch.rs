@@ -27,10 +27,9 @@ const MAX_FETCH_WAIT: Duration = Duration::from_secs(600);
 const RECORD_OVERHEAD_BYTES: u64 = size_of::<Record>() as u64;
 
 /// The result of a fetch.
-#[derive(Debug)]
-pub struct Fetched {
-    /// One for each partition of the request.
-    pub partitions: Vec<KafkaResult<FetchedPartition>>,
+pub struct Fetched<'a> {
+    /// One for each partition of the request. They are decoded on demand, so that only one takes memory at a time.
+    pub partitions: Box<dyn Iterator<Item = KafkaResult<FetchedPartition>> + Send + 'a>,
     /// The memory of the records. Keep it until the response is written.
     pub memory: MemoryReservation,
 }
@@ -101,7 +100,7 @@ impl Space {
 
 impl KafkaSession {
     /// Reads records. It waits until there are `min_bytes` of them, unless a partition has an error.
-    pub async fn fetch(&self, request: &FetchRequest) -> Fetched {
+    pub async fn fetch<'a>(&'a self, request: &'a FetchRequest) -> Fetched<'a> {
         let mut permits = Permits::new();
         for wanted in &request.partitions {
             permits.entry(&wanted.from.topic).or_insert_with_key(|topic| {
@@ -122,12 +121,13 @@ impl KafkaSession {
         let mut reads = self.replica().events().read_all(&plans, 2 * memory.bytes()).await.into_iter();
 
         let mut space = Space { bytes: max_bytes, memory: allowance, is_empty: true };
-        let partitions = request.partitions.iter().zip(planned).map(|(wanted, planned)| {
-            let available = planned?.available;
+        let available: Vec<_> = planned.into_iter().map(|planned| planned.map(|it| it.available)).collect();
+        let partitions = request.partitions.iter().zip(available).map(move |(wanted, available)| {
+            let available = available?;
             let read = reads.next().unwrap_or_default().or_error().map_err(|error| storage_error(&error))?;
             Ok(self.to_partition(wanted, &available, &read, &mut space))
         });
-        Fetched { partitions: partitions.collect(), memory }
+        Fetched { partitions: Box::new(partitions), memory }
     }
 
     async fn wait_for_records(&self, request: &FetchRequest, permits: &mut Permits<'_>) -> Vec<KafkaResult<Available>> {

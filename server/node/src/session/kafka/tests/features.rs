@@ -169,7 +169,7 @@ async fn the_policy_decides_by_the_name_of_the_topic() {
     );
     assert!(writer.produce(vec![batch(0, &["a"])]).await.await[0].is_ok());
     let request = fetch_request(&[(1, 0)], LONG_WAIT);
-    assert_eq!(code(writer.fetch(&request).await.partitions.remove(0)), denied);
+    assert_eq!(code(writer.fetch(&request).await.partitions.next().unwrap()), denied);
     let partition = |client: &str| Subscriber { client: client.to_owned(), ..subscriber("t~1", "") };
     assert!(session("reader").subscribe_stored(&partition("reader"), Position::First).await.is_ok());
     assert_eq!(
@@ -198,7 +198,7 @@ async fn the_policy_decides_by_the_name_of_the_topic() {
     let mut waiting = Box::pin(reader.fetch(&request));
     assert!(waiting.as_mut().now_or_never().is_none());
     access.replace(policy(&json!([{"ClientID": "writer", "Channel": "t", "EventsStore": true, "Write": true}])));
-    assert_eq!(code(waiting.await.partitions.remove(0)), denied);
+    assert_eq!(code(waiting.await.partitions.next().unwrap()), denied);
     fixture.node.stop().await;
 }
 
@@ -276,7 +276,7 @@ async fn operators_see_records_once_and_kafka_clients_with_their_groups() {
     let client = gateway.session(Caller { identity: Identity::of("app"), ..Caller::default() }).kafka("");
     let numbered = || ProduceBatch { producer: Some(ProducerSequence::default()), ..batch(1, &["a", "b", "c"]) };
     assert!(client.produce(vec![numbered(), numbered()]).await.await.iter().all(Result::is_ok));
-    client.fetch(&fetch_request(&[(1, 1)], Duration::ZERO)).await;
+    client.fetch(&fetch_request(&[(1, 1)], Duration::ZERO)).await.partitions.for_each(drop);
     let traffic = gateway.traffic().snapshot(|_, _| true);
     let counts: Vec<_> =
         traffic.iter().map(|((_, side, channel, _), counts)| (*side, &**channel, counts.messages)).collect();

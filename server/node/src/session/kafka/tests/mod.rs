@@ -117,7 +117,7 @@ impl Fixture {
     }
 
     async fn fetch(&self, partition: i32, offset: i64) -> KafkaResult<FetchedPartition> {
-        self.kafka.fetch(&fetch_request(&[(partition, offset)], Duration::ZERO)).await.partitions.remove(0)
+        self.kafka.fetch(&fetch_request(&[(partition, offset)], Duration::ZERO)).await.partitions.next().unwrap()
     }
 
     async fn find(&self, partition: i32, query: OffsetQuery) -> FoundOffset {

@@ -90,8 +90,7 @@ async fn only_the_first_record_of_a_fetch_may_exceed_its_limits() {
         let mut request = FetchRequest { max_bytes, ..fetch_request(&[(0, 0), (1, 0)], Duration::ZERO) };
         request.partitions.iter_mut().for_each(|partition| partition.max_bytes = per_partition);
         let fetched = fixture.kafka.fetch(&request).await;
-        let counts: Vec<i64> =
-            fetched.partitions.iter().map(|partition| partition.as_ref().unwrap().next_offset).collect();
+        let counts: Vec<i64> = fetched.partitions.map(|partition| partition.unwrap().next_offset).collect();
         assert_eq!(counts, expected, "{max_bytes}, {per_partition}");
         assert!(fixture.node.gateway().response_budget_usage().0 > 0);
     }
@@ -112,7 +111,7 @@ async fn a_waiting_fetch_ends_with_enough_records_a_deletion_or_a_shutdown() {
     fixture.produce(batch(0, &["small"])).await.unwrap();
     assert!(fetch.as_mut().now_or_never().is_none());
     fixture.store(event("t", &"x".repeat(500), &[])).await.unwrap();
-    assert_eq!(fetch.await.partitions.remove(0).unwrap().records.len(), 2);
+    assert_eq!(fetch.await.partitions.next().unwrap().unwrap().records.len(), 2);
 
     let request = fetch_request(&[(1, 0)], LONG_WAIT);
     let stopping = fixture.node.session();
@@ -120,11 +119,11 @@ async fn a_waiting_fetch_ends_with_enough_records_a_deletion_or_a_shutdown() {
     let mut stopped = Box::pin(other.fetch(&request));
     assert!(stopped.as_mut().now_or_never().is_none());
     stopping.caller.stop.raise();
-    assert_eq!(stopped.await.partitions.remove(0).unwrap().records, []);
+    assert_eq!(stopped.await.partitions.next().unwrap().unwrap().records, []);
     let mut fetch = Box::pin(fixture.kafka.fetch(&request));
     assert!(fetch.as_mut().now_or_never().is_none());
     fixture.kafka.delete_topic("t").await.unwrap();
-    assert_eq!(code(fetch.await.partitions.remove(0)), Some(ErrorCode::UnknownTopicOrPartition));
+    assert_eq!(code(fetch.await.partitions.next().unwrap()), Some(ErrorCode::UnknownTopicOrPartition));
     fixture.node.stop().await;
 }
 
