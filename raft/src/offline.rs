@@ -9,9 +9,10 @@ use kubemq_storage::snapshot::{SnapshotFile, Snapshots};
 use kubemq_storage::{self as storage, Parts};
 use openraft::{EntryPayload, Membership};
 
-use crate::batch::{Envelope, Header, Origin};
+use crate::batch::{Envelope, Header, MAX_OPERATIONS, Origin};
 use crate::error::Error;
 use crate::machine::Meta;
+use crate::machine::reclaim::discard::discard_bodies_after;
 use crate::node::startup::last_stamp;
 use crate::state_machine::RestoreError;
 use crate::status::Member;
@@ -62,7 +63,8 @@ impl StoppedNode {
     }
 
     /// Makes this node the only member of its group, under the new id `node`. Its whole log becomes committed, followed
-    /// by `operations`. After an interruption it can be called again.
+    /// by `operations`, which must remove the messages whose bodies an unfinished resync has released.
+    /// After an interruption it can be called again.
     ///
     /// # Errors
     ///
@@ -77,21 +79,35 @@ impl StoppedNode {
 
         let membership = Membership::new(vec![[node].into()], BTreeMap::from([(node, member)]))
             .map_err(|error| Error::Membership(error.to_string()))?;
-        let count = u16::try_from(operations.len()).unwrap_or(u16::MAX);
-        let batch = Header { origin: Origin { node, epoch: 1 }, number: 1, operations: count };
-        let mut parts = Parts::builder();
-        parts.push(&Envelope { offset: stamp.offset, batches: vec![batch] }.encode());
-        operations.iter().for_each(|operation| parts.push(operation));
-        let proposal = Proposal { time: stamp.time + 1, parts: parts.finish() };
-        let entries = [(id(1), EntryPayload::Membership(membership)), (id(2), EntryPayload::Normal(proposal))]
-            .map(|(id, payload)| types::stored_entry(Entry { log_id: types::raft_id(id), payload }));
+        let mut payloads = vec![EntryPayload::Membership(membership)];
+        for (number, operations) in (1..).zip(operations.chunks(MAX_OPERATIONS)) {
+            let count = u16::try_from(operations.len()).unwrap_or(u16::MAX);
+            let batch = Header { origin: Origin { node, epoch: 1 }, number, operations: count };
+            let mut parts = Parts::builder();
+            parts.push(&Envelope { offset: stamp.offset, batches: vec![batch] }.encode());
+            operations.iter().for_each(|operation| parts.push(operation));
+            payloads.push(EntryPayload::Normal(Proposal { time: stamp.time + number, parts: parts.finish() }));
+        }
+        let end = id(payloads.len() as u64);
+        let entries = (1..)
+            .zip(payloads)
+            .map(|(after, payload)| types::stored_entry(Entry { log_id: types::raft_id(id(after)), payload }))
+            .collect();
+
+        let committed = [state.committed, state.purged, state.snapshot.map(|(id, _)| id)];
+        let committed = committed.iter().flatten().map(|id| id.index).max().unwrap_or(0);
+        discard_bodies_after(&self.log, committed.min(last.index)).await?;
 
         self.log.save_vote(storage::Vote { term, node, committed: true }).await?;
         let (sender, appended) = oneshot::channel();
-        self.log.append(entries.into(), Box::new(move |result| drop(sender.send(result))));
+        self.log.append(entries, Box::new(move |result| drop(sender.send(result))));
         appended.await.unwrap_or(Err(storage::Error::Closed))?;
+
+        if self.log.release_mark() > last.index {
+            self.log.set_release_mark(end.index).await?;
+        }
         // The commit index is written together with the next frame.
-        self.log.save_committed(id(2));
+        self.log.save_committed(end);
         Ok(self.log.save_node_id(node).await?)
     }
 

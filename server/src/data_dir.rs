@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kubemq_storage::fs::{DirLock, Disk, small};
+use kubemq_storage::snapshot::Reserve;
 
 /// The format version that this program writes.
 pub const FORMAT_VERSION: u32 = 6;
@@ -282,16 +283,18 @@ async fn reject_foreign_files(disk: &dyn Disk, dir: &Path) -> Result<(), DataDir
 }
 
 pub(crate) async fn write_format(disk: &dyn Disk, dir: &Path) -> Result<(), kubemq_storage::Error> {
-    small::write(
-        disk,
-        dir,
-        FORMAT_FILE,
-        format!(
-            "{FORMAT_PREFIX}{FORMAT_VERSION}
-"
-        ),
-    )
-    .await
+    let write = || small::write(disk, dir, FORMAT_FILE, format!("{FORMAT_PREFIX}{FORMAT_VERSION}\n"));
+
+    // A full disk must not block an upgrade. The node refills its reserves.
+    for reserve in [Reserve::Normal, Reserve::Compaction] {
+        match write().await {
+            Err(error) if error.is_disk_full() => {
+                small::remove(disk, &dir.join("snapshots").join(reserve.file_name())).await?
+            }
+            written => return written,
+        }
+    }
+    write().await
 }
 
 #[cfg(test)]
@@ -305,6 +308,20 @@ mod tests {
     async fn write(disk: &dyn Disk, path: &Path, text: &'static str) {
         let file = disk.create(path).await.unwrap();
         file.write_at(0, &[Bytes::from_static(text.as_bytes())]).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_format_is_upgraded_on_a_full_disk() {
+        let disk = MemoryDisk::new();
+        let old = "kubemq data directory, format 5\n";
+        disk.create_dir_all(Path::new("/data/snapshots")).await.unwrap();
+        write(&disk, Path::new("/data/FORMAT"), old).await;
+        write(&disk, Path::new("/data/snapshots/room.free"), old).await;
+        disk.set_capacity(2 * old.len() as u64);
+
+        DataDir::open(Arc::new(disk.clone()), "/data".into()).await.unwrap();
+
+        assert_eq!(read_format(&disk, Path::new("/data")).await.unwrap(), Some(FORMAT_VERSION));
     }
 
     #[tokio::test]

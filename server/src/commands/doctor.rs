@@ -7,7 +7,7 @@ mod advice;
 mod disk_speed;
 mod export;
 mod files;
-mod recovery;
+pub(super) mod recovery;
 mod wrong_path;
 
 use std::path::{Path, PathBuf};

@@ -11,6 +11,7 @@ use kubemq_node::types::certificates::CertificateExpiries;
 use kubemq_runtime::Runtime;
 use kubemq_wire::peers::{Sockets, versions};
 
+use super::doctor::recovery::removals_of_released;
 use super::offline::{self, failure};
 use super::settings::Settings;
 use crate::config::Config;
@@ -64,8 +65,14 @@ impl Recover {
             output::confirm(format_args!("Continue?"))?;
         }
         let recovering = async move {
-            data_dir::write_format(&*directory.disk, &directory.data).await.map_err(failure)?;
-            backup::recover(&directory, &survivor).await.map_err(failure)
+            let Directory { disk, data, runtime, .. } = &*directory;
+            let mut removals = Vec::new();
+            if survivor.has_released_bodies {
+                removals = removals_of_released(disk, runtime, data).await.map_err(failure)?;
+            }
+
+            data_dir::write_format(&**disk, data).await.map_err(failure)?;
+            backup::recover(&directory, &survivor, removals).await.map_err(failure)
         };
         let id = offline::on_thread(runtime, recovering).await?;
         output::line(format_args!(

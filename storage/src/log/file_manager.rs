@@ -42,7 +42,7 @@ pub(crate) enum FileJob {
     /// Seal the body file that is being written.
     FinishBodyFile { reply: oneshot::Sender<Result<(), Error>> },
     /// Save the release mark, unless a higher one is saved.
-    RaiseReleaseMark { entry: u64, reply: oneshot::Sender<Result<(), Error>> },
+    SetReleaseMark { entry: u64, reply: oneshot::Sender<Result<(), Error>> },
 }
 
 /// Max files kept for recycling.
@@ -110,9 +110,7 @@ impl FileManager {
                     self.bodies.finish_file().await;
                     drop(reply.send(Ok(())));
                 }
-                FileJob::RaiseReleaseMark { entry, reply } => {
-                    drop(reply.send(release::raise(&self.shared, entry).await))
-                }
+                FileJob::SetReleaseMark { entry, reply } => drop(reply.send(release::write(&self.shared, entry).await)),
             }
         }
         self.remove_recyclable(Duration::ZERO).await;

@@ -81,6 +81,15 @@ impl Log {
         self.track_corruption(self.read(|reply| ReadJob::Locate { spans, reply }).await)
     }
 
+    /// Reads a whole body file, and returns the parts that it holds.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error.
+    pub async fn body_spans(&self, segment: u64) -> Result<Vec<PartSpan>, Error> {
+        self.read(|reply| ReadJob::BodySpans { segment, reply }).await
+    }
+
     /// Returns an entry's timestamp, even if its parts are corrupt. If its header is unreadable too, returns the later
     /// timestamp of the next sampled entry, so that retention never considers the entry older than it is. Returns
     /// `None` if there is no such sample yet.

@@ -20,13 +20,13 @@ impl Log {
         self.0.shared.release_mark.load(Ordering::Relaxed)
     }
 
-    /// Raises the release mark. Returns when it is on disk.
+    /// Sets the release mark. Returns when it is on disk.
     ///
     /// # Errors
     ///
     /// Fails on an I/O error.
-    pub async fn raise_release_mark(&self, entry: u64) -> Result<(), Error> {
-        self.manage_files(|reply| FileJob::RaiseReleaseMark { entry, reply }).await
+    pub async fn set_release_mark(&self, entry: u64) -> Result<(), Error> {
+        self.manage_files(|reply| FileJob::SetReleaseMark { entry, reply }).await
     }
 }
 
@@ -37,8 +37,8 @@ pub(super) async fn read(disk: &dyn Disk, dir: &Path) -> Result<u64, Error> {
     Ok(entry.filter(|entry| encode(*entry) == text).unwrap_or(0))
 }
 
-pub(super) async fn raise(shared: &Shared, entry: u64) -> Result<(), Error> {
-    if entry > shared.release_mark.load(Ordering::Relaxed) {
+pub(super) async fn write(shared: &Shared, entry: u64) -> Result<(), Error> {
+    if entry != shared.release_mark.load(Ordering::Relaxed) {
         small::write(&*shared.disk, &shared.dir, RELEASE_FILE, encode(entry)).await?;
         shared.release_mark.store(entry, Ordering::Relaxed);
     }

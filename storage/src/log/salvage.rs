@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::PartRead;
 use super::entry::Entry;
 use super::frame::{FRAME_HEADER_BYTES, Frame, FrameHeader, Kind};
 use super::hard_state::HardState;
@@ -15,6 +14,7 @@ use super::recovery::truncation_point;
 use super::scan::{BufferedFile, read_group, scan_trailing_data};
 use super::segment::{self, Header, HeaderStatus, SEGMENT_HEADER_BYTES, SegmentKind};
 use super::tolerant_scan::{GroupBoundary, ScanEvent, ScanProgress, frames_between, scan_tolerantly};
+use super::{PartRead, release};
 use crate::Error;
 use crate::fs::tolerant::TolerantFile;
 use crate::fs::{Disk, File};
@@ -73,6 +73,7 @@ pub struct Salvage {
     dir: PathBuf,
     report: Report,
     state: HardState,
+    release_mark: u64,
     entries: BTreeMap<u64, FramePosition>,
     bodies: BTreeMap<(u64, u16), FramePosition>,
     /// The most recently read file and its segment number.
@@ -106,7 +107,13 @@ impl Salvage {
     pub async fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, Error> {
         let mut numbers: Vec<u64> = disk.list(dir).await?.iter().filter_map(|name| segment::number(name)).collect();
         numbers.sort_unstable();
+        let release_mark = match release::read(&*disk, dir).await {
+            Err(error) if error.is_corruption() => 0,
+            mark => mark?,
+        };
+
         let mut salvage = Self {
+            release_mark,
             disk,
             dir: dir.to_owned(),
             report: Report::default(),
@@ -132,6 +139,14 @@ impl Salvage {
             finding.torn &= finding.path >= newest;
         }
         Ok(salvage)
+    }
+
+    /// Returns whether an unfinished resync has removed a part, because the cluster no longer needed it.
+    #[must_use]
+    pub fn is_released(&self, entry: u64, part: u16) -> bool {
+        self.release_mark > self.last_index().unwrap_or(0)
+            && !self.bodies.contains_key(&(entry, part))
+            && !self.entries.contains_key(&entry)
     }
 
     /// Returns what was read and the problems found.

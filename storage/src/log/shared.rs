@@ -132,6 +132,7 @@ impl Segment {
             parts: self.parts,
             sealed: self.sealed,
             bodies_only: self.kind == SegmentKind::Bodies,
+            has_corrupt_footer: self.rows.were_rebuilt(),
         }
     }
 }

@@ -169,4 +169,6 @@ pub struct SegmentInfo {
     pub sealed: bool,
     /// Whether it is a body segment, which holds individual parts and no entries.
     pub bodies_only: bool,
+    /// Whether a read has found the index in its footer corrupt.
+    pub has_corrupt_footer: bool,
 }

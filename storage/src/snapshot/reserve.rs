@@ -35,7 +35,9 @@ impl Reserve {
     /// In the order in which they are filled.
     const ALL: [Self; 3] = [Self::LastResort, Self::Compaction, Self::Normal];
 
-    const fn file_name(self) -> &'static str {
+    /// Returns the name of its file among the snapshots.
+    #[must_use]
+    pub const fn file_name(self) -> &'static str {
         match self {
             Self::Normal => "room.free",
             Self::Compaction => "compaction.free",

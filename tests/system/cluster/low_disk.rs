@@ -3,9 +3,10 @@
 
 use kubemq_tests::api::Api;
 use kubemq_tests::cluster::{Cluster, take_all};
+use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::small_disk::SmallDisk;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, wait_until};
+use kubemq_tests::{Client, Options, Server, wait_until};
 use serde_json::Value;
 
 use super::faults::make_leader;
@@ -95,12 +96,9 @@ async fn a_returning_node_makes_space_for_a_snapshot() {
     assert!(!cluster.nodes[2].log().contains("the disk is full"), "the first attempt succeeds");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs to mount a file system: tests/run all"]
-async fn a_node_that_crashes_after_making_space_still_votes() {
-    let disk = SmallDisk::new(DISK_BYTES).unwrap();
-    let (mut cluster, kept) = with_outdated_node(&disk).await;
-    require_snapshot(&cluster).await;
+/// Kills the third node after it has removed old bodies and received new ones.
+async fn interrupt_resync(cluster: &mut Cluster) {
+    require_snapshot(cluster).await;
 
     // The transfer cannot complete while this queue exists.
     let client = Client::connect(&cluster.nodes[1].grpc()).await;
@@ -110,6 +108,43 @@ async fn a_node_that_crashes_after_making_space_still_votes() {
     cluster.nodes[2].launch();
     cluster.nodes[2].wait_for_log("the disk is full").await;
     cluster.nodes[2].kill();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn a_cluster_is_recovered_from_a_node_in_the_middle_of_a_resync() {
+    let disk = SmallDisk::new(DISK_BYTES).unwrap();
+    let (mut cluster, kept) = with_outdated_node(&disk).await;
+    interrupt_resync(&mut cluster).await;
+    cluster.nodes[..2].iter_mut().for_each(Server::kill);
+    cluster.nodes[..2].iter().for_each(Server::lose_data);
+
+    let data = cluster.nodes[2].data();
+    printed(&kubemq(&["doctor", "--files-only", "--data", data.to_str().unwrap()]).await, 0);
+    printed(&kubemq(&["cluster", "recover", "--yes", "--data", data.to_str().unwrap()]).await, 0);
+    cluster.nodes[2].restart().await;
+
+    // These get the entry indexes of the bodies that the resync has left.
+    let new: Vec<String> = (0..10 * BACKLOG_MIB).map(|number| format!("new {number}")).collect();
+    let client = Client::connect(&cluster.nodes[2].grpc()).await;
+    for body in &new {
+        client.fill("new", [body.clone()]).await;
+    }
+    for node in &mut cluster.nodes[..2] {
+        node.restart().await;
+    }
+
+    let client = Client::connect(&cluster.nodes[0].grpc()).await;
+    take_all(&client, "kept", &kept).await;
+    take_all(&client, "new", &new).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn a_node_that_crashes_after_making_space_still_votes() {
+    let disk = SmallDisk::new(DISK_BYTES).unwrap();
+    let (mut cluster, kept) = with_outdated_node(&disk).await;
+    interrupt_resync(&mut cluster).await;
     Api::of(&cluster.nodes[1]).ok("DELETE", "/channels/queues/excess", &Value::Null).await;
 
     cluster.nodes[1].kill();

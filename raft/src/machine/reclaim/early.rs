@@ -55,7 +55,7 @@ impl EarlyReclaim {
         if log.is_nearly_full() {
             shared.snapshots.release(Reserve::Compaction).await?;
         }
-        log.raise_release_mark(self.upto).await?;
+        log.set_release_mark(self.upto.max(log.release_mark())).await?;
 
         let purged = log.state().purged;
         if let Some(purged) = purged {

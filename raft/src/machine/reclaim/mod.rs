@@ -20,6 +20,7 @@ use crate::state_machine::PartRange;
 use crate::walk::Walk;
 
 pub(crate) mod dead_bytes;
+pub(crate) mod discard;
 pub(crate) mod early;
 mod span_list;
 mod sweep;

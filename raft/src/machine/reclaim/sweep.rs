@@ -154,8 +154,13 @@ impl Sweep {
 }
 
 impl SegmentUsage {
-    /// Returns whether a copy would take less than `percent` of the segment's size.
+    /// Returns whether a copy would take less than `percent` of the segment's size. A body file with a corrupt footer
+    /// always counts as sparse, because its index stays in memory until it is copied.
     const fn is_below(&self, percent: u64) -> bool {
+        if self.segment.bodies_only && self.segment.has_corrupt_footer {
+            return true;
+        }
+
         // A small body file consists mostly of headers, and so would its copy.
         let is_fully_used = self.segment.bodies_only && self.parts >= self.segment.parts;
         !is_fully_used && self.bytes * 100 < self.segment.bytes * percent

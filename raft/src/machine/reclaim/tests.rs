@@ -16,7 +16,16 @@ use crate::state_machine::{RestoreError, StateWalker, WalkStep};
 fn segment(number: u64, first: u64, last: u64) -> SegmentInfo {
     let first = Some(first);
     let last = Some(last);
-    SegmentInfo { number, first, last, bytes: 100, parts: 3, sealed: true, bodies_only: false }
+    SegmentInfo {
+        number,
+        first,
+        last,
+        bytes: 100,
+        parts: 3,
+        sealed: true,
+        bodies_only: false,
+        has_corrupt_footer: false,
+    }
 }
 
 fn options(upto: u64) -> SweepOptions {

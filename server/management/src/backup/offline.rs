@@ -43,12 +43,12 @@ impl Directory {
         Ok(StoppedNode { log, snapshots })
     }
 
-    /// Makes the node the only member of a new cluster, at `address`, and returns the cluster's id.
-    async fn found(&self, node: &StoppedNode, address: String, is_on_hold: bool) -> Result<ClusterId, BackupError> {
+    /// Makes the node the only member of a new cluster, at `address`, and returns the cluster's id. The cluster
+    /// begins with `more`.
+    async fn found(&self, node: &StoppedNode, address: String, more: Vec<Operation>) -> Result<ClusterId, BackupError> {
         let id = ClusterId::random(&self.runtime);
-        let hold = is_on_hold.then(|| put_operation(HOLD, None, Some(&true)));
-        let puts = [put_operation(CLUSTER_ID, None, Some(&id))].into_iter().chain(hold).flatten();
-        let operations = [Operation::Raise { level: CATALOG_LEVEL }].into_iter().chain(puts);
+        let put_id = put_operation(CLUSTER_ID, None, Some(&id));
+        let operations = [Operation::Raise { level: CATALOG_LEVEL }].into_iter().chain(put_id).chain(more);
         let operations: Vec<Bytes> = operations.map(|operation| operation.to_bytes()).collect();
         id.write(&*self.disk, &self.data).await?;
         node.found_alone(new_node_id(&self.runtime), Member { address }, &operations).await?;
@@ -72,7 +72,8 @@ pub fn restore<'a>(
         let restoring = async {
             let scratch = Scratch { disk: Arc::clone(&directory.disk), path: directory.data.join("restore.temporary") };
             let summary = copy(CheckingReader::new(input, scratch), &node).await?;
-            Ok((summary, directory.found(&node, String::new(), true).await?))
+            let hold = put_operation(HOLD, None, Some(&true)).into_iter().collect();
+            Ok((summary, directory.found(&node, String::new(), hold).await?))
         };
         let restored: Result<_, BackupError> = restoring.await;
         let closed = node.log.close().await;
@@ -111,6 +112,8 @@ pub struct Survivor {
     pub last: Option<LogId>,
     /// The members of its cluster.
     pub members: BTreeMap<u64, Member>,
+    /// Whether an unfinished resync has removed bodies that its state still references.
+    pub has_released_bodies: bool,
 }
 
 impl Survivor {
@@ -124,24 +127,36 @@ impl Survivor {
             let node = directory.open().await?;
             let state = node.log.state();
             let members = node.members().await;
+            let has_released_bodies = node.log.release_mark() > state.last.map_or(0, |last| last.index);
+
             node.log.close().await?;
-            Ok(Self { node: state.node_id.unwrap_or_default(), last: state.last, members: members? })
+            Ok(Self {
+                node: state.node_id.unwrap_or_default(),
+                last: state.last,
+                members: members?,
+                has_released_bodies,
+            })
         })
     }
 }
 
 /// Commits a surviving node's whole log and makes it the only member of a new cluster. Returns the cluster's id.
+/// `removals` are for the messages whose bodies it has [released](Survivor::has_released_bodies).
 ///
 /// # Errors
 ///
 /// [`BackupError`] if the files cannot be read or written. It can then be called again.
-pub fn recover<'a>(directory: &'a Directory, survivor: &'a Survivor) -> BoxFuture<'a, Result<ClusterId, BackupError>> {
+pub fn recover<'a>(
+    directory: &'a Directory,
+    survivor: &'a Survivor,
+    removals: Vec<Operation>,
+) -> BoxFuture<'a, Result<ClusterId, BackupError>> {
     Box::pin(async move {
         let node = directory.open().await?;
         // The address is corrected at the next start if it is wrong. An empty one would mark a formerly standalone node,
         // which waits for its peers.
         let address = survivor.members.get(&survivor.node).map_or("unknown", |member| &member.address);
-        let founded = directory.found(&node, address.to_owned(), false).await;
+        let founded = directory.found(&node, address.to_owned(), removals).await;
         node.log.close().await?;
         founded
     })

@@ -78,6 +78,7 @@ async fn repair(replica: &Replica, segments: &BTreeSet<u64>) -> Result<(), kubem
     let _guard = RepairGuard(replica);
     loop {
         if raft.status().is_leader()
+            && can_others_elect(replica)
             && let Err(error) = raft.step_down(None).await
         {
             tracing::warn!(%error, "could not transfer leadership away from this node, which has corrupt files");
@@ -98,6 +99,14 @@ async fn repair(replica: &Replica, segments: &BTreeSet<u64>) -> Result<(), kubem
         }
         clock.sleep(RETRY_BACKOFF).await;
     }
+}
+
+/// Returns whether the other voters are a majority. If not, a handover would only stop writes.
+fn can_others_elect(replica: &Replica) -> bool {
+    let status = replica.raft().status();
+    let others = status.voters.keys().filter(|voter| **voter != status.node && replica.links().is_open(**voter));
+
+    others.count() > status.voters.len() / 2
 }
 
 /// Lets the node vote again however the repair ends.

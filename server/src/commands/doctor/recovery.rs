@@ -9,8 +9,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kubemq_broker::limits::MAX_RELEASE_TIMERS;
 use kubemq_broker::{
-    BatchOutcome, BatchView, Channel, Kind, Limits, MessageCopy, Operation, RestoreError, SnapshotLoader, State,
+    BatchOutcome, BatchView, Channel, Kind, Limits, MessageCopy, Operation, RestoreError, Sequences, SnapshotLoader,
+    State, TimerRef,
 };
 use kubemq_raft::{ClockOffset, Envelope};
 use kubemq_runtime::{Runtime, chain};
@@ -119,6 +121,10 @@ impl RecoveredState {
                 while let Some(sequence) = channel.next_unsettled(from) {
                     from = sequence + 1;
                     let Some(location) = channel.locate(sequence).found() else { continue };
+                    if self.salvage.is_released(location.entry, location.part) {
+                        continue;
+                    }
+
                     let content = content(&mut self.salvage, location.entry, location.part).await;
                     let (channel, sequence, copy) = (&**channel.name(), Some(sequence), location.copy);
                     visit(RecoveredMessage {
@@ -135,12 +141,57 @@ impl RecoveredState {
         }
         for delayed in self.state.delayed() {
             let Some(channel) = self.state.channel_by_id(delayed.channel) else { continue };
+            if self.salvage.is_released(delayed.entry, delayed.part) {
+                continue;
+            }
+
             let content = content(&mut self.salvage, delayed.entry, delayed.part).await;
             let (kind, channel, due) = (channel.kind(), &**channel.name(), Some(delayed.due));
             visit(RecoveredMessage { kind, channel, sequence: None, due, copy: None, content, clock_offset: offset })?;
         }
         Ok(())
     }
+}
+
+/// Returns the operations that remove the messages whose bodies an unfinished resync has released. The cluster had
+/// already settled or removed them.
+pub(in crate::commands) async fn removals_of_released(
+    disk: &Arc<dyn Disk>,
+    runtime: &Runtime,
+    data: &Path,
+) -> Result<Vec<Operation>, Error> {
+    let salvage = Salvage::open(Arc::clone(disk), &data.join("log")).await?;
+    let RecoveredState { salvage, state, .. } = RecoveredState::open(disk, runtime, data, salvage).await?;
+
+    let mut removals = Vec::new();
+    for queue in state.channels(Kind::Queue) {
+        let sets = released_sequences(queue, &salvage).split().into_iter().filter(|set| !set.is_empty());
+        removals.extend(sets.map(|sequences| Operation::Ack { channel: queue.id(), sequences }));
+    }
+    for channel in state.channels(Kind::EventsStore) {
+        if let Some(&(_, upto)) = released_sequences(channel, &salvage).ranges().last() {
+            removals.push(Operation::Trim { channel: channel.id(), upto });
+        }
+    }
+
+    let delayed = state.delayed().filter(|delayed| salvage.is_released(delayed.entry, delayed.part));
+    let timers: Vec<TimerRef> = delayed.map(|delayed| delayed.timer()).collect();
+    for timers in timers.chunks(MAX_RELEASE_TIMERS) {
+        removals.push(Operation::EndDelays { timers: timers.to_vec(), cancels: true });
+    }
+    Ok(removals)
+}
+
+fn released_sequences(channel: &Channel, salvage: &Salvage) -> Sequences {
+    let mut released = Sequences::new();
+    let mut from = 1;
+    while let Some(sequence) = channel.next_unsettled(from) {
+        from = sequence + 1;
+        if channel.locate(sequence).found().is_some_and(|it| salvage.is_released(it.entry, it.part)) {
+            released.add(sequence);
+        }
+    }
+    released
 }
 
 /// Returns the state from the newest readable snapshot, the index of the first log entry after it, and its clock

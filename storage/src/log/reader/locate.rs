@@ -5,7 +5,7 @@ use std::ops::Range;
 use crate::Error;
 use crate::log::bodies::BodyFiles;
 use crate::log::rows::Row;
-use crate::log::rows::cursor::RowCursor;
+use crate::log::rows::cursor::{RowCursor, rebuild};
 use crate::log::shared::{Segment, Shared};
 use crate::log::{Holder, Location, PartSpan};
 
@@ -60,6 +60,13 @@ impl<'a> Splitter<'a> {
         }
         Ok(())
     }
+}
+
+pub(super) async fn body_spans(shared: &Shared, number: u64) -> Result<Vec<PartSpan>, Error> {
+    let Some(segment) = shared.index.lock().segments.get(&number).cloned() else { return Ok(Vec::new()) };
+
+    let rows = rebuild(shared, &segment).await?;
+    Ok(rows.iter().map(|row| PartSpan { entry: row.entry, parts: row.first..row.end() }).collect())
 }
 
 pub(super) async fn locate(shared: &Shared, spans: &[PartSpan]) -> Result<Vec<Location>, Error> {

@@ -42,6 +42,8 @@ pub(crate) enum ReadJob {
     Parts { spans: Vec<PartSpan>, caches: Caches, reply: oneshot::Sender<Result<SpanResults, Error>> },
     /// Find the segments that hold parts.
     Locate { spans: Vec<PartSpan>, reply: oneshot::Sender<Result<Vec<Location>, Error>> },
+    /// List the parts in a body file.
+    BodySpans { segment: u64, reply: oneshot::Sender<Result<Vec<PartSpan>, Error>> },
     /// Verify a range of a sealed segment.
     Scrub(ScrubJob),
 }
@@ -59,6 +61,7 @@ pub(crate) async fn run(shared: Arc<Shared>, thread: usize) {
             }
             ReadJob::Parts { spans, caches, reply } => drop(reply.send(Ok(parts::read(&shared, &spans, caches).await))),
             ReadJob::Locate { spans, reply } => drop(reply.send(locate::locate(&shared, &spans).await)),
+            ReadJob::BodySpans { segment, reply } => drop(reply.send(locate::body_spans(&shared, segment).await)),
             ReadJob::Scrub(ScrubJob { cursor, budget, reply }) => {
                 drop(reply.send(scrub::scrub(&shared, cursor, budget).await));
             }

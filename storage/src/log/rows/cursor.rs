@@ -58,7 +58,7 @@ impl<'a> RowCursor<'a> {
         // After a rebuild the rows are in memory, so this runs at most twice.
         loop {
             let directory = match &*segment.rows.0.lock() {
-                Storage::Memory(rows) => return Ok(neighbors_in(rows, key)),
+                Storage::Memory(rows) | Storage::Rebuilt(rows) => return Ok(neighbors_in(rows, key)),
                 Storage::Footer(directory) => *directory,
             };
             match find_page(self.shared, segment, directory, key).await {
@@ -113,7 +113,7 @@ async fn load(shared: &Shared, segment: &Segment, offset: u64, is_directory: boo
 }
 
 /// Derives the rows of a body file from its intact frames. A log segment needs none, because it has its samples.
-async fn rebuild(shared: &Shared, segment: &Segment) -> Result<Vec<Row>, Error> {
+pub(crate) async fn rebuild(shared: &Shared, segment: &Segment) -> Result<Vec<Row>, Error> {
     let mut rows = Vec::new();
     if segment.kind == SegmentKind::Log {
         return Ok(rows);

@@ -73,6 +73,8 @@ enum Storage {
     Memory(BTreeMap<Key, Row>),
     /// In the file, with the directory at this offset.
     Footer(u64),
+    /// In memory, because the footer is corrupt.
+    Rebuilt(BTreeMap<Key, Row>),
 }
 
 impl Default for Storage {
@@ -99,7 +101,11 @@ impl Rows {
     }
 
     pub(crate) fn are_in_footer(&self) -> bool {
-        matches!(*self.0.lock(), Storage::Footer(_))
+        !matches!(*self.0.lock(), Storage::Memory(_))
+    }
+
+    pub(crate) fn were_rebuilt(&self) -> bool {
+        matches!(*self.0.lock(), Storage::Rebuilt(_))
     }
 
     /// Adds rows, in the order in which they were written.
@@ -114,7 +120,7 @@ impl Rows {
         let mut rows = BTreeMap::new();
         new.iter().for_each(|row| insert(&mut rows, *row));
 
-        *self.0.lock() = Storage::Memory(rows);
+        *self.0.lock() = Storage::Rebuilt(rows);
     }
 
     /// Forgets the entries from `entry` on.
@@ -127,7 +133,7 @@ impl Rows {
     /// Returns the rows that are in memory, sorted.
     pub(crate) fn in_memory(&self) -> Vec<Row> {
         match &*self.0.lock() {
-            Storage::Memory(rows) => rows.values().copied().collect(),
+            Storage::Memory(rows) | Storage::Rebuilt(rows) => rows.values().copied().collect(),
             Storage::Footer(_) => Vec::new(),
         }
     }

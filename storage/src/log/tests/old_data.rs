@@ -107,7 +107,11 @@ fn a_corrupt_footer_loses_nothing_and_is_reported() {
             let report = intact.run(check(Arc::new(disk.copy()), &dir())).unwrap();
             assert!(report.findings.iter().any(|finding| finding.path == path), "{offset}: {report:?}");
 
-            replay(&Fixture::on(disk, options()), 1, (0..EVENTS / 2).step_by(50), 100);
+            let reopened = Fixture::on(disk, options());
+            replay(&reopened, 1, (0..EVENTS / 2).step_by(50), 100);
+            if is_moved && offset > 100 {
+                assert!(reopened.log.segments()[0].has_corrupt_footer, "{offset}");
+            }
         }
     }
 }
@@ -191,10 +195,10 @@ fn the_newest_copy_of_a_body_is_found_whatever_the_order_of_inserts() {
 }
 
 #[test]
-fn the_release_mark_is_durable_and_never_falls() {
+fn the_release_mark_is_durable() {
     let fixture = Fixture::new(small());
-    fixture.run(fixture.log.raise_release_mark(70)).unwrap();
-    fixture.run(fixture.log.raise_release_mark(60)).unwrap();
+    fixture.run(fixture.log.set_release_mark(80)).unwrap();
+    fixture.run(fixture.log.set_release_mark(70)).unwrap();
 
     let fixture = Fixture::on(fixture.disk.power_loss(&Random::from_seed(1)), small());
     assert_eq!(fixture.log.release_mark(), 70);
