@@ -145,7 +145,8 @@ async fn a_node_that_crashes_after_making_space_still_votes() {
     let disk = SmallDisk::new(DISK_BYTES).unwrap();
     let (mut cluster, kept) = with_outdated_node(&disk).await;
     interrupt_resync(&mut cluster).await;
-    Api::of(&cluster.nodes[1]).ok("DELETE", "/channels/queues/excess", &Value::Null).await;
+    // The next leader must have applied this, because it can commit nothing until the resync is complete.
+    Api::of(&cluster.nodes[0]).ok("DELETE", "/channels/queues/excess", &Value::Null).await;
 
     cluster.nodes[1].kill();
     cluster.nodes[2].launch();

@@ -133,7 +133,17 @@ async fn leadership_moves_to_the_node_that_reaches_both_others() {
     let third_leads = async || (cluster.nodes[2].metric("kubemq_raft_leader") == 1.0).then_some(());
     wait_until("the third node to lead", WAIT_TIMEOUT, third_leads).await;
 
+    // Events would not pass between the two followers, so one of them gives up its clients.
+    let reason = "its link to another follower is broken";
+    let unready =
+        async || cluster.nodes.iter().position(|it| http_get(&it.http(), "/ready").unwrap().1.contains(reason));
+    let unready = wait_until("a node to go out of service", WAIT_TIMEOUT, unready).await;
+    assert_out_of_service(&cluster.nodes[unready], reason, &Rejection::CatchingUp).await;
+    wait_for_finding(&cluster.nodes[2], "unhealthy_node", reason).await;
     cluster.nodes[2].fill("work", &["job"]).await;
+    cluster.nodes[1 - unready].wait_for_queue("work", &["job"]).await;
+
+    links.iter().for_each(|link| link.set(0));
     for node in &cluster.nodes {
         node.wait_for_queue("work", &["job"]).await;
     }
@@ -153,6 +163,7 @@ async fn a_lagging_follower_sends_its_clients_to_the_other_nodes() {
     cluster.nodes[0].fill("work", &["during"]).await;
     assert_eq!(worker.final_status().await.code(), Code::Aborted);
     assert_out_of_service(&cluster.nodes[2], "does not keep up", &Rejection::CatchingUp).await;
+    Api::of(&cluster.nodes[2]).get_when("/cluster", |view| view["leader"] == "a").await;
     let addresses = [cluster.nodes[2].grpc(), cluster.nodes[0].grpc()].join(",");
     printed(&kubemq(&["queues", "send", "work", "elsewhere", "--address", &addresses]).await, 0);
 
@@ -183,6 +194,8 @@ async fn a_leader_whose_reads_hang_hands_over_and_releases_its_consumer() {
     assert_out_of_service(&cluster.nodes[0], "its disk hangs", &Rejection::DiskStalled).await;
     wait_for_other_leader(&cluster, 0).await;
     wait_until_reported(&cluster, 0, "disk_stalled", "its disk hangs").await;
+    let refusal = printed(&kubemq(&["cluster", "transfer", "a", "--address", &cluster.nodes[1].grpc()]).await, 1);
+    assert!(refusal.contains("its disk hangs"), "{refusal}");
     take_all(&Client::connect(&cluster.nodes[1].grpc()).await, "work", &["on disk"]).await;
 
     disk.set(0);

@@ -22,7 +22,7 @@ use self::warnings::Warnings;
 use crate::membership::Membership;
 use crate::replication::replica::Replica;
 use crate::types::health::{ClusterHealth, HealthReport};
-use crate::types::service::ServiceState;
+use crate::types::service::{Outage, ServiceState};
 
 /// The default time for which a disk, a follower or a connection must be stalled before that is reported.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -130,7 +130,13 @@ impl Monitor {
         let is_cleared = self.membership.as_ref().is_none_or(Membership::is_cleared);
         let is_only_voter = is_cleared && status.voters.keys().eq([&status.node]);
         let keeps_clients = is_only_voter && self.replica.leadership().has_caught_up();
-        self.replica.leadership().set_service(if keeps_clients { ServiceState::Serving } else { service });
+        let service = if keeps_clients { ServiceState::Serving } else { service };
+
+        let has_changed = self.replica.leadership().service() != service;
+        self.replica.leadership().set_service(service);
+        if has_changed && service == ServiceState::OutOfService(Outage::NoLeader) {
+            self.replica.outbox().give_up();
+        }
     }
 
     fn consider_handover(&mut self, health: &ClusterHealth, status: &Status, must_withdraw: bool) {

@@ -13,6 +13,8 @@ use crate::types::service::{Outage, ServiceState};
 pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node keeps its clients while it has no leader or repairs its files.
 pub const OUT_OF_SERVICE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The part of both timeouts that grows with the election timeout.
+const ELECTION_TIME: Duration = Duration::from_secs(2);
 /// How long the leader must keep reporting a follower's lag. The report is outdated when a node has just caught up.
 const LAG_CONFIRMATION_TIME: Duration = Duration::from_secs(3);
 
@@ -49,16 +51,19 @@ impl ServiceRule {
             self.lagging_for = extend(self.lagging_for, counts && leader.lagging.contains(&node));
         }
 
+        let extra_time = stretch(ELECTION_TIME).saturating_sub(ELECTION_TIME);
         let has_substitute = health.has_healthy_member_besides(node);
         if own.is_disk_stalled || (own.are_reads_stalled && has_substitute) {
             ServiceState::OutOfService(Outage::DiskStalled)
-        } else if self.leaderless_for > stretch(OUT_OF_SERVICE_TIMEOUT) {
+        } else if self.leaderless_for > OUT_OF_SERVICE_TIMEOUT + extra_time {
             ServiceState::OutOfService(Outage::NoLeader)
         } else if self.lagging_for > LAG_CONFIRMATION_TIME && has_substitute {
             ServiceState::OutOfService(Outage::Lagging)
         } else if self.corrupt_for > OUT_OF_SERVICE_TIMEOUT && has_substitute {
             ServiceState::OutOfService(Outage::Corrupt)
-        } else if self.leaderless_for > stretch(FAILOVER_TIMEOUT) {
+        } else if has_leader && health.lacks_peer_connection(node) && has_substitute {
+            ServiceState::OutOfService(Outage::NoPeerConnection)
+        } else if self.leaderless_for > FAILOVER_TIMEOUT + extra_time {
             ServiceState::Leaderless
         } else if self.has_had_leader {
             ServiceState::Serving
@@ -108,6 +113,17 @@ mod tests {
         assert_eq!(after(false, OUT_OF_SERVICE_TIMEOUT - FAILOVER_TIMEOUT - CHECK_INTERVAL), ServiceState::Leaderless);
         assert_eq!(after(false, CHECK_INTERVAL), ServiceState::OutOfService(Outage::NoLeader));
         assert_eq!(after(true, CHECK_INTERVAL), ServiceState::Serving);
+    }
+
+    #[test]
+    fn a_long_election_timeout_adds_only_the_time_of_an_election() {
+        let health = &cluster(|_| HealthReport::default());
+        let seen = Observation { node: 2, health, has_leader: false };
+        let mut rule = ServiceRule::default();
+
+        let is_out = |_: &u32| matches!(rule.update(&seen, |timeout| timeout * 20), ServiceState::OutOfService(_));
+
+        assert_eq!((0..1000).find(is_out).map(|checks| CHECK_INTERVAL * checks), Some(Duration::from_secs(48)));
     }
 
     #[test]

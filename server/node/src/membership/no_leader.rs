@@ -7,7 +7,7 @@ use super::survey::Survey;
 
 const MAJORITY_MISSING: &str = "the cluster has no leader; a majority of its members must be running (if they are lost \
      for good, see `kubemq cluster recover --help`)";
-const MAJORITY_RUNNING: &str = "the cluster has no leader yet, although a majority of its members is running; if that \
+const MAJORITY_RUNNING: &str = "this node has no leader yet, although a majority of the members is running; if that \
      lasts, check their disks and that each can connect to the others";
 
 /// Returns the explanation for a node with the report `own`.

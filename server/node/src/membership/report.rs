@@ -120,7 +120,9 @@ impl Membership {
         let leader = status.leader.and_then(|leader| status.voters.get(&leader));
         let health_problem = match replica.raft().mismatches().into_values().next() {
             _ if replica.corruption().repairs().is_corrupt => HEALTH_CORRUPT.to_owned(),
-            _ if replica.is_disk_stalled() => HealthProblem::DiskStalled.to_string(),
+            _ if replica.health().problem_of(status.node) == Some(HealthProblem::DiskStalled) => {
+                HealthProblem::DiskStalled.to_string()
+            }
             // A node that works with the current leader is healthy, even if it rejected another one.
             Some(mismatch) if !replica.leadership().is_serving() => mismatch.to_string(),
             _ => String::new(),

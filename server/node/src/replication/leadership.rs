@@ -147,7 +147,7 @@ impl Leadership {
         }
     }
 
-    pub(super) fn service(&self) -> ServiceState {
+    pub(crate) fn service(&self) -> ServiceState {
         *self.service.borrow()
     }
 

@@ -60,7 +60,7 @@ impl From<Outage> for Unavailable {
         match outage {
             Outage::NoLeader => Self::NotLeader,
             Outage::DiskStalled => Self::DiskStalled,
-            Outage::Lagging | Outage::Corrupt => Self::CatchingUp,
+            Outage::Lagging | Outage::Corrupt | Outage::NoPeerConnection => Self::CatchingUp,
         }
     }
 }

@@ -49,14 +49,22 @@ pub enum HealthProblem {
     Unreachable,
     /// It cannot connect to the leader, so it serves no clients.
     NoLeaderConnection,
+    /// The link between it and another follower is broken, so it serves no clients.
+    NoPeerConnection,
     /// It stores entries long after they were committed, or not at all.
     Lagging,
 }
 
 impl HealthProblem {
     /// All problems.
-    pub const ALL: [Self; 5] =
-        [Self::DiskStalled, Self::Corrupt, Self::Unreachable, Self::NoLeaderConnection, Self::Lagging];
+    pub const ALL: [Self; 6] = [
+        Self::DiskStalled,
+        Self::Corrupt,
+        Self::Unreachable,
+        Self::NoLeaderConnection,
+        Self::NoPeerConnection,
+        Self::Lagging,
+    ];
 
     /// Returns the value of the metric's label.
     #[must_use]
@@ -66,6 +74,7 @@ impl HealthProblem {
             Self::Corrupt => "corrupt",
             Self::Unreachable => "unreachable",
             Self::NoLeaderConnection => "no_leader_connection",
+            Self::NoPeerConnection => "no_peer_connection",
             Self::Lagging => "lagging",
         }
     }
@@ -78,6 +87,7 @@ impl HealthProblem {
             Self::Corrupt => "its files are corrupt",
             Self::Unreachable => "the other nodes cannot connect to it",
             Self::NoLeaderConnection => "it cannot connect to the leader",
+            Self::NoPeerConnection => "its link to another follower is broken",
             Self::Lagging => "it does not keep up with the leader",
         }
     }
@@ -137,7 +147,19 @@ impl ClusterHealth {
         if self.leader.is_some_and(|leader| self.cannot_connect(member, leader) && !is_at_fault(leader)) {
             return Some(HealthProblem::NoLeaderConnection);
         }
+        if self.lacks_peer_connection(member) {
+            return Some(HealthProblem::NoPeerConnection);
+        }
         self.reports.values().any(|report| report.lagging.contains(&member)).then_some(HealthProblem::Lagging)
+    }
+
+    /// Returns whether the link between this follower and another one that works is broken. Only the one with the higher
+    /// id counts, so that the other keeps its clients.
+    pub(crate) fn lacks_peer_connection(&self, member: u64) -> bool {
+        let Some(leader) = self.leader_report() else { return false };
+        let is_broken = |other: u64| self.cannot_connect(member, other) || self.cannot_connect(other, member);
+
+        leader.connected.contains(&member) && leader.connected.iter().any(|other| *other < member && is_broken(*other))
     }
 
     /// Returns the progress of a member that copies the leader's data.

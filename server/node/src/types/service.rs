@@ -28,6 +28,8 @@ pub enum Outage {
     Lagging,
     /// The repair of its files takes long.
     Corrupt,
+    /// Its subscribers would miss what is published at another follower.
+    NoPeerConnection,
 }
 
 impl fmt::Display for Outage {
@@ -36,6 +38,7 @@ impl fmt::Display for Outage {
             Self::NoLeader => "it has no leader",
             Self::DiskStalled => HealthProblem::DiskStalled.description(),
             Self::Lagging => HealthProblem::Lagging.description(),
+            Self::NoPeerConnection => HealthProblem::NoPeerConnection.description(),
             Self::Corrupt => HealthProblem::Corrupt.description(),
         })
     }

@@ -51,6 +51,7 @@ pub(super) async fn probe(call: &Call) -> Option<ClusterStatus> {
 pub(super) fn describe(call: &Call, status: Option<ClusterStatus>, reports: &Reports, is_stale: bool) -> Cluster {
     let membership = call.shared.handles.members.get();
     let catalog = Catalog::new(call.gateway.replica());
+    let is_leader_unknown = is_stale && status.is_none();
     let status = status.unwrap_or_else(|| local_status(call, reports));
     let member = |member: MemberStatus| {
         let report = member.node.parse().ok().and_then(|node| reports.nodes.get(&node));
@@ -59,7 +60,7 @@ pub(super) fn describe(call: &Call, status: Option<ClusterStatus>, reports: &Rep
             id: member.node,
             address: member.address,
             // A node that is cut off remembers its last leader.
-            role: if is_stale && member.role == "leader" { "follower".to_owned() } else { member.role },
+            role: if is_leader_unknown && member.role == "leader" { "follower".to_owned() } else { member.role },
             lag: member.behind,
             version: report.map(|report| report.version.clone()),
             disk_free: report.and_then(|report| report.disk_free),

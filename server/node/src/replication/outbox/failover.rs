@@ -93,6 +93,21 @@ impl Outbox {
         next
     }
 
+    /// Fails the submissions that are waiting, because their clients are being sent to other nodes. They would otherwise
+    /// be stored when a leader returns, after those clients have sent them again.
+    pub(crate) fn give_up(&self) {
+        let mut inner = self.inner.lock();
+        let not_done = inner.take_pending(|_| true);
+        let epoch = inner.epoch.filter(|_| !inner.unconfirmed.is_empty());
+        drop(inner);
+
+        fail_all(not_done, &Unavailable::NotLeader);
+        if let Some(epoch) = epoch {
+            self.retire(epoch);
+        }
+        self.notify_capacity();
+    }
+
     /// Fails all submissions and accepts no more.
     pub(super) fn end(&self) {
         let ended = OutboxInner { has_ended: true, ..OutboxInner::default() };
