@@ -9,5 +9,7 @@ pub const RULES_LEVEL: u32 = 4;
 /// The level that added recorded dead letters, returns to work, the state of bindings, control over stuck work, and
 /// Kafka's topics, producers and groups.
 pub const CONTROL_LEVEL: u32 = 5;
+/// The level that adds what offsets and queues remember about their clients.
+pub const CLIENT_LEVEL: u32 = 6;
 /// The highest level whose operations this program can apply.
-pub const NEWEST_LEVEL: u32 = CONTROL_LEVEL;
+pub const NEWEST_LEVEL: u32 = CLIENT_LEVEL;

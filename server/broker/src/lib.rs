@@ -53,7 +53,7 @@ pub use copies::MessageCopy;
 pub use cursors::{CursorInfo, Start, SubscriberKey};
 pub use effect::{Applied, BatchOutcome, BatchResponse, BlockKey, Effect, OperationError, Outcome};
 pub use groups::{Group, Groups};
-pub use levels::{CATALOG_LEVEL, CONTROL_LEVEL, FIRST_LEVEL, NEWEST_LEVEL, RULES_LEVEL};
+pub use levels::{CATALOG_LEVEL, CLIENT_LEVEL, CONTROL_LEVEL, FIRST_LEVEL, NEWEST_LEVEL, RULES_LEVEL};
 pub use limits::Limits;
 pub use name::{ChannelId, Kind, Name, NameError};
 pub use operation::{
