@@ -92,8 +92,9 @@ struct StoreEvent {
   kubemq events_store receive orders --group workers --client-id worker-1
 
 The broker saves an offset for each --client-id or --group, and the next run
-resumes from it. The start flags apply only if there is no saved offset. Without
---client-id and --group, each run is a new subscriber.
+resumes from it. The start flags apply only if there is no saved offset, but a
+new --start-sequence can go back before it. Without --client-id and --group,
+each run is a new subscriber.
 Exits with code 3 if no event arrives before --wait-timeout expires.")]
 struct ReceiveStoredEvents {
     /// The channel

@@ -58,6 +58,9 @@ const FIELDS = [
     { name: "delayKey", kinds: QUEUES, hint: "`tags.NAME` with the key for replacing and canceling." },
     { name: "maxDelay", kinds: QUEUES, hint: "A duration of at most `366d`." },
   ]),
+  ...inGroup("Subscribers", [
+    { name: "startPosition", kinds: ["events_store"], choices: ["auto", "requested", "saved"] },
+  ]),
   ...inGroup("Filters", [
     {
       name: "filters",

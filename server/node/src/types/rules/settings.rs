@@ -41,7 +41,7 @@ const QUEUES: &[Kind] = &[Kind::Queue];
 const STORED: &[Kind] = &[Kind::Queue, Kind::EventsStore];
 
 /// The name of each setting, and the kinds of channels that can have it.
-pub const SETTINGS: [(&str, &[Kind]); 18] = [
+pub const SETTINGS: [(&str, &[Kind]); 19] = [
     ("maxReceiveCount", QUEUES),
     ("deadLetterQueue", QUEUES),
     ("maxAge", STORED),
@@ -58,6 +58,7 @@ pub const SETTINGS: [(&str, &[Kind]); 18] = [
     ("priorityBy", QUEUES),
     ("deliverAt", QUEUES),
     ("delayKey", QUEUES),
+    ("startPosition", &[Kind::EventsStore]),
     ("filters", &[Kind::Events, Kind::EventsStore]),
     ("without", &[Kind::Queue, Kind::EventsStore, Kind::Events]),
 ];
@@ -94,8 +95,22 @@ pub struct Settings {
     pub deliver_at: Option<Tag>,
     /// `delayKey`.
     pub delay_key: Option<Tag>,
+    /// `startPosition`.
+    pub start_position: StartPolicy,
     /// `filters` by group pattern. A filter wins over those after it.
     filters: Vec<(String, Arc<Filter>)>,
+}
+
+/// Whether a subscriber's start position or its saved offset wins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StartPolicy {
+    /// The saved offset, unless the subscriber resumes at an earlier sequence.
+    #[default]
+    Auto,
+    /// The start position, for a subscriber without a group.
+    Requested,
+    /// The saved offset.
+    Saved,
 }
 
 /// A tag to which a rule gives a meaning.
@@ -221,6 +236,7 @@ impl Settings {
             "priorityBy" => self.order = Some(OrderSource::Priority(tag()?)),
             "deliverAt" => self.deliver_at = Some(tag()?),
             "delayKey" => self.delay_key = Some(tag()?),
+            "startPosition" => self.start_position = start_policy(value)?,
             "filters" => self.filters = filters(value)?,
             // It decides which settings are merged, and is none of them.
             WITHOUT => {}
@@ -279,6 +295,15 @@ fn duration(value: &Value, allowed: RangeInclusive<Duration>) -> Result<Duration
     let duration = quantities::duration(&text, "seconds")
         .map_err(|_| format!("{text:?} is not a duration of up to {days}d, such as 90s, 15m, 12h or 1h30m"))?;
     if allowed.contains(&duration) { Ok(duration) } else { Err(format!("{text} is not between {min:?} and {days}d")) }
+}
+
+fn start_policy(value: &Value) -> Result<StartPolicy, String> {
+    match text(value)?.as_str() {
+        "auto" => Ok(StartPolicy::Auto),
+        "requested" => Ok(StartPolicy::Requested),
+        "saved" => Ok(StartPolicy::Saved),
+        other => Err(format!("{other:?} is not one of auto, requested, saved")),
+    }
 }
 
 fn is_second_choice(value: &Value, [first, second]: [&str; 2]) -> Result<bool, String> {
