@@ -34,6 +34,7 @@ func addEvents(s *soak) {
 		addSubscriber(s, "subscriber", own[0], 0)
 	}
 	addSubscriber(s, "slow subscriber", channels[1], time.Second)
+	addResumingSubscriber(s, channels[2])
 
 	turn := 0
 	s.consumers.add("event replays", func(c session) error {
@@ -83,6 +84,47 @@ func addSubscriber(s *soak, name string, channel *ledger.Channel, handlingTime t
 
 			c.messages.Add(1)
 			s.dawdle(c, handlingTime)
+		}
+	})
+}
+
+// addResumingSubscriber adds a slow subscriber that reconnects as the newer SDKs do: under the same client id, at the
+// sequence after its last handled event. Its saved offset is far ahead of that.
+func addResumingSubscriber(s *soak, channel *ledger.Channel) {
+	reader := channel.NewSubscriber()
+	s.drained = append(s.drained, reader.Drained)
+	var clientID string
+
+	s.consumers.add("resumer of "+channel.Name, func(c session) error {
+		// A repeated first position would count as a constant start.
+		if c.messages.Load() == 0 {
+			clientID = newClientID()
+		}
+
+		failures := make(chan error, 1)
+		first := reader.NextSequence()
+		start := kubemq.StartFromSequence(int(first))
+		client := connectAs(c, c.node, clientID)
+		events := harness.Must(client.SubscribeToEventsStore(c, channel.Name, "", failures, start))
+
+		for {
+			select {
+			case event := <-events:
+				// The saved offset wins if it is before the requested sequence.
+				if event.Sequence < first {
+					continue
+				}
+				if err := reader.Receive(event.Sequence, event.Body); err != nil {
+					harness.Fail("resuming subscriber on node %s: %v", c.node.Name, err)
+				}
+
+				c.messages.Add(1)
+				s.dawdle(c, time.Second)
+			case err := <-failures:
+				return err
+			case <-c.Done():
+				return c.Err()
+			}
 		}
 	})
 }

@@ -5,14 +5,18 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::codec::{DecodeError, put_number, take_bytes};
+use crate::codec::{DecodeError, put_number, take_byte, take_bytes, take_number};
 use crate::name::{Name, NameError};
+use crate::start_history::StartHistory;
 
 const CLIENT: u8 = 1;
 const GROUP: u8 = 2;
 
 /// Memory used per cursor, including its share of the tree nodes but excluding the subscriber's name.
 const CURSOR_BYTES: u64 = 64;
+
+/// Memory used per start history, including its share of the tree nodes and a name of typical length.
+const HISTORY_BYTES: u64 = 104;
 
 /// Memory used once there is a cursor: one tree node with capacity for eleven.
 const TREE_BYTES: u64 = 336;
@@ -126,6 +130,35 @@ impl Start {
     }
 }
 
+/// The start position of a subscriber that may already have a cursor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StartRequest {
+    /// The position.
+    pub start: Start,
+    /// Whether the subscriber named a sequence itself. A time also resolves to one.
+    pub is_sequence: bool,
+    /// Whether the position wins over any cursor.
+    pub is_forced: bool,
+}
+
+impl StartRequest {
+    pub(crate) fn encode(self, out: &mut BytesMut) {
+        self.start.encode(out);
+        out.put_slice(&[u8::from(self.is_sequence), u8::from(self.is_forced)]);
+    }
+
+    pub(crate) fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
+        let start = Start::decode(take_byte(from)?, take_number(from)?)?;
+        let is_sequence = take_byte(from)?;
+        let is_forced = take_byte(from)?;
+
+        if is_sequence > 1 || is_forced > 1 {
+            return Err(DecodeError::Number);
+        }
+        Ok(Self { start, is_sequence: is_sequence == 1, is_forced: is_forced == 1 })
+    }
+}
+
 /// A subscriber's cursor together with its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CursorInfo<'a> {
@@ -168,6 +201,8 @@ struct CursorTable {
     /// The generation of the last removal by an operator. Every subscriber without a cursor has it, so that a late
     /// commit cannot bring a removed cursor back.
     removed_generation: u64,
+    /// The start histories of the cursors that have one.
+    histories: BTreeMap<Box<[u8]>, StartHistory>,
 }
 
 impl Cursors {
@@ -190,6 +225,28 @@ impl Cursors {
         }
     }
 
+    pub(crate) fn history(&self, subscriber: &SubscriberKey) -> StartHistory {
+        let known = self.0.as_ref().and_then(|table| table.histories.get(subscriber.as_bytes()));
+        known.copied().unwrap_or(StartHistory::UNKNOWN)
+    }
+
+    /// Sets the history of a subscriber, which must have a cursor.
+    pub(crate) fn set_history(&mut self, subscriber: &SubscriberKey, history: StartHistory) {
+        self.0.get_or_insert_default().histories.insert(subscriber.as_bytes().into(), history);
+    }
+
+    pub(crate) fn forget_history(&mut self, subscriber: &SubscriberKey) {
+        if let Some(table) = &mut self.0 {
+            table.histories.remove(subscriber.as_bytes());
+        }
+    }
+
+    /// Returns all histories in the order of their keys.
+    pub(crate) fn histories(&self) -> impl Iterator<Item = (&[u8], StartHistory)> {
+        let all = self.0.iter().flat_map(|table| &table.histories);
+        all.map(|(subscriber, history)| (&**subscriber, *history))
+    }
+
     pub(crate) fn generation(&self, subscriber: &SubscriberKey) -> u64 {
         let Some(table) = &self.0 else { return 0 };
         match table.generations.get(subscriber.as_bytes()) {
@@ -209,6 +266,7 @@ impl Cursors {
         {
             table.name_bytes -= subscriber.len() as u64;
             table.generations.remove(subscriber);
+            table.histories.remove(subscriber);
             table.removed_generation = generation;
         }
     }
@@ -242,7 +300,8 @@ impl Cursors {
     /// Removes the cursors that have not been used since `before` and whose next event has been trimmed, meaning that
     /// its sequence is below `first`.
     pub(crate) fn remove_stale(&mut self, first: u64, before: u64) {
-        let Some(CursorTable { by_subscriber, name_bytes, generations, removed_generation }) = self.0.as_deref_mut()
+        let Some(CursorTable { by_subscriber, name_bytes, generations, removed_generation, histories }) =
+            self.0.as_deref_mut()
         else {
             return;
         };
@@ -251,6 +310,7 @@ impl Cursors {
             if !keep {
                 *name_bytes -= subscriber.len() as u64;
                 generations.remove(subscriber);
+                histories.remove(subscriber);
             }
             keep
         });
@@ -293,7 +353,8 @@ impl Cursors {
     /// Returns the memory used by the cursors.
     pub(crate) fn index_bytes(&self) -> u64 {
         self.0.as_ref().map_or(0, |table| {
-            TREE_BYTES + (table.by_subscriber.len() + table.generations.len()) as u64 * CURSOR_BYTES + table.name_bytes
+            let entries = (table.by_subscriber.len() + table.generations.len()) as u64;
+            TREE_BYTES + entries * CURSOR_BYTES + table.histories.len() as u64 * HISTORY_BYTES + table.name_bytes
         })
     }
 }

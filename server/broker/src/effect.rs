@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::codec::DecodeError;
+use crate::cursors::SubscriberKey;
 use crate::name::{ChannelId, Kind};
 use crate::operation::DropReason;
 use crate::sequences::Sequences;
@@ -284,6 +285,15 @@ pub enum Effect {
     CursorReset {
         /// The channel.
         channel: ChannelId,
+    },
+    /// A member of a group has lost events that were delivered to it. The group must get them again.
+    GroupRewound {
+        /// The channel.
+        channel: ChannelId,
+        /// The group.
+        group: SubscriberKey,
+        /// The last sequence that need not be delivered again.
+        after: u64,
     },
     /// Delayed messages were accepted. Emitted once per call of `apply`.
     TimerSet {

@@ -16,7 +16,7 @@
 //! | `operation` | The changes that entries contain, and their encoding |
 //! | `cursors`, `options`, `sequences`, `timer`, `groups`, `time_index` | Values that operations and the state share |
 //! | `codec` | The encoding of numbers and strings |
-//! | `name`, `reference`, `settled`, `failed_deliveries` | Names, locations in the log, and marks on sequences |
+//! | `name`, `reference`, `settled`, `failed_deliveries`, `start_history` | Names, locations in the log, and marks on sequences |
 //! | [`limits`], `levels` | Constants |
 
 mod catalog;
@@ -40,6 +40,7 @@ mod reference;
 mod runs;
 mod sequences;
 mod settled;
+mod start_history;
 mod state;
 mod time_index;
 mod timer;
@@ -50,7 +51,7 @@ pub use catalog::{Document, Documents, TOPIC_PREFIX};
 pub use channel::{Channel, Location, Lookup, MessageRange, Totals};
 pub use codec::DecodeError;
 pub use copies::MessageCopy;
-pub use cursors::{CursorInfo, Start, SubscriberKey};
+pub use cursors::{CursorInfo, Start, StartRequest, SubscriberKey};
 pub use effect::{Applied, BatchOutcome, BatchResponse, BlockKey, Effect, OperationError, Outcome};
 pub use groups::{Group, Groups};
 pub use levels::{CATALOG_LEVEL, CLIENT_LEVEL, CONTROL_LEVEL, FIRST_LEVEL, NEWEST_LEVEL, RULES_LEVEL};

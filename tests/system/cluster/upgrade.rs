@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use kubemq_tests::cluster::{Cluster, NAMES, send_until, take_sent};
-use kubemq_tests::{Client, Options};
+use kubemq_tests::wait::WAIT_TIMEOUT;
+use kubemq_tests::{Client, Options, wait_until};
 
 fn previous_release() -> Options {
     let program = PathBuf::from(std::env::var_os("KUBEMQ_PREVIOUS").expect("KUBEMQ_PREVIOUS"));
@@ -32,10 +33,15 @@ async fn the_previous_release_is_upgraded_node_by_node() {
         take_sent(&client, count).await;
     }
 
+    wait_until("the new protocol version", WAIT_TIMEOUT, async || {
+        (cluster.status(0).unwrap()["protocol"] == 6).then_some(())
+    })
+    .await;
+
     let id = cluster.id().await;
     cluster.stop_all().await;
     cluster.start_all().await;
-    assert_eq!((cluster.id().await, &cluster.status(0).unwrap()["protocol"]), (id, &5.into()));
+    assert_eq!((cluster.id().await, &cluster.status(0).unwrap()["protocol"]), (id, &6.into()));
     for node in &cluster.nodes {
         node.wait_for_queue("kept", &["from before"]).await;
         assert!(!node.log().contains("quarantine"), "no node may have resynced: {}", node.log());

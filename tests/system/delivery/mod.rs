@@ -8,6 +8,7 @@ mod idempotency;
 mod lost_responses;
 mod mixed_load;
 mod processing_timeout;
+mod resume;
 mod retention;
 mod routing;
 mod rules;

@@ -8,11 +8,11 @@ use super::codes::{
     ACK, ALL_OR_NONE, APPEND, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, DROP_VERSION, END_DELAYS,
     FAIL_DELIVERY, FORGET_KEYS, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION,
     MOVE_VERSION, OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RELEASE, RELEASE_VERSION,
-    REMOVE_STALE_CURSORS, RESET_CURSOR, SET_GROUP, SET_TOPIC, TRIM, latest_version,
+    REMOVE_STALE_CURSORS, RESET_CURSOR, RESUME_CURSOR, SET_GROUP, SET_TOPIC, TRIM, latest_version,
 };
 use super::{Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation};
 use crate::codec::{DecodeError, take_byte, take_bytes, take_number, take_number_u16, take_number_u32};
-use crate::cursors::{Start, SubscriberKey};
+use crate::cursors::{Start, StartRequest, SubscriberKey};
 use crate::levels::NEWEST_LEVEL;
 use crate::limits::{ENTRY_BOUND, MAX_ATOMIC_PUBLISHES, MAX_MOVE_ITEMS, MAX_RELEASE_TIMERS};
 use crate::name::{ChannelId, Kind, Name};
@@ -110,6 +110,11 @@ impl Operation {
                 let start = Start::decode(take_byte(&mut rest)?, take_number(&mut rest)?)?;
                 Self::OpenCursor { channel, subscriber, start }
             }
+            RESUME_CURSOR => {
+                let channel = Name::from_bytes(take_bytes(&mut rest)?)?;
+                let subscriber = SubscriberKey::decode(&mut rest)?;
+                Self::ResumeCursor { channel, subscriber, request: StartRequest::decode(&mut rest)? }
+            }
             MOVE_CURSOR => {
                 let channel = take_id(&mut rest)?;
                 let subscriber = SubscriberKey::decode(&mut rest)?;
@@ -162,7 +167,7 @@ impl Operation {
 }
 
 fn check_header(code: u8, version: u8) -> Result<(), DecodeError> {
-    if !(PUBLISH..=SET_GROUP).contains(&code) {
+    if !(PUBLISH..=RESUME_CURSOR).contains(&code) {
         return Err(DecodeError::UnknownCode(code));
     }
     if version == 0 || version > latest_version(code) {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 pub use self::chain::Step;
 pub use self::encode::put_publish_header;
 pub use self::kafka::{Append, BatchId, KafkaOperation, SetCursor, SetTopic};
-use crate::cursors::{Start, SubscriberKey};
+use crate::cursors::{Start, StartRequest, SubscriberKey};
 use crate::name::{ChannelId, Kind, Name};
 use crate::options::{Arrival, KeyHash, PublishOptions};
 use crate::reference::Stored;
@@ -207,6 +207,16 @@ pub enum Operation {
         subscriber: SubscriberKey,
         /// Where the subscriber starts if it has no cursor yet.
         start: Start,
+    },
+    /// Like [`Operation::OpenCursor`], but moves an existing cursor back if the subscriber resumes at an earlier
+    /// sequence. Needs level 6.
+    ResumeCursor {
+        /// Name of the events-store channel.
+        channel: Name,
+        /// The subscriber.
+        subscriber: SubscriberKey,
+        /// Where the subscriber asks to start.
+        request: StartRequest,
     },
     /// Advances the cursor of an events-store subscriber. A cursor never moves backward.
     MoveCursor {

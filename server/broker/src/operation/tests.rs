@@ -76,6 +76,11 @@ fn examples() -> Vec<Operation> {
             start: Start::At(7),
         },
         Operation::OpenCursor { channel: name("e"), subscriber: SubscriberKey::group(&name("c")), start: Start::New },
+        Operation::ResumeCursor {
+            channel: name("e"),
+            subscriber: SubscriberKey::client(&name("c")),
+            request: crate::cursors::StartRequest { start: Start::At(7), is_sequence: true, is_forced: false },
+        },
         Operation::MoveCursor {
             channel: ChannelId(9),
             subscriber: SubscriberKey::group(&name("gr")),

@@ -102,6 +102,12 @@ fn add_channel(sum: &mut Checksum, channel: &Channel) {
         sum.slice(subscriber);
         sum.word(generation);
     }
+    for (subscriber, history) in channel.cursors.histories() {
+        sum.slice(subscriber);
+        for number in history.numbers() {
+            sum.word(number);
+        }
+    }
     add_records(sum, Records::of_channel(channel));
     for (sequence, deliveries) in channel.failed_deliveries.iter() {
         sum.word(sequence);

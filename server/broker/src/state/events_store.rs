@@ -6,10 +6,11 @@ use super::{ApplyContext, State};
 use crate::channel::{Channel, Removed};
 use crate::cursors::{Cursor, CursorInfo, Start, SubscriberKey};
 use crate::effect::{Effect, OperationError, Outcome};
-use crate::levels::CATALOG_LEVEL;
+use crate::levels::{CATALOG_LEVEL, CLIENT_LEVEL};
 use crate::limits::MAX_CURSORS_PER_CHANNEL;
 use crate::name::{ChannelId, Kind, Name};
 use crate::reference::Reference;
+use crate::start_history::StartHistory;
 
 /// The fields of an [`Operation::MoveCursor`](crate::Operation::MoveCursor) that say how far the subscriber is.
 #[derive(Clone, Copy)]
@@ -109,12 +110,20 @@ impl State {
         if self.has_kafka_members(channel.name(), subscriber) {
             return Err(OperationError::HasKafkaMembers);
         }
+
+        let keeps_history = self.documents.level() >= CLIENT_LEVEL;
         let cursor = to.map(|start| Cursor { after: channel.initial_cursor(start), last_used: context.time });
         self.update_channel(id, |channel| {
             channel.last_activity = context.time;
             channel.cursors.reset(subscriber.as_bytes(), cursor, at.word());
             channel.forget_commit(subscriber);
+
+            if keeps_history && let Some(cursor) = cursor {
+                let history = StartHistory { floor: cursor.after, ..channel.cursors.history(subscriber) };
+                channel.cursors.set_history(subscriber, history);
+            }
         });
+
         context.effects.push(Effect::CursorReset { channel: id });
         Ok(cursor.map_or(Outcome::CursorsRemoved { count: 1 }, |cursor| Outcome::Advanced { after: cursor.after }))
     }

@@ -13,6 +13,7 @@ mod publish;
 mod queue;
 pub(crate) mod referenced;
 pub(crate) mod restore;
+mod resume;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_reader;
 
@@ -193,6 +194,9 @@ impl State {
             Operation::Trim { channel, upto } => Ok(self.trim(channel, upto, context)),
             Operation::OpenCursor { channel, subscriber, start } => {
                 self.open_cursor(at, &channel, &subscriber, start, context)
+            }
+            Operation::ResumeCursor { channel, subscriber, request } => {
+                self.resume_cursor(at, &channel, &subscriber, request, context)
             }
             Operation::MoveCursor { channel, subscriber, after, events, bytes, generation } => {
                 self.move_cursor(channel, &subscriber, Progress { after, events, bytes, generation }, context)

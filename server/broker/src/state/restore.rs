@@ -13,8 +13,8 @@ use super::kafka::records::{self as kafka, COMMITS, COUNTERS, MEMBER_PART, TOPIC
 use super::memory::ChannelMemory;
 use super::snapshot::{
     BACKOFFS, CHANNEL, COPIES, CURSORS, DEDUP_KEYS, DELAYED_OPTIONS, DOCUMENT, END, EXPIRIES, FAILED_DELIVERIES, FULL,
-    GENERATIONS, HEADER, MAGIC, OLDEST_VERSION, ORIGIN, PARTIAL, RESULTS, RUNS, TIMER_BLOCK, TIMERS, VERSION,
-    WITHOUT_CATALOG, WITHOUT_EXPIRIES, WITHOUT_LAST_USED, WITHOUT_SIZES, WITHOUT_TIMER_BLOCKS,
+    GENERATIONS, HEADER, MAGIC, OLDEST_VERSION, ORIGIN, PARTIAL, RESULTS, RUNS, START_HISTORIES, TIMER_BLOCK, TIMERS,
+    VERSION, WITHOUT_CATALOG, WITHOUT_EXPIRIES, WITHOUT_LAST_USED, WITHOUT_SIZES, WITHOUT_TIMER_BLOCKS,
 };
 use super::snapshot_reader::Records;
 use crate::catalog::Documents;
@@ -34,6 +34,7 @@ use crate::origins::Origin;
 use crate::reference::Reference;
 use crate::runs::{Run, Runs, SEALED_LIST_BYTES, Seal};
 use crate::settled::{Bits, Settled};
+use crate::start_history::StartHistory;
 use crate::timer::{BUCKET_NANOS, Expiration, Scheduled, Timer};
 use crate::timers::{RestoredTimers, SEALED_TIMERS_BYTES};
 
@@ -239,7 +240,15 @@ impl PartialState {
         }
         if !matches!(
             tag,
-            FULL | PARTIAL | CURSORS | GENERATIONS | FAILED_DELIVERIES | BACKOFFS | RUNS | COPIES | TOPIC..=COMMITS
+            FULL | PARTIAL
+                | CURSORS
+                | GENERATIONS
+                | START_HISTORIES
+                | FAILED_DELIVERIES
+                | BACKOFFS
+                | RUNS
+                | COPIES
+                | TOPIC..=COMMITS
         ) {
             self.finish_channel()?;
         }
@@ -265,6 +274,7 @@ impl PartialState {
                 let copies = read_copies(record, &mut self.names).ok_or(RestoreError::Record(tag))?;
                 self.copies(copies).ok_or(RestoreError::Inconsistent("message copies are out of order"))
             }
+            START_HISTORIES => read_start_histories(record, self.channel()?).ok_or(RestoreError::Record(tag)),
             GENERATIONS => read_generations(record, self.channel()?).ok_or(RestoreError::Record(tag)),
             FAILED_DELIVERIES => read_failed_deliveries(record, self.channel()?).ok_or(RestoreError::Record(tag)),
             BACKOFFS => read_backoffs(record, self.channel()?).ok_or(RestoreError::Record(tag)),
@@ -498,6 +508,19 @@ fn read_cursors(record: &mut Bytes, version: u8, channel: &mut Channel) -> Optio
         channel.cursors.restore(subscriber.as_bytes(), crate::cursors::Cursor { after, last_used })?;
     }
     (channel.kind() == Kind::EventsStore && channel.cursors.len() <= MAX_CURSORS_PER_CHANNEL).then_some(())
+}
+
+fn read_start_histories(record: &mut Bytes, channel: &mut Channel) -> Option<()> {
+    for _ in 0..take_number(record).ok()? {
+        let subscriber = crate::cursors::SubscriberKey::decode(record).ok()?;
+        let constant = take_number(record).ok()?;
+        let is_estimate = take_number(record).ok().filter(|flag| *flag <= 1)? == 1;
+        let floor = take_number(record).ok().filter(|floor| *floor < channel.next_sequence())?;
+
+        channel.cursor(&subscriber)?;
+        channel.cursors.set_history(&subscriber, StartHistory { constant, is_estimate, floor });
+    }
+    Some(())
 }
 
 fn read_generations(record: &mut Bytes, channel: &mut Channel) -> Option<()> {

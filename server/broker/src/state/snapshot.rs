@@ -70,6 +70,7 @@ pub(crate) const BACKOFFS: u8 = 17;
 pub(crate) const DEDUP_KEYS: u8 = 18;
 pub(crate) const DELAYED_OPTIONS: u8 = 19;
 // The tags from 20 to 27 are those of `kafka::records`.
+pub(crate) const START_HISTORIES: u8 = 28;
 
 /// Max number of items in one record.
 const ITEMS_PER_RECORD: usize = 1024;
@@ -256,6 +257,7 @@ impl SnapshotChunks {
                     self.channel_header(&channel);
                     self.settled_set(&channel);
                     self.cursors(&channel);
+                    self.start_histories(&channel);
                     self.records(Records::of_channel(&channel));
                     self.failed_deliveries(&channel);
                     Stage::Runs(channel, 0)
@@ -398,6 +400,22 @@ impl SnapshotChunks {
                 for (subscriber, generation) in generations {
                     put_key(out, subscriber);
                     put_number(out, *generation);
+                }
+            });
+        }
+    }
+
+    fn start_histories(&mut self, channel: &Channel) {
+        let all: Vec<_> = channel.cursors.histories().collect();
+
+        for histories in all.chunks(CURSORS_PER_RECORD) {
+            self.record(START_HISTORIES, |out| {
+                put_number(out, histories.len() as u64);
+                for (subscriber, history) in histories {
+                    put_key(out, subscriber);
+                    for number in history.numbers() {
+                        put_number(out, number);
+                    }
                 }
             });
         }

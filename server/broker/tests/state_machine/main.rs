@@ -13,3 +13,4 @@ mod management;
 mod model;
 mod operations;
 mod random_operations;
+mod resume;

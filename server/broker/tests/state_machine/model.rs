@@ -423,6 +423,7 @@ impl Model {
             Operation::Put { .. }
             | Operation::Chain { .. }
             | Operation::ResetCursor { .. }
+            | Operation::ResumeCursor { .. }
             | Operation::Kafka(_)
             | Operation::LimitChannels { .. } => {
                 panic!("the model covers channels only; see the tests of the catalog")

@@ -195,6 +195,9 @@ impl Core {
                 Effect::Deleted { channel } => self.dispatch.deleted(channel),
                 Effect::Lost { queue, reason, count } => self.dispatch.drops.add(&queue, reason, count),
                 Effect::CursorReset { channel } => self.dispatch.subscriptions.end_outdated(&self.state, Some(channel)),
+                Effect::GroupRewound { channel, group, after } => {
+                    self.dispatch.subscriptions.rewind(&self.state, channel, group, after);
+                }
                 Effect::TimerSet { .. } => self.dispatch.timer_set.notify_one(),
                 Effect::Created { .. } | Effect::Sealed { .. } | Effect::Dropped { .. } => {}
             }

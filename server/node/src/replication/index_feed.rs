@@ -44,6 +44,7 @@ impl IndexFeed {
                 Effect::Created { .. }
                 | Effect::Lost { .. }
                 | Effect::CursorReset { .. }
+                | Effect::GroupRewound { .. }
                 | Effect::Ready { .. }
                 | Effect::Settled { .. }
                 | Effect::TimerSet { .. } => {

@@ -11,7 +11,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use kubemq_broker::{AUDIT_CHANNEL, Channel, Kind, Name, Operation, Outcome, Start, SubscriberKey};
+use kubemq_broker::{
+    AUDIT_CHANNEL, CLIENT_LEVEL, Channel, Kind, Name, Operation, Outcome, Start, StartRequest, SubscriberKey,
+};
 use kubemq_proto::frame::Frame;
 use kubemq_proto::subscribe::{self, CompatibilityMode, Position};
 
@@ -27,6 +29,7 @@ use crate::types::codec::{self, SubscriberRecord};
 use crate::types::connection::Connection;
 use crate::types::filter::{Fields, Filter};
 use crate::types::response_budget::SMALL_RESPONSE_BYTES;
+use crate::types::rules::StartPolicy;
 use crate::types::traffic::{Side, TrafficRow};
 
 /// How many events a subscription fetches at a time.
@@ -46,9 +49,9 @@ const UNSUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_OPEN_ATTEMPTS: usize = 5;
 
 impl Session {
-    /// Subscribes to stored events. A known subscriber resumes at its saved offset. The position applies only to a new
-    /// subscriber, and is resolved by the time this returns. If the client already subscribes to the channel, the new
-    /// subscription also gets every event, starting at the saved offset.
+    /// Subscribes to stored events. A known subscriber resumes at its saved offset, unless the channel's
+    /// [`StartPolicy`] lets the position win. The position is resolved by the time this returns. If the client already
+    /// subscribes to the channel, the new subscription also gets every event.
     ///
     /// # Errors
     ///
@@ -86,6 +89,24 @@ impl Session {
         (subscription.member.cursor_generation <= generation).then_some(subscription)
     }
 
+    /// Returns whether the start position or the saved offset of this subscription wins.
+    fn start_policy(&self, key: &SubscriptionKey) -> StartPolicy {
+        let replica = self.gateway.replica();
+        let level = replica.documents().borrow().level();
+
+        // A binding's offset is exact. For a member on another node, that node has applied the position already, and
+        // repeats it to every new leader.
+        if level < CLIENT_LEVEL || self.caller.connection.confirms_explicitly() {
+            return StartPolicy::Saved;
+        }
+
+        let settings = replica.rules().resolve(Kind::EventsStore, replica.topic_of(&key.channel));
+        match settings.map_or(StartPolicy::Auto, |settings| settings.start_position) {
+            StartPolicy::Requested if key.subscriber.is_group() => StartPolicy::Auto,
+            policy => policy,
+        }
+    }
+
     /// Subscribes at this node's dispatcher only. Group members get events from it only while this node leads.
     async fn subscribe_locally(&self, subscribe: &Subscriber, position: Position) -> Result<StoredSubscription, Error> {
         let gateway = &self.gateway;
@@ -100,20 +121,34 @@ impl Session {
         let (Ok(name), Ok(reader)) = (Name::new(&subscribe.channel), reader) else {
             return Err(Error::ChannelName);
         };
+
         let key = SubscriptionKey::new(name.as_str(), reader);
         let generation = gateway.cursor_generation(&key);
         let exclusive = gateway.lock_client(subscribe).await?;
-        let announced = gateway.announce(&key).await.ok_or(Error::AlreadySubscribed)?;
-        let start = gateway.start(&key, position).await?;
-        if let Some(offset) = gateway.saved_offset(&key) {
-            gateway.0.notices.resumed(subscribe, offset);
+        let mut announced = gateway.announce(&key).await.ok_or(Error::AlreadySubscribed)?;
+
+        let policy = self.start_policy(&key);
+        let is_forced = policy == StartPolicy::Requested;
+        let start = gateway.start(&key, position, is_forced).await?;
+        if is_forced {
+            announced.from = None;
+        }
+
+        let saved = gateway.saved_offset(&key);
+        if let Some(offset) = saved {
             gateway.replica().dispatcher().read(|state| {
                 state.channel(Kind::EventsStore, &key.channel).map(|channel| key.warn_if_removed(channel, offset + 1))
             });
         } else if let Some(error) = gateway.full_index_error() {
             return Err(error);
         }
-        let open = Operation::OpenCursor { channel: name, subscriber: key.subscriber.clone(), start }.to_bytes();
+
+        let open = if policy == StartPolicy::Saved {
+            Operation::OpenCursor { channel: name, subscriber: key.subscriber.clone(), start }.to_bytes()
+        } else {
+            let request = StartRequest { start, is_sequence: matches!(position, Position::Sequence(_)), is_forced };
+            Operation::ResumeCursor { channel: name, subscriber: key.subscriber.clone(), request }.to_bytes()
+        };
         let mut outcomes = Err(Unavailable::Unknown);
         for _ in 0..MAX_OPEN_ATTEMPTS {
             outcomes = gateway.replica().submit(vec![open.clone()]).await;
@@ -121,8 +156,13 @@ impl Session {
                 break;
             }
         }
+
         match outcomes?.first() {
             Some(Outcome::Opened { channel, after }) => {
+                if saved.is_some() && !is_forced && position != Position::Sequence(*after + 1) {
+                    gateway.0.notices.resumed(subscribe, *after);
+                }
+
                 let topic = gateway.replica().topic_of(&subscribe.channel);
                 if topic != subscribe.channel {
                     // At the first check, this node may not have known yet that the channel is a partition.
@@ -208,7 +248,7 @@ impl Gateway {
         Some(announced(&key, from))
     }
 
-    async fn start(&self, key: &SubscriptionKey, position: Position) -> Result<Start, Unavailable> {
+    async fn start(&self, key: &SubscriptionKey, position: Position, is_forced: bool) -> Result<Start, Unavailable> {
         let time = match position {
             Position::New => return Ok(Start::New),
             Position::First => return Ok(Start::First),
@@ -218,7 +258,7 @@ impl Gateway {
             Position::Ago(ago) => self.replica().time().0.saturating_sub(ago),
         };
         self.replica().leadership().barrier().await?;
-        if self.saved_offset(key).is_some() {
+        if !is_forced && self.saved_offset(key).is_some() {
             return Ok(Start::New);
         }
         match self.replica().dispatcher().read(|state| state.channel(Kind::EventsStore, &key.channel).map(Channel::id))

@@ -117,6 +117,11 @@ impl Connection {
         Self(Arc::new(ConnectionState { confirms: true, ..ConnectionState::default() }))
     }
 
+    /// Returns whether the caller is in this process and confirms stored events explicitly.
+    pub(crate) fn confirms_explicitly(&self) -> bool {
+        self.0.confirms
+    }
+
     pub(crate) fn registration(&self) -> &Registration {
         &self.0.registration
     }

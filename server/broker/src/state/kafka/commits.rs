@@ -40,6 +40,7 @@ impl State {
             } else {
                 channel.cursors.set(subscriber.as_bytes(), cursor);
             }
+            channel.cursors.forget_history(&subscriber);
             channel.topic_mut().set_commit(group.as_str(), Commit { offset, metadata: metadata.into() });
         });
         Ok(Outcome::Advanced { after: cursor.after })

@@ -30,7 +30,11 @@ pub(super) fn check_applied(applied: &Applied, outcomes: &[BatchOutcome], change
                     assert!(seen.settled.entry(*channel).or_default().insert(sequence), "settled twice: {sequence}");
                 }
             }
-            Effect::TimerSet { .. } | Effect::CursorReset { .. } | Effect::Sealed { .. } | Effect::Dropped { .. } => {}
+            Effect::TimerSet { .. }
+            | Effect::CursorReset { .. }
+            | Effect::GroupRewound { .. }
+            | Effect::Sealed { .. }
+            | Effect::Dropped { .. } => {}
         }
     }
     assert_eq!(&seen, changes, "effects");

@@ -316,6 +316,11 @@ impl Window {
         self.spans.iter().filter(|span| span.committed < span.end).map(|span| (span.committed, span.end))
     }
 
+    /// Returns the assigned events that the connection has not consumed yet.
+    pub(super) fn unconsumed(&self) -> impl Iterator<Item = Span> {
+        self.spans.iter().filter(|span| span.next < span.end).map(|span| (span.next, span.end))
+    }
+
     /// Commits the events that had arrived by the previous check, because a client that crashes may not have processed
     /// the most recent ones. For a member in this process, consumed events count as arrived unless the member is
     /// stalled.

@@ -1,11 +1,11 @@
-//! What a reset or the removal of a cursor means for open subscriptions.
+//! What a reset, a rewind or the removal of a cursor means for open subscriptions.
 //!
 //! Each reset starts a new generation of the cursor. Everything that belongs to an earlier generation is void: its
 //! subscriptions end, the state ignores their commits, and a new leader ignores their claims.
 
 use std::sync::Arc;
 
-use kubemq_broker::{ChannelId, Kind, State};
+use kubemq_broker::{ChannelId, Kind, State, SubscriberKey};
 
 use super::{Member, ReceivedEvents, SubscriptionKey, SubscriptionTable};
 use crate::dispatch::Core;
@@ -38,6 +38,15 @@ impl Core {
             };
             cursor = OpenedCursor { after, generation: channel.cursor_generation(&key.subscriber), ..cursor };
         }
+
+        // Another member may have rewound the group since this one opened the cursor.
+        if key.subscriber.is_group()
+            && let Some(channel) = self.state.channel_by_id(cursor.channel)
+            && let Some(saved) = channel.cursor(&key.subscriber)
+        {
+            cursor.after = cursor.after.min(saved);
+        }
+
         self.dispatch.subscriptions.join(key, cursor, connection)
     }
 
@@ -52,6 +61,26 @@ impl Core {
 }
 
 impl SubscriptionTable {
+    /// Delivers a group's events after `after` again, except those that a member has yet to consume.
+    pub(in crate::dispatch) fn rewind(&mut self, state: &State, id: ChannelId, group: SubscriberKey, after: u64) {
+        let Some(channel) = state.channel_by_id(id) else { return };
+        let Some(active) = self.get_mut(&SubscriptionKey::new(channel.name(), group)) else { return };
+        let Some(position) = &mut active.position else { return };
+        let first = after.saturating_add(1);
+        if position.channel != id || first >= position.next {
+            return;
+        }
+
+        position.proposed = position.proposed.min(after);
+        position.released.add((first, position.next));
+
+        for member in active.members.values() {
+            member.window.lock().unconsumed().for_each(|span| position.released.remove(span));
+        }
+
+        active.wake(usize::MAX);
+    }
+
     /// Ends the subscriptions whose cursors were reset, in one channel or in all.
     pub(in crate::dispatch) fn end_outdated(&mut self, state: &State, only: Option<ChannelId>) {
         let names: Vec<Arc<str>> = match only {

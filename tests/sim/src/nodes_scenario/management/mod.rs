@@ -5,6 +5,7 @@
 
 mod jobs;
 mod resets;
+mod resumes;
 mod schedules;
 
 use std::time::Duration;

@@ -14,6 +14,7 @@ use kubemq_node::session::{AuditRecord, Message, Position, Subscriber};
 use parking_lot::Mutex;
 
 use super::super::clients::{CLIENT, Client};
+use super::resumes::resume_repeatedly;
 use super::{CALL_TIMEOUT, Scenario, count_records};
 use crate::run::PlantedBug;
 
@@ -44,15 +45,19 @@ pub(super) async fn fill(scenario: &Scenario) -> Result<(), String> {
     storing.await
 }
 
-/// Runs rounds until the time is up.
+/// Runs rounds until the time is up, beside a subscriber that is never reset.
 pub(super) async fn run_rounds(client: Client) -> Vec<Round> {
+    join(Box::pin(reset_repeatedly(&client)), Box::pin(resume_repeatedly(&client, CHANNEL))).await.0
+}
+
+async fn reset_repeatedly(client: &Client) -> Vec<Round> {
     let mut rounds = Vec::new();
     while client.is_running() {
         let subscriber = SubscriberName { is_group: client.rng.below(3) > 0, name: format!("round-{}", rounds.len()) };
         let (received, is_over) = (Received::default(), AtomicBool::new(false));
-        let members = (0..1 + u64::from(subscriber.is_group)).map(|_| read(&client, &subscriber, &received, &is_over));
+        let members = (0..1 + u64::from(subscriber.is_group)).map(|_| read(client, &subscriber, &received, &is_over));
         let operate = async {
-            let round = reset_and_check(&client, subscriber.clone(), &received).await;
+            let round = reset_and_check(client, subscriber.clone(), &received).await;
             is_over.store(true, Ordering::Relaxed);
             round
         };

@@ -1,0 +1,94 @@
+//! Tests when a subscriber's start position wins over its cursor.
+
+use kubemq_broker::{
+    CLIENT_LEVEL, CONTROL_LEVEL, ChannelId, Kind, Operation, OperationError, Outcome, Start, StartRequest, State,
+    SubscriberKey,
+};
+
+use crate::operations::{Broker, name};
+
+/// Returns a broker with nine events.
+fn filled(level: u32) -> Broker {
+    let mut broker = Broker::new();
+    broker.apply(Operation::Raise { level });
+
+    for _ in 0..9 {
+        broker.apply(Operation::Publish {
+            kind: Kind::EventsStore,
+            channel: name("e"),
+            delay_ms: 0,
+            expiration_ms: 0,
+            options: None,
+            message: "event".into(),
+        });
+    }
+    broker
+}
+
+fn client() -> SubscriberKey {
+    SubscriberKey::client(&name("c"))
+}
+
+fn channel_id(broker: &Broker) -> ChannelId {
+    broker.state.channel(Kind::EventsStore, "e").unwrap().id()
+}
+
+fn resume(start: Start) -> Operation {
+    let request = StartRequest { start, is_sequence: matches!(start, Start::At(_)), is_forced: false };
+    Operation::ResumeCursor { channel: name("e"), subscriber: client(), request }
+}
+
+/// Subscribes after a restart from a snapshot, and receives all events. Returns the sequence at which it started.
+fn read(broker: &mut Broker, start: Start) -> u64 {
+    let restored = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
+    assert_eq!((restored.digest(), restored.index_bytes()), (broker.state.digest(), broker.state.index_bytes()));
+    broker.state = restored;
+
+    let Outcome::Opened { channel, after } = broker.apply(resume(start)) else { panic!("it was rejected") };
+    let generation = broker.state.channel_by_id(channel).unwrap().cursor_generation(&client());
+    broker.apply(Operation::MoveCursor { channel, subscriber: client(), after: 9, events: 0, bytes: 0, generation });
+
+    after + 1
+}
+
+fn read_at<const N: usize>(broker: &mut Broker, sequences: [u64; N]) -> [u64; N] {
+    sequences.map(|sequence| read(broker, Start::At(sequence)))
+}
+
+#[test]
+fn a_constant_start_resumes_and_any_other_sequence_goes_back() {
+    let mut broker = filled(CLIENT_LEVEL);
+
+    assert_eq!(read_at(&mut broker, [3, 3, 5, 5, 3, 2]), [3, 10, 5, 5, 10, 2]);
+    assert_eq!(read(&mut broker, Start::First), 10);
+}
+
+#[test]
+fn an_older_offset_takes_the_lowest_sequence_as_its_constant_start() {
+    let mut broker = filled(CONTROL_LEVEL);
+    broker.apply(Operation::OpenCursor { channel: name("e"), subscriber: client(), start: Start::New });
+    assert_eq!(broker.apply(resume(Start::At(5))), Outcome::Rejected(OperationError::Malformed));
+
+    broker.apply(Operation::Raise { level: CLIENT_LEVEL });
+    assert_eq!(read_at(&mut broker, [5, 6, 3, 3, 5]), [10, 6, 10, 10, 5]);
+
+    assert_eq!(read(&mut broker, Start::First), 10);
+    assert_eq!(read_at(&mut broker, [2]), [2]);
+}
+
+#[test]
+fn a_reconnect_does_not_undo_a_reset() {
+    let mut broker = filled(CLIENT_LEVEL);
+    let channel = channel_id(&broker);
+    let reset = |to| Operation::ResetCursor { channel, subscriber: client(), to };
+    read(&mut broker, Start::First);
+
+    broker.apply(reset(Some(Start::At(7))));
+    assert_eq!(read_at(&mut broker, [3, 3, 8]), [7, 7, 8]);
+
+    broker.apply(reset(Some(Start::At(2))));
+    assert_eq!(read_at(&mut broker, [8, 4]), [2, 4]);
+
+    broker.apply(reset(None));
+    assert_eq!(read_at(&mut broker, [6, 3]), [6, 10], "the SDK reconnects, then its program restarts");
+}
