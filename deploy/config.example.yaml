@@ -487,7 +487,7 @@ cluster:
   electionTimeoutMilliseconds: 500
 
   # The highest version of the peer protocol that this node uses. A version's features are enabled only once all
-  # members support it, so a lower value on one node holds back the whole cluster. Values: 1 to 5 (a version).
+  # members support it, so a lower value on one node holds back the whole cluster. Values: 1 to 6 (a version).
   # Environment: CLUSTER_PROTOCOL. Since 0.3.
   protocol: 6
 
