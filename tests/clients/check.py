@@ -1,24 +1,132 @@
-"""Uses a broker through the client that openapi-generator made."""
+"""Calls every operation of a broker through the client that openapi-generator made."""
 
+import json
 import sys
+import time
+from pathlib import Path
 
 import openapi_client as api
 
-client = api.ApiClient(api.Configuration(host=sys.argv[1]))
-messages = api.MessagesApi(client)
-channels = api.ChannelsApi(client)
-queue = "shop/orders"
+DESCRIPTION = json.loads((Path(__file__).parents[2] / "server/api/openapi.json").read_text())
+OPERATIONS = {it["operationId"]: it for path in DESCRIPTION["paths"].values() for it in path.values()}
+QUEUE = ("queues", "shop/orders")
+STREAM = ("events_store", "prices")
 
-messages.send_message("queues", queue, api.MessageInput(body="one", tags={"region": "eu"}))
-assert [channel.name for channel in channels.list_channels().items] == [queue]
-assert channels.get_channel("queues", queue).ready == 1
-assert api.BrokerApi(client).get_overview().totals.ready == 1
-assert api.ClusterApi(client).get_cluster().standalone
-job = api.JobsApi(client).start_job(api.JobInput(action="delete", channel=queue, filter={"tags.region": "eu"}))
-assert job.total == 1
-try:
-    channels.get_channel("queues", "missing")
-    sys.exit("a missing channel was found")
-except api.ApiException as error:
-    assert error.status == 404
+client = api.ApiClient(api.Configuration(host=sys.argv[1]))
+uncalled = set(OPERATIONS)
+
+
+def call(name, *arguments, variant=""):
+    uncalled.discard(name)
+    group = getattr(api, OPERATIONS[name]["tags"][0].title() + "Api")(client)
+    return getattr(group, name + variant)(*arguments, _request_timeout=60)
+
+
+def rejected(status, name, *arguments):
+    try:
+        call(name, *arguments)
+    except api.ApiException as error:
+        assert error.status == status, error
+    else:
+        sys.exit(f"{name} succeeded")
+
+
+def example(name):
+    """Returns the request body that the description gives for an operation."""
+    content = OPERATIONS[name]["requestBody"]["content"]["application/json"]
+    return getattr(api, content["schema"]["$ref"].split("/")[-1]).from_dict(content["example"])
+
+
+def wait_until(holds):
+    deadline = time.monotonic() + 60
+    while not holds():
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.1)
+
+
+def check_queues():
+    call("create_channel", *QUEUE)
+    assert [channel.name for channel in call("list_channels").items] == [QUEUE[1]]
+
+    call("send_message", *QUEUE, example("send_message"))
+    assert call("get_channel", *QUEUE).ready == 1
+    assert call("get_overview").totals.ready == 1
+    assert call("get_message", *QUEUE, 1).body == "hello"
+
+    for name in ["browse_messages", "count_causes", "export_messages"]:
+        call(name, *QUEUE, api.Browse())
+    for name in ["get_settings", "pause_queue", "resume_queue"]:
+        call(name, *QUEUE)
+    call("cancel_delayed", *QUEUE, "order-17")
+    rejected(409, "correct_dead_letter", *QUEUE, 1, example("correct_dead_letter"))
+
+    job = call("start_job", api.JobInput(action="delete", channel=QUEUE[1], filter={"tags.region": "eu"}))
+    assert job.total == 1
+    wait_until(lambda: call("get_job", job.id).finished_at)
+    call("cancel_job", job.id)
+
+    assert call("import_messages", *QUEUE, example("import_messages")).stored == 1
+    call("purge_queue", *QUEUE)
+    assert call("get_backlog", *QUEUE).backlog == 0
+
+    call("delete_channel", *QUEUE)
+    rejected(404, "get_channel", *QUEUE)
+
+
+def check_events():
+    call("send_message", *STREAM, example("send_message"))
+    call("get_partitions", *STREAM)
+
+    rejected(404, "reset_subscriber", *STREAM, "group", "billing", example("reset_subscriber"))
+    assert call("list_subscribers", *STREAM).items == []
+    rejected(404, "delete_subscriber", *STREAM, "group", "billing")
+
+    # The response does not end.
+    tail = call("tail_events", "events", "news", example("tail_events"), variant="_without_preload_content")
+    assert tail.status == 200
+    tail.close()
+
+
+def check_rules_and_schedules():
+    call("put_rule", "queues", "orders.*", example("put_rule"))
+    assert len(call("list_rules").items) == 1
+    for name in ["get_rule", "delete_rule"]:
+        call(name, "queues", "orders.*")
+
+    call("put_schedule", "nightly", example("put_schedule"))
+    assert len(call("list_schedules").items) == 1
+    for name in ["get_schedule", "fire_schedule", "pause_schedule", "resume_schedule", "delete_schedule"]:
+        call(name, "nightly")
+
+
+def check_bindings():
+    spec = {side: {"kind": "kubemq.queue", "properties": {"channel": side}} for side in ["source", "target"]}
+    call("put_binding", "copy", api.BindingInput.from_dict({"spec": spec}))
+    wait_until(lambda: '"running"' in call("get_binding", "copy").to_json())
+
+    assert len(call("list_bindings").items) == 1
+    call("list_binding_rows")
+    call("try_binding", "copy", example("try_binding"))
+    call("transform_sample", "copy", api.TransformTest.from_dict({"message": {"body": "{}"}, "transform": "."}))
+    rejected(409, "skip_binding_message", "copy")
+
+    for name in ["list_binding_channels", "pause_binding", "resume_binding", "delete_binding"]:
+        call(name, "copy")
+
+
+def check_broker():
+    assert call("get_cluster").standalone
+    rejected(409, "change_cluster", "snapshot", example("change_cluster"))
+
+    for name in ["get_config", "get_session", "list_audit_records", "list_clients", "list_jobs", "save_backup"]:
+        call(name)
+
+
+check_queues()
+check_events()
+check_rules_and_schedules()
+check_bindings()
+check_broker()
+
+assert not uncalled, f"these operations were not called: {sorted(uncalled)}"
 print("the generated client works")

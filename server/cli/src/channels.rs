@@ -107,6 +107,8 @@ struct ListedChannel {
     behind_key: i64,
     #[serde(default)]
     paused: bool,
+    /// Those that consumers hold. Version 0.4.0 does not report them.
+    in_flight: Option<u64>,
 }
 
 /// A client or consumer group that subscribes to stored events.
@@ -234,13 +236,14 @@ pub async fn names(
     Ok(channels.into_iter().map(|channel| channel.name).collect())
 }
 
-/// The messages of a queue that cannot be received yet.
+/// The messages of a queue that cannot be received now.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Postponed {
     pub(super) delayed: i64,
     pub(super) backing_off: i64,
     pub(super) behind_key: i64,
     pub(super) is_paused: bool,
+    pub(super) in_flight: Option<u64>,
 }
 
 /// Returns the postponed messages of each queue.
@@ -252,6 +255,7 @@ pub(super) async fn postponed(
     let tags = [("channel_type", Kind::Queue.name()), ("backing_off", "true")];
     let body = manage(client, runtime, client_id, "list-channels", &tags).await?;
     let queues: Vec<ListedChannel> = serde_json::from_slice(&body).map_err(|error| unreadable(&error))?;
+
     let entry = |queue: ListedChannel| {
         let delayed = queue.incoming.delayed.max(queue.outgoing.delayed);
         (
@@ -261,6 +265,7 @@ pub(super) async fn postponed(
                 backing_off: queue.backing_off,
                 behind_key: queue.behind_key,
                 is_paused: queue.paused,
+                in_flight: queue.in_flight,
             },
         )
     };

@@ -29,6 +29,7 @@ pub(crate) mod context;
 pub(crate) mod credentials;
 pub(crate) mod failover;
 pub mod management;
+mod upload;
 mod wrong_port;
 
 /// The gRPC port to use if an address has none.
@@ -392,7 +393,7 @@ pub fn run_in(
     result
 }
 
-/// Waits for the response to a call, for up to the usual call timeout plus `wait`.
+/// Waits for the response to a call, for up to the usual call timeout plus `wait` after its upload last progressed.
 ///
 /// # Errors
 ///
@@ -403,10 +404,11 @@ pub async fn await_response<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, Failure> {
     let limit = CALL_TIMEOUT + wait;
-    match runtime.clock.timeout(limit, call).await {
-        Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(status_failure(&status)),
-        Err(_) => {
+
+    match upload::timeout(&runtime.clock, limit, Box::pin(call)).await {
+        Some(Ok(response)) => Ok(response.into_inner()),
+        Some(Err(status)) => Err(status_failure(&status)),
+        None => {
             Err(Failure::Failed(format!("no response within {} s; the request may still take effect", limit.as_secs())))
         }
     }

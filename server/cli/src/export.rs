@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use kubemq_api::{ChannelKind, ExportPage};
+use kubemq_api::{BrowseState, Channel, ChannelKind, ExportPage};
 
 use crate::browse::Position;
 use crate::flags::integer;
@@ -50,6 +50,7 @@ impl Export {
         let mut unreadable = 0;
         let mut is_stale = false;
         let mut progress = Progress::default();
+
         loop {
             request.limit = usize::try_from((max - exported).min(MAX_PAGE_MESSAGES)).ok();
             let page: ExportPage = broker.send(Method::POST, &path, &request).await?;
@@ -68,15 +69,35 @@ impl Export {
             }
             progress.show(format_args!("exported {exported} messages"));
         }
+
         // An export without messages replaces no earlier one.
         file.filter(|_| exported > 0).map(ExportFile::finish).transpose()?;
+
         management::warn_if_incomplete(is_stale, &[]);
         if unreadable > 0 {
             let messages = units::count(unreadable, "message");
             output::note(format_args!("warning: could not read {messages}: corrupt, or removed at that moment"));
         }
+        if kind == ChannelKind::Queues && request.state == BrowseState::Stored {
+            Box::pin(self.note_delayed(broker)).await;
+        }
+
         output::note(format_args!("exported {}", units::count(exported, "message")));
         Ok(if exported == 0 { CommandOutcome::NothingReceived } else { CommandOutcome::Done })
+    }
+
+    /// Says that the export of a queue's stored messages has left out its delayed ones.
+    async fn note_delayed(&self, broker: &Management) {
+        let path = format!("/api/v1/channels/queues/{}", encode(&self.channel));
+
+        match broker.get::<Channel>(&path).await {
+            Ok(queue) if queue.delayed > 0 => {
+                let messages = units::count(queue.delayed, "delayed message");
+                output::note(format_args!("the queue also has {messages}, which only --delayed exports"));
+            }
+            Ok(_) => {}
+            Err(error) => output::note(format_args!("warning: could not check for delayed messages: {error}")),
+        }
     }
 }
 

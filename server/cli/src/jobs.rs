@@ -26,8 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 `kubemq queues redrive`, `move`, `remove` and `deliver` start jobs. A job runs
 in the broker, and continues after a failover.
 
-Exit codes: 0 success, 1 rejected, unreachable, or the job did not finish,
-2 usage error.")]
+Exit codes: 0 success, 1 rejected, unreachable, or the job did not finish
+or could not delete a match, 2 usage error.")]
 pub struct Jobs {
     #[command(subcommand)]
     command: Option<JobsCommand>,
@@ -107,16 +107,31 @@ pub(crate) async fn follow(job: Job, broker: &Management) -> Result<CommandOutco
             "{cause}; the job continues: see `kubemq jobs watch {id}` and `kubemq jobs cancel {id}`"
         ))
     };
+
     let job = tokio::select! {
         biased;
         _ = tokio::signal::ctrl_c() => return Err(unwatched(&"interrupted")),
         ended = Box::pin(wait_until_ended(job, broker)) => ended.map_err(|failure| unwatched(&failure))?,
     };
+
     output::result(broker.output(), &job, summary(&job))?;
+
     match job.state {
+        JobState::Done if job.spec.action == JobAction::Delete && job.skipped > 0 => Err(not_removed(&job)),
         JobState::Done => Ok(CommandOutcome::Done),
         _ => Err(Failure::Failed(job.error.unwrap_or_else(|| "the job did not finish".to_owned()))),
     }
+}
+
+/// Returns the failure of a deletion that had to skip matches.
+fn not_removed(job: &Job) -> Failure {
+    let advice = if job.spec.state == Some(BrowseState::Delayed) {
+        "remove messages that have become due without --delayed"
+    } else {
+        "a message in flight can be removed only after its consumer returns it; `kubemq queues browse` shows its status"
+    };
+
+    Failure::Failed(format!("could not remove {}: {advice}", units::count(job.skipped, "matching message")))
 }
 
 async fn wait_until_ended(mut job: Job, broker: &Management) -> Result<Job, Failure> {

@@ -306,24 +306,34 @@ impl List {
         let info = await_response(&session.runtime, Duration::ZERO, call).await?.info.unwrap_or_default();
         let mut queues: Vec<_> = info.queues.into_iter().filter(|queue| queue.name.contains(&self.filter)).collect();
         queues.sort_by(|a, b| a.name.cmp(&b.name));
+
         // These counts are unavailable if the broker cannot list channels.
         let Session { client, connection, runtime } = &mut session;
         let postponed = channels::postponed(client, runtime, &connection.client_id()).await.ok();
         let postponed = |queue: &str| postponed.as_ref().map(|all| all.get(queue).copied().unwrap_or_default());
+
         if session.is_table_output() {
             let cells = |queue: &proto::QueueInfo| {
                 let numbers =
                     [queue.subscribers, queue.messages, queue.bytes, queue.first_sequence, queue.last_sequence];
                 let postponed = match postponed(&queue.name) {
-                    Some(channels::Postponed { delayed, backing_off, behind_key, is_paused }) => {
+                    Some(channels::Postponed { delayed, backing_off, behind_key, is_paused, in_flight }) => {
                         let paused = if is_paused { "yes" } else { "no" };
-                        [delayed.to_string(), backing_off.to_string(), behind_key.to_string(), paused.to_owned()]
+                        let in_flight = in_flight.map_or_else(|| "-".to_owned(), |count| count.to_string());
+                        [
+                            delayed.to_string(),
+                            backing_off.to_string(),
+                            behind_key.to_string(),
+                            paused.to_owned(),
+                            in_flight,
+                        ]
                     }
-                    None => ["-"; 4].map(str::to_owned),
+                    None => ["-"; 5].map(str::to_owned),
                 };
                 let numbers = numbers.iter().map(i64::to_string);
                 std::iter::once(queue.name.clone()).chain(numbers).chain(postponed).collect()
             };
+
             output::line("CHANNELS:")?;
             output::table(
                 &[
@@ -337,12 +347,14 @@ impl List {
                     "BACKING_OFF",
                     "BEHIND_KEY",
                     "PAUSED",
+                    "IN_FLIGHT",
                 ],
                 &queues.iter().map(cells).collect::<Vec<_>>(),
             )?;
             output::line(format_args!("\nTOTAL CHANNELS: {}", queues.len()))?;
             return Ok(CommandOutcome::Done);
         }
+
         for queue in &queues {
             output::json(&queue_stats(queue, postponed(&queue.name)))?;
         }
@@ -357,7 +369,7 @@ fn queue_stats(queue: &proto::QueueInfo, postponed: Option<channels::Postponed>)
         "first_sequence": queue.first_sequence, "last_sequence": queue.last_sequence, "sent": queue.sent,
         "delivered": queue.delivered, "waiting": queue.waiting, "delayed": postponed.map(|it| it.delayed),
         "backing_off": postponed.map(|it| it.backing_off), "behind_key": postponed.map(|it| it.behind_key),
-        "paused": postponed.map(|it| it.is_paused),
+        "paused": postponed.map(|it| it.is_paused), "in_flight": postponed.and_then(|it| it.in_flight),
     })
 }
 

@@ -103,14 +103,30 @@ fn role(shared: &Shared, parts: &Parts, caller: &Authenticated) -> Role {
 }
 
 /// Requires the content type JSON of a request that may change something. A web page can send a simple request without
-/// a CORS preflight, but not one with this content type.
+/// a CORS preflight, but not one with this content type. Other callers may leave the header out, as generated clients
+/// do for an operation without a body.
 pub(super) fn require_json(parts: &Parts) -> Result<(), Denied> {
-    let kind = parts.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
-    if parts.method.is_safe() || kind.trim_start().to_ascii_lowercase().starts_with("application/json") {
+    let is_accepted = match parts.headers.get(header::CONTENT_TYPE) {
+        Some(kind) => {
+            kind.to_str().unwrap_or_default().trim_start().to_ascii_lowercase().starts_with("application/json")
+        }
+        None => !may_be_from_foreign_page(parts),
+    };
+    if parts.method.is_safe() || is_accepted {
         return Ok(());
     }
+
     let message = "invalid request, the content type must be application/json".to_owned();
     Err(Denied { status: StatusCode::BAD_REQUEST, message })
+}
+
+/// A browser adds `Origin` to every request that may change something, and a page can neither set nor remove that header
+/// or `Sec-Fetch-Site`. Old browsers omit both for a form, but a form always has a content type.
+fn may_be_from_foreign_page(parts: &Parts) -> bool {
+    match parts.headers.get("sec-fetch-site") {
+        Some(site) => site.as_bytes() != b"same-origin",
+        None => parts.headers.contains_key(header::ORIGIN),
+    }
 }
 
 /// Requires an admin: a caller in `api.admins` or, if the broker does not authenticate, a local caller.

@@ -7,4 +7,5 @@ mod manual;
 mod operations;
 mod pubsub;
 mod queues;
+mod slow_upload;
 mod tutorial;

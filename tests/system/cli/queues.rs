@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use kubemq_tests::client::bodies;
 use kubemq_tests::connected;
+use kubemq_tests::operator::printed;
 use kubemq_tests::process::binary;
 use kubemq_tests::shell::{command, finish, lines, measure, run};
 use serde_json::Value;
@@ -220,4 +221,27 @@ async fn purging_or_deleting_a_queue_that_the_policy_hides_fails() {
         assert_eq!(run(&server, &["queues", command, "hidden"], "").await.status.code(), Some(1), "{command}");
         assert_eq!(run(&server, &["queues", command, "other"], "").await.status.code(), Some(0), "{command}");
     }
+}
+
+#[tokio::test]
+async fn commands_report_the_messages_that_they_leave() {
+    let (server, client) = connected().await;
+    let kubemq = async |line: &str| run(&server, &line.split(' ').collect::<Vec<_>>(), "").await;
+    client.fill("q", ["held", "ready"]).await;
+    printed(&kubemq("queues send q later --delay 3600").await, 0);
+    assert_eq!(column(&kubemq("queues list").await, "in_flight"), [0]);
+
+    let mut worker = client.downstream().await;
+    worker.hold("q", 1).await;
+    assert_eq!(column(&kubemq("queues list").await, "in_flight"), [1]);
+
+    let exported = printed(&kubemq("queues export q").await, 0);
+    assert!(exported.contains("also has 1 delayed message"), "{exported}");
+    assert!(!printed(&kubemq("queues export q --delayed").await, 0).contains("also has"));
+
+    let removed = printed(&kubemq("queues remove q --sequence 1").await, 1);
+    assert!(removed.contains("could not remove 1 matching message"), "{removed}");
+
+    let purged = printed(&kubemq("queues purge q").await, 0);
+    assert!(purged.contains("1 delayed message") && purged.contains("1 message in flight"), "{purged}");
 }

@@ -15,6 +15,7 @@ use tonic::transport::{Channel, Error};
 use tonic::{Code, Status};
 use tower::{Service, ServiceExt as _};
 
+use super::upload;
 use crate::output::Failure;
 
 /// How long one address may take to respond before the next is tried as well.
@@ -78,6 +79,8 @@ impl Service<Request<Body>> for Failover {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let Self { channels, current } = self.clone();
+        let request = request.map(upload::track);
+
         Box::pin(async move {
             let index = current.load(Ordering::Relaxed);
             let response = channels[index].clone().oneshot(request).await;

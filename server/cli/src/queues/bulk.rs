@@ -45,7 +45,10 @@ pub(super) struct Move {
 #[command(after_help = "Examples:
   kubemq queues remove orders --tag test=true --dry-run
   kubemq queues remove orders --sequence 42 --yes
-  kubemq queues remove reminders --delayed --tag customer=17")]
+  kubemq queues remove reminders --delayed --tag customer=17
+
+Exits with code 1 if a match could not be removed, such as one in flight, and
+with code 3 if no message matches.")]
 pub(super) struct Remove {
     /// The queue
     channel: String,

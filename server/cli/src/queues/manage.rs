@@ -10,7 +10,7 @@ use super::{Session, queue_stats, seconds};
 use crate::channels;
 use crate::client::{await_response, check_error};
 use crate::flags::integer;
-use crate::output::{self, CommandOutcome, Failure, Format};
+use crate::output::{self, CommandOutcome, Failure, Format, units};
 
 /// Show a queue's statistics
 #[derive(Debug, clap::Args)]
@@ -23,7 +23,7 @@ pub(super) struct Info {
     channel: String,
 }
 
-/// Remove all waiting messages from a queue, except delayed ones
+/// Remove all waiting messages from a queue, except those that are delayed or in flight
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   kubemq queues purge orders
@@ -86,22 +86,44 @@ impl Purge {
         {
             output::confirm(format_args!("Remove all {} messages from the queue '{}'?", queue.waiting, queue.name))?;
         }
+
         // A policy may hide the queue. The broker then rejects the call, instead of this command reporting success.
         let mut client = session.client.clone();
         let call = client.ack_all_queue_messages(proto::AckAllQueueMessagesRequest {
             client_id: session.connection.client_id(),
-            channel: self.channel,
+            channel: self.channel.clone(),
             wait_time_seconds: self.wait,
             ..Default::default()
         });
         let response = await_response(&session.runtime, seconds(self.wait), call).await?;
         check_error(response.is_error, &response.error)?;
+
         let removed = response.affected_messages;
         match session.connection.output {
             Format::Table => output::line(format_args!("Removed {removed} messages"))?,
             Format::Json => output::json(&serde_json::json!({ "acked": removed }))?,
         }
+
+        Box::pin(self.note_remaining(session)).await;
         Ok(CommandOutcome::Done)
+    }
+
+    /// Says which messages the purge has left, if the broker can list channels.
+    async fn note_remaining(&self, session: &Session) {
+        let name = &self.channel;
+        let mut client = session.client.clone();
+        let client_id = session.connection.client_id();
+        let queues = channels::postponed(&mut client, &session.runtime, &client_id).await.unwrap_or_default();
+        let Some(queue) = queues.get(name) else { return };
+
+        if queue.delayed > 0 {
+            let messages = units::count(queue.delayed.unsigned_abs(), "delayed message");
+            output::note(format_args!("the queue still has {messages}; use `kubemq queues remove {name} --delayed`"));
+        }
+
+        if let Some(count) = queue.in_flight.filter(|count| *count > 0) {
+            output::note(format_args!("the queue still has {} in flight", units::count(count, "message")));
+        }
     }
 }
 

@@ -3,6 +3,8 @@
 //! SDKs manage channels by sending queries to a reserved channel name. Any node handles them here, and they never reach
 //! a subscriber.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use kubemq_broker::Kind;
 use kubemq_proto::kubemq::{QueueInfo, QueuesInfo, QueuesInfoRequest, QueuesInfoResponse, Request, Response};
@@ -83,12 +85,15 @@ impl Api<'_> {
     async fn list(self, client: &str, kind: Kind, filter: &str, with_obstacles: bool) -> Result<Bytes, Error> {
         let filter = Filter::new(filter);
         let channels = self.0.channels(client, kind, |name| filter.matches(name)).await?;
+        let in_flight = if with_obstacles { Box::pin(self.0.in_flight_counts()).await } else { BTreeMap::new() };
+
         let mut listed = Vec::with_capacity(channels.stored.len() + channels.pubsub.len());
         for channel in &channels.stored {
-            let obstacles = if with_obstacles { Some(self.0.obstacles(channel).await) } else { None };
+            let obstacles = if with_obstacles { Some(self.0.obstacles(channel, &in_flight).await) } else { None };
             listed.push(ListedChannel { obstacles, ..ListedChannel::stored(kind, channel) });
         }
         listed.extend(channels.pubsub.iter().map(|channel| ListedChannel::pubsub(kind, channel)));
+
         // Serializing strings and numbers cannot fail.
         let size = |channel: &ListedChannel<'_>| serde_json::to_vec(channel).map_or(0, |json| json.len() + 1);
         let exact = listed.iter().position(|channel| channel.name == filter.text).unwrap_or(0);

@@ -18,6 +18,8 @@ use crate::types::names::is_return_queue;
 
 /// A channel that was used within this time counts as active.
 const ACTIVITY_WINDOW: Duration = Duration::from_secs(60);
+/// How long a list waits for the other nodes to report their messages in flight.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A list of channels of one kind. Each part is sorted by name.
 #[derive(Debug)]
@@ -62,6 +64,7 @@ pub(crate) struct Obstacles {
     backing_off: u64,
     behind_key: u64,
     paused: bool,
+    in_flight: u64,
 }
 
 /// A channel whose messages are not stored.
@@ -167,15 +170,32 @@ impl Session {
         Ok(Channels { stored, pubsub: pubsub.collect() })
     }
 
-    /// Returns what keeps the messages of a listed queue from being delivered.
-    pub(crate) async fn obstacles(&self, queue: &ChannelView) -> Obstacles {
+    /// Returns how many messages of each queue are in flight, on this node and on those that respond in time.
+    pub(crate) async fn in_flight_counts(&self) -> BTreeMap<String, u64> {
+        let remote = self.gateway.remote_reports(false, REPORT_TIMEOUT).await;
+        let reports = remote.received.into_values().chain([self.gateway.report(false)]);
+
+        let mut counts = BTreeMap::<String, u64>::new();
+        for queue in reports.flat_map(|report| report.channels).filter(|channel| channel.kind == Kind::Queue) {
+            *counts.entry(queue.name).or_default() += queue.activity.in_flight;
+        }
+        counts
+    }
+
+    /// Returns what keeps the messages of a listed queue from being delivered, given the [`Self::in_flight_counts`].
+    pub(crate) async fn obstacles(&self, queue: &ChannelView, in_flight: &BTreeMap<String, u64>) -> Obstacles {
         let dispatcher = self.gateway.replica().dispatcher();
         let now = self.gateway.replica().time().0;
         let counts =
             dispatcher.read(|state| state.channel_by_id(queue.id).map(|it| (it.backing_off(now), it.has_ordered())));
         let (backing_off, has_ordered) = counts.unwrap_or_default();
         let behind_key = if has_ordered { self.gateway.count_behind_keys(queue.id).await } else { 0 };
-        Obstacles { backing_off, behind_key, paused: dispatcher.is_paused(queue.id) }
+
+        // The reports and the state are not from the same instant.
+        let reported = in_flight.get(&*queue.name).copied().unwrap_or(0);
+        let in_flight = reported.min(queue.waiting.saturating_sub(backing_off));
+
+        Obstacles { backing_off, behind_key, paused: dispatcher.is_paused(queue.id), in_flight }
     }
 
     /// Given the encoded sizes of the items of a list, returns how many of them fit into one response to the caller.

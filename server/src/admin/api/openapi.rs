@@ -20,7 +20,7 @@ pub(super) fn generate() -> serde_json::Value {
     api["info"] = json!({
         "title": "kubemq management API",
         "version": "1",
-        "description": "A request other than GET needs `Content-Type: application/json`, also without a body. The \
+        "description": "Send a request body with `Content-Type: application/json`. The \
                         security scope of each operation names the permission that it needs.",
     });
     api["servers"] = json!([{"url": super::PREFIX}]);

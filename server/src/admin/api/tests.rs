@@ -83,11 +83,12 @@ impl Port {
         Self { router: crate::admin::routes(shared(Arc::clone(&admission), handles)), _node: node }
     }
 
-    /// Calls an operation and returns the status. An error must be a problem.
+    /// Calls an operation and returns the status. An error must be a problem. Like a generated client, this sends a
+    /// content type only with a body.
     async fn call(&self, operation: &Operation, address: &str, headers: &[(&str, &str)]) -> StatusCode {
         let request = Request::builder().method(operation.method.as_str()).uri(&operation.path);
         let mut request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-        if !headers.iter().any(|(name, _)| *name == "content-type") {
+        if !operation.body.is_empty() && !headers.iter().any(|(name, _)| *name == "content-type") {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
         let request = request.extension(ConnectionInfo { address: address.parse().ok(), ..ConnectionInfo::default() });
@@ -227,6 +228,25 @@ async fn a_foreign_page_reaches_no_route() {
         if operation.method != "GET" {
             let form = [("content-type", "text/plain")];
             assert_eq!(port.call(&operation, "127.0.0.1", &form).await, StatusCode::BAD_REQUEST, "{operation:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_page_that_may_be_foreign_needs_a_content_type_without_a_body() {
+    let port = Port::start(&auth::Options::default()).await;
+    let rows: [(&[(&str, &str)], bool); 5] = [
+        (&[], false),
+        (&[("sec-fetch-site", "same-origin")], false),
+        (&[("sec-fetch-site", "same-site")], true),
+        (&[("sec-fetch-site", "cross-site")], true),
+        (&[("host", "localhost:8080"), ("origin", "http://localhost:8080")], true),
+    ];
+
+    for operation in operations().iter().filter(|it| it.method != "GET" && it.body.is_empty()) {
+        for (headers, is_rejected) in rows {
+            let status = port.call(operation, "127.0.0.1", headers).await;
+            assert_eq!(status == StatusCode::BAD_REQUEST, is_rejected, "{status} with {headers:?} for {operation:?}");
         }
     }
 }
