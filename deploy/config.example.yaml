@@ -22,10 +22,10 @@ compatibility: lenient
 
 # Channel rules, such as `[{kind: queues, pattern: orders.*, maxReceiveCount: 5, orderBy: tags.customer}]`. Each
 # has a `kind` (queues, events_store or events), a `pattern` and its settings: maxReceiveCount, deadLetterQueue,
-# maxAge, onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff, processingTimeout, dedupBy, dedupWindow,
-# orderBy, priorityBy, deliverAt, delayKey, filters or without. They are reloaded when the file changes. Give
-# all nodes the same rules, or set them once with `kubemq rules set`. Values: a list of sections. Environment:
-# KUBEMQ_CHANNELS. Since 0.3.
+# maxAge, onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff, batchWait, processingTimeout, dedupBy,
+# dedupWindow, orderBy, priorityBy, deliverAt, delayKey, filters or without. They are reloaded when the file
+# changes. Give all nodes the same rules, or set them once with `kubemq rules set`. Values: a list of sections.
+# Environment: KUBEMQ_CHANNELS. Since 0.3.
 # channels:
 
 # Messages to send at fixed times, such as `[{name: nightly, cron: '30 2 * * *', zone: Europe/Berlin, channel:

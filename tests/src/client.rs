@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 
-use crate::wait::{WAIT_TIMEOUT, timeout};
+use crate::wait::{WAIT_TIMEOUT, now, timeout};
 
 /// The client id that tests use to send and receive.
 pub const CLIENT_ID: &str = "C";
@@ -26,6 +26,8 @@ pub const CLIENT_ID: &str = "C";
 pub const MANAGEMENT_CHANNEL: &str = "kubemq.cluster.internal.requests";
 
 const MAX_MESSAGE_BYTES: usize = 256 * 1024 * 1024;
+/// How long after the wait of a Get the server still sends its messages to this client.
+const MAX_LATENESS: Duration = Duration::from_millis(900);
 
 /// A connection to a server.
 #[derive(Clone)]
@@ -385,10 +387,26 @@ impl<Q, A> Duplex<Q, A> {
 impl Downstream {
     /// Sends a Get request and returns the response.
     ///
+    /// On an overloaded machine the server may be too late to send a partial batch. One more Get, without a wait, must
+    /// then find those messages.
+    ///
     /// # Panics
     ///
     /// Panics if the response belongs to another request.
     pub async fn get(&mut self, request: QueuesDownstreamRequest) -> QueuesDownstreamResponse {
+        let wait = Duration::from_millis(u64::try_from(request.wait_timeout).unwrap_or(0));
+        let may_hold_back = request.max_items != 1 && !wait.is_zero();
+        let late_at = now() + wait + MAX_LATENESS;
+
+        let response = Box::pin(self.get_once(request.clone())).await;
+        if may_hold_back && now() > late_at && response.messages.is_empty() && !response.is_error {
+            return Box::pin(self.get_once(QueuesDownstreamRequest { wait_timeout: 0, ..request })).await;
+        }
+
+        response
+    }
+
+    async fn get_once(&mut self, request: QueuesDownstreamRequest) -> QueuesDownstreamResponse {
         let id = request.request_id.clone();
         let response = self.round_trip(request).await;
         assert_eq!(response.request_type_data, QueuesDownstreamRequestType::Get as i32, "{response:?}");

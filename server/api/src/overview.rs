@@ -130,7 +130,7 @@ pub enum FindingCode {
     SendsRejected,
     /// Messages were dropped unprocessed in the last minute. The subject is the channel.
     MessagesDropped,
-    /// Consumers hold messages and have settled none for a minute. The subject is the queue.
+    /// Consumers have settled nothing for a minute, or hold one message unusually long. The subject is the queue.
     ConsumersStuck,
     /// The lag of a consumer group has grown over the last minute. The subject is the channel.
     GroupBehind,

@@ -31,8 +31,8 @@ type Spec = BTreeMap<String, Value>;
 
 Settings of queues: maxReceiveCount, deadLetterQueue, maxAge, onExpiry,
   maxMessages, maxBytes, overflow, maxDelay, backoff.first, backoff.factor,
-  backoff.max, processingTimeout, dedupBy, dedupWindow, orderBy, priorityBy,
-  deliverAt, delayKey
+  backoff.max, processingTimeout, batchWait, dedupBy, dedupWindow, orderBy,
+  priorityBy, deliverAt, delayKey
 Settings of events_store: maxAge, maxMessages, maxBytes, dedupBy, dedupWindow,
   filters.GROUP
 Settings of events: filters.GROUP

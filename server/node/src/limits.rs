@@ -109,8 +109,8 @@ pub mod routing {
 pub mod rules {
     pub use crate::dispatch::queue::MAX_SKIPPED_PER_TURN;
     pub use crate::types::rules::{
-        MAX_BACKOFF, MAX_CACHED_CHANNELS, MAX_DEDUP_WINDOW, MAX_DELAY, MAX_FILE_RULES_BYTES, MAX_PATTERN_BYTES,
-        MAX_PROCESSING_TIMEOUT,
+        MAX_BACKOFF, MAX_BATCH_WAIT, MAX_CACHED_CHANNELS, MAX_DEDUP_WINDOW, MAX_DELAY, MAX_FILE_RULES_BYTES,
+        MAX_PATTERN_BYTES, MAX_PROCESSING_TIMEOUT,
     };
 }
 
@@ -139,6 +139,7 @@ pub mod traffic {
 }
 
 pub mod transactions {
+    pub use crate::session::batching::MAX_LATE_QUEUES;
     pub use crate::session::transactions::{MAX_REMEMBERED, MAX_REMEMBERED_TIMEOUTS};
 }
 

@@ -445,6 +445,13 @@ pub(super) static LIMITS: &[Limit] = &[
         "kubemq_processing_timeouts_total",
         "the_last_transactions_that_timed_out_outlive_later_closed_ones",
     ),
+    Limit::fixed(
+        Count(node::transactions::MAX_LATE_QUEUES as u64),
+        "queues whose next poll does not wait for a full batch, because their last batch was late",
+        "the list starts again, so such a poll may be late once more",
+        "none: late batches are logged",
+        "the_number_of_late_queues_is_bounded",
+    ),
     // The write path to the log.
     Limit::fixed(
         Count(node::outbox::MAX_PENDING_OPERATIONS as u64),
@@ -618,6 +625,13 @@ pub(super) static LIMITS: &[Limit] = &[
     Limit::fixed(
         Time(node::rules::MAX_PROCESSING_TIMEOUT),
         "a rule's `processingTimeout`",
+        "the rule is rejected",
+        "none: the operator gets an error",
+        "an_error_names_the_key_and_the_allowed_values",
+    ),
+    Limit::fixed(
+        Time(node::rules::MAX_BATCH_WAIT),
+        "a rule's `batchWait`",
         "the rule is rejected",
         "none: the operator gets an error",
         "an_error_names_the_key_and_the_allowed_values",

@@ -1,6 +1,7 @@
 //! Delivery guarantees of one node, beyond the rules of the API.
 
 mod arrival;
+mod batches;
 mod cancellation;
 mod dead_clients;
 mod dead_letters;

@@ -208,8 +208,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Consumers hold messages and settle none
-          description: "The consumers of {{ $labels.channel }} have settled nothing for minutes."
+          summary: Consumers hold messages without settling them
+          description: "The consumers of {{ $labels.channel }} have left messages unsettled for minutes."
       - alert: KubeMQGroupBehind
         expr: max by (namespace, job, type, channel) (kubemq_condition{job=~".+", code="group_behind"}) == 1
         for: 10m

@@ -395,13 +395,19 @@ impl Downstream {
         }));
     }
 
-    /// Releases the messages of a Get, which the client has not seen, and restarts it.
+    /// Releases the messages of a Get, which the client has not seen, and restarts it. A late one ends empty instead.
     fn restart(&mut self, mut get: Get) {
+        let late = get.held.take().filter(Held::is_late);
         get.encoded = None;
-        get.held = None;
         get.memory = MemoryReservation::default();
         get.bytes = 0;
-        self.begin(get);
+
+        if let Some(held) = late {
+            held.release_late();
+            self.done.push_back(get);
+        } else {
+            self.begin(get);
+        }
     }
 
     /// Handles a Get that has its messages or has timed out.
@@ -531,8 +537,10 @@ impl Downstream {
         loop {
             let at = self.done.iter().position(|get| get.after <= self.settled)?;
             let get = self.done.remove(at)?;
-            // While the Get waited for settlements, another leader may have delivered the same messages.
-            if get.held.as_ref().is_none_or(Held::is_exclusive) {
+
+            // While the Get waited for settlements, another leader may have delivered the same messages, or the client
+            // may have given up.
+            if get.held.as_ref().is_none_or(|held| held.is_exclusive() && !held.is_late()) {
                 return Some(get);
             }
             self.restart(get);

@@ -100,6 +100,8 @@ pub struct Caller {
     pub credentials_expire_at: Option<Instant>,
     /// The deadline of the call or stream.
     pub deadline: Deadline,
+    /// How long after the wait of a poll the caller still accepts its response, if the transport knows that.
+    pub max_lateness: Option<Duration>,
     /// The caller's response size limit.
     pub response_limit: ResponseLimit,
     /// Whether the transport reports when a response is written. If so, a receive acknowledges its messages only then.

@@ -11,7 +11,7 @@ use kubemq_broker::limits::MAX_MOVE_ITEMS;
 use kubemq_broker::{
     ChannelId, Death, Deferral, DeliveryOrder, DropReason, Kind, MoveItem, MoveMode, Operation, Sequences, Step, Stored,
 };
-use kubemq_runtime::UnixNanos;
+use kubemq_runtime::{Instant, UnixNanos};
 
 use super::arrival::{Requeued, Verdict, judge_failure, millis};
 use super::entry_reader::Buffers;
@@ -154,6 +154,8 @@ pub struct Held {
     /// The number of expired messages that were removed while taking these.
     pub expired: u32,
     pub(super) buffers: Buffers,
+    /// When it is too late to send the messages, if ever.
+    pub(super) send_by: Option<Instant>,
     unsettled: UnsettledMessages,
     /// How many times the leader connection had been lost when the first message was taken.
     leader_losses: u64,
@@ -181,6 +183,7 @@ impl Held {
             memory: MemoryReservation::default(),
             expired: 0,
             buffers: Buffers::Separate,
+            send_by: None,
             unsettled: UnsettledMessages::default(),
             leader_losses: session.gateway.replica().leadership().losses(),
             moving: UnsettledMessages::default(),

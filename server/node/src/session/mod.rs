@@ -8,6 +8,7 @@
 
 mod arrival;
 mod audit;
+pub(crate) mod batching;
 pub mod bindings;
 mod caller;
 mod channels;
@@ -27,6 +28,7 @@ pub(crate) mod kafka;
 mod key_backlog;
 pub mod lag;
 mod notices;
+mod overdue;
 mod permit;
 mod prefetch;
 mod prepare;
@@ -121,6 +123,7 @@ struct GatewayInner {
     transactions: Transactions,
     requeue_turns: arrival::RequeueTurns,
     holders: holders::Holders,
+    late_queues: batching::LateQueues,
     key_backlogs: key_backlog::RecentCounts,
     timeouts: processing_timeout::TimeoutStats,
     tracer: OnceLock<traces::Tracer>,
@@ -161,6 +164,7 @@ impl Gateway {
             transactions: Transactions::default(),
             requeue_turns: arrival::RequeueTurns::default(),
             holders: holders::Holders::default(),
+            late_queues: batching::LateQueues::default(),
             key_backlogs: key_backlog::RecentCounts::default(),
             timeouts: processing_timeout::TimeoutStats::default(),
             tracer: OnceLock::new(),

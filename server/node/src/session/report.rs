@@ -14,7 +14,7 @@ use crate::types::clients::UseView;
 use crate::types::report::{ChannelActivity, ChannelReport, ClientChannel, ClientReport, NodeReport};
 
 /// The max number of channels with consumers in one report, and the max number of channels of all its clients.
-const MAX_REPORTED_ROWS: usize = 20_000;
+pub(super) const MAX_REPORTED_ROWS: usize = 20_000;
 
 impl Gateway {
     /// Returns the [reports](Self::report) that the other nodes send within `timeout`.
@@ -50,6 +50,7 @@ impl Gateway {
             certificates: replica.certificates().all(),
             channels: if with_clients { Vec::new() } else { self.channel_reports() },
             incidents: if with_clients { Vec::new() } else { self.incidents() },
+            overdue: if with_clients { Vec::new() } else { self.overdue_messages(self.runtime().clock.now()) },
             clients: if with_clients { self.client_reports() } else { Vec::new() },
         }
     }

@@ -12,6 +12,7 @@ use kubemq_broker::{ChannelId, DeliveryOrder, Kind, MoveItem, Outcome};
 use kubemq_runtime::Instant;
 use kubemq_storage::Error as StorageError;
 
+use super::batching::BatchTimer;
 use super::entry_reader::{Buffers, EntryReader};
 use super::held::{Delivery, ENVELOPE_BYTES, Held};
 use super::prefetch::Prefetch;
@@ -70,6 +71,9 @@ impl Session {
     /// that it has. It returns at once with a message that has a key, because the key waits for that message. Expired
     /// messages are removed and counted.
     ///
+    /// The queue's `batchWait` ends the wait that long after the first message. If the wait ends so late that the
+    /// caller may have given up, the result is empty.
+    ///
     /// Only the leader delivers messages, and only within its lease. If the leader changes meanwhile, the messages are
     /// released and the call retries with the new one. If the deadline falls into a failover, the result is empty, so
     /// that clients keep polling. If the node has had no leader for longer, the call fails.
@@ -105,20 +109,32 @@ impl Session {
         let clock = &gateway.runtime().clock;
         let leader_deadline = self.leader_deadline(take.deadline);
         let mut expired = 0;
+
         while gateway.wait_for_leader(leader_deadline).await {
             let mut held = Held::new(self, &take.channel);
             held.expired = expired;
             held.buffers = buffers;
+            let mut timer = BatchTimer::new(self, &take);
+
             // A poll that waits for a full batch may have collected messages before their queue was paused.
-            if self.take_from_leader(&take, &mut held).await? && !held.is_paused() {
+            if self.take_from_leader(&take, &mut timer, &mut held).await? && !held.is_paused() {
                 if gateway.pubsub().is_clustered() {
                     held.forget_settled();
                 }
+
+                timer.finish(&mut held);
+                if held.is_late() {
+                    expired = held.expired;
+                    held.release_late();
+                    break;
+                }
+
                 // Messages that were released while this poll waited were appended out of order.
                 held.deliveries
                     .sort_unstable_by_key(|delivery| (Reverse(delivery.order.priority()), delivery.sequence));
                 return Ok(held);
             }
+
             expired = held.expired;
             drop(held);
             if clock.now() >= leader_deadline {
@@ -127,6 +143,7 @@ impl Session {
             // Let the task that tracks leadership run before the retry.
             clock.sleep(LEADER_RETRY_BACKOFF).await;
         }
+
         let mut held = Held::new(self, &take.channel);
         held.expired = expired;
         Ok(held)
@@ -134,7 +151,12 @@ impl Session {
 
     /// Returns whether the take is complete. Returns `false` if the leader changed or its lease is uncertain; the
     /// messages in `held` must then be discarded.
-    async fn take_from_leader(&self, take: &Take, held: &mut Held) -> Result<bool, Unavailable> {
+    async fn take_from_leader(
+        &self,
+        take: &Take,
+        timer: &mut BatchTimer,
+        held: &mut Held,
+    ) -> Result<bool, Unavailable> {
         let gateway = &self.gateway;
         let leader = gateway.replica().leadership().leader();
         let node = gateway.replica().node();
@@ -144,6 +166,7 @@ impl Session {
         let clock = &gateway.runtime().clock;
         let close_timeout = || gateway.replica().links().stretch(FAILOVER_GRACE_PERIOD);
         let mut bytes = 0;
+
         while held.is_exclusive() {
             let want = take.max.saturating_sub(held.deliveries.len());
             if want == 0 {
@@ -157,11 +180,15 @@ impl Session {
                 }
                 continue;
             }
+
+            let wait_end = timer.begin_wait(clock.now(), !held.deliveries.is_empty());
             let has_more = tokio::select! {
                 biased;
-                changed = clock.timeout_at(take.deadline, waiter.changed()) => changed.is_ok(),
+                changed = clock.timeout_at(wait_end, waiter.changed()) => changed.is_ok(),
                 () = gateway.0.response_budget.contended(&held.memory) => false,
             };
+            timer.end_wait(clock.now());
+
             if !has_more {
                 // Take messages that were reserved at the last moment, instead of releasing them.
                 let reserved = ReservedMessages::new(gateway, waiter.next(want));

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kubemq_broker::Kind;
 use kubemq_runtime::Instant;
 use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
 
+use super::overdue::SettlementTime;
 use super::{Held, Identity};
 use crate::types::rules::Rules;
 
@@ -24,6 +26,8 @@ pub(super) struct Transaction {
     pub(super) delivered_at: Instant,
     /// `None` once all messages are settled, or the transaction is closed or has timed out.
     pub(super) held: Option<Held>,
+    /// Shared with its stream's other transactions of the same queue. `None` if it never had messages.
+    pub(super) settlement_time: Option<Arc<SettlementTime>>,
     /// Its queue, once it has timed out.
     pub(super) timed_out_in: Option<Arc<str>>,
 }
@@ -101,6 +105,13 @@ impl Transactions {
     pub(super) fn of_queue(&self, queue: &str) -> Vec<SharedTransaction> {
         let table = self.0.table.lock();
         let entries = table.by_id.values().filter(|entry| *entry.queue == *queue);
+        entries.map(|entry| Arc::clone(&entry.transaction)).collect()
+    }
+
+    /// Returns the transactions that were delivered more than `age` before `now`.
+    pub(super) fn older_than(&self, age: Duration, now: Instant) -> Vec<SharedTransaction> {
+        let table = self.0.table.lock();
+        let entries = table.by_id.values().filter(|entry| now.since(entry.delivered_at) > age);
         entries.map(|entry| Arc::clone(&entry.transaction)).collect()
     }
 

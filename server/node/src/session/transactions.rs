@@ -13,6 +13,7 @@ use kubemq_broker::{ChannelId, Outcome};
 use kubemq_runtime::Instant;
 use parking_lot::Mutex;
 
+use super::overdue::SettlementTime;
 use super::transaction_table::{SharedTransaction, Transaction, Transactions};
 use super::{Error, Held, Identity, Session, Submitted, Unavailable};
 
@@ -33,6 +34,8 @@ pub struct StreamTransactions {
     order: VecDeque<Arc<str>>,
     /// The number of transactions at which closed ones are next evicted.
     evict_at: usize,
+    /// For each queue of the remembered transactions.
+    settlement_times: BTreeMap<Arc<str>, Arc<SettlementTime>>,
 }
 
 impl Session {
@@ -45,7 +48,15 @@ impl Session {
 
 impl StreamTransactions {
     fn new(node: Transactions, identity: Identity, address: Option<IpAddr>) -> Self {
-        Self { node, identity, address, known: BTreeMap::new(), order: VecDeque::new(), evict_at: MAX_REMEMBERED }
+        Self {
+            node,
+            identity,
+            address,
+            known: BTreeMap::new(),
+            order: VecDeque::new(),
+            evict_at: MAX_REMEMBERED,
+            settlement_times: BTreeMap::new(),
+        }
     }
 
     /// Remembers a transaction whose response is being sent; one without messages is closed from the start.
@@ -53,11 +64,22 @@ impl StreamTransactions {
         if self.known.len() >= self.evict_at {
             self.evict_closed();
         }
+
+        let queue = held.as_ref().map(|held| Arc::clone(held.shared_channel()));
+        let settlement_time = queue.map(|queue| Arc::clone(self.settlement_times.entry(queue).or_default()));
         let id: Arc<str> = id.into();
         let identity = self.identity.clone();
-        let transaction =
-            Transaction { client_id, identity, address: self.address, delivered_at, held, timed_out_in: None };
+        let transaction = Transaction {
+            client_id,
+            identity,
+            address: self.address,
+            delivered_at,
+            held,
+            settlement_time,
+            timed_out_in: None,
+        };
         let transaction = Arc::new(Mutex::new(transaction));
+
         if let Some(held) = &transaction.lock().held {
             self.node.insert(Arc::clone(&id), Arc::clone(&transaction), held, delivered_at);
         }
@@ -126,6 +148,8 @@ impl StreamTransactions {
             known.remove(id);
             false
         });
+        self.settlement_times.retain(|_, time| Arc::strong_count(time) > 1);
+
         // If nearly all are open, another scan pays off only after many more were added.
         self.evict_at = MAX_REMEMBERED.max(self.known.len() * 2);
     }
@@ -199,7 +223,12 @@ impl NamedTransaction {
             session.gateway.count_late_settlement(queue);
             return None;
         }
+
         let (sequences, submitted) = settle(transaction.held.as_mut().filter(|held| !held.is_settled()))?;
+        if let Some(time) = &transaction.settlement_time {
+            time.record(session.runtime().clock.now().since(transaction.delivered_at));
+        }
+
         let channel = transaction.held.as_ref().and_then(Held::channel_id);
         drop(transaction);
         Some(Settling { submitted, found: self, channel, sequences })

@@ -33,6 +33,8 @@ pub struct NodeReport {
     pub channels: Vec<ChannelReport>,
     /// The recent rejections and losses of messages.
     pub incidents: Vec<Incident>,
+    /// The oldest overdue message of each queue that has one.
+    pub overdue: Vec<OverdueMessage>,
     /// The node's clients, if they were asked for.
     pub clients: Vec<ClientReport>,
 }
@@ -51,6 +53,17 @@ pub struct Incident {
     pub cause: String,
     /// For how much longer it is reported, unless it happens again.
     pub remaining: Duration,
+}
+
+/// A message that a consumer has held much longer than its others.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OverdueMessage {
+    /// The name of its queue.
+    pub queue: String,
+    /// Its position in the queue.
+    pub sequence: u64,
+    /// The time since its delivery.
+    pub held_for: Duration,
 }
 
 /// A node's part of a channel's figures.

@@ -1,7 +1,7 @@
 //! The conditions of channels that show only over time. Each node evaluates them with every sample of its history. The
 //! overview, and so `kubemq top`, lists the result, and `kubemq_condition` exports it for the alert rules.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use kubemq_management::inventory::{ChannelFigures, Reports};
 use kubemq_management::jobs::{self, JobState};
 use kubemq_node::session::Session;
 use kubemq_node::session::lag::topic_lags;
-use kubemq_node::types::report::Incident;
+use kubemq_node::types::report::{Incident, OverdueMessage};
 use kubemq_runtime::Instant;
 use parking_lot::Mutex;
 
@@ -80,7 +80,11 @@ impl Trends {
     ) {
         let now = session.runtime().clock.now();
         let mut findings = of_incidents(reports, now);
-        findings.extend(self.stuck_consumers(candidates.holding, now));
+
+        let stuck = self.stuck_consumers(candidates.holding, now);
+        findings.extend(of_overdue(reports.nodes.values().flat_map(|report| &report.overdue), &stuck));
+        findings.extend(stuck);
+
         findings.extend(self.groups_behind(group_lags(session, &candidates.stored_events), now));
         for job in jobs::list(session).await.0 {
             if let JobState::Waiting(reason) = &job.state {
@@ -166,6 +170,26 @@ fn of_incidents(reports: &Reports, now: Instant) -> Vec<Finding> {
     unique.into_values().map(describe).collect()
 }
 
+/// Reports one overdue message of each queue that is not in `stuck` already.
+fn of_overdue<'a>(messages: impl Iterator<Item = &'a OverdueMessage>, stuck: &[Finding]) -> Vec<Finding> {
+    let mut reported = BTreeSet::<&str>::new();
+    reported.extend(stuck.iter().filter_map(|found| found.subject.as_deref()));
+
+    let mut findings = Vec::new();
+    for OverdueMessage { queue, sequence, held_for } in messages {
+        if reported.insert(queue.as_str()) {
+            let time = counted(held_for.as_secs() / 60, "minute");
+            let summary =
+                format!("A consumer has held message {sequence} of queue {queue} for {time}, much longer than others.");
+            let advice = "See who holds it, and restart that consumer or set `processingTimeout` in a rule.";
+            let found = finding(FindingCode::ConsumersStuck, Severity::Warning, summary, advice);
+            findings.push(about(Kind::Queue, queue, found));
+        }
+    }
+
+    findings
+}
+
 fn about(kind: Kind, channel: &str, found: Finding) -> Finding {
     Finding { subject: Some(channel.to_owned()), kind: Some(api_kind(kind)), ..found }
 }
@@ -184,6 +208,18 @@ mod tests {
         let samples = [(0, 1), (50, 2), (100, 2), (110, 2), (120, 3)];
         let found = samples.map(|(time, counter)| trends.stuck_consumers(vec![("q".into(), counter)], at(time)).len());
         assert_eq!(found, [0, 0, 0, 1, 0]);
+    }
+
+    #[test]
+    fn a_queue_with_overdue_messages_is_reported_once() {
+        let held_for = Duration::from_secs(130);
+        let messages = [7, 8].map(|sequence| OverdueMessage { queue: "q".to_owned(), sequence, held_for });
+
+        let found = of_overdue(messages.iter(), &[]);
+
+        assert_eq!(found.len(), 1);
+        assert!(found[0].summary.contains("message 7 of queue q for 2 minutes"));
+        assert!(of_overdue(messages.iter(), &found).is_empty());
     }
 
     #[test]

@@ -58,6 +58,9 @@ const FIELDS = [
     { name: "delayKey", kinds: QUEUES, hint: "`tags.NAME` with the key for replacing and canceling." },
     { name: "maxDelay", kinds: QUEUES, hint: "A duration of at most `366d`." },
   ]),
+  ...inGroup("Batches", [
+    { name: "batchWait", kinds: QUEUES, hint: "A poll returns this long after its first message, such as `100ms`." },
+  ]),
   ...inGroup("Filters", [
     {
       name: "filters",

@@ -75,6 +75,7 @@ impl Admission {
             credentials_expire_at: until,
             connection: peer.connection.clone(),
             deadline: deadline.unwrap_or_default(),
+            max_lateness: None,
             response_limit: ResponseLimit::default(),
             reports_writes: false,
             idempotency_key: None,

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use kubemq_broker::{CONTROL_LEVEL, Kind, RULES_LEVEL};
+use kubemq_broker::{CLIENT_LEVEL, CONTROL_LEVEL, Kind, RULES_LEVEL};
 use kubemq_schema::spelling::did_you_mean;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -119,6 +119,10 @@ impl Rule {
     /// Returns the protocol level from which all members can read it. An older one would ignore the whole rule.
     #[must_use]
     pub fn level(&self) -> u32 {
+        if self.spec.contains_key("batchWait") || self.without().any(|name| name == "batchWait") {
+            return CLIENT_LEVEL;
+        }
+
         let is_recent = ["processingTimeout", WITHOUT].iter().any(|name| self.spec.contains_key(*name));
         if is_recent { CONTROL_LEVEL } else { RULES_LEVEL }
     }

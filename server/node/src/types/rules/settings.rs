@@ -25,6 +25,8 @@ pub const MAX_BACKOFF: Duration = DAY;
 pub const MAX_DEDUP_WINDOW: Duration = DAY;
 /// The longest processing timeout.
 pub const MAX_PROCESSING_TIMEOUT: Duration = DAY.saturating_mul(7);
+/// The longest `batchWait`.
+pub const MAX_BATCH_WAIT: Duration = DAY;
 /// The highest `maxDelay`.
 pub const MAX_DELAY: Duration = DAY.saturating_mul(366);
 
@@ -41,7 +43,7 @@ const QUEUES: &[Kind] = &[Kind::Queue];
 const STORED: &[Kind] = &[Kind::Queue, Kind::EventsStore];
 
 /// The name of each setting, and the kinds of channels that can have it.
-pub const SETTINGS: [(&str, &[Kind]); 18] = [
+pub const SETTINGS: [(&str, &[Kind]); 19] = [
     ("maxReceiveCount", QUEUES),
     ("deadLetterQueue", QUEUES),
     ("maxAge", STORED),
@@ -52,6 +54,7 @@ pub const SETTINGS: [(&str, &[Kind]); 18] = [
     ("maxDelay", QUEUES),
     ("backoff", QUEUES),
     ("processingTimeout", QUEUES),
+    ("batchWait", QUEUES),
     ("dedupBy", STORED),
     ("dedupWindow", STORED),
     ("orderBy", QUEUES),
@@ -85,6 +88,8 @@ pub struct Settings {
     pub backoff: Option<Backoff>,
     /// `processingTimeout`.
     pub processing_timeout: Option<Duration>,
+    /// `batchWait`.
+    pub batch_wait: Option<Duration>,
     /// `dedupBy`.
     pub dedup_by: Option<DedupSource>,
     dedup_window: Option<Duration>,
@@ -197,6 +202,7 @@ impl Settings {
         let tag = || tag(value, pattern);
         let millisecond = Duration::from_millis(1);
         let second = Duration::from_secs(1);
+
         match name {
             "maxReceiveCount" => self.max_receive_count = u32::try_from(count(value, i32::MAX as u64)?).ok(),
             "deadLetterQueue" => self.dead_letter_queue = Some(dead_letter_queue(&text(value)?)?),
@@ -208,6 +214,7 @@ impl Settings {
             "maxDelay" => self.max_delay = Some(duration(value, Duration::ZERO..=MAX_DELAY)?),
             "backoff" => self.backoff = Some(backoff(value)?),
             "processingTimeout" => self.processing_timeout = Some(duration(value, second..=MAX_PROCESSING_TIMEOUT)?),
+            "batchWait" => self.batch_wait = Some(duration(value, Duration::ZERO..=MAX_BATCH_WAIT)?),
             "dedupBy" if value == "message_id" && kind == Kind::Queue => self.dedup_by = Some(DedupSource::MessageId),
             "dedupBy" if value == "message_id" => {
                 return Err("stored events need a tag, such as tags.request, because some SDKs reuse event ids".into());

@@ -15,6 +15,13 @@ fn queues(all: &[(&str, Value)]) -> Rules {
 }
 
 #[test]
+fn a_rule_that_names_batch_wait_needs_its_protocol_level() {
+    for spec in [json!({"batchWait": 0}), json!({"without": ["batchWait"]})] {
+        assert_eq!(rule("queues", "a", spec).unwrap().level(), kubemq_broker::CLIENT_LEVEL);
+    }
+}
+
+#[test]
 fn rules_merge_setting_by_setting_and_the_most_specific_wins() {
     let rules = queues(&[
         (">", json!({"maxMessages": 1, "maxBytes": "1KiB", "maxReceiveCount": 9, "orderBy": "tags.k"})),
@@ -75,6 +82,7 @@ fn an_error_names_the_key_and_the_allowed_values() {
         ("queues", "a", json!({"without": ["maxage"]}), "without: \"maxage\" is not a setting of queues, did you"),
         ("queues", "a", json!({"without": ["without"]}), "without: \"without\" is not a setting of queues"),
         ("queues", "a", json!({"without": ["maxAge"], "maxAge": "1s"}), "without: the rule also sets maxAge"),
+        ("queues", "a", json!({"batchWait": "2d"}), "batchWait: 2d is not between 0ns and 1d"),
         ("queues", "a", json!({"processingTimeout": "8d"}), "processingTimeout: 8d is not between 1s and 7d"),
         ("queues", "a", json!({"orderBy": "customer"}), "orderBy: \"customer\" does not name a tag: write tags.NAME"),
         ("queues", "a", json!({"orderBy": "tags.k", "priorityBy": "tags.p"}), "priorityBy: a rule cannot have both"),

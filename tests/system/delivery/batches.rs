@@ -1,0 +1,69 @@
+//! Guarantee: `batchWait` ends a poll soon after its first message, and a batch that was held back is not sent late.
+
+use std::time::Duration;
+
+use kubemq_proto::kubemq::QueuesDownstreamRequest;
+use kubemq_tests::api::Api;
+use kubemq_tests::client::{bodies, receive_counts};
+use kubemq_tests::cluster::Cluster;
+use kubemq_tests::rest::Rest;
+use kubemq_tests::{Client, Server, get};
+use serde_json::json;
+
+/// Longer than any test runs, in seconds.
+const HOUR: i32 = 3600;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batch_wait_ends_every_kind_of_poll_on_every_node() {
+    let cluster = Cluster::start().await;
+    cluster.id().await;
+    Api::of(&cluster.nodes[0]).ok("PUT", "/rules/queues/%3E", &json!({"spec": {"batchWait": "50ms"}})).await;
+
+    for (number, node) in cluster.nodes.iter().enumerate() {
+        let queue = format!("q{number}");
+        let client = Client::connect(&node.grpc()).await;
+        Api::of(node).get_when("/rules", |rules| rules.to_string().contains("batchWait")).await;
+
+        client.fill(&queue, ["unary"]).await;
+        assert_eq!(bodies(&client.receive(&queue, 10, HOUR).await.messages), ["unary"]);
+
+        client.fill(&queue, ["rest"]).await;
+        let request = json!({"ClientID": "c", "Channel": queue, "MaxNumberOfMessages": 10, "WaitTimeSeconds": HOUR});
+        assert_eq!(Rest::new(node.rest()).post("/queue/receive", &request).await.data()["MessagesReceived"], 1);
+
+        let mut worker = client.downstream().await;
+        for auto_ack in [true, false] {
+            worker.send(QueuesDownstreamRequest { auto_ack, ..get(&queue, 10, HOUR * 1000) }).await;
+            client.fill(&queue, ["stream"]).await;
+            assert_eq!(bodies(&worker.next().await.messages), ["stream"]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_stall_at_the_end_of_a_wait_strands_no_message() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    let client = Client::connect(&server.grpc()).await;
+    let queues = ["manual", "auto"];
+    for queue in queues {
+        client.fill(queue, ["job"]).await;
+    }
+
+    let mut worker = client.downstream().await;
+    for queue in queues {
+        worker.send(QueuesDownstreamRequest { auto_ack: queue == "auto", ..get(queue, 10, 6_000) }).await;
+        let path = format!("/channels/queues/{queue}/messages/1");
+        api.get_when(&path, |message| message["status"] == "in_flight").await;
+    }
+
+    server.freeze(Duration::from_secs(7)).await;
+    for _ in queues {
+        assert!(worker.next().await.messages.is_empty());
+    }
+
+    // The next poll does not wait for a full batch, and the first one did not count as a delivery.
+    for queue in queues {
+        assert_eq!(receive_counts(&worker.get(get(queue, 10, HOUR * 1000)).await.messages), [1]);
+    }
+}
