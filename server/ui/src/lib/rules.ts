@@ -61,6 +61,9 @@ const FIELDS = [
   ...inGroup("Subscribers", [
     { name: "startPosition", kinds: ["events_store"], choices: ["auto", "requested", "saved"] },
   ]),
+  ...inGroup("Batches", [
+    { name: "batchWait", kinds: QUEUES, hint: "A poll returns this long after its first message, such as `100ms`." },
+  ]),
   ...inGroup("Filters", [
     {
       name: "filters",

@@ -119,7 +119,8 @@ impl Rule {
     /// Returns the protocol level from which all members can read it. An older one would ignore the whole rule.
     #[must_use]
     pub fn level(&self) -> u32 {
-        if self.spec.contains_key("startPosition") || self.without().any(|name| name == "startPosition") {
+        let names = |setting: &str| self.spec.contains_key(setting) || self.without().any(|name| name == setting);
+        if names("startPosition") || names("batchWait") {
             return CLIENT_LEVEL;
         }
 
