@@ -9,6 +9,9 @@ use crate::kubemq::QueuesDownstreamResponse;
 use crate::stored::{self, Attributes};
 use crate::view::{MessageView, PolicyView};
 
+/// The metadata key of a `CloseByClient` request that returns messages on purpose, and so never counts against them.
+pub const UNCOUNTED_CLOSE: &str = "x-uncounted";
+
 /// The key of a response's messages.
 const MESSAGE: u8 = delimited(4);
 

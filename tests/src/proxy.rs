@@ -60,6 +60,11 @@ impl Proxy {
         self.port
     }
 
+    /// Injects `fault` from now on. `None` ends it.
+    pub fn set_fault(&self, fault: Option<Fault>) {
+        self.fault.send(fault);
+    }
+
     /// Injects `fault` for `time`.
     pub async fn fail(&self, fault: Fault, time: Duration) {
         self.fault.send(Some(fault));

@@ -42,7 +42,7 @@ pub const MAX_HEADER_LIST_BYTES: u32 = 16 * 1024;
 /// How long an HTTP/2 connection may be idle before a keepalive ping is sent.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the client may take to acknowledge that ping.
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a connection may stay open after the server has stopped or told it to close.
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -86,7 +86,8 @@ pub struct Server {
     pub listener: TcpListener,
     /// How it accepts connections.
     pub options: Options,
-    /// Whether it serves gRPC: only HTTP/2, with many long-lived streams, and connections may be idle.
+    /// Whether it serves gRPC: only HTTP/2, with many long-lived streams, and connections may be idle. Keepalive pings
+    /// are then up to the stream that `open` returns.
     pub is_grpc: bool,
     /// Sets up each connection.
     pub open: Open,
@@ -143,8 +144,8 @@ fn builder(is_grpc: bool) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
     let mut http2 = builder.http2();
-    http2.timer(TokioTimer::new()).keep_alive_interval(KEEP_ALIVE_INTERVAL).keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
-    http2.max_header_list_size(MAX_HEADER_LIST_BYTES);
+    http2.timer(TokioTimer::new()).max_header_list_size(MAX_HEADER_LIST_BYTES);
+
     if is_grpc {
         http2
             .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)
@@ -155,6 +156,8 @@ fn builder(is_grpc: bool) -> Builder<TokioExecutor> {
             // The library counts these over the connection's lifetime, which may be months.
             .max_local_error_reset_streams(None);
     } else {
+        http2.keep_alive_interval(KEEP_ALIVE_INTERVAL).keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
+
         // Requests that wait for memory must not use up the connection's window, or they would block the others.
         http2
             .max_concurrent_streams(MAX_STREAMS)

@@ -139,6 +139,7 @@ pub mod traffic {
 }
 
 pub mod transactions {
+    pub use crate::session::closes::MAX_CLOSED_MESSAGES;
     pub use crate::session::transactions::{MAX_REMEMBERED, MAX_REMEMBERED_TIMEOUTS};
 }
 

@@ -128,6 +128,8 @@ impl Checked {
                 address: self.address(&keys::GRPC_BIND, &keys::GRPC_PORT),
                 body_limit: self.size(&keys::GRPC_BODY),
                 version: self.text(&keys::GRPC_VERSION),
+                keepalive_interval: Duration::from_secs(self.number(&keys::GRPC_KEEPALIVE_INTERVAL)),
+                keepalive_timeout: Duration::from_secs(self.number(&keys::GRPC_KEEPALIVE_TIMEOUT)),
             },
             rest: self.rest(),
             kafka: None,

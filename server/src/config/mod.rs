@@ -134,6 +134,10 @@ pub struct Grpc {
     pub body_limit: usize,
     /// The version reported to clients.
     pub version: String,
+    /// How long a client may be silent before it gets a keepalive ping.
+    pub keepalive_interval: Duration,
+    /// How long it may then take to respond.
+    pub keepalive_timeout: Duration,
 }
 
 /// The HTTP management API.

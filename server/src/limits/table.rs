@@ -178,10 +178,17 @@ pub(super) static LIMITS: &[Limit] = &[
     ),
     Limit::fixed(
         Time(listener::http::KEEP_ALIVE_INTERVAL),
-        "idle time of a gRPC or other HTTP/2 connection",
+        "idle time of an HTTP/2 connection; for gRPC, `grpc.keepaliveIntervalSeconds` changes it",
         "the server sends a keepalive ping",
         "kubemq_connections",
         "idle_connection_is_pinged",
+    ),
+    Limit::configured(
+        &keys::GRPC_KEEPALIVE_TIMEOUT,
+        "time for a gRPC client to respond to a keepalive ping",
+        "the connection is closed, unless it holds a message under `processingTimeout`",
+        "kubemq_connections",
+        "a_frozen_worker_stays_connected_only_while_its_processing_timeout_runs",
     ),
     Limit::fixed(
         Count(listener::open_files::FDS_RESERVED_FROM_CLIENTS),
@@ -437,6 +444,13 @@ pub(super) static LIMITS: &[Limit] = &[
         "the oldest are treated as unknown",
         "settling an unknown transaction is counted in `kubemq_errors_count`",
         "the_number_of_remembered_closed_transactions_is_bounded",
+    ),
+    Limit::fixed(
+        Count(node::transactions::MAX_CLOSED_MESSAGES as u64),
+        "messages for which a node remembers how often a consumer closed without settling them",
+        "the oldest are forgotten, so their next three closes do not count",
+        "none: it only delays a dead letter",
+        "the_closes_of_the_oldest_message_are_forgotten_at_the_limit",
     ),
     Limit::fixed(
         Count(node::transactions::MAX_REMEMBERED_TIMEOUTS as u64),

@@ -109,6 +109,8 @@ impl Process {
             host: config.host.clone(),
             version: config.grpc.version.clone(),
             management_port: addresses.http.port(),
+            keepalive_interval: config.grpc.keepalive_interval,
+            keepalive_timeout: config.grpc.keepalive_timeout,
             ..grpc::GrpcOptions::default()
         };
         let setup = admin::Setup {

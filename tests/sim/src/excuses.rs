@@ -20,7 +20,8 @@ pub enum Excuse {
     FirstSettlementWins,
     /// A message was delivered once beyond its receive limit: two consumers held it and both connections broke.
     ReceiveLimitExceeded,
-    /// A message came again under the same sequence with a higher receive count: its consumer's connection broke.
+    /// A message came again under the same sequence with a higher receive count: its consumer's connection broke, or
+    /// consumers closed on it more than three times.
     CountRaisedByBrokenConnection,
     /// A first delivery came late: the message was on its way to a consumer whose node died, stalled or was
     /// partitioned.

@@ -114,14 +114,13 @@ async fn poison_message_is_dead_lettered() {
     let policy =
         QueueMessagePolicy { max_receive_count: 3, max_receive_queue: "dead".into(), ..QueueMessagePolicy::default() };
     assert!(!client.send(message_with("poison", "x", policy)).await.is_error);
-    // Only abrupt disconnects count as failed deliveries. The message keeps its position.
+    // Abrupt disconnects count as failed deliveries, and so does the fourth close. The message keeps its position.
     for (end, delivery) in [
         (StreamEnd::Cancels, 1),
         (StreamEnd::HalfCloses, 1),
         (StreamEnd::Closes, 1),
         (StreamEnd::Disconnects, 1),
         (StreamEnd::Cancels, 2),
-        (StreamEnd::Disconnects, 2),
         (StreamEnd::Disconnects, 3),
     ] {
         assert_eq!(receive_and_leave(server.grpc(), "poison", end).await, (1, delivery), "{end:?}");

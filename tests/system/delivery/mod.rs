@@ -2,6 +2,7 @@
 
 mod arrival;
 mod cancellation;
+mod closes;
 mod dead_clients;
 mod dead_letters;
 mod idempotency;

@@ -5,6 +5,7 @@
 mod access;
 mod cluster;
 mod coverage;
+mod keepalive;
 mod messages;
 mod ports;
 mod store;

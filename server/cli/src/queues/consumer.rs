@@ -105,9 +105,15 @@ impl Consumer {
     pub(super) async fn finish(self) -> Result<(), Failure> {
         // Otherwise this process's exit could look like a crash, which counts as a failed delivery.
         for (transaction, _) in self.unsettled.iter().filter(|(_, count)| *count > 0) {
-            let (request_type_data, ref_transaction_id) = (Kind::CloseByClient.into(), transaction.clone());
-            self.request(QueuesDownstreamRequest { request_type_data, ref_transaction_id, ..Default::default() }).await;
+            self.request(QueuesDownstreamRequest {
+                request_type_data: Kind::CloseByClient.into(),
+                ref_transaction_id: transaction.clone(),
+                metadata: [(kubemq_proto::downstream::UNCOUNTED_CLOSE.to_owned(), "true".to_owned())].into(),
+                ..Default::default()
+            })
+            .await;
         }
+
         // A broker that closes the stream has stored all settlements by then. A broker that leaves it open processes
         // requests in order, so it responds to this one last.
         self.request(QueuesDownstreamRequest {

@@ -70,7 +70,6 @@ where
     let mut stream = Downstream {
         session: session.clone(),
         last_client_id: String::new(),
-        has_stopped: false,
         latencies,
         transactions,
         settling: VecDeque::new(),
@@ -117,7 +116,6 @@ where
             biased;
             ended = sender.ended() => match ended {
                 Ended::Stopped => {
-                    stream.has_stopped = true;
                     stream.cancel_waiting_gets();
                     end = Some(Ok(Ended::Stopped));
                     None
@@ -178,8 +176,6 @@ struct Downstream {
     session: Session,
     /// The client id of the last Get.
     last_client_id: String,
-    /// Whether the node is shutting down. A later disconnect then does not count as a failed delivery.
-    has_stopped: bool,
     latencies: Arc<StreamLatencies>,
     transactions: StreamTransactions,
     /// Uncommitted settlements in order, each with its response and start time.
@@ -207,7 +203,8 @@ impl Drop for Downstream {
     /// Finishes pending settlements in the background, so that messages whose move the state machine rejects are
     /// released.
     fn drop(&mut self) {
-        if !self.has_stopped && !self.session.is_strict() {
+        // If the node is shutting down or out of service, the end of the stream counts against no message.
+        if !self.session.caller.stop.is_raised() && !self.session.is_strict() {
             self.release_unsettled();
         }
         let settling = std::mem::take(&mut self.settling);
@@ -435,7 +432,7 @@ impl Downstream {
 
     /// Releases the messages that the client still holds when the stream ends. They count as delivered if the
     /// connection breaks. Client libraries cancel their streams just before they exit, so the disconnect shows only a
-    /// moment later.
+    /// moment later. Otherwise the client has closed the stream: see [`Held::close`].
     fn release_unsettled(&mut self) {
         let held = self.transactions.take_all();
         if held.is_empty() {
@@ -447,9 +444,12 @@ impl Downstream {
             if !connection.is_lost() && connection.is_over_network() {
                 clock.sleep(DISCONNECT_GRACE_PERIOD).await;
             }
+
             if !connection.is_lost() {
+                held.into_iter().filter_map(Held::close).for_each(drop);
                 return;
             }
+
             let abandon = |mut held: Held| {
                 let sequences: Vec<u64> = held.unsettled().collect();
                 (held.abandon(&sequences), held, sequences)

@@ -23,6 +23,7 @@ use crate::session::validate::{queue_destination, queue_source};
 use crate::session::{
     DeliveryBatch, Destination, Error, Fetch, Held, MemoryReservation, OversizeWatch, Session, Submitted,
 };
+use crate::types::connection::TimedJob;
 use crate::types::traffic::Side;
 
 /// Serves one stream until it ends, and records the latency of its requests.
@@ -44,8 +45,17 @@ where
     let session = session.clone();
     let state = StreamState::Idle;
     let last = RequestRef::default();
-    let mut stream =
-        QueueStream { session, sender, latencies, state, timer: None, timed_client: None, oversize_watch: None, last };
+    let mut stream = QueueStream {
+        session,
+        sender,
+        latencies,
+        state,
+        timer: None,
+        timed_client: None,
+        timed_job: None,
+        oversize_watch: None,
+        last,
+    };
     loop {
         let step = tokio::select! {
             biased;
@@ -62,6 +72,9 @@ where
                 None => Err(Ended::Finished),
             },
         };
+
+        stream.timed_job.take_if(|_| !matches!(stream.state, StreamState::Active { .. }));
+
         if let Err(ended) = step {
             if ended != Ended::Stopped {
                 // Poll once more: the transport reports there whether the client ended the stream because the message
@@ -116,6 +129,8 @@ struct QueueStream {
     timer: Option<BoxFuture<'static, ()>>,
     /// The client that holds the message, while the timer is the queue's `processingTimeout`.
     timed_client: Option<String>,
+    /// Set while the client holds the message under that timer.
+    timed_job: Option<TimedJob>,
     /// The response that carried the message, if it may exceed the client's size limit.
     oversize_watch: Option<OversizeWatch>,
     last: RequestRef,
@@ -250,14 +265,19 @@ impl QueueStream {
         let rule = is_default_visibility.then(|| gateway.processing_timeout(batch.held.channel())).flatten();
         batch.held.register_holder(&self.session, &client_id);
         self.state = StreamState::Active { ids: ids.clone(), held: Box::new(batch.held), sequence };
+
         self.start_timer(rule.unwrap_or(visibility));
         self.timed_client = rule.map(|_| client_id);
+        self.timed_job = rule.map(|_| self.session.caller.connection.begin_timed_job());
+
         self.sender.send((StreamQueueMessagesResponse { message, ..response(ids) }, batch.memory)).await
     }
 
     /// Handles the visibility timeout, whether or not a message is held.
     async fn on_visibility_timeout(&mut self) -> Step {
         self.timer = None;
+        self.timed_job = None;
+
         match std::mem::replace(&mut self.state, StreamState::Finished) {
             StreamState::Active { ids, held, .. } if self.timed_client.is_some() => {
                 held.time_out(self.timed_client.as_deref().unwrap_or_default());
@@ -380,6 +400,7 @@ impl QueueStream {
 
     fn start_timer(&mut self, visibility: Duration) {
         self.timed_client = None;
+        self.timed_job = None;
         self.timer = Some(self.session.runtime().clock.sleep(visibility));
     }
 

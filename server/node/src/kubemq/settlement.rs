@@ -1,6 +1,7 @@
 //! Applies the requests of a downstream stream to a transaction, and builds their responses.
 
 use kubemq_broker::{Kind, Outcome};
+use kubemq_proto::downstream::UNCOUNTED_CLOSE;
 use kubemq_proto::kubemq::{
     QueuesDownstreamRequest, QueuesDownstreamRequestType as Type, QueuesDownstreamResponse as Response,
 };
@@ -91,10 +92,16 @@ pub(super) fn apply(
 ) -> RequestEffect {
     let range = Some(request.sequence_range.as_slice());
     match Type::try_from(request.request_type_data) {
-        Ok(Type::CloseByClient) => {
-            transaction.close();
+        Ok(Type::CloseByClient)
+            if request.metadata.contains_key(UNCOUNTED_CLOSE) || session.caller.stop.is_raised() =>
+        {
+            transaction.release();
             RequestEffect::NoResponse
         }
+        Ok(Type::CloseByClient) => transaction.close().map_or(RequestEffect::NoResponse, |settling| {
+            let settling = Some(Settling { settling, action: SettleAction::Nack });
+            RequestEffect::Settling { settling, rejection: None }
+        }),
         Ok(Type::ActiveOffsets) if transaction.has_timed_out() => RequestEffect::Offsets(Vec::new()),
         Ok(Type::ActiveOffsets) => {
             offsets(&transaction).map_or(RequestEffect::Rejected(Rejection::ClosedOffsets), RequestEffect::Offsets)

@@ -297,6 +297,17 @@ impl Held {
         self.unsettled.sequences()
     }
 
+    /// Returns the unsettled sequences that would be dead-lettered at their receive limit, ascending.
+    pub(super) fn unsettled_with_dead_letter_queue(&self) -> Vec<u64> {
+        let has_rule = self.settings().is_some_and(|settings| settings.dead_letter_queue.is_some());
+        let has_queue = |message: &Unsettled| {
+            let policy = self.policies.of(message);
+            !policy.is_cleared && (has_rule || policy.max_receive_queue.is_some())
+        };
+
+        self.unsettled().filter(|sequence| self.unsettled.get(*sequence).is_some_and(has_queue)).collect()
+    }
+
     /// Returns whether `sequence` was taken and is not settled yet.
     #[must_use]
     pub fn holds(&self, sequence: u64) -> bool {

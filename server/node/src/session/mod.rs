@@ -11,6 +11,7 @@ mod audit;
 pub mod bindings;
 mod caller;
 mod channels;
+pub(crate) mod closes;
 mod consumer;
 mod counters;
 mod deadline;
@@ -119,6 +120,7 @@ struct GatewayInner {
     response_budget: ResponseBudget,
     size_rejections: response_limit::SizeRejections,
     transactions: Transactions,
+    closes: parking_lot::Mutex<closes::CloseCounts>,
     requeue_turns: arrival::RequeueTurns,
     holders: holders::Holders,
     key_backlogs: key_backlog::RecentCounts,
@@ -159,6 +161,7 @@ impl Gateway {
             response_budget,
             size_rejections: response_limit::SizeRejections::default(),
             transactions: Transactions::default(),
+            closes: parking_lot::Mutex::default(),
             requeue_turns: arrival::RequeueTurns::default(),
             holders: holders::Holders::default(),
             key_backlogs: key_backlog::RecentCounts::default(),

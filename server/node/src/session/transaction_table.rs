@@ -10,6 +10,7 @@ use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
 
 use super::{Held, Identity};
+use crate::types::connection::{Connection, TimedJob};
 use crate::types::rules::Rules;
 
 pub(super) type SharedTransaction = Arc<Mutex<Transaction>>;
@@ -58,9 +59,17 @@ struct Entry {
     queue: Arc<str>,
     delivered_at: Instant,
     deadline: Option<Instant>,
+    connection: Connection,
+    /// Set while there is a deadline.
+    job: Option<TimedJob>,
 }
 
 impl Entry {
+    fn set_deadline(&mut self, deadline: Option<Instant>) {
+        self.deadline = deadline;
+        self.job = deadline.map(|_| self.job.take().unwrap_or_else(|| self.connection.begin_timed_job()));
+    }
+
     fn deadline_under(&self, rules: &Rules) -> Option<Instant> {
         Some(self.delivered_at + rules.resolve(Kind::Queue, &self.queue)?.processing_timeout?)
     }
@@ -68,11 +77,26 @@ impl Entry {
 
 impl Transactions {
     /// Adds a transaction whose messages are those of `held`.
-    pub(super) fn insert(&self, id: Arc<str>, transaction: SharedTransaction, held: &Held, delivered_at: Instant) {
-        let mut entry = Entry { transaction, queue: Arc::clone(held.shared_channel()), delivered_at, deadline: None };
+    pub(super) fn insert(
+        &self,
+        id: Arc<str>,
+        transaction: SharedTransaction,
+        held: &Held,
+        delivered_at: Instant,
+        connection: &Connection,
+    ) {
+        let mut entry = Entry {
+            transaction,
+            queue: Arc::clone(held.shared_channel()),
+            delivered_at,
+            deadline: None,
+            connection: connection.clone(),
+            job: None,
+        };
+
         let mut table = self.0.table.lock();
         // The rules are read under the lock, so that `reschedule` cannot miss a deadline that older rules gave.
-        entry.deadline = entry.deadline_under(held.gateway().replica().rules());
+        entry.set_deadline(entry.deadline_under(held.gateway().replica().rules()));
         if let Some(deadline) = entry.deadline {
             table.deadlines.insert((deadline, Arc::clone(&id)));
             if table.next_check.is_none_or(|check| deadline < check) {
@@ -113,7 +137,7 @@ impl Transactions {
         }
         deadlines.clear();
         for (id, entry) in by_id {
-            entry.deadline = entry.deadline_under(rules);
+            entry.set_deadline(entry.deadline_under(rules));
             if let Some(deadline) = entry.deadline {
                 deadlines.insert((deadline, Arc::clone(id)));
             }
@@ -130,7 +154,7 @@ impl Transactions {
         while table.deadlines.first().is_some_and(|(deadline, _)| *deadline <= now) {
             let due = table.deadlines.pop_first();
             if let Some(entry) = due.and_then(|(_, id)| table.by_id.get_mut(&id)) {
-                entry.deadline = None;
+                entry.set_deadline(None);
                 return Ok(Arc::clone(&entry.transaction));
             }
         }

@@ -14,7 +14,8 @@ use kubemq_runtime::Instant;
 use parking_lot::Mutex;
 
 use super::transaction_table::{SharedTransaction, Transaction, Transactions};
-use super::{Error, Held, Identity, Session, Submitted, Unavailable};
+use super::{Caller, Error, Held, Identity, Session, Submitted, Unavailable};
+use crate::types::connection::Connection;
 
 /// How many transactions of one stream are remembered, including closed ones. Beyond this the oldest closed ones are
 /// evicted.
@@ -28,6 +29,7 @@ pub struct StreamTransactions {
     /// The identity of the stream's caller.
     identity: Identity,
     address: Option<IpAddr>,
+    connection: Connection,
     known: BTreeMap<Arc<str>, SharedTransaction>,
     /// In the order in which they were opened.
     order: VecDeque<Arc<str>>,
@@ -39,13 +41,21 @@ impl Session {
     /// Returns an empty set of transactions for a new stream of this caller.
     #[must_use]
     pub fn transactions(&self) -> StreamTransactions {
-        StreamTransactions::new(self.gateway.0.transactions.clone(), self.caller.identity.clone(), self.caller.address)
+        StreamTransactions::new(self.gateway.0.transactions.clone(), &self.caller)
     }
 }
 
 impl StreamTransactions {
-    fn new(node: Transactions, identity: Identity, address: Option<IpAddr>) -> Self {
-        Self { node, identity, address, known: BTreeMap::new(), order: VecDeque::new(), evict_at: MAX_REMEMBERED }
+    fn new(node: Transactions, caller: &Caller) -> Self {
+        Self {
+            node,
+            identity: caller.identity.clone(),
+            address: caller.address,
+            connection: caller.connection.clone(),
+            known: BTreeMap::new(),
+            order: VecDeque::new(),
+            evict_at: MAX_REMEMBERED,
+        }
     }
 
     /// Remembers a transaction whose response is being sent; one without messages is closed from the start.
@@ -59,7 +69,7 @@ impl StreamTransactions {
             Transaction { client_id, identity, address: self.address, delivered_at, held, timed_out_in: None };
         let transaction = Arc::new(Mutex::new(transaction));
         if let Some(held) = &transaction.lock().held {
-            self.node.insert(Arc::clone(&id), Arc::clone(&transaction), held, delivered_at);
+            self.node.insert(Arc::clone(&id), Arc::clone(&transaction), held, delivered_at, &self.connection);
         }
         self.known.insert(Arc::clone(&id), transaction);
         self.order.push_back(id);
@@ -162,8 +172,18 @@ pub struct Settling {
 }
 
 impl NamedTransaction {
-    /// Closes the transaction and releases its unsettled messages.
-    pub fn close(&self) {
+    /// Closes the transaction and returns its unsettled messages to their queue. Returns a settlement if the close counts
+    /// as a failed delivery of any.
+    pub fn close(self) -> Option<Settling> {
+        let held = self.transaction.lock().held.take();
+        self.node.remove([&self.id]);
+
+        let submitted = held?.close()?;
+        Some(Settling { submitted, found: self, channel: None, sequences: Vec::new() })
+    }
+
+    /// Closes the transaction and releases its unsettled messages. This never counts against them.
+    pub fn release(&self) {
         let held = self.transaction.lock().held.take();
         self.node.remove([&self.id]);
         // Release the unsettled messages outside the locks.
@@ -243,7 +263,7 @@ mod tests {
 
     #[test]
     fn the_number_of_remembered_closed_transactions_is_bounded() {
-        let mut transactions = StreamTransactions::new(Transactions::default(), Identity::default(), None);
+        let mut transactions = StreamTransactions::new(Transactions::default(), &Caller::default());
         let opened = 3 * MAX_REMEMBERED;
         for number in 0..opened {
             transactions.open(&format!("t{number}"), "c".to_owned(), None, Instant::default());
@@ -256,7 +276,7 @@ mod tests {
 
     #[test]
     fn the_last_transactions_that_timed_out_outlive_later_closed_ones() {
-        let mut transactions = StreamTransactions::new(Transactions::default(), Identity::default(), None);
+        let mut transactions = StreamTransactions::new(Transactions::default(), &Caller::default());
         for number in 0..3 * MAX_REMEMBERED {
             let id = number.to_string();
             transactions.open(&id, "c".to_owned(), None, Instant::default());

@@ -38,6 +38,18 @@ struct ConnectionState {
     /// Whether an in-process caller explicitly confirms the events that it has processed.
     confirms: bool,
     registration: Registration,
+    timed_jobs: AtomicU64,
+}
+
+/// A delivery under `processingTimeout`. Until it is dropped, its connection may ignore keepalive pings.
+#[derive(Debug)]
+pub(crate) struct TimedJob(Connection);
+
+impl Drop for TimedJob {
+    fn drop(&mut self) {
+        let Self(connection) = self;
+        connection.0.timed_jobs.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// The ping state of a connection. Only one ping is in flight at a time.
@@ -119,6 +131,17 @@ impl Connection {
 
     pub(crate) fn registration(&self) -> &Registration {
         &self.0.registration
+    }
+
+    pub(crate) fn begin_timed_job(&self) -> TimedJob {
+        self.0.timed_jobs.fetch_add(1, Ordering::Relaxed);
+        TimedJob(self.clone())
+    }
+
+    /// Returns whether the client holds a message whose `processingTimeout` is running.
+    #[must_use]
+    pub fn has_timed_job(&self) -> bool {
+        self.0.timed_jobs.load(Ordering::Relaxed) > 0
     }
 
     /// Marks the connection as lost.
@@ -204,7 +227,7 @@ impl Connection {
     }
 
     /// Requests a ping immediately, bypassing the rate limit.
-    fn request_ping(&self) {
+    pub fn request_ping(&self) {
         if let Some(pings) = &self.0.pings {
             pings.due.store(0, Ordering::Relaxed);
             pings.is_wanted.store(true, Ordering::Relaxed);

@@ -34,6 +34,27 @@ keys! {
         since: "0.1",
     }
 
+    GRPC_KEEPALIVE_INTERVAL {
+        name: "grpc.keepaliveIntervalSeconds",
+        aliases: &[],
+        env: &["GRPC_KEEPALIVE_INTERVAL_SECONDS"],
+        kind: Kind::Number { min: 1, max: 3600, unit: "seconds" },
+        default: "30",
+        doc: "How long a gRPC client may be silent before it gets a keepalive ping.",
+        since: "0.5",
+    }
+
+    GRPC_KEEPALIVE_TIMEOUT {
+        name: "grpc.keepaliveTimeoutSeconds",
+        aliases: &[],
+        env: &["GRPC_KEEPALIVE_TIMEOUT_SECONDS"],
+        kind: Kind::Number { min: 1, max: 86_400, unit: "seconds" },
+        default: "20",
+        doc: "How long a gRPC client may take to respond to a keepalive ping before its connection is closed. The time \
+             is extended while the client holds a message under the rule `processingTimeout`.",
+        since: "0.5",
+    }
+
     GRPC_VERSION {
         name: "grpc.reportedVersion",
         aliases: &[],

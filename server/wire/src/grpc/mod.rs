@@ -14,6 +14,7 @@ pub(crate) mod events;
 mod framed;
 pub mod frames;
 pub(crate) mod incoming;
+mod keepalive;
 mod management;
 mod outgoing;
 pub(crate) mod queue_stream;

@@ -19,12 +19,13 @@ use super::Service;
 use super::calls::Calls;
 use super::connection::MonitoredConnection;
 use super::dead_clients::DeadClientDetector;
+use super::keepalive::Keepalive;
 use crate::admission::{Admission, Connections, Durations, IngestBudget, Phase, ServerInfo};
 use crate::auth::{Port, Security};
 
 /// TCP keepalive settings. A dead client machine is detected after eleven seconds, even with data in flight (see
 /// [`DeadClientDetector`]). Until then, its client ids stay in use. A stalled process is not detected this way, because
-/// its kernel still responds; see [`http::KEEP_ALIVE_INTERVAL`].
+/// its kernel still responds; see [`Keepalive`].
 const TCP_KEEPALIVE: KeepaliveSettings =
     KeepaliveSettings { idle_time: Duration::from_secs(5), interval: Duration::from_secs(2), max_probes: 3 };
 
@@ -54,6 +55,10 @@ pub struct GrpcOptions {
     pub version: String,
     /// The management port that a ping announces.
     pub management_port: u16,
+    /// How long a client may be silent before it gets a keepalive ping.
+    pub keepalive_interval: Duration,
+    /// How long it may then take to respond.
+    pub keepalive_timeout: Duration,
 }
 
 impl Default for GrpcOptions {
@@ -66,6 +71,8 @@ impl Default for GrpcOptions {
             host: String::new(),
             version: "2.6.0".to_owned(),
             management_port: 0,
+            keepalive_interval: http::KEEP_ALIVE_INTERVAL,
+            keepalive_timeout: http::KEEP_ALIVE_TIMEOUT,
         }
     }
 }
@@ -131,9 +138,14 @@ fn open_connection(admission: Arc<Admission>, routes: Routes, options: GrpcOptio
         let socket = stream.socket();
         SockRef::from(socket).set_tcp_keepalive(&keepalive).ok();
         let endpoints = socket.local_addr().ok().zip(socket.peer_addr().ok());
-        let stream = MonitoredConnection::new(stream, admission.runtime.clock.clone(), options.connections.clone())
+
+        let clock = admission.runtime.clock.clone();
+        let stream = MonitoredConnection::new(stream, clock.clone(), options.connections.clone())
             .with_dead_client_detection(&dead_client_detector, endpoints);
         let info = stream.info(admission.security.connection_info(&peer));
+        let connection = info.connection.clone();
+        let stream = Keepalive::new(stream, connection, clock, options.keepalive_interval, options.keepalive_timeout);
+
         let calls = Calls::new(Arc::clone(&admission), routes.clone(), options.max_message_bytes);
         let handler: Handler = Box::new(move |mut request: http::Request| {
             request.extensions_mut().insert(info.clone());

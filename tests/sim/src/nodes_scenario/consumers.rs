@@ -379,6 +379,7 @@ impl Consumer {
         }
         if rng.below(2) == 0 {
             self.context.released(&unsettled);
+            unsettled.iter().for_each(|hold| self.context.scenario.oracle.lock().closed(hold));
             self.send_request(Type::CloseByClient, of_transaction);
         } else {
             self.kept.extend(unsettled);
@@ -411,9 +412,12 @@ impl Drop for Consumer {
         self.open.iter().for_each(|transaction| self.context.released(&transaction.messages));
         self.context.released(&self.kept);
         self.gets.values().for_each(|get| self.poll_ended(get, None));
+
+        let mut oracle = self.context.scenario.oracle.lock();
         if self.connection.is_lost() {
-            let mut oracle = self.context.scenario.oracle.lock();
             self.taken.iter().for_each(|hold| oracle.abandoned(hold));
+        } else {
+            self.taken.iter().for_each(|hold| oracle.closed(hold));
         }
     }
 }

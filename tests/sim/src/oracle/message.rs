@@ -63,7 +63,9 @@ pub(super) struct Message {
     pub(super) version: u64,
     /// Every settlement that was submitted, in order.
     pub(super) attempts: Vec<Attempt>,
-    /// The deliveries whose consumer's connection broke. Each may have counted as a receive.
+    /// The deliveries whose consumer closed its stream or transaction, if the message has a dead-letter channel.
+    pub(super) closed: Vec<Hold>,
+    /// The deliveries that may have counted as a receive, because of a broken connection or a repeated close.
     pub(super) abandoned: Vec<Hold>,
     /// Where those receives may put the message. The node may count them late.
     pub(super) after_abandoned: BTreeSet<Location>,
@@ -98,6 +100,7 @@ impl Message {
             ]),
             version: 0,
             attempts: Vec::new(),
+            closed: Vec::new(),
             abandoned: Vec::new(),
             after_abandoned: BTreeSet::new(),
             seen: Vec::new(),

@@ -74,6 +74,21 @@ impl Oracle {
         }
     }
 
+    /// A consumer has closed its stream or transaction. If the message has a dead-letter channel, the closes at one node
+    /// may count as receives after the first three.
+    pub fn closed(&mut self, hold: &Hold) {
+        let Some(message) = self.messages.get_mut(&hold.id) else { return };
+        if message.sent.dead_letter.is_none() || message.closed.contains(hold) {
+            return;
+        }
+
+        message.closed.push(*hold);
+        let is_alike = |other: &&Hold| other.is_same_copy(hold) && other.recipient.node == hold.recipient.node;
+        if message.closed.iter().filter(is_alike).count() > 3 {
+            self.abandoned(hold);
+        }
+    }
+
     /// The connection of a consumer broke. Unless its settlement was confirmed, that may count as a receive.
     pub fn abandoned(&mut self, hold: &Hold) {
         let Some(message) = self.messages.get_mut(&hold.id) else { return };

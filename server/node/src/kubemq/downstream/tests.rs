@@ -1,7 +1,7 @@
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kubemq_proto::kubemq::{QueueMessage, QueueMessagesBatchRequest};
+use kubemq_proto::kubemq::{QueueMessage, QueueMessagePolicy, QueueMessagesBatchRequest};
 use kubemq_runtime::Runtime;
 use kubemq_storage::fs::faulty::{Call, Fault, FaultyDisk, Operation};
 use kubemq_storage::fs::{Disk, MemoryDisk};
@@ -217,6 +217,47 @@ async fn ends_while_settling(end: End) {
 async fn auto_acked_messages_are_sent_however_the_stream_ends() {
     let ends = [End::Stop, End::RequestError, End::HalfClose, End::LostLeader];
     futures_util::future::join_all(ends.map(ends_while_settling)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_that_the_node_ends_does_not_count_as_a_close() {
+    let node = start_with(options(), &MemoryDisk::default()).await;
+    let policy = QueueMessagePolicy { max_receive_count: 1, max_receive_queue: "dead".into(), ..Default::default() };
+    let message = QueueMessage {
+        client_id: "c".to_owned(),
+        channel: "q".to_owned(),
+        body: "x".into(),
+        policy: Some(policy),
+        ..Default::default()
+    };
+    assert!(!node.session().kubemq().send(message).await.unwrap().is_error);
+
+    for _ in 0..5 {
+        let request = QueuesDownstreamRequest {
+            client_id: "c".to_owned(),
+            request_type_data: Type::Get.into(),
+            channel: "q".to_owned(),
+            max_items: 1,
+            wait_timeout: 60_000,
+            ..QueuesDownstreamRequest::default()
+        };
+        let requests =
+            futures_util::stream::iter([Ok::<_, Infallible>(request)]).chain(futures_util::stream::pending());
+        let (sender, mut responses) = mpsc::channel(1);
+        let stop = Stop::new();
+        let session = node.gateway().session(Caller { stop: stop.clone(), ..Caller::default() });
+
+        // The client is gone before the stream notices the stop.
+        let consume = async move {
+            assert_eq!(decode(responses.recv().await.unwrap()).messages.len(), 1);
+            stop.raise();
+            drop(responses);
+        };
+        let (served, ()) = tokio::join!(serve(&session, requests, sender, Arc::default()), consume);
+        assert_eq!(served, Ok(Ended::Disconnected));
+    }
+
+    node.stop().await;
 }
 
 async fn fill(node: &Node, channel: &str, sizes: &[usize]) {
