@@ -3,6 +3,7 @@
 mod arrival;
 mod batches;
 mod cancellation;
+mod closes;
 mod dead_clients;
 mod dead_letters;
 mod idempotency;

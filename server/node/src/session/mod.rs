@@ -12,6 +12,7 @@ pub(crate) mod batching;
 pub mod bindings;
 mod caller;
 mod channels;
+pub(crate) mod closes;
 mod consumer;
 mod counters;
 mod deadline;
@@ -121,6 +122,7 @@ struct GatewayInner {
     response_budget: ResponseBudget,
     size_rejections: response_limit::SizeRejections,
     transactions: Transactions,
+    closes: parking_lot::Mutex<closes::CloseCounts>,
     requeue_turns: arrival::RequeueTurns,
     holders: holders::Holders,
     late_queues: batching::LateQueues,
@@ -162,6 +164,7 @@ impl Gateway {
             response_budget,
             size_rejections: response_limit::SizeRejections::default(),
             transactions: Transactions::default(),
+            closes: parking_lot::Mutex::default(),
             requeue_turns: arrival::RequeueTurns::default(),
             holders: holders::Holders::default(),
             late_queues: batching::LateQueues::default(),

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use super::overdue::SettlementTime;
 use super::{Held, Identity};
+use crate::types::connection::{Connection, TimedJob};
 use crate::types::rules::Rules;
 
 pub(super) type SharedTransaction = Arc<Mutex<Transaction>>;
@@ -62,9 +63,17 @@ struct Entry {
     queue: Arc<str>,
     delivered_at: Instant,
     deadline: Option<Instant>,
+    connection: Connection,
+    /// Set while there is a deadline.
+    job: Option<TimedJob>,
 }
 
 impl Entry {
+    fn set_deadline(&mut self, deadline: Option<Instant>) {
+        self.deadline = deadline;
+        self.job = deadline.map(|_| self.job.take().unwrap_or_else(|| self.connection.begin_timed_job()));
+    }
+
     fn deadline_under(&self, rules: &Rules) -> Option<Instant> {
         Some(self.delivered_at + rules.resolve(Kind::Queue, &self.queue)?.processing_timeout?)
     }
@@ -72,11 +81,26 @@ impl Entry {
 
 impl Transactions {
     /// Adds a transaction whose messages are those of `held`.
-    pub(super) fn insert(&self, id: Arc<str>, transaction: SharedTransaction, held: &Held, delivered_at: Instant) {
-        let mut entry = Entry { transaction, queue: Arc::clone(held.shared_channel()), delivered_at, deadline: None };
+    pub(super) fn insert(
+        &self,
+        id: Arc<str>,
+        transaction: SharedTransaction,
+        held: &Held,
+        delivered_at: Instant,
+        connection: &Connection,
+    ) {
+        let mut entry = Entry {
+            transaction,
+            queue: Arc::clone(held.shared_channel()),
+            delivered_at,
+            deadline: None,
+            connection: connection.clone(),
+            job: None,
+        };
+
         let mut table = self.0.table.lock();
         // The rules are read under the lock, so that `reschedule` cannot miss a deadline that older rules gave.
-        entry.deadline = entry.deadline_under(held.gateway().replica().rules());
+        entry.set_deadline(entry.deadline_under(held.gateway().replica().rules()));
         if let Some(deadline) = entry.deadline {
             table.deadlines.insert((deadline, Arc::clone(&id)));
             if table.next_check.is_none_or(|check| deadline < check) {
@@ -124,7 +148,7 @@ impl Transactions {
         }
         deadlines.clear();
         for (id, entry) in by_id {
-            entry.deadline = entry.deadline_under(rules);
+            entry.set_deadline(entry.deadline_under(rules));
             if let Some(deadline) = entry.deadline {
                 deadlines.insert((deadline, Arc::clone(id)));
             }
@@ -141,7 +165,7 @@ impl Transactions {
         while table.deadlines.first().is_some_and(|(deadline, _)| *deadline <= now) {
             let due = table.deadlines.pop_first();
             if let Some(entry) = due.and_then(|(_, id)| table.by_id.get_mut(&id)) {
-                entry.deadline = None;
+                entry.set_deadline(None);
                 return Ok(Arc::clone(&entry.transaction));
             }
         }
