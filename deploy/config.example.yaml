@@ -23,9 +23,9 @@ compatibility: lenient
 # Channel rules, such as `[{kind: queues, pattern: orders.*, maxReceiveCount: 5, orderBy: tags.customer}]`. Each
 # has a `kind` (queues, events_store or events), a `pattern` and its settings: maxReceiveCount, deadLetterQueue,
 # maxAge, onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff, batchWait, processingTimeout, dedupBy,
-# dedupWindow, orderBy, priorityBy, deliverAt, delayKey, filters or without. They are reloaded when the file
-# changes. Give all nodes the same rules, or set them once with `kubemq rules set`. Values: a list of sections.
-# Environment: KUBEMQ_CHANNELS. Since 0.3.
+# dedupWindow, orderBy, priorityBy, deliverAt, delayKey, startPosition, filters or without. They are reloaded
+# when the file changes. Give all nodes the same rules, or set them once with `kubemq rules set`. Values: a list
+# of sections. Environment: KUBEMQ_CHANNELS. Since 0.3.
 # channels:
 
 # Messages to send at fixed times, such as `[{name: nightly, cron: '30 2 * * *', zone: Europe/Berlin, channel:
@@ -126,6 +126,15 @@ grpc:
   # The maximum size of a gRPC message in either direction. Values: 1KiB to 1GiB. Environment:
   # CONNECTORS_GRPC_BODY_LIMIT, GRPC_BODY_LIMIT. Since 0.1.
   bodyLimit: 104857600
+
+  # How long a gRPC client may be silent before it gets a keepalive ping. Values: 1 to 3600 seconds. Environment:
+  # GRPC_KEEPALIVE_INTERVAL_SECONDS. Since 0.5.
+  keepaliveIntervalSeconds: 30
+
+  # How long a gRPC client may take to respond to a keepalive ping before its connection is closed. The time is
+  # extended while the client holds a message under the rule `processingTimeout`. Values: 1 to 86400 seconds.
+  # Environment: GRPC_KEEPALIVE_TIMEOUT_SECONDS. Since 0.5.
+  keepaliveTimeoutSeconds: 20
 
   # The version that a ping reports, as three numbers. Some clients log a warning for a version that they do not
   # know. `kubemq --version` shows the program's real version. Values: text. Environment: GRPC_REPORTED_VERSION.
