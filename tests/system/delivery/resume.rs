@@ -39,14 +39,14 @@ async fn buffered_events_are_delivered_again_after_a_node_crash() {
     let client = Client::connect(&cluster.nodes[survivor].grpc()).await;
     client.store("e", [6]).await;
 
-    for subscribe in [at(3), in_group(at(3))] {
-        assert_eq!(client.read(subscribe).await.sequences(4).await, [3, 4, 5, 6]);
-    }
+    assert_eq!(client.read(at(3)).await.sequences(4).await, [3, 4, 5, 6]);
+    assert_eq!(client.read(in_group(at(3))).await.sequences(1).await, [6], "only a rule rewinds a group");
 }
 
 #[tokio::test]
 async fn a_member_that_resumes_rewinds_its_group_and_ends_no_subscription() {
     let (server, client) = connected().await;
+    Api::of(&server).ok("PUT", "/rules/events_store/e", &json!({"spec": {"startPosition": "requested"}})).await;
     client.store("e", 1..=5).await;
     let mut other = client.read(in_group(from_first("e", "other"))).await;
     other.sequences(5).await;

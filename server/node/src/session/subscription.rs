@@ -102,6 +102,8 @@ impl Session {
 
         let settings = replica.rules().resolve(Kind::EventsStore, replica.topic_of(&key.channel));
         match settings.map_or(StartPolicy::Auto, |settings| settings.start_position) {
+            // Rewinding a group repeats what its other members have handled, so a rule must ask for that.
+            StartPolicy::Auto if key.subscriber.is_group() => StartPolicy::Saved,
             StartPolicy::Requested if key.subscriber.is_group() => StartPolicy::Auto,
             policy => policy,
         }

@@ -109,10 +109,10 @@ pub struct Settings {
 /// Whether a subscriber's start position or its saved offset wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StartPolicy {
-    /// The saved offset, unless the subscriber resumes at an earlier sequence.
+    /// The saved offset, unless a subscriber without a group resumes at an earlier sequence.
     #[default]
     Auto,
-    /// The start position, for a subscriber without a group.
+    /// The start position. A member of a group can only resume at an earlier sequence.
     Requested,
     /// The saved offset.
     Saved,
