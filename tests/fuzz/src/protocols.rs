@@ -59,6 +59,7 @@ pub(crate) fn read_http2(bytes: &[u8]) -> Verdict {
     while let Some((&[high, middle, low, kind, flags, ..], after)) = rest.split_first_chunk::<9>() {
         let (payload, next) = after.split_at(after.len().min(u32::from_be_bytes([0, high, middle, low]) as usize));
         match (kind, payload.first_chunk::<8>()) {
+            (3, _) => expected.push(ClientFrame::Reset),
             (6, Some(number)) if flags & 1 == 1 => expected.push(ClientFrame::PingAck(u64::from_be_bytes(*number))),
             (7, Some([_, _, _, _, 0, 0, 0, 0])) => expected.push(ClientFrame::GoAway),
             _ => {}

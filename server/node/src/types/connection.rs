@@ -25,6 +25,10 @@ const PING_INTERVAL: Duration = Duration::from_millis(5);
 /// How far pings may run ahead of that rate: a burst of 64. This confirms delivery to a client that takes a few events
 /// and then leaves.
 const PING_BURST_ALLOWANCE: Duration = Duration::from_millis(64 * 5);
+/// A ping that is unacknowledged for this long is stuck on its way, as is the data before it.
+const STUCK_PING_AGE: Duration = Duration::from_millis(500);
+/// How long the subscription of a canceled stream may take to end.
+const CANCEL_TIME: Duration = Duration::from_secs(1);
 
 /// The connection of a client. Clones refer to the same connection. The default is that of an in-process caller.
 #[derive(Clone, Debug, Default)]
@@ -58,6 +62,8 @@ struct Pings {
     clock: Clock,
     written: AtomicU64,
     acked: AtomicU64,
+    /// When the client last canceled a stream while a ping was stuck, and the value of `acked` then.
+    stuck_reset: Mutex<Option<(Instant, u64)>>,
     /// Whether data that needs confirmation was written since the last ping.
     is_wanted: AtomicBool,
     /// When the last ping was written, in nanoseconds.
@@ -73,6 +79,17 @@ struct Pings {
 }
 
 impl Pings {
+    /// Returns the last ping that proves a delivery. A client discards the data of a stream that it has canceled, but
+    /// still acknowledges the pings, so those count only once that stream's subscription has ended.
+    fn confirming(&self) -> u64 {
+        let acked = self.acked.load(Ordering::Acquire);
+
+        match *self.stuck_reset.lock() {
+            Some((at, acked_before)) if self.clock.now().since(at) < CANCEL_TIME => acked_before,
+            _ => acked,
+        }
+    }
+
     /// Returns whether a ping is needed and none is in flight.
     fn should_send(&self) -> bool {
         self.is_wanted.load(Ordering::Relaxed)
@@ -110,6 +127,7 @@ impl Connection {
     pub fn over_network(clock: Clock) -> Self {
         let pings = Pings {
             clock,
+            stuck_reset: Mutex::default(),
             written: AtomicU64::new(0),
             acked: AtomicU64::new(0),
             is_wanted: AtomicBool::new(false),
@@ -203,6 +221,16 @@ impl Connection {
         {
             pings.acked.store(number, Ordering::Release);
             pings.ack_received.notify_waiters();
+        }
+    }
+
+    /// Records that the client canceled a stream.
+    pub fn record_reset(&self) {
+        let Some((pings, sent_at)) = self.0.pings.as_ref().zip(self.pending_ping_sent_at()) else { return };
+
+        let now = pings.clock.now();
+        if now.since(sent_at) >= STUCK_PING_AGE {
+            *pings.stuck_reset.lock() = Some((now, pings.acked.load(Ordering::Relaxed)));
         }
     }
 
@@ -304,7 +332,7 @@ impl DeliveryTracker {
         if self.connection.0.confirms {
             return Some(self.marks.lock().delivered);
         }
-        let acked = self.connection.0.pings.as_ref()?.acked.load(Ordering::Acquire);
+        let acked = self.connection.0.pings.as_ref()?.confirming();
         let marks = self.marks.lock();
         let mark = [marks.newer, marks.older].into_iter().find(|mark| mark.pings < acked);
         Some(mark.map_or(marks.delivered, |mark| mark.events))

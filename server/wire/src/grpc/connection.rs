@@ -135,6 +135,7 @@ impl<T> MonitoredConnection<T> {
     fn scan(&mut self, read: &[u8]) {
         let Self { scanner, connection, received_goaway, .. } = self;
         scanner.scan(read, |event| match event {
+            ClientFrame::Reset => connection.record_reset(),
             ClientFrame::GoAway => *received_goaway = true,
             ClientFrame::PingAck(number) => connection.record_ping_ack(number),
         });

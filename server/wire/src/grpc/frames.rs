@@ -8,6 +8,8 @@ pub enum ClientFrame {
     GoAway,
     /// The client has read everything up to the ping with this number.
     PingAck(u64),
+    /// The client has canceled a stream.
+    Reset,
 }
 
 pub(super) const PREFACE_BYTES: usize = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".len();
@@ -15,6 +17,7 @@ const HEADER_BYTES: usize = 9;
 /// The length of a frame header plus a whole ping payload, or plus the relevant part of a GOAWAY: the last stream id
 /// and the error code.
 pub(super) const HEAD_BYTES: usize = HEADER_BYTES + 8;
+const RST_STREAM: u8 = 3;
 pub(super) const PING: u8 = 6;
 pub(super) const GOAWAY: u8 = 7;
 const ACK_FLAG: u8 = 1;
@@ -71,6 +74,7 @@ impl Scanner {
         self.to_skip = length - payload_bytes;
         self.filled = 0;
         match kind {
+            RST_STREAM => Some(ClientFrame::Reset),
             PING if payload_bytes > 0 => Some(ClientFrame::PingAck(u64::from_be_bytes(payload))),
             GOAWAY if payload_bytes > 0 && payload.ends_with(&NO_ERROR) => Some(ClientFrame::GoAway),
             _ => None,
@@ -105,7 +109,7 @@ pub(super) mod tests {
             // A GOAWAY with an error; one that is too short; frame bytes inside another frame's payload; the client's
             // own ping.
             (frames(&[(GOAWAY, b"\0\0\0\0\0\0\0\x02"), (0, &[0; 70_000])]), vec![]),
-            (frames(&[(GOAWAY, &[0; 4]), (3, &[0; 4]), (8, &[0; 4])]), vec![]),
+            (frames(&[(GOAWAY, &[0; 4]), (3, &[0; 4]), (8, &[0; 4])]), vec![ClientFrame::Reset]),
             (frames(&[(0, &frames(&[goaway, ping_ack])[PREFACE_BYTES..])]), vec![]),
             (client_ping, vec![]),
             (frames(&[]), vec![]),
