@@ -96,24 +96,36 @@ async fn pause_of_one_failover(cluster: &mut Cluster, change: Change) -> Duratio
 
 /// The default limit suits an unoptimized build, and rules out waiting for an election timeout. `performance.md` has
 /// the command for a release build.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "asserts a duration: tests/run timing"]
-async fn timing_sixty_clients_wait_briefly_for_the_next_leader() {
+async fn assert_short_pauses(change: Change) {
     let environment = [("KUBEMQ_WORKER_THREADS".to_owned(), "1".to_owned())].into();
     let mut cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
 
-    let mut worst = Duration::ZERO;
-    for change in [Change::Kill, Change::Shutdown, Change::Transfer] {
-        let mut pauses = Vec::new();
-        for _ in 0..setting::<u64>("KUBEMQ_KILL_ROUNDS", 5) {
-            pauses.push(pause_of_one_failover(&mut cluster, change).await);
-        }
-
-        pauses.sort();
-        let at = |percent: usize| pauses[(pauses.len() * percent).div_ceil(100) - 1];
-        eprintln!("{change:?}, {} times: p50 {:.0?}, p99 {:.0?}, max {:.0?}", pauses.len(), at(50), at(99), at(100));
-        worst = worst.max(at(99));
+    let mut pauses = Vec::new();
+    for _ in 0..setting::<u64>("KUBEMQ_KILL_ROUNDS", 5) {
+        pauses.push(pause_of_one_failover(&mut cluster, change).await);
     }
 
-    assert!(worst < Duration::from_millis(setting("KUBEMQ_MAX_PAUSE_MS", 750)), "p99 is {worst:?}");
+    pauses.sort();
+    let at = |percent: usize| pauses[(pauses.len() * percent).div_ceil(100) - 1];
+    eprintln!("{change:?}, {} times: p50 {:.0?}, p99 {:.0?}, max {:.0?}", pauses.len(), at(50), at(99), at(100));
+
+    assert!(at(99) < Duration::from_millis(setting("KUBEMQ_MAX_PAUSE_MS", 750)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "asserts a duration: tests/run timing"]
+async fn timing_sixty_clients_wait_briefly_after_a_kill() {
+    assert_short_pauses(Change::Kill).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "asserts a duration: tests/run timing"]
+async fn timing_sixty_clients_wait_briefly_after_a_shutdown() {
+    assert_short_pauses(Change::Shutdown).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "asserts a duration: tests/run timing"]
+async fn timing_sixty_clients_wait_briefly_after_a_transfer() {
+    assert_short_pauses(Change::Transfer).await;
 }

@@ -18,7 +18,7 @@ async fn the_previous_release_is_upgraded_node_by_node() {
     cluster.id().await;
     cluster.nodes[0].fill("kept", &["from before"]).await;
 
-    for node in 0..3 {
+    for (node, name) in NAMES.into_iter().enumerate() {
         assert_eq!(cluster.status(0).unwrap()["protocol"], 5);
         // Both versions get to lead nodes of the other.
         let client = Client::connect(&cluster.nodes[(node + 1) % 3].grpc()).await;
@@ -27,7 +27,7 @@ async fn the_previous_release_is_upgraded_node_by_node() {
             cluster.nodes[node].options().program = None;
             cluster.nodes[node].restart().await;
             cluster.wait_until_healthy().await;
-            cluster.nodes[node].manage(&["cluster", "transfer", NAMES[node]]).await;
+            cluster.nodes[node].manage(&["cluster", "transfer", name]).await;
         };
         let (count, _) = send_until(&client, upgrade).await;
         take_sent(&client, count).await;

@@ -49,3 +49,20 @@ async fn closes_never_count_without_a_dead_letter_queue() {
 
     assert_eq!(close_six_times(&client).await, [1; 6]);
 }
+
+#[tokio::test]
+async fn a_close_spares_the_rest_of_its_batch() {
+    let (server, client) = connected().await;
+    let rule = json!({"spec": {"maxReceiveCount": 1, "deadLetterQueue": "dead"}});
+    Api::of(&server).ok("PUT", "/rules/queues/q", &rule).await;
+    client.fill("q", ["malformed", "good"]).await;
+
+    let mut worker = client.downstream().await;
+    for _ in 0..4 {
+        let response = worker.get(get("q", 2, 60_000)).await;
+        worker.send(settle(CloseByClient, &response.transaction_id)).await;
+    }
+
+    assert_eq!(bodies(&worker.get(get("dead", 1, 60_000)).await.messages), ["malformed"]);
+    assert_eq!(bodies(&worker.get(get("q", 1, 60_000)).await.messages), ["good"]);
+}

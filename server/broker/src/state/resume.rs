@@ -53,8 +53,9 @@ impl Channel {
             _ => 0,
         };
         let mut history = if is_new {
-            // After a removal, the first request may come from an SDK that reconnects.
-            StartHistory { constant: sequence, is_estimate: self.cursor_generation(subscriber) > 0, floor: 0 }
+            // After the removal of the cursor or of the channel, the first request may come from an SDK that reconnects.
+            let is_estimate = self.cursor_generation(subscriber) > 0 || sequence > self.next_sequence();
+            StartHistory { constant: sequence, is_estimate, floor: 0 }
         } else {
             self.cursors.history(subscriber)
         };

@@ -2,7 +2,7 @@
 //!
 //! SDKs give up shortly after the wait that they requested, and discard a later response without closing their stream.
 //! So a late batch is released instead of sent. On a slow node that could happen to every poll. The polls of that queue
-//! are therefore *eager* until one has taken messages: they hold nothing back, and never count as late.
+//! are therefore *eager* until one has taken messages: they hold nothing back, so one that finds messages is never late.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -93,7 +93,8 @@ impl BatchTimer {
 
         if self.is_eager {
             held.gateway().0.late_queues.names.lock().remove(held.channel());
-        } else if self.may_be_late {
+        }
+        if self.may_be_late {
             held.send_by = Some(self.send_by);
         }
     }

@@ -46,20 +46,19 @@ impl CloseCounts {
 }
 
 impl Held {
-    /// Returns the unsettled messages to their queue after the client's close. If the close counts for any of them, that
+    /// Returns the unsettled messages to their queue after the client's close. If the close counts for the first, that
     /// needs a commit, and the result completes afterwards. It has no outcomes, because a close has no response.
     pub(crate) fn close(mut self) -> Option<Submitted> {
         let gateway = self.gateway().clone();
         let queue = self.channel_id().filter(|_| !gateway.is_strict())?;
 
-        let mut failed = self.unsettled_with_dead_letter_queue();
-        // A larger batch would evict its own counts.
-        failed.truncate(MAX_CLOSED_MESSAGES);
-        failed.retain(|sequence| gateway.0.closes.lock().record(queue, *sequence));
-        if failed.is_empty() {
+        // The consumer may never have looked at the later messages of its batch.
+        let first = self.unsettled().next().filter(|first| self.has_dead_letter_queue(*first))?;
+        if !gateway.0.closes.lock().record(queue, first) {
             return None;
         }
 
+        let failed = [first];
         let submitted = self.abandon(&failed);
         let (completion, returned) = Submitted::pending();
         let finish = async move {

@@ -300,15 +300,15 @@ impl Held {
         self.unsettled.sequences()
     }
 
-    /// Returns the unsettled sequences that would be dead-lettered at their receive limit, ascending.
-    pub(super) fn unsettled_with_dead_letter_queue(&self) -> Vec<u64> {
+    /// Returns whether an unsettled message would be dead-lettered at its receive limit.
+    pub(super) fn has_dead_letter_queue(&self, sequence: u64) -> bool {
         let has_rule = self.settings().is_some_and(|settings| settings.dead_letter_queue.is_some());
         let has_queue = |message: &Unsettled| {
             let policy = self.policies.of(message);
             !policy.is_cleared && (has_rule || policy.max_receive_queue.is_some())
         };
 
-        self.unsettled().filter(|sequence| self.unsettled.get(*sequence).is_some_and(has_queue)).collect()
+        self.unsettled.get(sequence).is_some_and(has_queue)
     }
 
     /// Returns whether `sequence` was taken and is not settled yet.

@@ -17,6 +17,8 @@ pub const MAX_BUFFERED_RESPONSES: usize = 4;
 
 /// How long after the wait of a Get its messages are still sent to the Python SDK, which gives up after half a second.
 const PYTHON_MAX_LATENESS: Duration = Duration::from_millis(400);
+/// The same for its asynchronous client, whose timeout is five minutes.
+const ASYNC_PYTHON_MAX_LATENESS: Duration = Duration::from_secs(60);
 /// The same for other clients. The Go SDK gives up first, after a second.
 const MAX_LATENESS: Duration = Duration::from_millis(900);
 
@@ -36,7 +38,12 @@ pub(crate) fn open(
 
 fn max_lateness<T>(request: &Request<T>) -> Duration {
     let agent = request.metadata().get("user-agent").and_then(|text| text.to_str().ok());
-    if agent.is_some_and(|agent| agent.contains("grpc-python")) { PYTHON_MAX_LATENESS } else { MAX_LATENESS }
+
+    match agent {
+        Some(agent) if agent.contains("grpc-python-asyncio") => ASYNC_PYTHON_MAX_LATENESS,
+        Some(agent) if agent.contains("grpc-python") => PYTHON_MAX_LATENESS,
+        _ => MAX_LATENESS,
+    }
 }
 
 #[cfg(test)]
@@ -45,7 +52,11 @@ mod tests {
 
     #[test]
     fn a_batch_is_late_before_its_sdk_gives_up() {
-        for (agent, millis) in [("app grpc-python/1.68.0 grpc-c/44.0.0", 400), ("grpc-go/1.63.2", 900)] {
+        for (agent, millis) in [
+            ("app grpc-python/1.68.0 grpc-c/44.0.0", 400),
+            ("grpc-python-asyncio/1.68.0", 60_000),
+            ("grpc-go/1.63.2", 900),
+        ] {
             let mut request = Request::new(());
             request.metadata_mut().insert("user-agent", agent.parse().unwrap());
 

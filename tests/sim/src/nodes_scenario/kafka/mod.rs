@@ -177,7 +177,7 @@ async fn fetch(kafka: KafkaSession, (partition, offset): Position) -> KafkaResul
     let max_bytes = 64 << 10;
     let partitions = vec![FetchPartition { from: at(partition), offset, max_bytes }];
     let request = FetchRequest { partitions, max_wait: Duration::from_millis(50), min_bytes: 1, max_bytes };
-    kafka.fetch(&request).await.partitions.next().unwrap()
+    kafka.fetch(&request).await.partitions.collect::<Vec<_>>().remove(0)
 }
 
 /// Runs the scenario.
