@@ -44,7 +44,9 @@ fn every_example_has_a_test() {
     let tests = include_str!("examples.rs");
     for entry in std::fs::read_dir(directory("")).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_dir()) {
         let name = entry.file_name().into_string().unwrap();
-        assert!(tests.contains(&format!("(\"{name}\"")), "{name}");
+
+        // `tests/examples/run` tests the clients.
+        assert!(name == "clients" || tests.contains(&format!("(\"{name}\"")), "{name}");
     }
 }
 
