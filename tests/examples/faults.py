@@ -1,17 +1,20 @@
 """Guarantee: the example programs handle every acknowledged message, whatever happens to one node or to them."""
 
 import json
+import re
 import signal
 import sys
 import time
+from pathlib import Path
 
-from processes import RUN, WAIT_TIMEOUT, Example, Node, reserve_port, resources, wait_for
+from processes import RUN, WAIT_TIMEOUT, Example, Node, Process, reserve_port, resources, wait_for
 
 # A handler takes 0.1 s. After 20 orders the saved offset has passed the others, which wait in the client's buffers.
 BACKLOG = 60
 HANDLED_BEFORE_FAULT = 20
 SENT_DURING_FAULT = 10
 MAX_FAULTS_OF_A_KIND = 8
+PATTERNS = Path(__file__).parents[2] / "deploy/manual/patterns.md"
 
 
 def wait_for_orders(programs, count):
@@ -105,10 +108,22 @@ class Test:
         wait_for_orders(self.programs, self.count)
         print(f"{fault.name} to the workers and subscribers: all caught up")
 
+    def messages_in(self, queue):
+        return json.loads(self.nodes[0].call(f"/api/v1/channels/queues/{queue}/browse", b"{}"))["items"]
+
     def wait_for_empty_queues(self):
         for worker in self.workers:
-            path = f"/api/v1/channels/queues/{worker.channel}/browse"
-            wait_for(lambda: json.loads(self.nodes[0].call(path, b"{}"))["items"])
+            wait_for(lambda: self.messages_in(worker.channel))
+
+    def check_first_program_of_the_manual(self):
+        source = re.search(r"```python\n(.*?)```", PATTERNS.read_text(), re.S)[1]
+        source = source.replace("localhost:50000", self.nodes[0].address)
+
+        program = Process("patterns", ["python/venv/bin/python", "-c", source], {})
+        assert program.process.wait(WAIT_TIMEOUT) == 0, program.log.read_text()
+        assert program.output.read_text() == "one espresso\n"
+
+        wait_for(lambda: self.messages_in("orders"))
 
     def check_clean_shutdown(self):
         self.restart_consumers(signal.SIGTERM)
@@ -150,6 +165,8 @@ class Test:
 def main():
     test = Test(sys.argv[1:])
     test.check_clean_shutdown()
+    if "python" in test.languages:
+        test.check_first_program_of_the_manual()
 
     for node in test.nodes:
         test.fail_node(node, signal.SIGTERM)
