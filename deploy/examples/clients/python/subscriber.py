@@ -68,4 +68,6 @@ async def subscribe(config):
             watchdog.cancel()
 
 
-cluster.run_until_stopped("python-subscriber", lambda config: asyncio.run(subscribe(config)))
+# All sessions share one event loop, because gRPC still uses it after a client is closed.
+with asyncio.Runner() as runner:
+    cluster.run_until_stopped("python-subscriber", lambda config: runner.run(subscribe(config)))
