@@ -5,6 +5,7 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Callable
 
 import kubemq
 
@@ -16,7 +17,7 @@ stopping = False
 _addresses = itertools.cycle(ADDRESSES)
 
 
-def next_config(client_id):
+def next_config(client_id: str) -> kubemq.ClientConfig:
     """Returns the settings for a client of the next node."""
     address = next(_addresses)
     print(f"connecting to {address}", file=sys.stderr)
@@ -27,7 +28,7 @@ def next_config(client_id):
     )
 
 
-def run_until_stopped(client_id, session):
+def run_until_stopped(client_id: str, session: Callable[[kubemq.ClientConfig], None]) -> None:
     """Calls `session` with one node after another, until SIGINT or SIGTERM."""
     signal.signal(signal.SIGINT, _stop)
     signal.signal(signal.SIGTERM, _stop)
@@ -40,6 +41,6 @@ def run_until_stopped(client_id, session):
             time.sleep(RETRY_BACKOFF)
 
 
-def _stop(*_):
+def _stop(*_: object) -> None:
     global stopping
     stopping = True

@@ -14,19 +14,19 @@ MAX_ATTEMPTS = 30
 class Producer:
     """Uses the asynchronous clients, because the synchronous `send_event_store` cannot be given a timeout."""
 
-    def __init__(self):
+    def __init__(self) -> None:
         self.use_next_node()
 
-    def use_next_node(self):
+    def use_next_node(self) -> None:
         config = cluster.next_config("python-producer")
         self.queues = kubemq.AsyncQueuesClient(config=config)
         self.events = kubemq.AsyncPubSubClient(config=config)
 
-    async def close(self):
+    async def close(self) -> None:
         await self.queues.close()
         await self.events.close()
 
-    async def send_once(self, order):
+    async def send_once(self, order: str) -> None:
         # These do nothing if the client is connected.
         await self.queues.connect()
         await self.events.connect()
@@ -41,7 +41,7 @@ class Producer:
         if not stored.sent:
             raise RuntimeError(stored.error)
 
-    async def send(self, order):
+    async def send(self, order: str) -> None:
         for _ in range(MAX_ATTEMPTS):
             try:
                 return await asyncio.wait_for(self.send_once(order), cluster.CALL_TIMEOUT)
@@ -55,7 +55,7 @@ class Producer:
         raise RuntimeError(f"{order} may not be stored; check the cluster and send it again")
 
 
-async def main():
+async def main() -> None:
     producer = Producer()
 
     while line := await asyncio.to_thread(sys.stdin.readline):

@@ -14,27 +14,27 @@ CHECKPOINT = Path(sys.argv[2])
 PING_INTERVAL = 1
 
 
-async def handle(order):
+async def handle(order: str) -> None:
     """Your work goes here. It may run twice for one order."""
     await asyncio.sleep(0.1)
     print("handled", order, flush=True)
 
 
-def load_checkpoint():
+def load_checkpoint() -> int:
     return int(CHECKPOINT.read_text()) if CHECKPOINT.exists() else 0
 
 
-def save_checkpoint(sequence):
+def save_checkpoint(sequence: int) -> None:
     temporary = Path(f"{CHECKPOINT}.new")
     temporary.write_text(str(sequence))
     temporary.replace(CHECKPOINT)
 
 
-def fail(error):
+def fail(error: str) -> None:
     raise ConnectionError(error)
 
 
-async def watch(client, token):
+async def watch(client: kubemq.AsyncPubSubClient, token: kubemq.AsyncCancellationToken) -> None:
     """Ends the subscription when the program stops, or when the node does not respond."""
     try:
         while not cluster.stopping:
@@ -46,7 +46,7 @@ async def watch(client, token):
     token.cancel()
 
 
-async def subscribe(config):
+async def subscribe(config: kubemq.ClientConfig) -> None:
     subscription = kubemq.EventsStoreSubscription(
         channel=CHANNEL,
         events_store_type=EventStoreStartPosition.StartAtSequence,

@@ -10,13 +10,13 @@ import cluster
 CHANNEL = sys.argv[1]
 
 
-def handle(order):
+def handle(order: str) -> None:
     """Your work goes here. It may run twice for one order."""
     time.sleep(0.1)
     print("handled", order, flush=True)
 
 
-def poll(client, channel):
+def poll(client: kubemq.QueuesClient, channel: str) -> list[kubemq.QueueMessageReceived]:
     response = client.receive_queue_messages(channel, max_messages=1, wait_timeout_in_seconds=2)
     if response.is_error:
         # Closing the client also releases a message whose response came too late for the SDK.
@@ -25,7 +25,7 @@ def poll(client, channel):
     return response.messages
 
 
-def work(config):
+def work(config: kubemq.ClientConfig) -> None:
     with kubemq.QueuesClient(config=config) as client:
         while not cluster.stopping:
             for message in poll(client, CHANNEL):
