@@ -70,7 +70,8 @@ pub(crate) const BACKOFFS: u8 = 17;
 pub(crate) const DEDUP_KEYS: u8 = 18;
 pub(crate) const DELAYED_OPTIONS: u8 = 19;
 // The tags from 20 to 27 are those of `kafka::records`.
-pub(crate) const START_HISTORIES: u8 = 28;
+/// The tags from 20 to 28 are in `kafka::records`.
+pub(crate) const START_HISTORIES: u8 = 29;
 
 /// Max number of items in one record.
 const ITEMS_PER_RECORD: usize = 1024;
