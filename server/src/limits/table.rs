@@ -178,10 +178,17 @@ pub(super) static LIMITS: &[Limit] = &[
     ),
     Limit::fixed(
         Time(listener::http::KEEP_ALIVE_INTERVAL),
-        "idle time of an HTTP/2 connection; for gRPC, `grpc.keepaliveIntervalSeconds` changes it",
+        "idle time of an HTTP/2 connection other than gRPC",
         "the server sends a keepalive ping",
         "kubemq_connections",
         "idle_connection_is_pinged",
+    ),
+    Limit::configured(
+        &keys::GRPC_KEEPALIVE_INTERVAL,
+        "idle time of a gRPC connection",
+        "the server sends a keepalive ping",
+        "kubemq_connections",
+        "a_frozen_worker_stays_connected_only_while_its_processing_timeout_runs",
     ),
     Limit::configured(
         &keys::GRPC_KEEPALIVE_TIMEOUT,
