@@ -297,6 +297,9 @@ pub enum Rejection {
     /// The node is shutting down and closes its streams.
     #[error("the server is shutting down; reopen the stream on another node")]
     StreamClosedForShutdown,
+    /// The node is out of service for this reason, and closes its streams.
+    #[error("the server is out of service because {0}; reopen the stream on another node")]
+    StreamClosedForOutage(String),
     /// A message in a request or a response exceeds the configured size limit.
     #[error("message larger than the configured limit of {0} bytes")]
     MessageTooLarge(usize),
@@ -351,7 +354,7 @@ impl Rejection {
             | Self::Shutdown
             | Self::OffsetReset => Code::Unavailable,
             Self::DeadlineExceeded | Self::UploadStalled => Code::DeadlineExceeded,
-            Self::StreamClosedForShutdown => Code::Aborted,
+            Self::StreamClosedForShutdown | Self::StreamClosedForOutage(_) => Code::Aborted,
             Self::MessageTooLarge(_) | Self::ExceedsReceiveLimit { .. } | Self::TooManyRequests => {
                 Code::ResourceExhausted
             }

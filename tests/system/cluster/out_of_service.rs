@@ -80,8 +80,10 @@ async fn the_last_node_fails_receives_and_ends_its_connections_on_every_port() {
     assert_eq!(waiting.unwrap_err().code(), Code::Unavailable);
     let response = worker.next().await;
     assert!(response.is_error && response.error.contains("no leader"), "{response:?}");
-    assert_eq!(worker.final_status().await.code(), Code::Aborted);
-    assert_eq!(subscription.try_next().await.unwrap_err().code(), Code::Aborted);
+    for status in [worker.final_status().await, subscription.try_next().await.unwrap_err()] {
+        assert_eq!(status.code(), Code::Aborted);
+        assert!(status.message().contains("out of service because it has no leader"), "{status}");
+    }
     assert_eq!(socket.try_next().await, Err(1001));
 
     assert_out_of_service(node, "no leader", &Rejection::NoLeader).await;

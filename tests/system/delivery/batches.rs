@@ -7,7 +7,7 @@ use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, receive_counts};
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::rest::Rest;
-use kubemq_tests::{Client, Server, get};
+use kubemq_tests::{Client, Server, get, sleep};
 use serde_json::json;
 
 /// Longer than any test runs, in seconds.
@@ -66,4 +66,34 @@ async fn a_stall_at_the_end_of_a_wait_strands_no_message() {
     for queue in queues {
         assert_eq!(receive_counts(&worker.get(get(queue, 10, HOUR * 1000)).await.messages), [1]);
     }
+}
+
+#[tokio::test]
+async fn a_poll_that_is_sent_during_a_stall_strands_no_message() {
+    let server = Server::start().await;
+    let client = Client::connect(&server.grpc()).await;
+    let mut worker = client.downstream().await;
+
+    // A node that also stalls just before or after the freeze delivers, so a busy machine may need another attempt.
+    for _attempt in 0..5 {
+        client.fill("work", ["job"]).await;
+        let poll = async {
+            // The signal takes a moment to stop every thread.
+            sleep(Duration::from_millis(100)).await;
+            worker.send(get("work", 1, 100)).await;
+            sleep(Duration::from_millis(1500)).await;
+        };
+        server.freeze_during(poll).await;
+
+        let response = worker.next().await;
+        assert!(!response.is_error, "{response:?}");
+        if response.messages.is_empty() {
+            assert_eq!(receive_counts(&worker.get(get("work", 1, HOUR * 1000)).await.messages), [1]);
+            return;
+        }
+
+        sleep(Duration::from_secs(2)).await;
+    }
+
+    panic!("every poll got its message after an SDK would have given up");
 }

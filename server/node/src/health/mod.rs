@@ -123,7 +123,8 @@ impl Monitor {
     }
 
     fn update_service(&mut self, health: &ClusterHealth, status: &Status) {
-        let seen = Observation { node: status.node, health, has_leader: self.replica.has_leader() };
+        let is_removed = self.membership.as_ref().is_some_and(Membership::is_removed);
+        let seen = Observation { node: status.node, health, has_leader: self.replica.has_leader(), is_removed };
         let service = self.service.update(&seen, |timeout| self.replica.raft().stretch(timeout));
 
         // The only voter keeps its clients, because no other node could serve them.

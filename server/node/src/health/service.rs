@@ -24,6 +24,8 @@ pub(super) struct Observation<'a> {
     pub(super) health: &'a ClusterHealth,
     /// Whether the node works with a leader that has a quorum.
     pub(super) has_leader: bool,
+    /// Whether the node was removed from its cluster, so that waiting for a leader is futile.
+    pub(super) is_removed: bool,
 }
 
 /// Tracks for how long each fault has lasted without interruption.
@@ -38,7 +40,7 @@ pub(super) struct ServiceRule {
 impl ServiceRule {
     /// Records one check and returns its conclusion. `stretch` adapts a timeout to the cluster's network.
     pub(super) fn update(&mut self, seen: &Observation<'_>, stretch: impl Fn(Duration) -> Duration) -> ServiceState {
-        let Observation { node, health, has_leader } = *seen;
+        let Observation { node, health, has_leader, is_removed } = *seen;
         let own = health.reports.get(&node).cloned().unwrap_or_default();
         let extend = |time: Duration, lasts: bool| if lasts { time + CHECK_INTERVAL } else { Duration::ZERO };
 
@@ -55,7 +57,7 @@ impl ServiceRule {
         let has_substitute = health.has_healthy_member_besides(node);
         if own.is_disk_stalled || (own.are_reads_stalled && has_substitute) {
             ServiceState::OutOfService(Outage::DiskStalled)
-        } else if self.leaderless_for > OUT_OF_SERVICE_TIMEOUT + extra_time {
+        } else if self.leaderless_for > OUT_OF_SERVICE_TIMEOUT + extra_time || (is_removed && !has_leader) {
             ServiceState::OutOfService(Outage::NoLeader)
         } else if self.lagging_for > LAG_CONFIRMATION_TIME && has_substitute {
             ServiceState::OutOfService(Outage::Lagging)
@@ -93,15 +95,22 @@ mod tests {
 
     fn after_a_minute(health: &ClusterHealth) -> [ServiceState; 3] {
         let minute = Duration::from_secs(60);
-        [1, 2, 3]
-            .map(|node| observe(&mut ServiceRule::default(), &Observation { node, health, has_leader: true }, minute))
+        [1, 2, 3].map(|node| {
+            observe(
+                &mut ServiceRule::default(),
+                &Observation { node, health, has_leader: true, is_removed: false },
+                minute,
+            )
+        })
     }
 
     #[test]
     fn a_node_without_a_leader_becomes_unready_and_then_goes_out_of_service() {
         let health = &cluster(|_| HealthReport::default());
         let mut rule = ServiceRule::default();
-        let mut after = |has_leader, time| observe(&mut rule, &Observation { node: 2, health, has_leader }, time);
+        let mut after = |has_leader, time| {
+            observe(&mut rule, &Observation { node: 2, health, has_leader, is_removed: false }, time)
+        };
 
         assert_eq!(after(false, CHECK_INTERVAL), ServiceState::Starting);
         for _failover in 0..5 {
@@ -116,9 +125,19 @@ mod tests {
     }
 
     #[test]
+    fn a_removed_node_is_out_of_service_from_the_first_check_until_it_has_a_leader() {
+        let health = &cluster(|_| HealthReport::default());
+        let seen = |has_leader| Observation { node: 2, health, has_leader, is_removed: true };
+        let mut rule = ServiceRule::default();
+
+        assert_eq!(observe(&mut rule, &seen(false), CHECK_INTERVAL), ServiceState::OutOfService(Outage::NoLeader));
+        assert_eq!(observe(&mut rule, &seen(true), CHECK_INTERVAL), ServiceState::Serving);
+    }
+
+    #[test]
     fn a_long_election_timeout_adds_only_the_time_of_an_election() {
         let health = &cluster(|_| HealthReport::default());
-        let seen = Observation { node: 2, health, has_leader: false };
+        let seen = Observation { node: 2, health, has_leader: false, is_removed: false };
         let mut rule = ServiceRule::default();
 
         let is_out = |_: &u32| matches!(rule.update(&seen, |timeout| timeout * 20), ServiceState::OutOfService(_));
@@ -160,9 +179,13 @@ mod tests {
     fn a_node_that_has_just_caught_up_ignores_an_outdated_report_of_its_lag() {
         let health = &cluster(|_| HealthReport { lagging: vec![2], ..HealthReport::default() });
         let mut rule = ServiceRule::default();
-        observe(&mut rule, &Observation { node: 2, health, has_leader: false }, Duration::from_secs(60));
+        observe(
+            &mut rule,
+            &Observation { node: 2, health, has_leader: false, is_removed: false },
+            Duration::from_secs(60),
+        );
 
-        let caught_up = Observation { node: 2, health, has_leader: true };
+        let caught_up = Observation { node: 2, health, has_leader: true, is_removed: false };
         assert_eq!(observe(&mut rule, &caught_up, LAG_CONFIRMATION_TIME), ServiceState::Serving);
     }
 }

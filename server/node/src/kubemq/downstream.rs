@@ -350,6 +350,7 @@ impl Downstream {
             Ok(checked) => checked,
             Err(rejection) => return Some(self.error_response(response, &rejection)),
         };
+
         consumer.client().clone_into(&mut self.last_client_id);
         consumer.restore_response_limit();
         if let Err(error) = consumer.check_response_limit() {
@@ -358,13 +359,17 @@ impl Downstream {
         if self.pending_gets() >= MAX_PENDING_GETS || self.transactions.is_full(MAX_OPEN_TRANSACTIONS) {
             return Some(self.error_response(response, &Rejection::QueueSubscribe));
         }
-        let fetch = consumer.fetch(wanted.max, began + wanted.wait);
+
+        let wait_end = self.session.poll_wait_end(began, wanted.wait);
+        let is_late = wait_end.is_none();
+        let wait_end = wait_end.unwrap_or(began);
+        let fetch = consumer.fetch(wanted.max, wait_end);
         let auto_ack = request.auto_ack;
         let after = self.submitted;
         let get = Get {
             consumer,
             fetch,
-            wait_end: began + wanted.wait,
+            wait_end,
             response,
             encoded: None,
             auto_ack,
@@ -374,7 +379,10 @@ impl Downstream {
             after,
             began,
         };
-        if self.settled < self.last_requeue {
+
+        if is_late {
+            self.done.push_back(get);
+        } else if self.settled < self.last_requeue {
             self.blocked.push_back((self.last_requeue, get));
         } else {
             self.begin(get);

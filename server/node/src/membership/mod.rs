@@ -185,6 +185,11 @@ impl Membership {
         self.0.standing.borrow().problem.clone()
     }
 
+    /// Returns whether this node has learned that it was removed from its cluster.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.0.standing.borrow().is_removed
+    }
+
     /// Returns whether this node has become a voter, unless it is a replica, and the member that it replaces no longer
     /// is one. Until then, the cluster cannot tolerate losing another node.
     #[must_use]

@@ -46,6 +46,7 @@ mod report;
 mod requests;
 pub(crate) mod response_limit;
 mod send;
+mod stalls;
 pub mod stream;
 pub mod subscription;
 pub(crate) mod take;
@@ -126,6 +127,7 @@ struct GatewayInner {
     requeue_turns: arrival::RequeueTurns,
     holders: holders::Holders,
     late_queues: batching::LateQueues,
+    stalls: parking_lot::Mutex<stalls::StallDetector>,
     key_backlogs: key_backlog::RecentCounts,
     timeouts: processing_timeout::TimeoutStats,
     tracer: OnceLock<traces::Tracer>,
@@ -168,6 +170,7 @@ impl Gateway {
             requeue_turns: arrival::RequeueTurns::default(),
             holders: holders::Holders::default(),
             late_queues: batching::LateQueues::default(),
+            stalls: parking_lot::Mutex::default(),
             key_backlogs: key_backlog::RecentCounts::default(),
             timeouts: processing_timeout::TimeoutStats::default(),
             tracer: OnceLock::new(),

@@ -91,7 +91,7 @@ impl Consumer {
             result = wait => result,
             () = self.session.caller.stop.raised() => {
                 self.session.gateway.check_serving()?;
-                Err(Error::ShuttingDown)
+                Err(self.session.caller.stop.outage().map_or(Error::ShuttingDown, |it| Unavailable::from(it).into()))
             }
         }
     }

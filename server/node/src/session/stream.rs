@@ -5,13 +5,15 @@
 
 use std::future::{Future as _, poll_fn};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use kubemq_runtime::latency::Latency;
 use kubemq_runtime::sync::{Notify, mpsc};
+
+use crate::types::service::Outage;
 
 /// Why a stream ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +22,7 @@ pub enum Ended {
     Finished,
     /// The client disconnected and no longer reads responses.
     Disconnected,
-    /// The node is shutting down.
+    /// The node is shutting down or out of service.
     Stopped,
 }
 
@@ -33,13 +35,14 @@ pub struct StreamLatencies {
     pub settlements: Latency,
 }
 
-/// Signals shutdown to streams and waiting calls. Clones share the signal.
+/// Signals a shutdown or an outage to streams and waiting calls. Clones share the signal.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(Arc<Signal>);
 
 #[derive(Debug, Default)]
 struct Signal {
     raised: AtomicBool,
+    outage: OnceLock<Outage>,
     notify: Notify,
 }
 
@@ -54,6 +57,18 @@ impl Stop {
     pub fn raise(&self) {
         self.0.raised.store(true, Ordering::Release);
         self.0.notify.notify_waiters();
+    }
+
+    /// Raises the signal because the node is out of service.
+    pub fn raise_for(&self, outage: Outage) {
+        self.0.outage.set(outage).ok();
+        self.raise();
+    }
+
+    /// Returns the outage for which the signal was raised, if any.
+    #[must_use]
+    pub fn outage(&self) -> Option<Outage> {
+        self.0.outage.get().copied()
     }
 
     /// Returns whether the signal is raised.

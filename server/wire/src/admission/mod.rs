@@ -164,6 +164,12 @@ impl Admission {
         if let Phase::Serving(gateway) = self.phase() { Some(gateway) } else { None }
     }
 
+    /// Runs [`Gateway::watch_for_stalls`] once the node has started. It never returns.
+    pub(crate) async fn watch_for_stalls(&self) {
+        let Some(gateway) = self.serving().await else { return std::future::pending().await };
+        gateway.watch_for_stalls().await;
+    }
+
     /// Waits until the node starts shutting down or the phase's sender is dropped.
     pub async fn stopping(&self) {
         let mut phase = self.phase.clone();

@@ -1,7 +1,7 @@
 //! Sends the clients of a node that is out of service to other nodes.
 //!
-//! Their streams end as at a shutdown, after which the SDKs reconnect. The ports stay open, so that a new call gets an
-//! error with the cause, and pings and health checks still work.
+//! Their streams end with the same code as at a shutdown, after which the SDKs reconnect. The ports stay open, so
+//! that a new call gets an error with the cause, and pings and health checks still work.
 
 use std::time::Duration;
 
@@ -49,18 +49,18 @@ impl Admission {
             if std::mem::replace(&mut logged, outage) != outage {
                 log_change(outage);
             }
-            if outage.is_some() {
-                self.disconnect_clients();
+            if let Some(outage) = outage {
+                self.disconnect_clients(outage);
             }
             self.runtime.clock.sleep(DISCONNECT_INTERVAL).await;
         }
     }
 
-    fn disconnect_clients(&self) {
+    fn disconnect_clients(&self, outage: Outage) {
         // The calls come first, so that no connection stays open with a signal that is raised.
         let stops = std::mem::take(&mut *self.call_stops.write());
-        stops.stop.raise();
-        stops.final_stop.raise();
+        stops.stop.raise_for(outage);
+        stops.final_stop.raise_for(outage);
 
         self.disconnector.disconnect_all();
     }

@@ -31,8 +31,10 @@ pub(crate) fn open(
 
     let durations = Arc::clone(&admission.durations.downstream);
     let requests = detect_size_rejection(incoming::requests(request)?, &session.caller);
+
+    let stop = session.caller.stop.clone();
     let drive = |responses| async move { downstream::serve(&session, requests, responses, durations).await };
-    let responses = Outgoing::start(admission, "downstream", MAX_BUFFERED_RESPONSES, drive);
+    let responses = Outgoing::start(admission, "downstream", MAX_BUFFERED_RESPONSES, stop, drive);
     Ok(framed::respond(WithMessages::respond(responses)))
 }
 

@@ -30,8 +30,10 @@ pub(crate) fn open(
     let session = session(&mut request)?;
     let durations = Arc::clone(&admission.durations.events);
     let requests = incoming::requests(request)?;
+
+    let stop = session.caller.stop.clone();
     let drive = |results| async move { events::serve(&session, requests, results, durations).await };
-    Ok(Response::new(Outgoing::start(admission, "events", MAX_BUFFERED_RESULTS, drive)))
+    Ok(Response::new(Outgoing::start(admission, "events", MAX_BUFFERED_RESULTS, stop, drive)))
 }
 
 pub(crate) async fn subscribe(mut request: Request<Subscribe>) -> RpcResult<Frames> {

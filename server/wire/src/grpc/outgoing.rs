@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, TryStreamExt as _};
 use http_body::Frame;
-use kubemq_node::session::stream::Ended;
+use kubemq_node::session::stream::{Ended, Stop};
 use kubemq_node::session::{Caller, DeferredAck, MemoryReservation, ResponseLimit, Transfer};
 use kubemq_proto::strings::Rejection;
 use kubemq_runtime::sync::mpsc;
@@ -32,12 +32,19 @@ const CHUNK_BYTES: usize = 64 * 1024;
 pub(crate) struct Outgoing<T> {
     responses: mpsc::Receiver<T>,
     driver: Option<Task<Result<Ended, Status>>>,
+    stop: Stop,
     _call_guard: CallGuard,
 }
 
 impl<T: Send + 'static> Outgoing<T> {
-    /// Spawns the driver with a response channel of the given capacity.
-    pub(crate) fn start<F, D>(admission: &Arc<Admission>, name: &'static str, capacity: usize, drive: D) -> Self
+    /// Spawns the driver with a response channel of the given capacity. `stop` is the signal that ends it.
+    pub(crate) fn start<F, D>(
+        admission: &Arc<Admission>,
+        name: &'static str,
+        capacity: usize,
+        stop: Stop,
+        drive: D,
+    ) -> Self
     where
         F: Future<Output = Result<Ended, Status>> + Send + 'static,
         D: FnOnce(mpsc::Sender<T>) -> F,
@@ -49,7 +56,7 @@ impl<T: Send + 'static> Outgoing<T> {
             let _call_guard = call_guard;
             driver.await
         });
-        Self { responses, driver: Some(driver), _call_guard: admission.calls.enter() }
+        Self { responses, driver: Some(driver), stop, _call_guard: admission.calls.enter() }
     }
 }
 
@@ -65,10 +72,18 @@ impl<T> Stream for Outgoing<T> {
         self.driver = None;
         Poll::Ready(match ended {
             Ok(Ok(Ended::Finished | Ended::Disconnected)) => None,
-            Ok(Ok(Ended::Stopped)) => Some(Err(Rejection::StreamClosedForShutdown.into())),
+            Ok(Ok(Ended::Stopped)) => Some(Err(stopped_status(&self.stop))),
             Ok(Err(status)) => Some(Err(with_expected_code(status))),
             Err(_) => Some(Err(Rejection::Crashed.into())),
         })
+    }
+}
+
+/// Returns the final status of a stream that `stop` has ended.
+pub(super) fn stopped_status(stop: &Stop) -> Status {
+    match stop.outage() {
+        Some(outage) => Rejection::StreamClosedForOutage(outage.to_string()).into(),
+        None => Rejection::StreamClosedForShutdown.into(),
     }
 }
 

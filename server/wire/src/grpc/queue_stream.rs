@@ -23,6 +23,8 @@ pub(crate) fn open(
     let session = consumer_session(&mut request)?;
     let durations = Arc::clone(&admission.durations.queue_stream);
     let requests = detect_size_rejection(incoming::requests(request)?, &session.caller);
+
+    let stop = session.caller.stop.clone();
     let drive = |responses| async move { queue_stream::serve(&session, requests, responses, durations).await };
-    Ok(WithMessages::respond(Outgoing::start(admission, "queue-stream", MAX_BUFFERED_RESPONSES, drive)))
+    Ok(WithMessages::respond(Outgoing::start(admission, "queue-stream", MAX_BUFFERED_RESPONSES, stop, drive)))
 }

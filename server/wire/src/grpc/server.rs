@@ -114,12 +114,14 @@ pub fn serve(
     server.serve(admission.runtime.clone(), drain(admission))
 }
 
-/// Ends the calls in progress on all client ports: during each outage, and finally at the shutdown.
+/// Ends the calls in progress on all client ports: during each outage, and finally at the shutdown. Until then it also
+/// watches for stalls.
 async fn drain(admission: Arc<Admission>) {
     tokio::select! {
         biased;
         () = admission.stopping() => {}
         () = admission.disconnect_during_outages() => {}
+        () = admission.watch_for_stalls() => {}
     }
 
     admission.raise_stop();

@@ -18,6 +18,8 @@ use kubemq_node::session::stream::Stop;
 use kubemq_node::session::subscription::{StoredSubscription, WriteProgress};
 use tonic::body::Body;
 
+use super::outgoing::stopped_status;
+
 /// The frames of one subscription. Dropping it ends the subscription.
 pub(crate) struct Frames {
     source: FrameSource,
@@ -68,7 +70,7 @@ impl Stream for Frames {
             return Poll::Pending;
         }
         self.stop = None;
-        Poll::Ready(Some(Err(Rejection::StreamClosedForShutdown.into())))
+        Poll::Ready(Some(Err(stopped_status(&self.signal))))
     }
 }
 

@@ -19,7 +19,9 @@ pub(crate) fn open(
     let session = session(&mut request)?;
     let durations = Arc::clone(&admission.durations.upstream);
     let requests = incoming::encoded_requests(request)?;
+
+    let stop = session.caller.stop.clone();
     let drive =
         |responses| async move { upstream::serve(&session, requests, responses, durations, incoming::malformed).await };
-    Ok(framed::respond(Response::new(Outgoing::start(admission, "upstream", MAX_BUFFERED_GROUPS, drive))))
+    Ok(framed::respond(Response::new(Outgoing::start(admission, "upstream", MAX_BUFFERED_GROUPS, stop, drive))))
 }
