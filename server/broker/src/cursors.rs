@@ -137,7 +137,7 @@ pub struct StartRequest {
     pub start: Start,
     /// Whether the subscriber named a sequence itself. A time also resolves to one.
     pub is_sequence: bool,
-    /// Whether the position wins over any cursor.
+    /// Whether the position wins over any cursor that was not just reset.
     pub is_forced: bool,
 }
 

@@ -8,13 +8,15 @@ pub(crate) struct StartHistory {
     /// Whether `constant` is only the lowest sequence seen so far. An SDK resumes after its program's start, so the
     /// real one is not higher.
     pub(crate) is_estimate: bool,
-    /// The cursor after the last reset. No request goes back further.
+    /// The cursor after the last reset. Only a forced request goes back further.
     pub(crate) floor: u64,
+    /// Whether no request has found the cursor past `floor` since the last reset. The reset then wins over a forced one.
+    pub(crate) is_reset_pending: bool,
 }
 
 impl StartHistory {
     /// The history of a cursor that was created without one.
-    pub(crate) const UNKNOWN: Self = Self { constant: u64::MAX, is_estimate: true, floor: 0 };
+    pub(crate) const UNKNOWN: Self = Self { constant: u64::MAX, is_estimate: true, floor: 0, is_reset_pending: false };
 
     /// Records a request for `sequence`, or 0 for another kind of position. If the subscriber is resuming, returns the
     /// sequence after which it needs the events.
@@ -29,6 +31,6 @@ impl StartHistory {
 
     /// Returns the fields in the order of snapshots and digests.
     pub(crate) fn numbers(self) -> [u64; 3] {
-        [self.constant, u64::from(self.is_estimate), self.floor]
+        [self.constant, u64::from(self.is_estimate) | (u64::from(self.is_reset_pending) << 1), self.floor]
     }
 }

@@ -127,7 +127,7 @@ pub mod subscription {
 }
 
 pub mod subscriptions {
-    pub use crate::dispatch::subscriptions::MAX_EVENTS_PER_TURN;
+    pub use crate::dispatch::subscriptions::{MAX_EVENTS_PER_TURN, MAX_SILENT_CHECKS};
 }
 
 pub mod take {

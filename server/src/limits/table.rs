@@ -835,6 +835,13 @@ pub(super) static LIMITS: &[Limit] = &[
         "assignments_are_limited_in_a_group_with_several_members",
     ),
     Limit::fixed(
+        Count(node::subscriptions::MAX_SILENT_CHECKS),
+        "checks, about 0.5 s apart, at which a member of a consumer group has confirmed no event",
+        "its events go to the other members; the limit doubles each time it recovers",
+        "kubemq_readers_waiting_events",
+        "a_silent_member_loses_its_events_and_gets_more_time_after_it_recovers",
+    ),
+    Limit::fixed(
         Count(node::lag::MAX_REPORTED_SUBSCRIBERS as u64),
         "subscribers per channel shown in listings and metrics",
         "the most recently active subscribers are shown",

@@ -5,9 +5,10 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    Append, Arrival, BatchId, BatchView, CONTROL_LEVEL, Cause, ChannelId, Death, Dedup, Deferral, DeliveryOrder,
-    DropReason, Group, KafkaOperation, KeyHash, Kind, Limits, MoveItem, MoveMode, Name, Operation, PublishOptions,
-    RecordOptions, Scheduled, Sequences, SetCursor, SetTopic, Start, State, Stored, SubscriberKey, TimerRef,
+    Append, Arrival, BatchId, BatchView, CLIENT_LEVEL, CONTROL_LEVEL, Cause, ChannelId, Death, Dedup, Deferral,
+    DeliveryOrder, DropReason, Group, KafkaOperation, KeyHash, Kind, Limits, MoveItem, MoveMode, Name, Operation,
+    PublishOptions, RecordOptions, Scheduled, Sequences, SetCursor, SetTopic, Start, StartRequest, State, Stored,
+    SubscriberKey, TimerRef,
 };
 use kubemq_raft::ClockOffset;
 use kubemq_raft::batch::{Envelope, Header, Origin};
@@ -52,7 +53,7 @@ pub(crate) fn operation(random: &Random) -> Operation {
     let id = ChannelId((1 + random.below(2)) << 16 | (1 + random.below(3)));
     let sequences = Sequences::range(random.below(20), random.below(40));
     let subscriber = SubscriberKey::client(&channel);
-    match random.below(23) {
+    match random.below(25) {
         0..4 => Operation::Publish {
             kind,
             channel,
@@ -94,7 +95,7 @@ pub(crate) fn operation(random: &Random) -> Operation {
         10 => Operation::Trim { channel: id, upto: random.below(30) },
         11 => Operation::OpenCursor { channel, subscriber, start: Start::At(random.below(30)) },
         12 => Operation::FailDelivery { channel: id, sequences },
-        13 => Operation::Raise { level: CONTROL_LEVEL },
+        13 => Operation::Raise { level: if random.below(4) == 0 { CONTROL_LEVEL } else { CLIENT_LEVEL } },
         14 => {
             let item = |sequence| Deferral { sequence, deliveries: 2, delay_ms: random.below(2) * 3_000 };
             Operation::Defer { channel: id, items: (0..random.below(9)).map(item).collect() }
@@ -103,6 +104,12 @@ pub(crate) fn operation(random: &Random) -> Operation {
         16 => Operation::ForgetKeys,
         17 => Operation::AllOrNone { count: 2 },
         18..22 => kafka_operation(random, id, channel).into(),
+        22 => {
+            let start = Start::At(random.below(30));
+            let request = StartRequest { start, is_sequence: random.below(4) > 0, is_forced: random.below(4) == 0 };
+            Operation::ResumeCursor { channel, subscriber, request }
+        }
+        23 => Operation::RecordStart { channel: id, subscriber, sequence: random.below(30) },
         _ => Operation::MoveCursor {
             channel: id,
             subscriber,

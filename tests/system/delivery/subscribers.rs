@@ -10,6 +10,7 @@ use kubemq_proto::kubemq::Subscribe;
 use kubemq_proto::kubemq::subscribe::EventsStoreType;
 use kubemq_runtime::OnFailure;
 use kubemq_runtime::sync::watch;
+use kubemq_tests::cluster::Cluster;
 use kubemq_tests::process::Options;
 use kubemq_tests::stored::{from, from_first, stored};
 use kubemq_tests::wait::{WAIT_TIMEOUT, runtime};
@@ -93,6 +94,36 @@ async fn after_a_hanging_network(breaks: bool) -> Vec<u64> {
         all.push(again.next().await.sequence);
     }
     all
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_of_a_frozen_member_go_to_the_others_while_it_stays_subscribed() {
+    let cluster = Cluster::start().await;
+    let leader = cluster.leader().await;
+    let client = Client::connect(&cluster.nodes[leader].grpc()).await;
+
+    for (channel, node) in [("leader", leader), ("follower", (leader + 1) % 3)] {
+        let member = |id: &str| Subscribe { group: "g".into(), ..from_first(channel, id) };
+        let network = FaultyProxy::to(cluster.nodes[node].grpc()).await;
+        let proxied = Client::connect(&network.address).await;
+        let mut frozen = proxied.read(member("frozen")).await;
+        client.store(channel, [1]).await;
+        frozen.next().await;
+
+        network.hangs.send(true);
+        let mut other = client.read(member("other")).await;
+        client.store(channel, 2..=20).await;
+        let mut missing: Vec<u64> = (2..=20).collect();
+        while !missing.is_empty() {
+            let received = other.next().await.sequence;
+            missing.retain(|sequence| *sequence != received);
+        }
+
+        drop(other);
+        network.hangs.send(false);
+        client.store(channel, [21]).await;
+        while frozen.next().await.sequence != 21 {}
+    }
 }
 
 #[tokio::test]

@@ -49,6 +49,7 @@ pub(super) const SET_CURSOR: u8 = 30;
 pub(super) const NEW_COORDINATOR: u8 = 31;
 pub(super) const SET_GROUP: u8 = 32;
 pub(super) const RESUME_CURSOR: u8 = 33;
+pub(super) const RECORD_START: u8 = 34;
 
 /// Returns the latest format version of an operation.
 pub(super) fn latest_version(code: u8) -> u8 {

@@ -7,7 +7,7 @@ use super::chain::{self, Step};
 use super::codes::{
     ACK, ALL_OR_NONE, APPEND, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, DROP_VERSION, END_DELAYS,
     FAIL_DELIVERY, FORGET_KEYS, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION,
-    MOVE_VERSION, OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RELEASE, RELEASE_VERSION,
+    MOVE_VERSION, OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, RELEASE, RELEASE_VERSION,
     REMOVE_STALE_CURSORS, RESET_CURSOR, RESUME_CURSOR, SET_GROUP, SET_TOPIC, TRIM, latest_version,
 };
 use super::{Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation};
@@ -110,6 +110,11 @@ impl Operation {
                 let start = Start::decode(take_byte(&mut rest)?, take_number(&mut rest)?)?;
                 Self::OpenCursor { channel, subscriber, start }
             }
+            RECORD_START => {
+                let channel = take_id(&mut rest)?;
+                let subscriber = SubscriberKey::decode(&mut rest)?;
+                Self::RecordStart { channel, subscriber, sequence: take_number(&mut rest)? }
+            }
             RESUME_CURSOR => {
                 let channel = Name::from_bytes(take_bytes(&mut rest)?)?;
                 let subscriber = SubscriberKey::decode(&mut rest)?;
@@ -167,7 +172,7 @@ impl Operation {
 }
 
 fn check_header(code: u8, version: u8) -> Result<(), DecodeError> {
-    if !(PUBLISH..=RESUME_CURSOR).contains(&code) {
+    if !(PUBLISH..=RECORD_START).contains(&code) {
         return Err(DecodeError::UnknownCode(code));
     }
     if version == 0 || version > latest_version(code) {

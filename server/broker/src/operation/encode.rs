@@ -6,8 +6,8 @@ use super::chain;
 use super::codes::{
     ACK, ALL_OR_NONE, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, END_DELAYS, FAIL_DELIVERY,
     FORGET_KEYS, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION, MOVE_VERSION,
-    OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RELEASE, REMOVE_STALE_CURSORS, RESET_CURSOR,
-    RESUME_CURSOR, TICK, TRIM, VERSION, latest_version,
+    OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, RELEASE, REMOVE_STALE_CURSORS,
+    RESET_CURSOR, RESUME_CURSOR, TICK, TRIM, VERSION, latest_version,
 };
 use super::{MoveItem, Operation};
 use crate::codec::put_number;
@@ -103,6 +103,12 @@ impl Operation {
                 put_name(out, channel);
                 subscriber.encode(out);
                 start.encode(out);
+            }
+            Self::RecordStart { channel, subscriber, sequence } => {
+                put_header(out, RECORD_START);
+                put_number(out, channel.0);
+                subscriber.encode(out);
+                put_number(out, *sequence);
             }
             Self::ResumeCursor { channel, subscriber, request } => {
                 put_header(out, RESUME_CURSOR);

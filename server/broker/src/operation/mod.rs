@@ -218,6 +218,16 @@ pub enum Operation {
         /// Where the subscriber asks to start.
         request: StartRequest,
     },
+    /// Records the start position of a subscription that began below level 6. It neither creates nor moves a cursor.
+    /// Needs level 6.
+    RecordStart {
+        /// The channel.
+        channel: ChannelId,
+        /// The subscriber.
+        subscriber: SubscriberKey,
+        /// The sequence that it asked for, or 0 for another kind of position.
+        sequence: u64,
+    },
     /// Advances the cursor of an events-store subscriber. A cursor never moves backward.
     MoveCursor {
         /// The channel.

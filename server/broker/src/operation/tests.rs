@@ -76,6 +76,7 @@ fn examples() -> Vec<Operation> {
             start: Start::At(7),
         },
         Operation::OpenCursor { channel: name("e"), subscriber: SubscriberKey::group(&name("c")), start: Start::New },
+        Operation::RecordStart { channel: ChannelId(9), subscriber: SubscriberKey::client(&name("c")), sequence: 300 },
         Operation::ResumeCursor {
             channel: name("e"),
             subscriber: SubscriberKey::client(&name("c")),

@@ -119,7 +119,8 @@ impl State {
             channel.forget_commit(subscriber);
 
             if keeps_history && let Some(cursor) = cursor {
-                let history = StartHistory { floor: cursor.after, ..channel.cursors.history(subscriber) };
+                let history =
+                    StartHistory { floor: cursor.after, is_reset_pending: true, ..channel.cursors.history(subscriber) };
                 channel.cursors.set_history(subscriber, history);
             }
         });

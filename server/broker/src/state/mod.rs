@@ -195,6 +195,9 @@ impl State {
             Operation::OpenCursor { channel, subscriber, start } => {
                 self.open_cursor(at, &channel, &subscriber, start, context)
             }
+            Operation::RecordStart { channel, subscriber, sequence } => {
+                self.record_earlier_start(channel, &subscriber, sequence)
+            }
             Operation::ResumeCursor { channel, subscriber, request } => {
                 self.resume_cursor(at, &channel, &subscriber, request, context)
             }

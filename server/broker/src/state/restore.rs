@@ -514,11 +514,13 @@ fn read_start_histories(record: &mut Bytes, channel: &mut Channel) -> Option<()>
     for _ in 0..take_number(record).ok()? {
         let subscriber = crate::cursors::SubscriberKey::decode(record).ok()?;
         let constant = take_number(record).ok()?;
-        let is_estimate = take_number(record).ok().filter(|flag| *flag <= 1)? == 1;
+        let flags = take_number(record).ok().filter(|flags| *flags <= 0b11)?;
+        let is_estimate = flags & 0b01 != 0;
+        let is_reset_pending = flags & 0b10 != 0;
         let floor = take_number(record).ok().filter(|floor| *floor < channel.next_sequence())?;
 
         channel.cursor(&subscriber)?;
-        channel.cursors.set_history(&subscriber, StartHistory { constant, is_estimate, floor });
+        channel.cursors.set_history(&subscriber, StartHistory { constant, is_estimate, floor, is_reset_pending });
     }
     Some(())
 }

@@ -8,7 +8,7 @@ use crate::channel::Channel;
 use crate::cursors::{Cursor, Start, StartRequest, SubscriberKey};
 use crate::effect::{Effect, OperationError, Outcome};
 use crate::levels::CLIENT_LEVEL;
-use crate::name::{Kind, Name};
+use crate::name::{ChannelId, Kind, Name};
 use crate::reference::Reference;
 use crate::start_history::StartHistory;
 
@@ -42,6 +42,24 @@ impl State {
         }
         Ok(Outcome::Opened { channel: id, after })
     }
+
+    pub(crate) fn record_earlier_start(
+        &mut self,
+        id: ChannelId,
+        subscriber: &SubscriberKey,
+        sequence: u64,
+    ) -> Result<Outcome, OperationError> {
+        self.documents.require(CLIENT_LEVEL)?;
+
+        if self.channel_by_id(id).and_then(|channel| channel.cursor(subscriber)).is_some() {
+            self.update_channel(id, |channel| {
+                let mut history = channel.cursors.history(subscriber);
+                history.record_request(sequence);
+                channel.cursors.set_history(subscriber, history);
+            });
+        }
+        Ok(Outcome::Recorded)
+    }
 }
 
 impl Channel {
@@ -55,16 +73,19 @@ impl Channel {
         let mut history = if is_new {
             // After the removal of the cursor or of the channel, the first request may come from an SDK that reconnects.
             let is_estimate = self.cursor_generation(subscriber) > 0 || sequence > self.next_sequence();
-            StartHistory { constant: sequence, is_estimate, floor: 0 }
+            StartHistory { constant: sequence, is_estimate, ..StartHistory::UNKNOWN }
         } else {
             self.cursors.history(subscriber)
         };
+
+        let reset_to = history.floor.max(self.start() - 1);
+        history.is_reset_pending &= self.cursor(subscriber).is_some_and(|after| after <= reset_to);
 
         let resumed = history.record_request(sequence);
         self.cursors.set_history(subscriber, history);
 
         if request.is_forced {
-            return Some(self.initial_cursor(request.start));
+            return (!history.is_reset_pending).then(|| self.initial_cursor(request.start));
         }
         resumed.map(|after| after.max(self.start() - 1))
     }

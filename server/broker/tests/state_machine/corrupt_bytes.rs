@@ -5,9 +5,9 @@ use crate::keys::publish_with;
 use bytes::{BufMut, Bytes, BytesMut};
 use kubemq_broker::limits::MAX_SNAPSHOT_RECORD_BYTES;
 use kubemq_broker::{
-    BatchView, ChannelId, Dedup, Deferral, DeliveryOrder, DropReason, EvictionCursor, KeyHash, Kind, MoveItem,
-    MoveMode, Name, Operation, PublishOptions, RULES_LEVEL, RestoreError, Sequences, Start, State, SubscriberKey,
-    TimerRef,
+    BatchView, CLIENT_LEVEL, ChannelId, Dedup, Deferral, DeliveryOrder, DropReason, EvictionCursor, KeyHash, Kind,
+    MoveItem, MoveMode, Name, Operation, PublishOptions, RULES_LEVEL, RestoreError, Sequences, Start, StartRequest,
+    State, SubscriberKey, TimerRef,
 };
 
 const SECOND: u64 = 1_000_000_000;
@@ -82,6 +82,17 @@ fn operations() -> Vec<Operation> {
         defer(ChannelId(65_537), 10..14),
         Operation::Cancel { channel: name("q"), key: KeyHash([7, 2]) },
         Operation::ForgetKeys,
+        Operation::Raise { level: CLIENT_LEVEL },
+        Operation::ResumeCursor {
+            channel: name("events"),
+            subscriber: SubscriberKey::client(&name("c")),
+            request: StartRequest { start: Start::At(2), is_sequence: true, is_forced: false },
+        },
+        Operation::RecordStart {
+            channel: ChannelId(65_537),
+            subscriber: SubscriberKey::group(&name("g")),
+            sequence: 2,
+        },
     ]
 }
 

@@ -1,6 +1,7 @@
 //! A naive reference model of the broker: plain lists of messages with linear search. It implements the meaning of each
 //! operation independently of the core's data structures.
 
+mod cursors;
 mod end_delays;
 mod rules;
 
@@ -8,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kubemq_broker::{
     Arrival, BatchOutcome, CATALOG_LEVEL, CONTROL_LEVEL, ChannelId, Death, DeliveryOrder, DropReason, FIRST_LEVEL,
-    KeyHash, Kind, Limits, MoveMode, Operation, OperationError, Outcome, RULES_LEVEL, Scheduled, Start, SubscriberKey,
+    KeyHash, Kind, Limits, MoveMode, Operation, OperationError, Outcome, RULES_LEVEL, Scheduled, SubscriberKey,
     TimerRef,
 };
 
@@ -56,6 +57,7 @@ pub(crate) struct Channel {
     pub(crate) last_activity: u64,
     /// Each subscriber with its cursor and the time when the cursor was last used.
     pub(crate) cursors: Vec<(SubscriberKey, u64, u64)>,
+    starts: BTreeMap<SubscriberKey, cursors::Starts>,
 }
 
 #[derive(Clone, Debug)]
@@ -192,6 +194,7 @@ impl Model {
     fn operation(&mut self, at: (u64, u16), operation: &Operation) -> Outcome {
         let time = self.time;
         let level = match operation {
+            Operation::ResumeCursor { .. } | Operation::RecordStart { .. } => kubemq_broker::CLIENT_LEVEL,
             Operation::EndDelays { .. } => kubemq_broker::CONTROL_LEVEL,
             Operation::Defer { .. }
             | Operation::Cancel { .. }
@@ -349,24 +352,13 @@ impl Model {
                 Outcome::Trimmed { count: removed.len() as u64 }
             }
             Operation::OpenCursor { channel, subscriber, start } => {
-                let Some(id) = self.find_or_create(at, Kind::EventsStore, channel.as_str()) else {
-                    return Outcome::Rejected(OperationError::TooManyChannels);
-                };
-                let channel = self.channel(id);
-                channel.last_activity = time;
-                let stored = channel.stored;
-                let first = channel.messages.first().map_or(stored + 1, |message| message.sequence);
-                let known = channel.cursors.iter().find(|(one, _, _)| one == subscriber).map(|(_, after, _)| *after);
-                let after = known.unwrap_or(match start {
-                    Start::New => stored,
-                    Start::First => first - 1,
-                    Start::Last => channel.messages.last().map_or(stored, |message| message.sequence - 1),
-                    Start::At(sequence) if *sequence > stored => stored,
-                    Start::At(sequence) => sequence.saturating_sub(1),
-                });
-                let after = after.max(first - 1);
-                channel.set_cursor(subscriber, after, time);
-                Outcome::Opened { channel: id, after }
+                self.open_cursor(at, channel.as_str(), subscriber, *start)
+            }
+            Operation::ResumeCursor { channel, subscriber, request } => {
+                self.resume_cursor(at, channel.as_str(), subscriber, *request)
+            }
+            Operation::RecordStart { channel, subscriber, sequence } => {
+                self.record_start(*channel, subscriber, *sequence)
             }
             Operation::MoveCursor { channel, subscriber, after, events, bytes, .. } => {
                 if self.events_store(*channel).is_none() {
@@ -390,6 +382,7 @@ impl Model {
                 let (first, known) = (channel.messages.first().map(|message| message.sequence), channel.cursors.len());
                 let misses = |after: u64| first.is_none_or(|first| after + 1 < first);
                 channel.cursors.retain(|(_, after, used)| used >= before || !misses(*after));
+                channel.starts.retain(|subscriber, _| channel.cursors.iter().any(|(one, _, _)| one == subscriber));
                 Outcome::CursorsRemoved { count: (known - channel.cursors.len()) as u64 }
             }
             Operation::FailDelivery { channel, sequences } => {
@@ -423,7 +416,6 @@ impl Model {
             Operation::Put { .. }
             | Operation::Chain { .. }
             | Operation::ResetCursor { .. }
-            | Operation::ResumeCursor { .. }
             | Operation::Kafka(_)
             | Operation::LimitChannels { .. } => {
                 panic!("the model covers channels only; see the tests of the catalog")
@@ -481,6 +473,7 @@ impl Model {
             redelivered: 0,
             last_activity: self.time,
             cursors: Vec::new(),
+            starts: BTreeMap::new(),
         });
         self.changes.created.push(id);
         Some(id)

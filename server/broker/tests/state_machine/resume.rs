@@ -92,3 +92,25 @@ fn a_reconnect_does_not_undo_a_reset() {
     broker.apply(reset(None));
     assert_eq!(read_at(&mut broker, [6, 3]), [6, 10], "the SDK reconnects, then its program restarts");
 }
+
+#[test]
+fn a_reset_wins_over_a_forced_position_until_the_cursor_moves() {
+    let mut broker = filled(CLIENT_LEVEL);
+    let channel = channel_id(&broker);
+    let request = StartRequest { start: Start::At(6), is_sequence: true, is_forced: true };
+    let forced = || Operation::ResumeCursor { channel: name("e"), subscriber: client(), request };
+    broker.apply(forced());
+
+    for after in [1, 7] {
+        broker.apply(Operation::ResetCursor { channel, subscriber: client(), to: Some(Start::At(after + 1)) });
+        for _ in 0..2 {
+            broker.state = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
+            assert_eq!(broker.apply(forced()), Outcome::Opened { channel, after });
+        }
+
+        read(&mut broker, Start::First);
+        for _ in 0..2 {
+            assert_eq!(broker.apply(forced()), Outcome::Opened { channel, after: 5 });
+        }
+    }
+}

@@ -46,6 +46,7 @@ mod report;
 mod requests;
 pub(crate) mod response_limit;
 mod send;
+mod start_recorder;
 pub mod stream;
 pub mod subscription;
 pub(crate) mod take;

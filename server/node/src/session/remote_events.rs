@@ -216,10 +216,16 @@ async fn feed_from(
                     !state.events.is_empty() && !std::mem::take(&mut state.polled)
                 };
                 stalled = if is_stalled { stalled + 1 } else { 0 };
-                if stalled >= MAX_STALLED_CHECKS {
-                    // Release the events to other members. This member rejoins when its connection polls again.
+                if stalled >= MAX_STALLED_CHECKS || member.is_silent() {
+                    // Release the events to other members. This member rejoins when its client reads again.
                     registration.link.quit(registration.number);
                     shared.state.lock().events.clear();
+
+                    while member.is_silent() && !member.is_reset() {
+                        clock.sleep(REPORT_INTERVAL).await;
+                    }
+
+                    shared.wake();
                     while !shared.state.lock().polled {
                         shared.taken.notified().await;
                     }

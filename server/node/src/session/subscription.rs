@@ -16,11 +16,12 @@ use kubemq_broker::{
 };
 use kubemq_proto::frame::Frame;
 use kubemq_proto::subscribe::{self, CompatibilityMode, Position};
+use kubemq_runtime::task::AbortOnDrop;
 
 use super::permit::Permit;
 use super::remote_events::RemoteEvents;
 use super::traces::SubscriptionTracer;
-use super::{Encoded, Error, Gateway, Session, Subscriber, Unavailable, validate};
+use super::{Encoded, Error, Gateway, Session, Subscriber, Unavailable, start_recorder, validate};
 use crate::dispatch::subscriptions::{Assignment, OpenedCursor};
 use crate::dispatch::{FetchLimit, Leave, Member, Span, StoredEvent, SubscriptionKey};
 use crate::replication::event_reader::ReadPlan;
@@ -46,7 +47,7 @@ const SKIPS_PER_YIELD: u64 = FETCH_EVENTS;
 /// did.
 const UNSUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How many times opening a cursor is attempted while its outcome is unknown.
-const MAX_OPEN_ATTEMPTS: usize = 5;
+pub(super) const MAX_OPEN_ATTEMPTS: usize = 5;
 
 impl Session {
     /// Subscribes to stored events. A known subscriber resumes at its saved offset, unless the channel's
@@ -109,6 +110,13 @@ impl Session {
         }
     }
 
+    /// Returns whether only the protocol level keeps this subscription's start position from being recorded.
+    fn records_start_later(&self, key: &SubscriptionKey) -> bool {
+        let level = self.gateway.replica().documents().borrow().level();
+
+        level < CLIENT_LEVEL && !key.subscriber.is_group() && !self.caller.connection.confirms_explicitly()
+    }
+
     /// Subscribes at this node's dispatcher only. Group members get events from it only while this node leads.
     async fn subscribe_locally(&self, subscribe: &Subscriber, position: Position) -> Result<StoredSubscription, Error> {
         let gateway = &self.gateway;
@@ -129,6 +137,7 @@ impl Session {
         let exclusive = gateway.lock_client(subscribe).await?;
         let mut announced = gateway.announce(&key).await.ok_or(Error::AlreadySubscribed)?;
 
+        let records_later = self.records_start_later(&key);
         let policy = self.start_policy(&key);
         let is_forced = policy == StartPolicy::Requested;
         let start = gateway.start(&key, position, is_forced).await?;
@@ -175,6 +184,9 @@ impl Session {
                 let cursor = OpenedCursor { channel: *channel, after: *after, generation };
                 let member = announced.join(cursor, connection.clone()).ok_or(Unavailable::OffsetReset)?;
                 let row = gateway.traffic().row(Kind::EventsStore, Side::Receive, topic, &subscribe.client);
+                let recorder = records_later
+                    .then(|| start_recorder::spawn(gateway.replica(), *channel, key.subscriber.clone(), position));
+
                 Ok(StoredSubscription {
                     gateway: gateway.clone(),
                     key,
@@ -192,6 +204,7 @@ impl Session {
                     tracer: gateway.trace_subscription(Kind::EventsStore, subscribe),
                     permit,
                     _exclusive: exclusive,
+                    _start_recorder: recorder.map(Box::new),
                 })
             }
             Some(Outcome::Rejected(reason)) => Err((*reason).into()),
@@ -347,6 +360,7 @@ pub struct StoredSubscription {
     tracer: Option<Box<SubscriptionTracer>>,
     permit: Permit,
     _exclusive: Option<PendingSubscription>,
+    _start_recorder: Option<Box<AbortOnDrop<()>>>,
 }
 
 impl StoredSubscription {

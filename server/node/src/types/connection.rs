@@ -321,6 +321,10 @@ impl DeliveryTracker {
         self.connection.is_lost()
     }
 
+    pub(crate) fn is_over_network(&self) -> bool {
+        self.connection.is_over_network()
+    }
+
     /// Returns whether the caller is in this process and confirms events explicitly.
     pub(crate) fn is_confirmed_by_caller(&self) -> bool {
         self.connection.0.confirms

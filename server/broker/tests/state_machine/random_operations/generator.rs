@@ -4,7 +4,8 @@ mod rules;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    ChannelId, DropReason, Kind, MoveItem, MoveMode, Name, Operation, Sequences, Start, Stored, SubscriberKey, TimerRef,
+    CLIENT_LEVEL, ChannelId, DropReason, Kind, MoveItem, MoveMode, Name, Operation, Sequences, Start, StartRequest,
+    Stored, SubscriberKey, TimerRef,
 };
 
 use super::MILLISECOND;
@@ -270,7 +271,21 @@ impl Generator<'_> {
                 let (channel, subscriber) = (self.name(), self.subscriber());
                 let sequence = self.random.below(12);
                 let start = *self.random.pick(&[Start::New, Start::First, Start::Last, Start::At(sequence)]);
-                Operation::OpenCursor { channel, subscriber, start }
+
+                match self.random.below(8) {
+                    0 if self.model.level < CLIENT_LEVEL => Operation::Raise { level: CLIENT_LEVEL },
+                    1 => Operation::RecordStart { channel: self.channel(), subscriber, sequence },
+                    2..5 => Operation::OpenCursor { channel, subscriber, start },
+                    _ => {
+                        let start = if self.random.once_in(2) { start } else { Start::At(sequence) };
+                        let request = StartRequest {
+                            start,
+                            is_sequence: !self.random.once_in(5),
+                            is_forced: self.random.once_in(5),
+                        };
+                        Operation::ResumeCursor { channel, subscriber, request }
+                    }
+                }
             }
             12 => {
                 let (channel, subscriber) = (self.channel(), self.subscriber());

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
+use super::silence::Silence;
 use super::{Position, Span, Spans};
 use crate::types::connection::{Connection, DeliveryTracker};
 use crate::types::response_budget::MemoryReservation;
@@ -61,6 +62,7 @@ pub(super) struct Window {
     /// Set once the consumed events were reported to a new leader. The member then accepts no more events from the
     /// previous one.
     is_reported: bool,
+    silence: Silence,
 }
 
 /// Consecutive events that were assigned to a member.
@@ -117,6 +119,20 @@ impl Member {
 
     pub(super) fn is_remote(&self) -> bool {
         self.is_remote.load(Ordering::Relaxed)
+    }
+
+    /// Records whether a network client has confirmed events since the last check.
+    pub(super) fn check_silence(&self) {
+        let Some(confirmed) = self.arrivals.delivered().filter(|_| self.arrivals.is_over_network()) else { return };
+
+        let mut window = self.window.lock();
+        let taken = window.taken;
+        window.silence.record_check(confirmed, taken);
+    }
+
+    /// Returns whether the client has confirmed none of its outstanding events for too long.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.window.lock().silence.is_over_limit()
     }
 
     /// Ends the membership because the subscriber's cursor was reset.
@@ -304,6 +320,14 @@ impl Window {
         self.spans.clear();
         self.open = 0;
         self.committed = self.taken;
+    }
+
+    /// Gives up all uncommitted events, including those that were written to the connection.
+    pub(super) fn release_all(&mut self, released: &mut Spans) {
+        self.uncommitted().for_each(|span| released.add(span));
+
+        self.revoke_events();
+        self.forget_spans();
     }
 
     /// Returns the lowest sequence that must not be committed yet.

@@ -4,6 +4,7 @@
 //! ranges of events, each event to one member, and report how far their connections have consumed them. Events that a
 //! leaving member did not deliver go to the others, before newer events. A member whose connection stalls releases its
 //! buffered events. They can be read again, so they should neither use memory nor be withheld from other members.
+//! A member that stops confirming events gets no more, and its unconfirmed events go to the others.
 //!
 //! A client without a group may subscribe to a channel several times at once. Each of these subscriptions gets every
 //! event, and the client's offset is that of the slowest one.
@@ -13,6 +14,7 @@
 
 pub(crate) mod member;
 mod resets;
+mod silence;
 mod spans;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -26,6 +28,7 @@ use kubemq_runtime::sync::Notify;
 use self::member::Window;
 pub(crate) use self::member::{FetchLimit, Leave, Member, StoredEvent};
 pub(crate) use self::resets::OpenedCursor;
+pub use self::silence::MAX_SILENT_CHECKS;
 pub(crate) use self::spans::Span;
 use self::spans::Spans;
 use super::{Core, evicted};
@@ -115,6 +118,8 @@ struct ActiveSubscription {
     members: BTreeMap<u64, Arc<Member>>,
     /// Members that wait for events, longest wait first.
     waiting: VecDeque<(u64, Waker)>,
+    /// Silent members that were refused events. They ask again after each check.
+    refused: BTreeMap<u64, Waker>,
     /// Notified when a member leaves.
     left: Arc<Notify>,
 }
@@ -381,6 +386,11 @@ impl Core {
         let state = &self.state;
         // After a reset, the key may belong to the member's successors.
         let active = self.dispatch.subscriptions.get_mut(key).filter(|_| !member.is_reset())?;
+        if member.is_silent() && active.members.values().any(|other| !other.is_silent()) {
+            active.refuse(member, waker);
+            return None;
+        }
+
         let position = active.position.as_mut()?;
         let known = state.channel_by_id(position.channel);
         let Some(channel) = known.or_else(|| state.channel(Kind::EventsStore, &key.channel)) else {
@@ -503,6 +513,14 @@ impl ActiveSubscription {
         self.waiting.push_back((member.id, waker.clone()));
     }
 
+    /// Makes a silent member wait for the next check, and passes its turn on.
+    fn refuse(&mut self, member: &Member, waker: &Waker) {
+        self.waiting.retain(|(id, _)| *id != member.id);
+        self.refused.insert(member.id, waker.clone());
+
+        self.wake(1);
+    }
+
     fn wake(&mut self, max: usize) {
         let count = max.min(self.waiting.len());
         for (_, waker) in self.waiting.drain(..count) {
@@ -520,13 +538,24 @@ impl ActiveSubscription {
             // The members that held these events did not rejoin.
             position.released.append(&mut position.claimed);
         }
+
         let waiting: BTreeSet<u64> = self.waiting.iter().map(|(id, _)| *id).collect_tree();
         for (id, member) in &self.members {
+            member.check_silence();
             let arrived = member.arrivals.delivered();
             let (events, bytes) =
                 member.window.lock().check_progress(arrived, waiting.contains(id), &mut position.released);
             counts = (counts.0 + events, counts.1 + bytes);
         }
+
+        // While the others are busy, a redelivery would only add to their work.
+        if self.members.values().any(|member| waiting.contains(&member.id) && !member.is_silent()) {
+            for member in self.members.values().filter(|member| member.is_silent()) {
+                member.window.lock().release_all(&mut position.released);
+            }
+        }
+
+        std::mem::take(&mut self.refused).into_values().for_each(Waker::wake);
         if position.released.count() > released {
             self.wake(usize::MAX);
         }

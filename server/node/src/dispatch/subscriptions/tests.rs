@@ -429,3 +429,31 @@ fn skipped_events_are_not_counted_and_do_not_hold_back_the_offset() {
         assert_eq!(commit.as_ref().map(offset), Some(expected), "{confirmed} confirmed");
     }
 }
+
+#[test]
+fn a_silent_member_loses_its_events_and_gets_more_time_after_it_recovers() {
+    let mut fixture = SubscriptionFixture::new(true);
+    let other = fixture.join();
+    fixture.core.dispatch.subscriptions.announce(&fixture.key).unwrap();
+    let connection = Connection::over_network(kubemq_runtime::Clock::real());
+    let silent = fixture.join_announced(&fixture.key.clone(), connection.clone());
+
+    for round in 1..=2 {
+        fixture.assign(&silent, 1);
+        assert_eq!(take(&silent, 1), [round]);
+        silent.arrivals.record_written(round);
+
+        for _ in 0..round * MAX_SILENT_CHECKS {
+            assert_eq!(fixture.assign(&other, 1), 0);
+            assert!(fixture.commit_offsets().iter().all(|after| *after < round), "the event counts as lag");
+        }
+
+        fixture.store(1);
+        assert_eq!(fixture.assign(&silent, 1), 0);
+        fixture.assign(&other, 1);
+        assert_eq!(take(&other, 1), [round]);
+
+        connection.record_ping_ack(connection.ping().unwrap());
+        fixture.commit_offsets();
+    }
+}
