@@ -47,6 +47,7 @@ mod requests;
 pub(crate) mod response_limit;
 mod send;
 mod stalls;
+mod start_recorder;
 pub mod stream;
 pub mod subscription;
 pub(crate) mod take;
