@@ -62,7 +62,10 @@ impl AllTargets {
             Err(_) => 3,
             Ok(_) => 4,
         };
-        results.into_iter().min_by_key(rank).unwrap_or_else(|| Ok(Response::default()))
+
+        let reason = results.iter().flatten().find_map(Response::unapplied_reason).unwrap_or_default().to_owned();
+        let response = results.into_iter().min_by_key(rank).unwrap_or_else(|| Ok(Response::default()))?;
+        Ok(response.unapplied_if(!reason.is_empty(), &reason))
     }
 }
 

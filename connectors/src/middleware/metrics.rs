@@ -18,6 +18,7 @@ pub struct Metrics {
     errors: AtomicU64,
     retries: AtomicU64,
     dead_letters: AtomicU64,
+    unapplied_writes: AtomicU64,
     dropped: AtomicU64,
     ignored_fields: AtomicU64,
     in_flight: AtomicI64,
@@ -37,6 +38,8 @@ pub struct BindingStats {
     pub retries: u64,
     /// Messages that were dead-lettered or skipped.
     pub dead_letters: u64,
+    /// Writes that the target confirmed without their full effect.
+    pub unapplied_writes: u64,
     /// Messages for which the transform had no output.
     pub dropped: u64,
     /// Fields of confirmed messages that the target did not store.
@@ -48,6 +51,10 @@ pub struct BindingStats {
 }
 
 impl Metrics {
+    pub(super) fn count_unapplied_write(&self) {
+        self.unapplied_writes.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Counts the start of a request.
     pub(super) fn begin(self: &Arc<Self>, bytes: usize) -> InFlightRequest {
         self.count_request(bytes);
@@ -108,6 +115,7 @@ impl Metrics {
             errors: load(&self.errors),
             retries: load(&self.retries),
             dead_letters: load(&self.dead_letters),
+            unapplied_writes: load(&self.unapplied_writes),
             dropped: load(&self.dropped),
             ignored_fields: load(&self.ignored_fields),
             in_flight: u64::try_from(self.in_flight.load(Ordering::Relaxed)).unwrap_or(0),

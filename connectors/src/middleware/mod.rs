@@ -9,6 +9,7 @@ pub mod metadata;
 pub mod metrics;
 pub mod rate_limit;
 pub mod retry;
+mod unapplied;
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use self::metadata::Metadata;
 use self::metrics::{InFlightRequest, Metrics};
 use self::rate_limit::RateLimit;
 use self::retry::Retry;
+use self::unapplied::UnappliedWrites;
 use crate::binding::Order;
 use crate::trace::{RequestSpan, RequestTracer};
 use crate::{BatchOutcome, Batching, Failure, Progress, Request, Response, Target, Values};
@@ -28,6 +30,7 @@ use crate::{BatchOutcome, Batching, Failure, Progress, Request, Response, Target
 pub struct Chain {
     metadata: Metadata,
     log: Log,
+    unapplied: UnappliedWrites,
     metrics: Arc<Metrics>,
     retry: Retry,
     rate: RateLimit,
@@ -42,6 +45,7 @@ impl Chain {
         Self {
             metadata: Metadata::new(properties),
             log: Log::new(binding, properties),
+            unapplied: UnappliedWrites::new(binding),
             metrics,
             retry: Retry::new(properties),
             rate: RateLimit::new(properties),
@@ -82,6 +86,7 @@ impl Chain {
         let span = self.tracer.as_ref().and_then(|tracer| tracer.begin(&request.message));
         let in_flight = self.metrics.begin(request.data.len());
         let result = self.retry.run(request, progress, &self.metrics, &self.rate, &*self.target).await;
+        self.unapplied.record(result.iter(), &self.metrics);
         in_flight.end(&result);
         self.metrics.count_ignored_fields(self.target.take_ignored_fields());
         if let Some(span) = span {
@@ -146,6 +151,7 @@ impl Chain {
         requests: &[Request],
         results: impl Iterator<Item = Result<&'a Response, &'a Failure>> + Clone,
     ) {
+        self.unapplied.record(results.clone().take(requests.len()).flatten(), &self.metrics);
         batch.in_flight.end_batch(requests, results.clone());
         self.metrics.count_ignored_fields(self.target.take_ignored_fields());
         for (span, result) in batch.spans.into_iter().zip(results.clone()) {

@@ -16,7 +16,7 @@ use super::families::{family, histogram, metric};
 type BindingMetric = (&'static str, &'static str, MetricType, fn(&Status) -> u64);
 
 /// The metrics reported for each binding.
-const BINDING_METRICS: [BindingMetric; 13] = [
+const BINDING_METRICS: [BindingMetric; 14] = [
     ("requests_count", "requests sent to the target", MetricType::COUNTER, |of| of.stats.requests.0),
     ("requests_volume", "bytes of data in requests to the target", MetricType::COUNTER, |of| of.stats.requests.1),
     ("responses_count", "responses from the target", MetricType::COUNTER, |of| of.stats.responses.0),
@@ -29,6 +29,9 @@ const BINDING_METRICS: [BindingMetric; 13] = [
         MetricType::COUNTER,
         |of| of.stats.dead_letters,
     ),
+    ("unapplied_writes_total", "writes acknowledged without their full effect", MetricType::COUNTER, |of| {
+        of.stats.unapplied_writes
+    }),
     ("dropped_total", "messages for which the transform had no output", MetricType::COUNTER, |of| of.stats.dropped),
     ("ignored_fields_total", "fields of messages that the target did not store", MetricType::COUNTER, |of| {
         of.stats.ignored_fields

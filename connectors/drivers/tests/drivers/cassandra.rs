@@ -33,6 +33,8 @@ async fn passes_the_compliance_suite() {
     let admin = connected(&KIND, &extended(with_table(port), &[("connect_timeout_seconds", "30")])).await;
     let admin = &*admin;
     respond(admin, "exec", "CREATE TABLE shop.items (id text PRIMARY KEY, text text, n int)").await;
+    let conditional = respond(admin, "exec", "UPDATE shop.items SET n = 1 WHERE id = 'none' IF EXISTS").await;
+    assert!(conditional.unapplied_reason().is_some());
     Box::pin(types_are_exact(admin)).await;
     Box::pin(rows_come_in_pages(admin, port)).await;
     Box::pin(only_null_deletes_a_value(admin, port)).await;

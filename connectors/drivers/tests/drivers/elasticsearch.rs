@@ -142,4 +142,36 @@ async fn tombstones_delete() {
     };
     let keyed = extended(properties(server.process.port), &[("index", "items"), ("key", "{tags.kafka.key}")]);
     compliance::tombstones::mirrors_a_compacted_topic(&KIND, keyed, read).await;
+
+    deletes_reach_every_index_of_an_alias(server.process.port).await;
+}
+
+async fn deletes_reach_every_index_of_an_alias(port: u16) {
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let call = async |method: &str, path: &str, body: &'static str| -> Value {
+        let call = client.request(method.parse().unwrap(), format!("http://127.0.0.1:{port}/{path}"));
+        let response = call.header("content-type", "application/json").body(body).send().await.unwrap();
+        serde_json::from_slice(&response.error_for_status().unwrap().bytes().await.unwrap()).unwrap()
+    };
+    let settings = [("index", "people"), ("key", "{message_id}"), ("method", "delete")];
+    let deleting = connected(&KIND, &extended(properties(port), &settings)).await;
+
+    call("PUT", "people-000001", r#"{"aliases": {"people": {"is_write_index": true, "routing": "r"}}}"#).await;
+    for id in ["alone", "batched", "twice", "kept"] {
+        call("PUT", &format!("people/_doc/{id}"), "{}").await;
+    }
+    call("POST", "people/_rollover", "{}").await;
+    call("PUT", "people/_doc/twice", "{}").await;
+
+    deleting.execute(message("alone", b"")).await.unwrap();
+    let batch = ["batched", "never", "twice"].map(|id| message(id, b""));
+    assert_eq!(deleting.execute_batch(&batch).await.confirmed.len(), 3);
+
+    call("PUT", "people-000001/_settings", r#"{"index.blocks.write": true}"#).await;
+    deleting.execute(message("never", b"")).await.unwrap();
+    deleting.execute(message("kept", b"")).await.unwrap_err();
+
+    call("POST", "people/_refresh", "").await;
+    let found = call("POST", "people/_search", "{}").await;
+    assert_eq!(json!([found["hits"]["total"]["value"], found["hits"]["hits"][0]["_id"]]), json!([1, "kept"]));
 }

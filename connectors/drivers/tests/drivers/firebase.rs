@@ -195,8 +195,8 @@ async fn a_custom_token_is_signed_with_the_service_account() {
     assert!(connect(&KIND, &mapped(project(1, "auth_client"), "send_message", &json!({}))).await.is_err());
 }
 
-/// Starts a stand-in for Cloud Messaging, and returns its port and the messages that it got. It rejects the token
-/// `gone`, and the token `busy` the first time.
+/// Starts a stand-in for Cloud Messaging, and returns its port and the messages that it got. It rejects the tokens
+/// `gone`, `foreign` and `quota`, and the token `busy` the first time.
 async fn messaging() -> (u16, Arc<Mutex<Vec<Value>>>) {
     let received = Arc::new(Mutex::new(Vec::new()));
     let shared = Arc::clone(&received);
@@ -210,6 +210,8 @@ async fn messaging() -> (u16, Arc<Mutex<Vec<Value>>>) {
             |status, code| (status, json!({"error": {"details": [{"errorCode": code}]}}).to_string()).into_response();
         match body["message"]["token"].as_str() {
             Some("gone") => error(StatusCode::NOT_FOUND, "UNREGISTERED"),
+            Some("foreign") => error(StatusCode::FORBIDDEN, "SENDER_ID_MISMATCH"),
+            Some("quota") => error(StatusCode::TOO_MANY_REQUESTS, "QUOTA_EXCEEDED"),
             Some("busy") if is_first => error(StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE"),
             _ => json!({"name": format!("m{}", received.len())}).to_string().into_response(),
         }
@@ -218,11 +220,36 @@ async fn messaging() -> (u16, Arc<Mutex<Vec<Value>>>) {
     (port, received)
 }
 
+/// Returns the settings for that stand-in, with a service account whose tokens come from an in-test server.
+async fn messaging_project(port: u16) -> Properties {
+    let token = r#"{"access_token": "t", "token_type": "Bearer", "expires_in": 3600}"#;
+    let issuer = serve(move |_, _| token.into_response()).await;
+    let account = json!({
+        "type": "service_account", "client_email": "a@example.com", "private_key": KEY,
+        "token_uri": format!("http://127.0.0.1:{issuer}/token"),
+    });
+
+    extended(project(port, "messaging_client"), &[("credentials", &account.to_string())])
+}
+
+#[tokio::test]
+async fn an_exceeded_push_quota_asks_for_a_backoff_of_a_minute() {
+    let properties = messaging_project(messaging().await.0).await;
+
+    for (method, body) in
+        [("send_message", r#"{"token": "quota"}"#), ("send_multi", r#"{"tokens": ["a", "busy", "quota"]}"#)]
+    {
+        let target = connected(&KIND, &mapped(properties.clone(), method, &json!({}))).await;
+        let failure = target.execute(message("m", body.as_bytes())).await.unwrap_err();
+        assert_eq!(failure.retry_after().map(|delay| delay.as_secs()), Some(60), "{method}");
+    }
+}
+
 #[tokio::test]
 async fn push_messages_are_merged_and_reach_each_token_once() {
     let (port, received) = messaging().await;
     let defaults = r#"{"topic": "news", "notification": {"title": "a", "body": "b"}}"#;
-    let properties = extended(project(port, "messaging_client"), &[("defaultmsg", defaults)]);
+    let properties = extended(messaging_project(port).await, &[("defaultmsg", defaults)]);
     let target = connected(&KIND, &properties).await;
     assert_eq!(run(&*target, "send_message", r#"{"Token": "t", "Notification": {"body": "c"}}"#).await, "m1");
     respond(&*target, "send_message", "").await;
@@ -234,10 +261,14 @@ async fn push_messages_are_merged_and_reach_each_token_once() {
 
     received.lock().unwrap().clear();
     let target = connected(&KIND, &mapped(properties, "send_multi", &json!({}))).await;
-    let stored = message("m", br#"{"tokens": ["a", "gone", "busy"]}"#);
-    for expected in [Fault::Availability, Fault::Message] {
-        assert_eq!(target.execute(stored.clone()).await.unwrap_err().fault(), expected);
-    }
+    let stored = message("m", br#"{"tokens": ["a", "gone", "foreign", "busy"]}"#);
+    assert_eq!(target.execute(stored.clone()).await.unwrap_err().fault(), Fault::Availability);
+    let delivered = target.execute(stored).await.unwrap();
+    assert_eq!(delivered.metadata["FailureCount"], "2");
+    assert!(delivered.unapplied_reason().is_some());
+
+    let undeliverable = message("n", br#"{"tokens": ["gone"]}"#);
+    assert_eq!(target.execute(undeliverable).await.unwrap_err().fault(), Fault::Message);
     let count = |token: &str| received.lock().unwrap().iter().filter(|message| message["token"] == token).count();
     assert_eq!(["a", "busy"].map(count), [1, 2]);
 }

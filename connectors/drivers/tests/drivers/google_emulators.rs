@@ -51,7 +51,7 @@ async fn spanner_works() {
     spanner::create_table(&*target, "typed", columns).await;
     let writing = connected(&KIND, &mapped(spanner::database(port), "insert", &json!({"table_name": "typed"}))).await;
     let row = r#"{"id": 1, "n": 12345678901234567890.123456789, "j": {"a": [1]}, "t": "2024-01-01T01:00:00.5+01:00",
-        "d": "2024-02-29", "f": 0.1}"#;
+        "d": "2024-02-29", "f": 0.1000000001}"#;
     writing.execute(message("m", row.as_bytes())).await.unwrap();
     let read = respond(&*target, "read table_name=typed", r#"["n", "j", "t", "d", "f"]"#).await;
     let expected = json!([["12345678901234567890.123456789", {"a": [1]}, "2024-01-01T00:00:00.5Z", "2024-02-29", 0.1]]);

@@ -56,7 +56,10 @@ async fn operations_match_kubemq() {
     assert_eq!(json(run(&[("method", "find_many"), two], "").await).as_array().unwrap().len(), 2);
     let updated = run(&[("method", "update_many"), two], r#"{"x":true}"#).await;
     assert_eq!(updated.metadata["modified_count"], "2");
+    assert_eq!(updated.unapplied_reason(), None);
     assert_eq!(json(updated), Value::Null);
+    let unmatched = run(&[("method", "update"), ("filter", r#"{"_id":"d"}"#)], r#"{"n":3}"#).await;
+    assert!(unmatched.unapplied_reason().is_some());
     let upsert = [("method", "update"), ("filter", r#"{"_id":"d"}"#), ("set_upsert", "true")];
     assert_eq!(json(run(&upsert, r#"{"n":3}"#).await), json!("d"));
     let pipeline = r#"[{"$match":{"n":2}},{"$count":"found"}]"#;

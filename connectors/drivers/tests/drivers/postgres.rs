@@ -452,3 +452,19 @@ async fn tombstones_delete() {
     let (server, _) = prepared(tables).await;
     compliance::tombstones::delete_rows(&POSTGRES, properties(server.process.port)).await;
 }
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn an_update_of_no_row_is_counted() {
+    let server = Postgres::start(false).await;
+    let target = compliance::connected(&POSTGRES, &properties(server.process.port)).await;
+    target.execute(request(&[("method", "exec")], b"create table t as select 1 as id, 0 as n")).await.unwrap();
+
+    let updating = with(server.process.port, "update t set n = 1 where id = :body.id");
+    let bodies = [1, 1, 2].map(|id| format!(r#"{{"id": {id}}}"#));
+    let running = compliance::binding::RunningBinding::start(&POSTGRES, &updating, &bodies).await;
+    running.drained().await;
+
+    assert_eq!((running.status().stats.unapplied_writes, running.dead_letters().len()), (1, 0));
+    running.stop().await;
+}

@@ -113,3 +113,29 @@ async fn messages_wait_out_faults() {
         faults::waits(&KIND, &replacing(reqlite.port), case, set_fault).await;
     }
 }
+
+#[tokio::test]
+#[ignore = "needs a stand-in: tests/services"]
+async fn a_numeric_key_is_found_and_a_missing_document_is_reported() {
+    let reqlite = Emulator::reqlite().await;
+    let target = connected(&KIND, &server(reqlite.port)).await;
+    let metadata = json!({"db_name": "shop", "table": "orders", "primary_key": "{body.id}"});
+    let keyed = |method: &str| mapped(server(reqlite.port), method, &metadata);
+    let updating = connected(&KIND, &keyed("update")).await;
+    respond(&*target, &format!("insert {ORDERS}"), r#"{"id": 7}"#).await;
+
+    for _ in 0..2 {
+        let updated = updating.execute(message("m", br#"{"id": 7, "paid": true}"#)).await.unwrap();
+        assert_eq!(updated.unapplied_reason(), None);
+    }
+    assert_eq!(run(&*target, &format!("get {ORDERS} key=7 key_type=number"), "").await[0]["paid"], true);
+
+    assert_eq!(updating.execute(message("m", br#"{"id": 8}"#)).await.unwrap_err().fault(), Fault::Message);
+    assert!(respond(&*target, &format!("update {ORDERS} key=8"), "{}").await.unapplied_reason().is_some());
+
+    let bodies = [r#"{"id": 7}"#; 2].map(str::to_owned);
+    let deleting = binding::RunningBinding::start(&KIND, &keyed("delete"), &bodies).await;
+    deleting.drained().await;
+    assert_eq!((deleting.status().stats.unapplied_writes, deleting.dead_letters().len()), (1, 0));
+    deleting.stop().await;
+}

@@ -43,6 +43,14 @@ pub(super) fn first_value(page: &QueryRowsResult) -> Result<Option<Bytes>, Failu
     Ok(row.map(|row| value(row).unwrap_or_default().into()))
 }
 
+/// Returns whether a page is the result of a conditional write whose condition was not met.
+pub(super) fn is_unapplied(page: &QueryRowsResult) -> bool {
+    let Some((index, _)) = page.column_specs().get_by_name("[applied]") else { return false };
+
+    let row = page.maybe_first_row::<Row>().ok().flatten();
+    row.is_some_and(|row| matches!(row.columns.get(index), Some(Some(CqlValue::Boolean(false)))))
+}
+
 fn nullable(value: Option<&CqlValue>) -> Option<String> {
     value.map_or_else(|| Some("null".to_owned()), json)
 }

@@ -145,6 +145,7 @@ impl Cassandra {
     /// Returns all rows as JSON, or with `prefers_value` only the first row's blob `value` if it has one.
     async fn run(&self, call: &Call<'_>, prefers_value: bool) -> Result<Response, Failure> {
         let mut all = Rows::default();
+        let mut is_unapplied = false;
         let mut next = Some(PagingState::start());
         let started_at = tokio::time::Instant::now();
         while let Some(start) = next {
@@ -157,9 +158,11 @@ impl Cassandra {
             if prefers_value && let Some(value) = rows::first_value(&page)? {
                 return Ok(Response { data: Some(value), ..done() });
             }
+            is_unapplied |= rows::is_unapplied(&page);
             rows::add(&mut all, &page)?;
         }
-        Ok(Response { data: all.finish(), ..done() })
+
+        Ok(Response { data: all.finish(), ..done() }.unapplied_if(is_unapplied, "the condition was not met"))
     }
 
     async fn run_action(

@@ -13,10 +13,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::node::{Access, Address, Node};
 use super::protocol::{self, Command, Reply, opcode};
+use super::srv;
 use super::topology::{Map, Placement, Url};
 
 /// How long a map is used without an error before it is fetched again. A node that was failed over may not know it.
 const MAP_TTL: Duration = Duration::from_millis(2500);
+/// How long a node gets to send the map before the next one is asked as well.
+const MAP_HEDGE_DELAY: Duration = Duration::from_millis(200);
 /// The delays before a command is sent again that a node has rejected as not its own.
 const REDIRECT_BACKOFF: [Duration; 4] =
     [Duration::ZERO, Duration::from_millis(50), Duration::from_millis(200), Duration::from_secs(1)];
@@ -46,12 +49,14 @@ struct State {
     routes: Option<Arc<Routes>>,
     /// When the map was last fetched; `None` after an error.
     fetched_at: Option<Instant>,
+    /// Whether the last fetch succeeded. Otherwise the cluster may have moved, and its SRV records are looked up.
+    is_reachable: bool,
 }
 
 pub(super) struct Bucket {
     access: Access,
-    url: Url,
-    seeds: Vec<Arc<Node>>,
+    url: Mutex<Url>,
+    seeds: Mutex<Vec<Arc<Node>>>,
     durability: Durability,
     state: Mutex<State>,
     /// Held while the map is fetched. It counts the fetches, so that the nodes take turns.
@@ -59,9 +64,18 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    pub(super) fn new(url: Url, access: Access, durability: Durability) -> Self {
-        let seeds = url.seeds.iter().cloned().map(Node::new).collect();
-        Self { access, url, seeds, durability, state: Mutex::default(), fetches: tokio::sync::Mutex::default() }
+    pub(super) fn new(url: Url, access: Access, durability: Durability) -> Arc<Self> {
+        let seeds = Mutex::new(url.seeds.iter().cloned().map(Node::new).collect());
+        let url = Mutex::new(url);
+
+        Arc::new(Self {
+            access,
+            url,
+            seeds,
+            durability,
+            state: Mutex::default(),
+            fetches: tokio::sync::Mutex::default(),
+        })
     }
 
     fn fresh_routes(&self) -> Option<Arc<Routes>> {
@@ -73,48 +87,88 @@ impl Bucket {
         self.state.lock().fetched_at = None;
     }
 
-    async fn routes(&self) -> Result<Arc<Routes>, Failure> {
+    async fn routes(self: &Arc<Self>) -> Result<Arc<Routes>, Failure> {
         if let Some(routes) = self.fresh_routes() {
             return Ok(routes);
         }
+
         let waiting = timeout(self.access.timeout, self.fetches.lock()).await;
         let mut fetches =
             waiting.map_err(|_| Failure::unavailable("no node of Couchbase has sent the bucket's map in time"))?;
         if let Some(routes) = self.fresh_routes() {
             return Ok(routes);
         }
+
+        let was_reachable = std::mem::take(&mut self.state.lock().is_reachable);
+        if !was_reachable {
+            self.look_up_seeds().await;
+        }
+
         *fetches = fetches.wrapping_add(1);
+        let routes = self.fetch_from_any(self.candidates(*fetches)).await?;
+        self.state.lock().is_reachable = true;
+        Ok(routes)
+    }
+
+    async fn look_up_seeds(&self) {
+        let name = self.url.lock().srv_name.clone();
+        let Some(name) = name else { return };
+
+        if let Ok(Some(addresses)) = timeout(self.access.timeout / 2, Box::pin(srv::look_up(&name))).await {
+            *self.seeds.lock() = addresses.iter().cloned().map(Node::new).collect();
+            self.url.lock().seeds = addresses;
+        }
+    }
+
+    /// Returns the nodes of the map, starting with the one whose turn it is, and then the other seeds.
+    fn candidates(&self, turn: usize) -> Vec<Arc<Node>> {
         let mut candidates = self.known_nodes();
-        let turn = fetches.checked_rem(candidates.len()).unwrap_or(0);
-        candidates.rotate_left(turn);
-        let is_other = |seed: &&Arc<Node>| candidates.iter().all(|node| node.address != seed.address);
-        let others: Vec<_> = self.seeds.iter().filter(is_other).cloned().collect();
-        candidates.extend(others);
+        let first = turn.checked_rem(candidates.len()).unwrap_or(0);
+        candidates.rotate_left(first);
+
+        let mut others = self.seeds.lock().clone();
+        others.retain(|seed| candidates.iter().all(|node| node.address != seed.address));
+        [candidates, others].concat()
+    }
+
+    /// Returns the first map that arrives. The other fetches continue until their timeout, because a slow node may be
+    /// the one that has a newer map.
+    async fn fetch_from_any(self: &Arc<Self>, candidates: Vec<Arc<Node>>) -> Result<Arc<Routes>, Failure> {
+        let mut candidates = candidates.into_iter();
+        let mut running = FuturesUnordered::new();
         let mut last_failure = Failure::unavailable("`url` has no host");
-        for node in candidates {
-            match self.fetch_map(&node).await {
-                Ok(map) => return Ok(self.adopt(map)),
+
+        loop {
+            if let Some(node) = candidates.next() {
+                running.push(tokio::spawn(Arc::clone(self).fetch_from(node)));
+            }
+
+            let Ok(finished) = timeout(MAP_HEDGE_DELAY, running.next()).await else { continue };
+            let Some(joined) = finished else { return Err(last_failure) };
+            match joined.map_err(Failure::unavailable)? {
+                Ok(routes) => return Ok(routes),
                 // What an operator can correct says more than a node that is down.
                 Err(_) if last_failure.is_setup() => {}
                 Err(failure) => last_failure = failure,
             }
         }
-        Err(last_failure)
     }
 
     fn known_nodes(&self) -> Vec<Arc<Node>> {
         self.state.lock().routes.as_ref().map(|routes| routes.nodes.clone()).unwrap_or_default()
     }
 
-    async fn fetch_map(&self, node: &Node) -> Result<Map, Failure> {
+    async fn fetch_from(self: Arc<Self>, node: Arc<Node>) -> Result<Arc<Routes>, Failure> {
         let reply =
             node.send(&self.access, Command { opcode: opcode::GET_CLUSTER_CONFIG, ..Command::default() }).await?;
-        Map::parse(&reply.check_handshake()?.value, &node.address, &self.url)
+
+        let map = Map::parse(&reply.check_handshake()?.value, &node.address, &self.url.lock())?;
+        Ok(self.adopt(map))
     }
 
     /// Uses a map from now on, unless a newer one is known.
     fn adopt(&self, map: Map) -> Arc<Routes> {
-        let known = [self.known_nodes(), self.seeds.clone()].concat();
+        let known = [self.known_nodes(), self.seeds.lock().clone()].concat();
         let mut state = self.state.lock();
         state.fetched_at = Some(Instant::now());
         if let Some(newer) = state.routes.as_ref().filter(|routes| map.is_older_than(&routes.map)) {
@@ -129,12 +183,12 @@ impl Bucket {
 
     /// Sends a command to the node that holds its key, and returns the reply, whatever its status. For a write that has
     /// succeeded, it waits for the durability.
-    pub(super) async fn send(&self, command: Command<'_>) -> Result<Reply, Failure> {
+    pub(super) async fn send(self: &Arc<Self>, command: Command<'_>) -> Result<Reply, Failure> {
         let result = self.route(command).await;
         result.inspect_err(|_| self.expire_routes())
     }
 
-    async fn route(&self, command: Command<'_>) -> Result<Reply, Failure> {
+    async fn route(self: &Arc<Self>, command: Command<'_>) -> Result<Reply, Failure> {
         let mut delays = REDIRECT_BACKOFF.into_iter();
         loop {
             let routes = self.routes().await?;
@@ -240,13 +294,13 @@ impl Bucket {
         Ok(Copies { replicated: has(2), persisted: has(1) })
     }
 
-    pub(super) async fn probe(&self) -> Result<(), Failure> {
+    pub(super) async fn probe(self: &Arc<Self>) -> Result<(), Failure> {
         self.expire_routes();
         self.routes().await.map(drop)
     }
 
     pub(super) fn close(&self) {
-        self.known_nodes().iter().chain(&self.seeds).for_each(|node| node.close());
+        self.known_nodes().iter().chain(self.seeds.lock().iter()).for_each(|node| node.close());
     }
 }
 

@@ -3,6 +3,7 @@
 mod bucket;
 mod node;
 mod protocol;
+mod srv;
 mod topology;
 
 use std::collections::BTreeSet;
@@ -60,10 +61,10 @@ pub const KIND: TargetKind = TargetKind {
                 .default("10"),
         ],
         tested_with: "stand-ins: Couchbase's mock 1.5, and an in-test server for collections and TLS",
-        notes: "The binding follows the cluster's map through rebalances and failovers. DNS SRV records are not looked \
-             up, so for Capella list the nodes in `url`. Messages that are waiting are written at once, up to 16 or \
-             the first repeated key. A repeated `set` is harmless. Deleting a missing document succeeds with `key`, \
-             and fails in a request.",
+        notes: "The binding follows the cluster's map through rebalances and failovers. If `url` has one host name \
+             and no port, as Capella's does, the name's DNS SRV records are used if it has any. Messages that are \
+             waiting are written at once, up to 16 or the first repeated key. A repeated `set` is harmless. \
+             Deleting a missing document succeeds with `key`, and fails in a request.",
         example: "url: couchbase://localhost\nusername: shop\npassword: secret\nbucket: orders\nkey: \"{body.id}\"\n\
              value_type: json",
         ..KindInfo::DEFAULTS
@@ -104,7 +105,7 @@ const BYTES: u32 = 3 << 24;
 const STRING: u32 = 4 << 24;
 
 struct Couchbase {
-    bucket: Bucket,
+    bucket: Arc<Bucket>,
     mapping: Option<KeyMapping>,
     flags: u32,
 }

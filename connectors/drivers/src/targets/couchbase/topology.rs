@@ -6,6 +6,7 @@ use kubemq_connectors::Failure;
 use serde_json::Value;
 
 use super::node::Address;
+use super::srv;
 use crate::messaging::stream;
 
 const PLAIN_PORT: u16 = 11210;
@@ -16,6 +17,8 @@ const MANAGEMENT_PORT: u16 = 8091;
 #[derive(Debug, PartialEq)]
 pub(super) struct Url {
     pub(super) seeds: Vec<Address>,
+    /// The name whose SRV records, if it has any, replace the seeds.
+    pub(super) srv_name: Option<String>,
     pub(super) uses_tls: bool,
     /// Which addresses of the nodes to use: `auto`, `default` or `external`.
     network: String,
@@ -31,7 +34,8 @@ impl Url {
             return Err(invalid("is not of the form couchbase://HOST,HOST or couchbases://HOST,HOST"));
         }
         let uses_tls = scheme == "couchbases";
-        let mut url = Self { seeds: Vec::new(), uses_tls, network: "auto".to_owned(), timeout: None };
+        let srv_name = srv::record_name(scheme, hosts.trim_end_matches('/').trim());
+        let mut url = Self { seeds: Vec::new(), srv_name, uses_tls, network: "auto".to_owned(), timeout: None };
         for host in hosts.trim_end_matches('/').split([',', ';']) {
             let (host, port) = stream::address(host.trim(), if uses_tls { TLS_PORT } else { PLAIN_PORT })?;
             url.seeds.push((host, if scheme == "http" && port == MANAGEMENT_PORT { PLAIN_PORT } else { port }));

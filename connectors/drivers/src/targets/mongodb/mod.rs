@@ -280,8 +280,10 @@ impl Mongodb {
                     _ => collection.update_many(filter, change),
                 };
                 update.upsert(values.flag("set_upsert")).session(session).await.map(|done| {
+                    let is_unmatched = done.matched_count == 0 && done.upserted_id.is_none();
                     with_value(done.upserted_id.unwrap_or(Bson::Null))
                         .with_metadata("modified_count", done.modified_count)
+                        .unapplied_if(is_unmatched, "no document matches the filter")
                 })
             }
             _ => {

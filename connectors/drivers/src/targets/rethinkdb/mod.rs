@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
+use kubemq_connectors::template::{Extracted, MessagePart};
 use kubemq_connectors::{Failure, Fault, Field, KindInfo, Operation, Response, TargetKind, Values};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -54,9 +55,11 @@ pub const KIND: TargetKind = TargetKind {
         tested_with: "a stand-in: reqlite 2.3, which has no passwords and no TLS",
         notes: "A repeated `insert` fails if the document has a primary key, and otherwise adds a second document. To \
              make it harmless, give each document a key, with `primary_key` if it has none, and set `conflict: \
-             replace`. A repeated `update` or `delete` is harmless, and both succeed if the document does not exist. \
-             Numbers are stored as 64-bit floats, so one that would change fails its message. Objects with \
-             `$reql_type$` may be times, binary data or geometry.",
+             replace`. A repeated `update` or `delete` is harmless. If the document does not exist, an `update` \
+             fails, except in a request whose sender waits for the response. Without `key_type`, a key that is a \
+             number in the message is looked up as a string and then as a number. Numbers are stored as 64-bit \
+             floats, so one that would change fails its message. Objects with `$reql_type$` may be times, binary \
+             data or geometry.",
         example: "host: localhost:28015\nmethod: insert\nmetadata: {db_name: shop, table: orders, conflict: replace}",
         ..KindInfo::DEFAULTS
     },
@@ -83,6 +86,8 @@ const OPERATIONS: &[Operation] = &[
     operation("update", "merges the JSON object `data` into a document", &[DATABASE, TABLE, KEY, KEY_TYPE]),
     operation("delete", "deletes a document", &[DATABASE, TABLE, KEY, KEY_TYPE]),
 ];
+
+const NO_DOCUMENT: &str = "no document has this primary key; check `primary_key` and `key_type`";
 
 const DEFAULT_PORT: u16 = 28015;
 /// Firewalls drop idle connections without telling either end.
@@ -112,6 +117,8 @@ struct RethinkDb {
     password: String,
     timeout: Duration,
     pool: Pool<Connection>,
+    /// The placeholder that is the whole `primary_key` of the binding.
+    key_part: Option<MessagePart>,
 }
 
 impl RethinkDb {
@@ -131,7 +138,29 @@ impl RethinkDb {
             password: values.optional("password").unwrap_or(values.text("auth_key")).to_owned(),
             timeout: values.seconds(cloud::TIMEOUT.name),
             pool: Pool::new(MAX_IDLE),
+            key_part: key_part(values),
         })
+    }
+
+    /// Returns the key as a number, if the message has it as one and the binding sets no `key_type`.
+    fn numeric_key(&self, call: &Call) -> Option<Value> {
+        let part = self.key_part.as_ref().filter(|_| call.given(KEY_TYPE.name).is_none())?;
+
+        match part.extract(&call.carrier).ok()? {
+            Extracted::Json(json) => document::float(&json).ok().map(Value::from),
+            _ => None,
+        }
+    }
+
+    /// Runs the query of a call. A key is a string first, because `insert` stores a `primary_key` as one.
+    async fn run_call(&self, call: &Call) -> Result<Box<RawValue>, Failure> {
+        let result = self.run(query(call, None)?, call.scope).await?;
+        let numeric = if is_missing(call, &result) { self.numeric_key(call) } else { None };
+        if numeric.is_none() {
+            return Ok(result);
+        }
+
+        self.run(query(call, numeric)?, call.scope).await
     }
 
     async fn connect(&self) -> Result<Connection, Failure> {
@@ -227,12 +256,30 @@ fn key(call: &Call) -> Result<Value, Failure> {
     document::float(key).map(Value::from).map_err(|_| Failure::permanent("`primary_key` is not an exact number"))
 }
 
-fn query(call: &Call) -> Result<Value, Failure> {
+fn key_part(values: &Values) -> Option<MessagePart> {
+    let (_, template) = values.map(operations::METADATA.name).into_iter().find(|(name, _)| KEY.has_name(name))?;
+    let name = template.strip_prefix('{')?.strip_suffix('}').filter(|name| !name.contains('}'))?;
+
+    MessagePart::parse(name.trim()).ok()
+}
+
+/// Returns whether a result says that no document has the call's key.
+fn is_missing(call: &Call, result: &RawValue) -> bool {
+    match call.method {
+        "insert" => false,
+        "get" => result.get() == "null",
+        _ => result.get().parse::<Value>().is_ok_and(|summary| summary["skipped"].as_f64() == Some(1.0)),
+    }
+}
+
+fn query(call: &Call, numeric_key: Option<Value>) -> Result<Value, Failure> {
     let table = json!([term::TABLE, [[term::DB, [call.text(DATABASE.name)]], call.text(TABLE.name)]]);
     if call.method == "insert" {
         return Ok(json!([term::INSERT, [table, document(call)?], {"conflict": call.text(CONFLICT.name)}]));
     }
-    let row = json!([term::GET, [table, key(call)?]]);
+
+    let primary_key = numeric_key.map_or_else(|| key(call), Ok)?;
+    let row = json!([term::GET, [table, primary_key]]);
     Ok(match call.method {
         "update" => json!([term::UPDATE, [row, document(call)?]]),
         "delete" => json!([term::DELETE, [row]]),
@@ -243,7 +290,7 @@ fn query(call: &Call) -> Result<Value, Failure> {
 #[async_trait]
 impl Service for RethinkDb {
     async fn call(&self, call: &Call) -> Result<Response, Failure> {
-        let result = self.run(query(call)?, call.scope).await?;
+        let result = self.run_call(call).await?;
         let table = call.text(TABLE.name);
         if call.method == "get" {
             return match result.get() {
@@ -251,11 +298,18 @@ impl Service for RethinkDb {
                 document => Ok(Response::with_data(format!("[{document}]"))),
             };
         }
+
         let summary: Value = serde_json::from_str(result.get()).map_err(cloud::invalid_response)?;
         if summary["errors"].as_f64() != Some(0.0) {
             return Err(errors::failure(0, summary["first_error"].as_str().unwrap_or(result.get()), call.scope));
         }
-        let response = Response::done().with_metadata("table", table);
+
+        let is_skipped = is_missing(call, &result);
+        if is_skipped && call.method == "update" && !call.sender_is_waiting {
+            return Err(Failure::retryable(NO_DOCUMENT));
+        }
+
+        let response = Response::done().with_metadata("table", table).unapplied_if(is_skipped, NO_DOCUMENT);
         Ok(match summary["generated_keys"][0].as_str().or(call.given(KEY.name)) {
             Some(key) => response.with_metadata("key", key),
             None => response,

@@ -22,7 +22,7 @@ use super::driver::{self, Database, TableSchema, describe_error};
 use super::pool::{Lease, Pool};
 use super::session::{CANCEL_TIMEOUT, Output, Session, Statement, StatementError, is_in_sync};
 use super::table::{Row, Table};
-use super::text::{Placeholders, is_stateless, statements};
+use super::text::{Placeholders, is_one_of, is_stateless, statements, words};
 use super::{TRANSACTION, script};
 use crate::targets::with_timeout;
 
@@ -165,7 +165,18 @@ impl Sql {
     ) -> Result<Response, Failure> {
         let mut lease = self.pool.lease().await?;
         let result = run_with_current_types(&mut lease.session, statements, begin).await;
-        self.finish(lease, statements, result).await.map(response)
+        self.finish(lease, statements, result).await.map(|output| self.response(statements, output))
+    }
+
+    fn response(&self, statements: &[Statement<'_>], output: Output) -> Response {
+        let quotes = self.pool.database.quotes();
+        let is_unapplied = output.affected == 0
+            && statements
+                .iter()
+                .any(|statement| is_one_of(words(statement.sql, quotes).next(), &["insert", "merge", "update"]));
+
+        let response = Response::done().with_metadata("result", "ok").with_metadata("rows_affected", output.affected);
+        Response { data: output.rows.finish(), ..response }.unapplied_if(is_unapplied, "the statement affected no row")
     }
 
     /// Runs the configured statements for a message.
@@ -204,7 +215,7 @@ impl Sql {
             Err(failure) if is_final && failure.class() != FailureClass::Permanent => Err(Failure::permanent(
                 format_args!("{failure}; earlier statements have taken effect, so the request is not retried"),
             )),
-            result => result.map(response),
+            result => result.map(|output| self.response(&statements, output)),
         }
     }
 
@@ -341,11 +352,6 @@ async fn run_with_current_types(
         session.clear_descriptions().await?;
         is_cached = false;
     }
-}
-
-fn response(output: Output) -> Response {
-    let response = Response::done().with_metadata("result", "ok").with_metadata("rows_affected", output.affected);
-    Response { data: output.rows.finish(), ..response }
 }
 
 #[async_trait]

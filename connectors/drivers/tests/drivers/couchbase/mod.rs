@@ -123,3 +123,19 @@ async fn messages_wait_out_faults() {
     };
     join_all([(Case::Denied, 0x24), (Case::Missing, 0x88), (Case::Full, 0x82)].map(wait)).await;
 }
+
+#[tokio::test]
+async fn a_silent_node_does_not_hold_up_the_map() {
+    let server = StandIn::start().await;
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut properties = extended(server.properties(), &[("timeout_seconds", "120")]);
+    let (_, url) = properties.iter_mut().find(|(name, _)| *name == "url").unwrap();
+    *url = url.replace("://", &format!("://{},", silent.local_addr().unwrap()));
+
+    let target = connect(&KIND, &properties).await.unwrap();
+    respond(&*target, "set key=a", "").await;
+
+    // The request to the silent node has not timed out: its connection is still open.
+    let mut stream = silent.accept().await.unwrap().0.into_std().unwrap();
+    assert_eq!(stream.read_to_end(&mut Vec::new()).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+}

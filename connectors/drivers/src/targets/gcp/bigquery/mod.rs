@@ -198,7 +198,8 @@ impl BigQuery {
                     page = self.client.json(Method::GET, &path, &query, String::new(), call.scope).await?;
                 }
                 None => {
-                    let mut response = Response::with_data(format!("[{}]", rows.trim_start_matches(',')));
+                    let mut response = Response::with_data(format!("[{}]", rows.trim_start_matches(',')))
+                        .unapplied_if(affected.as_deref() == Some("0"), "the statement affected no row");
                     response.metadata.extend(affected.map(|count| ("affected_rows".to_owned(), count)));
                     return Ok(response);
                 }

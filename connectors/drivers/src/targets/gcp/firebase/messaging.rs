@@ -1,7 +1,9 @@
 //! The HTTP v1 API of Firebase Cloud Messaging.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use kubemq_connectors::{Failure, FailureClass, Message, Response, Values};
@@ -9,16 +11,18 @@ use parking_lot::Mutex;
 use reqwest::StatusCode;
 use serde_json::Value;
 
-use crate::cloud;
 use crate::cloud::cause::{Cause, Scope};
 use crate::cloud::gcp::rest::Client;
 use crate::cloud::gcp::{self, errors};
 use crate::cloud::operations::Call;
+use crate::cloud::{self, Reply};
 use crate::targets::document::{Json, Members};
 
 const MAX_TOKENS: usize = 500;
 /// How many tokens of one message are sent to at once.
 const CONCURRENCY: usize = 16;
+/// How long Google asks senders to wait after status 429 without `Retry-After`.
+const QUOTA_BACKOFF: Duration = Duration::from_secs(60);
 /// A message has exactly one of these.
 const RECIPIENTS: [&str; 3] = ["token", "topic", "condition"];
 
@@ -56,23 +60,36 @@ impl Messaging {
         })
     }
 
-    /// Returns the name that the service has given the message.
-    async fn send(&self, message: Members, scope: Scope) -> Result<String, Failure> {
+    async fn post(&self, message: Members, scope: Scope) -> Result<Reply, Failure> {
         let body = format!(r#"{{"validate_only":{},"message":{}}}"#, scope == Scope::Probe, Json::Object(message));
         let request = self.client.custom(&["v1", "projects", &self.project, "messages"], "send", body)?;
+
+        self.client.exchange(request).await
+    }
+
+    /// Returns the name that the service has given a message.
+    fn read_name(&self, reply: Reply, scope: Scope) -> Result<String, Failure> {
         let has_defaults = !self.single_defaults.is_empty() || !self.multi_defaults.is_empty();
-        let cause = |error: &Value| {
-            let code =
-                error["details"].as_array().into_iter().flatten().find_map(|detail| detail["errorCode"].as_str());
-            match code {
-                Some(code) => Cause::find(CODES, code),
-                None if error["status"] != "INVALID_ARGUMENT" => None,
-                // The message does not match the API's schema, perhaps because of the defaults.
-                None => Some(if has_defaults { Cause::Parameter } else { Cause::Invalid }),
-            }
+        let cause = |error: &Value| match error_code(error) {
+            Some(code) => Cause::find(CODES, code),
+            None if error["status"] != "INVALID_ARGUMENT" => None,
+            // The message does not match the API's schema, perhaps because of the defaults.
+            None => Some(if has_defaults { Cause::Parameter } else { Cause::Invalid }),
         };
-        let sent = errors::check_with(self.client.exchange(request).await?, scope, cause)?.json()?;
+
+        let is_over_quota = reply.status == StatusCode::TOO_MANY_REQUESTS;
+        let sent = match errors::check_with(reply, scope, cause) {
+            Err(failure) if is_over_quota && failure.retry_after().is_none() => {
+                return Err(failure.with_retry_after(QUOTA_BACKOFF));
+            }
+            checked => checked?.json()?,
+        };
+
         sent["name"].as_str().map(str::to_owned).ok_or_else(|| cloud::invalid_response("it names no message"))
+    }
+
+    async fn send(&self, message: Members, scope: Scope) -> Result<String, Failure> {
+        self.read_name(self.post(message, scope).await?, scope)
     }
 
     pub(super) async fn call(&self, call: &Call) -> Result<Response, Failure> {
@@ -100,25 +117,37 @@ impl Messaging {
             return Err(Failure::permanent("`tokens` must be an array of 1 to 500 strings"));
         };
         message.retain(|name, _| !RECIPIENTS.contains(&name.as_str()));
+
         let mut sent = self.take_progress(&call.carrier);
         tokens.retain(|token| !sent.contains_key(token));
         let send = |token: String| {
             let mut message = message.clone();
             message.insert("token".to_owned(), Json::Text(token.clone()));
-            async move { (token, self.send(message, Scope::Binding).await) }
+            async move { (token, self.post(message, Scope::Binding).await) }
         };
+
         let mut failures = Vec::new();
+        let mut stale_tokens = 0;
         let mut results = stream::iter(tokens).map(send).buffer_unordered(CONCURRENCY);
         while let Some((token, result)) = results.next().await {
-            match result {
+            stale_tokens += usize::from(result.as_ref().is_ok_and(rejects_token));
+            match result.and_then(|reply| self.read_name(reply, Scope::Binding)) {
                 Ok(name) => {
                     sent.insert(token, name);
                 }
                 Err(failure) => failures.push((token, failure)),
             }
         }
+
+        // No retry can help these tokens, and a redrive would send to the others again.
+        if !sent.is_empty() && stale_tokens == failures.len() {
+            return Ok(report(&sent, &failures));
+        }
+
         // A failure that can pass comes first, so that its tokens are tried again.
-        failures.sort_by_key(|(_, failure)| failure.class() != FailureClass::Unavailable);
+        failures.sort_by_key(|(_, failure)| {
+            (failure.class() != FailureClass::Unavailable, failure.is_ambiguous(), Reverse(failure.retry_after()))
+        });
         if let Some((_, first)) = failures.first() {
             let is_outage = sent.is_empty() && first.class() == FailureClass::Unavailable;
             if is_outage || !call.sender_is_waiting {
@@ -143,6 +172,18 @@ impl Messaging {
     }
 }
 
+fn error_code(error: &Value) -> Option<&str> {
+    error["details"].as_array()?.iter().find_map(|detail| detail["errorCode"].as_str())
+}
+
+/// Returns whether a response blames the token, given that the same message has reached another one.
+fn rejects_token(reply: &Reply) -> bool {
+    let body = reply.json().unwrap_or_default();
+    let code = error_code(&body["error"]).or(body["error"]["status"].as_str());
+
+    matches!(code, Some("INVALID_ARGUMENT" | "SENDER_ID_MISMATCH" | "UNREGISTERED"))
+}
+
 /// Builds the response to `send_multi`. The keys of its metadata are KubeMQ's, and its data has each token's error.
 fn report(sent: &Sent, failures: &[(String, Failure)]) -> Response {
     let errors: Members =
@@ -152,7 +193,8 @@ fn report(sent: &Sent, failures: &[(String, Failure)]) -> Response {
     for name in sent.values() {
         response = response.with_metadata(&format!("mesage_{name}"), format_args!("MessageID:{name}, Success:true"));
     }
-    response
+
+    response.unapplied_if(!failures.is_empty(), "the push message did not reach some of its tokens")
 }
 
 /// Parses a message. KubeMQ also accepts the names of Go's fields, such as `Tokens`, and empty values for unset ones.

@@ -41,11 +41,13 @@ pub const KIND: TargetKind = TargetKind {
         tested_with: "the Auth emulator, and stand-ins: firebase-server 1.1 for the database, and an in-test server \
              for push messages and signing keys",
         notes: "A repeated write to the database and a repeated `update_user` are harmless. A repeated `delete_user` \
-             fails, and so does a repeated `create_user` with `local_id` or `email`; without them it creates a second \
-             user. A repeated push message arrives twice, unless it has a collapse key. If some tokens of a stored \
-             `send_multi` fail, the message fails, and its retries go only to those tokens. The database stores \
-             numbers as 64-bit floats, so one that would change fails its message, and it drops nulls and empty \
-             objects. With `method` in the binding, a key with `.` or `/` fails its message. \
+             fails, and so does a repeated `create_user` with `local_id` or `email`; without them it creates a \
+             second user. A repeated push message arrives twice, unless it has a collapse key. A stored \
+             `send_multi` that has reached a token skips those that are unregistered, invalid or another \
+             project's. After other errors, its retries go only to the failed tokens; a restart or a redrive sends \
+             to all again. When a quota is exceeded, the binding waits for `Retry-After`, or else for a minute. \
+             The database stores numbers as 64-bit floats, so one that would change fails its message, and it \
+             drops nulls and empty objects. With `method` in the binding, a key with `.` or `/` fails its message. \
              `FIREBASE_AUTH_EMULATOR_HOST` and `FIREBASE_DATABASE_EMULATOR_HOST` are followed, but an unsigned ID \
              token is never accepted.",
         example: "project_id: shop\ndb_client: true\ndb_url: http://localhost:9000?ns=shop\nmethod: set_db\n\

@@ -43,13 +43,14 @@ pub const KIND: TargetKind = TargetKind {
         ],
         tested_with: "emulators: Google's, and spannertest, the in-memory server of Google's Go client",
         notes: "With `table_name`, the `data` of a write is one row, as a JSON object. Without it, `data` is a JSON \
-             array of objects with `table_name`, `column_names` and `column_values`, which are written atomically. A \
-             value must have its column's type, with bytes as base64 and times in RFC 3339 format. To learn the types, \
-             the binding reads a row, so it needs the permission to read. Declare key columns `NOT NULL`, because a \
-             row without its key is otherwise stored under NULL. With a `method` that writes in the binding, messages \
-             that are waiting are written in one commit. A repeated `insert` fails, because its row exists; a repeated \
-             `update` or `insert_or_update` is harmless. A result is a JSON array of `{\"columns\": [{\"name\", \
-             \"value\"}]}`, and an empty one is an error.",
+             array of objects with `table_name`, `column_names` and `column_values`, which are written atomically. \
+             A value must have its column's type, with bytes as base64 and times in RFC 3339 format. Numbers are \
+             rounded for a float column, but an integer that `FLOAT64` would change fails its message. To learn \
+             the types, the binding reads a row, so it needs the permission to read. Declare key columns `NOT \
+             NULL`, because a row without its key is otherwise stored under NULL. With a `method` that writes in \
+             the binding, messages that are waiting are written in one commit. A repeated `insert` fails, because \
+             its row exists; a repeated `update` or `insert_or_update` is harmless. A result is a JSON array of \
+             `{\"columns\": [{\"name\", \"value\"}]}`, and an empty one is an error.",
         example: "db: projects/shop/instances/main/databases/shop\nendpoint: http://localhost:9010\n\
              method: insert_or_update\nmetadata: {table_name: orders}",
         ..KindInfo::DEFAULTS

@@ -41,8 +41,11 @@ pub(super) fn encode(value: &Json, data_type: &Type, strings: Strings) -> Result
         (INT64 | ENUM, Json::Number(digits) | Json::Text(digits)) if digits.parse::<i64>().is_ok() => {
             Kind::StringValue(digits.clone())
         }
+        (FLOAT64, Json::Number(digits)) if digits.contains(['.', 'e', 'E']) => {
+            Kind::NumberValue(finite(digits.parse().ok())?)
+        }
         (FLOAT64, Json::Number(digits)) => Kind::NumberValue(document::float(digits)?),
-        (FLOAT32, Json::Number(digits)) => Kind::NumberValue(float32(digits)?),
+        (FLOAT32, Json::Number(digits)) => Kind::NumberValue(finite(digits.parse::<f32>().ok().map(f64::from))?),
         (FLOAT32 | FLOAT64, Json::Text(text)) if matches!(text.as_str(), "NaN" | "Infinity" | "-Infinity") => {
             Kind::StringValue(text.clone())
         }
@@ -72,11 +75,11 @@ fn mismatch() -> Failure {
     Failure::permanent("the value does not have the column's type")
 }
 
-fn float32(digits: &str) -> Result<f64, Failure> {
-    let wide = document::float(digits)?;
-    let narrow = wide as f32;
-    let is_kept = f64::from(narrow) == wide || narrow.to_string().parse() == Ok(wide);
-    is_kept.then_some(narrow.into()).ok_or_else(|| Failure::permanent("the number does not fit a FLOAT32"))
+/// Checks a number that was rounded to its column's precision.
+fn finite(rounded: Option<f64>) -> Result<f64, Failure> {
+    rounded
+        .filter(|number| number.is_finite())
+        .ok_or_else(|| Failure::permanent("the number is too large for its column"))
 }
 
 /// Returns how many digits a decimal needs behind the point.
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_kept_or_rejected() {
+    fn a_value_is_kept_rounded_or_rejected() {
         let through = |code, json: &str| {
             let encoded = encode(&Json::parse(json.as_bytes()).unwrap(), &of(code), Strings::Data);
             encoded.ok().map(|value| decode(&value, &of(code)).to_string())
@@ -199,7 +202,11 @@ mod tests {
             (INT64, "1.5", None),
             (FLOAT64, "9007199254740993", None),
             (FLOAT32, "0.1", Some("0.1")),
-            (FLOAT32, "16777217", None),
+            (FLOAT32, "16777217", Some("16777216")),
+            (FLOAT32, "0.6666666666666666", Some("0.6666667")),
+            (FLOAT32, "1e39", None),
+            (FLOAT64, "0.1000000000000000000001", Some("0.1")),
+            (FLOAT64, "1e999", None),
             (NUMERIC, "12345678901234567890.123456789", Some(r#""12345678901234567890.123456789""#)),
             (NUMERIC, "1.5e-9", None),
             (STRING, "1", None),

@@ -1,5 +1,7 @@
 //! Elasticsearch, and OpenSearch, which has the same API.
 
+mod aliases;
+
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use async_trait::async_trait;
@@ -18,6 +20,7 @@ use reqwest::{Certificate, Client, Method, StatusCode, Url};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
+use self::aliases::Location;
 use crate::chosen_by::ChosenBy;
 use crate::http;
 use crate::http::Reply;
@@ -59,11 +62,14 @@ pub const KIND: TargetKind = TargetKind {
         ignored: &["sniff"],
         tested_with: "OpenSearch 2.19",
         notes: "With `index` and `key`, each message is stored as the document with that id, and its body must be a \
-             JSON object. A redelivered message overwrites the same document. A new document becomes searchable after \
-             a short delay. Messages that are waiting are written with one `_bulk` request, in which a line break \
-             between JSON values becomes a space. Documents behind a rejected one may already be written while it is \
-             retried, and are then written again. In a data stream, documents are created and never overwritten, \
-             so one whose id is there already counts as written.",
+             JSON object. A redelivered message overwrites the same document. A new document becomes searchable \
+             after a short delay. Messages that are waiting are written with one `_bulk` request, in which a line \
+             break between JSON values becomes a space. Documents behind a rejected one may already be written \
+             while it is retried, and are then written again. In a data stream, documents are created and never \
+             overwritten, so one whose id is there already counts as written. If `index` is an alias, a write goes \
+             to its write index and leaves copies in the others. A delete removes all copies, for which the user \
+             must be allowed to list, read and write those indexes. It waits while one is closed, or has a copy \
+             and is read-only. A copy in another index of a filtered alias fails the message.",
         example: "urls: http://localhost:9200\nindex: orders\nkey: \"{message_id}\"",
         ..KindInfo::DEFAULTS
     },
@@ -247,8 +253,12 @@ impl Elasticsearch {
             }
             Action::Delete => {
                 let reply = self.call(Method::DELETE, &path, Bytes::new()).await?;
-                if self.plan.is_some() && self.is_already_deleted(&json_of(&reply)) {
-                    return Ok(written(id, &json!({"result": "not_found"})));
+                let result = json_of(&reply);
+                if self.plan.is_some() && (result["result"] == "deleted" || self.is_already_deleted(&result)) {
+                    let locations = [Location { index: index.to_owned(), id: id.to_owned() }];
+                    let items = [json!({"delete": result})];
+                    let outcome = self.confirm(&locations, &items);
+                    return Box::pin(self.finish_deletes(&locations, &items, outcome)).await.into_single();
                 }
                 (reply, "delete")
             }
@@ -265,16 +275,23 @@ impl Elasticsearch {
             || self.deletes_on_tombstone && result["error"]["type"] == "index_not_found_exception"
     }
 
-    /// Writes documents with one request, and confirms those before the first that failed.
-    async fn bulk(&self, ids: &[String], lines: Vec<u8>) -> Result<BatchOutcome, Failure> {
+    /// Writes documents with one request.
+    async fn bulk(&self, locations: &[Location], lines: Vec<u8>) -> Result<BatchOutcome, Failure> {
         let reply = self.call(Method::POST, &["_bulk"], lines.into()).await?;
         if reply.status == StatusCode::FORBIDDEN {
             // Single writes need other permissions, so they are worth a try.
             return Err(Failure::retryable("the user may not send bulk requests"));
         }
+
         let results = parse_response(&reply, self.chosen_by())?;
-        let mut confirmed = Vec::with_capacity(ids.len());
-        for (id, item) in ids.iter().zip(results["items"].as_array().into_iter().flatten()) {
+        let items = results["items"].as_array().map(Vec::as_slice).unwrap_or_default();
+        Ok(Box::pin(self.finish_deletes(locations, items, self.confirm(locations, items))).await)
+    }
+
+    /// Confirms the items of a bulk response before the first that failed.
+    fn confirm(&self, locations: &[Location], items: &[Value]) -> BatchOutcome {
+        let mut confirmed = Vec::with_capacity(locations.len());
+        for (Location { id, .. }, item) in locations.iter().zip(items) {
             let Some(result) = ["index", "create", "delete"].iter().find_map(|name| item.get(*name)) else { break };
             if item.get("delete").is_some() && self.is_already_deleted(result) {
                 confirmed.push(written(id, &json!({"result": "not_found"})));
@@ -286,20 +303,18 @@ impl Elasticsearch {
             }
             if needs_create(result) {
                 // Sent alone, the document shows what its index is.
-                return Ok(BatchOutcome {
+                return BatchOutcome {
                     confirmed,
                     ..BatchOutcome::first_failed(Failure::retryable("the index is a data stream"))
-                });
+                };
             }
             if result.get("error").is_some() || !result["result"].is_string() {
-                let status =
-                    result["status"].as_u64().and_then(|status| StatusCode::from_u16(status.try_into().ok()?).ok());
-                let failure = classify(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), result, self.chosen_by());
-                return Ok(BatchOutcome { confirmed, ..BatchOutcome::failed(failure) });
+                return BatchOutcome { confirmed, ..BatchOutcome::failed(classify_item(result, self.chosen_by())) };
             }
             confirmed.push(written(id, result));
         }
-        Ok(BatchOutcome::confirmed(confirmed))
+
+        BatchOutcome::confirmed(confirmed)
     }
 
     async fn execute_request(&self, request: Request) -> Result<Response, Failure> {
@@ -353,7 +368,13 @@ fn resolve((index, mapping): &(Template, KeyMapping), message: &Message) -> Resu
 }
 
 fn written(id: &str, result: &Value) -> Response {
-    Response::done().with_metadata("id", id).with_metadata("result", result["result"].as_str().unwrap_or_default())
+    Response::done()
+        .with_metadata("id", id)
+        .with_metadata("result", result["result"].as_str().unwrap_or_default())
+        .unapplied_if(
+            result["result"] == "noop",
+            "the data stream has this id already, or a pipeline dropped the document",
+        )
 }
 
 fn json_of(reply: &Reply) -> Value {
@@ -371,6 +392,11 @@ fn parse_response(reply: &Reply, chosen_by: ChosenBy) -> Result<Value, Failure> 
     } else {
         Err(http::with_retry_after(classify(reply.status, &json, chosen_by), &reply.headers))
     }
+}
+
+fn classify_item(result: &Value, chosen_by: ChosenBy) -> Failure {
+    let status = result["status"].as_u64().and_then(|status| StatusCode::from_u16(status.try_into().ok()?).ok());
+    classify(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), result, chosen_by)
 }
 
 /// Classifies the error of a request, or of one item of a bulk request.
@@ -431,7 +457,7 @@ impl Target for Elasticsearch {
         };
         let write = if self.is_data_stream.load(Ordering::Relaxed) { "create" } else { "index" };
         let mut lines = Vec::new();
-        let ids = valid_prefix(requests, |request| {
+        let locations = valid_prefix(requests, |request| {
             let (index, id, action) = resolve(plan, &request.message)?;
             let target = json!({"_index": index, "_id": id});
             if let Action::Set { value, .. } = action {
@@ -443,10 +469,10 @@ impl Target for Elasticsearch {
             } else {
                 push_json_line(&mut lines, json!({"delete": target}).to_string().as_bytes());
             }
-            Ok(id)
+            Ok(Location { index, id })
         });
-        match ids {
-            Ok(ids) => self.bulk(&ids, lines).await.unwrap_or_else(BatchOutcome::failed),
+        match locations {
+            Ok(locations) => self.bulk(&locations, lines).await.unwrap_or_else(BatchOutcome::failed),
             Err(failure) => BatchOutcome::first_failed(failure),
         }
     }
