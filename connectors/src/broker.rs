@@ -3,7 +3,7 @@
 //! The node implements it with a caller that has the binding's own identity, without a socket and without copying
 //! bodies. For the address of another broker, a gRPC client implements the same methods.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,6 +42,17 @@ pub struct Delivery {
     pub policy: Policy,
     /// When it expires, in nanoseconds since the Unix epoch; 0 means never.
     pub expires_at: i64,
+    /// Its priority in a local queue.
+    pub priority: u8,
+}
+
+/// What has happened in a local queue that concerns a consumer's prefetched messages.
+#[derive(Debug, Default)]
+pub struct QueueChanges {
+    /// The held sequences that were purged or removed. They are listed until they are released or settled.
+    pub removed: BTreeSet<u64>,
+    /// An upper bound of the priorities that have arrived since the last check.
+    pub new_priority: u8,
 }
 
 /// What the rule of a queue says about a message that has failed. What it does not set is `None`.
@@ -322,6 +333,9 @@ pub trait StoredConsumer: Send + Sync + 'static {
 
 /// A consumer of a queue in the local broker. Its prefetched messages follow the queue's pause and their TTL.
 pub trait LocalQueue {
+    /// Checks this node's copy of the queue, without a request to the leader.
+    fn changes(&self) -> QueueChanges;
+
     /// Returns whether it holds messages of a queue that is paused.
     fn is_paused(&self) -> bool;
 

@@ -165,7 +165,7 @@ pub(crate) fn check(
 }
 
 /// Builds and classifies the failure for an error status and its body.
-fn status_failure(status: StatusCode, body: &[u8]) -> Failure {
+pub(crate) fn status_failure(status: StatusCode, body: &[u8]) -> Failure {
     let text = String::from_utf8_lossy(&body[..body.len().min(MAX_ERROR_BODY_BYTES)]);
     let text = match text.trim() {
         "" => format!("the service responded with {status}"),

@@ -11,7 +11,7 @@ use crate::binding::Order;
 pub(super) struct Backlog<P> {
     order: Order,
     batching: Batching,
-    /// The messages that wait for their turn, by position.
+    /// The messages that wait for their turn, by priority and position.
     waiting: VecDeque<Job<P>>,
     waiting_bytes: usize,
     /// Failed batches, by the time of their retry and their position.
@@ -57,8 +57,8 @@ impl<P: Payload> Backlog<P> {
     pub(super) fn insert(&mut self, job: Job<P>) {
         self.waiting_bytes += job.bytes();
         match self.waiting.back() {
-            Some(last) if last.position > job.position => {
-                let index = self.waiting.partition_point(|other| other.position < job.position);
+            Some(last) if last.rank() > job.rank() => {
+                let index = self.waiting.partition_point(|other| other.rank() < job.rank());
                 self.waiting.insert(index, job);
             }
             _ => self.waiting.push_back(job),
@@ -136,6 +136,39 @@ impl<P: Payload> Backlog<P> {
         }
         let index = self.waiting.iter().position(matches)?;
         self.waiting.remove(index).inspect(|job| self.waiting_bytes -= job.bytes())
+    }
+
+    /// Returns the waiting messages that do not have to stay behind one that is in flight or backing off.
+    pub(super) fn unblocked(&self) -> impl Iterator<Item = &Job<P>> {
+        self.waiting
+            .iter()
+            .filter(|job| !job.ordering_key(&self.order).is_some_and(|key| self.busy_keys.contains_key(key)))
+    }
+
+    /// Returns the waiting messages that have to stay behind no other message than `taken`.
+    pub(super) fn unblocked_without<'a>(&'a self, taken: &'a Job<P>) -> impl Iterator<Item = &'a Job<P>> {
+        let own = taken.ordering_key(&self.order);
+        self.waiting.iter().filter(move |job| {
+            job.ordering_key(&self.order).is_none_or(|key| Some(key) == own || !self.busy_keys.contains_key(key))
+        })
+    }
+
+    /// Returns the priority of the first waiting message.
+    pub(super) fn first_priority(&self) -> Option<u8> {
+        self.waiting.front().map(|job| job.priority)
+    }
+
+    /// Takes the last waiting messages until the others fit in `max`. The first one stays, as do those that have failed.
+    pub(super) fn take_excess(&mut self, max: Volume) -> Vec<Job<P>> {
+        let mut jobs = Vec::new();
+        while self.waiting.len() > 1 && (self.waiting.len() > max.messages || self.waiting_bytes > max.bytes) {
+            if self.waiting.back().is_some_and(|job| job.stalls.max(job.failures) > 0) {
+                break;
+            }
+            jobs.extend(self.waiting.pop_back().inspect(|job| self.waiting_bytes -= job.bytes()));
+        }
+
+        jobs
     }
 
     /// Takes all messages that are waiting or backing off.

@@ -1,5 +1,6 @@
 //! A message on its way to the target, and the history of its attempts.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
@@ -64,6 +65,10 @@ pub(super) struct Job<P> {
     pub(super) failures: u32,
     /// How many attempts found the target unavailable.
     pub(super) stalls: u32,
+    /// How many of those were ambiguous failures of this message alone.
+    pub(super) ambiguous_failures: u32,
+    /// Its priority in a local queue. It waits before all messages of a lower one.
+    pub(super) priority: u8,
     /// The number of the first request that started after the target was first unavailable for this message alone.
     pub(super) suspect_since: Option<u64>,
     /// The size of the largest batch that it may join. It is halved each time its batch fails.
@@ -84,6 +89,8 @@ impl<P: Payload> Job<P> {
             arrived_at: Instant::now(),
             failures: 0,
             stalls: 0,
+            ambiguous_failures: 0,
+            priority: 0,
             suspect_since: None,
             max_batch: usize::MAX,
             progress: Progress::default(),
@@ -99,6 +106,11 @@ impl<P: Payload> Job<P> {
         self.payload.has_stable_id().then_some(&message.id).hash(&mut hasher);
         message.body.hash(&mut hasher);
         hasher.finish()
+    }
+
+    /// Returns the value by which waiting messages are sorted.
+    pub(super) fn rank(&self) -> (Reverse<u8>, u64) {
+        (Reverse(self.priority), self.position)
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -13,6 +13,8 @@ mod job;
 mod multi_target;
 mod outputs;
 mod placeholders;
+mod priorities;
+mod probe;
 mod pubsub;
 mod rejections;
 mod report;
@@ -41,6 +43,7 @@ use crate::{Binding, Field, channel_target};
 
 pub use self::breaker::MAX_RETRY_AFTER;
 pub(crate) use self::placeholders::unfilled_placeholders;
+pub use self::probe::MAX_PROBE_MESSAGES;
 pub use self::rejections::REJECTIONS_OF_A_FAULT;
 pub use self::report::{Status, error_response};
 pub use self::skip::Blocker;

@@ -57,10 +57,11 @@ impl AllTargets {
     fn combine(&self, results: Vec<Result<Response, Failure>>) -> Result<Response, Failure> {
         let rank = |result: &Result<Response, Failure>| match result {
             Ok(_) if self.one_is_enough => 0,
+            Err(failure) if failure.is_ambiguous() => 2,
             Err(failure) if failure.class() == FailureClass::Unavailable => 1,
-            Err(failure) if failure.class() == FailureClass::Retryable => 2,
-            Err(_) => 3,
-            Ok(_) => 4,
+            Err(failure) if failure.class() == FailureClass::Retryable => 3,
+            Err(_) => 4,
+            Ok(_) => 5,
         };
         results.into_iter().min_by_key(rank).unwrap_or_else(|| Ok(Response::default()))
     }

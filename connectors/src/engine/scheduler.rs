@@ -2,7 +2,8 @@
 //!
 //! A failure counts against a message only if the message was sent alone, and either the error is about that message or
 //! the target demonstrably accepts others. A failed batch is halved until that is the case. Any other failure is an
-//! outage: the circuit breaker opens and the messages wait.
+//! outage: the circuit breaker opens and the messages wait. If the order lets no other message go first, a [`Probe`]
+//! decides.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use super::blame::{Evidence, Stall};
 use super::breaker::{Breaker, OUTAGE_BACKOFF};
 use super::job::{Job, Payload, RetryRule};
 use super::outputs;
+use super::probe::{self, FailedProbe, MAX_PROBE_MESSAGES, Probe};
 use super::rejections::Rejection;
 use super::skip::Blocker;
 use super::state::State;
@@ -75,6 +77,10 @@ pub(super) struct Scheduler<P> {
     next_position: u64,
     next_request: u64,
     evidence: Evidence,
+    pub(super) may_probe: bool,
+    probe: Option<Probe<P>>,
+    /// The last probe since the target accepted a message.
+    failed_probe: Option<FailedProbe>,
     last_request_was_retry: bool,
     wake_at: Option<Instant>,
     /// Changes when an operator skips a message.
@@ -108,6 +114,9 @@ impl<P: Payload> Scheduler<P> {
             next_position: 0,
             next_request: 0,
             evidence: Evidence::default(),
+            may_probe: true,
+            probe: None,
+            failed_probe: None,
             last_request_was_retry: false,
             wake_at: None,
             skipped: state.skips.subscribe(),
@@ -116,7 +125,12 @@ impl<P: Payload> Scheduler<P> {
 
     /// Adds a message behind all others.
     pub(super) fn push(&mut self, payload: P, rule: RetryRule) {
-        self.backlog.insert(Job::new(payload, rule, self.next_position));
+        self.push_with_priority(payload, rule, 0);
+    }
+
+    /// Adds a message behind all others of the same or a higher priority.
+    pub(super) fn push_with_priority(&mut self, payload: P, rule: RetryRule, priority: u8) {
+        self.backlog.insert(Job { priority, ..Job::new(payload, rule, self.next_position) });
         self.next_position += 1;
     }
 
@@ -126,13 +140,15 @@ impl<P: Payload> Scheduler<P> {
 
     /// Returns whether another request could start if there were a message for it.
     pub(super) fn has_capacity(&self) -> bool {
-        self.in_flight.len() < self.breaker.capacity(self.concurrency)
+        self.probe.is_none() && self.in_flight.len() < self.breaker.capacity(self.concurrency)
     }
 
     /// Starts as many requests as the order, the concurrency and the circuit breaker allow. Returns whether a batch is
     /// among them. They are sent once [`advance`](Self::advance) is called.
     pub(super) fn start_requests(&mut self) -> bool {
         self.wake_at = None;
+        self.continue_probe();
+
         let now = Instant::now();
         let mut has_batch = false;
         while self.has_capacity() {
@@ -171,7 +187,16 @@ impl<P: Payload> Scheduler<P> {
     /// Takes the messages that are not in flight, because the binding is stopping.
     pub(super) fn take_unstarted(&mut self) -> Vec<Job<P>> {
         self.wake_at = None;
+        if self.is_idle() {
+            self.end_probe();
+        }
+
         self.backlog.take_all()
+    }
+
+    /// Takes the place of [`start_requests`](Self::start_requests) while no request may start.
+    pub(super) fn defer_requests(&mut self, until: Instant) {
+        self.wake_at = Some(until);
     }
 
     /// Stops reporting the failed ones among messages that went back to their queue, because they may never return.
@@ -249,6 +274,7 @@ impl<P: Payload> Scheduler<P> {
     fn finish(&mut self, Attempt { number, jobs, outcome, is_accepted }: Attempt<P>) {
         let is_alone = jobs.len() == 1;
         if is_accepted {
+            self.blame_suspects();
             self.evidence.record_confirmation(number);
             self.state.record_acceptance();
             self.breaker.record_success();
@@ -267,6 +293,10 @@ impl<P: Payload> Scheduler<P> {
         }
         let mut jobs: Vec<Job<P>> = jobs.collect();
         let Some(failure) = outcome.failure else { return self.backlog.put_back(jobs) };
+        if self.probe.is_some() {
+            return self.add_suspect(jobs, &failure);
+        }
+
         let is_blamed =
             is_alone && failure.is_ambiguous() && jobs.iter().all(|job| self.evidence.blames(job.suspect_since));
         if failure.class() == FailureClass::Unavailable && !is_blamed {
@@ -309,6 +339,16 @@ impl<P: Payload> Scheduler<P> {
             _ => drop(self.evidence.record_stall(None, &Stall { is_trial: false, ..stall })),
         }
         jobs.iter_mut().for_each(|job| job.stalls = job.stalls.saturating_add(1));
+
+        if is_ambiguous && let [job] = jobs.as_mut_slice() {
+            job.ambiguous_failures = job.ambiguous_failures.saturating_add(1);
+            if self.needs_probe(job) {
+                self.backlog.release(job);
+                self.probe = jobs.pop().map(|job| Probe::new(job, failure.clone()));
+                return;
+            }
+        }
+
         if failure.is_ambiguous() && jobs.len() > 1 {
             self.split(jobs);
         } else if self.resumes_in_order && (self.concurrency == 1 || !is_ambiguous) {
@@ -316,6 +356,80 @@ impl<P: Payload> Scheduler<P> {
         } else {
             let stalls = jobs.first().map_or(1, |job| job.stalls);
             self.backlog.back_off(jobs, Instant::now() + OUTAGE_BACKOFF.delay_after(stalls));
+        }
+    }
+
+    /// Returns whether the messages behind one that has just failed are tried now.
+    fn needs_probe(&self, job: &Job<P>) -> bool {
+        if !self.may_probe || !self.is_idle() || !probe::is_eligible(job) || !probe::is_at_limit(job) {
+            return false;
+        }
+        // Messages that may go first anyway show whose fault it is.
+        if self.concurrency > 1 && self.backlog.unblocked().next().is_some() {
+            return false;
+        }
+
+        let next = self.backlog.unblocked_without(job).take(MAX_PROBE_MESSAGES);
+        let candidates = next.take_while(|next| probe::is_eligible(next)).count();
+        candidates > 0 && self.failed_probe.as_ref().is_none_or(|failed| failed.may_repeat(candidates))
+    }
+
+    /// Sends the next message of a probe, although the circuit breaker is open.
+    fn continue_probe(&mut self) {
+        while self.probe.is_some() && self.is_idle() {
+            let next = self.backlog.unblocked().next().filter(|job| probe::is_eligible(job)).map(|job| job.position);
+            let Some(job) = next.and_then(|position| self.backlog.take_one(|job| job.position == position)) else {
+                return self.end_probe();
+            };
+
+            if !job.payload.is_withdrawn() {
+                let attempt = self.attempt(vec![job]);
+                self.in_flight.push(attempt);
+                self.next_request += 1;
+            }
+        }
+    }
+
+    /// Records that a message of a probe has failed.
+    fn add_suspect(&mut self, jobs: Vec<Job<P>>, failure: &Failure) {
+        let Some(probe) = &mut self.probe else { return };
+        for job in jobs {
+            probe.add(job, failure.clone());
+        }
+
+        if failure.class() == FailureClass::Unavailable && !failure.is_ambiguous() {
+            self.breaker.record_outage(failure);
+        } else if !probe.is_exhausted() {
+            return;
+        }
+
+        self.end_probe();
+        if let Some(failed) = &mut self.failed_probe {
+            failed.wait_for_interval();
+        }
+    }
+
+    /// Ends a probe as an outage. Its messages return to their positions.
+    fn end_probe(&mut self) {
+        let Some(probe) = self.probe.take() else { return };
+
+        self.failed_probe = Some(probe.to_failed());
+        for (job, _) in probe.suspects {
+            self.backlog.insert(job);
+        }
+    }
+
+    /// Applies `on_error` to the failed messages of a probe, because the target has accepted one behind them.
+    fn blame_suspects(&mut self) {
+        self.failed_probe = None;
+        let Some(probe) = self.probe.take() else { return };
+
+        for (mut job, failure) in probe.suspects {
+            // The rejection counts the last attempt.
+            job.failures = job.failures.saturating_add(job.ambiguous_failures.saturating_sub(1));
+            // A source may discard an item that it gets back with a permanent failure.
+            let is_returned = job.rule.on_error == OnError::Requeue;
+            self.reject(job, if is_returned { Failure::retryable(failure) } else { Failure::permanent(failure) });
         }
     }
 

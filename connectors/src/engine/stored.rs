@@ -15,8 +15,10 @@ use kubemq_runtime::Clock;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
+use super::backlog::Volume;
 use super::context::{SourceContext, StoredMessage};
 use super::job::{Job, RetryRule};
+use super::priorities::Priorities;
 use super::scheduler::{RETRY_BACKOFF, Schedule, Scheduler, Verdict};
 use super::settle::Settler;
 use crate::binding::Order;
@@ -31,7 +33,7 @@ const MAX_BACKING_OFF_BYTES: usize = 64 << 20;
 const MAX_PREFETCH_BYTES: usize = 1 << 20;
 /// Maximum number of messages in one fetch.
 const MAX_FETCH_MESSAGES: usize = 1024;
-/// How often the prefetched messages are checked for a pause, a deletion and expiry while they wait.
+/// How often the prefetched messages are checked for a pause, a removal and expiry while they wait.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after its expiry a prefetched message is released.
 const EXPIRY_MARGIN_NANOS: u64 = 100_000_000;
@@ -74,6 +76,8 @@ pub(super) async fn forward(
         scheduler: Scheduler::new(&context.binding.name, &context.chain, &context.state, schedule),
         settler: Settler::new(Arc::clone(context), Arc::clone(consumer), stop.clone()),
         consumer: Arc::clone(consumer),
+        priorities: Priorities::default(),
+        is_fetch_urgent: false,
         batching,
         window: fetching.batch_size.max(2 * concurrency).max(2 * batching.max_messages),
     };
@@ -87,7 +91,8 @@ pub(super) async fn forward(
             // What it has already received would overtake the released messages.
             fetch = None;
         }
-        let has_advanced = !is_stopping && pipeline.send_requests().await;
+        let is_outranked = pipeline.follow_queue();
+        let has_advanced = !is_stopping && !is_outranked && pipeline.send_requests().await;
         pipeline.settle_verdicts();
         if is_stopping {
             pipeline.release_unstarted();
@@ -95,10 +100,13 @@ pub(super) async fn forward(
                 return Ok(());
             }
         } else if fetch.is_none()
-            && let Some(max_messages) = pipeline.messages_to_fetch()
+            && let Some(max_messages) = pipeline.messages_to_fetch(is_outranked)
         {
             let consumer = Arc::clone(consumer);
-            fetch = Some(async move { consumer.receive(max_messages, fetching.wait).await }.boxed());
+            let wait = if is_outranked { Duration::ZERO } else { fetching.wait };
+            pipeline.is_fetch_urgent = is_outranked;
+            pipeline.priorities.begin_fetch();
+            fetch = Some(async move { consumer.receive(max_messages, wait).await }.boxed());
         }
         pipeline.settler.flush();
         tokio::select! {
@@ -112,10 +120,7 @@ pub(super) async fn forward(
             // Before the requests, so that a target that responds at once still gets full batches.
             deliveries = await_if_some(&mut fetch) => {
                 fetch = None;
-                for delivery in deliveries? {
-                    let (message, rule) = accept(delivery);
-                    pipeline.scheduler.push(message, rule);
-                }
+                pipeline.add(deliveries?, accept);
             }
             () = pipeline.scheduler.advance() => {}
             () = ready(()), if has_advanced => {}
@@ -139,9 +144,56 @@ struct Pipeline {
     batching: Batching,
     /// How many messages are prefetched.
     window: usize,
+    priorities: Priorities,
+    /// Whether the last fetch was for a higher priority, and so could exceed the window.
+    is_fetch_urgent: bool,
 }
 
 impl Pipeline {
+    /// Passes fetched messages to the scheduler, and returns those that they displace to their queue.
+    fn add(&mut self, deliveries: Vec<Delivery>, accept: &(dyn Fn(Delivery) -> (StoredMessage, RetryRule) + Sync)) {
+        self.priorities.end_fetch(deliveries.last().map_or(0, |delivery| delivery.priority));
+        for delivery in deliveries {
+            // The age of a collected batch is that of its first message.
+            let priority = if self.batching.is_collecting() { 0 } else { delivery.priority };
+            let (message, rule) = accept(delivery);
+            self.scheduler.push_with_priority(message, rule, priority);
+        }
+
+        if self.is_fetch_urgent
+            && let Some(queue) = self.consumer.as_local_queue()
+        {
+            let max = Volume { messages: self.window, bytes: MAX_PREFETCH_BYTES.max(self.batching.max_bytes) };
+            let jobs = self.scheduler.backlog.take_excess(max);
+            self.release(queue, &jobs);
+        }
+    }
+
+    /// Discards the messages that were removed from a local queue. Returns whether requests must wait for a message with
+    /// a higher priority.
+    fn follow_queue(&mut self) -> bool {
+        let Some(queue) = self.consumer.as_local_queue() else { return false };
+        let changes = queue.changes();
+
+        if !changes.removed.is_empty() {
+            let is_removed = |job: &Job<StoredMessage>| changes.removed.contains(&job.payload.sequence);
+            let mut jobs: Vec<_> = std::iter::from_fn(|| self.scheduler.backlog.take_one(is_removed)).collect();
+            // A removed message must not come back as a dead letter.
+            let given_up = self
+                .scheduler
+                .verdicts
+                .extract_if(.., |(job, verdict)| matches!(verdict, Verdict::GivenUp(_)) && is_removed(job));
+            jobs.extend(given_up.map(|(job, _)| job));
+            self.release(queue, &jobs);
+        }
+
+        self.priorities.record_arrival(changes.new_priority);
+        let next = self.scheduler.backlog.first_priority().filter(|_| !self.batching.is_collecting());
+        let Some(until) = self.priorities.wait_until(next) else { return false };
+        self.scheduler.defer_requests(until);
+        true
+    }
+
     /// Starts the next requests. A batch is sent right away, so that the target works on it while this task settles the
     /// previous one and fetches the next. Returns whether the scheduler has advanced meanwhile, and may start more.
     async fn send_requests(&mut self) -> bool {
@@ -157,12 +209,13 @@ impl Pipeline {
     }
 
     /// Returns how many messages to fetch now, if any.
-    fn messages_to_fetch(&self) -> Option<usize> {
+    fn messages_to_fetch(&self, is_outranked: bool) -> Option<usize> {
         let waiting = self.scheduler.backlog.waiting();
         // If all prefetched messages wait for a busy key, look further ahead for other keys.
         let is_starved = matches!(self.context.order, Order::Key(_)) && self.scheduler.has_capacity();
         let window = if is_starved { self.window.max(2 * MAX_PENDING_MESSAGES) } else { self.window };
-        if waiting.messages > window / 2 || waiting.bytes >= MAX_PREFETCH_BYTES.max(self.batching.max_bytes) {
+        let is_full = waiting.messages > window / 2 || waiting.bytes >= MAX_PREFETCH_BYTES.max(self.batching.max_bytes);
+        if is_full && !is_outranked {
             return None;
         }
         let backing_off = self.scheduler.backlog.backing_off();
@@ -218,12 +271,14 @@ impl Pipeline {
         let before = Clock::real().wall().0.saturating_sub(EXPIRY_MARGIN_NANOS);
         let expired = std::iter::from_fn(|| self.scheduler.backlog.take_one(|job| job.payload.has_expired(before)));
         let jobs: Vec<Job<StoredMessage>> = expired.collect();
-        if !jobs.is_empty() {
-            self.release(queue, &jobs);
-        }
+        self.release(queue, &jobs);
     }
 
     fn release(&self, queue: &dyn LocalQueue, jobs: &[Job<StoredMessage>]) {
+        if jobs.is_empty() {
+            return;
+        }
+
         self.scheduler.forget_released(jobs);
         let sequences: Vec<u64> = jobs.iter().map(|job| job.payload.sequence).collect();
         queue.release(&sequences);

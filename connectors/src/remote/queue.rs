@@ -202,5 +202,6 @@ fn delivery(message: QueueMessage) -> Delivery {
             dead_letter_queue: policy.max_receive_queue,
         },
         expires_at: attributes.expiration_at,
+        priority: 0,
     }
 }

@@ -8,6 +8,7 @@ mod kafka;
 mod outbox;
 mod placement;
 mod postgres;
+mod prefetched;
 mod saved_state;
 mod single_node;
 mod transform;

@@ -6,6 +6,7 @@ use kubemq_connectors::{Failure, Field, InputFormat, KindInfo, Request, Response
 use reqwest::header::HeaderMap;
 use reqwest::{Client, Method, Url};
 
+use super::http::statuses::{self, Statuses};
 use crate::http;
 
 /// The `serverless.openfaas` target.
@@ -21,6 +22,9 @@ pub const KIND: TargetKind = TargetKind {
             Field::number("timeout_seconds", 1, 3600, "call timeout in seconds").default("60"),
             Field::number("max_answer_bytes", 1, 104_857_600, "maximum size of a response body that is read")
                 .default("16777216"),
+            statuses::SUCCESS,
+            statuses::RETRYABLE,
+            statuses::PERMANENT,
         ],
         tested_with: "a stand-in: an HTTP server that mimics the gateway",
         notes: "With `topic`, each message is the input to that function. Otherwise the sender names the function in \
@@ -41,6 +45,7 @@ struct OpenFaas {
     login: (String, String),
     topic: Option<String>,
     max_response_bytes: usize,
+    statuses: Statuses,
 }
 
 impl OpenFaas {
@@ -56,6 +61,7 @@ impl OpenFaas {
             login: (values.text("username").to_owned(), values.text("password").to_owned()),
             topic: values.optional("topic").map(str::to_owned),
             max_response_bytes: values.count("max_answer_bytes"),
+            statuses: Statuses::read(values)?,
         })
     }
 
@@ -88,7 +94,7 @@ impl Target for OpenFaas {
         let response =
             call.basic_auth(&self.login.0, Some(&self.login.1)).send().await.map_err(http::transport_failure)?;
         let reply = http::Reply::read(response, self.max_response_bytes).await?;
-        reply.check(sender_reads_response)?;
+        self.statuses.check(&reply, sender_reads_response)?;
         let status = reply.status;
         match reply.body {
             Some(body) => Ok(Response::with_data(body).with_metadata("status", status.as_u16())),

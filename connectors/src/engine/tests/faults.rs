@@ -40,8 +40,11 @@ async fn ten_different_rejections_make_a_binding_failing_until_one_is_accepted()
 async fn skip_dead_letters_only_the_blocking_message() {
     let ambiguous: ResponseScript =
         |body, _| if body == "1" { Err(Failure::ambiguous("500")) } else { always_ok("", 0) };
+    let unavailable: ResponseScript =
+        |body, _| if body == "1" { Err(Failure::unavailable("503")) } else { always_ok("", 0) };
     let rejected: ResponseScript = |body, _| if body == "1" { Err(Failure::permanent("no")) } else { always_ok("", 0) };
-    for (on_error, script) in [("skip", ambiguous), ("block", rejected), ("requeue", rejected)] {
+    for (on_error, script) in [("skip", unavailable), ("block", ambiguous), ("block", rejected), ("requeue", rejected)]
+    {
         let harness = start(&numbers(3), &[("on_error", on_error)], script);
         tokio::time::sleep(600 * SECOND).await;
         assert_eq!(phase(&harness), Phase::Waiting, "{on_error}");

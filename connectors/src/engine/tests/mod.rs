@@ -2,6 +2,7 @@ mod batches;
 mod external;
 mod faults;
 mod outages;
+mod probes;
 mod queue_rules;
 mod redriven;
 mod transform;

@@ -2,7 +2,8 @@
 //! job's progress.
 //!
 //! A step is one chain. Its guards check that the job and all of its messages are unchanged, so it either has exactly
-//! the effect that its progress says, or none.
+//! the effect that its progress says, or none. Only messages that a binding has prefetched are deleted without a guard,
+//! because a busy binding would make every step fail.
 
 use std::collections::BTreeSet;
 
@@ -81,19 +82,31 @@ pub(super) async fn run(
         return Stepped::Blocked(INDEX_FULL.to_owned());
     }
     let Some((reserved, in_flight)) = replica.withhold(job.queue(), &batch.matches) else { return Stepped::Retry };
-    if in_flight > 0 && waits_for_in_flight {
+
+    let losses = replica.leadership().losses();
+    let mut prefetched = BTreeSet::new();
+    if in_flight > 0 && job.spec.action == JobAction::Delete {
+        let mut others = batch.matches.clone();
+        others.retain(|sequence| reserved.binary_search(sequence).is_err());
+        prefetched = gateway.prefetched(job.queue(), &others).await;
+    }
+
+    let in_flight = in_flight.saturating_sub(prefetched.len() as u64);
+    if in_flight > 0 && waits_for_in_flight || replica.leadership().losses() != losses {
         replica.release(job.queue(), &reserved);
         return Stepped::Retry;
     }
+
+    let done = (reserved.len() + prefetched.len()) as u64;
     let progress = Job {
         state: JobState::Running,
         scanned: job.scanned + batch.scanned,
-        done: job.done + reserved.len() as u64,
+        done: job.done + done,
         skipped: job.skipped + batch.skipped + in_flight,
         next: batch.next,
         ..job.clone()
     };
-    let outcomes = match chain(&progress, revision, batch.targets, &reserved) {
+    let outcomes = match chain(&progress, revision, batch.targets, &reserved, prefetched) {
         Ok(chain) => replica.propose(vec![chain.to_bytes()]).await,
         Err(error) => Ok(vec![Outcome::Rejected(error)]),
     };
@@ -108,7 +121,7 @@ pub(super) async fn run(
                 error => Stepped::Blocked(error.to_string()),
             }
         }
-        Ok(_) => Stepped::Advanced(reserved.len() as u64),
+        Ok(_) => Stepped::Advanced(done),
         // As with a consumer's lost settlement, the messages are released once the chain can no longer be applied.
         Err(_) => Stepped::Retry,
     }
@@ -159,16 +172,24 @@ fn target<'a>(gateway: &Gateway, targets: &'a mut Vec<Target>, name: String, mod
     targets.last_mut()
 }
 
-/// Returns the chain that moves or deletes the `reserved` messages, and saves `progress`.
-fn chain(progress: &Job, revision: u64, targets: Vec<Target>, reserved: &[u64]) -> Result<Operation, OperationError> {
+/// Returns the chain that moves or deletes the `reserved` messages, deletes the `prefetched` ones, and saves `progress`.
+fn chain(
+    progress: &Job,
+    revision: u64,
+    targets: Vec<Target>,
+    reserved: &[u64],
+    mut prefetched: BTreeSet<u64>,
+) -> Result<Operation, OperationError> {
     let from = progress.queue();
     let sequences = reserved.iter().copied().collect::<Sequences>();
     let mut steps = progress.guards(revision)?;
-    steps.push(Step::Alive { channel: from, sequences: sequences.clone() });
+    steps.push(Step::Alive { channel: from, sequences });
     // Without sequences, this guard only checks that the channel exists.
     let exists = |target: &Target| Some(Step::Alive { channel: target.id?, sequences: Sequences::new() });
     steps.extend(targets.iter().filter_map(exists));
     if progress.spec.action == JobAction::Delete {
+        prefetched.extend(reserved);
+        let sequences: Sequences = prefetched.into_iter().collect();
         steps.push(Step::Run(Operation::Drop { channel: from, sequences, reason: DropReason::Purged }));
     }
     let reserved: BTreeSet<u64> = reserved.iter().copied().collect();

@@ -205,6 +205,20 @@ impl Held {
         self.holder = self.channel_id.map(|queue| session.register_holder(client, queue, self.unsettled().collect()));
     }
 
+    /// Declares that the holder discards the messages that a purge or a job removes.
+    pub(super) fn mark_prefetched(&self) {
+        if let Some(holder) = &self.holder {
+            holder.mark_prefetched();
+        }
+    }
+
+    /// Stops showing the holder for messages that other consumers may receive next.
+    fn update_holder(&self) {
+        if let Some(holder) = &self.holder {
+            holder.set_sequences(self.unsettled().collect());
+        }
+    }
+
     /// Shows operators how long the holder waits before it tries messages again. `backoffs` has those times by sequence.
     pub fn show_backoffs(&self, backoffs: &BTreeMap<u64, Duration>) {
         let Some(holder) = &self.holder else { return };
@@ -399,6 +413,7 @@ impl Held {
         let settings = self.settings();
         let (retry, final_operations) = self.apply_policies(channel, settled, settings.as_deref());
         self.spans.settle(sequences, "abandon");
+        self.update_holder();
         let failures = match self.backoff(settings.as_deref()) {
             Some(backoff) => self.deferrals(channel, &retry, Some(backoff)),
             None => {
@@ -417,6 +432,7 @@ impl Held {
         let released: Vec<u64> = self.unsettled.take(sequences).iter().map(|message| message.sequence).collect();
         self.in_flight.set(self.unsettled.len());
         if let Some(channel) = self.channel_id.filter(|_| !released.is_empty()) {
+            self.update_holder();
             self.gateway.release_remaining(channel, &released);
         }
     }

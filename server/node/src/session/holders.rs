@@ -39,6 +39,7 @@ struct Hold {
     delivered_at: Instant,
     /// When the messages that back off are tried again, by sequence.
     retries: BTreeMap<u64, Instant>,
+    is_prefetched: bool,
 }
 
 /// Keeps a hold in [`Holders`].
@@ -48,6 +49,18 @@ pub(super) struct HolderRegistration {
 }
 
 impl HolderRegistration {
+    pub(super) fn mark_prefetched(&self) {
+        if let Some(hold) = self.holders.0.lock().holds.get_mut(&self.number) {
+            hold.is_prefetched = true;
+        }
+    }
+
+    pub(super) fn set_sequences(&self, sequences: Sequences) {
+        if let Some(hold) = self.holders.0.lock().holds.get_mut(&self.number) {
+            hold.sequences = sequences;
+        }
+    }
+
     /// Replaces the times at which the held messages are tried again.
     pub(super) fn set_retries(&self, retries: impl Iterator<Item = (u64, Instant)>) {
         let retries: BTreeMap<u64, Instant> = retries.collect_tree();
@@ -71,8 +84,15 @@ impl Session {
         let mut registered = holders.0.lock();
         let number = registered.next;
         registered.next += 1;
-        let hold =
-            Hold { queue, sequences, client, address: self.caller.address, delivered_at, retries: BTreeMap::new() };
+        let hold = Hold {
+            queue,
+            sequences,
+            client,
+            address: self.caller.address,
+            delivered_at,
+            retries: BTreeMap::new(),
+            is_prefetched: false,
+        };
         registered.holds.insert(number, hold);
         drop(registered);
         HolderRegistration { holders, number }
@@ -113,13 +133,18 @@ impl Gateway {
             address,
             held_for: now.since(delivered_at),
             retry_in: None,
+            is_prefetched: false,
         };
         for hold in self.0.holders.0.lock().holds.values().filter(|hold| hold.queue == queue) {
             for sequence in in_flight.iter().filter(|sequence| hold.sequences.contains(**sequence)) {
                 let retry_in = hold.retries.get(sequence).filter(|time| **time > now).map(|time| time.since(now));
                 all.insert(
                     *sequence,
-                    Some(Holder { retry_in, ..holder(&hold.client, hold.address, hold.delivered_at) }),
+                    Some(Holder {
+                        retry_in,
+                        is_prefetched: hold.is_prefetched,
+                        ..holder(&hold.client, hold.address, hold.delivered_at)
+                    }),
                 );
             }
         }

@@ -272,7 +272,9 @@ impl Session {
     async fn purge_once(&self, client: &str, channel: &str) -> Result<u64, Unavailable> {
         let replica = self.gateway.replica();
         replica.leadership().barrier().await?;
-        let Some(purge) = replica.leadership().leader().purge(channel).await? else { return Ok(0) };
+        let Some(mut purge) = replica.leadership().leader().purge(channel).await? else { return Ok(0) };
+        self.gateway.include_prefetched(&mut purge).await;
+
         let purge = self.with_record(client, purge, self.removal_event("channel.purge", Kind::Queue, channel));
         match replica.propose(vec![purge]).await?.first() {
             Some(Outcome::Purged { count }) => Ok(*count),

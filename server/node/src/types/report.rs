@@ -152,6 +152,9 @@ pub struct Holder {
     pub held_for: Duration,
     /// The time until the next attempt, if a binding holds the message during a backoff.
     pub retry_in: Option<Duration>,
+    /// Whether it is a binding that discards the message if a purge or a job removes it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_prefetched: bool,
 }
 
 fn write_kind<S: Serializer>(kind: &Kind, serializer: S) -> Result<S::Ok, S::Error> {

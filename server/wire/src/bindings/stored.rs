@@ -8,7 +8,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::{join_all, poll_fn};
 use kubemq_connectors::Failure;
-use kubemq_connectors::broker::{Delivery, LocalQueue, Pattern, Policy, QueueRule, StoredConsumer};
+use kubemq_connectors::broker::{Delivery, LocalQueue, Pattern, Policy, QueueChanges, QueueRule, StoredConsumer};
+use kubemq_node::session::bindings::QueueWatch;
 use kubemq_node::session::subscription::{StoredSubscription, WriteProgress};
 use kubemq_node::session::{self, Consumer, Dequeued, Fetch, Held, Submitted};
 use kubemq_node::types::access::Action;
@@ -30,6 +31,8 @@ pub(super) struct QueueConsumer {
     row: Option<Arc<TrafficRow>>,
     /// The deliveries in flight, one batch per fetch.
     held: Mutex<Vec<Held>>,
+    /// Locked after `held`.
+    watch: Mutex<QueueWatch>,
 }
 
 impl QueueConsumer {
@@ -39,13 +42,20 @@ impl QueueConsumer {
 
     /// Returns a consumer that does not appear in the traffic counters.
     pub(super) fn without_traffic(consumer: Consumer) -> Self {
-        Self { row: None, clock: consumer.session().runtime().clock.clone(), consumer, held: Mutex::default() }
+        Self {
+            row: None,
+            clock: consumer.session().runtime().clock.clone(),
+            consumer,
+            held: Mutex::default(),
+            watch: Mutex::default(),
+        }
     }
 
     async fn take_until(&self, max: usize, wait: Duration) -> Result<Vec<Delivery>, Failure> {
         let fetch =
             Fetch { max, max_bytes: MAX_FETCH_BYTES, max_message_bytes: u64::MAX, deadline: self.clock.now() + wait };
         let mut held = self.consumer.take(fetch).await.map_err(Failure::unavailable)?;
+        let priorities: Vec<u8> = held.deliveries.iter().map(|delivery| delivery.order.priority()).collect();
         let messages: Vec<Dequeued> = held.messages().map_err(Failure::unavailable)?;
         if messages.is_empty() {
             return Ok(Vec::new());
@@ -56,8 +66,10 @@ impl QueueConsumer {
             let bytes = messages.iter().map(|dequeued| dequeued.message.body.len() as u64).sum();
             row.add(messages.len() as u64, bytes, self.clock.wall());
         }
+
+        self.watch.lock().add(&held);
         self.held.lock().push(held);
-        Ok(messages.into_iter().map(delivery).collect())
+        Ok(messages.into_iter().zip(priorities).map(|(message, priority)| delivery(message, priority)).collect())
     }
 }
 
@@ -122,6 +134,12 @@ impl StoredConsumer for QueueConsumer {
 }
 
 impl LocalQueue for QueueConsumer {
+    fn changes(&self) -> QueueChanges {
+        let held = self.held.lock();
+        let (removed, new_priority) = self.watch.lock().check(&held);
+        QueueChanges { removed, new_priority }
+    }
+
     fn is_paused(&self) -> bool {
         self.held.lock().last().is_some_and(Held::is_paused)
     }
@@ -143,7 +161,7 @@ impl LocalQueue for QueueConsumer {
     }
 }
 
-fn delivery(dequeued: Dequeued) -> Delivery {
+fn delivery(dequeued: Dequeued, priority: u8) -> Delivery {
     let session::Policy { expiration_seconds, max_receive_count, dead_letter_queue, .. } =
         dequeued.policy.unwrap_or_default();
     Delivery {
@@ -151,6 +169,7 @@ fn delivery(dequeued: Dequeued) -> Delivery {
         receive_count: dequeued.receive_count,
         policy: Policy { expiration_seconds, delay_seconds: 0, max_receive_count, dead_letter_queue },
         expires_at: dequeued.expires_at,
+        priority,
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod auth;
 mod redact;
+pub(super) mod statuses;
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,7 @@ use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, LOCATION};
 use reqwest::{Certificate, Client, Identity, Method, Proxy, StatusCode, Url};
 
 use self::auth::Auth;
+use self::statuses::Statuses;
 use crate::http;
 use crate::http::Reply;
 
@@ -81,6 +83,9 @@ const FIELDS: &[Field] = &[
     Field::number("timeout_seconds", 1, 3600, "call timeout in seconds").default("30"),
     Field::number("max_answer_bytes", 1, 104_857_600, "maximum size of a response body that is read")
         .default("16777216"),
+    statuses::SUCCESS,
+    statuses::RETRYABLE,
+    statuses::PERMANENT,
 ];
 
 const CALL: &[Field] = &[
@@ -103,6 +108,7 @@ struct Http {
     headers: BTreeMap<String, String>,
     auth: Auth,
     max_response_bytes: usize,
+    statuses: Statuses,
     /// The call to make for each message; `None` if each request specifies its call.
     call: Option<CallTemplate>,
 }
@@ -124,6 +130,7 @@ impl Http {
             headers,
             auth: Auth::read(values)?,
             max_response_bytes: values.count("max_answer_bytes"),
+            statuses: Statuses::read(values)?,
             call,
         })
     }
@@ -158,7 +165,7 @@ impl Http {
                 continue;
             }
             let mut reply = Reply::read(response, self.max_response_bytes).await?;
-            if !reply.status.is_success() {
+            if !reply.status.is_success() || self.statuses.check(&reply, false).is_err() {
                 let configured = self.call.as_ref().map_or(&self.headers, |_| headers).values().map(String::as_str);
                 let credentials = configured.chain(authorization.as_ref().and_then(|value| value.to_str().ok()));
                 let url = self.call.as_ref().map(|_| &url);
@@ -221,7 +228,7 @@ impl Target for Http {
                 self.call(parse_method(method), values.text("url"), &values.map("headers"), request.data).await?
             }
         };
-        response.check(sender_reads_response)?;
+        self.statuses.check(&response, sender_reads_response)?;
         if sender_reads_response && response.body.is_none() {
             return Err(Failure::permanent(format_args!(
                 "the response is larger than `max_answer_bytes: {}`",

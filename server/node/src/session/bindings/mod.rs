@@ -1,12 +1,14 @@
 //! What the broker keeps for its bindings, out of the reach of clients and rules.
 
 mod migration;
+mod prefetched;
 mod sources;
 mod state;
 mod state_queue;
 #[cfg(test)]
 mod tests;
 
+pub use self::prefetched::QueueWatch;
 pub(super) use self::sources::SourcesCache;
 pub use self::sources::{SOURCES_DOCUMENT, Sources};
 pub use self::state::{BindingState, MAX_STATE_BYTES, MAX_STATE_DOCUMENTS, StateValue};
