@@ -288,6 +288,21 @@ pub trait StoredConsumer: Send + Sync + 'static {
     /// [`Failure`] if the channel cannot be read now. No message was received in that case.
     async fn receive(&self, max_messages: usize, wait: Duration) -> Result<Vec<Delivery>, Failure>;
 
+    /// Returns whether the channel is known to deliver one message of each key at a time.
+    fn is_ordered_by_key(&self) -> bool {
+        false
+    }
+
+    /// Like [`receive`](StoredConsumer::receive), but also receives later messages of the keys that this consumer
+    /// holds, and may return an empty list early. The caller must keep them in order.
+    ///
+    /// # Errors
+    ///
+    /// The same.
+    async fn receive_with_successors(&self, max_messages: usize, wait: Duration) -> Result<Vec<Delivery>, Failure> {
+        self.receive(max_messages, wait).await
+    }
+
     /// Acknowledges messages by sequence, so that they are never redelivered. Ignores sequences that this consumer does
     /// not hold.
     ///

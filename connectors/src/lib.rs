@@ -20,7 +20,7 @@
 //! | [`target`], [`path`] | The interface of a target; loop detection |
 //! | [`broker`], [`source`] | The interfaces of a broker and of a source |
 //! | [`template`], [`trace`], [`saved_value`] | Placeholders; the interfaces for spans and for state that survives a restart |
-//! | [`dead_letter`] | A message that a binding has given up on |
+//! | [`dead_letter`], [`content`] | A message that a binding has given up on; the type and encoding of a body |
 //! | [`request`] | Messages, requests and responses |
 //! | [`values`] | Validated settings |
 //! | [`failure`] | Failures and their classes |
@@ -41,6 +41,7 @@ pub mod channel_target;
 pub mod channels;
 pub mod check;
 pub mod config;
+pub mod content;
 pub mod dead_letter;
 pub mod describe;
 pub mod echo;

@@ -226,6 +226,9 @@ pub trait Target: Send + Sync + 'static {
 
     /// Starts requests in order, and returns the result of each. They succeed or fail independently, so only bindings
     /// without an order call this. A request that is rejected is sent again alone before that counts against it.
+    ///
+    /// A target that has both kinds of batching gets all its batches here, and keeps the order that matters to it. It
+    /// may leave the last requests without a result, and they are sent again.
     async fn execute_unordered(&self, requests: &[Request]) -> Vec<Result<Response, Failure>> {
         join_all(requests.iter().map(|request| self.execute(request.clone())).collect::<Vec<_>>()).await
     }

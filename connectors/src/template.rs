@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `message_id`, `channel`, `sequence`, `client_id`, `metadata` | that attribute of the message |
 //! | `date`, `year`, `month`, `day`, `hour` | when the message was sent, in UTC |
+//! | `record_date`, `record_year` and so on | the same for its Kafka record, if it is one |
 //! | `body` | the whole body |
 //! | `body.customer.id` | a field of a JSON body |
 //! | `tags.NAME` | a tag |
@@ -23,8 +24,8 @@ use serde_json::value::RawValue;
 use crate::{Failure, Message};
 
 /// The placeholders, for error messages.
-const PLACEHOLDERS: &str =
-    "message_id, channel, sequence, client_id, metadata, date, year, month, day, hour, body, body.FIELD, tags.NAME";
+const PLACEHOLDERS: &str = "message_id, channel, sequence, client_id, metadata, date, year, month, day, hour, \
+     record_date, record_year, record_month, record_day, record_hour, body, body.FIELD, tags.NAME";
 /// The tag with the time of a Kafka record.
 const RECORD_TIME_TAG: &str = "kafka.timestamp_ms";
 
@@ -43,6 +44,8 @@ pub enum MessagePart {
     Metadata,
     /// A part of the time at which it was sent.
     Time(TimePart),
+    /// A part of the time of its Kafka record, or else of the time at which it was sent.
+    RecordTime(TimePart),
     /// Its body.
     Body,
     /// A field of its JSON body, by path.
@@ -98,6 +101,10 @@ fn time_of(message: &Message) -> Timestamp {
     known.or_else(|| Timestamp::from_nanosecond(Clock::real().wall().0.into()).ok()).unwrap_or_default()
 }
 
+fn record_timestamp(message: &Message) -> Option<Timestamp> {
+    Timestamp::from_millisecond(record_time(message)?).ok()
+}
+
 /// Returns the time of a message's Kafka record, in milliseconds since the Unix epoch.
 pub(crate) fn record_time(message: &Message) -> Option<i64> {
     message.tags.get(RECORD_TIME_TAG)?.parse::<i64>().ok().filter(|time| *time >= 0)
@@ -124,6 +131,10 @@ impl MessagePart {
         if let Some(part) = TimePart::ALL.into_iter().find(|part| part.name() == name) {
             return Ok(Self::Time(part));
         }
+        if let Some(part) = TimePart::ALL.into_iter().find(|part| name.strip_prefix("record_") == Some(part.name())) {
+            return Ok(Self::RecordTime(part));
+        }
+
         Ok(match name {
             "message_id" => Self::Id,
             "channel" => Self::Channel,
@@ -163,6 +174,10 @@ impl MessagePart {
             Self::Client => Extracted::Text(&message.client),
             Self::Metadata => Extracted::Text(&message.metadata),
             Self::Time(part) => Extracted::Json(format!("\"{}\"", part.of(time_of(message))).into()),
+            Self::RecordTime(part) => {
+                let time = record_timestamp(message).unwrap_or_else(|| time_of(message));
+                Extracted::Json(format!("\"{}\"", part.of(time)).into())
+            }
             Self::Body => Extracted::Text(
                 std::str::from_utf8(&message.body).map_err(|_| Failure::permanent("the body is not valid UTF-8"))?,
             ),
@@ -296,6 +311,10 @@ impl Template {
                 TemplatePiece::MessagePart(MessagePart::Time(part)) => {
                     output.push_str(&escape(&part.of(*time.get_or_insert_with(|| time_of(message))))?);
                 }
+                TemplatePiece::MessagePart(MessagePart::RecordTime(part)) => {
+                    let sent_at = *time.get_or_insert_with(|| time_of(message));
+                    output.push_str(&escape(&part.of(record_timestamp(message).unwrap_or(sent_at)))?);
+                }
                 TemplatePiece::MessagePart(part) => output.push_str(&match part.extract(message)? {
                     Extracted::Missing => return Err(Failure::permanent(format_args!("the message has no {part}"))),
                     Extracted::Text(text) => escape(text)?,
@@ -356,6 +375,7 @@ impl std::fmt::Display for MessagePart {
             Self::Client => formatter.write_str("client_id"),
             Self::Metadata => formatter.write_str("metadata"),
             Self::Time(part) => formatter.write_str(part.name()),
+            Self::RecordTime(part) => write!(formatter, "record_{}", part.name()),
             Self::Body => formatter.write_str("body"),
             Self::Field(path) => write!(formatter, "body.{}", path.join(".")),
             Self::Tag(name) => write!(formatter, "tags.{name}"),
@@ -408,6 +428,17 @@ mod tests {
         let message = Message { sent_at: 1_709_251_199_000_000_000, ..Message::default() };
         let date = MessagePart::parse("date").unwrap().extract(&message);
         assert_eq!(date, Ok(Extracted::Json(r#""2024-02-29""#.into())));
+    }
+
+    #[test]
+    fn stored_record_has_its_own_time() {
+        let template = Template::parse("{date} {record_date}T{record_hour}").unwrap();
+
+        for (recorded, expected) in [("3600000", "2024-02-29 1970-01-01T01"), ("-1", "2024-02-29 2024-02-29T23")] {
+            let tags = [(RECORD_TIME_TAG.to_owned(), recorded.to_owned())].into();
+            let message = Message { sent_at: 1_709_251_199_000_000_000, tags, ..Message::default() };
+            assert_eq!(template.render(&message, str::to_owned).unwrap(), expected);
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! A sandboxed local folder. No path or symbolic link can reach a file outside it.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -23,6 +24,7 @@ pub(crate) struct Folder {
     root: Arc<Path>,
     tasks: Tasks,
     random: Random,
+    file_mode: Option<u32>,
 }
 
 /// A file or folder in a listing.
@@ -43,15 +45,27 @@ impl Folder {
     ///
     /// Fails as unavailable if the folder does not exist or is not readable.
     pub(crate) async fn open(path: &str) -> Result<Self, Failure> {
-        let folder = Self { root: Path::new(path).into(), tasks: Tasks::tokio(), random: Random::from_system() };
+        let folder = Self {
+            root: Path::new(path).into(),
+            tasks: Tasks::tokio(),
+            random: Random::from_system(),
+            file_mode: None,
+        };
         folder.run_blocking(PathBuf::new(), |_, _| Ok(())).await?;
         Ok(folder)
+    }
+
+    /// Sets the permissions of saved files, whatever the umask. By default only their owner can access them.
+    pub(crate) fn with_file_mode(self, file_mode: Option<u32>) -> Self {
+        Self { file_mode, ..self }
     }
 
     /// Writes a file atomically, replacing an existing one and creating missing parent folders. The file is fsynced
     /// when this returns.
     pub(crate) async fn save(&self, path: PathBuf, data: Bytes) -> Result<(), Failure> {
         let temp_name = format!("{TEMP_FILE_PREFIX}{:016x}", self.random.u64());
+        let mode = self.file_mode;
+
         self.run_classified(path, classify_write, move |dir, path| {
             let name = path.file_name().ok_or(ErrorKind::InvalidFilename)?;
             let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -60,7 +74,8 @@ impl Folder {
                 create_folders(dir, parent)?;
             }
             let folder = dir.open_dir(parent.unwrap_or(Path::new(".")))?;
-            let written = write(&folder, &temp_name, &data).and_then(|()| folder.rename(&temp_name, &folder, name));
+            let written =
+                write(&folder, &temp_name, &data, mode).and_then(|()| folder.rename(&temp_name, &folder, name));
             if let Err(error) = written {
                 // Report the write error. A failure to remove the temporary file must not hide it.
                 folder.remove_file(&temp_name).ok();
@@ -201,11 +216,15 @@ fn create_folders(dir: &Dir, path: &Path) -> io::Result<()> {
     })
 }
 
-fn write(folder: &Dir, name: &str, data: &[u8]) -> io::Result<()> {
+fn write(folder: &Dir, name: &str, data: &[u8], mode: Option<u32>) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(0o600);
-    let mut file = folder.open_with(name, &options)?;
+    let mut file = folder.open_with(name, &options)?.into_std();
+
     file.write_all(data)?;
+    if let Some(mode) = mode {
+        file.set_permissions(std::fs::Permissions::from_mode(mode))?;
+    }
     file.sync_all()
 }
 

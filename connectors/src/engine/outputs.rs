@@ -157,7 +157,9 @@ impl<'a, P: Payload> Attempt<'a, P> {
     async fn transform(&mut self, transform: &Arc<Transform>) -> Result<(), Failure> {
         let is_alone = self.jobs.len() == 1;
         let start = self.tallies.len();
+        let blocks = self.blocks_at_rejection();
         let mut bytes = 0;
+
         for (position, job) in self.jobs.iter_mut().enumerate().skip(start) {
             let transformed = outputs_of(job, transform).await;
             let converted = transformed.and_then(|(outputs, reservation)| {
@@ -169,6 +171,9 @@ impl<'a, P: Payload> Attempt<'a, P> {
                 Ok(requests) => requests,
                 Err(failure) if self.is_unordered => {
                     self.tallies.push(Tally { failure: Some(failure), ..Tally::default() });
+                    if blocks {
+                        break;
+                    }
                     continue;
                 }
                 Err(_) if position > start => break,
@@ -210,7 +215,7 @@ impl<'a, P: Payload> Attempt<'a, P> {
             let outcome = turns::end_with(turn, call).await;
             let Some(failure) = &outcome.failure else { continue };
             let is_outage = failure.class() == FailureClass::Unavailable && !failure.is_ambiguous();
-            if self.is_unordered && !is_outage {
+            if self.is_unordered && !is_outage && self.may_pass_failures() {
                 // The rejected messages are tried again alone, and hold up no others.
                 self.pending.retain(|output| self.tallies[output.job].failure.is_none());
             } else if is_single || !is_alone || is_outage {
@@ -221,6 +226,23 @@ impl<'a, P: Payload> Attempt<'a, P> {
             }
         }
         BatchOutcome::default()
+    }
+
+    /// Returns whether the target keeps an order, although it reports a result for each message.
+    fn keeps_order(&self) -> bool {
+        self.chain.target().batching() != Batching::NONE
+    }
+
+    fn blocks_at_rejection(&self) -> bool {
+        self.keeps_order() && self.jobs.iter().any(|job| job.rule.on_error == crate::OnError::Block)
+    }
+
+    /// Returns whether later outputs may overtake those that have failed.
+    fn may_pass_failures(&self) -> bool {
+        let mut failures = self.tallies.iter().filter_map(|tally| tally.failure.as_ref());
+        let are_final = failures.all(|failure| failure.class() == FailureClass::Permanent);
+
+        !self.keeps_order() || are_final && !self.blocks_at_rejection()
     }
 
     /// Returns how many of the next outputs fit in a batch.

@@ -401,6 +401,7 @@ pub(super) fn confirmed_first<P>(jobs: &mut Vec<Job<P>>, results: Vec<Result<Res
         }
         Some(Err(failure)) => {
             job.max_batch = 1;
+            outcome.blames_first = true;
             outcome.failure.get_or_insert(failure);
             true
         }

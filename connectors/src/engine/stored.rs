@@ -64,7 +64,12 @@ pub(super) async fn forward(
     if fetching.is_explicit && batching.max_age.is_zero() {
         batching.max_messages = batching.max_messages.min(fetching.batch_size);
     }
-    let order = context.order.clone();
+
+    // One message of each key would never fill a batch, so the binding takes more and keeps their order itself.
+    let may_take_successors = batching.is_collecting() && context.binding.on_error != crate::OnError::Requeue;
+    let order = if may_take_successors && consumer.is_ordered_by_key() { Order::Strict } else { context.order.clone() };
+    let takes_successors = may_take_successors && order == Order::Strict;
+
     let concurrency = context.concurrency;
     let transform = context.binding.transform.clone();
     let schedule =
@@ -98,7 +103,7 @@ pub(super) async fn forward(
             && let Some(max_messages) = pipeline.messages_to_fetch()
         {
             let consumer = Arc::clone(consumer);
-            fetch = Some(async move { consumer.receive(max_messages, fetching.wait).await }.boxed());
+            fetch = Some(receive(consumer, max_messages, fetching.wait, takes_successors).boxed());
         }
         pipeline.settler.flush();
         tokio::select! {
@@ -120,6 +125,19 @@ pub(super) async fn forward(
             () = pipeline.scheduler.advance() => {}
             () = ready(()), if has_advanced => {}
         }
+    }
+}
+
+async fn receive(
+    consumer: Arc<dyn StoredConsumer>,
+    max_messages: usize,
+    wait: Duration,
+    takes_successors: bool,
+) -> Result<Vec<Delivery>, Failure> {
+    if takes_successors && consumer.is_ordered_by_key() {
+        consumer.receive_with_successors(max_messages, wait).await
+    } else {
+        consumer.receive(max_messages, wait).await
     }
 }
 

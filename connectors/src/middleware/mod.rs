@@ -118,12 +118,15 @@ impl Chain {
         outcome
     }
 
-    /// Executes requests that succeed or fail independently in one call of the target. Returns one result for each.
+    /// Executes requests that succeed or fail independently in one call of the target. Returns one result for each
+    /// that the target tried.
     pub(crate) async fn execute_unordered(&self, mut requests: Vec<Request>) -> Vec<Result<Response, Failure>> {
         let batch = self.begin_batch(&mut requests).await;
         let called = guarded(&*self.target, self.target.execute_unordered(&requests)).await;
         let mut results = called.unwrap_or_else(|failure| vec![Err(failure); requests.len()]);
-        results.resize_with(requests.len(), || Err(Failure::retryable("the target did not confirm the message")));
+        results.resize_with(results.len().max(1).min(requests.len()), || {
+            Err(Failure::retryable("the target did not confirm the message"))
+        });
         self.end_batch(batch, &requests, results.iter().map(Result::as_ref));
         results
     }

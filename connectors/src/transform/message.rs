@@ -118,6 +118,8 @@ fn message(source: &Message, source_body: &Value, output: &Value) -> Outcome<Mes
     let missing = || format!("an output has no `body`; to drop a message, write `select(.body …)`, and {ADVICE}");
     message.body = body.ok_or_else(|| Error::str(missing()))?;
     message.has_stale_partition = has_stale_partition(&message, source);
+    crate::content::correct_type(&mut message, source);
+
     // Without a time, an old record would go to today's folder or index.
     if source.sent_at == 0 && record_time(&message).is_none() {
         message.sent_at = record_time(source).and_then(|time| time.checked_mul(1_000_000)).unwrap_or(0);

@@ -339,3 +339,36 @@ bindings:
     client.send_response(failed).await.unwrap();
     assert_eq!(commands.next().await.body, "job");
 }
+
+#[tokio::test]
+async fn queue_that_is_ordered_by_key_is_archived_in_one_file() {
+    // Only a batch with all ten digits is written before the test times out.
+    let archive = tempfile::tempdir().unwrap();
+    let file = BindingsFile::new(&format!(
+        "
+bindings:
+  - name: archive
+    source: {{kind: kubemq.queue, properties: {{channel: orders}}}}
+    target:
+      kind: storage.filesystem
+      properties: {{base_path: '{}', filename: a.jsonl, format: jsonl, batch_max_bytes: 10, batch_max_age_seconds: 3600}}
+",
+        archive.path().display()
+    ));
+    let server = Server::start_with(file.options()).await;
+    let api = kubemq_tests::api::Api::of(&server);
+    api.ok("PUT", "/rules/queues/orders", &json(r#"{"spec": {"orderBy": "tags.customer"}}"#)).await;
+
+    for digit in 0..10 {
+        let message = serde_json::json!({"body": digit.to_string(), "tags": {"customer": "ann"}});
+        api.ok("POST", "/channels/queues/orders/messages", &message).await;
+    }
+
+    let lines = wait_until("the file", WAIT_TIMEOUT, async || {
+        let path = std::fs::read_dir(archive.path()).ok()?.next()?.ok()?.path();
+        path.extension().and_then(|_| std::fs::read_to_string(&path).ok())
+    })
+    .await;
+    assert_eq!(lines, "0\n1\n2\n3\n4\n5\n6\n7\n8\n9\n");
+    super::wait_for_bodies(&api, "orders", &[]).await;
+}

@@ -7,7 +7,8 @@ use crate::http;
 
 pub(crate) const CONTENT_TYPE: Field = Field::text(
     "content_type",
-    "the content type of the objects; by default `application/octet-stream`, or `application/gzip` with `compression`",
+    "the content type of the objects; by default that of the message or `application/octet-stream`, and \
+     `application/gzip` with `compression`",
 )
 .example("application/json");
 pub(crate) const STORAGE_CLASS: Field =

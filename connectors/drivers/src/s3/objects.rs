@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kubemq_connectors::Failure;
+use kubemq_connectors::content::Content;
 use reqwest::header::HeaderMap;
 use reqwest::{Method, StatusCode, Url};
 use ring::digest::{SHA256, digest};
@@ -16,11 +17,26 @@ use crate::http::{self, Reply};
 
 impl S3 {
     pub(crate) async fn put(&self, bucket: &Bucket, key: &str, data: Bytes) -> Result<S3Response, Failure> {
+        self.put_as(bucket, key, data, Content::default()).await
+    }
+
+    /// Stores an object with the type and encoding that its sender declared. `content_type` overrides the type.
+    pub(crate) async fn put_as(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        data: Bytes,
+        content: Content<'_>,
+    ) -> Result<S3Response, Failure> {
+        let mut headers = content.headers();
+        headers.retain(|(name, _)| !self.attributes.upload.contains_key(*name));
+
         let url = bucket.object_url(key)?;
-        let mut reply = self.upload(&url, &data, &[]).await?;
+        let mut reply = self.upload(&url, &data, &headers).await?;
         if errors::code(&reply) == "AccessDenied" {
             // A policy that forbids replacing objects does so by demanding this header.
-            match self.upload(&url, &data, &[("if-none-match", "*")]).await? {
+            headers.push(("if-none-match", "*"));
+            match self.upload(&url, &data, &headers).await? {
                 second if second.status == StatusCode::PRECONDITION_FAILED => return self.confirm(url, &data).await,
                 second if second.status == StatusCode::NOT_IMPLEMENTED => {}
                 second => reply = second,
@@ -31,13 +47,13 @@ impl S3 {
     }
 
     /// Uploads with a checksum if the bucket demands one, as it does with Object Lock.
-    async fn upload(&self, url: &Url, data: &Bytes, conditions: &[(&str, &str)]) -> Result<Reply, Failure> {
+    async fn upload(&self, url: &Url, data: &Bytes, extra_headers: &[(&str, &str)]) -> Result<Reply, Failure> {
         let has_checksum = self.needs_checksum.load(Ordering::Relaxed);
-        let reply = self.upload_once(url, data, conditions, has_checksum).await?;
+        let reply = self.upload_once(url, data, extra_headers, has_checksum).await?;
         if has_checksum || !matches!(errors::code(&reply).as_str(), "InvalidRequest" | "MissingContentMD5") {
             return Ok(reply);
         }
-        let reply = self.upload_once(url, data, conditions, true).await?;
+        let reply = self.upload_once(url, data, extra_headers, true).await?;
         self.needs_checksum.fetch_or(reply.status.is_success(), Ordering::Relaxed);
         Ok(reply)
     }
@@ -46,11 +62,11 @@ impl S3 {
         &self,
         url: &Url,
         data: &Bytes,
-        conditions: &[(&str, &str)],
+        extra_headers: &[(&str, &str)],
         has_checksum: bool,
     ) -> Result<Reply, Failure> {
         let mut headers = self.attributes.upload.clone();
-        http::add(&mut headers, conditions.iter().copied())?;
+        http::add(&mut headers, extra_headers.iter().copied())?;
         if has_checksum {
             let checksum = STANDARD.encode(digest(&SHA256, data));
             let pairs = [("x-amz-sdk-checksum-algorithm", "SHA256"), ("x-amz-checksum-sha256", checksum.as_str())];

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
+use kubemq_connectors::content::Content;
 use kubemq_connectors::template::Template;
 use kubemq_connectors::{
     Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind,
@@ -105,7 +106,8 @@ impl ActiveMq {
             None => (request.values(&[REQUEST])?.text("destination").to_owned(), request),
         };
         let message_tags = &request.message.tags;
-        let content_type = message_tags.get("activemq.content-type").map_or("text/plain", String::as_str);
+        let declared = Content::of(&request.message, &request.data).media_type.unwrap_or("text/plain");
+        let content_type = message_tags.get("activemq.content-type").map_or(declared, String::as_str);
         let mut frame = Frame::new("SEND")
             .with("destination", destination)
             .with("content-type", content_type)

@@ -6,8 +6,7 @@ use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use kubemq_connectors::template::{Template, escape_path_segment};
 use kubemq_connectors::{
-    BatchOutcome, Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target,
-    TargetKind,
+    Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind,
 };
 use serde_json::json;
 
@@ -27,6 +26,11 @@ pub const KIND: TargetKind = TargetKind {
                  unset, each request names its file",
             )
             .example("{channel}/{message_id}.json"),
+            Field::text(
+                "file_mode",
+                "the permissions of the files, in octal and in quotes; new folders follow the umask",
+            )
+            .example("0640"),
             lines::FORMAT,
             lines::COMPRESSION,
             lines::MAX_BYTES,
@@ -36,8 +40,8 @@ pub const KIND: TargetKind = TargetKind {
         ],
         tested_with: "local folders",
         notes: "A file is completely written and fsynced before its message is acknowledged. It replaces any file \
-             with the same name, so a repeated request rewrites the same file. Only the broker's user can access the \
-             files. With `format: jsonl`, a redelivered message appears again in another file.",
+             with the same name, so a repeated request rewrites the same file. Without `file_mode`, only the broker's \
+             user can access the files. With `format: jsonl`, a redelivered message appears again in another file.",
         example: "base_path: /tmp\nfilename: orders/{message_id}.json",
         uses_server_files: true,
         ..KindInfo::DEFAULTS
@@ -76,9 +80,9 @@ impl Filesystem {
         let file = values.optional("filename").map(Template::parse).transpose();
         let file = file.map_err(|failure| failure.with_context("`filename`"))?;
         Ok(Self {
-            collector: Collector::read(values, "filename", file.as_ref())?,
+            collector: Collector::read(settings, "filename", file.as_ref())?,
             file,
-            folder: Folder::open(&base).await?,
+            folder: Folder::open(&base).await?.with_file_mode(super::file_mode(values)?),
             base: base.into(),
             max_file_bytes: values.count("max_file_bytes") as u64,
         })
@@ -114,7 +118,7 @@ impl Target for Filesystem {
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         if self.collector.is_some() {
-            return self.execute_batch(&[request]).await.into_single();
+            return lines::write_one(self, request).await;
         }
         if let Some(file) = &self.file {
             let path = relative_path(&file.render(&request.message, escape_path_segment)?);
@@ -137,8 +141,12 @@ impl Target for Filesystem {
         self.collector.as_ref().map_or(Batching::NONE, |collector| collector.batching)
     }
 
-    async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
-        let Some(collector) = &self.collector else { return BatchOutcome::one_by_one(self, requests).await };
+    fn unordered_batching(&self) -> Batching {
+        self.batching()
+    }
+
+    async fn execute_unordered(&self, requests: &[Request]) -> Vec<Result<Response, Failure>> {
+        let Some(collector) = &self.collector else { return Vec::new() };
         collector.write(requests, |name, lines| self.folder.save(relative_path(&name), lines)).await
     }
 

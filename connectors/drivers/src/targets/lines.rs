@@ -6,9 +6,9 @@ use std::io::Write as _;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use kubemq_connectors::target::valid_prefix;
+use kubemq_connectors::target::DEFAULT_MAX_DURATION;
 use kubemq_connectors::template::{MessagePart, Template, escape_path_segment};
-use kubemq_connectors::{BatchOutcome, Batching, Failure, Field, Request, Response, Values};
+use kubemq_connectors::{Batching, Failure, FailureClass, Field, OnError, Request, Response, Settings, Target};
 use kubemq_runtime::{Clock, Random};
 use serde_json::value::RawValue;
 
@@ -48,13 +48,20 @@ pub(super) struct Collector {
     name: Template,
     pub(super) batching: Batching,
     pub(super) is_gzipped: bool,
+    /// Whether no message may overtake one that is rejected.
+    blocks_at_rejection: bool,
     random: Random,
 }
 
 impl Collector {
     /// Reads a binding's settings, in which the field `name_field` holds the template `name`. Returns `None` if each
     /// message is stored by itself.
-    pub(super) fn read(values: &Values, name_field: &str, name: Option<&Template>) -> Result<Option<Self>, Failure> {
+    pub(super) fn read(
+        settings: &Settings,
+        name_field: &str,
+        name: Option<&Template>,
+    ) -> Result<Option<Self>, Failure> {
+        let values = &settings.values;
         if values.text(FORMAT.name) != "jsonl" {
             return match [COMPRESSION, MAX_BYTES, MAX_AGE].iter().find(|field| values.has(field.name)) {
                 Some(field) => Err(Failure::permanent(format_args!("`{}` needs `format: jsonl`", field.name))),
@@ -72,41 +79,75 @@ impl Collector {
         let max_age = values.seconds(MAX_AGE.name);
         let batching = Batching { max_messages: MAX_MESSAGES, max_bytes, max_age };
         let is_gzipped = values.has(COMPRESSION.name) && values.text(COMPRESSION.name) == "gzip";
-        Ok(Some(Self { name: name.clone(), batching, is_gzipped, random: Random::from_system() }))
+        let blocks_at_rejection = settings.on_error == OnError::Block;
+
+        Ok(Some(Self { name: name.clone(), batching, is_gzipped, blocks_at_rejection, random: Random::from_system() }))
     }
 
-    /// Stores the messages with one call of `store` for each name.
-    pub(super) async fn write<F>(&self, requests: &[Request], store: impl Fn(String, Bytes) -> F) -> BatchOutcome
+    /// Stores the messages with one call of `store` for each name, and returns the result of each message that was
+    /// tried. The lines of one name succeed or fail together, so they stay in order and are not written again.
+    pub(super) async fn write<F>(
+        &self,
+        requests: &[Request],
+        store: impl Fn(String, Bytes) -> F,
+    ) -> Vec<Result<Response, Failure>>
     where
         F: Future<Output = Result<(), Failure>>,
     {
-        let names = valid_prefix(requests, |request| {
-            serde_json::from_slice::<&RawValue>(&request.data)
-                .map_err(|error| Failure::permanent(format_args!("the body is not JSON: {error}")))?;
-            self.name.render(&request.message, escape_path_segment)
-        });
-        let names = match names {
-            Ok(names) => names,
-            Err(failure) => return BatchOutcome::first_failed(failure),
-        };
-        let mut contents: BTreeMap<&str, Vec<u8>> = BTreeMap::new();
+        let names = self.names(requests);
+        let mut contents: BTreeMap<String, Vec<u8>> = BTreeMap::new();
         for (name, request) in names.iter().zip(requests) {
-            super::push_json_line(contents.entry(name).or_default(), &request.data);
-        }
-        let mut confirmed = Vec::with_capacity(names.len());
-        for name in &names {
-            if let Some(content) = contents.remove(name.as_str())
-                && let Err(failure) = async {
-                    let content = if self.is_gzipped { gzip(content).await? } else { content };
-                    store(self.full_name(name), content.into()).await
-                }
-                .await
-            {
-                return BatchOutcome { confirmed, ..BatchOutcome::failed(failure) };
+            if let Ok(name) = name {
+                super::push_json_line(contents.entry(name.clone()).or_default(), &request.data);
             }
-            confirmed.push(Response::done().with_metadata("result", "ok"));
         }
-        BatchOutcome::confirmed(confirmed)
+
+        // The engine abandons a call that takes too long, and would then repeat the files that are already written.
+        let deadline = tokio::time::Instant::now() + DEFAULT_MAX_DURATION / 2;
+        let mut failures: BTreeMap<String, Failure> = BTreeMap::new();
+        let mut outage: Option<Failure> = None;
+        for name in &names {
+            let Ok(name) = name else { continue };
+            let Some(content) = contents.remove(name) else { continue };
+            if let Some(outage) = &outage {
+                failures.insert(name.clone(), outage.clone());
+                continue;
+            }
+
+            let storing = async {
+                let content = if self.is_gzipped { gzip(content).await? } else { content };
+                store(self.full_name(name), content.into()).await
+            };
+            if let Err(failure) = storing.await {
+                outage = (failure.class() == FailureClass::Unavailable).then(|| failure.clone());
+                failures.insert(name.clone(), failure);
+            } else if tokio::time::Instant::now() > deadline {
+                outage = Some(Failure::unavailable("the batch has too many files to write in time; use fewer names"));
+            }
+        }
+
+        let result = |name: String| match failures.get(&name) {
+            Some(failure) => Err(failure.clone()),
+            None => Ok(Response::done().with_metadata("result", "ok")),
+        };
+        names.into_iter().map(|name| name.and_then(result)).collect()
+    }
+
+    /// Returns the name of each message that is to be tried, or why the message is rejected.
+    fn names(&self, requests: &[Request]) -> Vec<Result<String, Failure>> {
+        let mut names = Vec::with_capacity(requests.len());
+        for request in requests {
+            let name = serde_json::from_slice::<&RawValue>(&request.data)
+                .map_err(|error| Failure::permanent(format_args!("the body is not JSON: {error}")))
+                .and_then(|_| self.name.render(&request.message, escape_path_segment));
+            let is_last = name.is_err() && self.blocks_at_rejection;
+
+            names.push(name);
+            if is_last {
+                break;
+            }
+        }
+        names
     }
 
     fn full_name(&self, name: &str) -> String {
@@ -123,6 +164,12 @@ impl Collector {
             None => format!("{name}-{suffix}"),
         }
     }
+}
+
+/// Writes one message as a batch of its own.
+pub(super) async fn write_one(target: &impl Target, request: Request) -> Result<Response, Failure> {
+    let result = target.execute_unordered(&[request]).await.pop();
+    result.unwrap_or_else(|| Err(Failure::retryable("the message was not written")))
 }
 
 /// Compresses on another thread, because a batch can take seconds.

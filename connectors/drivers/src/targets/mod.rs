@@ -87,3 +87,14 @@ fn push_json_line(lines: &mut Vec<u8>, json: &[u8]) {
     lines.extend(json.trim_ascii().iter().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte }));
     lines.push(b'\n');
 }
+
+/// Reads the setting `file_mode`. The leading zero shows that no YAML parser has converted the number to decimal.
+#[cfg(any(feature = "filesystem", feature = "hdfs"))]
+fn file_mode(values: &kubemq_connectors::Values) -> Result<Option<u32>, Failure> {
+    let Some(text) = values.optional("file_mode") else { return Ok(None) };
+
+    match u32::from_str_radix(text, 8) {
+        Ok(mode) if text.starts_with('0') && mode <= 0o777 => Ok(Some(mode)),
+        _ => Err(Failure::permanent("`file_mode` must be octal with a leading 0, in quotes, such as \"0640\"")),
+    }
+}

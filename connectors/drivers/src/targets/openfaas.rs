@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
+use kubemq_connectors::content::Content;
 use kubemq_connectors::{Failure, Field, InputFormat, KindInfo, Request, Response, Settings, Target, TargetKind};
 use reqwest::header::HeaderMap;
 use reqwest::{Client, Method, Url};
@@ -83,6 +84,7 @@ impl Target for OpenFaas {
         };
         let sender_reads_response = http::sender_is_waiting(&request);
         let mut headers = HeaderMap::new();
+        http::add(&mut headers, Content::of(&request.message, &request.data).headers())?;
         http::set_content_type(&mut headers, &request.data);
         let call = http::request(&self.client, Method::POST, url, headers, request.data);
         let response =

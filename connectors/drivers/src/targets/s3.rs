@@ -5,10 +5,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, TryStreamExt as _};
+use kubemq_connectors::content::Content;
 use kubemq_connectors::template::{Template, escape_path_segment};
 use kubemq_connectors::{
-    BatchOutcome, Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Target, TargetKind,
-    Values,
+    Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind, Values,
 };
 use serde_json::{Value, json};
 
@@ -74,7 +74,7 @@ pub const MINIO: TargetKind = TargetKind {
         async move {
             let values = &settings.values;
             let s3 = minio::client(values)?;
-            Ok(Box::new(S3Target::new(s3, values, ApiFlavor::Minio)?) as Box<dyn Target>)
+            Ok(Box::new(S3Target::new(s3, &settings, ApiFlavor::Minio)?) as Box<dyn Target>)
         }
         .boxed()
     },
@@ -124,7 +124,7 @@ pub const AWS: TargetKind = TargetKind {
         async move {
             let values = &settings.values;
             let s3 = S3::amazon(values)?;
-            Ok(Box::new(S3Target::new(s3, values, ApiFlavor::Amazon)?) as Box<dyn Target>)
+            Ok(Box::new(S3Target::new(s3, &settings, ApiFlavor::Amazon)?) as Box<dyn Target>)
         }
         .boxed()
     },
@@ -195,7 +195,8 @@ struct S3Target {
 }
 
 impl S3Target {
-    fn new(mut s3: S3, values: &Values, flavor: ApiFlavor) -> Result<Self, Failure> {
+    fn new(mut s3: S3, settings: &Settings, flavor: ApiFlavor) -> Result<Self, Failure> {
+        let values = &settings.values;
         let object = match (values.optional("bucket"), values.optional("key")) {
             (Some(bucket), Some(key)) => {
                 Some((s3.bucket(bucket)?, Template::parse(key).map_err(|failure| failure.with_context("`key`"))?))
@@ -207,7 +208,7 @@ impl S3Target {
             // A policy may deny only some keys.
             s3.scope = Scope::Within;
         }
-        let collector = Collector::read(values, KEY.name, object.as_ref().map(|(_, key)| key))?;
+        let collector = Collector::read(settings, KEY.name, object.as_ref().map(|(_, key)| key))?;
         let is_gzipped = collector.as_ref().is_some_and(|collector| collector.is_gzipped);
         s3.attributes = Attributes::read(values, is_gzipped.then_some("application/gzip"))?;
         Ok(Self { s3, flavor, max_object_bytes: values.count("max_object_bytes"), object, collector })
@@ -352,11 +353,12 @@ impl Target for S3Target {
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         if self.collector.is_some() {
-            return self.execute_batch(&[request]).await.into_single();
+            return lines::write_one(self, request).await;
         }
         if let Some((bucket, key)) = &self.object {
             let key = key.render(&request.message, escape_path_segment)?;
-            let put = self.s3.put(bucket, &key, request.data).await?;
+            let content = Content::of(&request.message, &request.data);
+            let put = self.s3.put_as(bucket, &key, request.data.clone(), content).await?;
             return Ok(Response::done()
                 .with_metadata("result", "ok")
                 .with_metadata("key", key)
@@ -379,9 +381,13 @@ impl Target for S3Target {
         self.collector.as_ref().map_or(Batching::NONE, |collector| collector.batching)
     }
 
-    async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
+    fn unordered_batching(&self) -> Batching {
+        self.batching()
+    }
+
+    async fn execute_unordered(&self, requests: &[Request]) -> Vec<Result<Response, Failure>> {
         let (Some(collector), Some((bucket, _))) = (&self.collector, &self.object) else {
-            return BatchOutcome::one_by_one(self, requests).await;
+            return Vec::new();
         };
         collector.write(requests, |key, lines| async move { self.s3.put(bucket, &key, lines).await.map(drop) }).await
     }

@@ -21,9 +21,12 @@ pub(super) fn is_tombstone(message: &Message) -> bool {
 /// Returns whether a part of a tombstone cannot be the same as that of the record that it deletes.
 pub(super) fn differs(part: &MessagePart) -> bool {
     match part {
-        MessagePart::Body | MessagePart::Field(_) | MessagePart::Id | MessagePart::Sequence | MessagePart::Time(_) => {
-            true
-        }
+        MessagePart::Body
+        | MessagePart::Field(_)
+        | MessagePart::Id
+        | MessagePart::Sequence
+        | MessagePart::Time(_)
+        | MessagePart::RecordTime(_) => true,
         MessagePart::Tag(name) => matches!(name.as_str(), "kafka.offset" | "kafka.timestamp_ms"),
         MessagePart::Channel | MessagePart::Client | MessagePart::Metadata => false,
     }

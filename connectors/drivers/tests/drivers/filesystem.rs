@@ -1,5 +1,6 @@
 //! `storage.filesystem` as a target and as a source.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -190,7 +191,7 @@ async fn messages_with_the_same_name_are_collected_as_lines() {
         contents.sort();
         contents
     };
-    assert_eq!(contents("a"), ["[\"a\", 1]\n[\"a\",3]\n", "[\"a\",4]\n[\"a\",5]\n"]);
+    assert_eq!(contents("a"), ["[\"a\", 1]\n[\"a\",3]\n[\"a\",4]\n[\"a\",5]\n"]);
     assert_eq!(contents("b"), ["[\"b\",2]\n"]);
 }
 
@@ -259,7 +260,7 @@ async fn lines_are_gzipped_into_a_folder_for_each_hour() {
             Request::raw(kubemq_connectors::Message { sent_at: seconds * 1_000_000_000, ..message("m", body) })
         };
         let batch = [at(1_709_251_199, "[1]"), at(1_709_251_200, "[2]"), at(1_709_251_198, "[3]")];
-        assert_eq!(target.execute_batch(&batch).await.confirmed.len(), 3);
+        assert_eq!(target.execute_unordered(&batch).await.iter().flatten().count(), 3);
         for (hour, expected) in [("2024-02-29/23", "[1]\n[3]\n"), ("2024-03-01/00", "[2]\n")] {
             let file = std::fs::read_dir(folder.path().join(hour)).unwrap().next().unwrap().unwrap().path();
             let name = file.file_name().unwrap().to_str().unwrap();
@@ -267,5 +268,60 @@ async fn lines_are_gzipped_into_a_folder_for_each_hour() {
             let lines = flate2::read::GzDecoder::new(std::fs::File::open(&file).unwrap());
             assert_eq!(std::io::read_to_string(lines).unwrap(), expected);
         }
+    }
+}
+
+fn sorted_lines(folder: &Path) -> Vec<String> {
+    let files = std::fs::read_dir(folder).unwrap();
+    let text: String = files.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect();
+
+    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    lines.sort();
+    lines
+}
+
+#[tokio::test]
+async fn no_line_is_written_twice_after_one_folder_has_failed() {
+    let (folder, path) = folder();
+    let obstacle = folder.path().join("2");
+    std::fs::write(&obstacle, "").unwrap();
+
+    let settings = [("filename", "{body.0}/"), ("format", "jsonl"), ("batch_max_age_seconds", "0")];
+    let properties = crate::compliance::extended(vec![("base_path", path)], &settings);
+    let messages = ["[1,1]", "[2,2]", "[1,3]", "[2,4]"].map(str::to_owned);
+    let binding = RunningBinding::start(&KIND, &properties, &messages).await;
+    binding.wait_for("the first file", |binding| binding.memory.stored("in").len() < 4).await;
+
+    std::fs::remove_file(&obstacle).unwrap();
+    binding.drained().await;
+    assert_eq!(sorted_lines(&folder.path().join("1")), ["[1,1]", "[1,3]"]);
+    assert_eq!(sorted_lines(&obstacle), ["[2,2]", "[2,4]"]);
+}
+
+#[tokio::test]
+async fn no_line_overtakes_a_rejected_message_that_blocks() {
+    let (folder, path) = folder();
+    let settings = [("base_path", &*path), ("filename", "a"), ("format", "jsonl")];
+    let target = target("storage.filesystem", &settings).await.unwrap();
+
+    let results = target.execute_unordered(&["1", "x", "3"].map(|body| Request::raw(message("m", body)))).await;
+    assert!(matches!(results[..], [Ok(_), Err(_)]));
+    assert_eq!(sorted_lines(folder.path()), ["1"]);
+}
+
+#[tokio::test]
+async fn file_mode_sets_the_permissions() {
+    let (folder, path) = folder();
+
+    for (mode, expected) in [(None, 0o600), (Some("0666"), 0o666)] {
+        let mut settings = vec![("base_path", &*path), ("filename", "a")];
+        settings.extend(mode.map(|mode| ("file_mode", mode)));
+        let target = target("storage.filesystem", &settings).await.unwrap();
+
+        target.execute(Request::raw(message("m", "x"))).await.unwrap();
+        assert_eq!(std::fs::metadata(folder.path().join("a")).unwrap().permissions().mode() & 0o777, expected);
+    }
+    for invalid in ["416", "0680", "04755"] {
+        assert!(target("storage.filesystem", &[("base_path", &path), ("file_mode", invalid)]).await.is_err());
     }
 }

@@ -6,7 +6,7 @@ use kubemq_connectors::{FailureClass, Target};
 use kubemq_drivers::targets::hdfs::KIND;
 use serde_json::{Value, json};
 
-use crate::clouds::{call, client, respond, run, send_batch, subject};
+use crate::clouds::{call, client, respond, run, subject};
 use crate::compliance::binding::{self, Store};
 use crate::compliance::faults::{self, Case};
 use crate::compliance::{self, Properties, Subject, connected, extended, message, request, retry_while_unavailable};
@@ -126,9 +126,16 @@ async fn standby_is_skipped_and_lines_are_collected(target: &dyn Target, port: u
     let both = format!("http://{},http://127.0.0.1:{port}", standby.local_addr().unwrap());
     let reject = async || (StatusCode::FORBIDDEN, r#"{"RemoteException":{"exception":"StandbyException"}}"#);
     tokio::spawn(axum::serve(standby, axum::Router::new().fallback(reject)).into_future());
-    let settings = [("address", both.as_str()), ("file_path", "/lines/{channel}.jsonl"), ("format", "jsonl")];
-    assert_eq!(send_batch(&*connected(&KIND, &extended(name_node(port), &settings)).await, &["1", "{\n}"]).await, 2);
+    let settings = [
+        ("address", both.as_str()),
+        ("file_path", "/lines/{channel}.jsonl"),
+        ("format", "jsonl"),
+        ("file_mode", "0640"),
+    ];
+    let lines = connected(&KIND, &extended(name_node(port), &settings)).await;
+    assert_eq!(lines.execute_unordered(&[message("a", b"1"), message("b", b"{\n}")]).await.iter().flatten().count(), 2);
     let [file] = &list(port, "/lines").await[..] else { panic!("one file is written") };
+    assert_eq!(file["permission"], "640");
     let read = format!("read_file file_path=/lines/{}", file["pathSuffix"].as_str().unwrap());
     assert_eq!(respond(target, &read, "").await.data.unwrap(), "1\n{ }\n");
 

@@ -256,3 +256,15 @@ async fn errors_name_the_invalid_setting() {
         assert!(failure.to_string().contains(named), "{failure}");
     }
 }
+
+#[tokio::test]
+async fn content_type_and_encoding_become_tags_without_being_listed() {
+    let binding = Binding::start(free_port(), &with(&[("tag_headers", "x-event")])).await;
+    let headers = [("content-type", "application/xml"), ("content-encoding", "gzip")];
+    assert_eq!(binding.post("/orders/1", &headers, "x").await.status(), 200);
+
+    for (name, value) in headers {
+        assert!(binding.channel.items()[0].tags.contains(&(name.into(), value.into())), "{name}");
+    }
+    binding.shutdown().await.unwrap();
+}

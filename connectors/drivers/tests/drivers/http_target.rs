@@ -355,3 +355,20 @@ async fn messages_wait_for_a_right_a_path_or_free_space() {
     };
     tokio::join!(fails_with(Case::Denied, 403), fails_with(Case::Missing, 404), fails_with(Case::Full, 507));
 }
+
+#[tokio::test]
+async fn content_type_and_encoding_are_those_of_the_message_unless_configured() {
+    let echo = |headers: HeaderMap| async move {
+        ["content-type", "content-encoding"].map(|name| headers[name].to_str().unwrap()).join(" ")
+    };
+    let url = serve(Router::new().fallback(echo)).await;
+
+    for (headers, expected) in [("{}", "text/xml gzip"), (r#"{"Content-Type":"a/b"}"#, "a/b gzip")] {
+        let target = target("http", &[("url", &url), ("headers", headers)]).await.unwrap();
+        let mut message = message("m1", "x");
+        message.tags.insert("content-type".into(), "text/xml".into());
+        message.tags.insert("content-encoding".into(), "gzip".into());
+
+        assert_eq!(target.execute(Request::raw(message)).await.unwrap().data.unwrap(), expected);
+    }
+}

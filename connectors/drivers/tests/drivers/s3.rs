@@ -194,7 +194,10 @@ async fn gzipped_lines_are_stored_with_a_signed_content_type_and_storage_class()
     let settings = [("bucket", "archive"), ("key", "{year}/"), ("format", "jsonl"), ("compression", "gzip")];
     let attributes = [("content_type", "application/gzip; a=b"), ("storage_class", "STANDARD_IA")];
     let lines = connected(&AWS, &extended(extended(aws(server.process.port), &settings), &attributes)).await;
-    assert_eq!(lines.execute_batch(&[message("a", b"[1]"), message("b", b"[2]")]).await.confirmed.len(), 2);
+    assert_eq!(
+        lines.execute_unordered(&[message("a", b"[1]"), message("b", b"[2]")]).await.iter().flatten().count(),
+        2
+    );
     let listed = requests.execute(request(&[("method", "list_objects"), ("param1", "archive")], b"")).await.unwrap();
     let listed: Value = serde_json::from_slice(&listed.data.unwrap()).unwrap();
     assert_eq!(listed[0]["storageClass"], "STANDARD_IA");

@@ -23,6 +23,7 @@ mod polls;
 pub(crate) mod queue;
 mod signals;
 pub(crate) mod subscriptions;
+mod successors;
 #[cfg(test)]
 mod tests;
 mod view;

@@ -337,3 +337,25 @@ fn every_poll_gets_exactly_the_messages_that_are_ready() {
         assert!(fixture.core.lock().dispatch.channels.is_empty(), "seed {seed}: an empty queue keeps no state");
     }
 }
+
+#[test]
+fn holder_of_a_key_claims_its_successors_and_no_other_consumer_gets_them() {
+    let fixture = Fixture::new();
+    let successors = |held: &[u64], max: usize| sequences(fixture.core.lock().successors("q", held, max));
+    fixture.publish([Key(1), Key(2), Key(1), Key(2), Key(1), Key(1)]);
+    assert!(successors(&[1], 9).is_empty(), "it is not in flight");
+
+    assert_eq!(fixture.take(9), [1, 2]);
+    assert_eq!(successors(&[1], 2), [3, 5]);
+
+    fixture.core.lock().claim(NODE, fixture.queue, [3, 5]);
+    assert_eq!(successors(&[1, 3, 5], 9), [6]);
+    assert!(successors(&[1], 9).is_empty(), "that would leave a gap");
+
+    fixture.ack(1);
+    assert!(fixture.take(9).is_empty());
+
+    fixture.release(5);
+    fixture.release(3);
+    assert_eq!(fixture.take(9), [3]);
+}

@@ -99,6 +99,16 @@ impl Consumer {
         self.session.take_as(&self.client, self.take_for(fetch), Buffers::Shared).await
     }
 
+    /// Takes, without waiting, later messages of the ordering keys of `held`, which are sequences that this consumer
+    /// holds and has not begun to settle. The caller must process each key's messages in order. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// As [`Consumer::take`].
+    pub async fn take_successors(&self, fetch: Fetch, held: &[u64]) -> Result<Held, Error> {
+        self.session.take_successors(&self.client, self.take_for(fetch), held).await
+    }
+
     pub(super) fn take_for(&self, Fetch { max, max_bytes, max_message_bytes, deadline }: Fetch) -> Take {
         Take { channel: self.channel.clone(), max, max_bytes, max_message_bytes, deadline }
     }

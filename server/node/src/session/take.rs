@@ -104,6 +104,33 @@ impl Session {
         Ok(held)
     }
 
+    /// See [`Consumer::take_successors`](super::Consumer::take_successors).
+    pub(super) async fn take_successors(&self, client: &str, take: Take, after: &[u64]) -> Result<Held, Error> {
+        let permit = self.permit(client, Kind::Queue, &take.channel, Action::Read)?;
+        let gateway = &self.gateway;
+        let replica = gateway.replica();
+        let mut held = Held::new(self, &take.channel);
+        if !held.is_exclusive() {
+            return Ok(held);
+        }
+
+        // Nothing is awaited before the claim, so it reaches the leader before the earlier messages are settled.
+        let found = replica.dispatcher().queues().successors(&take.channel, after, take.max);
+        let Some(channel) = found.first().map(|message| message.channel) else { return Ok(held) };
+        replica.leadership().leader().claim(replica.node(), channel, &mut found.iter().map(|message| message.sequence));
+
+        let mut bytes = 0;
+        gateway.read_into(ReservedMessages::new(gateway, found), &take, &mut bytes, &mut held).await?;
+        if !held.is_exclusive() {
+            return Ok(Held::new(self, &take.channel));
+        }
+
+        held.count_toward(permit.consumer);
+        held.register_holder(self, client);
+        held.trace(client);
+        Ok(held)
+    }
+
     async fn take_authorized(&self, take: Take, buffers: Buffers) -> Result<Held, Unavailable> {
         let gateway = &self.gateway;
         let clock = &gateway.runtime().clock;

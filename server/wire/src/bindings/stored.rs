@@ -12,8 +12,9 @@ use kubemq_connectors::broker::{Delivery, LocalQueue, Pattern, Policy, QueueRule
 use kubemq_node::session::subscription::{StoredSubscription, WriteProgress};
 use kubemq_node::session::{self, Consumer, Dequeued, Fetch, Held, Submitted};
 use kubemq_node::types::access::Action;
+use kubemq_node::types::rules::OrderSource;
 use kubemq_node::types::traffic::TrafficRow;
-use kubemq_runtime::Clock;
+use kubemq_runtime::{Clock, Instant};
 use parking_lot::Mutex;
 
 use super::broker::to_message;
@@ -23,6 +24,9 @@ use super::failure::classify;
 /// down.
 pub const MAX_FETCH_BYTES: u64 = 1024 * 1024;
 
+/// How often a consumer that collects messages checks for later ones of the keys that it holds.
+const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
 /// A queue consumer. When it is dropped, its unsettled messages are released and keep their positions.
 pub(super) struct QueueConsumer {
     consumer: Consumer,
@@ -30,6 +34,8 @@ pub(super) struct QueueConsumer {
     row: Option<Arc<TrafficRow>>,
     /// The deliveries in flight, one batch per fetch.
     held: Mutex<Vec<Held>>,
+    /// When it last found no later messages of the keys that it holds.
+    without_successors_at: Mutex<Option<Instant>>,
 }
 
 impl QueueConsumer {
@@ -39,13 +45,38 @@ impl QueueConsumer {
 
     /// Returns a consumer that does not appear in the traffic counters.
     pub(super) fn without_traffic(consumer: Consumer) -> Self {
-        Self { row: None, clock: consumer.session().runtime().clock.clone(), consumer, held: Mutex::default() }
+        Self {
+            row: None,
+            clock: consumer.session().runtime().clock.clone(),
+            consumer,
+            held: Mutex::default(),
+            without_successors_at: Mutex::default(),
+        }
     }
 
     async fn take_until(&self, max: usize, wait: Duration) -> Result<Vec<Delivery>, Failure> {
         let fetch =
             Fetch { max, max_bytes: MAX_FETCH_BYTES, max_message_bytes: u64::MAX, deadline: self.clock.now() + wait };
-        let mut held = self.consumer.take(fetch).await.map_err(Failure::unavailable)?;
+        self.keep(self.consumer.take(fetch).await.map_err(Failure::unavailable)?)
+    }
+
+    async fn take_successors(&self, max: usize) -> Result<Vec<Delivery>, Failure> {
+        let now = self.clock.now();
+        if self.without_successors_at.lock().is_some_and(|checked_at| now.since(checked_at) < SUCCESSOR_POLL_INTERVAL) {
+            return Ok(Vec::new());
+        }
+
+        let sequences: Vec<u64> = self.held.lock().iter().flat_map(|held| held.unsettled()).collect();
+        let fetch = Fetch { max, max_bytes: MAX_FETCH_BYTES, max_message_bytes: u64::MAX, deadline: now };
+        let held = self.consumer.take_successors(fetch, &sequences).await.map_err(Failure::unavailable)?;
+        let deliveries = self.keep(held)?;
+
+        *self.without_successors_at.lock() = deliveries.is_empty().then_some(now);
+        Ok(deliveries)
+    }
+
+    /// Keeps messages until they are settled, and returns their deliveries.
+    fn keep(&self, mut held: Held) -> Result<Vec<Delivery>, Failure> {
         let messages: Vec<Dequeued> = held.messages().map_err(Failure::unavailable)?;
         if messages.is_empty() {
             return Ok(Vec::new());
@@ -70,6 +101,32 @@ impl StoredConsumer for QueueConsumer {
         }
         // Ask for only one message, because a larger request would wait until the batch is full.
         self.take_until(1, wait).await
+    }
+
+    fn is_ordered_by_key(&self) -> bool {
+        let replica = self.consumer.session().gateway().replica();
+        let settings = replica.rules().resolve(Pattern::Queue, self.consumer.channel());
+        settings.is_some_and(|settings| matches!(settings.order, Some(OrderSource::Key(_))))
+    }
+
+    async fn receive_with_successors(&self, max_messages: usize, wait: Duration) -> Result<Vec<Delivery>, Failure> {
+        let holds_messages = !self.held.lock().is_empty();
+        if !holds_messages {
+            return self.receive(max_messages, wait).await;
+        }
+
+        // New keys go first, so that the backlog of one key delays no other.
+        let available = self.take_until(max_messages, Duration::ZERO).await?;
+        if !available.is_empty() {
+            return Ok(available);
+        }
+
+        let successors = self.take_successors(max_messages).await?;
+        if !successors.is_empty() {
+            return Ok(successors);
+        }
+
+        self.take_until(1, wait.min(SUCCESSOR_POLL_INTERVAL)).await
     }
 
     async fn settle(&self, sequences: &[u64]) -> Result<(), Failure> {

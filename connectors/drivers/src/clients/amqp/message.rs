@@ -12,6 +12,7 @@ use fe2o3_amqp::types::messaging::{
     AmqpValue, ApplicationProperties, Body, Data, Header, Message, MessageId, Priority, Properties,
 };
 use fe2o3_amqp::types::primitives::{Binary, SimpleValue, Symbol, Timestamp, Uuid, Value};
+use kubemq_connectors::content::Content;
 use kubemq_connectors::{Failure, Item};
 use serde_json::{Map, Value as Json, json};
 
@@ -242,7 +243,8 @@ pub(crate) fn from_tags<'a>(
     given: impl Fn(&str) -> Option<&'a str>,
 ) -> Result<AmqpMessage, Failure> {
     let tag = |name: &str| all.get(&format!("{kind}.{name}")).map(String::as_str);
-    let either = |name: &str| given(name).or_else(|| tag(name));
+    let declared = Content::from_tags(all);
+    let either = |name: &str| given(name).or_else(|| tag(name)).or(declared.property(name));
     let text = |name: &str| either(name).map(str::to_owned);
     let id = |name: &str| match given(name) {
         Some(text) => Some(MessageId::String(text.to_owned())),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_connectors::Failure;
+use kubemq_connectors::content::Content;
 use rumqttc::v5::mqttbytes::v5::PublishProperties;
 
 use crate::messaging::tags;
@@ -45,7 +46,10 @@ pub(crate) fn from_tags(message_tags: &BTreeMap<String, String>) -> Result<Publi
     }
     Ok(PublishProperties {
         user_properties,
-        content_type: message_tags.get(CONTENT_TYPE).cloned(),
+        content_type: message_tags
+            .get(CONTENT_TYPE)
+            .cloned()
+            .or_else(|| Content::from_tags(message_tags).media_type.map(str::to_owned)),
         response_topic: message_tags.get(RESPONSE_TOPIC).cloned(),
         correlation_data: message_tags.get(CORRELATION).map(|data| tags::from_base64(CORRELATION, data)).transpose()?,
         ..PublishProperties::default()

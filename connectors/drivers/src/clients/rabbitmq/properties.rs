@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_connectors::Failure;
+use kubemq_connectors::content::Content;
 use lapin::BasicProperties;
 use lapin::types::generation::gen_value;
 use lapin::types::parsing::parse_value;
@@ -46,7 +47,8 @@ pub(crate) fn property_strings(properties: &BasicProperties) -> Vec<(&'static st
 /// Rebuilds properties from the tags that [`push_headers`] and a source created. All other tags become headers.
 pub(crate) fn from_tags(message_tags: &BTreeMap<String, String>) -> Result<BasicProperties, Failure> {
     let tag = |name: &str| message_tags.get(&format!("rabbitmq.{name}")).map(String::as_str);
-    let text = |name: &str| tag(name).map(|value| short_string(name, value)).transpose();
+    let declared = Content::from_tags(message_tags);
+    let text = |name: &str| tag(name).or(declared.property(name)).map(|value| short_string(name, value)).transpose();
     let number = |name: &str| {
         let invalid =
             || Failure::permanent(format_args!("the tag `rabbitmq.{name}` is not a number in the valid range"));

@@ -10,9 +10,9 @@ use base64::engine::general_purpose::STANDARD;
 use ipnet::IpNet;
 use kubemq_connectors::broker::{TokenRequirements, Verifier};
 use kubemq_connectors::{Failure, Settings};
-use ring::hmac;
 
 use super::keys::{Digest, accepted, configured, digest_of};
+use super::signature::Signatures;
 
 /// How callers authenticate.
 pub(super) enum Auth {
@@ -25,7 +25,7 @@ pub(super) enum Auth {
     /// A bearer token.
     Token(Verifier),
     /// A signature of the body in a header.
-    Signature { header: String, keys: Vec<hmac::Key> },
+    Signature(Signatures),
     /// The connection's client certificate.
     Certificate,
 }
@@ -42,6 +42,10 @@ impl Auth {
         if matches!(kind, "api-key" | "basic" | "hmac") && keys.is_empty() {
             return Err(Failure::permanent(format_args!("`auth: {kind}` needs `auth_keys`")));
         }
+        if kind != "hmac" && values.text("signature_scheme") != "plain" {
+            return Err(Failure::permanent("`signature_scheme` needs `auth: hmac`"));
+        }
+
         let header = |default_name: &str| values.optional("auth_header").unwrap_or(default_name).to_ascii_lowercase();
         Ok(match kind {
             "api-key" => Self::Key { header: header("x-api-key"), keys: keys.into_iter().flat_map(accepted).collect() },
@@ -60,10 +64,7 @@ impl Auth {
                     "`auth_keys` is a public or private key, but `auth: hmac` needs a secret",
                 ));
             }
-            "hmac" => Self::Signature {
-                header: header("x-signature"),
-                keys: keys.into_iter().map(|key| hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes())).collect(),
-            },
+            "hmac" => Self::Signature(Signatures::read(values)?),
             "mtls" => Self::Certificate,
             _ => Self::None,
         })
@@ -90,7 +91,7 @@ impl Auth {
             scheme.eq_ignore_ascii_case(expected_scheme).then(|| presented.trim())
         };
         match self {
-            Self::None | Self::Signature { .. } => Ok(None),
+            Self::None | Self::Signature(_) => Ok(None),
             Self::Key { header, keys } => {
                 let presented =
                     text(header).map(|key| digest_of(key.trim())).filter(|presented| keys.contains(presented));
@@ -121,16 +122,6 @@ impl Auth {
             }
             Self::Certificate => certificate.map(|name| Some(name.to_string())).ok_or(Unauthenticated("Mutual")),
         }
-    }
-
-    /// Verifies the body's signature, if one is required. It is in hex, optionally prefixed with `sha256=`.
-    pub(super) fn check_signature(&self, headers: &HeaderMap, body: &[u8]) -> Result<(), Unauthenticated> {
-        let Self::Signature { header, keys } = self else { return Ok(()) };
-        let presented = headers.get(header).and_then(|value| value.to_str().ok()).map(str::trim);
-        let presented = presented.and_then(|presented| hex(presented.strip_prefix("sha256=").unwrap_or(presented)));
-        let is_valid =
-            presented.is_some_and(|presented| keys.iter().any(|key| hmac::verify(key, body, &presented).is_ok()));
-        if is_valid { Ok(()) } else { Err(Unauthenticated("Signature")) }
     }
 }
 
@@ -210,19 +201,6 @@ mod tests {
             assert_eq!(auth.check_headers(&headers(&[("x-api-key", invalid)]), None), Err(Unauthenticated("ApiKey")));
         }
         assert!(auth.check_headers(&HeaderMap::new(), None).is_err());
-    }
-
-    #[test]
-    fn signature_must_match_the_body() {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, b"k");
-        let signature: String = hmac::sign(&key, b"body").as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        let auth = Auth::Signature { header: "x-signature".into(), keys: vec![key] };
-        let signed = headers(&[("x-signature", &format!("sha256={signature}"))]);
-        assert_eq!(auth.check_signature(&signed, b"body"), Ok(()));
-        assert!(
-            auth.check_signature(&signed, b"other").is_err()
-                && auth.check_signature(&HeaderMap::new(), b"body").is_err()
-        );
     }
 
     #[test]

@@ -151,7 +151,15 @@ impl RouteHandler {
         // The body stays in memory until it is delivered.
         let _memory = reservation.take();
         access.bytes = body.len();
-        config.auth.check_signature(&head.headers, &body).map_err(|caller| response::unauthorized(&caller))?;
+
+        if let Auth::Signature(signatures) = &config.auth {
+            let now = Duration::from_nanos(config.runtime.clock.wall().0).as_secs();
+            signatures.check(&head.headers, &body, now).map_err(|caller| response::unauthorized(&caller))?;
+            if let Some(challenge) = signatures.challenge(&body) {
+                return Ok(response::success(Some(challenge.into())));
+            }
+        }
+
         access.id = kubemq_proto::id::nuid(&config.runtime.random);
         let item = config.record.item(head, &caller.to_string(), body, access.id.clone());
         let mut item = item.map_err(|failure| response::from_failure(&failure))?;

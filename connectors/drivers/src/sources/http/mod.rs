@@ -30,6 +30,7 @@ mod rate;
 mod record;
 mod response;
 mod route;
+mod signature;
 mod tls;
 
 /// The `http` source.
@@ -97,6 +98,20 @@ const FIELDS: &[Field] = &[
          that bodies are signed with (HMAC-SHA256)",
     )
     .secret(),
+    Field::choice(
+        "signature_scheme",
+        &["plain", "github", "stripe", "shopify", "slack", "standard"],
+        "for `hmac`: how the sender signs, and in which header. `plain` is the HMAC of the body in hex, and `standard` \
+         is Standard Webhooks",
+    )
+    .default("plain"),
+    Field::number(
+        "signature_tolerance_seconds",
+        1,
+        86_400,
+        "for `stripe`, `slack` and `standard`: how far the signed timestamp may be from this node's clock",
+    )
+    .default("300"),
     Field::text(
         "jwt_key",
         "for `jwt`: the key that verifies tokens, which is a shared secret, a public key in PEM or a key set in JSON",
@@ -142,7 +157,7 @@ const FIELDS: &[Field] = &[
     .default("raw"),
     Field::choice("tags_mode", &["headers", "none"], "whether headers and query parameters become tags")
         .default("headers"),
-    Field::list("tag_headers", "the headers that become tags")
+    Field::list("tag_headers", "the headers that become tags; `Content-Type` and `Content-Encoding` always do")
         .default("content-type,x-request-id,traceparent,tracestate,idempotency-key"),
     Field::flag(
         "policy_headers",

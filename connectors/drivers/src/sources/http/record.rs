@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use axum::http::header::{AUTHORIZATION, COOKIE, HOST, PROXY_AUTHORIZATION};
+use axum::http::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, COOKIE, HOST, PROXY_AUTHORIZATION};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue};
 use bytes::Bytes;
@@ -92,7 +92,15 @@ impl Recorder {
             MetadataForm::Json => self.json(head, caller),
             MetadataForm::None => String::new(),
         };
+
         let mut tags = self.tags(head);
+        // A body is unreadable without its encoding, so that is kept even if tags are disabled.
+        for name in [CONTENT_ENCODING].into_iter().chain(self.tags.is_some().then_some(CONTENT_TYPE)) {
+            if !tags.iter().any(|(tag, _)| tag == name.as_str()) {
+                tags.extend(head.headers.get(&name).map(|value| (name.to_string(), text(value))));
+            }
+        }
+
         for (header, name) in POLICY_HEADERS.into_iter().filter(|_| self.accepts_policy_headers) {
             tags.extend(head.headers.get(header).map(|value| (format!("{POLICY_TAG_PREFIX}{name}"), text(value))));
         }

@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use kubemq_connectors::content::Content;
 use kubemq_connectors::{Failure, Field, KindInfo, Operation, Response, TargetKind};
 use reqwest::{Method, StatusCode, Url};
 
@@ -72,7 +73,9 @@ struct Blobs {
 
 impl Blobs {
     async fn upload(&self, call: &Call, url: Url) -> Result<(), Failure> {
-        let headers = [("x-ms-blob-type", "BlockBlob"), ("content-type", http::content_type(&call.data))];
+        let mut headers = vec![("x-ms-blob-type", "BlockBlob"), ("content-type", http::content_type(&call.data))];
+        headers.extend(Content::of(&call.carrier, &call.data).headers());
+
         let mut request = cloud::request(Method::PUT, url.clone(), &headers, call.data.clone())?;
         azure::add_metadata(&mut request, call, "blob_metadata")?;
         let result = self.client.exchange(request).await;

@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use kubemq_connectors::content::Content;
 use kubemq_connectors::{Failure, Field, KindInfo, Operation, Response, TargetKind};
 use percent_encoding::percent_decode_str;
 use reqwest::{Method, Url};
@@ -110,7 +111,12 @@ impl Files {
         let size = size.to_string();
         let content_type =
             if call.method == "upload" { http::content_type(&call.data) } else { "application/octet-stream" };
-        let headers = [("x-ms-type", "file"), ("x-ms-content-length", &size), ("x-ms-content-type", content_type)];
+        let declared = Content::of(&call.carrier, &call.data);
+        let content_type = declared.media_type.unwrap_or(content_type);
+        let mut headers =
+            vec![("x-ms-type", "file"), ("x-ms-content-length", size.as_str()), ("x-ms-content-type", content_type)];
+        headers.extend(declared.encoding.map(|encoding| ("x-ms-content-encoding", encoding)));
+
         let build = || {
             let mut request = cloud::request(Method::PUT, self.url(path, &[])?, &headers, Bytes::new())?;
             azure::add_metadata(&mut request, call, METADATA.name).map(|()| request)

@@ -6,6 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use kubemq_connectors::content::Content;
 use kubemq_connectors::target::DEFAULT_MAX_DURATION;
 use kubemq_connectors::template::Template;
 use kubemq_connectors::{
@@ -141,9 +142,11 @@ impl Functions {
     }
 
     /// Returns the function's status, and its response or failure.
-    async fn post(&self, url: &Url, data: &Bytes) -> Result<(StatusCode, Result<Response, Failure>), Failure> {
+    async fn post(&self, url: &Url, request: &Request) -> Result<(StatusCode, Result<Response, Failure>), Failure> {
+        let data = &request.data;
         let token = self.tokens.get(url).await?.map(|token| format!("Bearer {token}"));
         let mut headers = vec![("content-type", http::content_type(data))];
+        headers.extend(Content::of(&request.message, data).headers());
         headers.extend(token.as_deref().map(|token| ("authorization", token)));
         let reply =
             cloud::send(&self.client.http, cloud::request(Method::POST, url.clone(), &headers, data.clone())?).await?;
@@ -188,7 +191,7 @@ impl Target for Functions {
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         if let Some(url) = &self.url {
-            return self.post(url, &request.data).await?.1;
+            return self.post(url, &request).await?.1;
         }
         let function = self.function(&request)?;
         let known = self.known.lock().get(&function).cloned();
@@ -197,7 +200,7 @@ impl Target for Functions {
             None => self.look_up(&function).await?,
         };
         let (is_there, result) = match &trigger {
-            Trigger::Http(url) => match self.post(url, &request.data).await {
+            Trigger::Http(url) => match self.post(url, &request).await {
                 Ok((status, result)) => (status != StatusCode::NOT_FOUND, result),
                 Err(failure) => (false, Err(failure)),
             },

@@ -5,6 +5,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use kubemq_connectors::content::Content;
 use kubemq_connectors::{Failure, Field, KindInfo, Operation, Response, TargetKind};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -121,8 +122,13 @@ impl Storage {
     async fn upload(&self, call: &Call, bucket: &str, object: &str) -> Result<(), Failure> {
         let name = &format!("{bucket}/{object}");
         let attempt = |generation: &'static str| async move {
-            let query = [("uploadType", "media"), ("name", object), ("ifGenerationMatch", generation)];
-            let request = self.post(&["upload", "storage", "v1", "b", bucket, "o"], &query, call.data.clone())?;
+            let declared = Content::of(&call.carrier, &call.data);
+            let mut query = vec![("uploadType", "media"), ("name", object), ("ifGenerationMatch", generation)];
+            query.extend(declared.encoding.map(|encoding| ("contentEncoding", encoding)));
+
+            let mut request = self.post(&["upload", "storage", "v1", "b", bucket, "o"], &query, call.data.clone())?;
+            http::add(request.headers_mut(), declared.media_type.map(|value| ("content-type", value)))?;
+
             let result = self.client.exchange(request).await;
             self.uploads.record(name, &call.data, result.as_ref().map(|reply| reply.status));
             result

@@ -10,8 +10,7 @@ use futures_util::FutureExt as _;
 use kubemq_connectors::target::DEFAULT_MAX_DURATION;
 use kubemq_connectors::template::{Template, escape_path_segment};
 use kubemq_connectors::{
-    BatchOutcome, Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Target, TargetKind,
-    Values,
+    Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind,
 };
 use kubemq_runtime::Random;
 use reqwest::Method;
@@ -42,6 +41,8 @@ pub const KIND: TargetKind = TargetKind {
             Field::text("delegation_token", "instead of `user`: a delegation token, which is not renewed").secret(),
             Field::text("file_path", "the file for each message, with placeholders; otherwise requests name it")
                 .example("/orders/{message_id}.json"),
+            Field::text("file_mode", "with `file_path`: the permissions of the files, in octal and in quotes")
+                .example("0640"),
             lines::FORMAT,
             lines::COMPRESSION,
             lines::MAX_BYTES,
@@ -63,7 +64,7 @@ pub const KIND: TargetKind = TargetKind {
         ..KindInfo::DEFAULTS
     },
     operations: OPERATIONS,
-    connect: |settings| async move { Ok(Box::new(Hdfs::new(&settings.values)?) as Box<dyn Target>) }.boxed(),
+    connect: |settings| async move { Ok(Box::new(Hdfs::new(&settings)?) as Box<dyn Target>) }.boxed(),
 };
 
 const PATH: Field = required("file_path", "the path, from the root");
@@ -91,20 +92,24 @@ struct Hdfs {
     client: Client,
     file: Option<Template>,
     collector: Option<Collector>,
+    /// The permissions of the files that `file` names; empty for the default.
+    permission: String,
     random: Random,
     timeout: Duration,
 }
 
 impl Hdfs {
-    fn new(values: &Values) -> Result<Self, Failure> {
+    fn new(settings: &Settings) -> Result<Self, Failure> {
+        let values = &settings.values;
         let file = values.optional(PATH.name).map(Template::parse).transpose()?;
         if file.is_some() {
             escaped(values.text(PATH.name)).map_err(|failure| failure.with_context("`file_path`"))?;
         }
         Ok(Self {
             client: Client::new(values, if file.is_some() { ChosenBy::Binding } else { ChosenBy::Message })?,
-            collector: Collector::read(values, PATH.name, file.as_ref())?,
+            collector: Collector::read(settings, PATH.name, file.as_ref())?,
             file,
+            permission: super::file_mode(values)?.map(|mode| format!("{mode:o}")).unwrap_or_default(),
             random: Random::from_system(),
             timeout: values.seconds(cloud::TIMEOUT.name),
         })
@@ -178,7 +183,7 @@ impl Hdfs {
     }
 
     async fn store(&self, name: String, content: Bytes) -> Result<(), Failure> {
-        self.write(&escaped(&name)?, content, "", true).await
+        self.write(&escaped(&name)?, content, &self.permission, true).await
     }
 }
 
@@ -202,7 +207,7 @@ impl Target for Hdfs {
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         let data = match &self.file {
-            Some(_) if self.collector.is_some() => return self.execute_batch(&[request]).await.into_single(),
+            Some(_) if self.collector.is_some() => return lines::write_one(self, request).await,
             Some(file) => {
                 self.store(file.render(&request.message, escape_path_segment)?, request.data).await.map(|()| None)?
             }
@@ -215,10 +220,14 @@ impl Target for Hdfs {
         self.collector.as_ref().map_or(Batching::NONE, |collector| collector.batching)
     }
 
-    async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
+    fn unordered_batching(&self) -> Batching {
+        self.batching()
+    }
+
+    async fn execute_unordered(&self, requests: &[Request]) -> Vec<Result<Response, Failure>> {
         match &self.collector {
             Some(collector) => collector.write(requests, |name, content| self.store(name, content)).await,
-            None => BatchOutcome::one_by_one(self, requests).await,
+            None => Vec::new(),
         }
     }
 

@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use kubemq_connectors::content::Content;
 use kubemq_connectors::template::Template;
 use kubemq_connectors::{
     Failure, Field, InputFormat, KindInfo, Message, Operation, Request, Response, Settings, Target, TargetKind, Values,
 };
-use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, LOCATION};
+use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, LOCATION};
 use reqwest::{Certificate, Client, Identity, Method, Proxy, StatusCode, Url};
 
 use self::auth::Auth;
@@ -133,13 +134,17 @@ impl Http {
         method: Method,
         url: &str,
         headers: &BTreeMap<String, String>,
-        data: Bytes,
+        request: &Request,
     ) -> Result<Reply, Failure> {
         let url = parse_url(url)?;
+
         let mut sent = HeaderMap::new();
+        if has_body(&method) {
+            http::add(&mut sent, Content::of(&request.message, &request.data).headers())?;
+        }
         let pairs = self.headers.iter().chain(headers).map(|(name, value)| (name.as_str(), value.as_str()));
         http::add(&mut sent, pairs)?;
-        let data = if has_body(&method) { data } else { Bytes::new() };
+        let data = if has_body(&method) { request.data.clone() } else { Bytes::new() };
         http::set_content_type(&mut sent, &data);
         let mut may_renew = !sent.contains_key(AUTHORIZATION);
         loop {
@@ -194,7 +199,7 @@ impl Http {
                 headers = headers
                     .into_iter()
                     .filter_map(|(name, value)| Some((name?, value)))
-                    .filter(|(name, _)| [CONTENT_TYPE, ACCEPT].contains(name))
+                    .filter(|(name, _)| [CONTENT_TYPE, CONTENT_ENCODING, ACCEPT].contains(name))
                     .collect();
             }
             url = next;
@@ -214,11 +219,11 @@ impl Target for Http {
         let response = match &self.call {
             Some(call) => {
                 let (url, headers) = call.render(&request.message)?;
-                self.call(call.method.clone(), &url, &headers, request.data).await?
+                self.call(call.method.clone(), &url, &headers, &request).await?
             }
             None => {
                 let (method, values) = request.operation(OPERATIONS, &[])?;
-                self.call(parse_method(method), values.text("url"), &values.map("headers"), request.data).await?
+                self.call(parse_method(method), values.text("url"), &values.map("headers"), &request).await?
             }
         };
         response.check(sender_reads_response)?;

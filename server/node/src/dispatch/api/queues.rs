@@ -32,6 +32,11 @@ impl Queues<'_> {
         Poll::new(Arc::clone(self.0), wanted)
     }
 
+    /// Returns up to `max` later messages of the keys of the sequences in `held`, without reserving them.
+    pub(crate) fn successors(&self, queue: &str, held: &[u64], max: usize) -> Vec<Reserved> {
+        self.0.lock().successors(queue, held, max)
+    }
+
     /// Makes unsettled messages ready again, in their old positions.
     pub(crate) fn release(&self, gateway: u64, channel: ChannelId, sequences: impl IntoIterator<Item = u64>) {
         self.0.lock().release(gateway, channel, sequences);

@@ -1,0 +1,57 @@
+//! Finds the later messages of the keys that a consumer holds.
+//!
+//! The leader delivers no message of a key while an earlier one is unsettled. The consumer that holds the earlier one
+//! can therefore claim its successors, at any node, without competing with other consumers.
+
+use std::collections::BTreeMap;
+
+use kubemq_broker::{DeliveryOrder, Kind, Lookup};
+
+use super::queue::MAX_SKIPPED_PER_TURN;
+use super::{Core, Reserved};
+
+impl Core {
+    /// Returns up to `max` messages that continue the keys of the sequences in `held` without a gap.
+    pub(super) fn successors(&mut self, queue: &str, held: &[u64], max: usize) -> Vec<Reserved> {
+        let Some(channel) = self.state.channel(Kind::Queue, queue) else { return Vec::new() };
+        let Some(dispatch) = self.dispatch.channels.get(&channel.id()) else { return Vec::new() };
+        if !channel.has_ordered() || self.dispatch.pauses.contains(channel.id()) {
+            return Vec::new();
+        }
+
+        let mut last_held: BTreeMap<u32, u64> = BTreeMap::new();
+        for sequence in held.iter().copied().filter(|sequence| dispatch.in_flight.contains(*sequence)) {
+            if let DeliveryOrder::Key(key) = channel.order(sequence) {
+                let last = last_held.entry(key).or_default();
+                *last = sequence.max(*last);
+            }
+        }
+
+        let Some(mut from) = last_held.values().copied().min() else { return Vec::new() };
+        let max = max.min(self.dispatch.max_in_flight().saturating_sub(self.dispatch.in_flight()));
+        let mut found = Vec::new();
+        for _ in 0..MAX_SKIPPED_PER_TURN {
+            let Some(sequence) = channel.next_unsettled(from).filter(|_| found.len() < max) else { break };
+            from = sequence + 1;
+
+            let DeliveryOrder::Key(key) = channel.order(sequence) else { continue };
+            if last_held.get(&key).is_none_or(|last| sequence <= *last) {
+                continue;
+            }
+            if !dispatch.is_deliverable(sequence) || channel.not_before(sequence) > self.state.time() {
+                last_held.remove(&key);
+                continue;
+            }
+
+            match channel.locate(sequence) {
+                Lookup::Found(location) => found.push(Reserved::new(channel.id(), sequence, &location)),
+                Lookup::Evicted(block) => {
+                    self.dispatch.evicted.request(channel.id(), Some(block));
+                    break;
+                }
+                Lookup::Missing => {}
+            }
+        }
+        found
+    }
+}
