@@ -19,7 +19,7 @@ use crate::disconnect::Disconnector;
 use crate::open_files::{ConnectionLimit, FDS_RESERVED_FROM_CLIENTS};
 
 /// The backoff after a failed accept.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// The default timeout for the TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 

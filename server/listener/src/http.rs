@@ -5,6 +5,7 @@
 //! [`body`](crate::body).
 
 mod opening;
+mod private_socket;
 mod stream;
 
 use std::convert::Infallible;
@@ -28,6 +29,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
+pub use self::private_socket::PrivateSocket;
 pub use self::stream::{HttpStream, LINGER_TIMEOUT};
 use crate::Stream;
 use crate::accept::{Options, Peer, accept};

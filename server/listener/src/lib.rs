@@ -1,6 +1,6 @@
 //! What every port shares: gRPC, REST, Kafka, the management port, the peer port and the `http` source of bindings.
 //!
-//! [`bind`] opens a port, and [`accept`] is the only accept loop: it applies the connection limits and does the [`tls`]
+//! [`bind`] opens a port, and [`accept`] is their one accept loop: it applies the connection limits and does the [`tls`]
 //! handshake. On top of it, [`http`] is the only HTTP server. Requests reserve their memory from one [`ingest`] budget,
 //! and [`browser`] keeps foreign web pages out. [`disconnect`] ends the connections of a node that cannot serve.
 //!

@@ -28,6 +28,13 @@ pub(super) const VIEW_ONLY_ADVICE: &str = "to read and change messages, set `api
 pub(super) const ADMIN_ADVICE: &str = "sign in as one of `api.admins` or, if the broker does not authenticate, call \
     it from its own machine and not through a proxy";
 
+/// The name of a caller of the admin socket, for the audit trail. The name itself grants nothing.
+const SOCKET_CLIENT: &str = "admin-socket";
+
+/// Marks a request that arrived on the admin socket, and so is from the server's own user.
+#[derive(Clone, Copy)]
+pub(super) struct FromAdminSocket;
+
 /// Why a request is not served. As a response it has the form of the routes outside `/api/v1`.
 #[derive(Debug)]
 pub(super) struct Denied {
@@ -202,13 +209,23 @@ fn peer(parts: &Parts) -> ConnectionInfo {
     parts.extensions.get::<ConnectionInfo>().cloned().unwrap_or_default()
 }
 
+fn is_from_admin_socket(parts: &Parts) -> bool {
+    parts.extensions.get::<FromAdminSocket>().is_some()
+}
+
 fn authenticate(shared: &Shared, parts: &Parts) -> Result<Authenticated, Rejection> {
+    if is_from_admin_socket(parts) {
+        return Ok(Authenticated { client: Some(SOCKET_CLIENT.into()), ..Authenticated::default() });
+    }
+
     shared.admission.security.authenticate_operator(&parts.headers, &peer(parts))
 }
 
 fn is_admin(shared: &Shared, parts: &Parts, caller: &Authenticated) -> bool {
     let security = &shared.admission.security;
-    if caller.is_signed_in || security.identifies_callers() {
+    if is_from_admin_socket(parts) {
+        true
+    } else if caller.is_signed_in || security.identifies_callers() {
         security.is_listed_admin(caller)
     } else {
         is_local(shared, parts)

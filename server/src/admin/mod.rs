@@ -22,10 +22,11 @@ use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
+use futures_util::future::OptionFuture;
 use kubemq_connectors::Engine;
 use kubemq_listener::body::{self, BodyLimits};
 use kubemq_listener::browser::LOCAL;
-use kubemq_listener::http::{self, Handler, Open, Server};
+use kubemq_listener::http::{self, Handler, Open, PrivateSocket, Server};
 use kubemq_management::Management;
 use kubemq_node::maintenance::retention::Retention;
 use kubemq_node::session::Gateway;
@@ -74,8 +75,14 @@ pub(crate) struct Setup {
 /// The limits of a request body.
 pub(crate) const BODY_LIMITS: BodyLimits = BodyLimits { max_bytes: 2 * 1024 * 1024, timeout: Duration::from_secs(30) };
 
-/// Serves the port until the process exits.
-pub(crate) async fn serve(listener: TcpListener, admission: Arc<Admission>, handles: NodeHandles, setup: Setup) {
+/// Serves the port and the admin socket until the process exits.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    socket: Option<PrivateSocket>,
+    admission: Arc<Admission>,
+    handles: NodeHandles,
+    setup: Setup,
+) {
     let runtime = admission.runtime.clone();
     let security = admission.security.clone();
     let options = security.accept_options(Port::Management);
@@ -105,8 +112,19 @@ pub(crate) async fn serve(listener: TcpListener, admission: Arc<Admission>, hand
             }
         }
     };
+
+    let socket = OptionFuture::from(socket.map(|socket| socket.serve(socket_handler(shared.clone()), runtime.clone())));
     let serving = Server { listener, options, is_grpc: false, open }.serve(runtime, std::future::pending());
-    tokio::join!(serving, record_history);
+    tokio::join!(serving, socket, record_history);
+}
+
+fn socket_handler(shared: Shared) -> Handler {
+    let router = LazyLock::new(move || routes(shared));
+
+    Box::new(move |mut request: http::Request| {
+        request.extensions_mut().insert(access::FromAdminSocket);
+        http::route(&router, request)
+    })
 }
 
 /// Returns the path and handler of every endpoint outside the API and the dashboard.

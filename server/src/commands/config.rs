@@ -9,6 +9,7 @@ use kubemq_runtime::Runtime;
 
 use super::settings::{self, Settings};
 use crate::config::{Config, example, listing};
+use crate::peers::pods;
 use crate::{reference, serve};
 
 /// Show, validate and document the configuration
@@ -44,6 +45,9 @@ enum ConfigCommand {
         /// Configuration file; defaults to the one that the server would read
         #[arg(conflicts_with = "config")]
         file: Option<PathBuf>,
+        /// Also ask the running pods of a StatefulSet for their members, and fail if `cluster.size` leaves one out
+        #[arg(long)]
+        members: bool,
         #[command(flatten)]
         settings: Settings,
         /// Output format
@@ -77,8 +81,8 @@ impl Configuration {
                     ExitCode::FAILURE
                 }
             },
-            ConfigCommand::Check { file, settings, output } => match settings.with_file(file).load() {
-                Ok(config) => output::finish(client::run(|runtime| check(config, output, runtime))),
+            ConfigCommand::Check { file, members, settings, output } => match settings.with_file(file).load() {
+                Ok(config) => output::finish(client::run(|runtime| check(config, members, output, runtime))),
                 Err(invalid) => settings::reject(&invalid, output),
             },
             ConfigCommand::Example => text(&example()),
@@ -91,8 +95,22 @@ impl Configuration {
     }
 }
 
-async fn check(config: Config, format: Format, runtime: Runtime) -> Result<CommandOutcome, Failure> {
-    let problems = serve::preflight(&config, &runtime).await;
+async fn check(
+    mut config: Config,
+    checks_members: bool,
+    format: Format,
+    runtime: Runtime,
+) -> Result<CommandOutcome, Failure> {
+    let mut problems = serve::preflight(&config, &runtime).await;
+
+    if checks_members && let Some(cluster) = &config.cluster {
+        match Box::pin(pods::running_members(cluster, &config.data, &runtime)).await {
+            Ok(members) => problems.extend(pods::missing(&cluster.plan, &members)),
+            // The cluster may be new, or this configuration may be what repairs it.
+            Err(why) => config.warnings.push(format!("the members were not checked: {why}")),
+        }
+    }
+
     let source = config.file.as_deref().unwrap_or("the configuration (no file)");
     settings::conclude(source, &config.warnings, &problems, &format!("{source} is valid"), format)
 }

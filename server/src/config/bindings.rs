@@ -2,9 +2,9 @@
 //! lists.
 //!
 //! All bindings are validated before anything starts. They can be reloaded at any time; if the new version is invalid,
-//! the current one stays in effect.
+//! the current one stays in effect. With `connectors.skipInvalid`, the node starts with those that are valid.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use kubemq_connectors::Binding;
@@ -15,7 +15,7 @@ use kubemq_schema::{Resolver, Tree, file};
 
 use super::key::Key;
 use super::load::{Origin, Problem, is_top_level_name};
-use super::reload::Reloader;
+use super::reload::{Reloader, published_error};
 use super::watched::WatchedFiles;
 use super::{Config, InvalidConfig, keys};
 
@@ -24,6 +24,8 @@ use super::{Config, InvalidConfig, keys};
 pub struct Bindings {
     /// All bindings, validated.
     pub all: Vec<Binding>,
+    /// Why bindings were left out.
+    pub problems: Vec<Problem>,
     /// Warnings about settings that have no effect, or that protect less than they seem to.
     pub warnings: Vec<String>,
     /// The directory with the secrets of the bindings from the API.
@@ -60,7 +62,9 @@ impl Bindings {
         let extra_files = extra_files.split(',').map(str::trim).filter(|path| !path.is_empty()).map(locate);
         let secrets_directory = (!secrets.is_empty()).then(|| locate(&secrets));
         let files = main.filter(|_| is_in_file).into_iter().chain(extra_files).collect();
-        Self { files, inline, secrets_directory, environment: environment.clone(), ..Self::default() }.load()
+
+        let sources = Self { files, inline, secrets_directory, environment: environment.clone(), ..Self::default() };
+        if config.skips_invalid_bindings { Ok(sources.load_valid()) } else { sources.load() }
     }
 
     /// Loads the bindings in one file.
@@ -81,17 +85,29 @@ impl Bindings {
     pub(crate) fn watch(mut self, replica: &Replica, apply: impl Fn(Vec<Binding>) + Send + 'static) {
         let items = std::mem::take(&mut self.all);
         let files = std::mem::take(&mut self.watched);
+
+        for Problem { location, text } in &self.problems {
+            tracing::error!("skipping an invalid binding until it is corrected: {location}: {text}");
+        }
+        let error = published_error(&self.problems);
+
         let load = move |files: &mut WatchedFiles| {
             let new = self.load()?;
             new.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
             *files = new.watched;
             Ok(new.all)
         };
-        Reloader { name: keys::BINDINGS.name, items, files, load }.start(replica, apply);
+        Reloader { name: keys::BINDINGS.name, items, files, error, load }.start(replica, apply);
     }
 
     /// Reads the files and the inline bindings. An error lists all problems.
     fn load(&self) -> Result<Self, InvalidConfig> {
+        let new = self.load_valid();
+        if new.problems.is_empty() { Ok(new) } else { Err(InvalidConfig { problems: new.problems }) }
+    }
+
+    /// Reads the bindings that are valid, and notes the problems of the others.
+    fn load_valid(&self) -> Self {
         let mut new = Self { all: Vec::new(), warnings: Vec::new(), watched: WatchedFiles::default(), ..self.clone() };
         let mut problems = Vec::new();
         let texts = self.files.iter().map(|path| {
@@ -101,27 +117,48 @@ impl Bindings {
         let inline = Some(Tree::List(self.inline.clone())).filter(|_| !self.inline.is_empty());
         let inline = inline.map(|tree| (keys::BINDINGS.name.to_owned(), Path::new(""), Ok(tree)));
         new.watched.add(self.files.iter().cloned());
+
         for (location, directory, tree) in texts.chain(inline) {
             let resolver = Resolver::new(self.environment.clone(), directory.to_owned());
             let problem = |text| Problem { location: location.clone(), text };
-            let read = tree.map_err(|text| vec![text]);
-            let read = read.and_then(|tree| config::read_file(&tree, &REGISTRY, &resolver, is_top_level_name));
-            new.watched.add(resolver.files_read());
-            match read {
-                Ok(config::File { bindings, warnings }) => {
-                    new.warnings.extend(warnings.into_iter().map(|warning| format!("{location}: {warning}")));
-                    for binding in bindings {
-                        if new.all.iter().any(|other| other.name == binding.name) {
-                            problems.push(problem(format!("duplicated binding names found: {}", binding.name)));
-                        }
-                        new.all.push(binding);
-                    }
+            let tree = match tree {
+                Ok(tree) => tree,
+                Err(text) => {
+                    problems.push(problem(text));
+                    continue;
                 }
-                Err(errors) => problems.extend(errors.into_iter().map(problem)),
+            };
+
+            let read = config::read_file(&tree, &REGISTRY, &resolver, is_top_level_name).unwrap_or_else(|errors| {
+                problems.extend(errors.into_iter().map(problem));
+                config::File { bindings: valid_bindings(&tree, &resolver), warnings: Vec::new() }
+            });
+            new.watched.add(resolver.files_read());
+            new.warnings.extend(read.warnings.into_iter().map(|warning| format!("{location}: {warning}")));
+
+            for binding in read.bindings {
+                if new.all.iter().any(|other| other.name == binding.name) {
+                    problems.push(problem(format!("duplicated binding names found: {}", binding.name)));
+                } else {
+                    new.all.push(binding);
+                }
             }
         }
-        if problems.is_empty() { Ok(new) } else { Err(InvalidConfig { problems }) }
+
+        Self { problems, ..new }
     }
+}
+
+/// Returns those bindings of an invalid file that are valid by themselves. Of several with one name, the first counts.
+fn valid_bindings(tree: &Tree, resolver: &Resolver) -> Vec<Binding> {
+    let entry = tree.entries().iter().find(|entry| entry.name.eq_ignore_ascii_case(keys::BINDINGS.name));
+    let Tree::List(items) = entry.map_or(tree, |entry| &entry.tree) else { return Vec::new() };
+
+    let read = |item: &Tree| config::read_file(&Tree::List(vec![item.clone()]), &REGISTRY, resolver, |_| false).ok();
+    let valid = items.iter().filter_map(read).flat_map(|file| file.bindings);
+
+    let mut names = BTreeSet::new();
+    valid.filter(|binding| names.insert(binding.name.to_string())).collect()
 }
 
 fn is_from_file(origin: &Origin) -> bool {

@@ -84,7 +84,7 @@ impl<T: ListItem> FileList<T> {
             files.add(raw.resolver.files_read());
             items
         };
-        Reloader { name: T::key().name, items, files, load }.start(replica, apply);
+        Reloader { name: T::key().name, items, files, error: None, load }.start(replica, apply);
     }
 }
 

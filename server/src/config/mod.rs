@@ -108,6 +108,8 @@ pub struct Config {
     pub memory: Memory,
     /// The bindings that connect channels to external systems.
     pub bindings: Bindings,
+    /// Whether the node starts despite invalid bindings.
+    pub skips_invalid_bindings: bool,
     /// The channel rules.
     pub rules: FileList<Rule>,
     /// The schedules.
@@ -116,6 +118,8 @@ pub struct Config {
     pub stall_timeout: Duration,
     /// The number of worker threads. `None` means that it follows the number of cores.
     pub worker_threads: Option<NonZeroUsize>,
+    /// How long the node keeps serving after SIGTERM.
+    pub shutdown_delay: Duration,
     /// The total time allowed for shutdown.
     pub grace: Duration,
     /// Warnings about settings that have no effect, or that protect less than they seem to.
@@ -145,6 +149,8 @@ pub struct Grpc {
 pub struct Api {
     /// The listen address.
     pub address: SocketAddr,
+    /// The path of the admin socket, if there is one.
+    pub socket: Option<PathBuf>,
 }
 
 /// The REST interface.

@@ -11,7 +11,7 @@ use kubemq_runtime::OnFailure;
 
 use super::key::Kind;
 use super::watched::WatchedFiles;
-use super::{InvalidConfig, keys};
+use super::{InvalidConfig, Problem, keys};
 
 /// The max length of a published reload error. The log has all of it.
 const MAX_PUBLISHED_ERROR_CHARS: usize = 1000;
@@ -21,6 +21,8 @@ pub(super) struct Reloader<T, F> {
     pub(super) name: &'static str,
     pub(super) items: Vec<T>,
     pub(super) files: WatchedFiles,
+    /// Why items were left out at start.
+    pub(super) error: Option<String>,
     /// Reads the items, and updates the files to watch.
     pub(super) load: F,
 }
@@ -37,7 +39,7 @@ where
     async fn follow(mut self, replica: Replica, apply: impl Fn(Vec<T>)) {
         let name = self.name;
         let catalog = Catalog::new(&replica);
-        let mut error = None::<String>;
+        let mut error = self.error.take();
         loop {
             tokio::select! {
                 biased;
@@ -54,12 +56,17 @@ where
                 }
                 Err(invalid) => {
                     tracing::error!("cannot reload `{name}`; keeping the current ones: {invalid}");
-                    let first = invalid.problems.first().map(|it| format!("{}: {}", it.location, it.text));
-                    first.map(|text| text.chars().take(MAX_PUBLISHED_ERROR_CHARS).collect::<String>())
+                    published_error(&invalid.problems)
                 }
             };
         }
     }
+}
+
+/// Returns what the overview shows of these problems.
+pub(super) fn published_error(problems: &[Problem]) -> Option<String> {
+    let Problem { location, text } = problems.first()?;
+    Some(format!("{location}: {text}").chars().take(MAX_PUBLISHED_ERROR_CHARS).collect())
 }
 
 /// Keeps this node's reload error published, or its absence. Never returns.

@@ -235,7 +235,7 @@ pub(super) static LIMITS: &[Limit] = &[
     Limit::fixed(
         Count(wire::MAX_KEYS as u64),
         "keys in one token key set (JWKS)",
-        "further keys are ignored",
+        "further keys are ignored; a longer list of PEM keys or secrets is rejected",
         "tokens signed with them are counted in `kubemq_refused_callers_total`",
         "key_sets_are_parsed_and_symmetric_keys_are_ignored",
     ),
@@ -1195,6 +1195,13 @@ pub(super) static LIMITS: &[Limit] = &[
         "invalid_files_are_rejected",
     ),
     Limit::configured(
+        &keys::SHUTDOWN_DELAY,
+        "time that a node keeps serving after SIGTERM, in seconds",
+        "the shutdown starts",
+        "none: reported in the log",
+        "a_node_serves_new_connections_during_the_shutdown_delay",
+    ),
+    Limit::configured(
         &keys::GRACE,
         "total shutdown time, in seconds",
         "work still in progress is aborted",
@@ -1565,6 +1572,13 @@ pub(super) static LIMITS: &[Limit] = &[
         "the oldest records are removed",
         "none: it takes millions of records",
         "the_audit_trail_has_its_own_retention",
+    ),
+    Limit::fixed(
+        Count(listener::http::PrivateSocket::MAX_CONNECTIONS as u64),
+        "connections to the admin socket",
+        "further ones wait",
+        "none: only the server's own user can connect",
+        "further_connections_to_the_admin_socket_wait",
     ),
     Limit::fixed(
         Count(crate::admin::api::MAX_BACKUPS as u64),

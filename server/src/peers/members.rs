@@ -190,17 +190,21 @@ impl Members {
     /// Returns the leader's view of the cluster. If no leader with a quorum responds, the view has a problem and shows
     /// no member as the leader.
     pub(crate) async fn status(&self) -> Result<ClusterStatus, String> {
-        let why = match self.call_leader(GetStatus).await {
+        let (view, problem) = match self.call_leader(GetStatus).await {
             Ok(view) if view.quorum => return Ok(view),
-            Ok(view) => {
-                return Ok(view.without_leader(self.membership.problem().unwrap_or_else(|| NO_LEADER.to_owned())));
+            Ok(view) => (view, self.membership.problem().unwrap_or_else(|| NO_LEADER.to_owned())),
+            Err(why) => {
+                let stalled = self.replica.is_disk_stalled().then(|| HealthProblem::DiskStalled.to_string());
+                let problem = stalled.or_else(|| self.membership.problem()).unwrap_or(why);
+                (self.local_view(&self.node.status()).await, problem)
             }
-            Err(why) => why,
         };
 
-        let stalled = self.replica.is_disk_stalled().then(|| HealthProblem::DiskStalled.to_string());
-        let problem = stalled.or_else(|| self.membership.problem()).unwrap_or(why);
-        Ok(self.local_view(&self.node.status()).await.without_leader(problem))
+        let addresses: Vec<String> = view.members.iter().map(|member| member.address.clone()).collect();
+        Ok(view.without_leader(match super::pods::missing(self.membership.topology(), &addresses) {
+            Some(advice) => format!("{problem}; {advice}"),
+            None => problem,
+        }))
     }
 
     async fn forward<R: Request<Transport = Control>>(&self, request: R) -> Result<Value, String>

@@ -8,6 +8,7 @@ pub mod control;
 pub mod fuzzing;
 pub mod liveness;
 pub mod members;
+pub(crate) mod pods;
 pub mod secret;
 pub(crate) mod startup;
 

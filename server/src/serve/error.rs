@@ -27,6 +27,9 @@ pub enum ServerError {
     /// A port cannot be used.
     #[error(transparent)]
     Bind(#[from] BindError),
+    /// The admin socket cannot be created.
+    #[error("cannot listen on `api.socket`, which must be a short, unused path in a writable directory")]
+    AdminSocket(#[source] io::Error),
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
@@ -58,7 +61,12 @@ impl ServerError {
     #[must_use]
     pub fn is_rejection(&self) -> bool {
         match self {
-            Self::Bind(_) | Self::Security(_) | Self::Secret(_) | Self::Routing(_) | Self::Refused(_) => true,
+            Self::Bind(_)
+            | Self::AdminSocket(_)
+            | Self::Security(_)
+            | Self::Secret(_)
+            | Self::Routing(_)
+            | Self::Refused(_) => true,
             Self::DataDir(error) => !matches!(error, DataDirError::Disk { .. }),
             Self::Start(StartError::Storage { cause, .. }) => {
                 matches!(cause, StorageError::Locked { .. } | StorageError::UnknownVersion { .. })

@@ -83,7 +83,7 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
     };
     let traces = attach(&process, &node, management, member.as_ref(), &mut config, lines);
 
-    let reason = match process.serve(&node, member.as_ref(), &mut signals).await {
+    let reason = match process.serve(&node, member.as_ref(), &mut signals, config.shutdown_delay).await {
         Ok(reason) => reason,
         Err(error) => {
             process.phase.send(Phase::Failed);

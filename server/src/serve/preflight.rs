@@ -37,6 +37,7 @@ pub async fn preflight(config: &Config, runtime: &Runtime) -> Vec<String> {
     let now = runtime.clock.wall();
     let expired = expiries.all().into_iter().filter(|expiry| expiry.has_expired(now));
     problems.extend(expired.map(|expiry| format!("{}: renew it", expiry.describe(now))));
+    problems.extend(config.bindings.problems.iter().map(|it| format!("{}: {}", it.location, it.text)));
     problems.extend(crate::bindings::check(&config.bindings.all));
     problems.extend(shared_ports(config));
     problems.extend(unusable_directory(&config.data));

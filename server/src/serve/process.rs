@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use kubemq_listener::bind::{self, BindError, listen};
+use kubemq_listener::http::PrivateSocket;
 use kubemq_node::membership::Verdict;
 use kubemq_node::node::Node;
 use kubemq_runtime::sync::watch;
@@ -39,6 +40,7 @@ pub(super) enum StopReason {
 /// The bound sockets of the client-facing ports.
 pub(super) struct Listeners {
     http: TcpListener,
+    admin_socket: Option<PrivateSocket>,
     grpc: TcpListener,
     rest: Option<TcpListener>,
     kafka: Option<KafkaPort>,
@@ -47,7 +49,7 @@ pub(super) struct Listeners {
 
 impl Listeners {
     /// Binds the ports, and warns if they are insecure.
-    pub(super) fn bind(config: &Config, security: &Security) -> Result<Self, BindError> {
+    pub(super) fn bind(config: &Config, security: &Security) -> Result<Self, ServerError> {
         let (http, http_address) = listen("HTTP", config.api.address, "--http-port")?;
         let (grpc, grpc_address) = listen("gRPC", config.grpc.address, "--grpc-port")?;
         warn_if_insecure(&config.security, grpc_address);
@@ -60,7 +62,10 @@ impl Listeners {
         let kafka_addresses = kafka.as_ref().map(|kafka| kafka.addresses.clone());
         let addresses =
             Addresses { grpc: grpc_address, rest: rest_address, kafka: kafka_addresses, http: http_address };
-        Ok(Self { http, grpc, rest, kafka, addresses })
+
+        let admin_socket = config.api.socket.as_deref().map(PrivateSocket::bind).transpose();
+        let admin_socket = admin_socket.map_err(ServerError::AdminSocket)?;
+        Ok(Self { http, admin_socket, grpc, rest, kafka, addresses })
     }
 }
 
@@ -102,7 +107,7 @@ impl Process {
         listeners: Listeners,
     ) -> Self {
         let runtime = environment.runtime.clone();
-        let Listeners { http, grpc, rest, kafka, addresses } = listeners;
+        let Listeners { http, admin_socket, grpc, rest, kafka, addresses } = listeners;
         let grpc_options = grpc::GrpcOptions {
             max_message_bytes: config.grpc.body_limit,
             ingest: IngestBudget::new(config.memory.ingest_bytes),
@@ -122,7 +127,7 @@ impl Process {
         let (phase, phases) = watch::channel(Phase::Starting);
         let admission = grpc::new_admission(&grpc_options, runtime.clone(), security.clone(), phases);
         let handles = NodeHandles { startup: environment.startup.clone(), ..NodeHandles::default() };
-        let serving = admin::serve(http, Arc::clone(&admission), handles.clone(), setup);
+        let serving = admin::serve(http, admin_socket, Arc::clone(&admission), handles.clone(), setup);
         let http = runtime.tasks.spawn("http", OnFailure::Log, serving);
         let rest = rest.map(|listener| {
             let serving = rest::serve(listener, Arc::clone(&admission), config.rest.options.clone());
@@ -135,8 +140,34 @@ impl Process {
         Self { runtime, addresses, admission, grpc_options, phase, handles, grpc, rest, kafka, http }
     }
 
-    /// Waits for a reason to stop, or a fatal error.
+    /// Serves until the node must stop, which is only `delay` after a SIGTERM.
     pub(super) async fn serve(
+        &mut self,
+        node: &Node,
+        member: Option<&Member>,
+        signals: &mut Signals,
+        delay: Duration,
+    ) -> Result<StopReason, ServerError> {
+        let reason = self.stop_reason(node, member, signals).await?;
+        if delay.is_zero() || !matches!(reason, StopReason::Signal("SIGTERM")) {
+            return Ok(reason);
+        }
+
+        tracing::info!(
+            delay_seconds = delay.as_secs(),
+            "received SIGTERM; serving until the shutdown delay has passed"
+        );
+        let clock = self.runtime.clock.clone();
+        match clock.timeout(delay, Box::pin(self.stop_reason(node, member, signals))).await {
+            Ok(Ok(StopReason::Signal(_))) => Err(ServerError::Interrupted),
+            Ok(Err(error)) => Err(error),
+            // The next start reaches the same verdict.
+            Ok(Ok(StopReason::Verdict(_))) | Err(_) => Ok(reason),
+        }
+    }
+
+    /// Waits for a reason to stop, or a fatal error.
+    async fn stop_reason(
         &mut self,
         node: &Node,
         member: Option<&Member>,

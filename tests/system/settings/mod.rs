@@ -7,6 +7,7 @@ mod cluster;
 mod coverage;
 mod keepalive;
 mod messages;
+mod pods;
 mod ports;
 mod store;
 mod telemetry;

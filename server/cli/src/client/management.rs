@@ -17,7 +17,7 @@ pub use tonic::codegen::http::Method;
 use tonic::codegen::http::header::{CONTENT_TYPE, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use tonic::codegen::http::{Request, StatusCode, Uri};
 use tonic::service::Interceptor as _;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
 
 use crate::client::{self, Connection, MAX_MESSAGE_BYTES, failover};
@@ -29,6 +29,10 @@ mod discovery;
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default address of the management port.
 const DEFAULT_ADDRESS: &str = "localhost:8080";
+/// The environment variable that gives the server its admin socket.
+const SOCKET_VARIABLE: &str = "KUBEMQ_API_SOCKET";
+/// The start of an address that is the path of such a socket.
+const SOCKET_SCHEME: &str = "unix:";
 /// The response timeout. It is long because a request may involve calling a binding's target.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The response timeout of a request that is repeated regularly.
@@ -222,7 +226,7 @@ impl Management {
         };
         let connection = &self.connection;
         let context = self.connection.context()?;
-        let default = [DEFAULT_ADDRESS.to_owned()];
+        let default = [default_address()];
         let (addresses, is_direct) = match (&context.management[..], &context.addresses[..]) {
             ([], []) => (&default[..], true),
             ([], addresses) => (addresses, false),
@@ -236,7 +240,7 @@ impl Management {
                 let found = self.runtime.clock.timeout(DISCOVERY_TIMEOUT, Box::pin(found)).await;
                 found.unwrap_or_else(|_| Err(discovery::failure(address, "there was no response in time")))?
             };
-            let channel = client::connect(&connection.endpoint_at(&address)?, &address).await?;
+            let channel = client::connect(&endpoint(connection, &address)?, &address).await?;
             Ok((address, channel))
         };
         let (first, connected) = failover::first_to_connect(&self.runtime.clock, addresses, first, connect).await?;
@@ -289,6 +293,20 @@ impl Management {
             Problem { status: status.as_u16(), detail, ..Problem::default() }
         })))
     }
+}
+
+fn default_address() -> String {
+    client::variable(SOCKET_VARIABLE)
+        .map_or_else(|| DEFAULT_ADDRESS.to_owned(), |path| format!("{SOCKET_SCHEME}{path}"))
+}
+
+fn endpoint(connection: &Connection, address: &str) -> Result<Endpoint, Failure> {
+    if !address.starts_with(SOCKET_SCHEME) {
+        return connection.endpoint_at(address);
+    }
+
+    Endpoint::from_shared(address.to_owned())
+        .map_err(|_| Failure::Usage(format!("the address {address:?} is not of the form unix:PATH")))
 }
 
 /// Warns that a response does not describe the whole cluster as it is now.

@@ -138,8 +138,9 @@ pub(super) fn of_files(call: &Call, names: &NodeNames) -> Vec<Finding> {
         let name = names.of(node);
         // The error may quote any part of the file.
         let cause = if call.is_admin() { error.as_str() } else { "see its log" };
-        let summary = format!("Node {name} could not reload `{list}` and keeps the earlier ones: {cause}.");
-        let advice = "Correct the file; the node reloads it by itself, and would not restart with it.";
+        let summary = format!("Node {name} could not reload `{list}` and keeps those that it has: {cause}.");
+        let advice = "Correct the file; the node reloads it by itself. Until then a restart fails or, with \
+            `connectors.skipInvalid`, leaves out the invalid bindings.";
         let found = finding(FindingCode::ReloadFailed, Severity::Warning, summary, advice);
         findings.push(Finding { subject: Some(name), ..found });
     }

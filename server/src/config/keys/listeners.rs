@@ -191,6 +191,17 @@ keys! {
         since: "0.3",
     }
 
+    API_SOCKET {
+        name: "api.socket",
+        aliases: &[],
+        env: &["KUBEMQ_API_SOCKET"],
+        kind: Kind::Text,
+        default: "",
+        doc: "The path of a Unix socket that also serves the management API. Only the server's own user can use it, \
+             and is an admin there without a token or TLS. Commands use it if they have this variable and no address.",
+        since: "0.5",
+    }
+
     API_HOSTS {
         name: "api.hosts",
         aliases: &[],

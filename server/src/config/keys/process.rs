@@ -66,6 +66,17 @@ keys! {
         since: "0.3",
     }
 
+    SKIP_INVALID_BINDINGS {
+        name: "connectors.skipInvalid",
+        aliases: &[],
+        env: &["CONNECTORS_SKIP_INVALID"],
+        kind: Kind::Switch,
+        default: "false",
+        doc: "Whether the server starts without its invalid bindings, instead of exiting. It reports them in the log \
+             and the overview until they are corrected. `kubemq config check` still rejects them.",
+        since: "0.5",
+    }
+
     STALL_TIMEOUT {
         name: "health.stallTimeoutSeconds",
         aliases: &[],
@@ -87,6 +98,17 @@ keys! {
         doc: "The number of threads that serve clients, peers and bindings. Disk I/O has threads of its own. With 0, it \
              is one less than the cores that the process may use, and at least 1.",
         since: "0.4",
+    }
+
+    SHUTDOWN_DELAY {
+        name: "shutdown.delaySeconds",
+        aliases: &[],
+        env: &["SHUTDOWN_DELAY_SECONDS"],
+        kind: Kind::Number { min: 0, max: 600, unit: "seconds" },
+        default: "0",
+        doc: "How long the node keeps serving after SIGTERM, so that a Kubernetes Service can stop sending it new \
+             connections. `shutdown.graceSeconds` starts after that.",
+        since: "0.5",
     }
 
     GRACE {

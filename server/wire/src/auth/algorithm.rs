@@ -47,7 +47,8 @@ pub enum IssueError {
     Signing,
 }
 
-/// Returns a token with these claims. The key is a shared secret or a private key in PEM.
+/// Returns a token with these claims. The key is a shared secret or a private key in PEM. Of a list of secrets,
+/// the first one signs.
 ///
 /// # Errors
 ///
@@ -57,7 +58,10 @@ pub fn sign(claims: &Value, algorithm: SignatureAlgorithm, key: &str) -> Result<
     let pem = kubemq_schema::file::without_bom(key).as_bytes();
     let key = match algorithm.0.family() {
         // Trim the secret in the same way as the server does.
-        AlgorithmFamily::Hmac => EncodingKey::from_secret(key.trim_end_matches(['\r', '\n']).as_bytes()),
+        AlgorithmFamily::Hmac => {
+            let secrets = super::key_list::split(key, algorithm.0);
+            EncodingKey::from_secret(secrets[0].trim_end_matches(['\r', '\n']).as_bytes())
+        }
         AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem(pem),
         AlgorithmFamily::Ec => EncodingKey::from_ec_pem(pem),
         AlgorithmFamily::Ed => EncodingKey::from_ed_pem(pem),

@@ -9,6 +9,7 @@ mod algorithm;
 mod caller;
 mod encoding;
 pub(crate) mod failures;
+mod key_list;
 mod login;
 mod security;
 mod signatures;

@@ -13,7 +13,7 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::signatures;
+use super::{key_list, signatures};
 
 /// The tolerated clock skew, in seconds.
 pub(super) const CLOCK_SKEW_SECONDS: u64 = 60;
@@ -108,12 +108,26 @@ struct TokenHeader {
 }
 
 impl Keys {
-    /// Parses a key for the given algorithm: a shared secret, or a public key or certificate in PEM.
+    /// Parses the keys for the given algorithm: a shared secret or a JSON list of them, or public keys or a certificate
+    /// in PEM.
     ///
     /// # Errors
     ///
     /// If the key is invalid. The message never quotes the key.
     pub(super) fn from_text(text: &str, algorithm: Algorithm) -> Result<Self, &'static str> {
+        let texts = key_list::split(text, algorithm);
+        if texts.len() > MAX_KEYS {
+            return Err("it contains too many keys: remove those that are no longer in use");
+        }
+
+        let mut keys = Vec::new();
+        for text in texts {
+            keys.extend(Self::from_one_key(&text, algorithm)?.keys);
+        }
+        Ok(Self { keys, ..Self::default() })
+    }
+
+    fn from_one_key(text: &str, algorithm: Algorithm) -> Result<Self, &'static str> {
         signatures::install_provider();
         if text.trim().is_empty() {
             return Err("jwt public key cannot be empty");

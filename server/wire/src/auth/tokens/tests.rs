@@ -231,3 +231,23 @@ fn wrong_issuer_or_audience_is_reported_with_both_values() {
     assert!(message(json!({"aud": "account"})).ends_with(r#"it has ["account"], and the server accepts ["broker"]"#));
     assert!(message(json!({"aud": "broker"})).ends_with(r#"issuer: it has none, and the server accepts ["us"]"#));
 }
+
+#[test]
+fn the_old_and_the_new_key_both_verify_during_a_rotation() {
+    let accepts = |name: &str, keys: &str, private: &str| {
+        let token = sign(&json!({}), algorithm(name), private).unwrap();
+        read_keys(keys, Some(algorithm(name))).unwrap().verify(&token, &TokenRules::default(), NOW).is_ok()
+    };
+
+    let pairs = ["ES256"; 3].map(pair);
+    let both = format!("{}{}", pairs[0][1], pairs[1][1]);
+    assert_eq!(pairs.each_ref().map(|[private, _]| accepts("ES256", &both, private)), [true, true, false]);
+    assert!(Keys::from_text(&format!("{both}{}", RSA[1]), Algorithm::ES256).is_err());
+    assert!(Keys::from_text(&pairs[0][1].repeat(MAX_KEYS + 1), Algorithm::ES256).is_err());
+
+    let list = r#"["new", "old"]"#;
+    assert_eq!(["new", "old", "other"].map(|secret| accepts("HS256", list, secret)), [true, true, false]);
+    assert!(accepts("HS256", "new", list), "the first secret signs");
+    assert!(!accepts("HS256", "two\nlines", "two"));
+    assert!(Keys::from_text(r#"["new", ""]"#, Algorithm::HS256).is_err());
+}
