@@ -1,14 +1,17 @@
 //! The bounds of one run of a program.
 //!
-//! jaq has no way to interrupt a program, and its interface for values passes no state. So the budget is a thread-local,
-//! which every term and every operation on a value draws on. A run that exceeds it is unwound, which `try` cannot catch.
+//! The budget is a thread-local, which every term and every operation on a value draws on, including comparisons within
+//! a sort. A run that exceeds it is unwound, which `try` cannot catch.
 
 use std::cell::Cell;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// Maximum number of steps for one message. A step is about as much work as one term of a program.
+/// Maximum number of steps for an empty message. A step is about as much work as one term of a program.
 pub const MAX_STEPS: usize = 5_000_000;
+/// The additional steps for each byte of a body, up to [`MAX_COUNTED_BYTES`].
+const STEPS_PER_BODY_BYTE: usize = 50;
+const MAX_COUNTED_BYTES: usize = 8 << 20;
 /// Maximum number of bytes that a program allocates for one message, including those that it frees again.
 pub const MAX_ALLOCATED_BYTES: usize = 128 << 20;
 /// Maximum nesting of arrays and objects.
@@ -17,8 +20,6 @@ pub const MAX_DEPTH: u8 = 128;
 pub const MAX_OUTPUTS: usize = 10_000;
 /// Maximum stack size for recursion.
 pub const MAX_STACK_BYTES: usize = 4 << 20;
-/// Maximum number of evaluations that are suspended at once. Each holds a few hundred bytes in the interpreter.
-const MAX_SUSPENDED: usize = 100_000;
 
 /// How many bytes can be compared or searched in one step.
 const BYTES_PER_STEP: usize = 32;
@@ -36,8 +37,12 @@ pub(super) struct Budget {
 impl Budget {
     /// What a run may use on a worker of the runtime: about a millisecond.
     pub(super) const SHORT: Self = Self { steps: 20_000, bytes: 1 << 20, stack_bytes: 384 << 10 };
-    /// What a run may use on a thread of its own.
-    pub(super) const FULL: Self = Self { steps: MAX_STEPS, bytes: MAX_ALLOCATED_BYTES, stack_bytes: MAX_STACK_BYTES };
+
+    /// Returns what a run may use on a thread of its own.
+    pub(super) fn full(body_bytes: usize) -> Self {
+        let steps = MAX_STEPS + STEPS_PER_BODY_BYTE * body_bytes.min(MAX_COUNTED_BYTES);
+        Self { steps, bytes: MAX_ALLOCATED_BYTES, stack_bytes: MAX_STACK_BYTES }
+    }
 
     /// Does work on this thread within the budget. Also returns the steps that it took.
     pub(super) fn run<T>(self, work: impl FnOnce() -> T) -> Result<(T, usize), Exceeded> {
@@ -46,7 +51,6 @@ impl Budget {
             meter.bytes.set(self.bytes);
             meter.stack_start.set(stack_position());
             meter.stack_bytes.set(self.stack_bytes);
-            meter.suspended.set(0);
         });
         match catch_unwind(AssertUnwindSafe(work)) {
             Ok(result) => Ok((result, self.steps - METER.with(|meter| meter.steps.get()))),
@@ -63,6 +67,8 @@ pub(super) enum Exceeded {
     Recursion,
     Depth,
     Outputs,
+    Pattern(&'static str),
+    Unsupported(&'static str),
     Panicked,
 }
 
@@ -74,6 +80,8 @@ impl fmt::Display for Exceeded {
             Self::Recursion => formatter.write_str("its recursion is too deep"),
             Self::Depth => write!(formatter, "a value is nested more than {MAX_DEPTH} levels deep"),
             Self::Outputs => write!(formatter, "it has more than {MAX_OUTPUTS} outputs"),
+            Self::Pattern(reason) => write!(formatter, "invalid regular expression: {reason}"),
+            Self::Unsupported(what) => write!(formatter, "{what} is not supported"),
             Self::Panicked => formatter.write_str("the interpreter panicked"),
         }
     }
@@ -85,7 +93,6 @@ struct Meter {
     bytes: Cell<usize>,
     stack_start: Cell<usize>,
     stack_bytes: Cell<usize>,
-    suspended: Cell<usize>,
 }
 
 thread_local! {
@@ -95,7 +102,6 @@ thread_local! {
             bytes: Cell::new(0),
             stack_start: Cell::new(0),
             stack_bytes: Cell::new(0),
-            suspended: Cell::new(0),
         }
     };
 }
@@ -104,6 +110,11 @@ thread_local! {
 #[cold]
 pub(super) fn abort(exceeded: Exceeded) -> ! {
     resume_unwind(Box::new(exceeded))
+}
+
+/// Ends the run where jq has a result that we cannot give. An error that `try` catches would lead to another result.
+pub(super) fn unsupported(what: &'static str) -> ! {
+    abort(Exceeded::Unsupported(what))
 }
 
 fn take(remaining: &Cell<usize>, amount: usize, exceeded: Exceeded) {
@@ -128,22 +139,6 @@ pub(super) fn allocate(bytes: usize) {
 /// Counts the evaluation of a term.
 pub(super) fn term() {
     METER.with(|meter| take(&meter.steps, 1 + stack_used(meter) / STACK_BYTES_PER_STEP, Exceeded::Steps));
-}
-
-/// Counts an evaluation that holds a context until [`resume`].
-pub(super) fn suspend() {
-    METER.with(|meter| {
-        stack_used(meter);
-        if meter.suspended.get() >= MAX_SUSPENDED {
-            abort(Exceeded::Recursion);
-        }
-        meter.suspended.set(meter.suspended.get() + 1);
-    });
-}
-
-/// Reverses [`suspend`]. It never ends the run, because it is also called during unwinding.
-pub(super) fn resume() {
-    METER.with(|meter| meter.suspended.set(meter.suspended.get().saturating_sub(1)));
 }
 
 fn stack_used(meter: &Meter) -> usize {

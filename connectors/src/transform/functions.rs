@@ -1,34 +1,40 @@
 //! The built-in functions that are not written in jq. None of them reads anything but its arguments and the clock.
 
 use base64::Engine as _;
-use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use base64::engine::general_purpose::{GeneralPurpose, NO_PAD, STANDARD};
 use bytes::Bytes;
-use jaq_core::box_iter::box_once;
-use jaq_core::native::{Fun, bome, v};
-use jaq_core::{Bind, Native, ValT as _};
 use memchr::memmem;
 
-use super::program::Interpreter;
+use super::number::Number;
+use super::tree::Native;
 use super::value::{Error, Outcome, Value, character_starts};
 use super::{budget, deletions, json, time};
+
+const LENIENT_BASE64: GeneralPurpose =
+    GeneralPurpose::new(&base64::alphabet::STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
 
 /// Declares functions. Each names its input, and then its arguments, last first.
 macro_rules! functions {
     ($($name:literal($input:pat $(, $argument:ident)*) => $result:expr,)+) => {
-        vec![$((
+        &[$((
             $name,
-            v(<[&str]>::len(&[$(stringify!($argument)),*])),
-            Native::<Interpreter>::new(|#[allow(unused_mut, reason = "only some have arguments")] mut call| {
-                $(let $argument = &call.0.pop_var();)*
-                let $input = &call.1;
-                bome($result)
-            }),
+            <[&str]>::len(&[$(stringify!($argument)),*]),
+            |input, arguments| {
+                let [$($argument),*] = arguments else { budget::abort(budget::Exceeded::Panicked) };
+                let $input = &input;
+                $result
+            },
         )),+]
     };
 }
 
-pub(super) fn all() -> Vec<Fun<Interpreter>> {
-    let mut all = functions! {
+pub(super) fn find(name: &str, arity: usize) -> Option<Native> {
+    let all: &[(&str, usize, Native)] = functions! {
+        "error"(input) => Err(Error::new(input.clone())),
+        "keys_unsorted"(input) => input.entries().map(|entries| entries.map(|(key, _)| key).collect()),
+        "delpaths"(input, paths) => delete_paths(input, paths),
+        "tostring"(input) => Ok(to_string(input)),
+        "_urid"(input) => decode_uri(input),
         "null"(_) => Ok(Value::Null),
         "true"(_) => Ok(true.into()),
         "false"(_) => Ok(false.into()),
@@ -38,7 +44,7 @@ pub(super) fn all() -> Vec<Fun<Interpreter>> {
         "contains"(input, part) => contains(input, part).map(Value::from),
         "indices"(input, part) => indices(input, part),
         "add"(input) => add(input),
-        "reverse"(input) => input.as_array().map(|items| items.iter().rev().cloned().collect()),
+        "fabs"(input) => calculate(input, f64::abs),
         "_group_pairs"(input) => group_pairs(input),
         "floor"(input) => round(input, f64::floor),
         "ceil"(input) => round(input, f64::ceil),
@@ -51,7 +57,7 @@ pub(super) fn all() -> Vec<Fun<Interpreter>> {
         "log10"(input) => calculate(input, f64::log10),
         "pow"(_, exponent, base) => power(base, exponent),
         "tonumber"(input) => to_number(input),
-        "tojson"(input) => json::encode(input).map(Value::String),
+        "tojson"(input) => json::encode_text(input).map(Value::String),
         "fromjson"(input) => from_json(input),
         "utf8bytelength"(input) => input.as_bytes().map(|text| Value::integer(text.len())),
         "ascii_downcase"(input) => convert(input, 1, <[u8]>::to_ascii_lowercase),
@@ -73,20 +79,27 @@ pub(super) fn all() -> Vec<Fun<Interpreter>> {
         "strptime"(input, format) => time::parse(input, format),
         "fromdateiso8601"(input) => time::parse_iso(input),
     };
-    let search = Native::<Interpreter>::new(|(mut context, input)| {
-        let flags = context.pop_var();
-        let pattern = context.pop_var();
-        bome(context.data().patterns.split(&input, &pattern, &flags))
-    });
-    all.push(("_split_at_matches", v(2), search));
-    let delete = Native::<Interpreter>::new(|(context, input)| box_once(deletions::delete(context, input)));
-    all.push(("del", [Bind::Fun(())].into(), delete));
-    all
+
+    all.iter().find(|known| known.0 == name && known.1 == arity).map(|known| known.2)
+}
+
+fn delete_paths(input: &Value, paths: &Value) -> Outcome {
+    deletions::delete(input.clone(), paths.as_array()?.iter().map(Value::as_array).collect::<Outcome<_>>()?)
+}
+
+fn to_string(input: &Value) -> Value {
+    if let Value::String(_) = input { input.clone() } else { Value::String(json::encode_lossy(input)) }
+}
+
+pub(super) fn concatenate<'a>(pieces: impl Iterator<Item = &'a Value>) -> Outcome {
+    let pieces = pieces.map(|piece| Ok(&piece.as_bytes()?[..])).collect::<Outcome<Vec<_>>>()?;
+    budget::allocate(pieces.iter().map(|piece| piece.len()).sum());
+    Ok(Value::String(pieces.concat().into()))
 }
 
 fn length(value: &Value) -> Outcome {
     match value {
-        Value::Null | Value::Absent => Ok(Value::integer(0)),
+        Value::Null => Ok(Value::integer(0)),
         Value::Bool(_) => Err(Error::str(format_args!("{value} has no length"))),
         Value::Number(number) if number.to_f64() < 0.0 => Ok(Value::Number(number.negate())),
         Value::Number(_) => Ok(value.clone()),
@@ -100,7 +113,7 @@ fn has(value: &Value, key: &Value) -> Outcome<bool> {
     match (value, key) {
         (Value::Object(members), Value::String(name)) => Ok(members.find(name).is_some()),
         (Value::Array(items), Value::Number(at)) => Ok((0..items.len() as i128).contains(&at.truncated())),
-        (Value::Null | Value::Absent, _) => Ok(false),
+        (Value::Null, _) => Ok(false),
         _ => Err(Error::index(value.clone(), key.clone())),
     }
 }
@@ -122,27 +135,26 @@ fn contains(whole: &Value, part: &Value) -> Outcome<bool> {
             _ => whole == part,
         }
     }
-    if whole.type_name() != part.type_name() {
+    if whole.type_name() != part.type_name() || whole.is_true() != part.is_true() {
         return Err(Error::str(format_args!("cannot check whether {whole} contains {part}")));
     }
     Ok(is_within(part, whole))
 }
 
 fn indices(whole: &Value, part: &Value) -> Outcome {
-    if whole.is_null() {
-        return Ok(Value::Null);
-    }
-    if let Value::String(text) = whole {
-        let part = part.as_bytes()?;
+    if let (Value::String(text), Value::String(part)) = (whole, part) {
         let is_match = |(_, at): &(usize, usize)| {
             budget::scan(part.len());
             !part.is_empty() && text[*at..].starts_with(part)
         };
         return Ok(character_starts(text).enumerate().filter(is_match).map(|(at, _)| Value::integer(at)).collect());
     }
-    let part = if let Value::Array(items) = part { &items[..] } else { std::slice::from_ref(part) };
-    let windows = whole.as_array()?.windows(part.len().max(1)).enumerate();
-    Ok(windows.filter(|(_, window)| *window == part).map(|(at, _)| Value::integer(at)).collect())
+
+    match (whole, part) {
+        (Value::Array(_), Value::Array(_)) => whole.index(part),
+        (Value::Array(_), _) => whole.index(&Value::from_iter([part.clone()])),
+        _ => whole.index(part),
+    }
 }
 
 fn add(input: &Value) -> Outcome {
@@ -151,9 +163,10 @@ fn add(input: &Value) -> Outcome {
         && !items.is_empty()
         && input.as_array()?.iter().all(|item| matches!(item, Value::String(_)))
     {
-        return join(input, &Value::String(Bytes::new()));
+        return concatenate(items.iter());
     }
-    input.clone().values().try_fold(Value::Null, |sum, item| sum + item?)
+
+    input.entries()?.try_fold(Value::Null, |sum, (_, item)| sum + item.clone())
 }
 
 /// Turns `[key, value]` pairs into an array of values for each key, in the order of the keys.
@@ -179,14 +192,17 @@ fn power(base: &Value, exponent: &Value) -> Outcome {
 fn to_number(input: &Value) -> Outcome {
     match input {
         Value::Number(_) => Some(input.clone()),
-        Value::String(_) => json::parse_number(input.as_str()?.trim()),
+        Value::String(text) => {
+            budget::allocate(text.len());
+            Number::parse(input.as_str()?).map(Value::Number)
+        }
         _ => None,
     }
     .ok_or_else(|| Error::typ(input.clone(), "a number"))
 }
 
 fn from_json(input: &Value) -> Outcome {
-    json::parse(input.as_bytes()?).ok_or_else(|| Error::typ(input.clone(), "JSON"))
+    json::parse_lenient(input.as_bytes()?).ok_or_else(|| Error::typ(input.clone(), "JSON"))
 }
 
 /// Converts a string to one that is at most about `growth` times as long.
@@ -207,33 +223,47 @@ fn trim(input: &Value, trim: fn(&str) -> &str) -> Outcome {
 fn implode(input: &Value) -> Outcome {
     let character = |code: &Value| {
         let character = u32::try_from(code.as_number()?.truncated()).ok().and_then(char::from_u32);
-        character.ok_or_else(|| Error::typ(code.clone(), "a code point"))
+        Ok(character.unwrap_or(char::REPLACEMENT_CHARACTER))
     };
     input.as_array()?.iter().map(character).collect::<Outcome<String>>().map(Value::text)
 }
 
 fn join(input: &Value, separator: &Value) -> Outcome {
-    let separator = separator.as_bytes()?;
     let mut joined = Vec::new();
-    for (index, item) in input.clone().values().enumerate() {
-        let text = match item? {
-            Value::Null | Value::Absent => Bytes::new(),
+    for (index, (_, item)) in input.entries()?.enumerate() {
+        let text = match item.clone() {
+            Value::Null => Bytes::new(),
             nested @ (Value::Array(_) | Value::Object(_)) => return Err(Error::typ(nested, "a string")),
             Value::String(text) => text,
-            scalar => json::encode(&scalar)?,
+            scalar => json::encode_lossy(&scalar),
         };
+
+        let separator: &[u8] = if index == 0 || separator.is_null() { b"" } else { separator.as_bytes()? };
         budget::allocate(2 * (separator.len() + text.len()));
-        joined.extend_from_slice(if index > 0 { separator } else { b"" });
+        joined.extend_from_slice(separator);
         joined.extend_from_slice(&text);
     }
     Ok(Value::String(joined.into()))
 }
 
 fn decode_base64(input: &Value) -> Outcome {
-    let text = input.as_str()?.trim_end_matches('=');
+    let text = input.as_str()?.split('=').next().unwrap_or_default();
     budget::allocate(text.len());
-    let decoded = STANDARD_NO_PAD.decode(text).map_err(|_| Error::typ(input.clone(), "base64"))?;
+    let decoded = LENIENT_BASE64.decode(text).map_err(|_| Error::typ(input.clone(), "base64"))?;
     Ok(Value::String(decoded.into()))
+}
+
+fn decode_uri(input: &Value) -> Outcome {
+    let invalid = || Error::typ(input.clone(), "percent-encoded text");
+    let digit = |byte: Option<u8>| byte.and_then(|byte| char::from(byte).to_digit(16)).ok_or_else(invalid);
+
+    let mut bytes = input.as_bytes()?.iter().copied();
+    let mut decoded = Vec::new();
+    while let Some(byte) = bytes.next() {
+        decoded.push(if byte == b'%' { (16 * digit(bytes.next())? + digit(bytes.next())?) as u8 } else { byte });
+    }
+
+    String::from_utf8(decoded).map(Value::text).map_err(|_| invalid())
 }
 
 fn encode_uri(text: &[u8]) -> Vec<u8> {

@@ -6,34 +6,33 @@ use std::io::Write as _;
 use bytes::Bytes;
 
 use super::budget::{self, Exceeded, MAX_DEPTH};
-use super::number::Number;
+use super::number::{Number, normalize};
 use super::value::{Error, Members, Nested, Outcome, Value};
 
 /// The length of the longest integer or float.
 const MAX_NUMBER_BYTES: usize = 40;
+const BINARY: &str = "JSON cannot express a string that is not valid UTF-8; encode it with `@base64`";
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Returns `None` unless the bytes are exactly one JSON value. As in jq, a byte order mark may precede it.
 pub(super) fn parse(source: &Bytes) -> Option<Value> {
+    parse_with(source, false)
+}
+
+/// Also accepts the numbers that jq's `fromjson` accepts, such as `01` and `NaN`.
+pub(super) fn parse_lenient(source: &Bytes) -> Option<Value> {
+    parse_with(source, true)
+}
+
+fn parse_with(source: &Bytes, is_lenient: bool) -> Option<Value> {
     let at = if source.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 };
-    if !b"{[\"-0123456789tfn".contains(source[at..].trim_ascii_start().first()?) {
+    if !is_lenient && !b"{[\"-0123456789tfn".contains(source[at..].trim_ascii_start().first()?) {
         return None;
     }
     budget::scan(source.len());
-    let mut parser = Parser { source, text: std::str::from_utf8(source).ok()?, at };
+    let mut parser = Parser { source, text: std::str::from_utf8(source).ok()?, at, is_lenient };
     let value = parser.value(0)?;
     parser.peek().is_none().then_some(value)
-}
-
-/// Parses a number in a program or in a string. Beyond JSON, it may have a plus sign or leading zeros.
-pub(super) fn parse_number(text: &str) -> Option<Value> {
-    budget::scan(text.len());
-    if !text.bytes().all(|byte| b"0123456789+-.eE".contains(&byte)) {
-        return None;
-    }
-    budget::allocate(text.len());
-    let exact = parse(&Bytes::copy_from_slice(text.as_bytes()));
-    exact.or_else(|| text.parse::<i128>().ok().map(Value::integer)).or_else(|| text.parse().ok().map(Value::float))
 }
 
 struct Parser<'a> {
@@ -41,6 +40,7 @@ struct Parser<'a> {
     /// The same as `source`.
     text: &'a str,
     at: usize,
+    is_lenient: bool,
 }
 
 impl Parser<'_> {
@@ -85,7 +85,7 @@ impl Parser<'_> {
             b'"' => self.string().map(Value::String),
             b't' => self.accept("true").then_some(Value::Bool(true)),
             b'f' => self.accept("false").then_some(Value::Bool(false)),
-            b'n' => self.accept("null").then_some(Value::Null),
+            b'n' if self.accept("null") => Some(Value::Null),
             _ => self.number().map(Value::Number),
         }
     }
@@ -108,6 +108,11 @@ impl Parser<'_> {
 
     fn number(&mut self) -> Option<Number> {
         let start = self.at;
+        if self.is_lenient {
+            budget::allocate(self.skip(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte)));
+            return Number::parse(&self.text[start..self.at]);
+        }
+
         let has_digits = |parser: &mut Self| parser.skip(|byte| byte.is_ascii_digit()) > 0;
         self.accept("-");
         let mut is_valid = self.accept("0") || has_digits(self);
@@ -181,23 +186,31 @@ fn needs_escape(byte: u8) -> bool {
 
 /// Encodes a value without whitespace. Fails if JSON cannot express a part of it.
 pub(super) fn encode(value: &Value) -> Outcome<Bytes> {
-    let writer = Writer::of(value);
+    let writer = Writer::of(value, false);
     writer.problem.map_or(Ok(writer.output.into()), |problem| Err(Error::str(problem)))
 }
 
-/// Like [`encode`], but what JSON cannot express becomes `null` or U+FFFD, as in jq.
+/// Encodes a value for `tojson`. Replacing the bytes of a binary string would lose them, so that fails.
+pub(super) fn encode_text(value: &Value) -> Outcome<Bytes> {
+    let writer = Writer::of(value, true);
+    if writer.problem == Some(BINARY) { Err(Error::str(BINARY)) } else { Ok(writer.output.into()) }
+}
+
+/// Like [`encode`], but what JSON cannot express becomes `null`, the largest number or U+FFFD, as in jq.
 pub(super) fn encode_lossy(value: &Value) -> Bytes {
-    Writer::of(value).output.into()
+    Writer::of(value, true).output.into()
 }
 
 struct Writer {
     output: Vec<u8>,
     problem: Option<&'static str>,
+    /// Whether a literal number is spelled as jq spells it, as opposed to how it was written.
+    normalizes: bool,
 }
 
 impl Writer {
-    fn of(value: &Value) -> Self {
-        let mut writer = Self { output: Vec::new(), problem: None };
+    fn of(value: &Value, normalizes: bool) -> Self {
+        let mut writer = Self { output: Vec::new(), problem: None, normalizes };
         writer.reserve(128);
         writer.value(value);
         writer
@@ -220,12 +233,19 @@ impl Writer {
     fn value(&mut self, value: &Value) {
         budget::step(1);
         match value {
-            Value::Null | Value::Absent => self.push(b"null"),
+            Value::Null => self.push(b"null"),
             Value::Bool(flag) => self.push(if *flag { b"true" } else { b"false" }),
+            Value::Number(Number::Literal(text)) if self.normalizes => {
+                self.push(normalize(&String::from_utf8_lossy(text)).as_bytes())
+            }
             Value::Number(Number::Literal(text)) => self.push(text),
             Value::Number(Number::Float(float)) if !float.is_finite() => {
-                self.problem = Some("JSON cannot express a number that is infinite or NaN");
-                self.push(b"null");
+                self.problem.get_or_insert("JSON cannot express a number that is infinite or NaN");
+                if float.is_nan() {
+                    self.push(b"null");
+                } else {
+                    self.value(&Value::float(f64::MAX.copysign(*float)));
+                }
             }
             Value::Number(number) => {
                 self.reserve(MAX_NUMBER_BYTES);
@@ -264,7 +284,7 @@ impl Writer {
                 self.code_unit(0xd000 | (u32::from(high & 0x3f) << 6) | u32::from(low & 0x3f));
                 rest = after;
             } else {
-                self.problem = Some("JSON cannot express a string that is not valid UTF-8; encode it with `@base64`");
+                self.problem = Some(BINARY);
                 self.push("\u{fffd}".as_bytes());
                 rest = &rest[1..];
             }
@@ -274,7 +294,7 @@ impl Writer {
     }
 
     fn escaped(&mut self, mut rest: &[u8]) {
-        while let Some(at) = rest.iter().position(|byte| needs_escape(*byte)) {
+        while let Some(at) = rest.iter().position(|byte| needs_escape(*byte) || *byte == 0x7f) {
             self.push(&rest[..at]);
             match b"\"\\\x08\x0c\n\r\t".iter().position(|byte| *byte == rest[at]) {
                 Some(known) => self.push(&[b'\\', b"\"\\bfnrt"[known]]),

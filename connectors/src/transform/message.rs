@@ -21,15 +21,18 @@ const ID_TAG_SUFFIXES: [&str; 3] = [".message_id", "Nats-Msg-Id", "_AMQ_DUPL_ID"
 pub(super) fn transform(program: &Program, source: &Message) -> Result<Vec<Message>, String> {
     let body = json::parse(&source.body).unwrap_or_else(|| Value::String(source.body.clone()));
     let mut outputs = Vec::new();
-    for output in program.run(input(source, body.clone())) {
+    let mut emit = |output| {
         if outputs.len() == MAX_OUTPUTS {
             budget::abort(Exceeded::Outputs);
         }
-        let message = output.and_then(|output| message(source, &body, &output)).map_err(describe)?;
+        let message = message(source, &body, &output)?;
         // Outputs may share one body here, but not on their way to the target.
         budget::allocate(size_of::<Message>() + if outputs.is_empty() { 0 } else { message.body.len() });
         outputs.push(message);
-    }
+        Ok(())
+    };
+    program.run(input(source, body.clone()), &mut emit).map_err(describe)?;
+
     if outputs.len() > 1 {
         for (index, output) in outputs.iter_mut().enumerate() {
             output.output_number = index + 1;
@@ -160,7 +163,7 @@ fn text(value: &Value, what: &str) -> Outcome<String> {
 fn tags(value: &Value) -> Outcome<BTreeMap<String, String>> {
     let mut tags = BTreeMap::new();
     match value {
-        Value::Null | Value::Absent => {}
+        Value::Null => {}
         Value::Object(members) => {
             budget::step(members.len());
             for (name, value) in members.iter().filter(|(_, value)| !value.is_null()) {

@@ -1,13 +1,15 @@
 //! A binding's `transform`: a jq program that turns each message into any number of messages.
 //!
-//! jaq provides the language. The values and the built-in functions are ours, so that all work counts against a budget.
+//! jaq provides the parser. The rest is ours, so that results are those of jq and all work counts against a budget.
 //! A program first runs on the caller's thread with a small one. If that is not enough, it starts again on a thread of
 //! its own, so that it delays nothing but other long runs.
 
 mod access;
 mod budget;
+mod compiler;
 mod deletions;
 mod functions;
+mod interpreter;
 mod json;
 mod message;
 mod number;
@@ -17,6 +19,8 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 mod time;
+mod tokens;
+mod tree;
 mod value;
 
 use std::fmt;
@@ -83,7 +87,8 @@ impl Transform {
     /// A permanent failure if the program fails or exceeds a limit, and an outage if no thread can be started.
     pub fn run_blocking(&self, message: &Message) -> Result<Vec<Message>, Failure> {
         // The functions on values recurse beyond the last check of the stack.
-        let ran = budget::with_stack(2 * MAX_STACK_BYTES, || self.run_within(Budget::FULL, message));
+        let ran =
+            budget::with_stack(2 * MAX_STACK_BYTES, || self.run_within(Budget::full(message.body.len()), message));
         let (result, _) = ran.map_err(could_not_run)?.map_err(failed)?;
         result.map_err(failed)
     }

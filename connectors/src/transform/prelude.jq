@@ -1,4 +1,37 @@
-# The built-in functions that jaq-core lacks or defines differently from jq. A later definition hides an earlier one.
+# The built-in functions that are written in jq. Each can use those above it.
+
+def error(reason): reason | error;
+def not: if . then false else true end;
+def select(f): if f then . else empty end;
+def map(f): [.[] | f];
+def map_values(f): .[] |= f;
+
+def repeat(f): def again: f, again; again;
+def recurse(f): def descend: ., (f | descend); descend;
+def recurse(f; condition): recurse(f | select(condition));
+def recurse: recurse(.[]?);
+def while(condition; f): def again: select(condition) | ., (f | again); again;
+def until(condition; f): def again: if condition then . else f | again end; again;
+def range($stop): range(0; $stop);
+def range($start; $stop; $step): $start | while($step > 0 and . < $stop or $step < 0 and . > $stop; . + $step);
+
+def _count: if . < 0 then error("a count or a depth must not be negative") end;
+def first(f): label $found | f | ., break $found;
+def last(f): reduce f as $item ([]; [$item]) | .[];
+def limit($count; f): select($count | _count > 0)
+  | label $full | foreach f as $item ($count; . - 1; $item, (select(. <= 0) | break $full));
+def skip($count; f): foreach f as $item ($count | _count; . - 1; select(. < 0) | $item);
+def nth($index; f): first(skip($index; f));
+def nth($index): .[$index];
+def first: .[0];
+def last: .[-1];
+def isempty(f): first((f | false), true);
+def any(source; f): isempty(source | select(f)) | not;
+def any(f): any(.[]; f);
+def any: any(.);
+def all(source; f): isempty(source | select(f | not));
+def all(f): all(.[]; f);
+def all: all(.);
 
 def values: select(. != null);
 def nulls: select(. == null);
@@ -11,12 +44,15 @@ def iterables: select(type | . == "array" or . == "object");
 def scalars: select(type | . != "array" and . != "object");
 
 def abs: if . < 0 then -. end;
-def fabs: abs;
 def toboolean: if . == true or . == "true" then true elif . == false or . == "false" then false
   else error("only true, false and their strings are booleans") end;
 
+def _array: if type != "array" then error("expected an array, but found a value of the type " + type) end;
+def reverse: [.[-1 - range(length)]];
+def combinations: if length > 0 then .[0][] as $head | [$head] + (.[1:] | combinations) else [] end;
+def combinations(count): [range(count) as $_ | .] | combinations;
 def add(f): [f] | add;
-def group_by(f): map([[f], .]) | _group_pairs;
+def group_by(f): _array | map([[f], .]) | _group_pairs;
 def sort_by(f): [group_by(f)[][]];
 def sort: sort_by(.);
 def unique_by(f): [group_by(f)[][0]];
@@ -25,7 +61,8 @@ def min_by(f): group_by(f)[0][0];
 def max_by(f): group_by(f)[-1][-1];
 def min: min_by(.);
 def max: max_by(.);
-def flatten($depth): [.[] | if type == "array" and $depth > 0 then flatten($depth - 1)[] end];
+def flatten($depth): def items($left): .[] | if type == "array" and $left != 0 then items($left - 1) end;
+  [items($depth | _count)];
 def flatten: flatten(1000);
 def transpose: [range(map(length) | max // 0) as $index | map(.[$index])];
 def in(whole): . as $key | whole | has($key);
@@ -38,34 +75,42 @@ def INDEX(rows; key): reduce rows as $row ({}; .[$row | key | tostring] = $row);
 def INDEX(key): INDEX(.[]; key);
 
 def keys: keys_unsorted | sort;
-def from_entries: map({
-    (.key // .k // .name // .Name // .Key // .K | tostring): (if has("value") then .value elif has("v") then .v else .Value end)
-  }) | add // {};
+def to_entries: [keys_unsorted[] as $key | {$key, value: .[$key]}];
+def from_entries: map({(.key // .Key // .name // .Name): .[if has("value") then "value" else "Value" end]}) | add // {};
 def with_entries(f): to_entries | map(f) | from_entries;
-def paths: iterables | key_values[] as [$key, $value] | [$key], [$key] + ($value | paths);
-def paths(f): . as $whole | paths | select(. as $path | $whole | getpath($path) | f);
+def paths(f): path(.. | select(f)) | select(. != []);
+def paths: path(.[]? | ..);
 def leaf_paths: paths(scalars);
-def delpaths($paths): del($paths[] as $path | getpath($path));
+def setpath(keys; value): value as $value | keys as $keys | getpath($keys) = $value;
+def del(f): f |= empty;
+def pick(f): . as $whole | reduce path(f) as $keys (null; getpath($keys) = ($whole | getpath($keys)));
+def walk(f): def visit: if type == "array" then map(visit) elif type == "object" then .[] |= visit end | f; visit;
 
 def trim: ltrim | rtrim;
-def ltrimstr($prefix): if type == "string" and startswith($prefix) then .[$prefix | length:] end;
-def rtrimstr($suffix): if type == "string" and endswith($suffix) then .[:length - ($suffix | length)] end;
+def ltrimstr($prefix): if startswith($prefix) then .[$prefix | length:] end;
+def rtrimstr($suffix): if endswith($suffix) then .[:length - ($suffix | length)] end;
+def trimstr($ends): ltrimstr($ends) | rtrimstr($ends);
 def split($separator): if type == "string" then . / $separator else error("only a string can be split") end;
 
-def _named: [.captures[] | select(.name) | {(.name): .string}] | add // {};
-def match($pattern; $flags): _split_at_matches($pattern; $flags)[] | objects;
-def match($pattern): match($pattern; null);
-def test($pattern; $flags): _split_at_matches($pattern; $flags) | length > 1;
-def test($pattern): test($pattern; null);
-def capture($pattern; $flags): match($pattern; $flags) | _named;
-def capture($pattern): capture($pattern; null);
+def _flags: if type == "array" then .[1] else null end;
+def _source: if type == "array" then .[0] end;
+def match(pattern; flags): _search("matches"; flags; pattern)[];
+def match($pattern): match($pattern | _source; $pattern | _flags);
+def test(pattern; flags): _search("pieces"; flags; pattern) | length > 1;
+def test($pattern): test($pattern | _source; $pattern | _flags);
+def capture(pattern; flags): _search("pieces"; flags; pattern)[] | objects;
+def capture($pattern): capture($pattern | _source; $pattern | _flags);
 def scan($pattern; $flags): match($pattern; "g" + $flags) | if .captures == [] then .string else [.captures[].string] end;
 def scan($pattern): scan($pattern; null);
-def splits($pattern; $flags): _split_at_matches($pattern; "g" + $flags)[] | strings;
+def splits($pattern; $flags): _search("pieces"; "g" + $flags; $pattern)[] | strings;
 def splits($pattern): splits($pattern; null);
 def split($pattern; $flags): [splits($pattern; $flags)];
 def sub($pattern; replacement; $flags):
-  _split_at_matches($pattern; $flags) | map(if type == "object" then first((_named | replacement), .string) end) | add;
+  _search("pieces"; $flags; $pattern) as $pieces
+  # The nth result has the nth replacement of each match, with the text before that match.
+  | [range(($pieces | length - 1) / 2) | (2 * .) as $at | [$pieces[$at] + ($pieces[$at + 1] | replacement)]] as $edits
+  | (range(reduce ($edits[] | length) as $count (0; if . < $count then $count end)) as $nth
+    | [$edits[][$nth] // empty, $pieces[-1]] | add) // .;
 def sub($pattern; replacement): sub($pattern; replacement; null);
 def gsub($pattern; replacement; $flags): sub($pattern; replacement; "g" + $flags);
 def gsub($pattern; replacement): sub($pattern; replacement; "g");
@@ -80,8 +125,11 @@ def @json: tojson;
 def @base64: tostring | _base64;
 def @base64d: tostring | _base64d;
 def @uri: tostring | _uri;
-def @html: tostring | _replace("&"; "&amp;") | _replace("<"; "&lt;") | _replace(">"; "&gt;") | _replace("'"; "&#39;")
-  | _replace("\""; "&quot;");
-def @csv: map(if type == "string" then "\"" + _replace("\""; "\"\"") + "\"" end) | join(",");
-def @tsv: map(if type == "string" then _replace("\\"; "\\\\") | _replace("\t"; "\\t") | _replace("\n"; "\\n")
-  | _replace("\r"; "\\r") end) | join("\t");
+def @urid: tostring | _urid;
+def _without_nul: _replace("\u0000"; "\\0");
+def _cells(escape): _array | map(if type == "string" then escape | _without_nul elif tojson == "null" then null end);
+def @html: tostring | _replace("&"; "&amp;") | _replace("<"; "&lt;") | _replace(">"; "&gt;") | _replace("'"; "&apos;")
+  | _replace("\""; "&quot;") | _without_nul;
+def @csv: _cells("\"" + _replace("\""; "\"\"") + "\"") | join(",");
+def @tsv: _cells(_replace("\\"; "\\\\") | _replace("\t"; "\\t") | _replace("\n"; "\\n") | _replace("\r"; "\\r"))
+  | join("\t");

@@ -32,7 +32,7 @@ impl Mistake<'_> {
 }
 
 /// Returns the program from the start of `part` on, or its end if `part` is not a slice of it.
-pub(super) fn rebase<'a>(code: &'a str, part: &str) -> &'a str {
+fn rebase<'a>(code: &'a str, part: &str) -> &'a str {
     code.get(part.as_ptr().addr().wrapping_sub(code.as_ptr().addr())..).unwrap_or(&code[code.len()..])
 }
 
@@ -44,8 +44,8 @@ fn unexpected<'a>(expected: &str, found: &'a str) -> Mistake<'a> {
     Mistake { at: found, text }
 }
 
-pub(super) fn check(code: &str) -> Result<(), Mistake<'_>> {
-    let tokens = Lexer::new(code).lex().map_err(|errors| match errors.first() {
+pub(super) fn parse(code: &str) -> Result<Term<&str>, Mistake<'_>> {
+    let mut tokens = Lexer::new(code).lex().map_err(|errors| match errors.first() {
         Some((expected, found)) => unexpected(expected.as_str(), found),
         None => unexpected("a program", code),
     })?;
@@ -55,12 +55,18 @@ pub(super) fn check(code: &str) -> Result<(), Mistake<'_>> {
             text: format!("`{word}` is not allowed, because a program cannot read files"),
         });
     }
+
     tokens.iter().try_for_each(|token| check_nesting(token, 0))?;
-    let term = Parser::new(&tokens).parse(Parser::term).map_err(|errors| match errors.first() {
+    super::tokens::adapt(code, &mut tokens);
+
+    Parser::new(&tokens).parse(Parser::term).map_err(|errors| match errors.first() {
         Some((expected, found)) => unexpected(expected.as_str(), Token::opt_as_str(*found, code)),
         None => unexpected("a program", code),
-    })?;
-    Checker { code, open: Vec::new(), patterns_left: MAX_CHECKED_PATTERNS }.term(&term)
+    })
+}
+
+pub(super) fn check<'a>(code: &'a str, term: &Term<&'a str>) -> Result<(), Mistake<'a>> {
+    Checker { code, open: Vec::new(), patterns_left: MAX_CHECKED_PATTERNS }.term(term)
 }
 
 fn check_nesting<'a>(Token(text, kind): &Token<&'a str>, depth: usize) -> Result<(), Mistake<'a>> {
@@ -115,7 +121,7 @@ impl<'a> Checker<'a> {
                 definitions.iter().try_for_each(|definition| self.definition(definition))?;
                 inner.push(rest);
             }
-            // Each call would wrap the filter once more, and jaq frees that chain recursively.
+            // Each call would wrap the filter once more, and that chain is freed recursively.
             Term::Call(name, arguments) if self.open.contains(&(name, arguments.len())) => {
                 let text = format!("`{name}` calls itself, so its parameters must be values, as in `def {name}($x)`");
                 return Err(Mistake { at: name, text });

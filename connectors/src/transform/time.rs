@@ -16,8 +16,18 @@ const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 const MAX_SECONDS: f64 = 1e12;
 /// How many bytes one byte of a format can become, by padding.
 const MAX_FORMAT_GROWTH: usize = 64;
-/// Directives for a zone, with the other forms that jq accepts for them.
-const ZONE_FORMS: [(&str, &str); 5] = [("%z", "%:z"), ("%z", "Z"), ("%Z", "Z"), ("%Z", "UTC"), ("%Z", "GMT")];
+/// Directives, with the other forms that jq accepts for them.
+const OTHER_FORMS: [(&str, &str); 9] = [
+    ("%z", "%:z"),
+    ("%z", "Z"),
+    ("%Z", "Z"),
+    ("%Z", "UTC"),
+    ("%Z", "GMT"),
+    ("%b", "%B"),
+    ("%B", "%b"),
+    ("%a", "%A"),
+    ("%A", "%a"),
+];
 
 pub(super) fn now() -> Value {
     Value::float((Clock::real().wall().0 / 1000) as f64 / 1e6)
@@ -29,17 +39,22 @@ fn duration(seconds: &Value) -> Option<SignedDuration> {
     // For a distant time, the shortest digits are exact where the float itself is several microseconds off.
     let digits = seconds.to_string();
     let fraction: f64 = digits.find('.').map_or(Some(0.0), |point| digits[point..].parse().ok())?;
-    let microseconds = (fraction * 1e6).round().copysign(seconds) as i64;
+    let microseconds = (fraction * 1e6).round().min(999_999.0).copysign(seconds) as i64;
     Some(SignedDuration::from_micros(seconds as i64 * 1_000_000 + microseconds))
 }
 
 /// Reads seconds since the Unix epoch, or the array that `gmtime` returns.
 fn time_of(value: &Value) -> Outcome<DateTime> {
-    let invalid = || Error::typ(value.clone(), "a time in seconds");
+    let out_of_range = || budget::unsupported("a time beyond the year 9999 (divide milliseconds by 1000)");
     let Value::Array(parts) = value else {
-        return duration(value).and_then(|elapsed| EPOCH.checked_add(elapsed).ok()).ok_or_else(invalid);
+        value.as_number()?;
+        return duration(value).and_then(|elapsed| EPOCH.checked_add(elapsed).ok()).ok_or_else(out_of_range);
     };
-    let part = |index: usize| i32::try_from(parts.get(index)?.as_number().ok()?.truncated()).ok().map(i64::from);
+
+    parts.iter().take(8).try_for_each(|part| part.as_number().map(drop))?;
+    let given = |index: usize| parts.get(index).cloned().unwrap_or(Value::integer(if index == 0 { 1900 } else { 0 }));
+    let part = |index: usize| i32::try_from(given(index).as_number().ok()?.truncated()).ok().map(i64::from);
+
     // A part may exceed its range, which is how programs add days or months.
     let time = || {
         let months = part(0)? * 12 + part(1)?;
@@ -47,9 +62,9 @@ fn time_of(value: &Value) -> Outcome<DateTime> {
         let month = i8::try_from(months.rem_euclid(12) + 1).ok()?;
         let start = DateTime::new(year, month, 1, 0, 0, 0, 0).ok()?;
         let minute = SignedDuration::from_secs((part(2)? - 1) * 86_400 + part(3)? * 3600 + part(4)? * 60);
-        start.checked_add(minute.checked_add(duration(parts.get(5)?)?)?).ok()
+        start.checked_add(minute.checked_add(duration(&given(5))?)?).ok()
     };
-    time().ok_or_else(invalid)
+    time().ok_or_else(out_of_range)
 }
 
 /// Returns the seconds since the Unix epoch, rounded down.
@@ -87,10 +102,13 @@ fn parts(time: DateTime) -> Value {
 }
 
 pub(super) fn to_parts(input: &Value) -> Outcome {
-    time_of(input).map(parts)
+    let seconds = input.as_number()?.to_f64();
+    let whole = parts(time_of(&Value::float(seconds.trunc()))?);
+    whole.change(&Value::integer(5), |second| second + Value::float(seconds - seconds.floor()))
 }
 
 pub(super) fn from_parts(input: &Value) -> Outcome {
+    input.as_array()?;
     time_of(input).map(|time| Value::integer(whole_seconds(time)))
 }
 
@@ -98,14 +116,24 @@ pub(super) fn format(input: &Value, format: &Value) -> Outcome {
     let format = format.as_str()?;
     budget::step(format.len());
     budget::allocate(format.len() * MAX_FORMAT_GROWTH);
-    let time = time_of(input)?;
+
+    // jq has no directive for a fraction, and cuts it off also before 1970.
+    let has_fraction = format
+        .split('%')
+        .skip(1)
+        .any(|rest| rest.trim_start_matches(|it: char| !it.is_alphabetic()).starts_with(['f', 'N']));
+    let time = match input {
+        Value::Number(seconds) if !has_fraction => time_of(&Value::integer(seconds.truncated()))?,
+        _ => time_of(input)?,
+    };
+
     let mut fields = match Offset::UTC.to_timestamp(time) {
         Ok(timestamp) => BrokenDownTime::from(&timestamp.to_zoned_datetime(TimeZone::UTC)),
         Err(_) => BrokenDownTime::from(time),
     };
     fields.set_offset(Some(Offset::UTC));
     let text = fields.to_string_with_config(&Config::new().custom(PosixCustom::new()), format);
-    text.map(Value::from).map_err(|error| Error::str(format_args!("cannot format a time: {error}")))
+    text.map(Value::from).map_err(|_| budget::unsupported("a directive in this format of `strftime`"))
 }
 
 pub(super) fn parse(input: &Value, format: &Value) -> Outcome {
@@ -113,22 +141,49 @@ pub(super) fn parse(input: &Value, format: &Value) -> Outcome {
     budget::step(format.len());
     let invalid = || Error::typ(input.clone(), "a time in this format");
     let text = input.as_str()?;
-    let with_other_zone = || {
-        ZONE_FORMS.into_iter().filter(|(directive, _)| format.contains(*directive)).find_map(|(directive, form)| {
+    let with_other_form = || {
+        OTHER_FORMS.into_iter().filter(|(directive, _)| format.contains(*directive)).find_map(|(directive, form)| {
             budget::step(format.len());
             strtime::parse(format.replace(directive, form), text).ok()
         })
     };
-    let parsed = strtime::parse(format, text).ok().or_else(with_other_zone).ok_or_else(invalid)?;
+
+    let Some(parsed) = strtime::parse(format, text).ok().or_else(with_other_form) else {
+        let start = format.split("%Z").next().unwrap_or(format);
+        if BrokenDownTime::parse_prefix(start, text)
+            .is_ok_and(|(_, end)| start != format || text.as_bytes().get(end).is_some_and(u8::is_ascii_whitespace))
+        {
+            budget::unsupported("`strptime` with the name of a zone, or with text after the time,");
+        }
+        return Err(invalid());
+    };
+
     let time = match parsed.timestamp() {
         Some(timestamp) => Some(Offset::UTC.to_datetime(timestamp)),
         None => parsed.to_datetime().ok().and_then(|local| to_utc(local, parsed.offset().unwrap_or(Offset::UTC))),
     };
-    time.map(parts).ok_or_else(invalid)
+    time.map(parts).ok_or_else(|| budget::unsupported("`strptime` without a whole and valid date"))
+}
+
+/// Reads the form that jq accepts, in which February 30 is a day in March.
+fn plain_iso_parts(mut text: &str) -> Option<Value> {
+    let mut parts = Vec::new();
+    for (end, range) in [('-', 0..=9999), ('-', 1..=12), ('T', 1..=31), (':', 0..=23), (':', 0..=59), ('Z', 0..=61)] {
+        let (digits, rest) = text.split_once(end)?;
+        parts.push(digits.trim_start().parse::<u16>().ok().filter(|part| range.contains(part))?);
+        text = rest;
+    }
+
+    parts[1] -= 1;
+    text.chars().next().is_none_or(char::is_whitespace).then(|| parts.into_iter().map(Value::integer).collect())
 }
 
 /// Unlike jq, this also accepts an offset and a fraction of a second.
 pub(super) fn parse_iso(input: &Value) -> Outcome {
+    if let Some(parts) = plain_iso_parts(input.as_str()?) {
+        return from_parts(&parts);
+    }
+
     let time = Pieces::parse(input.as_str()?).ok().and_then(|pieces| {
         to_utc(DateTime::from_parts(pieces.date(), pieces.time()?), pieces.offset()?.to_numeric_offset())
     });

@@ -28,8 +28,6 @@ const MAX_QUOTED_BYTES: usize = 40;
 pub(super) enum Value {
     #[default]
     Null,
-    /// The `null` that an update gets for a missing member. If it comes back, the member stays missing.
-    Absent,
     Bool(bool),
     Number(Number),
     /// Usually UTF-8, but a binary body is a string too.
@@ -71,7 +69,6 @@ impl<T: Clone + Default> Nested<T> {
     /// Prepares a value for being stored in this container.
     fn admit(&mut self, value: Value) -> Value {
         let depth = match &value {
-            Value::Absent => return Value::Null,
             Value::Array(items) => items.depth,
             Value::Object(members) => members.depth,
             _ => return value,
@@ -157,7 +154,11 @@ impl Value {
     }
 
     pub(super) fn is_null(&self) -> bool {
-        matches!(self, Self::Null | Self::Absent)
+        matches!(self, Self::Null)
+    }
+
+    pub(super) fn is_true(&self) -> bool {
+        !matches!(self, Self::Null | Self::Bool(false))
     }
 
     pub(super) fn type_name(&self) -> &'static str {
@@ -166,7 +167,7 @@ impl Value {
 
     fn rank(&self) -> usize {
         match self {
-            Self::Null | Self::Absent => 0,
+            Self::Null => 0,
             Self::Bool(_) => 1,
             Self::Number(_) => 2,
             Self::String(_) => 3,
@@ -207,18 +208,21 @@ impl Value {
                 std::ptr::eq(&raw const left[..], &raw const right[..])
             }
             (Self::Number(Number::Integer(left)), Self::Number(Number::Integer(right))) => left == right,
+            (Self::Number(Number::Float(left)), Self::Number(Number::Float(right))) => {
+                left.to_bits() == right.to_bits()
+            }
             (Self::Bool(left), Self::Bool(right)) => left == right,
             _ => self.is_null() && original.is_null(),
         }
     }
 
-    fn calculate(self, operator: Math, other: Self) -> Outcome {
+    pub(super) fn calculate(self, operator: Math, other: Self) -> Outcome {
         budget::step(1);
         Ok(match (self, operator, other) {
             (Self::Number(left), _, Self::Number(right)) => {
                 Self::Number(left.calculate(operator, &right).ok_or_else(|| Error::str("cannot divide by zero"))?)
             }
-            (Self::Null | Self::Absent, Math::Add, value) | (value, Math::Add, Self::Null | Self::Absent) => value,
+            (Self::Null, Math::Add, value) | (value, Math::Add, Self::Null) => value,
             (Self::String(left), Math::Add, Self::String(right)) => {
                 budget::allocate(left.len() + right.len());
                 Self::String([left, right].concat().into())
@@ -234,7 +238,9 @@ impl Value {
                 left.iter().filter(|item| !right.contains(item)).cloned().collect()
             }
             (Self::String(text), Math::Mul, Self::Number(count))
-            | (Self::Number(count), Math::Mul, Self::String(text)) => repeat(&text, count.truncated()),
+            | (Self::Number(count), Math::Mul, Self::String(text)) => {
+                repeat(&text, count.round(f64::floor).truncated())
+            }
             (Self::String(text), Math::Div, Self::String(separator)) => split(&text, &separator),
             (left, _, right) => return Err(Error::math(left, operator, right)),
         })
@@ -253,7 +259,7 @@ fn merge(mut left: Nested<Members>, right: &Members, is_deep: bool) -> Nested<Me
 }
 
 fn repeat(text: &[u8], count: i128) -> Value {
-    if count <= 0 {
+    if count < 0 {
         return Value::Null;
     }
     let count = usize::try_from(count).unwrap_or(usize::MAX);
@@ -325,19 +331,13 @@ impl PartialEq for Value {
 
 impl Eq for Value {}
 
-macro_rules! operators {
-    ($($name:ident $method:ident,)+) => {$(
-        impl std::ops::$name for Value {
-            type Output = Outcome;
+impl std::ops::Add for Value {
+    type Output = Outcome;
 
-            fn $method(self, other: Self) -> Outcome {
-                self.calculate(Math::$name, other)
-            }
-        }
-    )+};
+    fn add(self, other: Self) -> Outcome {
+        self.calculate(Math::Add, other)
+    }
 }
-
-operators! { Add add, Sub sub, Mul mul, Div div, Rem rem, }
 
 impl std::ops::Neg for Value {
     type Output = Outcome;
@@ -353,21 +353,9 @@ impl From<bool> for Value {
     }
 }
 
-impl From<isize> for Value {
-    fn from(integer: isize) -> Self {
-        Self::integer(integer)
-    }
-}
-
 impl From<String> for Value {
     fn from(text: String) -> Self {
         Self::text(text)
-    }
-}
-
-impl From<jaq_core::val::Range<Self>> for Value {
-    fn from(range: jaq_core::val::Range<Self>) -> Self {
-        Self::object([("start", range.start.unwrap_or_default()), ("end", range.end.unwrap_or_default())])
     }
 }
 
@@ -383,7 +371,7 @@ impl FromIterator<Self> for Value {
 impl fmt::Display for Value {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Null | Self::Absent => formatter.write_str("null"),
+            Self::Null => formatter.write_str("null"),
             Self::Bool(flag) => write!(formatter, "{flag}"),
             Self::Number(Number::Literal(text)) => formatter.write_str(&excerpt(text, MAX_QUOTED_BYTES)),
             Self::Number(number) => write!(formatter, "{number}"),

@@ -1259,7 +1259,7 @@ pub(super) static LIMITS: &[Limit] = &[
     ),
     Limit::fixed(
         Count(transform::MAX_STEPS as u64),
-        "steps of a transform for one message",
+        "steps of a transform for one message, plus 50 for each byte in the first 8 MiB of its body",
         "the message fails, and `on_error` applies",
         "none: it is logged, and counts as an error of the binding",
         "each_limit_of_a_transform_fails_only_its_message",

@@ -40,6 +40,9 @@ fn every_way_to_do_unbounded_work_draws_on_the_budget() {
         "def arrays60: reduce range(60) as $i (0; [., .]); def objects60: reduce range(60) as $i (0; {a: ., b: .});";
     for code in [
         "def f: f; f",
+        "null | path(recurse(.a)) | empty",
+        "null | pick(.[repeat(0)]) | empty",
+        "arrays60 | pick(..)",
         "def f: ., f | .; last(f)",
         "def f: (1, 2) | f; f",
         "def f($x): f($x); f(1)",
@@ -52,7 +55,7 @@ fn every_way_to_do_unbounded_work_draws_on_the_budget() {
         "[range(1000)] | del(.[range(1000):])",
         "arrays60 | del(..)",
         "last(range(1e18))",
-        "last(range(0; 1; 0))",
+        "last(range(0; 1; 1e-30))",
         "[repeat(1)]",
         "last(skip(1e18; repeat(1)))",
         "reduce repeat(1) as $x (0, 1; .)",
@@ -90,7 +93,7 @@ fn every_way_to_do_unbounded_work_draws_on_the_budget() {
 }
 
 #[test]
-fn suspended_evaluations_are_limited_although_they_take_no_stack() {
+fn suspended_evaluations_are_limited() {
     let budget = Budget { steps: usize::MAX, ..Budget::SHORT };
     assert_eq!(exceeds("def f: (., .) | f; f", budget), Some(Exceeded::Recursion));
 }
@@ -100,6 +103,7 @@ fn regular_expressions_are_bounded() {
     for (code, error) in [
         (r#""a" * 100000 | test("(a|b){900}c")"#, "steps"),
         (r#""A" * 100000 | gsub(".*[^A-Z]|[A-Z]"; "")"#, "steps"),
+        (r#""a" * 50 | test("(a*)*b")?"#, "steps"),
         (r#"test("a" * 2000)"#, "longer than 1024 bytes"),
         (r#"test("(a{1000})" + "{1000}")"#, "exceeds size limit"),
         (r#"test("()" * 40)"#, "more than 32 groups"),
@@ -118,8 +122,12 @@ fn programs_that_would_overflow_the_stack_of_the_compiler_are_handled() {
     for code in [filled("(", ""), nested("[", "]"), nested("\"\\(", ")\""), filled(".a", ""), filled(" ", ".") + " "] {
         assert!(Transform::compile(&code).is_err(), "{}", &code[..20]);
     }
-    for code in [filled("-", "1"), filled(".|", "."), filled("1+", "1"), filled("try ", "."), filled("1 as $x|", ".")] {
+    for code in [filled("-", "1"), filled("1+", "1"), filled("try ", ".")] {
         assert_eq!(exceeds(&code, Budget::SHORT), Some(Exceeded::Recursion), "{}", &code[..20]);
+    }
+
+    for code in [filled(".|", "."), filled("1 as $x|", ".")] {
+        assert_eq!(exceeds(&code, Budget::SHORT), None, "{}", &code[..20]);
     }
 }
 
@@ -131,6 +139,24 @@ fn large_message_is_within_the_limits() {
     assert_eq!(bodies(".body = .body.lines[]", body).len(), 5000);
     let binary = Bytes::from(vec![0; MAX_ALLOCATED_BYTES + 1]);
     assert_eq!(bodies(".tags.a = 1", binary.clone())[0].as_ptr(), binary.as_ptr());
+}
+
+#[test]
+fn step_limit_grows_with_the_body() {
+    let code = r#"("x" * 320000) as $x | .body = all(range(600); $x == $x)"#;
+    assert!(run(code, &message("")).unwrap_err().contains("steps"));
+    assert_eq!(bodies(code, "x".repeat(100_000)), ["true"]);
+    assert_eq!(Budget::full(usize::MAX).steps, Budget::full(8 << 20).steps);
+}
+
+#[test]
+fn replacing_and_collecting_take_work_in_proportion_to_their_input() {
+    let mail = r#"<td class="x">some text in a table cell</td>"#.repeat(2000);
+    assert_eq!(bodies(r#".body |= gsub("<[^>]*>"; "")"#, mail), ["some text in a table cell".repeat(2000)]);
+
+    for step in [".a += [$i]", ".a[$i | tostring] = 1", r#"setpath(["a", $i]; 1)"#, ".a |= . + [$i]"] {
+        assert_eq!(bodies(&format!(".body = (reduce range(5000) as $i (null; {step}) | .a | length)"), ""), ["5000"]);
+    }
 }
 
 #[test]

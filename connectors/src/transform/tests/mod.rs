@@ -1,4 +1,5 @@
 mod bounds;
+mod jq;
 mod language;
 mod manual;
 
@@ -198,10 +199,10 @@ fn program_that_does_not_compile_is_reported_with_its_position() {
         ("# why\ninclude \"a\"; .", 2, 1, "`include` is not allowed"),
         ("def f(g): f(g | .); f(.)", 1, 11, "`f` calls itself"),
         ("def f(g): def h: \"\\({a: f(g)})\"; h; f(.)", 1, 25, "`f` calls itself"),
-        (r#".id | sub("(?<=@).*"; "x")"#, 1, 7, "invalid regular expression: look-around"),
-        (r#"test("^\\w{3,90}@")"#, 1, 1, "invalid regular expression: Compiled regex exceeds size limit"),
-        (r#"split("(") | test("a"; "q")"#, 1, 14, "the flags of a regular expression"),
-        ("path(..)", 1, 1, "there is no function `path/1`"),
+        (r#".id | sub("(?<=@+).*"; "x")"#, 1, 7, "invalid regular expression: each branch of a lookbehind"),
+        (r#"test("^\\w{3,90000}@")"#, 1, 1, "invalid regular expression: it exceeds size limit"),
+        (r#"split("(") | test("a"; "q")"#, 1, 14, "invalid regular expression: the flags"),
+        ("tostream", 1, 1, "there is no function `tostream/0`"),
     ] {
         let text = Transform::compile(code).unwrap_err();
         assert!(
