@@ -105,6 +105,9 @@ func restoreBackup(s *soak) {
 	harness.Check(os.Remove(file))
 
 	s.cluster.Start()
+	for _, notify := range s.beforeRollback {
+		notify()
+	}
 	harness.Wait(func() error { return first.Command("cluster", "resume") })
 
 	for _, backup := range backups {

@@ -47,6 +47,8 @@ type soak struct {
 	drained []func() error
 	// These are called before each fault.
 	onFault []func()
+	// These are called while a restored cluster is on hold, before the channels are rolled back.
+	beforeRollback []func()
 	// These are called when everything is drained and the consumers have stopped.
 	onDrained []func()
 	replays   []replay
@@ -63,6 +65,7 @@ func main() {
 	minutes := flag.Int("minutes", 3, "about how long to run, from 1 to 120")
 	seed := flag.Uint64("seed", 1, "chooses the order of the faults and their nodes")
 	memory := flag.Int64("memory", 256, "each node's memory limit in MiB")
+	postgres := flag.String("postgres", "", "the absolute path at which tests/services has installed PostgreSQL")
 	flag.Parse()
 	if *program == "" || *minutes < 1 || *minutes > 120 || flag.NArg() > 0 {
 		flag.Usage()
@@ -75,7 +78,7 @@ func main() {
 	harness.Begin(harness.Options{Program: *program, Timeout: waitTimeout})
 	harness.Note("soak --minutes %d --seed %d", *minutes, *seed)
 
-	s := newSoak(*seed, *memory*harness.MiB)
+	s := newSoak(*seed, *memory*harness.MiB, *postgres)
 	rounds := max(2, *minutes/minutesPerRound)
 
 	// Costs fail the run only at its end, so that it shows how they grow.
@@ -97,15 +100,20 @@ func main() {
 	harness.Finish(0)
 }
 
-func newSoak(seed uint64, memoryLimit int64) *soak {
+func newSoak(seed uint64, memoryLimit int64, postgres string) *soak {
 	var nodes []*harness.Node
 	for _, name := range []string{"a", "b", "c"} {
 		nodes = append(nodes, harness.NewNode(name, memoryLimit, settings...))
 	}
 
 	s := &soak{cluster: harness.Join(nodes...), random: rand.New(rand.NewPCG(seed, 0))}
-	s.cluster.Start()
+	if postgres == "" {
+		harness.Note("the binding to PostgreSQL is SKIPPED; it needs `tests/services install postgres`")
+	} else {
+		addPostgres(s, postgres)
+	}
 
+	s.cluster.Start()
 	for _, add := range workloads {
 		add(s)
 	}

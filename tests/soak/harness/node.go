@@ -25,6 +25,8 @@ type Node struct {
 	MemoryLimit int64
 	// Peers lists all nodes of its cluster, or none.
 	Peers Cluster
+	// Bindings is the path of its bindings file, if it has one.
+	Bindings string
 
 	httpPort       int
 	peerPort       int
@@ -88,6 +90,10 @@ func (n *Node) arguments() []string {
 	if len(n.Peers) > 0 {
 		arguments = append(arguments, "--peers", n.Peers.peerList())
 		settings = append(settings, "cluster.bindAddress="+Host)
+	}
+
+	if n.Bindings != "" {
+		arguments = append(arguments, "--bindings", n.Bindings)
 	}
 
 	for _, setting := range append(settings, n.settings...) {

@@ -45,6 +45,8 @@ var (
 	// The lock is held for good once the run ends, so that no process starts after that.
 	lock  sync.Mutex
 	nodes []*Node
+	// These stop the processes that are not nodes.
+	cleanups []func()
 )
 
 // Begin starts the run, which must end with Finish or Fail.
@@ -60,6 +62,18 @@ func Begin(given Options) {
 	}()
 }
 
+func atExit(cleanup func()) {
+	lock.Lock()
+	defer lock.Unlock()
+	cleanups = append(cleanups, cleanup)
+}
+
+func cleanUp() {
+	for _, cleanup := range cleanups {
+		cleanup()
+	}
+}
+
 // Finish kills the nodes, deletes the run's files and exits.
 func Finish(code int) {
 	lock.Lock()
@@ -67,6 +81,7 @@ func Finish(code int) {
 		node.Discard()
 	}
 
+	cleanUp()
 	os.RemoveAll(Directory)
 	os.Exit(code)
 }
@@ -88,6 +103,7 @@ func Fail(format string, values ...any) {
 	stacks := make([]byte, 4*MiB)
 	os.WriteFile(filepath.Join(Directory, "stacks.txt"), stacks[:runtime.Stack(stacks, true)], 0o600)
 
+	cleanUp()
 	Note("the logs and data directories are in %s", Directory)
 	Note("result: FAILED: "+format, values...)
 	os.Exit(1)
