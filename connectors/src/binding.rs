@@ -84,6 +84,15 @@ impl Binding {
         self.placement.or_else(|| local_placement(&self.sources)) == Some(Placement::EveryNode)
     }
 
+    /// Returns whether several nodes may run the binding at once, each with a part of its commands or queries.
+    #[must_use]
+    pub fn shares_requests(&self) -> bool {
+        let kind = self.sources.first().map(|source| source.kind);
+        let is_serial = self.order == Some(Order::Strict) || self.concurrency == Some(1);
+
+        matches!(kind, Some(SourceType::Channel(Pattern::Commands | Pattern::Queries))) && self.placement.is_none() && !is_serial
+    }
+
     /// Returns whether the source reads from the machine that it runs on.
     #[must_use]
     pub fn has_local_source(&self) -> bool {

@@ -235,6 +235,16 @@ pub trait Broker: Send + Sync + 'static {
     /// [`Failure`] if this client lacks permission, or the channel cannot be read now.
     async fn open(&self, pattern: Pattern, subscription: &Subscription) -> Result<Box<dyn StoredConsumer>, Failure>;
 
+    /// Gives a subscriber to stored events an offset, unless it has one: at the channel's end, or at the time `since`, in
+    /// nanoseconds since the Unix epoch. Only the local broker does this.
+    ///
+    /// # Errors
+    ///
+    /// As [`open`](Broker::open).
+    async fn create_offset(&self, _subscription: &Subscription, _since: Option<u64>) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// Like [`send`](Broker::send), with the `Idempotency-Key` of the HTTP request that became the message, or an
     /// empty key. Returns whether the channel's `dedupBy` rule took it for a duplicate, which only the local broker reports.
     ///
@@ -348,4 +358,7 @@ pub trait PubSubSubscriber: Send + 'static {
     ///
     /// [`Failure`] if the subscription has ended.
     async fn next(&mut self) -> Result<IncomingMessage, Failure>;
+
+    /// Makes the other nodes of the local broker send no more messages, and waits for those in transit.
+    async fn withdraw(&mut self) {}
 }

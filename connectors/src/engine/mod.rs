@@ -10,6 +10,7 @@ mod context;
 mod dead_letters;
 mod external;
 mod job;
+mod lease;
 mod multi_target;
 mod outputs;
 mod placeholders;
@@ -40,6 +41,7 @@ use crate::middleware::{log, metadata, rate_limit, retry};
 use crate::{Binding, Field, channel_target};
 
 pub use self::breaker::MAX_RETRY_AFTER;
+pub use self::lease::Lease;
 pub(crate) use self::placeholders::unfilled_placeholders;
 pub use self::rejections::REJECTIONS_OF_A_FAULT;
 pub use self::report::{Status, error_response};
@@ -66,6 +68,8 @@ pub struct Engine {
     running: Mutex<Vec<Running>>,
     /// The names of the paused bindings, including those that do not run here. Locked before `running`.
     paused: Mutex<BTreeSet<String>>,
+    /// The lease under which bindings start. A standalone broker has none.
+    lease: Mutex<Option<Lease>>,
     /// The lock ensures that one configuration is applied at a time, and none after the engine has stopped.
     has_stopped: tokio::sync::Mutex<bool>,
 }
@@ -83,6 +87,7 @@ impl Engine {
             local_broker,
             running: Mutex::default(),
             paused: Mutex::default(),
+            lease: Mutex::default(),
             has_stopped: tokio::sync::Mutex::default(),
         }
     }
@@ -91,6 +96,19 @@ impl Engine {
     #[must_use]
     pub fn is_local_address(&self, address: &str) -> bool {
         address.is_empty() || self.local_broker.is_own_address(address)
+    }
+
+    /// Ties the bindings that start from now on to a lease, except those that run on every node. When it ends, they
+    /// abandon their requests and release their messages. Only [`apply`](Self::apply) starts them again.
+    pub fn set_lease(&self, lease: Lease) {
+        *self.lease.lock().unwrap_or_else(PoisonError::into_inner) = Some(lease);
+    }
+
+    /// Saves where a binding's sources with `start_from: new` start, unless that is known already: now, or at `since`, in
+    /// nanoseconds since the Unix epoch. The binding need not run here.
+    pub fn save_start(&self, binding: &Binding, since: Option<u64>) -> BoxFuture<'static, Result<(), crate::Failure>> {
+        let worker = Worker::new(binding.clone(), Arc::clone(&self.local_broker));
+        Box::pin(async move { worker.save_start(since).await })
     }
 
     /// Runs exactly these bindings. Unchanged bindings keep running. A changed binding finishes its in-flight work,
@@ -108,7 +126,7 @@ impl Engine {
         let mut new = Vec::new();
         let mut previous = std::mem::take(&mut *self.lock());
         for binding in bindings {
-            match previous.iter().position(|running| *running.worker.binding == binding) {
+            match previous.iter().position(|running| *running.worker.binding == binding && !running.worker.is_fenced()) {
                 Some(index) => kept.push(previous.swap_remove(index)),
                 None => new.push(binding),
             }
@@ -120,6 +138,7 @@ impl Engine {
             .into_iter()
             .map(|binding| {
                 let worker = Worker::new(binding, Arc::clone(&self.local_broker));
+                worker.set_lease(self.lease.lock().unwrap_or_else(PoisonError::into_inner).as_ref());
                 if paused.contains(&*worker.binding.name) {
                     worker.pause();
                 }

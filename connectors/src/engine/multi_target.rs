@@ -46,6 +46,12 @@ pub(super) fn combine(mut targets: Vec<Arc<dyn Target>>, properties: &Values) ->
     }
 }
 
+/// Returns whether a message is confirmed only once every target has it.
+pub(super) fn needs_all(properties: &Values) -> bool {
+    let goes_to_one = matches!(properties.text("target_mode"), "failover" | "load-balance") || properties.flag("load_balancing");
+    !goes_to_one && properties.text("ack_mode") != "any"
+}
+
 struct AllTargets {
     targets: Vec<Arc<dyn Target>>,
     /// Whether one successful target is enough, in which case failures of the others are ignored.

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::StreamExt as _;
+use futures_util::{FutureExt as _, StreamExt as _};
+use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use tokio_util::sync::CancellationToken;
 
 use super::context::SourceContext;
 use super::dead_letters::Failed;
 use super::outputs;
+use super::stored::MAX_PENDING_MESSAGES;
 use crate::broker::{IncomingMessage, Pattern, Policy, PubSubSubscriber, RpcResponse};
 use crate::channel_target::RESPONSE_METADATA_KEY;
 use crate::request::failure_to_json;
@@ -29,20 +31,38 @@ pub(super) async fn forward(
 ) -> Result<(), Failure> {
     let mut in_flight = FuturesUnordered::new();
     let mut stopped = pin!(stop.cancelled());
-    let mut is_stopping = false;
+
     loop {
-        if is_stopping && in_flight.is_empty() {
-            return Ok(());
-        }
         tokio::select! {
             biased;
-            () = &mut stopped, if !is_stopping => is_stopping = true,
+            () = &mut stopped => break,
             Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
-            arrival = subscriber.next(), if !is_stopping && in_flight.len() < context.concurrency => {
+            arrival = subscriber.next(), if in_flight.len() < context.concurrency => {
                 in_flight.push(handle(Arc::clone(context), arrival?));
             }
         }
     }
+
+    let (waiting, _) = join(unsubscribe(subscriber, context.pattern()), in_flight.by_ref().count()).await;
+    for request in waiting {
+        if in_flight.len() >= context.concurrency {
+            in_flight.next().await;
+        }
+        in_flight.push(handle(Arc::clone(context), request));
+    }
+
+    in_flight.count().await;
+    Ok(())
+}
+
+/// Ends a subscription. Returns the commands or queries that were already routed to it, which no other node gets.
+async fn unsubscribe(mut subscriber: Box<dyn PubSubSubscriber>, pattern: Pattern) -> Vec<IncomingMessage> {
+    if pattern == Pattern::Events {
+        return Vec::new();
+    }
+
+    subscriber.withdraw().await;
+    std::iter::from_fn(|| subscriber.next().now_or_never()?.ok()).take(MAX_PENDING_MESSAGES).collect()
 }
 
 async fn handle(context: Arc<SourceContext>, IncomingMessage { message, reply_to }: IncomingMessage) {

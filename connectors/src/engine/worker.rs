@@ -1,7 +1,7 @@
 //! Runs one binding: connects its source and target, forwards messages, and restarts after any failure.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -11,11 +11,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::breaker::probe_at_start;
 use super::context::{SourceContext, StoredMessage, reconnect_backoff};
+use super::lease::{self, LEASE_ENDED, Lease};
 use super::state::{Phase, State};
 use super::stored::Fetching;
 use super::{external, pubsub, stored};
 use crate::binding::{Binding, BindingEndpoint, Order, SourceType, TargetType, bound_to_itself};
-use crate::broker::{Broker, LocalBroker, Pattern, Start, StoredConsumer, Subscription};
+use crate::broker::{Broker, LocalBroker, Pattern, Start, StoredConsumer};
 use crate::channel_target::{Channel, name_templates};
 use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
@@ -25,6 +26,8 @@ use crate::{Failure, FailureClass, LocalChannels, Settings, Values, path};
 
 mod dry_run;
 mod redriven;
+mod subscription;
+mod targets;
 
 pub(crate) use self::dry_run::{EndpointProblem, Role, dry_run};
 
@@ -43,6 +46,7 @@ pub(super) struct Worker {
     local_broker: Arc<dyn LocalBroker>,
     /// The middleware chain, while the target is connected.
     chain: Mutex<Option<Arc<Chain>>>,
+    lease: OnceLock<Lease>,
     /// Stops the binding.
     pub(super) stop: CancellationToken,
     /// Cancels the current run. `None` while the binding is paused.
@@ -59,6 +63,7 @@ impl Worker {
             metrics: Arc::default(),
             local_broker,
             chain: Mutex::default(),
+            lease: OnceLock::new(),
             stop,
             session,
         })
@@ -85,8 +90,30 @@ impl Worker {
         });
     }
 
-    /// Runs the binding until it is stopped.
+    /// Ties the binding to its node's lease, if it needs one. Call this before it runs.
+    pub(super) fn set_lease(&self, lease: Option<&Lease>) {
+        if let Some(lease) = lease.filter(|_| !self.binding.runs_on_every_node()) {
+            self.lease.get_or_init(|| lease.clone());
+        }
+    }
+
+    pub(super) fn is_fenced(&self) -> bool {
+        self.lease.get().is_some_and(Lease::has_ended)
+    }
+
+    /// Runs the binding until it is stopped, or its lease ends.
     pub(super) async fn run(self: Arc<Self>) {
+        let sessions = Arc::clone(&self).run_sessions().boxed();
+        let Some(lease) = self.lease.get() else { return sessions.await };
+
+        if !lease.run(sessions).await {
+            self.stop.cancel();
+            *self.chain.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            self.state.set(Phase::Waiting, LEASE_ENDED.to_owned());
+        }
+    }
+
+    async fn run_sessions(self: Arc<Self>) {
         for warning in super::unfilled_placeholders(&self.binding) {
             tracing::warn!(binding = &*self.binding.name, "{warning}");
         }
@@ -149,14 +176,12 @@ impl Worker {
             return Err(Failure::permanent(problem));
         }
         self.state.begin_run(self.binding.sources.len());
-        let connecting = join_all(self.binding.targets.iter().map(|endpoint| self.connect(endpoint)));
-        let targets = tokio::select! {
+        let (targets, late_targets) = tokio::select! {
             biased;
-            targets = connecting => targets,
+            targets = self.connect_targets() => targets?,
             () = session.cancelled() => return Ok(()),
         };
-        let targets = targets.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let target = super::multi_target::combine(targets, &self.binding.properties);
+        let target = lease::fence(super::multi_target::combine(targets, &self.binding.properties), self.lease.get());
         let binding = &self.binding;
         let chain = Chain::new(&binding.name, &binding.properties, Arc::clone(&self.metrics), Arc::clone(&target));
         let chain = Arc::new(chain.with_tracer(self.local_broker.tracer(&binding.name)));
@@ -180,6 +205,7 @@ impl Worker {
             biased;
             results = forwarding => results,
             never = probing => never,
+            never = self.connect_late(late_targets).then(|()| std::future::pending()) => never,
         };
         *self.chain.lock().unwrap_or_else(PoisonError::into_inner) = None;
         target.close().await;
@@ -317,11 +343,7 @@ impl Worker {
         let values = &endpoint.values;
         let broker = self.broker(values)?;
         let context = Arc::new(self.channel_context(pattern, values, chain, &broker)?);
-        let subscription = Subscription {
-            channel: values.text("channel").to_owned(),
-            group: if pattern == Pattern::Queue { String::new() } else { values.text("group").to_owned() },
-            start: if pattern == Pattern::EventsStore { parse_start(values.text("start_from"))? } else { Start::New },
-        };
+        let subscription = self.subscription(index, pattern).await?;
         match pattern {
             Pattern::Queue | Pattern::EventsStore => {
                 let consumer: Arc<dyn StoredConsumer> = broker.open(pattern, &subscription).await?.into();

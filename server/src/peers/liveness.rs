@@ -3,7 +3,7 @@
 //!
 //! Each member sends heartbeats to the leader. A member that gets no response stops its work after a timeout, and the
 //! leader drops a silent member after a longer timeout. The member has therefore stopped before others take over its
-//! work.
+//! work. A silent member also stays in the list until the leader has taken its messages back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +20,8 @@ pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long the first leader collects heartbeats before responding, so that work is not assigned only to be moved
 /// again.
 const INITIAL_GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// How long a member stays after it was last seen silent with messages. If it has just woken up, it releases them by then.
+const RELEASE_MARGIN: Duration = Duration::from_millis(1500);
 
 /// This node's view of the live members.
 pub(super) struct LiveMembers {
@@ -33,8 +35,8 @@ struct LiveMembersState {
     last_known: BTreeSet<u64>,
     /// The term in which this node is the leader, and when it started tracking heartbeats.
     leadership: Option<(u64, Instant)>,
-    /// The time of each member's last heartbeat.
-    last_heartbeat: BTreeMap<u64, Instant>,
+    /// When each member is dropped.
+    expiries: BTreeMap<u64, Instant>,
 }
 
 impl LiveMembers {
@@ -48,6 +50,16 @@ impl LiveMembers {
         self.state.lock().last_known = all;
     }
 
+    /// Keeps the members that may still hold messages in the list for another [`RELEASE_MARGIN`]. Call this before
+    /// [`Self::on_heartbeat`].
+    pub(super) fn keep_holders(&self, now: Instant, is_holder: impl Fn(u64) -> bool) {
+        for (member, expiry) in &mut self.state.lock().expiries {
+            if *expiry < now + RELEASE_MARGIN && is_holder(*member) {
+                *expiry = now + RELEASE_MARGIN;
+            }
+        }
+    }
+
     /// Handles a heartbeat as the leader of the given term. Returns the live members, or `None` if they are not known
     /// yet.
     pub(super) fn on_heartbeat(&self, member: u64, term: u64, now: Instant) -> Option<BTreeSet<u64>> {
@@ -57,14 +69,14 @@ impl LiveMembers {
             _ => {
                 inner.leadership = Some((term, now));
                 // Members that were live under the previous leader keep working and get time to contact this one.
-                inner.last_heartbeat = inner.last_known.iter().map(|member| (*member, now)).collect();
+                inner.expiries = inner.last_known.iter().map(|member| (*member, now + self.member_timeout)).collect();
                 now
             }
         };
-        inner.last_heartbeat.insert(member, now);
-        inner.last_heartbeat.retain(|_, last_heartbeat| now.since(*last_heartbeat) < self.member_timeout);
+        inner.expiries.insert(member, now + self.member_timeout);
+        inner.expiries.retain(|_, expiry| now < *expiry);
         let is_known = !inner.last_known.is_empty() || now.since(began) >= INITIAL_GRACE_PERIOD;
-        is_known.then(|| inner.last_heartbeat.keys().copied().collect())
+        is_known.then(|| inner.expiries.keys().copied().collect())
     }
 }
 
@@ -87,6 +99,22 @@ mod tests {
             "a member works for as long as its lease is valid"
         );
         assert_eq!(live_members.on_heartbeat(1, 7, at(500 + 4000)), Some([1].into()));
+    }
+
+    #[test]
+    fn silent_member_stays_until_its_messages_are_back() {
+        let live_members = LiveMembers::new(MEMBER_TIMEOUT);
+        live_members.update([1, 2, 3].into());
+        let heartbeat = |seconds: u64, holder: Option<u64>| {
+            let now = Instant::from_nanos(seconds * 1_000_000_000);
+            live_members.keep_holders(now, |member| Some(member) == holder);
+            live_members.on_heartbeat(1, 7, now).unwrap()
+        };
+
+        assert_eq!(heartbeat(0, None), [1, 2, 3].into());
+        assert_eq!(heartbeat(10, Some(2)), [1, 2].into());
+        assert_eq!(heartbeat(11, None), [1, 2].into());
+        assert_eq!(heartbeat(12, None), [1].into());
     }
 
     #[test]

@@ -107,6 +107,12 @@ impl FollowerRegistry {
         self.0.state.lock().linked.contains_key(&node)
     }
 
+    /// Returns whether `node` is linked and has claimed in the term in which this node leads, so that it can have polls.
+    pub(super) fn is_served(&self, node: u64) -> bool {
+        let state = self.0.state.lock();
+        state.linked.get(&node).is_some_and(|(_, claimed)| claimed.is_some() && *claimed == state.term)
+    }
+
     /// Waits until `node` has no link to this one. Cancel safe.
     pub(super) async fn wait_until_unlinked(&self, node: u64) {
         loop {

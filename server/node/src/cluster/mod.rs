@@ -146,6 +146,11 @@ impl Links {
         self.0.open.borrow().get(&node).cloned()
     }
 
+    /// Returns whether this node, as the leader, may deliver messages to `node`.
+    pub(crate) fn is_served(&self, node: u64) -> bool {
+        self.0.incoming.is_served(node)
+    }
+
     /// Returns whether a link to `node` is open.
     pub(crate) fn is_open(&self, node: u64) -> bool {
         self.0.open.borrow().contains_key(&node)

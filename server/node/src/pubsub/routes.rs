@@ -123,7 +123,7 @@ impl Routes {
             channel,
             counters,
             reader: InboxReader::new(inbox),
-            _interest: interest,
+            interest,
         }
     }
 
@@ -342,10 +342,15 @@ pub struct Subscription {
     channel: Box<str>,
     counters: Arc<AtomicCounters>,
     reader: InboxReader,
-    _interest: Option<InterestGuard>,
+    interest: Option<InterestGuard>,
 }
 
 impl Subscription {
+    /// Ends the subscription at the other nodes only.
+    pub(crate) fn withdraw(&mut self) {
+        drop(self.interest.take());
+    }
+
     /// Returns the next frame. The subscription itself never ends.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frame>> {
         self.reader.poll_next(cx)

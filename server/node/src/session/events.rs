@@ -13,7 +13,7 @@ use prost::Message as _;
 use super::notices::Rejected;
 use super::permit::Permit;
 use super::traces::SubscriptionTracer;
-use super::{Encoded, Error, Message, Producer, Published, Receipt, Session, Subscriber, validate};
+use super::{Encoded, Error, Gateway, Message, Producer, Published, Receipt, Session, Subscriber, validate};
 use crate::pubsub::{self, Pattern};
 use crate::types::access::Action;
 use crate::types::codec::EventRecord;
@@ -125,6 +125,12 @@ pub struct Subscription {
 }
 
 impl Subscription {
+    /// Makes the other nodes send no more messages for this subscription, and waits for those in transit.
+    pub async fn withdraw(&mut self, gateway: &Gateway) {
+        self.subscription.withdraw();
+        gateway.pubsub().wait_for_propagation(gateway.replica().links()).await;
+    }
+
     /// Polls for the next message. Fails once the subscriber may no longer read the channel.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Encoded, Error>> {
         self.permit.check()?;

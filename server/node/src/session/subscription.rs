@@ -72,6 +72,33 @@ impl Session {
         Ok(subscription)
     }
 
+    /// Saves an offset for a subscriber that has none, so that its first subscription resumes at `position`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::subscribe_stored`].
+    pub async fn create_offset(&self, subscriber: &Subscriber, position: Position) -> Result<(), Error> {
+        let is_audit_reader = subscriber.channel == AUDIT_CHANNEL && self.may_follow_audit_trail();
+        validate::stored_subscriber(subscriber, position, is_audit_reader)?;
+
+        let (channel, key) = subscription_key(subscriber)?;
+        if self.gateway.saved_offset(&key).is_some() {
+            return Ok(());
+        }
+
+        self.check(&subscriber.client, Kind::EventsStore, &subscriber.channel, Action::Read)?;
+        if let Some(error) = self.gateway.full_index_error() {
+            return Err(error);
+        }
+
+        let start = self.gateway.start(&key, position, false).await?;
+        let open = Operation::OpenCursor { channel, subscriber: key.subscriber, start };
+        match self.gateway.replica().submit(vec![open.to_bytes()]).await?.first() {
+            Some(Outcome::Rejected(reason)) => Err((*reason).into()),
+            _ => Ok(()),
+        }
+    }
+
     /// Subscribes for a member of a consumer group that is connected to another node. Returns `None` if the group was
     /// reset after `generation`; that node then ends the member's subscription as soon as it has applied the reset.
     pub(crate) async fn subscribe_for_peer(
@@ -123,16 +150,8 @@ impl Session {
         let is_audit_reader = subscribe.channel == AUDIT_CHANNEL && self.may_follow_audit_trail();
         validate::stored_subscriber(subscribe, position, is_audit_reader)?;
         let permit = self.permit(&subscribe.client, Kind::EventsStore, &subscribe.channel, Action::Read)?;
-        let reader = if subscribe.group.is_empty() {
-            Name::new(&subscribe.client).map(|client| SubscriberKey::client(&client))
-        } else {
-            Name::new(&subscribe.group).map(|group| SubscriberKey::group(&group))
-        };
-        let (Ok(name), Ok(reader)) = (Name::new(&subscribe.channel), reader) else {
-            return Err(Error::ChannelName);
-        };
 
-        let key = SubscriptionKey::new(name.as_str(), reader);
+        let (name, key) = subscription_key(subscribe)?;
         let generation = gateway.cursor_generation(&key);
         let exclusive = gateway.lock_client(subscribe).await?;
         let mut announced = gateway.announce(&key).await.ok_or(Error::AlreadySubscribed)?;
@@ -211,6 +230,21 @@ impl Session {
             _ => Err(Unavailable::Unknown.into()),
         }
     }
+}
+
+/// Returns the name of a subscriber's channel, and the key of its subscription.
+fn subscription_key(subscribe: &Subscriber) -> Result<(Name, SubscriptionKey), Error> {
+    let reader = if subscribe.group.is_empty() {
+        Name::new(&subscribe.client).map(|client| SubscriberKey::client(&client))
+    } else {
+        Name::new(&subscribe.group).map(|group| SubscriberKey::group(&group))
+    };
+    let (Ok(name), Ok(reader)) = (Name::new(&subscribe.channel), reader) else {
+        return Err(Error::ChannelName);
+    };
+
+    let key = SubscriptionKey::new(name.as_str(), reader);
+    Ok((name, key))
 }
 
 impl Gateway {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use kubemq_api::SkippedMessage;
+use kubemq_node::session::bindings::is_silent_holder;
 use kubemq_node::cluster::request::Request;
 use kubemq_node::membership::{ChangeError, JoinRequest, Membership};
 use kubemq_raft::{Error, Status};
@@ -177,7 +178,10 @@ impl Handler<Heartbeat> for Members {
         if !status.quorum_contact || !status.voters.contains_key(&request.node) {
             return Err("this node has no quorum, or the requesting node is not a voter".to_owned());
         }
-        Ok(self.live_members.on_heartbeat(request.node, status.term, self.sockets.clock().now()))
+
+        let now = self.sockets.clock().now();
+        self.live_members.keep_holders(now, |member| is_silent_holder(&self.replica, member));
+        Ok(self.live_members.on_heartbeat(request.node, status.term, now))
     }
 }
 

@@ -243,6 +243,11 @@ impl Broker for Client {
         Ok(Box::new(StoredEvents::new(events.map_err(classify_stored)?, self.session.runtime().clock.clone())))
     }
 
+    async fn create_offset(&self, subscription: &Subscription, since: Option<u64>) -> Result<(), Failure> {
+        let position = since.map_or(Position::New, Position::Time);
+        self.session.create_offset(&self.subscriber(subscription), position).await.map_err(classify_stored)
+    }
+
     async fn subscribe(
         &self,
         pattern: Pattern,
@@ -255,7 +260,7 @@ impl Broker for Client {
             _ => self.session.subscribe_events(&subscriber).await,
         };
         let expects_response = matches!(pattern, Pattern::Commands | Pattern::Queries);
-        Ok(Box::new(PubSubSubscription { subscription: subscription.map_err(classify)?, expects_response }))
+        Ok(Box::new(PubSubSubscription { subscription: subscription.map_err(classify)?, expects_response, gateway: self.session.gateway().clone() }))
     }
 
     async fn respond(&self, request: &ReplyTo, response: RpcResponse) -> Result<(), Failure> {
@@ -277,6 +282,7 @@ impl Broker for Client {
 struct PubSubSubscription {
     subscription: session::Subscription,
     expects_response: bool,
+    gateway: Gateway,
 }
 
 impl PubSubSubscription {
@@ -303,6 +309,10 @@ impl PubSubSubscription {
 impl PubSubSubscriber for PubSubSubscription {
     async fn next(&mut self) -> Result<IncomingMessage, Failure> {
         poll_fn(|cx| self.poll_next(cx)).await
+    }
+
+    async fn withdraw(&mut self) {
+        self.subscription.withdraw(&self.gateway).await;
     }
 }
 

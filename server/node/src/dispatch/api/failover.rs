@@ -42,6 +42,11 @@ impl Failover<'_> {
         settling
     }
 
+    /// Returns whether any message is in flight at `follower`.
+    pub(crate) fn has_in_flight(&self, follower: u64) -> bool {
+        !self.0.lock().held_at(follower).is_empty()
+    }
+
     /// Releases every message held by the clients of a follower that is gone, except those that it was settling.
     pub(crate) fn release_all(&self, follower: u64) -> Settling {
         self.0.lock().claim_all(follower, Vec::new())

@@ -1,5 +1,6 @@
 //! What the broker keeps for its bindings, out of the reach of clients and rules.
 
+mod handover;
 mod migration;
 mod sources;
 mod state;
@@ -7,6 +8,7 @@ mod state_queue;
 #[cfg(test)]
 mod tests;
 
+pub use self::handover::{flush_releases, is_silent_holder};
 pub(super) use self::sources::SourcesCache;
 pub use self::sources::{SOURCES_DOCUMENT, Sources};
 pub use self::state::{BindingState, MAX_STATE_BYTES, MAX_STATE_DOCUMENTS, StateValue};
