@@ -90,7 +90,9 @@ impl Binding {
         let kind = self.sources.first().map(|source| source.kind);
         let is_serial = self.order == Some(Order::Strict) || self.concurrency == Some(1);
 
-        matches!(kind, Some(SourceType::Channel(Pattern::Commands | Pattern::Queries))) && self.placement.is_none() && !is_serial
+        matches!(kind, Some(SourceType::Channel(Pattern::Commands | Pattern::Queries)))
+            && self.placement.is_none()
+            && !is_serial
     }
 
     /// Returns whether the source reads from the machine that it runs on.

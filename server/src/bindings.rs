@@ -10,10 +10,12 @@ mod changes;
 mod check;
 mod cluster;
 pub(crate) mod definitions;
+mod handover;
 mod local;
 mod reconcile;
 pub(crate) mod sample;
 mod skip;
+mod starts;
 mod summary;
 pub(crate) mod text;
 
@@ -23,8 +25,8 @@ use kubemq_connectors::{Binding, Engine};
 use kubemq_node::catalog::Catalog;
 use kubemq_node::session::Gateway;
 use kubemq_node::session::bindings::{SOURCES_DOCUMENT, Sources};
-use kubemq_runtime::OnFailure;
 use kubemq_runtime::sync::watch;
+use kubemq_runtime::{OnFailure, UnixNanos};
 use kubemq_wire::bindings::NodeBroker;
 use serde::Serialize;
 use serde::de::IgnoredAny;
@@ -37,9 +39,16 @@ use crate::config::bindings::Bindings;
 pub use crate::peers::control::NodeBindings;
 use crate::peers::members::Members;
 
-/// Starts the bindings and watches their files. In a cluster, only the bindings assigned to this node run.
+/// Starts the bindings and watches their files. In a cluster, only the bindings assigned to this node run. Those in
+/// files count as defined at `started_at`.
 #[must_use]
-pub fn start(broker: NodeBroker, bindings: Bindings, gateway: &Gateway, members: Option<Members>) -> LocalBindings {
+pub fn start(
+    broker: NodeBroker,
+    bindings: Bindings,
+    gateway: &Gateway,
+    members: Option<Members>,
+    started_at: UnixNanos,
+) -> LocalBindings {
     let replica = gateway.replica();
     let tasks = &replica.runtime().tasks;
     let (reloading, file) = watch::channel(Arc::<[Binding]>::from(bindings.all.clone()));
@@ -66,7 +75,8 @@ pub fn start(broker: NodeBroker, bindings: Bindings, gateway: &Gateway, members:
     drop(tasks.spawn("binding-state-migration", OnFailure::Log, gateway.clone().migrate_binding_state()));
     drop(tasks.spawn("binding-definitions", OnFailure::Log, following));
     drop(tasks.spawn("binding-pauses", OnFailure::Log, local.clone().follow_pauses()));
-    drop(tasks.spawn("bindings", OnFailure::Log, reconcile::run(local.clone(), loaded, replica.clone(), members)));
+    let reconciling = reconcile::run(local.clone(), loaded, replica.clone(), members, started_at);
+    drop(tasks.spawn("bindings", OnFailure::Log, reconciling));
     local
 }
 

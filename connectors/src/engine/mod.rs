@@ -126,7 +126,8 @@ impl Engine {
         let mut new = Vec::new();
         let mut previous = std::mem::take(&mut *self.lock());
         for binding in bindings {
-            match previous.iter().position(|running| *running.worker.binding == binding && !running.worker.is_fenced()) {
+            match previous.iter().position(|running| *running.worker.binding == binding && !running.worker.is_fenced())
+            {
                 Some(index) => kept.push(previous.swap_remove(index)),
                 None => new.push(binding),
             }

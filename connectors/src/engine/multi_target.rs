@@ -48,7 +48,8 @@ pub(super) fn combine(mut targets: Vec<Arc<dyn Target>>, properties: &Values) ->
 
 /// Returns whether a message is confirmed only once every target has it.
 pub(super) fn needs_all(properties: &Values) -> bool {
-    let goes_to_one = matches!(properties.text("target_mode"), "failover" | "load-balance") || properties.flag("load_balancing");
+    let goes_to_one =
+        matches!(properties.text("target_mode"), "failover" | "load-balance") || properties.flag("load_balancing");
     !goes_to_one && properties.text("ack_mode") != "any"
 }
 

@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kubemq_connectors::Binding;
+use kubemq_connectors::engine::Lease;
 use kubemq_node::catalog::Catalog;
-use kubemq_runtime::Runtime;
+use kubemq_node::replication::replica::Replica;
 use kubemq_runtime::sync::watch;
 
 use super::definitions::BINDINGS;
@@ -17,8 +18,10 @@ use crate::peers::liveness::{HEARTBEAT_INTERVAL, LEASE_DURATION};
 use crate::peers::members::Members;
 
 /// How long to wait before starting a binding that another member may still be running. By then, all members have the
-/// new list.
+/// new list. One of version 0.4.0 cannot be asked.
 pub(super) const HANDOVER_DELAY: Duration = Duration::from_millis(1500);
+/// How soon a failed heartbeat is repeated, so that the lease outlasts an election.
+const HEARTBEAT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The kind of member document that lists the names of the bindings from the API that a node can run.
 pub(super) const API_NAMES_DOCUMENT: &str = "api-bindings";
 
@@ -44,6 +47,8 @@ pub(super) struct Assignment {
     pub(super) names: BTreeMap<u64, BTreeSet<String>>,
     /// Whether the broker is on hold.
     pub(super) is_on_hold: bool,
+    /// Whether all members subscribe to commands and queries in the same group, so that only one executes each.
+    pub(super) shares_requests: bool,
 }
 
 /// Where a binding runs.
@@ -67,8 +72,15 @@ impl Assignment {
         match (self.is_on_hold, binding.runs_on_every_node()) {
             (true, _) => Place::OnHold,
             (false, true) => Place::Here,
+            (false, false) if !self.has_one_owner(binding) && self.live.contains(&self.node) => Place::Here,
             (false, false) => self.place_on_one_node(&binding.name),
         }
+    }
+
+    /// Returns whether only one node at a time may run a binding.
+    pub(super) fn has_one_owner(&self, binding: &Binding) -> bool {
+        let is_shared = self.shares_requests && binding.shares_requests();
+        !is_shared && !binding.runs_on_every_node()
     }
 
     fn place_on_one_node(&self, name: &str) -> Place {
@@ -90,35 +102,54 @@ impl Assignment {
     }
 }
 
-/// Sends heartbeats to the leader and publishes the live members, for as long as there is a receiver.
-pub(super) async fn poll_live_members(members: Members, runtime: Runtime, sender: watch::Sender<BTreeSet<u64>>) {
-    let clock = &runtime.clock;
-    let lease = members.scale(LEASE_DURATION);
-    let mut last_success = None;
+/// What the leader has last confirmed to this node.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Grant {
+    /// See [`Assignment::live`].
+    pub(super) live: BTreeSet<u64>,
+    pub(super) lease: Option<Lease>,
+}
+
+/// Sends heartbeats to the leader and publishes what it grants, for as long as there is a receiver.
+pub(super) async fn poll_live_members(members: Members, replica: Replica, sender: watch::Sender<Grant>) {
+    let clock = &replica.runtime().clock;
+    let lease_duration = members.scale(LEASE_DURATION) + HEARTBEAT_INTERVAL / 2;
+    let mut grant = Grant::default();
+    let mut term = 0;
+    let mut term_seen_at = clock.now();
+
     while !sender.is_closed() {
+        // A heartbeat takes four round trips. A distant node waits for it, but not beyond the end of its lease.
         let sent_at = clock.now();
-        // A heartbeat takes four round trips. A distant node waits for it, but stops its bindings before the leader drops it.
         let timeout_at = sent_at + members.stretch(HEARTBEAT_INTERVAL);
-        let deadline = last_success.map_or(timeout_at, |last| timeout_at.min(last + lease + HEARTBEAT_INTERVAL / 2));
-        match clock.timeout_at(deadline, Box::pin(members.heartbeat())).await {
-            Ok(Ok(Some(all))) => {
-                last_success = Some(sent_at);
-                sender.send_if_modified(|before| {
-                    let has_changed = *before != all;
-                    *before = all;
-                    has_changed
-                });
+        let deadline = grant.lease.as_ref().map_or(timeout_at, |lease| timeout_at.min(lease.end()));
+        let response = clock.timeout_at(deadline, Box::pin(members.heartbeat())).await;
+
+        let mut interval = HEARTBEAT_INTERVAL;
+        if let Ok(Ok(Some(mut live))) = response {
+            let current_term = replica.raft().status().term;
+            if std::mem::replace(&mut term, current_term) != current_term {
+                term_seen_at = clock.now();
             }
-            _ if last_success.is_some_and(|last_success| clock.now().since(last_success) >= lease) => {
-                tracing::warn!(
-                    "no leader is available to assign bindings; this node's bindings are stopped until one responds"
-                );
-                last_success = None;
-                sender.send(BTreeSet::new());
+            // A new leader may not know of a lease that its predecessor has granted.
+            if clock.now() < term_seen_at + lease_duration {
+                live.append(&mut grant.live);
             }
-            _ => {}
+
+            let end = sent_at + lease_duration;
+            let renewed = grant.lease.take().filter(|lease| lease.renew(end));
+            grant = Grant { live, lease: renewed.or_else(|| Some(Lease::new(clock.clone(), end))) };
+        } else if grant.lease.as_ref().is_some_and(Lease::has_ended) {
+            tracing::warn!(
+                "no leader is available to assign bindings; this node's bindings are stopped until one responds"
+            );
+            grant = Grant::default();
+        } else if grant.lease.is_some() {
+            interval = HEARTBEAT_RETRY_INTERVAL;
         }
-        clock.sleep_until(sent_at + HEARTBEAT_INTERVAL).await;
+
+        sender.send_if_modified(|before| std::mem::replace(before, grant.clone()) != grant);
+        clock.sleep_until(sent_at + interval).await;
     }
 }
 
@@ -163,7 +194,7 @@ mod tests {
         let has = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let names = [(1, has(&["a"])), (2, has(&["b"])), (3, has(&[])), (4, has(&["a", "c"]))].into();
         let cluster =
-            Assignment { node: 1, voters: [1, 2, 3].into(), live: [1, 2, 3].into(), names, is_on_hold: false };
+            Assignment { node: 1, voters: [1, 2, 3].into(), live: [1, 2, 3].into(), names, ..Assignment::default() };
         assert_eq!(cluster.place_on_one_node("a"), Place::Here);
         assert_eq!(cluster.place_on_one_node("b"), Place::Elsewhere(Some(2)));
         assert_eq!(Assignment { live: BTreeSet::new(), ..cluster.clone() }.place_on_one_node("a"), Place::Unassigned);

@@ -23,7 +23,8 @@ const MAX_FORWARDED_BYTES: usize = MAX_HANDSHAKE_BYTES * 3 / 4;
 #[async_trait]
 impl BindingHost for LocalBindings {
     fn list(&self) -> NodeBindings {
-        self.report()
+        let claims = self.claims().clone();
+        NodeBindings { claims, ..self.report() }
     }
 
     fn set_paused(&self, request: &PauseBinding) -> bool {

@@ -18,7 +18,7 @@ use kubemq_node::catalog::{Catalog, CatalogError};
 use kubemq_node::replication::replica::Replica;
 use kubemq_node::session::Session;
 use kubemq_runtime::sync::watch;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
 use super::changes::Changes;
@@ -46,6 +46,7 @@ struct Inner {
     loaded: watch::Receiver<Arc<Loaded>>,
     secrets_directory: Option<PathBuf>,
     idle: Mutex<Vec<Idle>>,
+    claims: Mutex<BTreeSet<String>>,
     /// The pauses that are not in the catalog yet.
     paused_in_memory: Mutex<BTreeSet<String>>,
 }
@@ -116,6 +117,7 @@ impl LocalBindings {
             loaded,
             secrets_directory,
             idle: Mutex::default(),
+            claims: Mutex::default(),
             paused_in_memory: Mutex::default(),
         }))
     }
@@ -130,6 +132,11 @@ impl LocalBindings {
     #[must_use]
     pub fn dead_letter_queues(&self) -> BTreeSet<String> {
         self.loaded().all().map(|binding| binding.dead_letter_queue.clone()).collect()
+    }
+
+    /// Locks the names of the bindings that no other node may start; see [`handover`](super::handover).
+    pub(super) fn claims(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.0.claims.lock()
     }
 
     pub(super) fn catalog(&self) -> &Catalog {
@@ -176,7 +183,8 @@ impl LocalBindings {
     }
 
     /// Waits briefly until this node has acted on a binding's current document, or on its removal. So a caller can use
-    /// a route as soon as it has created it. A binding that still needs a node assigned is not waited for.
+    /// a route as soon as it has created it. A binding that still needs a node assigned is not waited for, but its
+    /// start in stored events is saved.
     pub(crate) async fn wait_for_effect(&self, name: &str, is_standalone: bool) {
         let revision = self.0.definitions.view().origin(name).stored_revision;
         let has_effect = || {
@@ -201,6 +209,9 @@ impl LocalBindings {
         while !has_effect() && clock.now() < deadline {
             clock.sleep(EFFECT_POLL_INTERVAL).await;
         }
+
+        let binding = self.find(name).filter(|_| revision != 0);
+        super::starts::save(&self.0.engine, binding.as_slice(), None).await;
     }
 
     /// Executes a request on a binding's target, on this node or else on one that runs the binding.
@@ -238,7 +249,7 @@ impl LocalBindings {
     #[must_use]
     pub fn running(&self) -> NodeBindings {
         let rows = |report: Value| if let Value::Array(rows) = report { rows } else { Vec::new() };
-        NodeBindings { list: rows(self.0.engine.list()), stats: rows(self.0.engine.stats()), missing: Vec::new() }
+        NodeBindings { list: rows(self.0.engine.list()), stats: rows(self.0.engine.stats()), ..NodeBindings::default() }
     }
 
     /// Reports on the running and the idle bindings, and on those from the API that this node cannot run.

@@ -2,88 +2,183 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use kubemq_broker::CLIENT_LEVEL;
 use kubemq_connectors::Binding;
+use kubemq_connectors::engine::Lease;
 use kubemq_management::hold::ON_HOLD;
 use kubemq_node::catalog::Catalog;
 use kubemq_node::replication::replica::Replica;
-use kubemq_runtime::OnFailure;
+use kubemq_node::session::bindings::flush_releases;
 use kubemq_runtime::sync::watch;
+use kubemq_runtime::{Instant, OnFailure, UnixNanos};
 
-use super::LocalBindings;
-use super::assignment::{Assignment, HANDOVER_DELAY, Place, poll_live_members, published_names};
+use super::assignment::{Assignment, Grant, HANDOVER_DELAY, Place, poll_live_members, published_names};
 use super::changes::Changes;
 use super::definitions::Loaded;
+use super::handover::Handover;
 use super::local::Idle;
+use super::{LocalBindings, starts};
 use crate::peers::members::Members;
 
-/// Applies each change of the configuration or the assignment, until the node stops.
+/// How often a handover is checked while it is in progress.
+const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Applies each change of the configuration or the assignment, until the node stops. The node has accepted events since
+/// `started_at`.
 pub(super) async fn run(
     local: LocalBindings,
     mut defined: watch::Receiver<Arc<Loaded>>,
     replica: Replica,
     members: Option<Members>,
+    started_at: UnixNanos,
 ) {
     let runtime = replica.runtime();
     let catalog = Catalog::new(&replica);
+    let files = Arc::clone(&defined.borrow().files);
+
+    // Until the node has caught up, it may not know of an offset, a pause or a hold.
+    replica.leadership().wait_until_serving().await;
+    starts::save(local.engine(), &files, Some(started_at.0)).await;
+    let following = starts::follow(Arc::clone(local.engine()), defined.clone(), runtime.clock.clone());
+    drop(runtime.tasks.spawn("binding-starts", OnFailure::Log, following));
+
     // A node that has never had a binding sends no heartbeats.
     if defined.wait_for(|definitions| definitions.runnable().next().is_some()).await.is_err() {
         return;
     }
-    // Until the node has caught up, it may not know of a pause or a hold.
-    replica.leadership().wait_until_serving().await;
     catalog.wait_for_stored_hold().await;
-    let (heartbeats, mut live) = watch::channel(BTreeSet::from_iter(members.is_none().then(|| replica.node())));
+
+    let live = BTreeSet::from_iter(members.is_none().then(|| replica.node()));
+    let (heartbeats, mut grants) = watch::channel(Grant { live, lease: None });
     if let Some(members) = members.clone().filter(|members| !members.membership().topology().is_replica) {
-        let polling = poll_live_members(members, runtime.clone(), heartbeats);
+        let polling = poll_live_members(members, replica.clone(), heartbeats);
         drop(runtime.tasks.spawn("binding-heartbeats", OnFailure::Log, polling));
     }
-    let current = |live: &mut watch::Receiver<BTreeSet<u64>>| Assignment {
-        node: replica.node(),
-        voters: replica.raft().status().voters.into_keys().collect(),
-        live: live.borrow_and_update().clone(),
-        names: if members.is_some() { published_names(&catalog) } else { [].into() },
-        is_on_hold: catalog.is_on_hold(),
-    };
+
     let mut documents = Changes::new(&catalog);
-    let mut previous = Assignment::default();
-    let mut applied = Arc::default();
+    let mut reconciler = Reconciler {
+        local,
+        replica: replica.clone(),
+        members,
+        assignment: Assignment::default(),
+        lease: None,
+        handover: Handover::default(),
+        handover_at: runtime.clock.now(),
+    };
     loop {
         let definitions = Arc::clone(&defined.borrow_and_update());
-        let assignment = current(&mut live);
-        if assignment != previous || !Arc::ptr_eq(&definitions, &applied) {
-            let all = || definitions.runnable();
-            let is_here = |binding: &&Binding| assignment.place(binding) == Place::Here;
-            let stays = |binding: &&Binding| binding.runs_on_every_node() || previous.place(binding) == Place::Here;
-            local.apply_pauses();
-            if assignment.needs_handover(&previous) && !all().filter(is_here).all(|binding| stays(&binding)) {
-                // Stop bindings that moved away immediately. Start those that moved here only once their previous owner
-                // has had time to learn of the change.
-                let staying = all().filter(is_here).filter(stays).cloned().collect();
-                local.engine().apply(staying).await;
-                runtime
-                    .clock
-                    .sleep(members.as_ref().map_or(HANDOVER_DELAY, |members| members.stretch(HANDOVER_DELAY)))
-                    .await;
-                if current(&mut live) != assignment {
-                    applied = Arc::default();
-                    continue;
-                }
-            }
-            let here = all().filter(is_here).cloned().collect();
-            local.engine().apply(here).await;
-            local.set_idle(all().filter_map(|binding| idle(binding, &assignment, members.as_ref())).collect());
-            previous = assignment;
-            applied = definitions;
-        }
+        let grant = Grant::clone(&grants.borrow_and_update());
+        reconciler.update(grant);
+        let retry = reconciler.apply(&definitions).await;
+
         tokio::select! {
             biased;
-            Ok(()) = live.changed() => {}
+            Ok(()) = grants.changed() => {}
             Ok(()) = defined.changed() => {}
             has_changed = documents.next() => if !has_changed {
                 return;
             },
+            () = runtime.clock.sleep(retry.unwrap_or_default()), if retry.is_some() => {}
         }
+    }
+}
+
+struct Reconciler {
+    local: LocalBindings,
+    replica: Replica,
+    members: Option<Members>,
+    assignment: Assignment,
+    lease: Option<Lease>,
+    handover: Handover,
+    /// No binding is taken over before this time.
+    handover_at: Instant,
+}
+
+impl Reconciler {
+    /// Computes the current assignment.
+    fn update(&mut self, Grant { live, lease }: Grant) {
+        if lease != self.lease {
+            // Other nodes may have run this node's bindings between the two leases.
+            self.handover = Handover::default();
+            self.assignment = Assignment::default();
+            if let Some(lease) = &lease {
+                self.local.engine().set_lease(lease.clone());
+            }
+            self.lease = lease;
+        }
+
+        let catalog = self.local.catalog();
+        let assignment = Assignment {
+            node: self.replica.node(),
+            voters: self.replica.raft().status().voters.into_keys().collect(),
+            live,
+            names: if self.members.is_some() { published_names(catalog) } else { [].into() },
+            is_on_hold: catalog.is_on_hold(),
+            shares_requests: catalog.documents().level() >= CLIENT_LEVEL && catalog.cluster_id().is_some(),
+        };
+
+        if let Some(members) = &self.members
+            && assignment.needs_handover(&self.assignment)
+        {
+            self.handover_at = self.replica.runtime().clock.now() + members.stretch(HANDOVER_DELAY);
+        }
+        self.assignment = assignment;
+    }
+
+    /// Stops and starts bindings. Returns how soon to call it again, if a handover is in progress.
+    async fn apply(&mut self, definitions: &Loaded) -> Option<Duration> {
+        let assignment = &self.assignment;
+        let clock = &self.replica.runtime().clock;
+        let mut here: Vec<Binding> =
+            definitions.runnable().filter(|it| assignment.place(it) == Place::Here).cloned().collect();
+        let claims: BTreeSet<String> = here
+            .iter()
+            .filter(|it| self.members.is_some() && assignment.has_one_owner(it))
+            .map(|it| it.name.to_string())
+            .collect();
+
+        // A binding that becomes shared is left out once too, so that it subscribes again in the group of the others.
+        let assigned = here.len();
+        here.retain(|it| claims.contains(&*it.name) == self.handover.owned.contains(&*it.name));
+        let is_complete = here.len() == assigned;
+        self.handover.assign(&claims, clock.now());
+        self.local.claims().extend(claims.iter().cloned());
+
+        self.local.apply_pauses();
+        self.local.engine().apply(here).await;
+        self.local.set_idle(definitions.runnable().filter_map(|binding| self.why_idle(binding)).collect());
+        let has_released = self.reduce_claims(claims).await;
+
+        if let Some(members) = &self.members
+            && !self.handover.waiting.is_empty()
+            && clock.now() >= self.handover_at
+            && self.handover.take_unclaimed(members, &assignment.live, clock.now()).await
+        {
+            return Some(Duration::ZERO);
+        }
+        (!is_complete || !has_released).then_some(HANDOVER_POLL_INTERVAL)
+    }
+
+    /// Gives up all other claims once the messages of their bindings are back. Returns whether that is done.
+    async fn reduce_claims(&self, claims: BTreeSet<String>) -> bool {
+        let is_unchanged = *self.local.claims() == claims;
+        let is_done = is_unchanged || self.lease.is_none() || flush_releases(&self.replica).await;
+
+        if is_done {
+            *self.local.claims() = claims;
+        }
+        is_done
+    }
+
+    fn why_idle(&self, binding: &Binding) -> Option<Idle> {
+        if self.handover.waiting.contains_key(&*binding.name) {
+            let reason = "it is waiting for the other nodes to confirm that they do not run it".to_owned();
+            return Some(Idle { binding: binding.clone(), reason, is_warning: false });
+        }
+
+        idle(binding, &self.assignment, self.members.as_ref())
     }
 }
 

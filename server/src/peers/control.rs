@@ -169,6 +169,9 @@ pub struct NodeBindings {
     pub list: Vec<Value>,
     /// The counters of each running binding.
     pub stats: Vec<Value>,
+    /// In a response to another node, the bindings that it must not start. Version 0.4.0 ignores this and sends none.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub claims: BTreeSet<String>,
     /// In a report on the cluster, the names of the nodes that did not respond.
     #[serde(skip)]
     pub missing: Vec<String>,

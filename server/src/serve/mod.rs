@@ -141,6 +141,7 @@ fn attach(
         admission.membership.get_or_init(|| members.membership().clone());
         handles.members.get_or_init(|| members.clone());
     }
+    let started_at = process.runtime.clock.wall();
     process.phase.send(Phase::Serving(node.gateway().clone()));
     let broker =
         NodeBroker::new(node.gateway().clone(), security.access().clone(), addresses.grpc, node.raft().watch())
@@ -149,7 +150,7 @@ fn attach(
     std::mem::take(&mut config.rules).watch(node.replica(), move |reloaded| rules.set_file_rules(reloaded));
     std::mem::take(&mut config.schedules).watch(node.replica(), move |reloaded| schedules.file.send(reloaded));
     let bindings = std::mem::take(&mut config.bindings);
-    let bindings = bindings::start(broker, bindings, node.gateway(), members.clone());
+    let bindings = bindings::start(broker, bindings, node.gateway(), members.clone(), started_at);
     handles.engine.get_or_init(|| Arc::clone(bindings.engine()));
     handles.bindings.get_or_init(|| bindings);
     kafka::advertise(node.gateway(), addresses.kafka.clone());

@@ -6,10 +6,12 @@ mod examples;
 mod gateway;
 mod kafka;
 mod outbox;
+mod owners;
 mod placement;
 mod postgres;
 mod saved_state;
 mod single_node;
+mod starts;
 mod transform;
 
 use kubemq_tests::api::Api;

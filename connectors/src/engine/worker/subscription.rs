@@ -72,6 +72,10 @@ impl Worker {
     /// Returns the saved time at which a source in another broker was defined. No channel has a space in its name.
     fn definition_time(&self, values: &Values) -> Box<dyn SavedValue> {
         let name = format!("{} start", values.text("channel"));
-        self.local_broker.saved_value(ValueKey { binding: &self.binding.name, address: values.text("address"), name: &name })
+        self.local_broker.saved_value(ValueKey {
+            binding: &self.binding.name,
+            address: values.text("address"),
+            name: &name,
+        })
     }
 }

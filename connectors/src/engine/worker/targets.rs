@@ -41,7 +41,9 @@ impl Worker {
 
             match attempt {
                 Some((index, Ok(target))) => connected[index] = Some(target),
-                Some((_, Err(failure))) if needs_all || failure.class() == FailureClass::Permanent => return Err(failure),
+                Some((_, Err(failure))) if needs_all || failure.class() == FailureClass::Permanent => {
+                    return Err(failure);
+                }
                 Some((_, Err(failure))) => last_failure = failure,
                 None => return fill_gaps(connected).ok_or(last_failure),
             }
@@ -102,7 +104,9 @@ pub(super) struct LateTarget {
 impl LateTarget {
     fn connected(&self) -> Result<&Arc<dyn Target>, Failure> {
         let number = self.index + 1;
-        self.target.get().ok_or_else(|| Failure::unavailable(format!("target {number} has not connected yet; see the log")))
+        self.target
+            .get()
+            .ok_or_else(|| Failure::unavailable(format!("target {number} has not connected yet; see the log")))
     }
 }
 

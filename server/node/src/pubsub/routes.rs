@@ -118,13 +118,7 @@ impl Routes {
             subscriptions.subjects.insert(&channel, Arc::clone(&inbox));
             self.changed(&mut subscriptions, &channel);
         }
-        Subscription {
-            routes: Arc::clone(self),
-            channel,
-            counters,
-            reader: InboxReader::new(inbox),
-            interest,
-        }
+        Subscription { routes: Arc::clone(self), channel, counters, reader: InboxReader::new(inbox), interest }
     }
 
     /// Adds another node's interest in `channel`.

@@ -260,7 +260,11 @@ impl Broker for Client {
             _ => self.session.subscribe_events(&subscriber).await,
         };
         let expects_response = matches!(pattern, Pattern::Commands | Pattern::Queries);
-        Ok(Box::new(PubSubSubscription { subscription: subscription.map_err(classify)?, expects_response, gateway: self.session.gateway().clone() }))
+        Ok(Box::new(PubSubSubscription {
+            subscription: subscription.map_err(classify)?,
+            expects_response,
+            gateway: self.session.gateway().clone(),
+        }))
     }
 
     async fn respond(&self, request: &ReplyTo, response: RpcResponse) -> Result<(), Failure> {

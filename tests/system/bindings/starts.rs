@@ -1,0 +1,83 @@
+//! Guarantee: a binding gets the events since it was defined, and starts as soon as it has the targets that it needs.
+
+use std::path::Path;
+
+use kubemq_tests::api::Api;
+use kubemq_tests::cluster::Cluster;
+use kubemq_tests::wait::WAIT_TIMEOUT;
+use kubemq_tests::{Client, Options, Server, wait_until};
+use serde_json::{Value, json};
+
+use super::{endpoint, wait_for_bodies};
+
+fn folder(path: &Path) -> Value {
+    json!({"base_path": path, "filename": "{sequence}"})
+}
+
+async fn wait_for_file(path: &Path) {
+    wait_until(&path.display().to_string(), WAIT_TIMEOUT, async || path.exists().then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_applied_binding_gets_the_events_from_before_it_has_a_node() {
+    let cluster = Cluster::start().await;
+    cluster.id().await;
+    let api = Api::of(&cluster.nodes[0]);
+    let client = Client::connect(&cluster.nodes[1].grpc()).await;
+    client.store("orders", [0]).await;
+
+    let spec = json!({"source": endpoint("events-store", "orders"), "target": endpoint("queue", "copies")});
+    api.ok("PUT", "/bindings/copy", &json!({"spec": spec})).await;
+    client.store("orders", [1, 2]).await;
+
+    wait_for_bodies(&api, "copies", &["1", "2"]).await;
+}
+
+#[tokio::test]
+async fn a_configured_binding_gets_the_events_from_before_its_target_connects() {
+    let root = tempfile::tempdir().unwrap();
+    let remote = Server::start().await;
+    let binding = |name: &str, source: Value| {
+        let target = json!({"kind": "storage.filesystem", "properties": folder(&root.path().join(name))});
+        json!({"name": name, "source": {"kind": "kubemq.events-store", "properties": source}, "target": target})
+    };
+    let bindings = [
+        binding("local", json!({"channel": "orders"})),
+        binding("remote", json!({"channel": "orders", "address": remote.grpc()})),
+    ];
+    let environment = [("KUBEMQ_BINDINGS".to_owned(), json!(bindings).to_string())].into();
+    let local = Server::start_with(Options { environment, ..Options::default() }).await;
+
+    for (name, server) in [("local", &local), ("remote", &remote)] {
+        Client::connect(&server.grpc()).await.store("orders", [1]).await;
+        std::fs::create_dir(root.path().join(name)).unwrap();
+    }
+
+    wait_for_file(&root.path().join("local/1")).await;
+    wait_for_file(&root.path().join("remote/1")).await;
+}
+
+#[tokio::test]
+async fn a_failover_target_is_used_until_the_first_one_connects() {
+    let second = tempfile::tempdir().unwrap();
+    let first = second.path().join("first");
+    let targets = json!({"kind": "storage.filesystem", "connections": [folder(&first), folder(second.path())]});
+    let binding = json!({
+        "name": "copy",
+        "source": endpoint("queue", "orders"),
+        "targets": targets,
+        "properties": {"target_mode": "failover"},
+    });
+    let environment = [("KUBEMQ_BINDINGS".to_owned(), json!([binding]).to_string())].into();
+    let server = Server::start_with(Options { environment, ..Options::default() }).await;
+
+    server.fill("orders", &["early"]).await;
+    wait_for_file(&second.path().join("1")).await;
+
+    std::fs::create_dir(&first).unwrap();
+    wait_until("a file in the first folder", WAIT_TIMEOUT, async || {
+        server.fill("orders", &["late"]).await;
+        std::fs::read_dir(&first).unwrap().next().map(drop)
+    })
+    .await;
+}
