@@ -118,13 +118,7 @@ impl Routes {
             subscriptions.subjects.insert(&channel, Arc::clone(&inbox));
             self.changed(&mut subscriptions, &channel);
         }
-        Subscription {
-            routes: Arc::clone(self),
-            channel,
-            counters,
-            reader: InboxReader::new(inbox),
-            _interest: interest,
-        }
+        Subscription { routes: Arc::clone(self), channel, counters, reader: InboxReader::new(inbox), interest }
     }
 
     /// Adds another node's interest in `channel`.
@@ -342,10 +336,15 @@ pub struct Subscription {
     channel: Box<str>,
     counters: Arc<AtomicCounters>,
     reader: InboxReader,
-    _interest: Option<InterestGuard>,
+    interest: Option<InterestGuard>,
 }
 
 impl Subscription {
+    /// Ends the subscription at the other nodes only.
+    pub(crate) fn withdraw(&mut self) {
+        drop(self.interest.take());
+    }
+
     /// Returns the next frame. The subscription itself never ends.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frame>> {
         self.reader.poll_next(cx)
