@@ -122,17 +122,8 @@ impl Engine {
         if *has_stopped {
             return;
         }
-        let mut kept = Vec::new();
-        let mut new = Vec::new();
-        let mut previous = std::mem::take(&mut *self.lock());
-        for binding in bindings {
-            match previous.iter().position(|running| *running.worker.binding == binding && !running.worker.is_fenced())
-            {
-                Some(index) => kept.push(previous.swap_remove(index)),
-                None => new.push(binding),
-            }
-        }
-        *self.lock() = kept;
+
+        let (previous, new) = self.keep_unchanged(bindings);
         stop_all(previous, STOP_GRACE_PERIOD).await;
         let paused = self.paused.lock().unwrap_or_else(PoisonError::into_inner);
         let started: Vec<Running> = new
@@ -147,6 +138,23 @@ impl Engine {
             })
             .collect();
         self.lock().extend(started);
+    }
+
+    /// Returns the bindings to stop and those to start. The others stay visible to reports and pauses throughout.
+    fn keep_unchanged(&self, bindings: Vec<Binding>) -> (Vec<Running>, Vec<Binding>) {
+        let mut kept = self.lock();
+        let mut previous = std::mem::take(&mut *kept);
+        let mut new = Vec::new();
+
+        for binding in bindings {
+            match previous.iter().position(|running| *running.worker.binding == binding && !running.worker.is_fenced())
+            {
+                Some(index) => kept.push(previous.swap_remove(index)),
+                None => new.push(binding),
+            }
+        }
+
+        (previous, new)
     }
 
     /// Stops all bindings. They accept no new messages, and in-flight work has `grace` to finish. Messages that are

@@ -27,7 +27,7 @@ async fn the_messages_of_a_frozen_owner_are_not_overtaken() {
 
     // The owner must be a follower, because a new leader takes back the messages of the old one at once.
     if cluster.leader().await == owner {
-        cluster.nodes[owner].manage(&["cluster", "transfer-leader", NAMES[(owner + 1) % 3]]).await;
+        cluster.nodes[owner].manage(&["cluster", "transfer", NAMES[(owner + 1) % 3]]).await;
     }
     let client = Client::connect(&cluster.nodes[(owner + 1) % 3].grpc()).await;
     let output_with = async |count: usize| {

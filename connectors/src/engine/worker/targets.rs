@@ -33,7 +33,7 @@ impl Worker {
         let mut last_failure = Failure::permanent("the binding has no target");
         loop {
             let can_start = !needs_all && connected.iter().any(Option::is_some);
-            let attempt = if can_start {
+            let attempt = if can_start && !attempts.is_empty() {
                 tokio::time::timeout(FURTHER_TARGET_TIMEOUT, attempts.next()).await.unwrap_or(None)
             } else {
                 attempts.next().await
