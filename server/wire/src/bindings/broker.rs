@@ -244,7 +244,10 @@ impl Broker for Client {
     }
 
     async fn create_offset(&self, subscription: &Subscription, since: Option<u64>) -> Result<(), Failure> {
-        let position = since.map_or(Position::New, Position::Time);
+        // An age does not depend on how far this node's clock is from the leader's.
+        let now = self.session.runtime().clock.wall().0;
+        let position = since.map_or(Position::New, |since| Position::Ago(now.saturating_sub(since).max(1)));
+
         self.session.create_offset(&self.subscriber(subscription), position).await.map_err(classify_stored)
     }
 
