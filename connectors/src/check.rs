@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::Failure;
 use crate::binding::{Binding, BindingEndpoint, SourceType, bound_to_itself};
 use crate::broker::{LocalBroker, Pattern};
-use crate::engine::{EndpointProblem, Role, dry_run, unfilled_placeholders};
+use crate::engine::{EndpointProblem, Role, colliding_placeholder, dry_run, unfilled_placeholders};
 
 pub use crate::binding::is_partition_of;
 
@@ -24,7 +24,7 @@ pub fn problems(bindings: &[Binding], local_broker: &Arc<dyn LocalBroker>) -> Ve
             Role::Target => format!("target {}: {text}", binding.targets[index].kind.about().name),
         };
         let problems = start_problems(binding, local_broker).into_iter().chain(route_conflicts(binding, &earlier));
-        let problems = problems.map(describe).chain(bound_to_itself(binding));
+        let problems = problems.map(describe).chain(bound_to_itself(binding)).chain(colliding_placeholder(binding));
         all.extend(problems.map(|problem| format!("binding `{}`: {problem}", binding.name)));
         earlier.push(binding);
     }

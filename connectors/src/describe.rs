@@ -42,6 +42,8 @@ pub struct KindInfo {
     pub example: &'static str,
     /// Whether the target is another message broker, from which a message can come back.
     pub is_broker: bool,
+    /// The settings with which a broker target ignores all metadata of a request.
+    pub overrides_metadata: &'static [&'static str],
     /// Whether it reads or writes the server's own files, which only a bindings file may make it do.
     pub uses_server_files: bool,
     /// The default placement of a source whose input belongs to one machine. Only such a source may run on every node.
@@ -66,6 +68,7 @@ impl KindInfo {
         notes: "",
         example: "",
         is_broker: false,
+        overrides_metadata: &[],
         uses_server_files: false,
         local_placement: None,
         batch_window: None,

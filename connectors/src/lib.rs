@@ -40,6 +40,7 @@ pub mod broker;
 pub mod channel_target;
 pub mod channels;
 pub mod check;
+pub mod circles;
 pub mod config;
 pub mod dead_letter;
 pub mod describe;

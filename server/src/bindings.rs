@@ -12,6 +12,7 @@ mod cluster;
 pub(crate) mod definitions;
 mod local;
 mod reconcile;
+mod redact;
 pub(crate) mod sample;
 mod skip;
 mod summary;

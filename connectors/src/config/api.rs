@@ -15,7 +15,7 @@ use super::secrets::Secrets;
 use super::{ConfigReader, Entry, Origin, Tree, is_one_of};
 use crate::binding::bound_to_itself;
 use crate::broker::LocalBroker;
-use crate::engine::{EndpointProblem, Role};
+use crate::engine::{EndpointProblem, Role, colliding_placeholder};
 use crate::secret::known;
 use crate::{Binding, KindInfo, Registry, check};
 
@@ -84,8 +84,9 @@ impl ApiBinding {
             pointer: endpoint_pointer(spec, &problem).unwrap_or_default(),
             text: known::hide(problem.text),
         };
-        let looped = bound_to_itself(&self.binding).map(|text| InvalidField { pointer: String::new(), text });
-        problems.into_iter().map(locate).chain(looped).collect()
+        let general = bound_to_itself(&self.binding).or_else(|| colliding_placeholder(&self.binding));
+        let general = general.map(|text| InvalidField { pointer: String::new(), text });
+        problems.into_iter().map(locate).chain(general).collect()
     }
 }
 

@@ -60,6 +60,7 @@ pub fn read_file(
     match read(list, registry, resolver) {
         Ok(bindings) if problems.is_empty() => {
             warnings.extend(bindings.iter().flat_map(crate::check::warnings));
+            warnings.extend(crate::circles::warnings(&bindings));
             Ok(File { bindings, warnings })
         }
         Ok(_) => Err(problems),

@@ -40,7 +40,7 @@ use crate::middleware::{log, metadata, rate_limit, retry};
 use crate::{Binding, Field, channel_target};
 
 pub use self::breaker::MAX_RETRY_AFTER;
-pub(crate) use self::placeholders::unfilled_placeholders;
+pub(crate) use self::placeholders::{colliding_placeholder, unfilled_placeholders};
 pub use self::rejections::REJECTIONS_OF_A_FAULT;
 pub use self::report::{Status, error_response};
 pub use self::skip::Blocker;

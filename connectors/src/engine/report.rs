@@ -115,8 +115,9 @@ impl Engine {
     async fn execute_request(&self, name: &str, payload: &[u8]) -> Value {
         let Some(worker) = self.find(name) else { return error_response(&format!("no such binding, {name}")) };
         let Some(chain) = worker.chain() else {
-            let (phase, reason) = worker.state.current();
-            return error_response(&format!("binding {name} is {}: {reason}", phase.name()));
+            // The reason can quote a message that this caller may not read.
+            let (phase, _) = worker.state.current();
+            return error_response(&format!("binding {name} is {}: see its status for the reason", phase.name()));
         };
         let message = Message { body: payload.to_vec().into(), ..Message::default() };
         let request = match Request::parse(message) {

@@ -142,6 +142,10 @@ impl Worker {
 
     /// Connects the sources and targets, and forwards messages until `session` is cancelled.
     async fn run_session(self: &Arc<Self>, session: &CancellationToken) -> Result<(), Failure> {
+        if let Some(problem) = super::colliding_placeholder(&self.binding) {
+            return Err(Failure::permanent(problem));
+        }
+
         // In another broker, a message's path ends the loop.
         if let Some(problem) = bound_to_itself(&self.binding)
             && self.binding.sources.iter().all(|source| self.is_local(&source.values))
@@ -159,6 +163,7 @@ impl Worker {
         let target = super::multi_target::combine(targets, &self.binding.properties);
         let binding = &self.binding;
         let chain = Chain::new(&binding.name, &binding.properties, Arc::clone(&self.metrics), Arc::clone(&target));
+        let chain = chain.with_lost_metadata_counted(binding);
         let chain = Arc::new(chain.with_tracer(self.local_broker.tracer(&binding.name)));
         *self.chain.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&chain));
         // When one source ends, the others finish their in-flight work, and then all restart.

@@ -191,7 +191,9 @@ pub(super) fn viewer(shared: &Shared, parts: &Parts) -> Viewer {
     if is_admin(shared, parts, &caller) {
         return Viewer::default();
     }
+
     Viewer {
+        is_view_only: role(shared, parts, &caller) == Role::ViewOnly,
         access: shared.admission.security.access().clone(),
         client: caller.client.unwrap_or_default(),
         gateway: shared.gateway(),

@@ -113,6 +113,7 @@ mod tests {
     use kubemq_connectors::config;
     use kubemq_drivers::{REGISTRY, catalog};
     use kubemq_schema::{Resolver, file};
+    use serde_json::json;
 
     use super::*;
 
@@ -163,6 +164,96 @@ mod tests {
         assert!(warnings("dead_letter_queue: q", "resend: r").contains("`dead_letter_queue` is the source queue `q`"));
         assert!(warnings("dead_letter_queue: d", "resend: q").contains("`resend` is the source queue `q`"));
         assert_eq!(warnings("dead_letter_queue: d", "resend: r"), "");
+    }
+
+    fn read(bindings: &serde_json::Value) -> Vec<Binding> {
+        let tree = file::parse(&bindings.to_string(), Path::new("bindings.yaml")).unwrap();
+        config::read_file(&tree, &REGISTRY, &Resolver::default(), |_| false).unwrap().bindings
+    }
+
+    #[test]
+    fn only_a_circle_that_nothing_ends_is_endless() {
+        for (kind, from, back, expected) in [
+            ("queue", "b", json!({"channel": "a"}), 1),
+            ("queue", "b", json!({"channels": "c,a"}), 1),
+            ("events", "*", json!({"channel": "c"}), 1),
+            ("events", ">", json!({"channel": "copy.{channel}"}), 1),
+            ("events", "*", json!({"channel": "copy.{channel}"}), 0),
+            ("events-store", "b~0", json!({"channel": "a"}), 1),
+            ("queue", "b", json!({"channel": "c"}), 0),
+            ("queue", "b", json!({"channel": "a", "delay_seconds": 5}), 0),
+            ("queue", "b", json!({"channel": "a", "address": "127.0.0.1:1"}), 0),
+        ] {
+            let end = |channel: &str| json!({"kind": kind, "properties": {"channel": channel}});
+            let bindings = read(&json!([
+                {"name": "out", "source": end("a"), "target": end("b")},
+                {"name": "back", "source": end(from), "target": {"kind": kind, "properties": back}},
+            ]));
+
+            let circles = kubemq_connectors::circles::endless(bindings.iter(), &str::is_empty);
+            assert_eq!(circles.len(), expected, "{from} to {back}");
+        }
+    }
+
+    #[cfg(feature = "full")]
+    #[test]
+    fn unfilled_placeholder_is_rejected_only_if_keys_collide() {
+        let outbox = "{kind: stores.postgres, properties: {connection: 'postgres://127.0.0.1:1/a', table: t}}";
+
+        for (source, key, collides) in [
+            (outbox, "{channel}/{sequence}.json", true),
+            (outbox, "{body.customer}/{sequence}", true),
+            (outbox, "{date}/{channel}", true),
+            (outbox, "{channel}/{body.customer}", false),
+            (outbox, "{sequence}-{message_id}", false),
+            (QUEUE, "{channel}/{sequence}.json", false),
+        ] {
+            let target = format!("{{kind: cache.redis, properties: {{url: 'redis://127.0.0.1:1', key: '{key}'}}}}");
+            assert_eq!(problems(source, &target).contains("overwrite each other"), collides, "{key}");
+        }
+    }
+
+    #[cfg(feature = "full")]
+    #[tokio::test]
+    async fn metadata_that_a_broker_target_drops_is_counted() {
+        use kubemq_connectors::middleware::Chain;
+        use kubemq_connectors::middleware::metrics::Metrics;
+        use kubemq_connectors::{InputFormat, Request, Response, Target};
+
+        struct Accepting;
+
+        #[async_trait]
+        impl Target for Accepting {
+            fn input_format(&self) -> InputFormat {
+                InputFormat::Messages
+            }
+
+            async fn execute(&self, _: Request) -> Result<Response, Failure> {
+                Ok(Response::done())
+            }
+
+            async fn probe(&self) -> Result<(), Failure> {
+                Ok(())
+            }
+        }
+
+        let body = r#"{"metadata": {"key": "YQ==", "qos": 1}, "data": "eA=="}"#;
+        for (kind, properties, expected) in [
+            ("messaging.kafka", json!({"brokers": "127.0.0.1:1", "topic": "t"}), 1),
+            ("messaging.mqtt", json!({"host": "127.0.0.1:1", "topic": "t"}), 2),
+            ("messaging.mqtt", json!({"host": "127.0.0.1:1", "topic": "t", "body_mode": "raw"}), 0),
+        ] {
+            let source = json!({"kind": "queue", "properties": {"channel": "q"}});
+            let target = json!({"kind": kind, "properties": properties});
+            let binding = read(&json!([{"name": "b", "source": source, "target": target}])).remove(0);
+            let metrics = Arc::new(Metrics::default());
+            let chain = Chain::new(&binding.name, &binding.properties, Arc::clone(&metrics), Arc::new(Accepting));
+
+            let request = Request::raw(Message { body: body.into(), ..Message::default() });
+            chain.with_lost_metadata_counted(&binding).execute(request).await.unwrap();
+
+            assert_eq!(metrics.stats().ignored_fields, expected, "{target}");
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! A pause is a catalog document, so it survives restarts and moves. While a cluster still has nodes without a catalog,
 //! each node keeps it in memory instead.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use kubemq_api::BindingRows;
 use kubemq_connectors::config::api::{self, ApiBinding, InvalidField, Spec};
 use kubemq_connectors::engine::Phase;
-use kubemq_connectors::{Binding, Engine};
+use kubemq_connectors::{Binding, Engine, circles};
 use kubemq_management::audit;
 use kubemq_management::definitions::Definitions;
 use kubemq_node::catalog::{Catalog, CatalogError};
@@ -46,6 +46,8 @@ struct Inner {
     loaded: watch::Receiver<Arc<Loaded>>,
     secrets_directory: Option<PathBuf>,
     idle: Mutex<Vec<Idle>>,
+    /// The bindings that do not run because they would close a circle, each with the reason.
+    circles: Mutex<BTreeMap<String, String>>,
     /// The pauses that are not in the catalog yet.
     paused_in_memory: Mutex<BTreeSet<String>>,
 }
@@ -116,6 +118,7 @@ impl LocalBindings {
             loaded,
             secrets_directory,
             idle: Mutex::default(),
+            circles: Mutex::default(),
             paused_in_memory: Mutex::default(),
         }))
     }
@@ -159,6 +162,8 @@ impl LocalBindings {
     pub(crate) fn visible_rows(&self, report: NodeBindings, viewer: &Viewer) -> BindingRows {
         let is_visible = |row: &Value| self.is_visible(row["binding"].as_str().unwrap_or_default(), viewer);
         let visible = |rows: Vec<Value>| rows.into_iter().filter(is_visible).collect();
+
+        let report = self.redact_report(report, viewer);
         BindingRows { list: visible(report.list), stats: visible(report.stats) }
     }
 
@@ -171,8 +176,33 @@ impl LocalBindings {
         let read = api::read(name, spec, &kubemq_drivers::REGISTRY, self.0.secrets_directory.as_deref())?;
         let definitions = self.loaded();
         let others: Vec<&Binding> = definitions.all().filter(|other| &*other.name != name).collect();
-        let problems = read.check(spec, &others, &super::check::offline_broker());
+
+        let mut problems = read.check(spec, &others, &super::check::offline_broker());
+        let circle = self.find_circles(others.iter().copied().chain([&read.binding])).remove(name);
+        problems.extend(circle.map(|text| InvalidField { pointer: String::new(), text }));
+
         if problems.is_empty() { Ok(read) } else { Err(problems) }
+    }
+
+    fn find_circles<'a>(&self, bindings: impl Iterator<Item = &'a Binding>) -> BTreeMap<String, String> {
+        let active = bindings.filter(|binding| !self.is_paused(&binding.name));
+        circles::endless(active, &|address| self.0.engine.is_local_address(address))
+    }
+
+    /// Determines which bindings would close a circle, and returns whether that has changed.
+    pub(super) fn update_circles(&self, definitions: &Loaded) -> bool {
+        let found = self.find_circles(definitions.runnable());
+        let before = std::mem::replace(&mut *self.0.circles.lock(), found.clone());
+
+        for (name, reason) in found.iter().filter(|(name, _)| !before.contains_key(*name)) {
+            tracing::error!(binding = name, "the binding cannot run: {reason}");
+        }
+
+        found != before
+    }
+
+    pub(super) fn closes_circle(&self, binding: &Binding) -> bool {
+        self.0.circles.lock().contains_key(&*binding.name)
     }
 
     /// Waits briefly until this node has acted on a binding's current document, or on its removal. So a caller can use
@@ -258,6 +288,12 @@ impl LocalBindings {
         for Idle { binding, reason, .. } in &*self.0.idle.lock() {
             report.list.push(row(&binding.name, Some(binding), "idle", reason));
         }
+
+        let circles = self.0.circles.lock().clone();
+        for (name, reason) in &circles {
+            report.list.push(row(name, self.find(name).as_ref(), Phase::Invalid.name(), reason));
+        }
+
         for (name, definition) in self.loaded().documents() {
             if let Some((phase, reason)) = &definition.obstacle {
                 report.list.push(row(name, definition.binding.as_ref(), phase.name(), reason));

@@ -51,8 +51,10 @@ pub(super) async fn run(
     loop {
         let definitions = Arc::clone(&defined.borrow_and_update());
         let assignment = current(&mut live);
-        if assignment != previous || !Arc::ptr_eq(&definitions, &applied) {
-            let all = || definitions.runnable();
+        let have_circles_changed = local.update_circles(&definitions);
+
+        if have_circles_changed || assignment != previous || !Arc::ptr_eq(&definitions, &applied) {
+            let all = || definitions.runnable().filter(|binding| !local.closes_circle(binding));
             let is_here = |binding: &&Binding| assignment.place(binding) == Place::Here;
             let stays = |binding: &&Binding| binding.runs_on_every_node() || previous.place(binding) == Place::Here;
             local.apply_pauses();

@@ -122,7 +122,10 @@ impl BindingsArguments {
             BindingsCommand::Check { file } => match Configured::from_file(&file) {
                 Ok(bindings) => {
                     let file = file.display().to_string();
-                    let problems = crate::bindings::check(&bindings.all);
+                    let mut problems = crate::bindings::check(&bindings.all);
+                    problems
+                        .extend(kubemq_connectors::circles::endless(bindings.all.iter(), &str::is_empty).into_values());
+
                     let success = format!("{file}: {} bindings are valid", bindings.all.len());
                     output::finish(settings::conclude(&file, &bindings.warnings, &problems, &success, output))
                 }

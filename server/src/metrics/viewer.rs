@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kubemq_broker::Kind;
 use kubemq_connectors::Binding;
 use kubemq_node::session::Gateway;
-use kubemq_node::types::access::Access;
+use kubemq_node::types::access::{Access, Action};
 use prometheus::proto::{Metric, MetricFamily};
 
 /// A caller, and the policy that limits what it sees. The default sees everything.
@@ -15,13 +15,22 @@ pub(crate) struct Viewer {
     pub(crate) client: Arc<str>,
     /// Knows which channels are partitions. The policy decides about those by the name of their topic.
     pub(crate) gateway: Option<Gateway>,
+    /// Whether the caller may read no messages, whatever the policy says.
+    pub(crate) is_view_only: bool,
 }
 
 impl Viewer {
-    fn may_see_channel(&self, kind: Kind, channel: &str) -> bool {
+    fn name_in_policy<'a>(&self, kind: Kind, channel: &'a str) -> &'a str {
         let gateway = self.gateway.as_ref().filter(|_| kind == Kind::EventsStore);
-        let name = gateway.map_or(channel, |gateway| gateway.replica().topic_of(channel));
-        self.access.may_see(&self.client, kind, name)
+        gateway.map_or(channel, |gateway| gateway.replica().topic_of(channel))
+    }
+
+    fn may_see_channel(&self, kind: Kind, channel: &str) -> bool {
+        self.access.may_see(&self.client, kind, self.name_in_policy(kind, channel))
+    }
+
+    pub(crate) fn has_read_permission(&self, kind: Kind, channel: &str) -> bool {
+        self.access.allows(&self.client, kind, self.name_in_policy(kind, channel), Action::Read)
     }
 
     /// Returns whether the caller has a permission on the commands channel `bindings.NAME`, or on all of the binding's

@@ -62,7 +62,8 @@ async fn commands_guard_against_empty_selections_and_unfilled_placeholders() {
     assert_eq!((export.status.code(), std::fs::read_to_string(path).unwrap().as_str()), (Some(3), "earlier"));
 
     let source = json!({"kind": "kubemq.events", "properties": {"channel": "e"}});
-    let target = json!({"kind": "cache.redis", "properties": {"url": "redis://127.0.0.1:1", "key": "{sequence}"}});
+    let target =
+        json!({"kind": "cache.redis", "properties": {"url": "redis://127.0.0.1:1", "key": "{sequence}-{message_id}"}});
     let checked =
         api.ok("PUT", "/bindings/b?dryRun=true", &json!({"spec": {"source": source, "target": target}})).await;
     assert!(checked["status"]["error"].as_str().unwrap().contains("placeholder `sequence`"), "{checked}");

@@ -71,6 +71,40 @@ async fn binding_that_is_bound_to_itself_is_invalid_and_the_others_run() {
 }
 
 #[tokio::test]
+async fn binding_that_closes_a_circle_runs_only_while_another_is_paused() {
+    let end = |channel: &str| serde_json::json!({"kind": "kubemq.events-store", "properties": {"channel": channel}});
+    let link =
+        |name: &str, from: &str, to: &str| serde_json::json!({"name": name, "source": end(from), "target": end(to)});
+    let file = BindingsFile::new(&format!("bindings: [{}, {}]", link("out", "a", "b"), link("back", "b", "a")));
+    let server = Server::start_with(file.options()).await;
+    let api = kubemq_tests::api::Api::of(&server);
+
+    api.get_when("/bindings/out", |binding| binding["status"]["state"] == "running").await;
+    api.get_when("/bindings/back", |binding| binding["status"]["state"] == "invalid").await;
+    let third = serde_json::json!({"spec": link("third", "b", "a")});
+    assert_eq!(api.problem("PUT", "/bindings/third", &third).await.0, 422);
+
+    api.ok("POST", "/bindings/out/pause", &json("{}")).await;
+    api.get_when("/bindings/back", |binding| binding["status"]["state"] == "running").await;
+}
+
+#[tokio::test]
+async fn error_quotes_a_message_only_to_a_caller_that_may_read_it() {
+    let file = BindingsFile::new(&format!("{ECHO}    on_error: block\n    transform: .body.card |= tonumber\n"));
+    let server = Server::start_with(file.options()).await;
+    let api = kubemq_tests::api::Api::of(&server);
+
+    api.ok("POST", "/channels/queues/jobs/messages", &serde_json::json!({"body": r#"{"card": "4000 0002"}"#})).await;
+    api.get_when("/bindings/works", |binding| binding.to_string().contains("4000 0002")).await;
+
+    let viewer = api.with_header("X-Forwarded-For", "192.0.2.1");
+    for path in ["/bindings", "/bindings/works", "/binding-rows", "/overview"] {
+        let shown = viewer.get_when(path, |shown| shown.to_string().contains("can quote a message")).await;
+        assert!(!shown.to_string().contains("4000 0002"), "{path}: {shown}");
+    }
+}
+
+#[tokio::test]
 async fn bindings_serve_a_query_and_consume_a_queue() {
     let file = BindingsFile::new(ECHO);
     let server = Server::start_with(file.options()).await;

@@ -10,7 +10,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::join_all;
 use futures_util::{FutureExt as _, TryStreamExt as _};
-use kubemq_connectors::{Failure, Field, Item, ItemRules, KindInfo, OnError, Sink, Source, SourceKind, Values, check};
+use kubemq_connectors::{
+    Failure, Field, Item, ItemRules, KindInfo, OnError, Settings, Sink, Source, SourceKind, Values, check,
+};
 use serde_json::value::RawValue;
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgListener, PgPoolOptions, PgRow};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, Row as _};
@@ -31,9 +33,10 @@ pub const KIND: SourceKind = SourceKind {
                 .example("outbox"),
             Field::text(
                 "id_column",
-                "a unique, indexed column; rows are sent in its order, so prefer a `bigserial` to a random UUID",
+                "a unique, indexed column; rows are sent in its order unless `order_column` is set",
             )
             .default("id"),
+            Field::text("order_column", "an indexed column to send rows in the order of; set it if the id is a UUID"),
             Field::text("body_column", "the column with the body; defaults to the whole row as JSON"),
             Field::text("tags_column", "a column with the tags, as a JSON object"),
             Field::text("channel_column", "a column whose value is appended to the target's channel name"),
@@ -62,7 +65,7 @@ pub const KIND: SourceKind = SourceKind {
         ..KindInfo::DEFAULTS
     },
     on_error: &[OnError::Block, OnError::Skip, OnError::DeadLetter],
-    open: |settings| async move { Ok(Box::new(Outbox::open(&settings.values).await?) as Box<dyn Source>) }.boxed(),
+    open: |settings| async move { Ok(Box::new(Outbox::open(&settings).await?) as Box<dyn Source>) }.boxed(),
 };
 
 /// Maximum size of the bodies in flight. A single row may be larger.
@@ -95,12 +98,12 @@ type Receipt = (String, String);
 
 impl Outbox {
     /// Opens the table on the first server that lets it be changed, which a standby does not.
-    async fn open(values: &Values) -> Result<Self, Failure> {
-        let servers = postgres_servers(values)?;
+    async fn open(settings: &Settings) -> Result<Self, Failure> {
+        let servers = postgres_servers(&settings.values)?;
         check::before_connecting()?;
         let mut failure = Failure::unavailable("`connection` names no server");
         for server in servers {
-            match Self::open_on(server, values).await {
+            match Self::open_on(server, settings).await {
                 Ok(outbox) => return Ok(outbox),
                 Err(_) if failure.is_setup() => {}
                 Err(later) => failure = later,
@@ -109,7 +112,8 @@ impl Outbox {
         Err(failure)
     }
 
-    async fn open_on(options: PgConnectOptions, values: &Values) -> Result<Self, Failure> {
+    async fn open_on(options: PgConnectOptions, settings: &Settings) -> Result<Self, Failure> {
+        let values = &settings.values;
         let statement_timeout = values.seconds("timeout_seconds");
         let timeout = statement_timeout + CANCEL_TIMEOUT;
         let mut connection = within(timeout, PgConnection::connect_with(&options).boxed()).await?;
@@ -128,6 +132,15 @@ impl Outbox {
         // Without the right to settle rows, the same ones would be sent again and again.
         table.settle(Vec::new()).await?;
         table.read(0).await?;
+
+        if !values.has("order_column") && table.is_uuid(values.text("id_column")).await? {
+            tracing::warn!(
+                binding = &*settings.binding,
+                table = values.text("table"),
+                "the outbox is ordered by a UUID, so rows may be sent in random order; set `order_column`"
+            );
+        }
+
         let Some(channel) = values.optional("notify_channel") else { return Ok(Self { table, listener: None }) };
         let pool = PgPoolOptions::new().max_connections(1).acquire_timeout(timeout).connect_lazy_with(options);
         let mut listener = within(timeout, PgListener::connect_with(&pool).boxed()).await?;
@@ -147,11 +160,13 @@ fn statements(values: &Values) -> (String, String) {
         Some(sent) => (format!("{sent} IS NULL"), format!("UPDATE {table} SET {sent} = now()")),
         None => ("true".to_owned(), format!("DELETE FROM {table}")),
     };
+    let order = values.optional("order_column").map(|name| format!("outbox.{name}, ")).unwrap_or_default();
+
     let select = format!(
         "SELECT ctid::text, {VERSION}, outbox.{id}::text, \
          CASE WHEN pg_typeof({body}) = 'bytea'::regtype THEN {body}::text::bytea \
          ELSE convert_to({body}::text, 'UTF8') END, {}::text, {}::text \
-         FROM {table} AS outbox WHERE {pending} ORDER BY outbox.{id} LIMIT $1",
+         FROM {table} AS outbox WHERE {pending} ORDER BY {order}outbox.{id} LIMIT $1",
         column("tags_column"),
         column("channel_column"),
     );
@@ -169,6 +184,15 @@ async fn within<T>(timeout: Duration, work: impl Future<Output = Result<T, sqlx:
 }
 
 impl Table {
+    /// Returns whether a column has the type `uuid`.
+    async fn is_uuid(&mut self, column: &str) -> Result<bool, Failure> {
+        let table = &self.name;
+        let query = format!("SELECT 1 WHERE pg_typeof((SELECT {column} FROM {table} LIMIT 0)) = 'uuid'::regtype");
+
+        let row = within(self.timeout, self.connection.fetch_optional(sqlx::query(AssertSqlSafe(query)))).await?;
+        Ok(row.is_some())
+    }
+
     /// Returns the first pending rows.
     async fn read(&mut self, limit: usize) -> Result<Vec<(Item, Receipt)>, Failure> {
         let query = sqlx::query(AssertSqlSafe(self.select.clone())).bind(i64::try_from(limit).unwrap_or(i64::MAX));

@@ -26,7 +26,9 @@ pub const KIND: TargetKind = TargetKind {
              `persistent` is false. Tags become headers, except for names that ActiveMQ interprets, such as \
              `priority`. A message that came from ActiveMQ gets its type, priority and reply address back; any other \
              is sent as a `BytesMessage`, unless its tag `activemq.body_type` is `text`. A repeated request sends a duplicate.",
-        example: "host: localhost:61613\nusername: user\npassword: password\ndestination: /queue/orders\n",
+        example: "host: localhost:61613\nusername: user\npassword: password\ndestination: /queue/orders\n\
+             body_mode: raw\n",
+        overrides_metadata: &["destination"],
         is_broker: true,
         ..KindInfo::DEFAULTS
     },

@@ -43,7 +43,8 @@ pub const KIND: TargetKind = TargetKind {
              `/queues/NAME` in RabbitMQ 4. ActiveMQ Artemis creates a missing address as a topic, which discards \
              messages, unless `address_type` is `queue`. Tags become application properties. A message that came from \
              the source of this kind gets its properties and their types back. A repeated request sends a duplicate.",
-        example: "url: amqp://localhost:5672\nusername: user\npassword: password\naddress: orders\naddress_type: queue",
+        example: "url: amqp://localhost:5672\nusername: user\npassword: password\naddress: orders\n\
+             address_type: queue\nbody_mode: raw",
         is_broker: true,
         ..KindInfo::DEFAULTS
     },

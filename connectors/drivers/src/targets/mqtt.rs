@@ -27,7 +27,8 @@ pub const KIND: TargetKind = TargetKind {
         notes: "With QoS 1 or 2, a message is confirmed once the MQTT broker has it. With QoS 0, it is only known to \
              have been written to the connection. With `version: 5`, tags are sent as user properties; MQTT 3.1.1 \
              cannot carry them. A repeated request publishes a duplicate.",
-        example: "host: localhost:1883\ntopic: devices/{tags.device}/orders\n",
+        example: "host: localhost:1883\ntopic: devices/{tags.device}/orders\nbody_mode: raw\n",
+        overrides_metadata: &["topic"],
         is_broker: true,
         ..KindInfo::DEFAULTS
     },

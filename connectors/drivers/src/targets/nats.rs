@@ -37,7 +37,8 @@ pub const KIND: TargetKind = TargetKind {
              stream's confirmation. Tags become headers, except for the `Nats-Expected-*` and `Nats-Batch-*` headers \
              that a message had in another stream. A repeated request publishes a duplicate; with \
              `deduplicate_by: \"{channel}-{sequence}-{message_id}\"`, a stream drops such duplicates.",
-        example: "url: nats://localhost:4222\nsubject: orders.{tags.region}\n",
+        example: "url: nats://localhost:4222\nsubject: orders.{tags.region}\nbody_mode: raw\n",
+        overrides_metadata: &["subject"],
         is_broker: true,
         ..KindInfo::DEFAULTS
     },

@@ -31,7 +31,8 @@ pub const KIND: TargetKind = TargetKind {
              is set. If a message chose a queue or exchange that is missing, that message fails; if the binding's only \
              destination is missing or full, the binding waits. Tags become headers. A repeated request publishes a duplicate, because \
              RabbitMQ does not deduplicate.",
-        example: "url: amqp://guest:guest@localhost:5672/\nrouting_key: orders\n",
+        example: "url: amqp://guest:guest@localhost:5672/\nrouting_key: orders\nbody_mode: raw\n",
+        overrides_metadata: &["exchange", "routing_key"],
         is_broker: true,
         ..KindInfo::DEFAULTS
     },

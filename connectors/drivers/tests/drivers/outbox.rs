@@ -147,3 +147,16 @@ async fn a_target_that_collects_gets_all_pending_rows_at_once() {
         () = wait_for(&server, "SELECT count(*) FROM outbox", "0") => {}
     }
 }
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn order_column_orders_rows_with_random_ids() {
+    let server = start("key uuid DEFAULT gen_random_uuid(), body text").await;
+    server.query("INSERT INTO outbox (body) SELECT generate_series(1, 50)").unwrap();
+
+    let columns = [("id_column", "key"), ("order_column", "id"), ("body_column", "body")];
+    let mut source = RunningSource::open(&KIND, &outbox(server.process.port, &columns)).await;
+
+    assert_eq!(source.receive_until("50").await, (1..=50).map(|number| number.to_string()).collect::<Vec<_>>());
+    source.stop().await;
+}

@@ -190,7 +190,12 @@ async fn skip_binding_message(
     Path(BindingPath { name }): Path<BindingPath>,
 ) -> Result<Json<SkippedMessage>, Problem> {
     access::require_binding_right(&call.shared, &call.parts, &name)?;
-    Ok(Json(local(&call)?.skip(&call.session, &name, call.shared.handles.members.get()).await?))
+
+    let local = local(&call)?;
+    let skipped = local.skip(&call.session, &name, call.shared.handles.members.get()).await?;
+
+    let error = local.redact(&name, &skipped.error, &access::viewer(&call.shared, &call.parts));
+    Ok(Json(SkippedMessage { error, ..skipped }))
 }
 
 /// Executes one request on a binding's target. This is no dry run. If no node runs the binding: 409.
@@ -232,6 +237,8 @@ pub(super) async fn visible(call: &Call) -> Result<Page<Binding>, Problem> {
     let members = call.shared.handles.members.get();
     let (is_current, report) = tokio::join!(catch_up(&call.gateway), Box::pin(local.report_of_all(members)));
     let viewer = access::viewer(&call.shared, &call.parts);
+    let report = local.redact_report(report, &viewer);
+
     let mut items = local.summarize(&report);
     items.retain(|binding| local.is_visible(&binding.name, &viewer));
     if members.is_none() {

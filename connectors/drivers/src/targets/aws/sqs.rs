@@ -54,7 +54,8 @@ pub const KIND: TargetKind = TargetKind {
              empty. `queue` and the two FIFO ids may have placeholders. A repeated request sends a duplicate, which a \
              FIFO queue drops if it has the same deduplication id and arrives within five minutes.",
         example: "region: eu-west-1\naws_key: AKIAEXAMPLE\naws_secret_key: secret\n\
-             queue: https://sqs.eu-west-1.amazonaws.com/123456789012/orders",
+             queue: https://sqs.eu-west-1.amazonaws.com/123456789012/orders\nbody_mode: raw",
+        overrides_metadata: &["queue"],
         ..KindInfo::DEFAULTS
     },
     operations: &[Operation {

@@ -38,7 +38,7 @@ pub const KIND: TargetKind = TargetKind {
         notes: "Messages that are waiting are published with one call, as long as their topic and ordering key are the \
              same. Tags become attributes, except those that start with `goog`, which Pub/Sub reserves. \
              A repeated request publishes a duplicate.",
-        example: "project_id: shop\nendpoint: http://localhost:8085\ntopic_id: orders",
+        example: "project_id: shop\nendpoint: http://localhost:8085\ntopic_id: orders\nbody_mode: raw",
         is_broker: true,
         ..KindInfo::DEFAULTS
     },
