@@ -13,6 +13,7 @@ pub(crate) mod definitions;
 mod handover;
 mod local;
 mod reconcile;
+mod redact;
 pub(crate) mod sample;
 mod skip;
 mod starts;

@@ -44,8 +44,8 @@ use crate::{Binding, Field, channel_target};
 
 pub use self::breaker::MAX_RETRY_AFTER;
 pub use self::lease::Lease;
-pub(crate) use self::placeholders::unfilled_placeholders;
 pub use self::probe::MAX_PROBE_MESSAGES;
+pub(crate) use self::placeholders::{colliding_placeholder, unfilled_placeholders};
 pub use self::rejections::REJECTIONS_OF_A_FAULT;
 pub use self::report::{Status, error_response};
 pub use self::skip::Blocker;
