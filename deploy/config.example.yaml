@@ -197,6 +197,11 @@ api:
   # API_ADMINS. Since 0.3.
   # admins:
 
+  # The path of a Unix socket that also serves the management API. Only the server's own user can use it, and is
+  # an admin there without a token or TLS. Commands use it if they have this variable and no address. Values:
+  # text. Environment: KUBEMQ_API_SOCKET. Since 0.5.
+  # socket:
+
   # The host names under which a broker without authentication is reached, for example through a proxy; * allows
   # all. On localhost, REST and the management port reject any other Host header, except an IP address or
   # localhost. Values: a comma-separated list. Environment: API_HOSTS. Since 0.3.
@@ -671,6 +676,11 @@ connectors:
   # when one of its secrets changes. Values: text. Environment: CONNECTORS_SECRETS_DIR. Since 0.3.
   # secretsDir:
 
+  # Whether the server starts without its invalid bindings, instead of exiting. It reports them in the log and the
+  # overview until they are corrected. `kubemq config check` still rejects them. Values: true or false.
+  # Environment: CONNECTORS_SKIP_INVALID. Since 0.5.
+  skipInvalid: false
+
 health:
 
   # How long a read or write of the log may hang, a follower may lag behind, or a node may fail to connect to
@@ -680,6 +690,11 @@ health:
   stallTimeoutSeconds: 15
 
 shutdown:
+
+  # How long the node keeps serving after SIGTERM, so that a Kubernetes Service can stop sending it new
+  # connections. `shutdown.graceSeconds` starts after that. Values: 0 to 600 seconds. Environment:
+  # SHUTDOWN_DELAY_SECONDS. Since 0.5.
+  delaySeconds: 0
 
   # The total time allowed for shutdown. Calls still in progress after that are aborted; acknowledged messages are
   # safe. Values: 1 to 600 seconds. Environment: SHUTDOWN_GRACE_SECONDS, KUBEMQ_TERMINATION_GRACE_PERIOD_SECONDS.
