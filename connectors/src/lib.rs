@@ -24,11 +24,11 @@
 //! | [`request`] | Messages, requests and responses |
 //! | [`values`] | Validated settings |
 //! | [`failure`] | Failures and their classes |
-//! | [`secret`] | The displayed form of secrets |
+//! | [`secret`], [`runtime`] | The displayed form of secrets; time, randomness and tasks |
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    reason = "external systems cannot be simulated, so time and tasks need not go through the runtime interfaces here"
+    reason = "external systems cannot be simulated, so only the path of stored messages must go through `runtime`"
 )]
 
 // `testing` is also compiled in the tests of the drivers, so it refers to this crate by name.
@@ -52,6 +52,7 @@ pub mod path;
 pub mod registry;
 pub mod remote;
 pub mod request;
+pub mod runtime;
 pub mod saved_value;
 pub mod secret;
 pub mod source;

@@ -10,7 +10,6 @@ mod changes;
 mod check;
 mod cluster;
 pub(crate) mod definitions;
-mod handover;
 mod local;
 mod reconcile;
 pub(crate) mod sample;
@@ -18,6 +17,7 @@ mod skip;
 mod starts;
 mod summary;
 pub(crate) mod text;
+mod transport;
 
 use std::sync::Arc;
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use tokio::time::Instant;
 
+use crate::runtime::Instant;
 use super::job::{Job, Payload};
 use crate::Batching;
 use crate::binding::Order;

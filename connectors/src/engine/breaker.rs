@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use kubemq_runtime::{Backoff, Random};
-use tokio::time::Instant;
+use kubemq_runtime::Backoff;
 
+use crate::runtime::{self, Instant};
 use super::state::State;
 use crate::{Failure, Target};
 
@@ -45,7 +45,7 @@ enum Circuit {
 
 impl Breaker {
     pub(super) fn new(binding: Arc<str>, target: Arc<dyn Target>, state: Arc<State>) -> Self {
-        let backoff = OUTAGE_BACKOFF.with_jitter(25, Random::from_system());
+        let backoff = OUTAGE_BACKOFF.with_jitter(25, runtime::random());
         Self { binding, target, state, circuit: Circuit::Closed, backoff, not_before: None, logged_at: None }
     }
 
@@ -110,10 +110,10 @@ impl Breaker {
         let state = Arc::clone(&self.state);
         let mut backoff = self.backoff.clone();
         let recovery = async move {
-            tokio::time::sleep_until(probe_at).await;
+            runtime::sleep_until(probe_at).await;
             while let Err(failure) = probe(&*target).await {
                 state.set_target_failure(failure.to_string());
-                tokio::time::sleep(backoff.next_delay()).await;
+                runtime::sleep(backoff.next_delay()).await;
                 // The probe may lack a right that the work does not need, so only a request can tell.
                 if failure.is_setup() || failure.is_ambiguous() {
                     break;
@@ -133,13 +133,13 @@ impl Breaker {
 
 /// Probes a target until it passes or a request has shown its health, so that an idle binding reports its true state.
 pub(super) async fn probe_at_start(target: &dyn Target, state: &State) {
-    let mut backoff = OUTAGE_BACKOFF.with_jitter(25, Random::from_system());
+    let mut backoff = OUTAGE_BACKOFF.with_jitter(25, runtime::random());
     while state.record_probe(probe(target).await) {
-        tokio::time::sleep(backoff.next_delay()).await;
+        runtime::sleep(backoff.next_delay()).await;
     }
 }
 
 async fn probe(target: &dyn Target) -> Result<(), Failure> {
-    let probed = tokio::time::timeout(PROBE_TIMEOUT, target.probe()).await;
+    let probed = runtime::timeout(PROBE_TIMEOUT, target.probe()).await;
     probed.unwrap_or_else(|_| Err(Failure::unavailable("the target does not respond")))
 }

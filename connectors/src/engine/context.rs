@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_runtime::{Backoff, Clock, Random};
+use kubemq_runtime::Backoff;
 
 use super::dead_letters::Failed;
 use super::job::{Payload, RetryRule};
@@ -18,7 +18,7 @@ use crate::middleware::metrics::Metrics;
 use crate::source::OnError;
 use crate::source::POLICY_TAG_PREFIX;
 use crate::target::InputFormat;
-use crate::{Failure, Message, Request, path};
+use crate::{runtime, Failure, Message, Request, path};
 
 /// Maximum backoff between two attempts.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -133,7 +133,7 @@ impl SourceContext {
             self.state.set_store_failure(Some(format!("cannot store a message in {channel}: {error}")));
             let binding = &*self.binding.name;
             tracing::error!(binding, channel, %error, "cannot store the message; retrying, and the source message stays in its channel until then");
-            tokio::time::sleep(backoff.next_delay()).await;
+            runtime::sleep(backoff.next_delay()).await;
         }
         if has_failed {
             self.state.set_store_failure(None);
@@ -252,7 +252,7 @@ impl StoredMessage {
         let mut add =
             |name: &str, value: String| drop(request.metadata.insert(format!("{POLICY_TAG_PREFIX}{name}"), value));
         if self.expires_at > 0 {
-            let remaining = self.expires_at.saturating_sub_unsigned(Clock::real().wall().0);
+            let remaining = self.expires_at.saturating_sub_unsigned(runtime::wall().0);
             // Use at least one second, because 0 means that the message never expires.
             add("expiration_seconds", (remaining / 1_000_000_000).max(1).to_string());
         }
@@ -267,5 +267,5 @@ impl StoredMessage {
 
 /// Returns the backoff for reconnecting to a source or target.
 pub(super) fn reconnect_backoff(initial: Duration) -> Backoff {
-    Backoff::new(initial, MAX_BACKOFF).with_jitter(25, Random::from_system())
+    Backoff::new(initial, MAX_BACKOFF).with_jitter(25, runtime::random())
 }

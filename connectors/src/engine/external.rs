@@ -29,7 +29,7 @@ use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
 use crate::source::OnError;
 use crate::source::{IDEMPOTENCY_KEY_TAG, Item, ItemRules, POLICY_TAG_PREFIX, Sink};
-use crate::{Batching, Failure, FailureClass, Message, Request, Response, Source, SourceKind, Values, values};
+use crate::{runtime, Batching, Failure, FailureClass, Message, Request, Response, Source, SourceKind, Values, values};
 
 /// How many items are handed to the scheduler at once.
 const MAX_ARRIVALS: usize = 1024;
@@ -312,7 +312,7 @@ impl Intake {
                 result => return result,
             };
             self.state.set_target_failure(format!("cannot store a dead letter: {failure}"));
-            if self.stop.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await.is_none() {
+            if self.stop.run_until_cancelled(runtime::sleep(backoff.next_delay())).await.is_none() {
                 return Err(failure);
             }
         }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use tokio::time::Instant;
 
+use crate::runtime::Instant;
 use crate::binding::Order;
 use crate::broker::QueueRule;
 use crate::source::OnError;

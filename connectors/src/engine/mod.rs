@@ -35,12 +35,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
-use tokio::task::JoinHandle;
+use kubemq_runtime::Task;
 
 use self::worker::Worker;
 use crate::broker::LocalBroker;
 use crate::middleware::{log, metadata, rate_limit, retry};
-use crate::{Binding, Field, channel_target};
+use crate::{runtime, Binding, Field, channel_target};
 
 pub use self::breaker::MAX_RETRY_AFTER;
 pub use self::lease::Lease;
@@ -79,7 +79,7 @@ pub struct Engine {
 
 struct Running {
     worker: Arc<Worker>,
-    task: JoinHandle<()>,
+    task: Task<()>,
 }
 
 impl Engine {
@@ -146,7 +146,7 @@ impl Engine {
                 if paused.contains(&*worker.binding.name) {
                     worker.pause();
                 }
-                Running { task: tokio::spawn(Arc::clone(&worker).run()), worker }
+                Running { task: runtime::spawn("binding", Arc::clone(&worker).run()), worker }
             })
             .collect();
         self.lock().extend(started);
@@ -196,9 +196,9 @@ async fn stop_all(running: Vec<Running>, grace: Duration) {
     for Running { worker, .. } in &running {
         worker.stop.cancel();
     }
-    let deadline = tokio::time::Instant::now() + grace;
+
     join_all(running.into_iter().map(|Running { worker, mut task }| async move {
-        if tokio::time::timeout_at(deadline, &mut task).await.is_err() {
+        if runtime::timeout(grace, &mut task).await.is_err() {
             tracing::warn!(
                 binding = &*worker.binding.name,
                 "binding did not stop within the grace period and was aborted"

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use crate::runtime::Instant;
+
 
 /// How long requests wait for such a message. Another consumer may have received it.
 const FETCH_TIMEOUT: Duration = Duration::from_millis(250);

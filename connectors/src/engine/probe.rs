@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
 
+use crate::runtime::Instant;
 use super::job::{Job, Payload};
 use crate::source::OnError;
 use crate::{Failure, Progress};

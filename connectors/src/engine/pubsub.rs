@@ -17,7 +17,7 @@ use crate::broker::{IncomingMessage, Pattern, Policy, PubSubSubscriber, RpcRespo
 use crate::channel_target::RESPONSE_METADATA_KEY;
 use crate::request::failure_to_json;
 use crate::source::OnError;
-use crate::{Failure, Response};
+use crate::{runtime, Failure, Response};
 
 /// Forwards incoming messages until `stop` is cancelled, then finishes those in flight and returns.
 ///
@@ -133,7 +133,7 @@ async fn handle(context: Arc<SourceContext>, IncomingMessage { message, reply_to
         return;
     };
     // After this timeout the requester is no longer waiting.
-    let Ok(result) = tokio::time::timeout(reply_to.timeout, result).await else { return };
+    let Ok(result) = runtime::timeout(reply_to.timeout, result).await else { return };
     if let Err(error) = context.broker.respond(&reply_to, to_rpc_response(&context, result)).await {
         tracing::debug!(binding = &*context.binding.name, %error, "could not send the response to the requester");
     }

@@ -14,8 +14,8 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use kubemq_runtime::Backoff;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
+use crate::runtime::{self, Instant};
 use super::backlog::Backlog;
 use super::blame::{Evidence, Stall};
 use super::breaker::{Breaker, OUTAGE_BACKOFF};
@@ -231,7 +231,7 @@ impl<P: Payload> Scheduler<P> {
         let wake_at = self.wake_at;
         let deadline = async {
             match wake_at {
-                Some(wake_at) => tokio::time::sleep_until(wake_at).await,
+                Some(wake_at) => runtime::sleep_until(wake_at).await,
                 None => pending().await,
             }
         };

@@ -17,7 +17,7 @@ use super::job::Job;
 use crate::broker::{Pattern, StoredConsumer};
 use crate::request::failure_to_json;
 use crate::source::OnError;
-use crate::{Failure, Message, Response};
+use crate::{runtime, Failure, Message, Response};
 
 /// Maximum number of settlement commits in flight.
 const MAX_COMMITS_IN_FLIGHT: usize = 2;
@@ -122,7 +122,7 @@ impl Settler {
         let stop = self.stop.clone();
         self.in_flight.push(
             async move {
-                stop.run_until_cancelled(tokio::time::sleep(delay)).await;
+                stop.run_until_cancelled(runtime::sleep(delay)).await;
                 if let Err(error) = consumer.nack(sequence).await {
                     tracing::debug!(%error, sequence, "could not nack the message; the broker will redeliver it anyway");
                 }
@@ -145,7 +145,7 @@ impl Settler {
         let done = std::mem::take(&mut self.done);
         self.in_flight.push(
             async move {
-                let min_interval = tokio::time::sleep(MIN_COMMIT_INTERVAL);
+                let min_interval = runtime::sleep(MIN_COMMIT_INTERVAL);
                 if let Err(error) = consumer.settle(&done).await {
                     let binding = &*context.binding.name;
                     tracing::warn!(binding, messages = done.len(), %error, "could not acknowledge processed messages; they may be redelivered");

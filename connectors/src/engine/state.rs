@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
+use crate::runtime::Instant;
 use super::rejections::{Rejection, Rejections};
 use super::skip::Skips;
 use crate::{Failure, FailureClass, Response};

@@ -11,10 +11,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use kubemq_runtime::Clock;
-use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
+use crate::runtime::{self, Instant};
 use super::backlog::Volume;
 use super::context::{SourceContext, StoredMessage};
 use super::job::{Job, RetryRule};
@@ -84,8 +83,7 @@ pub(super) async fn forward(
     let mut fetch: Option<BoxFuture<'static, Result<Vec<Delivery>, Failure>>> = None;
     let mut stopped = pin!(stop.cancelled());
     let mut is_stopping = false;
-    let mut review = tokio::time::interval(REVIEW_INTERVAL);
-    review.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut review = pin!(runtime::sleep(Duration::ZERO));
     loop {
         if pipeline.release_if_paused() {
             // What it has already received would overtake the released messages.
@@ -115,7 +113,10 @@ pub(super) async fn forward(
                 is_stopping = true;
                 fetch = None;
             }
-            _ = review.tick(), if !pipeline.scheduler.backlog.is_empty() => pipeline.review()?,
+            () = &mut review, if !pipeline.scheduler.backlog.is_empty() => {
+                review.set(runtime::sleep(REVIEW_INTERVAL));
+                pipeline.review()?;
+            }
             () = pipeline.settler.next() => {}
             // Before the requests, so that a target that responds at once still gets full batches.
             deliveries = await_if_some(&mut fetch) => {
@@ -268,7 +269,7 @@ impl Pipeline {
     fn release_expired(&mut self) {
         let Some(queue) = self.consumer.as_local_queue() else { return };
         // With this margin, the broker agrees that they have expired, and does not deliver them again.
-        let before = Clock::real().wall().0.saturating_sub(EXPIRY_MARGIN_NANOS);
+        let before = runtime::wall().0.saturating_sub(EXPIRY_MARGIN_NANOS);
         let expired = std::iter::from_fn(|| self.scheduler.backlog.take_one(|job| job.payload.has_expired(before)));
         let jobs: Vec<Job<StoredMessage>> = expired.collect();
         self.release(queue, &jobs);

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::runtime::{self, Instant};
 use super::breaker::probe_at_start;
 use super::context::{SourceContext, StoredMessage, reconnect_backoff};
 use super::lease::{self, LEASE_ENDED, Lease};
@@ -160,7 +160,7 @@ impl Worker {
             self.state.set(Phase::Waiting, failure.to_string());
             tokio::select! {
                 biased;
-                () = tokio::time::sleep(backoff.next_delay()) => {}
+                () = runtime::sleep(backoff.next_delay()) => {}
                 () = session.cancelled() => {}
             }
         }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use kubemq_runtime::latency::{Latency, LatencySnapshot};
-use tokio::time::Instant;
 
+use crate::runtime::Instant;
 use crate::{Failure, FailureClass, Request, Response};
 
 /// The metrics of one binding.

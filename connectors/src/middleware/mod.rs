@@ -22,7 +22,7 @@ use self::rate_limit::RateLimit;
 use self::retry::Retry;
 use crate::binding::Order;
 use crate::trace::{RequestSpan, RequestTracer};
-use crate::{BatchOutcome, Batching, Failure, Progress, Request, Response, Target, Values};
+use crate::{runtime, BatchOutcome, Batching, Failure, Progress, Request, Response, Target, Values};
 
 /// A target wrapped in its binding's middleware.
 pub struct Chain {
@@ -169,7 +169,7 @@ struct StartedBatch {
 /// Awaits a call of the target. A panic or a hang in it must not affect the binding's other messages.
 async fn guarded<T>(target: &dyn Target, call: impl Future<Output = T>) -> Result<T, Failure> {
     let max_duration = target.max_duration();
-    match tokio::time::timeout(max_duration, AssertUnwindSafe(call).catch_unwind()).await {
+    match runtime::timeout(max_duration, AssertUnwindSafe(call).catch_unwind()).await {
         Ok(Ok(output)) => Ok(output),
         Ok(Err(_)) => Err(Failure::retryable("the target panicked")),
         Err(_) => {

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
 
+use crate::runtime::{self, Instant};
 use crate::{Field, Values};
 
 /// The rate limit settings.
@@ -43,7 +43,7 @@ impl RateLimit {
             slot
         };
         if slot > now {
-            tokio::time::sleep_until(slot).await;
+            runtime::sleep_until(slot).await;
         }
     }
 }

@@ -7,7 +7,7 @@ use kubemq_runtime::Backoff;
 use crate::middleware::guarded;
 use crate::middleware::metrics::Metrics;
 use crate::middleware::rate_limit::RateLimit;
-use crate::{Failure, FailureClass, Field, Progress, Request, Response, Target, Values};
+use crate::{runtime, Failure, FailureClass, Field, Progress, Request, Response, Target, Values};
 
 /// The retry settings.
 pub const FIELDS: &[Field] = &[
@@ -100,7 +100,7 @@ impl Retry {
             }
             tracing::debug!(attempt, failure = %failure.one_line(), "attempt failed; retrying");
             metrics.count_retry();
-            tokio::time::sleep(delay).await;
+            runtime::sleep(delay).await;
         }
     }
 
@@ -116,8 +116,7 @@ impl Retry {
 
 /// Returns a random number between 0 and 1.
 fn random_fraction() -> f64 {
-    use std::hash::{BuildHasher as _, RandomState};
-    let random = RandomState::new().hash_one(()) >> 32;
+    let random = runtime::random().u64() >> 32;
     random as f64 / f64::from(u32::MAX)
 }
 

@@ -5,23 +5,12 @@
 //! member id. Most bindings therefore stay where they are when a member joins or leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use kubemq_connectors::Binding;
-use kubemq_connectors::engine::Lease;
 use kubemq_node::catalog::Catalog;
-use kubemq_node::replication::replica::Replica;
-use kubemq_runtime::sync::watch;
 
 use super::definitions::BINDINGS;
-use crate::peers::liveness::{HEARTBEAT_INTERVAL, LEASE_DURATION};
-use crate::peers::members::Members;
 
-/// How long to wait before starting a binding that another member may still be running. By then, all members have the
-/// new list. One of version 0.4.0 cannot be asked.
-pub(super) const HANDOVER_DELAY: Duration = Duration::from_millis(1500);
-/// How soon a failed heartbeat is repeated, so that the lease outlasts an election.
-const HEARTBEAT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The kind of member document that lists the names of the bindings from the API that a node can run.
 pub(super) const API_NAMES_DOCUMENT: &str = "api-bindings";
 
@@ -99,57 +88,6 @@ impl Assignment {
     /// member that is no longer live has already stopped its bindings.
     pub(super) fn needs_handover(&self, previous: &Self) -> bool {
         self.voters.len() > 1 && (!self.live.is_subset(&previous.live) || self.names != previous.names)
-    }
-}
-
-/// What the leader has last confirmed to this node.
-#[derive(Clone, Default, PartialEq)]
-pub(super) struct Grant {
-    /// See [`Assignment::live`].
-    pub(super) live: BTreeSet<u64>,
-    pub(super) lease: Option<Lease>,
-}
-
-/// Sends heartbeats to the leader and publishes what it grants, for as long as there is a receiver.
-pub(super) async fn poll_live_members(members: Members, replica: Replica, sender: watch::Sender<Grant>) {
-    let clock = &replica.runtime().clock;
-    let lease_duration = members.scale(LEASE_DURATION) + HEARTBEAT_INTERVAL / 2;
-    let mut grant = Grant::default();
-    let mut term = 0;
-    let mut term_seen_at = clock.now();
-
-    while !sender.is_closed() {
-        // A heartbeat takes four round trips. A distant node waits for it, but not beyond the end of its lease.
-        let sent_at = clock.now();
-        let timeout_at = sent_at + members.stretch(HEARTBEAT_INTERVAL);
-        let deadline = grant.lease.as_ref().map_or(timeout_at, |lease| timeout_at.min(lease.end()));
-        let response = clock.timeout_at(deadline, Box::pin(members.heartbeat())).await;
-
-        let mut interval = HEARTBEAT_INTERVAL;
-        if let Ok(Ok(Some(mut live))) = response {
-            let current_term = replica.raft().status().term;
-            if std::mem::replace(&mut term, current_term) != current_term {
-                term_seen_at = clock.now();
-            }
-            // A new leader may not know of a lease that its predecessor has granted.
-            if clock.now() < term_seen_at + lease_duration {
-                live.append(&mut grant.live);
-            }
-
-            let end = sent_at + lease_duration;
-            let renewed = grant.lease.take().filter(|lease| lease.renew(end));
-            grant = Grant { live, lease: renewed.or_else(|| Some(Lease::new(clock.clone(), end))) };
-        } else if grant.lease.as_ref().is_some_and(Lease::has_ended) {
-            tracing::warn!(
-                "no leader is available to assign bindings; this node's bindings are stopped until one responds"
-            );
-            grant = Grant::default();
-        } else if grant.lease.is_some() {
-            interval = HEARTBEAT_RETRY_INTERVAL;
-        }
-
-        sender.send_if_modified(|before| std::mem::replace(before, grant.clone()) != grant);
-        clock.sleep_until(sent_at + interval).await;
     }
 }
 

@@ -12,18 +12,15 @@ use kubemq_node::catalog::Catalog;
 use kubemq_node::replication::replica::Replica;
 use kubemq_node::session::bindings::flush_releases;
 use kubemq_runtime::sync::watch;
+use kubemq_wire::bindings::ownership::{Grant, HANDOVER_DELAY, HANDOVER_POLL_INTERVAL, Handover, poll_live_members};
 use kubemq_runtime::{Instant, OnFailure, UnixNanos};
 
-use super::assignment::{Assignment, Grant, HANDOVER_DELAY, Place, poll_live_members, published_names};
+use super::assignment::{Assignment, Place, published_names};
 use super::changes::Changes;
 use super::definitions::Loaded;
-use super::handover::Handover;
 use super::local::Idle;
 use super::{LocalBindings, starts};
 use crate::peers::members::Members;
-
-/// How often a handover is checked while it is in progress.
-const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Applies each change of the configuration or the assignment, until the node stops. The node has accepted events since
 /// `started_at`.

@@ -125,7 +125,7 @@ pub struct RemoveMember {
 pub struct TakeSnapshot;
 
 /// Tells the leader that a member is alive. The response lists the live members, or is `None` while a new leader does
-/// not know them yet. See [`liveness`](super::liveness).
+/// not know them yet. See [`kubemq_wire::bindings::ownership`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// The member's id.

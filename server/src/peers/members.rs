@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kubemq_wire::bindings::ownership::{LiveMembers, MEMBER_TIMEOUT};
 use kubemq_node::catalog::Catalog;
 use kubemq_node::cluster::request::{Broadcast, Request, Responses, Transport as _};
 use kubemq_node::membership::{Discovery as _, Membership};
@@ -23,7 +24,6 @@ use super::control::{
     AddMember, ClusterStatus, Completed, Control, ControlRequest, GetStatus, Heartbeat, RemoveMember, TakeSnapshot,
     TransferLeadership,
 };
-use super::liveness::{LiveMembers, MEMBER_TIMEOUT};
 
 const NO_LEADER: &str = "there is no leader: a majority of the nodes must be up and able to reach each other";
 /// How long an operator's change waits for a leader to be elected.

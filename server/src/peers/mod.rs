@@ -6,7 +6,6 @@
 mod certificates;
 pub mod control;
 pub mod fuzzing;
-pub mod liveness;
 pub mod members;
 pub mod secret;
 pub(crate) mod startup;

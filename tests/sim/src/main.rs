@@ -18,7 +18,7 @@ const USAGE: &str = "usage:
   kubemq-sim run --seed N [--seconds 60] [--scene SCENE] [--plant BUG] [--trace FILE]
   kubemq-sim fixed [--seconds 30] [--scene SCENE] [--jobs CORES] [--failures 1]
   kubemq-sim sweep [--minutes 3] [--from N] [--count N] [--seconds 30] [--scene SCENE] [--jobs 1] [--failures 1]
-SCENE is nodes, raft, operators, management, rules or kafka";
+SCENE is nodes, raft, operators, management, rules, kafka or bindings";
 
 /// Seeds that are a multiple of this run twice and must produce the same trace.
 const REPLAY_CHECK_EVERY: u64 = 16;
@@ -187,6 +187,7 @@ fn sweep(arguments: &Arguments) -> anyhow::Result<bool> {
     let end = arguments.count.map_or(u64::MAX, |count| from.saturating_add(count));
     let seeds = (from..end).take_while(|_| arguments.count.is_some() || start.elapsed() < limit).map(|seed| {
         let scenario = arguments.scenario.unwrap_or(match seed % 4 {
+            3 if seed % 16 == 15 => Scenario::Bindings,
             // Raft alone is faster, and its state machine reveals more.
             3 => Scenario::Raft,
             1 if seed % 8 == 5 => Scenario::Management,

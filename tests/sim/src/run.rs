@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::excuses::Excuses;
 use crate::faults::FaultPlan;
-use crate::nodes_scenario::{kafka, management, operators, rules};
+use crate::nodes_scenario::{bindings, kafka, management, operators, rules};
 use crate::world::Failure;
 
 /// A bug that is planted on purpose, to check that the simulation detects it.
@@ -39,6 +39,8 @@ pub enum PlantedBug {
     UnnumberedRetry,
     /// An old commit of a Kafka group is applied after later ones.
     UnfencedCommit,
+    /// A binding ignores the end of its node's lease.
+    NoFence,
     /// One of the [bugs](rules::planted_bugs) that the workloads of the `rules` scenario plant.
     Named(&'static str),
 }
@@ -61,7 +63,7 @@ impl PlantedBug {
             Self::UnsavedTick,
             Self::SkippedTick,
             Self::UnnumberedRetry,
-            Self::UnfencedCommit,
+            Self::UnfencedCommit, Self::NoFence,
         ];
         let named = rules::planted_bugs().map(|(name, _)| Self::Named(name));
         all.into_iter().chain(named).find(|planted_bug| planted_bug.to_string() == name)
@@ -84,7 +86,7 @@ impl fmt::Display for PlantedBug {
             Self::UnsavedTick => "unsaved-tick",
             Self::SkippedTick => "skipped-tick",
             Self::UnnumberedRetry => "unnumbered-retry",
-            Self::UnfencedCommit => "unfenced-commit",
+            Self::UnfencedCommit => "unfenced-commit", Self::NoFence => "no-fence",
             Self::Named(name) => name,
         })
     }
@@ -106,13 +108,15 @@ pub enum Scenario {
     Rules,
     /// Whole nodes, with Kafka producers and group members.
     Kafka,
+    /// Whole nodes, with the binding engine and a model of its target.
+    Bindings,
 }
 
 impl Scenario {
     /// Parses the value of `--scene`.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        [Self::Raft, Self::Nodes, Self::Operators, Self::Management, Self::Rules, Self::Kafka]
+        [Self::Raft, Self::Nodes, Self::Operators, Self::Management, Self::Rules, Self::Kafka, Self::Bindings]
             .into_iter()
             .find(|scenario| scenario.to_string() == name)
     }
@@ -126,7 +130,7 @@ impl fmt::Display for Scenario {
             Self::Operators => "operators",
             Self::Management => "management",
             Self::Rules => "rules",
-            Self::Kafka => "kafka",
+            Self::Kafka => "kafka", Self::Bindings => "bindings",
         })
     }
 }
@@ -162,7 +166,7 @@ impl RunConfig {
             Scenario::Raft | Scenario::Nodes => FaultPlan::draw(self.seed, self.seconds),
             Scenario::Operators => operators::fault_plan(self.seed, self.seconds),
             Scenario::Management | Scenario::Kafka => management::fault_plan(self.seed, self.seconds),
-            Scenario::Rules => rules::fault_plan(self.seed, self.seconds),
+            Scenario::Rules => rules::fault_plan(self.seed, self.seconds), Scenario::Bindings => bindings::fault_plan(self.seed, self.seconds),
         })
     }
 
@@ -210,7 +214,7 @@ pub fn run(config: &RunConfig) -> RunReport {
         Scenario::Operators => operators::run(config),
         Scenario::Management => management::run(config),
         Scenario::Rules => rules::run(config),
-        Scenario::Kafka => kafka::run(config),
+        Scenario::Kafka => kafka::run(config), Scenario::Bindings => bindings::run(config),
     };
     // With tracing on, the nodes also log, and each log line reads the system clock.
     if let Err(reason) = crate::tripwire::check()

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use kubemq_runtime::Clock;
 
 use super::{Worker, parse_start};
 use crate::binding::SourceType;
 use crate::broker::{Pattern, Start, Subscription};
 use crate::saved_value::{Content, SavedValue, ValueKey};
-use crate::{Failure, Values};
+use crate::{runtime, Failure, Values};
 
 impl Worker {
     /// Returns the subscription of the source with this index.
@@ -40,7 +39,7 @@ impl Worker {
         let Some(defined_at) = saved.and_then(|content| content.body.parse::<u64>().ok()) else { return Ok(start) };
 
         // An age does not depend on the other broker's clock. It is rounded up, with time for the call to get there.
-        let age = Duration::from_nanos(Clock::real().wall().0.saturating_sub(defined_at));
+        let age = Duration::from_nanos(runtime::wall().0.saturating_sub(defined_at));
         Ok(Start::Ago(age.as_secs() + 2))
     }
 
@@ -59,7 +58,7 @@ impl Worker {
                 continue;
             }
 
-            let body = since.unwrap_or_else(|| Clock::real().wall().0).to_string();
+            let body = since.unwrap_or_else(|| runtime::wall().0).to_string();
             let value = self.definition_time(values);
             if value.load().await?.is_none() {
                 value.save(Content { body, metadata: String::new() }).await?;

@@ -12,7 +12,7 @@ use super::Worker;
 use crate::engine::context::reconnect_backoff;
 use crate::engine::multi_target::needs_all;
 use crate::target::InputFormat;
-use crate::{Failure, FailureClass, Progress, Request, Response, Target};
+use crate::{runtime, Failure, FailureClass, Progress, Request, Response, Target};
 
 /// How long the start waits for a further target once one is connected. Otherwise the fastest would get the first messages.
 const FURTHER_TARGET_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,7 +34,7 @@ impl Worker {
         loop {
             let can_start = !needs_all && connected.iter().any(Option::is_some);
             let attempt = if can_start {
-                tokio::time::timeout(FURTHER_TARGET_TIMEOUT, attempts.next()).await.unwrap_or(None)
+                runtime::timeout(FURTHER_TARGET_TIMEOUT, attempts.next()).await.unwrap_or(None)
             } else {
                 attempts.next().await
             };
@@ -69,7 +69,7 @@ impl Worker {
                     "cannot connect to a target; using the others, and retrying with backoff"
                 ),
             }
-            tokio::time::sleep(backoff.next_delay()).await;
+            runtime::sleep(backoff.next_delay()).await;
         };
 
         late.target.get_or_init(|| target);

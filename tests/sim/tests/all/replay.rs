@@ -138,6 +138,17 @@ fn repeated_batches_and_undone_commits_are_detected() {
 }
 
 #[test]
+fn bindings_replay() {
+    assert_eq!(hash_in_subprocess(Scenario::Bindings, 21), hash(Scenario::Bindings, 21));
+}
+
+#[test]
+fn a_binding_without_its_fence_is_detected() {
+    let (seed, reason) = first_failure(PlantedBug::NoFence, Scenario::Bindings, 40, 30).unwrap();
+    assert!(reason.contains("ends with an old value") || reason.contains("overtook"), "{seed}: {reason}");
+}
+
+#[test]
 fn rules_replay() {
     assert_eq!(hash_in_subprocess(Scenario::Rules, 21), hash(Scenario::Rules, 21));
 }

@@ -8,9 +8,13 @@ use std::time::Duration;
 
 use kubemq_runtime::Instant;
 
-use crate::peers::control::ListBindings;
-use crate::peers::members::Members;
+use super::Transport;
 
+/// How long to wait before starting a binding that another member may still be running. By then, all members have the
+/// new list. One of version 0.4.0 cannot be asked.
+pub const HANDOVER_DELAY: Duration = Duration::from_millis(1500);
+/// How often a handover is checked while it is in progress.
+pub const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the other nodes may take to report their claims.
 const CLAIMS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a binding waits for a live node that this one cannot reach. By then, that node has learned of the move from
@@ -19,16 +23,16 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The bindings with one owner that are assigned to this node.
 #[derive(Default)]
-pub(super) struct Handover {
+pub struct Handover {
     /// Those that may run.
-    pub(super) owned: BTreeSet<String>,
+    pub owned: BTreeSet<String>,
     /// The others, and since when they wait.
-    pub(super) waiting: BTreeMap<String, Instant>,
+    pub waiting: BTreeMap<String, Instant>,
 }
 
 impl Handover {
     /// Replaces the assigned bindings. New ones wait.
-    pub(super) fn assign(&mut self, names: &BTreeSet<String>, now: Instant) {
+    pub fn assign(&mut self, names: &BTreeSet<String>, now: Instant) {
         self.owned.retain(|name| names.contains(name));
         self.waiting.retain(|name, _| names.contains(name));
 
@@ -38,10 +42,10 @@ impl Handover {
     }
 
     /// Takes over the waiting bindings that no other node claims. Returns whether there were any.
-    pub(super) async fn take_unclaimed(&mut self, members: &Members, live: &BTreeSet<u64>, now: Instant) -> bool {
-        let responses = members.call_others(&ListBindings, CLAIMS_TIMEOUT).await;
-        let is_complete = live.iter().all(|node| *node == members.own_id() || responses.received.contains_key(node));
-        let claimed: BTreeSet<String> = responses.received.into_values().flat_map(|report| report.claims).collect();
+    pub async fn take_unclaimed(&mut self, members: &dyn Transport, live: &BTreeSet<u64>, now: Instant) -> bool {
+        let responses = members.claims(CLAIMS_TIMEOUT).await;
+        let is_complete = live.iter().all(|node| *node == members.own_id() || responses.contains_key(node));
+        let claimed: BTreeSet<String> = responses.into_values().flatten().collect();
 
         let timeout = members.scale(HANDOVER_TIMEOUT);
         let before = self.owned.len();

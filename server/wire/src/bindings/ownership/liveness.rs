@@ -12,11 +12,11 @@ use kubemq_runtime::Instant;
 use parking_lot::Mutex;
 
 /// How often a member sends a heartbeat.
-pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a heartbeat response is valid.
-pub const LEASE_DURATION: Duration = Duration::from_millis(2500);
+pub(super) const LEASE_DURATION: Duration = Duration::from_millis(2500);
 /// How long after its last heartbeat a member is dropped. It exceeds the lease, so that the member has stopped by then.
-pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(4);
+pub const MEMBER_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long the first leader collects heartbeats before responding, so that work is not assigned only to be moved
 /// again.
 const INITIAL_GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ const INITIAL_GRACE_PERIOD: Duration = Duration::from_secs(2);
 const RELEASE_MARGIN: Duration = Duration::from_millis(1500);
 
 /// This node's view of the live members.
-pub(super) struct LiveMembers {
+pub struct LiveMembers {
     member_timeout: Duration,
     state: Mutex<LiveMembersState>,
 }
@@ -41,18 +41,19 @@ struct LiveMembersState {
 
 impl LiveMembers {
     /// Creates a view in which a member is dropped `member_timeout` after its last heartbeat.
-    pub(super) fn new(member_timeout: Duration) -> Self {
+    #[must_use]
+    pub fn new(member_timeout: Duration) -> Self {
         Self { member_timeout, state: Mutex::default() }
     }
 
     /// Records the list received from the leader.
-    pub(super) fn update(&self, all: BTreeSet<u64>) {
+    pub fn update(&self, all: BTreeSet<u64>) {
         self.state.lock().last_known = all;
     }
 
     /// Keeps the members that may still hold messages in the list for another [`RELEASE_MARGIN`]. Call this before
     /// [`Self::on_heartbeat`].
-    pub(super) fn keep_holders(&self, now: Instant, is_holder: impl Fn(u64) -> bool) {
+    pub fn keep_holders(&self, now: Instant, is_holder: impl Fn(u64) -> bool) {
         for (member, expiry) in &mut self.state.lock().expiries {
             if *expiry < now + RELEASE_MARGIN && is_holder(*member) {
                 *expiry = now + RELEASE_MARGIN;
@@ -62,7 +63,7 @@ impl LiveMembers {
 
     /// Handles a heartbeat as the leader of the given term. Returns the live members, or `None` if they are not known
     /// yet.
-    pub(super) fn on_heartbeat(&self, member: u64, term: u64, now: Instant) -> Option<BTreeSet<u64>> {
+    pub fn on_heartbeat(&self, member: u64, term: u64, now: Instant) -> Option<BTreeSet<u64>> {
         let mut inner = self.state.lock();
         let began = match inner.leadership {
             Some((leader_term, began)) if leader_term == term => began,

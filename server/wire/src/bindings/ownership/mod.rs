@@ -1,0 +1,30 @@
+//! Lets one node at a time run a binding. The server and the simulation each provide the calls between the nodes.
+
+mod grant;
+mod handover;
+mod liveness;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+pub use self::grant::{Grant, poll_live_members};
+pub use self::handover::{HANDOVER_DELAY, HANDOVER_POLL_INTERVAL, Handover};
+pub use self::liveness::{LiveMembers, MEMBER_TIMEOUT};
+
+/// How a node reaches the other members.
+#[async_trait]
+pub trait Transport: Send + Sync {
+    /// Returns this node's id.
+    fn own_id(&self) -> u64;
+
+    /// Returns `timeout` adapted only to the configuration, on which the nodes agree.
+    fn scale(&self, timeout: Duration) -> Duration;
+
+    /// Sends a heartbeat to the leader. Returns the live members, if it responds and knows them.
+    async fn live_members(&self) -> Option<BTreeSet<u64>>;
+
+    /// Returns the bindings that each other member claims, if it responds in time.
+    async fn claims(&self, timeout: Duration) -> BTreeMap<u64, BTreeSet<String>>;
+}

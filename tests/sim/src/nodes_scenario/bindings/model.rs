@@ -1,0 +1,129 @@
+//! What was sent to one binding's channel, and what its target did with it.
+//!
+//! The target is a table in which each message overwrites the value of its key. A message may be written again after a
+//! fault, but then the later ones of its key must follow again too.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kubemq_connectors::Failure;
+use kubemq_connectors::engine::MAX_PROBE_MESSAGES;
+
+/// A message. Its number is its position among the sends, which are made one at a time.
+#[derive(Clone, Default)]
+pub(super) struct Sent {
+    pub(super) key: u64,
+    /// The response to a message that the target never accepts.
+    pub(super) poison: Option<Failure>,
+    pub(super) is_acknowledged: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Model {
+    pub(super) sent: Vec<Sent>,
+    /// Whether the order holds only within each key.
+    is_keyed: bool,
+    /// The response to every request, while the target is down.
+    outage: Option<Failure>,
+    ambiguous_outages: usize,
+    /// The messages that failed in an ambiguous outage. A probe may blame them.
+    suspects: BTreeSet<usize>,
+    written: BTreeSet<usize>,
+    /// The sequences that were written to each key, in order.
+    writes: BTreeMap<u64, Vec<u64>>,
+}
+
+impl Model {
+    pub(super) fn new(is_keyed: bool) -> Self {
+        Self { is_keyed, ..Self::default() }
+    }
+
+    pub(super) fn set_outage(&mut self, outage: Option<Failure>) {
+        self.ambiguous_outages += usize::from(outage.as_ref().is_some_and(Failure::is_ambiguous));
+        self.outage = outage;
+    }
+
+    /// Checks the connection, which an ambiguous outage does not affect.
+    pub(super) fn connect(&self) -> Result<(), Failure> {
+        self.outage.clone().filter(|outage| !outage.is_ambiguous()).map_or(Ok(()), Err)
+    }
+
+    /// Returns the target's response to a message.
+    pub(super) fn respond(&mut self, number: usize) -> Result<(), Failure> {
+        if self.outage.as_ref().is_some_and(Failure::is_ambiguous) {
+            self.suspects.insert(number);
+        }
+
+        self.outage.as_ref().or(self.sent[number].poison.as_ref()).cloned().map_or(Ok(()), Err)
+    }
+
+    /// Records a message that the target has accepted, and checks that it overtakes none.
+    pub(super) fn write(&mut self, number: usize, sequence: u64) -> Result<(), String> {
+        let key = self.sent[number].key;
+        self.written.insert(number);
+        self.writes.entry(key).or_default().push(sequence);
+
+        let is_overtaken = |earlier: &usize| {
+            let sent = &self.sent[*earlier];
+            let must_precede = sent.is_acknowledged && sent.poison.is_none() && (!self.is_keyed || sent.key == key);
+            must_precede && !self.written.contains(earlier) && !self.suspects.contains(earlier)
+        };
+        (0..number).find(is_overtaken).map_or(Ok(()), |earlier| Err(format!("message {number} overtook {earlier}")))
+    }
+
+    /// Returns an acknowledged message that is neither written nor a dead letter.
+    pub(super) fn first_missing(&self, dead_letters: &BTreeSet<usize>) -> Option<usize> {
+        let is_handled = |number: &usize| self.written.contains(number) || dead_letters.contains(number);
+        (0..self.sent.len()).find(|number| self.sent[*number].is_acknowledged && !is_handled(number))
+    }
+
+    /// Checks the state after the binding has drained its channel.
+    pub(super) fn check_end(&self, dead_letters: &BTreeSet<usize>) -> Result<(), String> {
+        if let Some(number) = self.first_missing(dead_letters) {
+            return Err(format!("message {number} is lost or blocked"));
+        }
+
+        let good: BTreeSet<usize> = dead_letters.iter().copied().filter(|it| self.sent[*it].poison.is_none()).collect();
+        if !good.is_subset(&self.suspects) || good.len() > self.ambiguous_outages * MAX_PROBE_MESSAGES {
+            return Err(format!("the good messages {good:?} are dead letters"));
+        }
+
+        match self.writes.iter().find(|(_, sequences)| sequences.last() != sequences.iter().max()) {
+            Some((key, sequences)) => Err(format!("key {key} ends with an old value after the writes {sequences:?}")),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn summary(&self) -> String {
+        let repeated = self.writes.values().map(Vec::len).sum::<usize>() - self.written.len();
+        format!("{} written, {repeated} repeated", self.written.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends three messages with the keys 0, 1 and 0, and checks these writes and dead letters.
+    fn check(is_keyed: bool, writes: &[usize], dead_letters: &[usize]) -> Result<(), String> {
+        let mut model = Model::new(is_keyed);
+        model.sent.extend([0, 1, 0].map(|key| Sent { key, poison: None, is_acknowledged: true }));
+
+        writes.iter().try_for_each(|number| model.write(*number, *number as u64 + 1))?;
+        model.check_end(&dead_letters.iter().copied().collect())
+    }
+
+    #[test]
+    fn repeats_in_order_and_other_keys_are_allowed() {
+        assert_eq!(check(false, &[0, 1, 2, 0, 1, 2], &[]), Ok(()));
+        assert_eq!(check(true, &[1, 0, 2], &[]), Ok(()));
+    }
+
+    #[test]
+    fn overtaking_loss_good_dead_letters_and_old_values_are_detected() {
+        assert!(check(false, &[1], &[]).unwrap_err().contains("overtook"));
+        assert!(check(true, &[2], &[]).unwrap_err().contains("overtook"));
+        assert!(check(false, &[0, 1], &[]).unwrap_err().contains("lost"));
+        assert!(check(false, &[0, 1], &[2]).unwrap_err().contains("dead letters"));
+        assert!(check(false, &[0, 1, 2, 0], &[]).unwrap_err().contains("old value"));
+    }
+}
