@@ -14,7 +14,6 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use kubemq_runtime::Backoff;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use super::backlog::Backlog;
 use super::blame::{Evidence, Stall};
@@ -28,6 +27,7 @@ use super::state::State;
 use super::turns::Turns;
 use crate::binding::Order;
 use crate::middleware::Chain;
+use crate::runtime::{self, Instant};
 use crate::source::OnError;
 use crate::transform::Transform;
 use crate::{BatchOutcome, Batching, Failure, FailureClass, Response};
@@ -231,7 +231,7 @@ impl<P: Payload> Scheduler<P> {
         let wake_at = self.wake_at;
         let deadline = async {
             match wake_at {
-                Some(wake_at) => tokio::time::sleep_until(wake_at).await,
+                Some(wake_at) => runtime::sleep_until(wake_at).await,
                 None => pending().await,
             }
         };

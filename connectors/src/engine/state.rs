@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use super::rejections::{Rejection, Rejections};
 use super::skip::Skips;
+use crate::runtime::Instant;
 use crate::{Failure, FailureClass, Response};
 
 /// How the remark of a running binding starts for a minute after it has dropped an event.

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::breaker::probe_at_start;
@@ -21,6 +20,7 @@ use crate::channel_target::{Channel, name_templates};
 use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
 use crate::remote::Remote;
+use crate::runtime::{self, Instant};
 use crate::target::Target;
 use crate::{Failure, FailureClass, LocalChannels, Settings, Values, path};
 
@@ -160,7 +160,7 @@ impl Worker {
             self.state.set(Phase::Waiting, failure.to_string());
             tokio::select! {
                 biased;
-                () = tokio::time::sleep(backoff.next_delay()) => {}
+                () = runtime::sleep(backoff.next_delay()) => {}
                 () = session.cancelled() => {}
             }
         }

@@ -26,7 +26,9 @@ use self::retry::Retry;
 use self::unapplied::UnappliedWrites;
 use crate::binding::Order;
 use crate::trace::{RequestSpan, RequestTracer};
-use crate::{BatchOutcome, Batching, Binding, Failure, InputFormat, Progress, Request, Response, Target, Values};
+use crate::{
+    BatchOutcome, Batching, Binding, Failure, InputFormat, Progress, Request, Response, Target, Values, runtime,
+};
 
 /// A target wrapped in its binding's middleware.
 pub struct Chain {
@@ -199,7 +201,7 @@ struct StartedBatch {
 /// Awaits a call of the target. A panic or a hang in it must not affect the binding's other messages.
 async fn guarded<T>(target: &dyn Target, call: impl Future<Output = T>) -> Result<T, Failure> {
     let max_duration = target.max_duration();
-    match tokio::time::timeout(max_duration, AssertUnwindSafe(call).catch_unwind()).await {
+    match runtime::timeout(max_duration, AssertUnwindSafe(call).catch_unwind()).await {
         Ok(Ok(output)) => Ok(output),
         Ok(Err(_)) => Err(Failure::retryable("the target panicked")),
         Err(_) => {

@@ -13,6 +13,7 @@ use kubemq_node::membership::{Discovery as _, Membership};
 use kubemq_node::replication::replica::Replica;
 use kubemq_node::types::health::HealthProblem;
 use kubemq_raft::{Node, Status};
+use kubemq_wire::bindings::ownership::{LiveMembers, MEMBER_TIMEOUT};
 use kubemq_wire::peers::Sockets;
 use kubemq_wire::peers::versions::CATALOG;
 use serde_json::Value;
@@ -23,7 +24,6 @@ use super::control::{
     AddMember, ClusterStatus, Completed, Control, ControlRequest, GetStatus, Heartbeat, RemoveMember, TakeSnapshot,
     TransferLeadership,
 };
-use super::liveness::{LiveMembers, MEMBER_TIMEOUT};
 
 const NO_LEADER: &str = "there is no leader: a majority of the nodes must be up and able to reach each other";
 /// How long an operator's change waits for a leader to be elected.
