@@ -5,10 +5,12 @@
 //! are sent again, alone if they keep failing.
 
 pub mod log;
+mod lost_metadata;
 pub mod metadata;
 pub mod metrics;
 pub mod rate_limit;
 pub mod retry;
+mod unapplied;
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -16,18 +18,22 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 
 use self::log::Log;
+use self::lost_metadata::LostMetadata;
 use self::metadata::Metadata;
 use self::metrics::{InFlightRequest, Metrics};
 use self::rate_limit::RateLimit;
 use self::retry::Retry;
+use self::unapplied::UnappliedWrites;
 use crate::binding::Order;
 use crate::trace::{RequestSpan, RequestTracer};
-use crate::{runtime, BatchOutcome, Batching, Failure, Progress, Request, Response, Target, Values};
+use crate::{runtime, BatchOutcome, Batching, Binding, Failure, InputFormat, Progress, Request, Response, Target, Values};
 
 /// A target wrapped in its binding's middleware.
 pub struct Chain {
     metadata: Metadata,
     log: Log,
+    unapplied: UnappliedWrites,
+    lost_metadata: Option<LostMetadata>,
     metrics: Arc<Metrics>,
     retry: Retry,
     rate: RateLimit,
@@ -42,6 +48,8 @@ impl Chain {
         Self {
             metadata: Metadata::new(properties),
             log: Log::new(binding, properties),
+            unapplied: UnappliedWrites::new(binding),
+            lost_metadata: None,
             metrics,
             retry: Retry::new(properties),
             rate: RateLimit::new(properties),
@@ -54,6 +62,13 @@ impl Chain {
     #[must_use]
     pub fn with_tracer(self, tracer: Option<Box<dyn RequestTracer>>) -> Self {
         Self { tracer, ..self }
+    }
+
+    /// Counts and logs the metadata that is lost when the binding's target takes a body for a request.
+    #[must_use]
+    pub fn with_lost_metadata_counted(self, binding: &Binding) -> Self {
+        let lost_metadata = LostMetadata::new(binding).filter(|_| self.target.input_format() == InputFormat::Messages);
+        Self { lost_metadata, ..self }
     }
 
     /// Returns the wrapped target.
@@ -78,12 +93,18 @@ impl Chain {
     /// Executes the part of a request that earlier attempts have left.
     pub(crate) async fn resume(&self, mut request: Request, progress: &mut Progress) -> Result<Response, Failure> {
         self.metadata.apply(&mut request.metadata);
+        let lost = self.lost_metadata.as_ref().map(|lost| (lost, lost.count(&request)));
         let summary = self.log.summarize(&request);
         let span = self.tracer.as_ref().and_then(|tracer| tracer.begin(&request.message));
         let in_flight = self.metrics.begin(request.data.len());
         let result = self.retry.run(request, progress, &self.metrics, &self.rate, &*self.target).await;
+        self.unapplied.record(result.iter(), &self.metrics);
         in_flight.end(&result);
         self.metrics.count_ignored_fields(self.target.take_ignored_fields());
+        if let Some((lost, count)) = lost.filter(|_| result.is_ok()) {
+            lost.record(count, &self.metrics);
+        }
+
         if let Some(span) = span {
             span.end(result.as_ref().err());
         }
@@ -118,12 +139,15 @@ impl Chain {
         outcome
     }
 
-    /// Executes requests that succeed or fail independently in one call of the target. Returns one result for each.
+    /// Executes requests that succeed or fail independently in one call of the target. Returns one result for each
+    /// that the target tried.
     pub(crate) async fn execute_unordered(&self, mut requests: Vec<Request>) -> Vec<Result<Response, Failure>> {
         let batch = self.begin_batch(&mut requests).await;
         let called = guarded(&*self.target, self.target.execute_unordered(&requests)).await;
         let mut results = called.unwrap_or_else(|failure| vec![Err(failure); requests.len()]);
-        results.resize_with(requests.len(), || Err(Failure::retryable("the target did not confirm the message")));
+        results.resize_with(results.len().max(1).min(requests.len()), || {
+            Err(Failure::retryable("the target did not confirm the message"))
+        });
         self.end_batch(batch, &requests, results.iter().map(Result::as_ref));
         results
     }
@@ -146,8 +170,14 @@ impl Chain {
         requests: &[Request],
         results: impl Iterator<Item = Result<&'a Response, &'a Failure>> + Clone,
     ) {
+        self.unapplied.record(results.clone().take(requests.len()).flatten(), &self.metrics);
         batch.in_flight.end_batch(requests, results.clone());
         self.metrics.count_ignored_fields(self.target.take_ignored_fields());
+        if let Some(lost) = &self.lost_metadata {
+            let confirmed = requests.iter().zip(results.clone()).filter(|(_, result)| result.is_ok());
+            lost.record(confirmed.map(|(request, _)| lost.count(request)).sum(), &self.metrics);
+        }
+
         for (span, result) in batch.spans.into_iter().zip(results.clone()) {
             if let Some(span) = span {
                 span.end(result.err());

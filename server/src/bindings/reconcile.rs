@@ -126,10 +126,13 @@ impl Reconciler {
 
     /// Stops and starts bindings. Returns how soon to call it again, if a handover is in progress.
     async fn apply(&mut self, definitions: &Loaded) -> Option<Duration> {
+        self.local.update_circles(definitions);
+        let runnable: Vec<&Binding> = definitions.runnable().filter(|it| !self.local.closes_circle(it)).collect();
+
         let assignment = &self.assignment;
         let clock = &self.replica.runtime().clock;
         let mut here: Vec<Binding> =
-            definitions.runnable().filter(|it| assignment.place(it) == Place::Here).cloned().collect();
+            runnable.iter().copied().filter(|it| assignment.place(it) == Place::Here).cloned().collect();
         let claims: BTreeSet<String> = here
             .iter()
             .filter(|it| self.members.is_some() && assignment.has_one_owner(it))
@@ -145,7 +148,7 @@ impl Reconciler {
 
         self.local.apply_pauses();
         self.local.engine().apply(here).await;
-        self.local.set_idle(definitions.runnable().filter_map(|binding| self.why_idle(binding)).collect());
+        self.local.set_idle(runnable.iter().filter_map(|binding| self.why_idle(binding)).collect());
         let has_released = self.reduce_claims(claims).await;
 
         if let Some(members) = &self.members

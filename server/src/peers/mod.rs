@@ -7,6 +7,7 @@ mod certificates;
 pub mod control;
 pub mod fuzzing;
 pub mod members;
+pub(crate) mod pods;
 pub mod secret;
 pub(crate) mod startup;
 

@@ -71,6 +71,40 @@ async fn binding_that_is_bound_to_itself_is_invalid_and_the_others_run() {
 }
 
 #[tokio::test]
+async fn binding_that_closes_a_circle_runs_only_while_another_is_paused() {
+    let end = |channel: &str| serde_json::json!({"kind": "kubemq.events-store", "properties": {"channel": channel}});
+    let link =
+        |name: &str, from: &str, to: &str| serde_json::json!({"name": name, "source": end(from), "target": end(to)});
+    let file = BindingsFile::new(&format!("bindings: [{}, {}]", link("out", "a", "b"), link("back", "b", "a")));
+    let server = Server::start_with(file.options()).await;
+    let api = kubemq_tests::api::Api::of(&server);
+
+    api.get_when("/bindings/out", |binding| binding["status"]["state"] == "running").await;
+    api.get_when("/bindings/back", |binding| binding["status"]["state"] == "invalid").await;
+    let third = serde_json::json!({"spec": link("third", "b", "a")});
+    assert_eq!(api.problem("PUT", "/bindings/third", &third).await.0, 422);
+
+    api.ok("POST", "/bindings/out/pause", &json("{}")).await;
+    api.get_when("/bindings/back", |binding| binding["status"]["state"] == "running").await;
+}
+
+#[tokio::test]
+async fn error_quotes_a_message_only_to_a_caller_that_may_read_it() {
+    let file = BindingsFile::new(&format!("{ECHO}    on_error: block\n    transform: .body.card |= tonumber\n"));
+    let server = Server::start_with(file.options()).await;
+    let api = kubemq_tests::api::Api::of(&server);
+
+    api.ok("POST", "/channels/queues/jobs/messages", &serde_json::json!({"body": r#"{"card": "4000 0002"}"#})).await;
+    api.get_when("/bindings/works", |binding| binding.to_string().contains("4000 0002")).await;
+
+    let viewer = api.with_header("X-Forwarded-For", "192.0.2.1");
+    for path in ["/bindings", "/bindings/works", "/binding-rows", "/overview"] {
+        let shown = viewer.get_when(path, |shown| shown.to_string().contains("can quote a message")).await;
+        assert!(!shown.to_string().contains("4000 0002"), "{path}: {shown}");
+    }
+}
+
+#[tokio::test]
 async fn bindings_serve_a_query_and_consume_a_queue() {
     let file = BindingsFile::new(ECHO);
     let server = Server::start_with(file.options()).await;
@@ -338,4 +372,37 @@ bindings:
     let failed = Response { executed: false, error: "try again".to_owned(), ..executed(&commands.next().await) };
     client.send_response(failed).await.unwrap();
     assert_eq!(commands.next().await.body, "job");
+}
+
+#[tokio::test]
+async fn queue_that_is_ordered_by_key_is_archived_in_one_file() {
+    // Only a batch with all ten digits is written before the test times out.
+    let archive = tempfile::tempdir().unwrap();
+    let file = BindingsFile::new(&format!(
+        "
+bindings:
+  - name: archive
+    source: {{kind: kubemq.queue, properties: {{channel: orders}}}}
+    target:
+      kind: storage.filesystem
+      properties: {{base_path: '{}', filename: a.jsonl, format: jsonl, batch_max_bytes: 10, batch_max_age_seconds: 3600}}
+",
+        archive.path().display()
+    ));
+    let server = Server::start_with(file.options()).await;
+    let api = kubemq_tests::api::Api::of(&server);
+    api.ok("PUT", "/rules/queues/orders", &json(r#"{"spec": {"orderBy": "tags.customer"}}"#)).await;
+
+    for digit in 0..10 {
+        let message = serde_json::json!({"body": digit.to_string(), "tags": {"customer": "ann"}});
+        api.ok("POST", "/channels/queues/orders/messages", &message).await;
+    }
+
+    let lines = wait_until("the file", WAIT_TIMEOUT, async || {
+        let path = std::fs::read_dir(archive.path()).ok()?.next()?.ok()?.path();
+        path.extension().and_then(|_| std::fs::read_to_string(&path).ok())
+    })
+    .await;
+    assert_eq!(lines, "0\n1\n2\n3\n4\n5\n6\n7\n8\n9\n");
+    super::wait_for_bodies(&api, "orders", &[]).await;
 }

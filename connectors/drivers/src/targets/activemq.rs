@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
+use kubemq_connectors::content::Content;
 use kubemq_connectors::template::Template;
 use kubemq_connectors::{
     Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind,
@@ -26,7 +27,9 @@ pub const KIND: TargetKind = TargetKind {
              `persistent` is false. Tags become headers, except for names that ActiveMQ interprets, such as \
              `priority`. A message that came from ActiveMQ gets its type, priority and reply address back; any other \
              is sent as a `BytesMessage`, unless its tag `activemq.body_type` is `text`. A repeated request sends a duplicate.",
-        example: "host: localhost:61613\nusername: user\npassword: password\ndestination: /queue/orders\n",
+        example: "host: localhost:61613\nusername: user\npassword: password\ndestination: /queue/orders\n\
+             body_mode: raw\n",
+        overrides_metadata: &["destination"],
         is_broker: true,
         ..KindInfo::DEFAULTS
     },
@@ -105,7 +108,8 @@ impl ActiveMq {
             None => (request.values(&[REQUEST])?.text("destination").to_owned(), request),
         };
         let message_tags = &request.message.tags;
-        let content_type = message_tags.get("activemq.content-type").map_or("text/plain", String::as_str);
+        let declared = Content::of(&request.message, &request.data).media_type.unwrap_or("text/plain");
+        let content_type = message_tags.get("activemq.content-type").map_or(declared, String::as_str);
         let mut frame = Frame::new("SEND")
             .with("destination", destination)
             .with("content-type", content_type)
