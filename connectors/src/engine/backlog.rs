@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-
-use crate::runtime::Instant;
 use super::job::{Job, Payload};
 use crate::Batching;
 use crate::binding::Order;
+use crate::runtime::Instant;
 
 pub(super) struct Backlog<P> {
     order: Order,

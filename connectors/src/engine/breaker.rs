@@ -12,8 +12,8 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use kubemq_runtime::Backoff;
 
-use crate::runtime::{self, Instant};
 use super::state::State;
+use crate::runtime::{self, Instant};
 use crate::{Failure, Target};
 
 /// The backoff between attempts while the target is unavailable.

@@ -18,7 +18,7 @@ use crate::middleware::metrics::Metrics;
 use crate::source::OnError;
 use crate::source::POLICY_TAG_PREFIX;
 use crate::target::InputFormat;
-use crate::{runtime, Failure, Message, Request, path};
+use crate::{Failure, Message, Request, path, runtime};
 
 /// Maximum backoff between two attempts.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);

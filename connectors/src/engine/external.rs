@@ -29,7 +29,7 @@ use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
 use crate::source::OnError;
 use crate::source::{IDEMPOTENCY_KEY_TAG, Item, ItemRules, POLICY_TAG_PREFIX, Sink};
-use crate::{runtime, Batching, Failure, FailureClass, Message, Request, Response, Source, SourceKind, Values, values};
+use crate::{Batching, Failure, FailureClass, Message, Request, Response, Source, SourceKind, Values, runtime, values};
 
 /// How many items are handed to the scheduler at once.
 const MAX_ARRIVALS: usize = 1024;

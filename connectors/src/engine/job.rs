@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-
-use crate::runtime::Instant;
 use crate::binding::Order;
 use crate::broker::QueueRule;
+use crate::runtime::Instant;
 use crate::source::OnError;
 use crate::{Failure, Message, Progress, Request};
 

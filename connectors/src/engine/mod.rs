@@ -40,12 +40,12 @@ use kubemq_runtime::Task;
 use self::worker::Worker;
 use crate::broker::LocalBroker;
 use crate::middleware::{log, metadata, rate_limit, retry};
-use crate::{runtime, Binding, Field, channel_target};
+use crate::{Binding, Field, channel_target, runtime};
 
 pub use self::breaker::MAX_RETRY_AFTER;
 pub use self::lease::Lease;
-pub use self::probe::MAX_PROBE_MESSAGES;
 pub(crate) use self::placeholders::{colliding_placeholder, unfilled_placeholders};
+pub use self::probe::MAX_PROBE_MESSAGES;
 pub use self::rejections::REJECTIONS_OF_A_FAULT;
 pub use self::report::{Status, error_response};
 pub use self::skip::Blocker;

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use crate::runtime::Instant;
 
-
 /// How long requests wait for such a message. Another consumer may have received it.
 const FETCH_TIMEOUT: Duration = Duration::from_millis(250);
 

@@ -5,9 +5,8 @@
 
 use std::time::Duration;
 
-
-use crate::runtime::Instant;
 use super::job::{Job, Payload};
+use crate::runtime::Instant;
 use crate::source::OnError;
 use crate::{Failure, Progress};
 

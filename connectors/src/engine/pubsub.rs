@@ -17,7 +17,7 @@ use crate::broker::{IncomingMessage, Pattern, Policy, PubSubSubscriber, RpcRespo
 use crate::channel_target::RESPONSE_METADATA_KEY;
 use crate::request::failure_to_json;
 use crate::source::OnError;
-use crate::{runtime, Failure, Response};
+use crate::{Failure, Response, runtime};
 
 /// Forwards incoming messages until `stop` is cancelled, then finishes those in flight and returns.
 ///

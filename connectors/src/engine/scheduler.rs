@@ -15,7 +15,6 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use kubemq_runtime::Backoff;
 use tokio::sync::watch;
 
-use crate::runtime::{self, Instant};
 use super::backlog::Backlog;
 use super::blame::{Evidence, Stall};
 use super::breaker::{Breaker, OUTAGE_BACKOFF};
@@ -28,6 +27,7 @@ use super::state::State;
 use super::turns::Turns;
 use crate::binding::Order;
 use crate::middleware::Chain;
+use crate::runtime::{self, Instant};
 use crate::source::OnError;
 use crate::transform::Transform;
 use crate::{BatchOutcome, Batching, Failure, FailureClass, Response};

@@ -17,7 +17,7 @@ use super::job::Job;
 use crate::broker::{Pattern, StoredConsumer};
 use crate::request::failure_to_json;
 use crate::source::OnError;
-use crate::{runtime, Failure, Message, Response};
+use crate::{Failure, Message, Response, runtime};
 
 /// Maximum number of settlement commits in flight.
 const MAX_COMMITS_IN_FLIGHT: usize = 2;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::runtime::Instant;
 use super::rejections::{Rejection, Rejections};
 use super::skip::Skips;
+use crate::runtime::Instant;
 use crate::{Failure, FailureClass, Response};
 
 /// How the remark of a running binding starts for a minute after it has dropped an event.

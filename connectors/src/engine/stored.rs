@@ -13,7 +13,6 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use crate::runtime::{self, Instant};
 use super::backlog::Volume;
 use super::context::{SourceContext, StoredMessage};
 use super::job::{Job, RetryRule};
@@ -22,6 +21,7 @@ use super::scheduler::{RETRY_BACKOFF, Schedule, Scheduler, Verdict};
 use super::settle::Settler;
 use crate::binding::Order;
 use crate::broker::{Delivery, LocalQueue, StoredConsumer};
+use crate::runtime::{self, Instant};
 use crate::{Batching, Failure};
 
 /// Fetching stops while this many messages are backing off or waiting to be settled.

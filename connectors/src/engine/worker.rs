@@ -8,7 +8,6 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
 
-use crate::runtime::{self, Instant};
 use super::breaker::probe_at_start;
 use super::context::{SourceContext, StoredMessage, reconnect_backoff};
 use super::lease::{self, LEASE_ENDED, Lease};
@@ -21,6 +20,7 @@ use crate::channel_target::{Channel, name_templates};
 use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
 use crate::remote::Remote;
+use crate::runtime::{self, Instant};
 use crate::target::Target;
 use crate::{Failure, FailureClass, LocalChannels, Settings, Values, path};
 

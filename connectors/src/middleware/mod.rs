@@ -26,7 +26,9 @@ use self::retry::Retry;
 use self::unapplied::UnappliedWrites;
 use crate::binding::Order;
 use crate::trace::{RequestSpan, RequestTracer};
-use crate::{runtime, BatchOutcome, Batching, Binding, Failure, InputFormat, Progress, Request, Response, Target, Values};
+use crate::{
+    BatchOutcome, Batching, Binding, Failure, InputFormat, Progress, Request, Response, Target, Values, runtime,
+};
 
 /// A target wrapped in its binding's middleware.
 pub struct Chain {

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-
 use crate::runtime::{self, Instant};
 use crate::{Field, Values};
 

@@ -7,7 +7,7 @@ use kubemq_runtime::Backoff;
 use crate::middleware::guarded;
 use crate::middleware::metrics::Metrics;
 use crate::middleware::rate_limit::RateLimit;
-use crate::{runtime, Failure, FailureClass, Field, Progress, Request, Response, Target, Values};
+use crate::{Failure, FailureClass, Field, Progress, Request, Response, Target, Values, runtime};
 
 /// The retry settings.
 pub const FIELDS: &[Field] = &[

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::runtime::Instant;
 use super::metrics::Metrics;
 use crate::Response;
+use crate::runtime::Instant;
 
 /// The response metadata that has the reason.
 const REASON_KEY: &str = "not_applied";

@@ -12,8 +12,8 @@ use kubemq_node::catalog::Catalog;
 use kubemq_node::replication::replica::Replica;
 use kubemq_node::session::bindings::flush_releases;
 use kubemq_runtime::sync::watch;
-use kubemq_wire::bindings::ownership::{Grant, HANDOVER_DELAY, HANDOVER_POLL_INTERVAL, Handover, poll_live_members};
 use kubemq_runtime::{Instant, OnFailure, UnixNanos};
+use kubemq_wire::bindings::ownership::{Grant, HANDOVER_DELAY, HANDOVER_POLL_INTERVAL, Handover, poll_live_members};
 
 use super::assignment::{Assignment, Place, published_names};
 use super::changes::Changes;

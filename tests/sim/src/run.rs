@@ -63,7 +63,8 @@ impl PlantedBug {
             Self::UnsavedTick,
             Self::SkippedTick,
             Self::UnnumberedRetry,
-            Self::UnfencedCommit, Self::NoFence,
+            Self::UnfencedCommit,
+            Self::NoFence,
         ];
         let named = rules::planted_bugs().map(|(name, _)| Self::Named(name));
         all.into_iter().chain(named).find(|planted_bug| planted_bug.to_string() == name)
@@ -86,7 +87,8 @@ impl fmt::Display for PlantedBug {
             Self::UnsavedTick => "unsaved-tick",
             Self::SkippedTick => "skipped-tick",
             Self::UnnumberedRetry => "unnumbered-retry",
-            Self::UnfencedCommit => "unfenced-commit", Self::NoFence => "no-fence",
+            Self::UnfencedCommit => "unfenced-commit",
+            Self::NoFence => "no-fence",
             Self::Named(name) => name,
         })
     }
@@ -130,7 +132,8 @@ impl fmt::Display for Scenario {
             Self::Operators => "operators",
             Self::Management => "management",
             Self::Rules => "rules",
-            Self::Kafka => "kafka", Self::Bindings => "bindings",
+            Self::Kafka => "kafka",
+            Self::Bindings => "bindings",
         })
     }
 }
@@ -166,7 +169,8 @@ impl RunConfig {
             Scenario::Raft | Scenario::Nodes => FaultPlan::draw(self.seed, self.seconds),
             Scenario::Operators => operators::fault_plan(self.seed, self.seconds),
             Scenario::Management | Scenario::Kafka => management::fault_plan(self.seed, self.seconds),
-            Scenario::Rules => rules::fault_plan(self.seed, self.seconds), Scenario::Bindings => bindings::fault_plan(self.seed, self.seconds),
+            Scenario::Rules => rules::fault_plan(self.seed, self.seconds),
+            Scenario::Bindings => bindings::fault_plan(self.seed, self.seconds),
         })
     }
 
@@ -214,7 +218,8 @@ pub fn run(config: &RunConfig) -> RunReport {
         Scenario::Operators => operators::run(config),
         Scenario::Management => management::run(config),
         Scenario::Rules => rules::run(config),
-        Scenario::Kafka => kafka::run(config), Scenario::Bindings => bindings::run(config),
+        Scenario::Kafka => kafka::run(config),
+        Scenario::Bindings => bindings::run(config),
     };
     // With tracing on, the nodes also log, and each log line reads the system clock.
     if let Err(reason) = crate::tripwire::check()

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-
 use super::{Worker, parse_start};
 use crate::binding::SourceType;
 use crate::broker::{Pattern, Start, Subscription};
 use crate::saved_value::{Content, SavedValue, ValueKey};
-use crate::{runtime, Failure, Values};
+use crate::{Failure, Values, runtime};
 
 impl Worker {
     /// Returns the subscription of the source with this index.

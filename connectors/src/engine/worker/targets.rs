@@ -12,7 +12,7 @@ use super::Worker;
 use crate::engine::context::reconnect_backoff;
 use crate::engine::multi_target::needs_all;
 use crate::target::InputFormat;
-use crate::{runtime, Failure, FailureClass, Progress, Request, Response, Target};
+use crate::{Failure, FailureClass, Progress, Request, Response, Target, runtime};
 
 /// How long the start waits for a further target once one is connected. Otherwise the fastest would get the first messages.
 const FURTHER_TARGET_TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,8 +9,8 @@ mod state_queue;
 #[cfg(test)]
 mod tests;
 
-pub use self::prefetched::QueueWatch;
 pub use self::handover::{flush_releases, is_silent_holder};
+pub use self::prefetched::QueueWatch;
 pub(super) use self::sources::SourcesCache;
 pub use self::sources::{SOURCES_DOCUMENT, Sources};
 pub use self::state::{BindingState, MAX_STATE_BYTES, MAX_STATE_DOCUMENTS, StateValue};

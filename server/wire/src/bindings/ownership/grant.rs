@@ -64,4 +64,3 @@ pub async fn poll_live_members(members: impl Transport, replica: Replica, sender
         clock.sleep_until(sent_at + interval).await;
     }
 }
-

@@ -100,17 +100,22 @@ impl Member {
             let claims = self.assigned(bindings, &grant.live);
             handover.assign(&claims, clock.now());
             self.own.claims.lock().extend(claims.iter().cloned());
-            self.scenario.cluster.world().trace(self.node, format_args!("owns {:?} among {:?}", handover.owned, grant.live));
+            self.scenario
+                .cluster
+                .world()
+                .trace(self.node, format_args!("owns {:?} among {:?}", handover.owned, grant.live));
             engine.apply(bindings.iter().filter(|it| handover.owned.contains(&*it.name)).cloned().collect()).await;
 
             let is_unchanged = *self.own.claims.lock() == claims;
-            let has_released = is_unchanged || grant.lease.is_none() || flush_releases(self.running.node.replica()).await;
+            let has_released =
+                is_unchanged || grant.lease.is_none() || flush_releases(self.running.node.replica()).await;
             if has_released {
                 *self.own.claims.lock() = claims;
             }
 
             let is_waiting = !handover.waiting.is_empty();
-            if is_waiting && clock.now() >= handover_at && handover.take_unclaimed(self, &grant.live, clock.now()).await {
+            if is_waiting && clock.now() >= handover_at && handover.take_unclaimed(self, &grant.live, clock.now()).await
+            {
                 continue;
             }
 

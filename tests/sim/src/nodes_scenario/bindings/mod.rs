@@ -32,7 +32,9 @@ pub(crate) fn fault_plan(seed: u64, seconds: u64) -> FaultPlan {
     use FaultKind::{Crash, Freeze, Isolate, IsolateLeader, OneWay, PowerLoss, Sleep, TransferLeader};
 
     let mut plan = FaultPlan::draw(seed, seconds);
-    plan.kinds.retain(|kind| [Crash, Freeze, Isolate, IsolateLeader, OneWay, PowerLoss, Sleep, TransferLeader].contains(kind));
+    plan.kinds.retain(|kind| {
+        [Crash, Freeze, Isolate, IsolateLeader, OneWay, PowerLoss, Sleep, TransferLeader].contains(kind)
+    });
     plan.max_gap_millis *= 5;
     plan
 }

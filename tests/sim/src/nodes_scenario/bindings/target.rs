@@ -50,7 +50,8 @@ struct ModelTarget {
 
 /// Creates the target of a binding. Half of the targets take batches.
 pub(super) fn register(binding: &'static str, model: Arc<Mutex<Model>>, random: Random) {
-    let batching = if random.below(2) == 0 { Batching::NONE } else { Batching { max_messages: 4, ..Batching::WAITING } };
+    let batching =
+        if random.below(2) == 0 { Batching::NONE } else { Batching { max_messages: 4, ..Batching::WAITING } };
 
     TARGETS.with_borrow_mut(|targets| targets.insert(binding, ModelTarget { binding, model, random, batching }));
 }
