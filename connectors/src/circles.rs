@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use crate::binding::{Binding, SourceType, TargetType, bound_to_itself, is_partition_of};
 use crate::broker::Pattern;
 use crate::channel_target::name_templates;
+use crate::source::OnError;
 
 /// Returns the bindings that close an endless circle with earlier ones, each with the reason. `is_local` says whether
 /// an address means this broker.
@@ -18,7 +19,8 @@ pub fn endless<'a>(
         (name, format!("messages would circle without end through {circle}: remove a binding or change its channel"))
     };
 
-    find(bindings.filter(|binding| forwards_everything(binding)), is_local).into_iter().map(describe).collect()
+    let links = bindings.filter(|binding| forwards_everything(binding)).map(|binding| Link::new(binding, is_local));
+    find(links).into_iter().map(describe).collect()
 }
 
 /// Returns a warning for each circle, including those that may be intended.
@@ -27,7 +29,8 @@ pub(crate) fn warnings(bindings: &[Binding]) -> Vec<String> {
         format!("binding `{name}`: messages can circle through {circle}; make sure that each one leaves the circle")
     };
 
-    find(bindings.iter(), &str::is_empty).into_iter().map(describe).collect()
+    let links = bindings.iter().map(|binding| Link::new(binding, &str::is_empty).with_side_channels());
+    find(links).into_iter().map(describe).collect()
 }
 
 /// A transform or a choice among targets can end a circle, and a delay makes it a retry loop.
@@ -42,9 +45,9 @@ fn forwards_everything(binding: &Binding) -> bool {
     binding.transform.is_none() && !delays && (!chooses || binding.targets.len() == 1)
 }
 
-fn find<'a>(bindings: impl Iterator<Item = &'a Binding>, is_local: &dyn Fn(&str) -> bool) -> Vec<(String, String)> {
+fn find<'a>(links: impl Iterator<Item = Link<'a>>) -> Vec<(String, String)> {
     // A binding that is bound to itself has its own error, and does not run.
-    let links = bindings.filter(|binding| bound_to_itself(binding).is_none()).map(|it| Link::new(it, is_local));
+    let links = links.filter(|link| bound_to_itself(link.binding).is_none());
     let mut earlier = Vec::new();
     let mut circles = Vec::new();
 
@@ -87,6 +90,37 @@ impl<'a> Link<'a> {
         }
 
         Self { binding, sources, targets }
+    }
+
+    /// Adds the channels for responses, copies and dead letters.
+    fn with_side_channels(mut self) -> Self {
+        let binding = self.binding;
+        let mut channels = Vec::new();
+
+        for source in &binding.sources {
+            if let SourceType::Channel(pattern) = source.kind
+                && !matches!(pattern, Pattern::Commands | Pattern::Queries)
+                && source.values.text("address").is_empty()
+            {
+                channels.push((pattern, source.values.text("response_channel")));
+                if pattern == Pattern::Queue {
+                    channels.push((pattern, source.values.text("resend")));
+                }
+                if binding.on_error == OnError::DeadLetter {
+                    channels.push((Pattern::Queue, binding.dead_letter_queue.as_str()));
+                }
+            }
+        }
+
+        for (pattern, name) in channels {
+            // A setting that names the source queue has its own warning.
+            let is_source_queue = pattern == Pattern::Queue && self.reads(pattern, name);
+            if !name.is_empty() && !is_source_queue {
+                self.targets.push((pattern, name));
+            }
+        }
+
+        self
     }
 
     fn reads(&self, pattern: Pattern, channel: &str) -> bool {

@@ -172,6 +172,30 @@ mod tests {
     }
 
     #[test]
+    fn circle_through_responses_copies_or_dead_letters_gets_one_warning() {
+        for (kind, source, from, expected) in [
+            ("queue", json!({"channel": "a", "response_channel": "b"}), "b", 1),
+            ("queue", json!({"channel": "a", "resend": "b"}), "b", 1),
+            ("queue", json!({"channel": "a", "resend": "a"}), "b", 1),
+            ("queue", json!({"channel": "a"}), "out.dead-letters", 1),
+            ("events-store", json!({"channel": "a", "response_channel": "a"}), "b", 1),
+            ("events-store", json!({"channel": "a"}), "out.dead-letters", 0),
+            ("queue", json!({"channel": "a", "response_channel": "c"}), "b", 0),
+        ] {
+            let end = |channel: &str| json!({"kind": kind, "properties": {"channel": channel}});
+            let bindings = json!([
+                {"name": "out", "source": {"kind": kind, "properties": source}, "target": end("z")},
+                {"name": "back", "source": end(from), "target": end("a")},
+            ]);
+
+            let tree = file::parse(&bindings.to_string(), Path::new("bindings.yaml")).unwrap();
+            let warnings = config::read_file(&tree, &REGISTRY, &Resolver::default(), |_| false).unwrap().warnings;
+
+            assert_eq!(warnings.concat().matches("can circle").count(), expected, "{bindings}");
+        }
+    }
+
+    #[test]
     fn only_a_circle_that_nothing_ends_is_endless() {
         for (kind, from, back, expected) in [
             ("queue", "b", json!({"channel": "a"}), 1),
