@@ -12,7 +12,7 @@ use reqwest::header::{
     CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER,
 };
 use reqwest::redirect::Policy;
-use reqwest::{Client, ClientBuilder, Method, RequestBuilder, StatusCode, Url};
+use reqwest::{Certificate, Client, ClientBuilder, Method, RequestBuilder, StatusCode, Url};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of idle connections kept open to one host.
@@ -27,7 +27,8 @@ const MAX_ERROR_BODY_BYTES: usize = 300;
 pub(crate) fn client(timeout: Duration) -> ClientBuilder {
     // The library uses the process-wide crypto provider. If one is already installed, it is the same one.
     crypto_provider().install_default().ok();
-    Client::builder()
+
+    with_system_roots(Client::builder())
         .timeout(timeout)
         .connect_timeout(CONNECT_TIMEOUT.min(timeout))
         .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS)
@@ -37,6 +38,17 @@ pub(crate) fn client(timeout: Duration) -> ClientBuilder {
         .redirect(Policy::none())
         .referer(false)
         .user_agent("kubemq")
+}
+
+/// Keeps the library from reading the system's certificates for each client. Systems other than Linux verify
+/// certificates themselves.
+fn with_system_roots(builder: ClientBuilder) -> ClientBuilder {
+    if !cfg!(target_os = "linux") {
+        return builder;
+    }
+
+    let roots = crate::system_roots::certificates();
+    builder.tls_certs_only(roots.iter().filter_map(|der| Certificate::from_der(der).ok()))
 }
 
 /// Builds the client. The error names the invalid setting.

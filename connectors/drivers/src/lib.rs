@@ -17,6 +17,7 @@
 //! | `messaging`, `oauth` | What the kinds for other message brokers share; OAuth 2.0 access tokens |
 //! | `chosen_by` | Whether the binding or the message names a destination |
 //! | `http` | The HTTP client |
+//! | `system_roots` | The system's CA certificates |
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -44,6 +45,8 @@ mod registry;
 #[cfg(feature = "s3")]
 mod s3;
 pub mod sources;
+#[cfg(any(feature = "http", feature = "messaging"))]
+mod system_roots;
 pub mod targets;
 
 pub use registry::REGISTRY;

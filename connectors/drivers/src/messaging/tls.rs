@@ -90,7 +90,7 @@ fn roots(pem: Option<&str>) -> Result<RootCertStore, Failure> {
             }
         }
         None => {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            roots.add_parsable_certificates(crate::system_roots::certificates().iter().cloned());
         }
     }
     Ok(roots)
