@@ -5,6 +5,8 @@ kind: StatefulSet
 metadata:
   name: kubemq
   labels: {app: kubemq}
+  annotations:
+    checksum/pod: "6e67f7e8c263f7933d67d410750857a610b5fddc7e05339996c0347b444d1a2b"
 spec:
   serviceName: kubemq
   replicas: 3
@@ -56,8 +58,13 @@ spec:
             - {name: CLUSTER_ROUTES, value: "kubemq:5228"}
             - {name: CLUSTER_SIZE, value: "3"}
             - {name: CLUSTER_REQUIRE_SECRET, value: "true"}
-            # Shorter than the pod's grace period, which also has to cover the leader transfer.
+            # A stopping pod keeps serving until the Services have dropped it.
+            - {name: SHUTDOWN_DELAY_SECONDS, value: "5"}
+            # Shorter than the pod's grace period, which also has to cover the leader transfer and that delay.
             - {name: KUBEMQ_TERMINATION_GRACE_PERIOD_SECONDS, value: "30"}
+            # Commands in this container are admins through this socket. An emptyDir for it would block `kubectl drain`.
+            - {name: KUBEMQ_API_SOCKET, value: /dev/shm/kubemq.sock}
+            - {name: CONNECTORS_SKIP_INVALID, value: "true"}
           ports:
             - {name: grpc-port, containerPort: 50000}
             - {name: rest-port, containerPort: 9090}
@@ -161,7 +168,7 @@ spec:
   selector:
     matchLabels: {app: kubemq}
 ---
-# Only the nodes themselves may connect to the peer port.
+# Only the nodes themselves, and the check before a change, may connect to the peer port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -174,6 +181,8 @@ spec:
     - from:
         - podSelector:
             matchLabels: {app: kubemq}
+        - podSelector:
+            matchLabels: {app: kubemq-check}
       ports: [{port: 5228}]
     - ports:
         - {port: 50000}

@@ -1,4 +1,11 @@
 # Objects are named after the release: `helm install kubemq` creates kubemq-grpc, kubemq-rest and kubemq-api.
+# With nameOverride, their names start with RELEASE-NAME instead, and with fullnameOverride with just that name. Choose
+# before you install, because the volumes are named in the same way.
+nameOverride: ""
+fullnameOverride: ""
+
+# For `condition: kubemq.enabled` in a parent chart. This chart does not read it.
+enabled: true
 
 # 1 is enough for a laptop, and can grow later. 3 nodes tolerate one failure, and 5 tolerate two.
 replicas: 3
@@ -85,7 +92,8 @@ backup:
 # While `action` is set, ALL NODES ARE STOPPED. See the manual before you use it.
 recovery:
   # stop     only stops the nodes.
-  # restore  runs a Job that restores `file`, from backup.claimName, into a new volume for node 0.
+  # restore  runs a Job that restores `file`, from backup.claimName, into a new volume for node 0. With the
+  #          file "-", it reads the backup from `kubectl attach`.
   # doctor   runs a Job that checks the volume of `node` and prints its last log entry.
   # recover  runs a Job that makes `node` the only member, after the majority was lost for good.
   action: ""
@@ -95,8 +103,32 @@ recovery:
 # The Service type of each interface: ClusterIP, NodePort or LoadBalancer.
 expose: {grpc: ClusterIP, rest: ClusterIP, api: ClusterIP, kafka: ClusterIP, bindings: ClusterIP}
 
-# How long a node may take to shut down. 15 seconds of it are reserved for the leader transfer and the disk; the rest
-# is for calls in progress.
+# The annotations of each of those Services, and of the `headless` one: {grpc: {example.com/internal: "true"}}.
+serviceAnnotations: {}
+
+# A Job checks the configuration, the bindings and the members before each installation, upgrade and rollback.
+checks:
+  enabled: true
+  # For example, to keep out the sidecar of a service mesh, with which the Job would never end.
+  podAnnotations: {}
+
+# `helm test` sends a message to this queue through the gRPC Service, and receives it.
+test:
+  queue: helm-test
+  # With `tokens`, a Secret whose entry `token` may write and read the queue.
+  tokenSecretName: ""
+  # With tls.clientCertificates, a Secret with tls.crt and tls.key for the client kubemq-cli, or for the token's client.
+  tlsSecretName: ""
+
+# Further volumes of the nodes' pods, and their mounts, for example for bindings that read or write files.
+extraVolumes: []
+extraVolumeMounts: []
+
+# How long a stopping pod keeps serving, so that the Services and load balancers can drop it first.
+shutdownDelaySeconds: 5
+
+# How long a node may take to shut down. That delay and 10 more seconds, for the leader transfer and the disk, are
+# reserved; the rest is for calls in progress.
 terminationGracePeriodSeconds: 45
 
 # The group that can write to the volumes. Use null on OpenShift, which assigns one itself.

@@ -1,3 +1,10 @@
+{{- /* The name of the StatefulSet, with which the names of all other objects start. */}}
+{{- define "kubemq.name" -}}
+{{- $suffix := .Values.nameOverride | default "" }}
+{{- $name := contains $suffix .Release.Name | ternary .Release.Name (print .Release.Name "-" $suffix) }}
+{{- .Values.fullnameOverride | default $name }}
+{{- end }}
+
 {{- define "kubemq.image" -}}
 image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -29,7 +36,7 @@ securityContext:
 
 {{- /* The labels of an object, given the root context and the user's own labels. */}}
 {{- define "kubemq.labels" -}}
-{{ merge (dict "app" (first .).Release.Name) (last . | default dict) | toYaml }}
+{{ merge (dict "app" (include "kubemq.name" (first .))) (last . | default dict) | toYaml }}
 {{- end }}
 
 {{- /* The spec of a node's volume claim. */}}
@@ -51,7 +58,7 @@ podAntiAffinity:
       podAffinityTerm:
         topologyKey: kubernetes.io/hostname
         labelSelector:
-          matchLabels: {app: {{ .Release.Name }}}
+          matchLabels: {app: {{ include "kubemq.name" . }}}
 {{- end }}
 {{- end }}
 
@@ -73,4 +80,11 @@ checksum/config: {{ toYaml . | sha256sum }}
   {{- $_ := set $all $key $value }}
 {{- end }}
 {{- with $all }}{{ toYaml . }}{{ end }}
+{{- end }}
+
+{{- /* The annotations of a Service, given the root context and the interface. */}}
+{{- define "kubemq.serviceAnnotations" -}}
+{{- with get ((first .).Values.serviceAnnotations | default dict) (last .) }}
+  annotations: {{- toYaml . | nindent 4 }}
+{{- end }}
 {{- end }}

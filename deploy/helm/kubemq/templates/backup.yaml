@@ -1,5 +1,5 @@
 {{- if (.Values.backup).schedule }}
-{{- $name := .Release.Name }}
+{{- $name := include "kubemq.name" . }}
 {{- $backup := .Values.backup }}
 {{- $tls := .Values.tls }}
 {{- if not $backup.claimName }}

@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}-dashboards
+  name: {{ include "kubemq.name" . }}-dashboards
   labels: {{- include "kubemq.labels" (list . .Values.dashboards.labels) | nindent 4 }}
 data:
   {{- /* The sidecar puts the files of all ConfigMaps into one folder, hence the prefix. */}}

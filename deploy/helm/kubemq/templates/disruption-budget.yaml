@@ -3,10 +3,10 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
-  labels: {app: {{ .Release.Name }}}
+  name: {{ include "kubemq.name" . }}
+  labels: {app: {{ include "kubemq.name" . }}}
 spec:
   minAvailable: {{ add (div .Values.replicas 2) 1 }}
   selector:
-    matchLabels: {app: {{ .Release.Name }}}
+    matchLabels: {app: {{ include "kubemq.name" . }}}
 {{- end }}

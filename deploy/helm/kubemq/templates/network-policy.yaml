@@ -1,22 +1,24 @@
 {{- if .Values.networkPolicy.enabled }}
-# Only the nodes themselves may connect to the peer port.
+# Only the nodes themselves, and the check before a change, may connect to the peer port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
-  labels: {app: {{ .Release.Name }}}
+  name: {{ include "kubemq.name" . }}
+  labels: {app: {{ include "kubemq.name" . }}}
 spec:
   podSelector:
-    matchLabels: {app: {{ .Release.Name }}}
+    matchLabels: {app: {{ include "kubemq.name" . }}}
   ingress:
     - from:
         - podSelector:
-            matchLabels: {app: {{ .Release.Name }}}
+            matchLabels: {app: {{ include "kubemq.name" . }}}
+        - podSelector:
+            matchLabels: {app: {{ include "kubemq.name" . }}-check}
       ports: [{port: 5228}]
     {{- if (.Values.backup).schedule }}
     - from:
         - podSelector:
-            matchLabels: {app: {{ .Release.Name }}-backup}
+            matchLabels: {app: {{ include "kubemq.name" . }}-backup}
       ports: [{port: 8080}]
     {{- end }}
     - ports:

@@ -1,6 +1,6 @@
 {{- if (.Values.prometheusRule).enabled }}
 {{- $disabled := .Values.prometheusRule.disabled | default list }}
-{{- $scope := printf "namespace=%q, job=\"%s-api\"" .Release.Namespace .Release.Name }}
+{{- $scope := printf "namespace=%q, job=\"%s-api\"" .Release.Namespace (include "kubemq.name" .) }}
 {{- $file := .Files.Get "generated/alerts.yaml" | replace "job=~\".+\"" $scope }}
 {{- range $disabled }}
 {{- if not (contains (printf "alert: %s\n" .) $file) }}
@@ -21,7 +21,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "kubemq.name" . }}
   labels: {{- include "kubemq.labels" (list . .Values.prometheusRule.labels) | nindent 4 }}
 spec:
   groups: {{- toYaml $groups | nindent 4 }}

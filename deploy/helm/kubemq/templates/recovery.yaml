@@ -1,12 +1,13 @@
 {{- if (.Values.recovery).action }}
-{{- $name := .Release.Name }}
+{{- $name := include "kubemq.name" . }}
 {{- $recovery := .Values.recovery }}
 {{- $isRestore := eq $recovery.action "restore" }}
+{{- $isUpload := and $isRestore (eq $recovery.file "-") }}
 {{- $node := $isRestore | ternary 0 $recovery.node | int }}
 {{- $claim := printf "%s-vol-%s-%d" $name $name $node }}
 {{- if $isRestore }}
-{{- if not (and $recovery.file .Values.backup.claimName) }}
-  {{- fail "a restore needs backup.claimName, the claim with the backups, and recovery.file, a file in it" }}
+{{- if not (or $isUpload (and $recovery.file .Values.backup.claimName)) }}
+  {{- fail "a restore needs recovery.file: a file in the claim backup.claimName, or - for `kubectl attach`" }}
 {{- end }}
 {{- range untilStep 1 (int .Values.replicas) 1 }}
   {{- $other := printf "%s-vol-%s-%d" $name $name . }}
@@ -42,7 +43,7 @@ metadata:
   labels: {app: {{ $name }}-recovery}
 spec:
   # The first attempts fail if the node has not stopped yet, because it holds the lock on its directory.
-  backoffLimit: 4
+  backoffLimit: {{ $isUpload | ternary 0 4 }}
   template:
     metadata:
       # Not the nodes' label, which the Services select.
@@ -53,7 +54,11 @@ spec:
       containers:
         - name: {{ $recovery.action }}
           {{- include "kubemq.image" . | nindent 10 }}
-          {{- if $isRestore }}
+          {{- if $isUpload }}
+          args: [backup, restore, "-", --data=/kubemq/store]
+          stdin: true
+          stdinOnce: true
+          {{- else if $isRestore }}
           args: [backup, restore, {{ print "/backups/" $recovery.file | quote }}, --data=/kubemq/store]
           {{- else if eq $recovery.action "recover" }}
           args: [cluster, recover, --data=/kubemq/store, --yes]
@@ -65,12 +70,12 @@ spec:
           {{- include "kubemq.containerSecurity" . | nindent 10 }}
           volumeMounts:
             - {name: store, mountPath: /kubemq/store}
-            {{- if $isRestore }}
+            {{- if and $isRestore (not $isUpload) }}
             - {name: backups, mountPath: /backups, readOnly: true}
             {{- end }}
       volumes:
         - {name: store, persistentVolumeClaim: {claimName: {{ $claim }}}}
-        {{- if $isRestore }}
+        {{- if and $isRestore (not $isUpload) }}
         - {name: backups, persistentVolumeClaim: {claimName: {{ .Values.backup.claimName }}, readOnly: true}}
         {{- end }}
 {{- end }}

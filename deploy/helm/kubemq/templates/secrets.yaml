@@ -1,4 +1,4 @@
-{{- $name := .Release.Name }}
+{{- $name := include "kubemq.name" . }}
 {{- if not (or .Values.cluster.secretName .Values.cluster.tlsSecretName) }}
 {{- $live := lookup "v1" "Secret" .Release.Namespace $name }}
 {{- $annotations := ($live.metadata).annotations | default dict }}
@@ -34,13 +34,5 @@ metadata:
   name: {{ $name }}-config
   labels: {app: {{ $name }}}
 stringData:
-  {{- with .Values.config }}
-  config.yaml: |
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  {{- with .Values.bindings }}
-  bindings.yaml: |
-    bindings:
-      {{- toYaml . | nindent 6 }}
-  {{- end }}
+  {{- include "kubemq.files" . | trim | nindent 2 }}
 {{- end }}

@@ -2,18 +2,18 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "kubemq.name" . }}
   labels: {{- include "kubemq.labels" (list . .Values.serviceMonitor.labels) | nindent 4 }}
 spec:
   selector:
-    matchLabels: {app: {{ .Release.Name }}, interface: api}
+    matchLabels: {app: {{ include "kubemq.name" . }}, interface: api}
   endpoints:
     - port: api-port
       path: /metrics
       {{- if .Values.tls.secretName }}
       scheme: https
       tlsConfig:
-        serverName: {{ .Release.Name }}-api.{{ .Release.Namespace }}.svc
+        serverName: {{ include "kubemq.name" . }}-api.{{ .Release.Namespace }}.svc
         ca:
           secret: {name: {{ .Values.tls.secretName }}, key: ca.crt}
       {{- end }}

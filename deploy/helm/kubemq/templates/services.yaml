@@ -1,10 +1,11 @@
-{{- $name := .Release.Name }}
+{{- $name := include "kubemq.name" . }}
 # Gives each node a DNS name. The names must resolve before the pods are ready, because readiness needs a majority.
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
   labels: {app: {{ $name }}}
+  {{- include "kubemq.serviceAnnotations" (list $ "headless") }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -21,6 +22,7 @@ kind: Service
 metadata:
   name: {{ $name }}-{{ $interface }}
   labels: {app: {{ $name }}, interface: {{ $interface }}}
+  {{- include "kubemq.serviceAnnotations" (list $ $interface) }}
 spec:
   type: {{ get $.Values.expose $interface }}
   selector: {app: {{ $name }}}
@@ -37,6 +39,7 @@ kind: Service
 metadata:
   name: {{ $name }}-kafka
   labels: {app: {{ $name }}, interface: kafka}
+  {{- include "kubemq.serviceAnnotations" (list $ "kafka") }}
 spec:
   type: {{ .Values.expose.kafka | default "ClusterIP" }}
   selector: {app: {{ $name }}}
@@ -58,6 +61,7 @@ kind: Service
 metadata:
   name: {{ $name }}-bindings
   labels: {app: {{ $name }}, interface: bindings}
+  {{- include "kubemq.serviceAnnotations" (list $ "bindings") }}
 spec:
   type: {{ $.Values.expose.bindings | default "ClusterIP" }}
   selector: {app: {{ $name }}}

@@ -1,0 +1,122 @@
+{{- /* The variables and files from which a node reads its settings. The check before a change gets the same ones. */}}
+
+{{- define "kubemq.environment" -}}
+{{- $name := include "kubemq.name" . }}
+{{- $peers := .Values.cluster.tlsSecretName }}
+{{- $delay := hasKey .Values "shutdownDelaySeconds" | ternary .Values.shutdownDelaySeconds 5 | int }}
+{{- $grace := sub .Values.terminationGracePeriodSeconds (add $delay 10) }}
+{{- if lt $grace 1 }}
+  {{- fail "terminationGracePeriodSeconds must exceed shutdownDelaySeconds by more than 10" }}
+{{- end }}
+envFrom:
+  {{- if not $peers }}
+  - secretRef: {name: {{ .Values.cluster.secretName | default $name }}}
+  {{- end }}
+  {{- range .Values.envFromSecrets }}
+  - secretRef: {name: {{ . }}}
+  {{- end }}
+env:
+  # A node derives its peers from its pod name: {{ $name }}-0 finds {{ $name }}-1.{{ $name }}:5228, etc.
+  - {name: CLUSTER_NAME, value: {{ $name }}}
+  - {name: CLUSTER_ROUTES, value: "{{ $name }}:5228"}
+  - {name: CLUSTER_SIZE, value: "{{ int .Values.replicas }}"}
+  - {name: CLUSTER_REQUIRE_SECRET, value: "true"}
+  {{- if $peers }}
+  - {name: CLUSTER_TLS_CERT, value: /etc/kubemq-cluster/tls.crt}
+  - {name: CLUSTER_TLS_KEY, value: /etc/kubemq-cluster/tls.key}
+  - {name: CLUSTER_TLS_CA, value: /etc/kubemq-cluster/ca.crt}
+  {{- end }}
+  # A stopping pod keeps serving until the Services have dropped it.
+  - {name: SHUTDOWN_DELAY_SECONDS, value: "{{ $delay }}"}
+  # Shorter than the pod's grace period, which also has to cover the leader transfer and that delay.
+  - {name: KUBEMQ_TERMINATION_GRACE_PERIOD_SECONDS, value: "{{ min $grace 600 }}"}
+  # Commands in this container are admins through this socket. An emptyDir for it would block `kubectl drain`.
+  - {name: KUBEMQ_API_SOCKET, value: /dev/shm/kubemq.sock}
+  - {name: CONNECTORS_SKIP_INVALID, value: "true"}
+  {{- if .Values.config }}
+  - {name: CONFIG, value: /etc/kubemq/config.yaml}
+  {{- end }}
+  {{- if .Values.bindings }}
+  - {name: CONNECTORS_FILES, value: /etc/kubemq/bindings.yaml}
+  {{- end }}
+  {{- if .Values.bindingSecrets }}
+  - {name: CONNECTORS_SECRETS_DIR, value: /etc/kubemq-secrets}
+  {{- end }}
+  {{- if (.Values.kafka).enabled }}
+  # Every node serves every request, so all advertise one address.
+  - {name: CONNECTORS_KAFKA_ENABLE, value: "true"}
+  - name: CONNECTORS_KAFKA_ADVERTISED_HOST
+    value: {{ .Values.kafka.advertisedHost | default (printf "%s-kafka.%s.svc" $name .Release.Namespace) | quote }}
+  - {name: CONNECTORS_KAFKA_ADVERTISED_PORT, value: "{{ .Values.kafka.advertisedPort | default 9092 }}"}
+  {{- end }}
+  {{- with .Values.tls }}
+  {{- if .secretName }}
+  - {name: SECURITY_CERT_FILENAME, value: /etc/kubemq/tls.crt}
+  - {name: SECURITY_KEY_FILENAME, value: /etc/kubemq/tls.key}
+  {{- end }}
+  {{- if .clientCertificates }}
+  - {name: SECURITY_CA_FILENAME, value: /etc/kubemq/ca.crt}
+  {{- end }}
+  {{- end }}
+  {{- with .Values.tokens }}
+  {{- if .secretName }}
+  - {name: AUTHENTICATION_ENABLE, value: "true"}
+  - {name: AUTHENTICATION_JWT_CONFIG_FILE_PATH, value: /etc/kubemq/key}
+  {{- end }}
+  {{- with .signatureType }}
+  - {name: AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE, value: {{ . }}}
+  {{- end }}
+  {{- end }}
+{{- end }}
+
+{{- define "kubemq.files" -}}
+{{- with .Values.config }}
+config.yaml: |
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.bindings }}
+bindings.yaml: |
+  bindings:
+    {{- toYaml . | nindent 4 }}
+{{- end }}
+{{- end }}
+
+{{- define "kubemq.mounts" -}}
+{{- if or .Values.config .Values.bindings .Values.tls.secretName .Values.tokens.secretName }}
+- {name: files, mountPath: /etc/kubemq, readOnly: true}
+{{- end }}
+{{- if .Values.cluster.tlsSecretName }}
+- {name: cluster, mountPath: /etc/kubemq-cluster, readOnly: true}
+{{- end }}
+{{- if .Values.bindingSecrets }}
+- {name: binding-secrets, mountPath: /etc/kubemq-secrets, readOnly: true}
+{{- end }}
+{{- with .Values.extraVolumeMounts }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{- /* The chart's own volumes for those mounts, given the root context and the Secret with "kubemq.files". */}}
+{{- define "kubemq.volumes" -}}
+{{- $values := (first .).Values }}
+{{- $config := or $values.config $values.bindings | empty | ternary "" (last .) }}
+{{- with $values.bindingSecrets }}
+- name: binding-secrets
+  projected:
+    sources:
+      {{- range . }}
+      - secret: {name: {{ . }}}
+      {{- end }}
+{{- end }}
+{{- with $values.cluster.tlsSecretName }}
+- {name: cluster, secret: {secretName: {{ . }}}}
+{{- end }}
+{{- with compact (list $config $values.tls.secretName $values.tokens.secretName) }}
+- name: files
+  projected:
+    sources:
+      {{- range . }}
+      - secret: {name: {{ . }}}
+      {{- end }}
+{{- end }}
+{{- end }}
