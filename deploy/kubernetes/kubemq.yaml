@@ -14,8 +14,7 @@ spec:
   podManagementPolicy: Parallel
   # In a rolling upgrade, let each node catch up before the next one restarts.
   minReadySeconds: 10
-  # No updateStrategy: the default already has maxUnavailable 1 where Kubernetes supports it, and an operator can switch
-  # to OnDelete without a conflict over the field.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   selector:
     matchLabels: {app: kubemq}
   template:

@@ -97,6 +97,11 @@ class ReleaseTest(unittest.TestCase):
             "--set=expose.grpc=NodePort,expose.rest=NodePort,expose.api=NodePort", *values,
         )
 
+    def install_previous(self, *values):
+        archive = self.command("git", "-C", REPOSITORY, "archive", os.environ["TEST_PREVIOUS_RELEASE"], "deploy/helm")
+        self.command("tar", "-x", stdin=archive)
+        self.install(*values, chart="./deploy/helm/kubemq", image=os.environ["TEST_PREVIOUS_IMAGE"])
+
     def upgrade(self, *values):
         return self.helm("upgrade", "kubemq", CHART, "--reset-then-reuse-values", *values)
 

@@ -2,7 +2,7 @@
 
 import json
 
-from release import ReleaseTest, wait_until
+from release import IMAGE, ReleaseTest, image_values, wait_until
 
 
 def bindings(key):
@@ -79,7 +79,7 @@ class Checks(ReleaseTest):
 
     def test_correcting_upgrade_with_a_pod_down(self):
         self.set_secret("settings", {"KUBEMQ_WORKER_THREADS": "1"})
-        self.install("--set=envFromSecrets={settings}")
+        self.install_previous("--set=envFromSecrets={settings}")
         self.wait_for_nodes(3)
         others = self.pod_ids()[1:]
 
@@ -88,7 +88,9 @@ class Checks(ReleaseTest):
         wait_until("the failed start", lambda: "invalid" in self.kubectl("logs", "kubemq-0"))
 
         self.step("the correction restarts no working pod")
-        self.assertIn("ROLLOUT IS HELD", self.upgrade("--set-json=envFromSecrets=[]"))
+        self.assertIn("ROLLOUT IS HELD", self.upgrade("--set-json=envFromSecrets=[]", image_values(IMAGE)))
+        # Only a release from the previous chart needs this second run.
+        self.assertIn("ROLLOUT IS HELD", self.upgrade())
         self.kubectl("delete", "pod", "kubemq-0")
         self.wait_for("condition=Ready", "pod/kubemq-0")
         self.assertEqual(self.pod_ids()[1:], others)

@@ -1,9 +1,7 @@
 """Guarantee: no ordinary operation loses an acknowledged message, and a rollout fails no call."""
 
-import os
-
 from load import Load
-from release import IMAGE, REPOSITORY, ReleaseTest, image_values
+from release import IMAGE, ReleaseTest, image_values
 
 
 class Lifecycle(ReleaseTest):
@@ -42,9 +40,7 @@ class Lifecycle(ReleaseTest):
         load.check_backlog()
 
     def test_upgrade_from_the_previous_release(self):
-        archive = self.command("git", "-C", REPOSITORY, "archive", os.environ["TEST_PREVIOUS_RELEASE"], "deploy/helm")
-        self.command("tar", "-x", stdin=archive)
-        self.install(chart="./deploy/helm/kubemq", image=os.environ["TEST_PREVIOUS_IMAGE"])
+        self.install_previous()
         self.wait_for_nodes(3)
         load = Load(self)
         load.wait_for_progress()

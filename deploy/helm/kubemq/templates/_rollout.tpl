@@ -8,7 +8,7 @@
 
 {{- /* The pods that are down, and whether the others must not restart because that would lose the majority. */}}
 {{- define "kubemq.rollout" -}}
-{{- if and .Release.IsUpgrade (not (.Values.recovery).action) }}
+{{- if .Release.IsUpgrade }}
 {{- $name := include "kubemq.name" . }}
 {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $kept := min .Values.replicas (dig "spec" "replicas" 0 $set) | int }}
@@ -21,14 +21,18 @@
     {{- $down = append $down $podName }}
   {{- else if and $down (ge (len $down) (div (sub $kept 1) 2)) }}
     {{- /* A rollout waits for the pods with higher numbers, but may not look at those with lower ones. */}}
-    {{- $losesMajority = true }}
+    {{- $losesMajority = empty ($.Values.recovery).action }}
   {{- end }}
 {{- end }}
 
 {{- $annotations := dig "metadata" "annotations" dict $set }}
-{{- $isRolling := ne (dig "spec" "updateStrategy" "type" "" $set) "OnDelete" }}
+{{- $wasHeld := hasKey $annotations "kubemq/rollout" }}
+{{- $strategy := dig "spec" "updateStrategy" dict $set }}
+{{- $isRolling := and (ne (get $strategy "type") "OnDelete") (empty ($strategy.rollingUpdate).partition) }}
 {{- $changesPods := ne (get $annotations "checksum/pod") (include "kubemq.node" . | sha256sum) }}
 down: {{ toJson $down }}
-isHeld: {{ and $losesMajority (or (hasKey $annotations "kubemq/rollout") (and $isRolling $changesPods)) }}
+isHeld: {{ and $losesMajority (or $wasHeld (and $isRolling $changesPods)) }}
+isManual: {{ not (or $isRolling $wasHeld) }}
+isFromOlderChart: {{ not (hasKey $annotations "checksum/pod") }}
 {{- end }}
 {{- end }}

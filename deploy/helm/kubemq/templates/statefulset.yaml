@@ -1,6 +1,6 @@
 {{- $name := include "kubemq.name" . }}
 {{- $replicas := int .Values.replicas }}
-{{- $isHeld := (include "kubemq.rollout" . | fromYaml).isHeld }}
+{{- $rollout := include "kubemq.rollout" . | fromYaml }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -8,7 +8,7 @@ metadata:
   labels: {app: {{ $name }}}
   annotations:
     checksum/pod: {{ include "kubemq.node" . | sha256sum | quote }}
-    {{- if $isHeld }}
+    {{- if $rollout.isHeld }}
     kubemq/rollout: held
     {{- end }}
 spec:
@@ -18,11 +18,13 @@ spec:
   podManagementPolicy: Parallel
   # In a rolling upgrade, let each node catch up before the next one restarts.
   minReadySeconds: 10
-  {{- if $isHeld }}
-  updateStrategy: {type: OnDelete, rollingUpdate: null}
-  {{- else }}
-  # No updateStrategy: the default already has maxUnavailable 1 where Kubernetes supports it, and an operator can switch
-  # to OnDelete without a conflict over the field.
+  {{- if and $rollout.isHeld $rollout.isFromOlderChart }}
+  {{- /* Server-side apply can remove the partition, as OnDelete requires, only after Helm has set it once. */}}
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: {{ $replicas }}}}
+  {{- else if $rollout.isHeld }}
+  updateStrategy: {type: OnDelete}
+  {{- else if not $rollout.isManual }}
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   {{- end }}
   selector:
     matchLabels: {app: {{ $name }}}
