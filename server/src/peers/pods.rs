@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kubemq_node::membership::{Identity, Survey, Topology};
+use kubemq_node::membership::startup::Survey;
+use kubemq_node::membership::{Identity, Topology};
 use kubemq_node::types::certificates::CertificateExpiries;
 use kubemq_runtime::{Runtime, chain};
 use kubemq_storage::fs::RealDisk;

@@ -32,7 +32,6 @@ pub use self::decide::{Refusal, Resync, Verdict};
 pub use self::identity::{ClusterId, Identity, Incompatible};
 pub use self::profile::{Difference, Profile};
 pub use self::report::{HEALTH_CORRUPT, HEALTH_MAY_HAVE_LOST_WRITES, JoinRequest, Report, Stage};
-pub use self::survey::Survey;
 use self::routes::Routes;
 use crate::catalog::Catalog;
 use crate::replication::replica::Replica;
