@@ -58,6 +58,7 @@ class Checks(ReleaseTest):
         before = self.pod_ids()
         self.assert_hook_rejects("members kubemq-1, kubemq-2", self.helm, "rollback", "kubemq", "1")
         self.assertEqual(self.pod_ids(), before)
+        self.kubectl("delete", "secret", "--selector=owner=helm,name=kubemq,status=pending-rollback")
 
         self.step("larger volumes, and their rollback")
         self.kubectl("delete", "statefulset", "kubemq", "--cascade=orphan")
