@@ -2,8 +2,10 @@
 //! dead-lettered.
 //!
 //! Acknowledgements are batched while earlier ones are in flight, so that a fast target does not pay for one commit per
-//! message.
+//! message. An ordered binding acknowledges in order: after a crash, an older message that returned alone would
+//! overwrite newer ones at the target.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::context::{SourceContext, StoredMessage};
 use super::job::Job;
+use crate::binding::Order;
 use crate::broker::{Pattern, StoredConsumer};
 use crate::request::failure_to_json;
 use crate::source::OnError;
@@ -32,6 +35,8 @@ pub(super) struct Settler {
     consumer: Arc<dyn StoredConsumer>,
     /// Sequences that are confirmed but not yet settled.
     done: Vec<u64>,
+    /// Sequences whose response, copy or dead letter is not stored yet.
+    unfinished: BTreeSet<u64>,
     in_flight: FuturesUnordered<BoxFuture<'static, Completion>>,
     commits: usize,
     stop: CancellationToken,
@@ -45,7 +50,7 @@ enum Completion {
 
 impl Settler {
     pub(super) fn new(context: Arc<SourceContext>, consumer: Arc<dyn StoredConsumer>, stop: CancellationToken) -> Self {
-        Self { context, consumer, done: Vec::new(), in_flight: FuturesUnordered::new(), commits: 0, stop }
+        Self { context, consumer, done: Vec::new(), unfinished: BTreeSet::new(), in_flight: FuturesUnordered::new(), commits: 0, stop }
     }
 
     /// Returns how many messages are only waiting to be settled.
@@ -61,6 +66,8 @@ impl Settler {
             self.done.push(sequence);
             return;
         }
+
+        self.unfinished.insert(sequence);
         let context = Arc::clone(context);
         let response = response.to_json();
         self.in_flight.push(
@@ -101,6 +108,8 @@ impl Settler {
             ),
             None => tracing::warn!(binding, id, reason, "message failed at the target and is dropped"),
         }
+
+        self.unfinished.insert(stored.sequence);
         self.in_flight.push(
             async move {
                 if !context.response_channel.is_empty() {
@@ -139,10 +148,18 @@ impl Settler {
         if self.done.is_empty() || self.commits >= if is_large_batch { MAX_COMMITS_IN_FLIGHT } else { 1 } {
             return;
         }
+
+        let done = match self.unfinished.first().filter(|_| self.context.order != Order::None) {
+            Some(first) => self.done.extract_if(.., |sequence| *sequence < *first).collect(),
+            None => std::mem::take(&mut self.done),
+        };
+        if done.is_empty() {
+            return;
+        }
+
         self.commits += 1;
         let consumer = Arc::clone(&self.consumer);
         let context = Arc::clone(&self.context);
-        let done = std::mem::take(&mut self.done);
         self.in_flight.push(
             async move {
                 let min_interval = runtime::sleep(MIN_COMMIT_INTERVAL);
@@ -164,7 +181,10 @@ impl Settler {
         match self.in_flight.next().await {
             Some(Completion::Commit) => self.commits -= 1,
             Some(Completion::ReadyToSettle(0)) => {}
-            Some(Completion::ReadyToSettle(sequence)) => self.done.push(sequence),
+            Some(Completion::ReadyToSettle(sequence)) => {
+self.unfinished.remove(&sequence);
+self.done.push(sequence);
+}
             None => std::future::pending().await,
         }
     }

@@ -95,3 +95,19 @@ async fn a_dropped_event_is_reported_for_a_minute() {
         assert_eq!(harness.worker.state.current().1.starts_with(crate::engine::DROPPED_EVENT), is_reported);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn ordered_binding_acknowledges_nothing_ahead_of_an_unstored_dead_letter() {
+    let script: ResponseScript = |body, _| if body == "0" { Err(Failure::permanent("no")) } else { always_ok("", 0) };
+
+    for (order, remaining) in [("strict", 3), ("none", 1)] {
+        let harness = start(&numbers(3), &[("order", order)], script);
+        harness.memory.set_full(true);
+        tokio::time::sleep(60 * SECOND).await;
+        assert_eq!(bodies(&harness.memory.stored("in")), numbers(remaining));
+
+        harness.memory.set_full(false);
+        harness.memory.wait_for_count("in", 0).await;
+        assert_eq!(harness.dead_letters(), numbers(1));
+    }
+}
