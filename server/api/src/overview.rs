@@ -138,6 +138,8 @@ pub enum FindingCode {
     ScheduleWaiting,
     /// A job cannot go on. The subject is its queue.
     JobWaiting,
+    /// Kafka groups or their offsets are near a limit.
+    TooManyGroups,
 }
 
 /// How urgent a problem is.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::limits::{
-    MAX_GROUP_MEMBERS, MAX_GROUP_RECORD_BYTES, MAX_GROUP_STATE_BYTES, MAX_GROUPS, MAX_STORED_MEMBER_BYTES,
+    MAX_GROUP_MEMBERS, MAX_GROUP_RECORD_BYTES, MAX_GROUP_STATE_BYTES, MAX_STORED_GROUPS, MAX_STORED_MEMBER_BYTES,
 };
 
 /// One generation of a group.
@@ -56,6 +56,12 @@ impl Groups {
         self.all.get(name)
     }
 
+    /// Returns the number of groups, including the empty ones.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.all.len()
+    }
+
     /// Returns all groups by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Group)> {
         self.all.iter().map(|(name, group)| (&**name, &**group))
@@ -72,7 +78,7 @@ impl Groups {
         let replaced = self.get(name).map(|group| group.bytes());
         let bytes = self.bytes - replaced.unwrap_or(0) + group.bytes();
         let fits = bytes <= MAX_GROUP_STATE_BYTES
-            && (replaced.is_some() || self.all.len() < MAX_GROUPS)
+            && (replaced.is_some() || self.all.len() < MAX_STORED_GROUPS)
             && group.members.len() <= MAX_GROUP_MEMBERS
             && group.header.len() <= MAX_GROUP_RECORD_BYTES
             && group.members.iter().all(|member| member.len() <= MAX_STORED_MEMBER_BYTES);

@@ -68,8 +68,11 @@ pub const PRODUCER_BATCHES_KEPT: usize = 5;
 /// Max size of the metadata of a committed offset.
 pub const MAX_COMMIT_METADATA_BYTES: usize = 4 << 10;
 
-/// Max number of Kafka groups.
+/// Max number of Kafka groups with members. Below protocol level 6, empty groups count too.
 pub const MAX_GROUPS: usize = 10_000;
+
+/// Max number of Kafka groups, including the empty ones.
+pub const MAX_STORED_GROUPS: usize = 100_000;
 
 /// Max number of members of a Kafka group.
 pub const MAX_GROUP_MEMBERS: usize = 1_000;

@@ -10,6 +10,8 @@ use crate::time_index::{Span, TimeIndex};
 
 /// Memory used per commit, including its share of the tree nodes but excluding its texts.
 const COMMIT_BYTES: u64 = 80;
+/// Memory used by the cursor beside a commit, with a name of typical length.
+const COMMIT_CURSOR_BYTES: u64 = 96;
 
 /// How a channel relates to the partitions of its topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -65,6 +67,11 @@ impl TopicState {
         self.commits.remove(group).inspect(|commit| self.commit_bytes -= commit_bytes(group, commit))
     }
 
+    /// Estimates the memory of the commits with their cursors.
+    pub(crate) fn offset_bytes(&self) -> u64 {
+        self.commit_bytes + self.commits.len() as u64 * COMMIT_CURSOR_BYTES
+    }
+
     /// Returns the memory used.
     pub(crate) fn index_bytes(&self) -> u64 {
         let partitions = match &self.layout {
@@ -77,4 +84,9 @@ impl TopicState {
 
 fn commit_bytes(group: &str, commit: &Commit) -> u64 {
     COMMIT_BYTES + (group.len() + commit.metadata.len()) as u64
+}
+
+/// Returns what a group's first commit adds to [`TopicState::offset_bytes`].
+pub(crate) fn new_offset_bytes(group: &str, metadata: &str) -> u64 {
+    COMMIT_BYTES + COMMIT_CURSOR_BYTES + (group.len() + metadata.len()) as u64
 }

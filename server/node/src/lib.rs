@@ -14,14 +14,16 @@
 //! | [`session`] | Sending, receiving and settling for an authenticated caller, with every permission check |
 //! | `health` | Detects stalled disks, lagging followers and broken connections; hands over leadership, and takes the node out of service |
 //! | [`maintenance`], [`pubsub`], [`membership`] | Background work; messages that bypass the log; founding and joining |
+//! | [`coordinator`] | Runs the coordinator of Kafka groups on the leader, and takes requests to it from any node |
 //! | [`catalog`] | Replicated documents, with a watch |
 //! | [`replication`] | The outbox, the state machine, leader changes, and the local or remote leader |
 //! | [`cluster`] | Links to the other nodes, typed requests and broadcasts |
-//! | `dispatch`, `groups` | The [`Dispatcher`]: the replicated state with its deliveries and polls, behind a private lock; the coordinator of Kafka groups |
+//! | `dispatch`, `groups` | The [`Dispatcher`]: the replicated state with its deliveries and polls, behind a private lock; the state machine of Kafka groups |
 //! | [`types`] | Small types that several layers share |
 
 pub mod catalog;
 pub mod cluster;
+pub mod coordinator;
 mod dispatch;
 mod groups;
 mod health;

@@ -1674,10 +1674,24 @@ pub(super) static LIMITS: &[Limit] = &[
     ),
     Limit::fixed(
         Count(broker::MAX_GROUPS as u64),
-        "Kafka groups",
-        "a new group fails with GROUP_MAX_SIZE_REACHED",
-        "none: the client gets an error",
+        "Kafka groups with members",
+        "the first join of another group fails with GROUP_MAX_SIZE_REACHED",
+        "kubemq_buffer_used{buffer=\"kafka_active_groups\"}",
         "groups_and_their_members_are_bounded",
+    ),
+    Limit::fixed(
+        Count(broker::MAX_STORED_GROUPS as u64),
+        "Kafka groups including empty ones, of which the offsets of one topic can keep half",
+        "a new group fails with GROUP_MAX_SIZE_REACHED",
+        "kubemq_buffer_used{buffer=\"kafka_groups\"}",
+        "level_6_stores_more_empty_groups",
+    ),
+    Limit::fixed(
+        Count(node::kafka::OFFSETS_INDEX_PERCENT),
+        "percentage of `limits.index` for the offsets of Kafka groups, of which one topic can use half",
+        "a commit that needs more memory fails with OFFSET_METADATA_TOO_LARGE",
+        "kubemq_buffer_used{buffer=\"kafka_offsets_bytes\"}",
+        "commits_stop_neither_sends_nor_the_groups_of_other_topics",
     ),
     Limit::fixed(
         Count(broker::MAX_GROUP_MEMBERS as u64),

@@ -49,6 +49,8 @@ pub(super) fn usage(
         .view(|view| (view.state().index_bytes(), view.state().channel_count(), *view.state().limits()));
     let key_bytes = gateway.replica().dispatcher().view(|view| view.state().key_bytes());
     let (in_flight, max_in_flight) = gateway.replica().dispatcher().view(|view| view.in_flight());
+    let groups = gateway.coordinator().usage();
+
     vec![
         Buffer::new("outbox_operations", outbox_operations.0, outbox_operations.1),
         Buffer::new("outbox_bytes", outbox_bytes.0, outbox_bytes.1),
@@ -71,6 +73,9 @@ pub(super) fn usage(
         Buffer { name: "index_bytes", used: index, limit: gateway.replica().index_memory().max_bytes() },
         Buffer { name: "key_bytes", used: key_bytes, limit: gateway.replica().index_memory().max_key_bytes() },
         Buffer { name: "channels", used: channels, limit: state.channels },
+        Buffer { name: "kafka_active_groups", used: groups.active.used, limit: groups.active.limit },
+        Buffer { name: "kafka_groups", used: groups.stored.used, limit: groups.stored.limit },
+        Buffer { name: "kafka_offsets_bytes", used: groups.offset_bytes.used, limit: groups.offset_bytes.limit },
     ]
 }
 

@@ -135,6 +135,38 @@ async fn the_policy_applies_to_the_client_of_the_token() {
 }
 
 #[tokio::test]
+async fn permission_and_size_are_checked_before_a_batch_is_decoded() {
+    let server = Server::start_with(with_tokens()).await;
+    let mut writer = logged_in(&server, bearer(&token("writer", 600))).await;
+    let mut reader = logged_in(&server, bearer(&token("reader", 600))).await;
+    writer.create("orders", 1).await;
+    let malformed = |size: usize| bytes::Bytes::from(vec![0_u8; size]);
+
+    assert_eq!(reader.produce("orders", 0, malformed(100)).await, Err(29));
+    assert_eq!(writer.produce("orders", 1, malformed(100)).await, Err(3));
+    assert_eq!(writer.produce("orders", 0, malformed(2 << 20)).await, Err(10));
+    assert!(matches!(writer.produce("orders", 0, malformed(100)).await, Err(2 | 87)));
+}
+
+#[tokio::test]
+async fn the_overview_and_the_metrics_show_groups_near_their_limit() {
+    let server = super::start(&["limits.index=1MiB"]).await;
+    let mut kafka = Connection::open(&address(&server)).await;
+    kafka.create("orders", 1).await;
+    let port = Rest::new(server.http());
+    let is_reported = async || port.call("GET", "/api/v1/overview", &[], "").await.text.contains("too_many_groups");
+    assert!(!is_reported().await);
+
+    for job in 0..260 {
+        assert_eq!(kafka.commit(&Member::outside(&format!("{job:0250}")), "orders", 0, 0).await, 0);
+    }
+
+    assert!(is_reported().await);
+    let metrics = port.call("GET", "/metrics", &[], "").await.text;
+    assert!(metrics.contains("kubemq_buffer_used{buffer=\"kafka_groups\"} 260"));
+}
+
+#[tokio::test]
 async fn a_connection_ends_with_its_token_unless_it_authenticates_again_as_the_same_client() {
     let server = Server::start_with(with_tokens()).await;
     let mut changing = logged_in(&server, bearer(&token("writer", 600))).await;

@@ -23,6 +23,8 @@ pub(crate) struct ChannelMemory {
     sealed: u64,
     /// The part used by copies.
     copies: u64,
+    /// The part used by the offsets of Kafka groups.
+    pub(super) offsets: u64,
     /// The memory of messages with a key, a priority or a backoff, which is not part of the total.
     keyed: u64,
 }
@@ -31,7 +33,13 @@ impl ChannelMemory {
     pub(crate) fn of(channel: &Channel) -> Self {
         let sealed = channel.runs.evictable_bytes();
         let copies = channel.copy_bytes();
-        Self { total: channel.index_bytes(), sealed, copies, keyed: channel.key_bytes() }
+        Self {
+            total: channel.index_bytes(),
+            sealed,
+            copies,
+            offsets: channel.kafka_offset_bytes(),
+            keyed: channel.key_bytes(),
+        }
     }
 
     /// Updates the totals after a channel's usage changed from `before` to `after`.
@@ -40,6 +48,7 @@ impl ChannelMemory {
         self.total = replaced(self.total, before.total, after.total);
         self.sealed = replaced(self.sealed, before.sealed, after.sealed);
         self.copies = replaced(self.copies, before.copies, after.copies);
+        self.offsets = replaced(self.offsets, before.offsets, after.offsets);
         self.keyed = replaced(self.keyed, before.keyed, after.keyed);
     }
 }

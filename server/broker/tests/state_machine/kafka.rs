@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kubemq_broker::limits::{
     MAX_COMMIT_METADATA_BYTES, MAX_GROUP_MEMBERS, MAX_GROUP_RECORD_BYTES, MAX_GROUP_STATE_BYTES, MAX_GROUPS,
-    MAX_PRODUCER_STATES, MAX_STORED_MEMBER_BYTES, MAX_TOPIC_DOCUMENTS,
+    MAX_PRODUCER_STATES, MAX_STORED_GROUPS, MAX_STORED_MEMBER_BYTES, MAX_TOPIC_DOCUMENTS,
 };
 use kubemq_broker::{
     Append, BatchId, CONTROL_LEVEL, Channel, ChannelId, Group, KafkaOperation, Kind, Operation, OperationError,
@@ -23,6 +23,7 @@ fn raised() -> Broker {
 fn restart(broker: &mut Broker) {
     let restored = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
     assert_eq!((restored.digest(), restored.index_bytes()), (broker.state.digest(), broker.state.index_bytes()));
+    assert_eq!(restored.kafka_offset_bytes(), broker.state.kafka_offset_bytes());
     broker.state = restored;
 }
 
@@ -352,6 +353,22 @@ fn stored_groups_are_bounded() {
         (0..MAX_GROUPS).map(|number| set_group(&number.to_string(), Some(Vec::new()))).collect();
     assert_eq!(broker.apply_all(&empty).0.last(), Some(&full));
     assert_eq!(broker.state.groups().iter().count(), MAX_GROUPS);
+}
+
+#[test]
+fn level_6_stores_more_empty_groups() {
+    let mut broker = raised();
+    broker.apply(Operation::Raise { level: kubemq_broker::CLIENT_LEVEL });
+    let empty = |number: usize| set_group(&number.to_string(), Some(Vec::new()));
+
+    for first in (0..MAX_STORED_GROUPS).step_by(MAX_GROUPS) {
+        broker.apply_all(&(first..first + MAX_GROUPS).map(empty).collect::<Vec<_>>());
+    }
+    restart(&mut broker);
+
+    assert_eq!(broker.state.groups().count(), MAX_STORED_GROUPS);
+    assert_eq!(broker.apply(empty(MAX_STORED_GROUPS)), rejected(OperationError::GroupLimit));
+    assert_eq!(broker.apply(empty(0)), Outcome::Recorded);
 }
 
 /// One replica restarts often and the other never, so that anything that a snapshot lacks makes them differ.

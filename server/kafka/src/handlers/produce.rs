@@ -51,9 +51,26 @@ pub(crate) async fn submit(
     let mut response = ProduceResponse::default();
     let mut submitted = Vec::new();
     let mut batches = Vec::new();
+    let mut barrier = None;
+
     for topic in request.topic_data {
         let mut partition_responses = Vec::with_capacity(topic.partition_data.len());
         for data in topic.partition_data {
+            let wire_bytes = data.records.as_ref().map_or(0, Bytes::len);
+            if request_error.is_none()
+                && let Err(error) =
+                    context.kafka.admit_batch(partition(&topic.name, data.index), wire_bytes, &mut barrier).await
+            {
+                context.session.count_rejected(Kind::EventsStore, Side::Send);
+                partition_responses.push(ProducedPartition {
+                    index: data.index,
+                    error_code: error.code.number(),
+                    error_message: Some(error.message.into_owned()),
+                    ..ProducedPartition::default()
+                });
+                continue;
+            }
+
             let decoded = match request_error {
                 Some((code, reason)) => Err((code, reason.to_owned())),
                 None => {

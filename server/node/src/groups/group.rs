@@ -68,13 +68,18 @@ impl Group {
         !self.members.is_empty()
     }
 
+    /// Returns whether the group has members, or has issued an id to one.
+    pub(super) fn is_active(&self) -> bool {
+        self.has_members() || !self.pending.is_empty()
+    }
+
     /// Returns whether nothing would be lost by forgetting the group.
     pub(super) fn is_blank(&self) -> bool {
-        !self.is_stored && self.members.is_empty() && self.pending.is_empty()
+        !self.is_stored && !self.is_active()
     }
 
     pub(super) fn is_unused_since(&self, time: Instant) -> bool {
-        self.members.is_empty() && self.pending.is_empty() && self.last_used <= time
+        !self.is_active() && self.last_used <= time
     }
 
     pub(super) fn bytes(&self) -> usize {

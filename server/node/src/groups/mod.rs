@@ -76,6 +76,7 @@ struct Entry {
     group: Group,
     deadline: Option<Instant>,
     bytes: usize,
+    is_active: bool,
 }
 
 /// See the module documentation.
@@ -85,6 +86,8 @@ pub(crate) struct Coordinator {
     /// When each group must be checked for timeouts at the latest.
     deadlines: BTreeSet<(Instant, String)>,
     bytes: usize,
+    /// The number of groups that have members, or expect one.
+    active: usize,
     last_write: u64,
     effects: Vec<Effect>,
 }
@@ -104,8 +107,9 @@ impl Coordinator {
     pub(crate) fn join(&mut self, now: Instant, applicant: Applicant) {
         let ticket = applicant.ticket;
         let name = applicant.request.group.clone();
+
         let joined = self
-            .create(&name)
+            .prepare_join(&name)
             .and_then(|()| self.update_known(now, &name, |group, context| group.join(applicant, context)));
         self.effects.extend(joined.err().map(|error| Effect::Respond(ticket, Err(error))));
     }
@@ -134,7 +138,7 @@ impl Coordinator {
             Some(entry) if entry.group.is_stored() => entry.group.check_commit(now, membership),
             None if membership.generation >= 0 => Err(group::illegal_generation()),
             _ => {
-                self.create(name)?;
+                self.groups.entry(name.clone()).or_default();
                 self.update_known(now, name, |group, context| {
                     group.check_commit(now, membership)?;
                     group.store_if_empty(context);
@@ -194,17 +198,33 @@ impl Coordinator {
         std::mem::take(&mut self.effects)
     }
 
-    /// Adds a group unless it exists. The next [`Coordinator::update`] removes it again if it stays blank.
-    fn create(&mut self, name: &str) -> KafkaResult<()> {
-        if self.groups.len() >= MAX_GROUPS && !self.groups.contains_key(name) {
-            return Err(ErrorCode::GroupMaxSizeReached.because(format!("there are {MAX_GROUPS} groups already")));
+    /// Returns whether a group exists, or can be added without exceeding `max_groups`.
+    pub(crate) fn has_space_for(&self, name: &str, max_groups: usize) -> bool {
+        self.groups.len() < max_groups || self.groups.contains_key(name)
+    }
+
+    /// Returns the number of groups, including the empty ones.
+    pub(crate) fn count(&self) -> usize {
+        self.groups.len()
+    }
+
+    /// Checks that a group may have members, and adds it unless it exists. The next [`Coordinator::update`] removes it
+    /// again if it stays blank.
+    fn prepare_join(&mut self, name: &str) -> KafkaResult<()> {
+        let is_active = self.groups.get(name).is_some_and(|entry| entry.is_active);
+        if self.active >= MAX_GROUPS && !is_active {
+            let problem = format!("{MAX_GROUPS} groups have members already; stop those that are not needed");
+            return Err(ErrorCode::GroupMaxSizeReached.because(problem));
         }
+
         self.groups.entry(name.to_owned()).or_default();
         Ok(())
     }
 
     fn remove(&mut self, name: &str) {
         let Some(entry) = self.groups.remove(name) else { return };
+
+        self.active -= usize::from(entry.is_active);
         self.bytes -= entry.bytes;
         if let Some(deadline) = entry.deadline {
             self.deadlines.remove(&(deadline, name.to_owned()));
@@ -237,9 +257,15 @@ impl Coordinator {
             self.remove(name);
             return Some(result);
         }
+
+        self.active -= usize::from(entry.is_active);
+        entry.is_active = entry.group.is_active();
+        self.active += usize::from(entry.is_active);
+
         self.bytes -= entry.bytes;
         entry.bytes = entry.group.bytes();
         self.bytes += entry.bytes;
+
         if let Some(deadline) = entry.deadline {
             self.deadlines.remove(&(deadline, name.to_owned()));
         }

@@ -360,6 +360,7 @@ fn groups_and_their_members_are_bounded() {
     assert_eq!(fixture.rejection(first_join("more".to_owned())), Some(ErrorCode::GroupMaxSizeReached));
     fixture.wait(SESSION_TIMEOUT);
     assert_eq!(fixture.coordinator.list(), [], "ids that nobody used leave nothing behind");
+    assert_eq!(fixture.rejection(first_join("more".to_owned())), None);
 }
 
 #[test]

@@ -50,7 +50,6 @@ use crate::replication::leadership::{LeaderRouting, Leadership};
 use crate::replication::machine::Machine;
 use crate::replication::outbox::Outbox;
 use crate::replication::replica::{Replica, ReplicaParts};
-use crate::session::kafka::coordinator::coordinate_groups;
 use crate::session::processing_timeout::enforce_processing_timeouts;
 use crate::session::{Gateway, Settings};
 use crate::types::rules::Rules;
@@ -358,7 +357,7 @@ impl OpenedNode {
         let monitor = health::monitor(replica(), node.membership().cloned(), options.stall_timeout);
         tasks.push(critical("health", Box::pin(monitor)));
         tasks.push(critical("timeouts", Box::pin(enforce_processing_timeouts(node.gateway().clone()))));
-        tasks.push(critical("kafka-groups", Box::pin(coordinate_groups(node.gateway().clone()))));
+        tasks.push(critical("kafka-groups", Box::pin(node.gateway().coordinator().clone().run())));
         tasks.into_iter().map(|task| task.abort_on_drop()).collect()
     }
 

@@ -68,6 +68,7 @@ use kubemq_runtime::Runtime;
 use kubemq_runtime::latency::Latency;
 use kubemq_runtime::sync::Semaphore;
 
+use crate::coordinator::GroupCoordinator;
 use crate::maintenance::shared_retention::SharedRetention;
 use crate::pubsub::PubSub;
 pub(crate) use crate::replication::leadership::LEADER_RETRY_BACKOFF;
@@ -115,6 +116,7 @@ pub struct Gateway(Arc<GatewayInner>);
 
 struct GatewayInner {
     replica: Replica,
+    coordinator: GroupCoordinator,
     counters: GatewayCounters,
     notices: Notices,
     denials: LogLimiter,
@@ -158,6 +160,7 @@ impl Gateway {
         let response_budget = ResponseBudget::new(limits.response_budget_bytes);
         Self(Arc::new(GatewayInner {
             notices: Notices::new(replica.runtime().clock.clone()),
+            coordinator: GroupCoordinator::new(replica.clone()),
             replica,
             counters: GatewayCounters::default(),
             denials: LogLimiter::default(),
@@ -188,6 +191,12 @@ impl Gateway {
     #[must_use]
     pub fn replica(&self) -> &Replica {
         &self.0.replica
+    }
+
+    /// Returns the coordinator of Kafka groups.
+    #[must_use]
+    pub fn coordinator(&self) -> &GroupCoordinator {
+        &self.0.coordinator
     }
 
     /// Returns the node's clock, randomness and task spawner.

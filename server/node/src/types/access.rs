@@ -99,6 +99,14 @@ impl Access {
         }
     }
 
+    /// Returns whether `client` may perform `action` on at least one channel of a kind.
+    pub(crate) fn allows_any(&self, client: &str, kind: Kind, action: Action) -> bool {
+        let Some(shared) = &self.0 else { return true };
+        let policy = Arc::clone(&shared.policy.read());
+
+        policy.clients.matches(client.as_bytes()).into_iter().any(|record| policy.grants[record].covers(kind, action))
+    }
+
     /// Returns whether a record that spells out the name of the channel lets `client` perform `action` on it. A
     /// wildcard such as `.*` does not count, and neither does the absence of a policy.
     #[must_use]

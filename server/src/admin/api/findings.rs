@@ -9,6 +9,7 @@ use kubemq_connectors::engine::DROPPED_EVENT;
 use kubemq_management::inventory::{ChannelFigures, Reports};
 use kubemq_management::schedules::ScheduleState;
 use kubemq_node::catalog::Catalog;
+use kubemq_node::coordinator::{GroupUsage, Usage};
 use kubemq_node::types::report::NodeReport;
 use kubemq_node::types::resync::RESYNCING;
 use kubemq_runtime::UnixNanos;
@@ -31,6 +32,30 @@ const BINDINGS_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) fn finding(code: FindingCode, severity: Severity, summary: String, advice: &str) -> Finding {
     Finding { code, severity, summary, advice: advice.to_owned(), subject: None, kind: None }
+}
+
+/// Reports Kafka groups at 80% of a limit, or of the half of it that one topic can get.
+pub(super) fn of_kafka_groups(usage: GroupUsage) -> Vec<Finding> {
+    let limits = [
+        (usage.active, 80, "Kafka groups with members", "Stop the consumers that are not needed."),
+        (usage.stored, 40, "Kafka groups", "One topic gets half, so delete unused groups or reuse group ids."),
+        (
+            usage.offset_bytes,
+            40,
+            "The offsets of Kafka groups",
+            "One topic gets half, so delete unused groups or raise `limits.index`.",
+        ),
+    ];
+
+    let mut findings = Vec::new();
+    for (Usage { used, limit }, threshold, what, advice) in limits {
+        let percent = used * 100 / limit.max(1);
+        if percent >= threshold {
+            let summary = format!("{what} are at {percent}% of their limit.");
+            findings.push(finding(FindingCode::TooManyGroups, Severity::Warning, summary, advice));
+        }
+    }
+    findings
 }
 
 pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames) -> Vec<Finding> {

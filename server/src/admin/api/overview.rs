@@ -45,6 +45,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
     problems.extend(findings::of_certificates(reports, &names, call.gateway.runtime().clock.wall()));
     problems.extend(findings::of_files(&call, &names));
     problems.extend(findings::of_schedules(&call));
+    problems.extend(findings::of_kafka_groups(call.gateway.coordinator().usage()));
     problems.extend(bindings);
     problems.extend(suspects.findings(&view, call.now()).await);
     problems.extend(call.shared.conditions.visible(|kind, name| call.session.may_see(kind, name)));

@@ -6,11 +6,13 @@ use crate::channel::Channel;
 use crate::cursors::{Cursor, SubscriberKey};
 use crate::effect::{Effect, OperationError, Outcome};
 use crate::groups::Group;
+use crate::levels::CLIENT_LEVEL;
+use crate::limits::{MAX_GROUPS, MAX_STORED_GROUPS};
 use crate::name::{ChannelId, Name};
 use crate::operation::SetCursor;
 use crate::reference::Reference;
 use crate::state::{ApplyContext, State};
-use crate::topic::Commit;
+use crate::topic::{Commit, new_offset_bytes};
 
 impl State {
     pub(super) fn set_cursor(
@@ -47,9 +49,14 @@ impl State {
     }
 
     pub(super) fn set_group(&mut self, name: &Name, group: Group, time: u64) -> Result<Outcome, OperationError> {
+        if self.kafka.groups.count() >= self.max_stored_groups() && self.kafka.groups.get(name.as_str()).is_none() {
+            return Err(OperationError::GroupLimit);
+        }
+
         let before = self.kafka.groups.get(name.as_str()).map(Arc::clone).unwrap_or_default();
         let left: Vec<&String> = before.topics.iter().filter(|topic| !group.consumes(topic)).collect();
         self.kafka.groups.set(name.as_str(), group).ok_or(OperationError::GroupLimit)?;
+
         // An offset is retained from when the group stopped consuming, even if its last commit was long before.
         let subscriber = SubscriberKey::group(name);
         for topic in left {
@@ -59,6 +66,18 @@ impl State {
             }
         }
         Ok(Outcome::Recorded)
+    }
+
+    /// Returns how many Kafka groups can be stored at the current protocol level.
+    #[must_use]
+    pub fn max_stored_groups(&self) -> usize {
+        if self.documents.level() >= CLIENT_LEVEL { MAX_STORED_GROUPS } else { MAX_GROUPS }
+    }
+
+    /// Estimates the part of the index that the offsets of Kafka groups use.
+    #[must_use]
+    pub fn kafka_offset_bytes(&self) -> u64 {
+        self.channel_memory.offsets
     }
 
     /// Deletes a group with its commits. The cursors of a native group with the same name stay.
@@ -108,6 +127,27 @@ impl Channel {
     pub fn kafka_groups(&self) -> Vec<Name> {
         let groups = self.topic.iter().flat_map(|topic| topic.commits().keys());
         groups.filter_map(|group| Name::new(group).ok()).collect()
+    }
+
+    /// Returns the number of [`Channel::kafka_groups`].
+    #[must_use]
+    pub fn kafka_offset_count(&self) -> usize {
+        self.topic.as_ref().map_or(0, |topic| topic.commits().len())
+    }
+
+    /// Estimates the memory of the offsets of Kafka groups.
+    #[must_use]
+    pub fn kafka_offset_bytes(&self) -> u64 {
+        self.topic.as_ref().map_or(0, |topic| topic.offset_bytes())
+    }
+
+    /// Returns what a commit would add to [`Channel::kafka_offset_bytes`].
+    #[must_use]
+    pub fn kafka_offset_growth(&self, group: &str, metadata: &str) -> u64 {
+        match self.topic.as_ref().and_then(|topic| topic.commits().get(group)) {
+            Some(before) => metadata.len().saturating_sub(before.metadata.len()) as u64,
+            None => new_offset_bytes(group, metadata),
+        }
     }
 
     /// Forgets what a Kafka commit stored beside a cursor, because something else has set or removed the cursor.

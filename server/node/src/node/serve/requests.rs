@@ -63,7 +63,7 @@ impl ServedLink {
             }
             Incoming::ReadHealth(_read, responder) => self.sender.send(responder.respond(replica.health_report())),
             Incoming::Coordinate(Some(request), responder) => {
-                let response = server.gateway.coordinate(*request);
+                let response = server.gateway.coordinator().enqueue(*request);
                 self.respond(responder, response.map(Some));
             }
             Incoming::Coordinate(None, responder) => self.sender.send(responder.reject()),

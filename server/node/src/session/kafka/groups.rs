@@ -1,75 +1,26 @@
 //! The calls of group members, and the administration of groups. The gateway checks them, and the coordinator decides.
 //!
-//! A caller needs `Read` on all topics that a group subscribes to.
-
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+//! A caller needs `Read` on all topics that a group subscribes to. To see, join or delete a group, it also needs `Read`
+//! on those in which the group has offsets.
 
 use kubemq_broker::limits::{MAX_GROUP_MEMBERS, MAX_NAME_BYTES};
-use kubemq_broker::{Channel, Kind, Name, State};
+use kubemq_broker::{Kind, Name};
 
 use super::KafkaSession;
-use super::coordinator::unavailable;
-use crate::cluster::request::Transport as _;
-use crate::cluster::requests::Coordinate;
-use crate::replication::leadership::LEADER_TIMEOUT;
-use crate::session::{AuditEvent, Gateway};
+use crate::coordinator::commits::{committed_topics, topics_with_commits};
+use crate::coordinator::unavailable;
+use crate::session::AuditEvent;
 use crate::types::access::Action;
-use crate::types::collect::CollectTree as _;
 use crate::types::kafka::coordinator::{Client, GroupRequest, GroupResponse};
 use crate::types::kafka::{
     ErrorCode, GroupDescription, GroupPhase, JoinRequest, JoinResponse, KafkaError, KafkaResult, MemberIdentity,
     Membership, SyncRequest, Synced,
 };
 
-/// The backoff before a request is sent to the coordinator again.
-const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// The max number of assignors of one member.
 const MAX_PROTOCOLS: usize = 64;
 /// No member has a longer id, which is its instance id or client id with a random suffix.
 const MAX_MEMBER_ID_BYTES: usize = MAX_NAME_BYTES + 64;
-
-impl Gateway {
-    /// Sends a request to the coordinator. A request that can be repeated waits through a leader change.
-    pub(super) async fn ask_coordinator(&self, request: GroupRequest) -> KafkaResult<GroupResponse> {
-        if matches!(request, GroupRequest::Join(..) | GroupRequest::Sync(_) | GroupRequest::Delete { .. }) {
-            return self.ask_coordinator_once(request).await;
-        }
-        let clock = &self.runtime().clock;
-        let retrying = async {
-            loop {
-                match self.ask_coordinator_once(request.clone()).await {
-                    Err(error) if error.code == ErrorCode::CoordinatorNotAvailable => clock.sleep(RETRY_BACKOFF).await,
-                    response => return response,
-                }
-            }
-        };
-        clock.timeout(LEADER_TIMEOUT, retrying).await.unwrap_or_else(|_| Err(unavailable()))
-    }
-
-    async fn ask_coordinator_once(&self, request: GroupRequest) -> KafkaResult<GroupResponse> {
-        let leadership = self.replica().leadership();
-        leadership.available().await.map_err(|_| unavailable())?;
-        if !self.supports_kafka() {
-            return Err(unavailable());
-        }
-        let losses = leadership.losses();
-        let Some(link) = leadership.link_to_leader() else { return self.coordinate(request).await };
-        tokio::select! {
-            biased;
-            response = link.call(Coordinate(request)) => response.unwrap_or_else(|_| Err(unavailable())),
-            () = leadership.lost_since(losses) => Err(unavailable()),
-        }
-    }
-
-    /// Describes those of the groups that exist, with their members.
-    pub(super) async fn describe_groups(&self, names: Vec<String>) -> KafkaResult<Vec<GroupDescription>> {
-        match self.ask_coordinator(GroupRequest::Describe(names)).await? {
-            GroupResponse::Groups(groups) => Ok(groups),
-            _ => Err(unavailable()),
-        }
-    }
-}
 
 impl KafkaSession {
     /// Joins a group. Completes when the rebalance has collected all members.
@@ -85,6 +36,7 @@ impl KafkaSession {
             let limits = format!("{MAX_PROTOCOLS} assignors, and names of {MAX_NAME_BYTES} bytes");
             return Err(ErrorCode::InvalidRequest.because(format!("a member may have at most {limits}")));
         }
+
         request.topics.retain(|topic| Name::new(topic).is_ok());
         request.topics.sort_unstable();
         request.topics.dedup();
@@ -92,7 +44,10 @@ impl KafkaSession {
         if request.member.member_id.is_empty() && self.session.caller.access.is_limited() {
             // During a rebalance, only the coordinator knows all of the group's topics.
             self.describe_group(&request.group).await?;
+        } else {
+            self.check_committed_topics(&request.group)?;
         }
+
         request.topics.iter().for_each(|topic| self.warn_of_filter(&request.group, topic));
         // The coordinator keeps these, and a slice would keep the whole request in memory.
         request.protocols.iter_mut().for_each(|protocol| protocol.metadata = protocol.metadata.to_vec().into());
@@ -136,6 +91,8 @@ impl KafkaSession {
     /// If the call is not allowed, or there is no coordinator.
     pub async fn leave_group(&self, group: &str, members: Vec<MemberIdentity>) -> KafkaResult<Vec<KafkaResult<()>>> {
         self.check_group(group)?;
+        self.check_is_reader()?;
+
         if members.len() > MAX_GROUP_MEMBERS {
             return Err(ErrorCode::InvalidRequest.because(format!("a group has at most {MAX_GROUP_MEMBERS} members")));
         }
@@ -153,9 +110,16 @@ impl KafkaSession {
     /// If the call is not allowed, or there is no coordinator.
     pub async fn describe_group(&self, group: &str) -> KafkaResult<GroupDescription> {
         self.check_group(group)?;
+        self.check_is_reader()?;
+        if self.session.caller.access.is_limited() {
+            self.barrier(ErrorCode::CoordinatorNotAvailable).await?;
+            self.check_committed_topics(group)?;
+        }
+
         let dead =
             || GroupDescription { name: group.to_owned(), phase: GroupPhase::Dead, ..GroupDescription::default() };
-        let description = self.gateway().describe_groups(vec![group.to_owned()]).await?.pop().unwrap_or_else(dead);
+        let description =
+            self.gateway().coordinator().describe(vec![group.to_owned()]).await?.pop().unwrap_or_else(dead);
         self.check_group_topics(&description.topics)?;
         Ok(description)
     }
@@ -186,11 +150,12 @@ impl KafkaSession {
     ///
     /// If it does not exist or has members, or the caller may not read all topics in which it has offsets.
     pub async fn delete_group(&self, group: &str) -> KafkaResult<()> {
+        self.check_is_reader()?;
         self.barrier(ErrorCode::CoordinatorNotAvailable).await?;
         self.check_group(group)?;
-        let topics =
-            self.read(|state| topics_with_commits(state, group).map(|it| it.name().to_string()).collect::<Vec<_>>());
+        let topics = self.committed_topics_of(group);
         self.check_group_topics(&topics)?;
+
         let event = AuditEvent::new("group.delete", format!("groups/{group}")).with("topics", topics.len());
         let audit = self.audit_operation(event).map(|record| record.to_bytes()).unwrap_or_default();
         self.ask(GroupRequest::Delete { group: group.to_owned(), audit }).await.map(drop)
@@ -199,7 +164,7 @@ impl KafkaSession {
     pub(super) async fn ask(&self, request: GroupRequest) -> KafkaResult<GroupResponse> {
         tokio::select! {
             biased;
-            response = self.gateway().ask_coordinator(request) => response,
+            response = self.gateway().coordinator().ask(request) => response,
             () = self.session.caller.stop.raised() => Err(unavailable()),
         }
     }
@@ -212,6 +177,24 @@ impl KafkaSession {
         let stored = is_limited.then(|| self.read(|state| state.groups().get(group).cloned())).flatten();
         self.check_group_topics(stored.as_ref().map_or(&[], |stored| &stored.topics))?;
         Ok(name)
+    }
+
+    /// Checks that the caller may read the topics in which a group has offsets. They protect it while it is empty.
+    pub(super) fn check_committed_topics(&self, group: &str) -> KafkaResult<()> {
+        if !self.session.caller.access.is_limited() || self.read(|state| state.groups().get(group).is_none()) {
+            return Ok(());
+        }
+
+        self.check_group_topics(&self.committed_topics_of(group))
+    }
+
+    fn committed_topics_of(&self, group: &str) -> Vec<String> {
+        self.read(|state| topics_with_commits(state, group).map(|topic| topic.name().to_string()).collect())
+    }
+
+    /// Keeps a caller that may read nothing away from the groups that have no topics.
+    fn check_is_reader(&self) -> KafkaResult<()> {
+        self.check_any_topic(Action::Read, ErrorCode::GroupAuthorizationFailed)
     }
 
     fn check_group_topics(&self, topics: &[String]) -> KafkaResult<()> {
@@ -239,27 +222,4 @@ fn check_member_ids<'a>(mut ids: impl Iterator<Item = &'a String>) -> KafkaResul
         return Err(ErrorCode::InvalidRequest.because(format!("a member id has at most {MAX_MEMBER_ID_BYTES} bytes")));
     }
     Ok(())
-}
-
-/// Returns the topics in which a group has a Kafka commit.
-pub(super) fn topics_with_commits<'a>(state: &'a State, group: &'a str) -> impl Iterator<Item = &'a Channel> {
-    let has_commit = move |topic: &&'a Channel| state.partitions(topic).any(|it| it.channel().has_kafka_commit(group));
-    state.channels(Kind::EventsStore).filter(has_commit)
-}
-
-/// Returns the groups that have a Kafka commit in a topic.
-pub(super) fn groups_with_commits(state: &State, topic: &Channel) -> BTreeSet<String> {
-    let groups = state.partitions(topic).flat_map(|partition| partition.channel().kafka_groups());
-    groups.map(|group| group.as_str().to_owned()).collect_tree()
-}
-
-/// Returns the topics in which each group has a Kafka commit.
-pub(super) fn committed_topics(state: &State) -> BTreeMap<String, Vec<String>> {
-    let mut topics = BTreeMap::<String, Vec<String>>::new();
-    for topic in state.channels(Kind::EventsStore) {
-        for group in groups_with_commits(state, topic) {
-            topics.entry(group).or_default().push(topic.name().to_string());
-        }
-    }
-    topics
 }

@@ -2,11 +2,11 @@
 //! produce and administer, `Read` to fetch and commit, and either to see a topic.
 //!
 //! Any node serves any call. Reads use this node's replica, after a read barrier wherever a lagging follower would
-//! otherwise give a wrong response. Requests about groups go to the [coordinator] on the leader.
+//! otherwise give a wrong response. Requests about groups go to the [coordinator](crate::coordinator) on the leader.
 
 mod admin;
 mod cluster;
-pub(crate) mod coordinator;
+mod commit;
 mod fetch;
 mod groups;
 mod offsets;
@@ -20,11 +20,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kubemq_broker::{CONTROL_LEVEL, Channel, Kind, OperationError, Outcome, Partition, State};
+use kubemq_broker::{CONTROL_LEVEL, Channel, Kind, Outcome, Partition, State};
 use parking_lot::Mutex;
 
+pub use self::commit::MAX_TOTAL_METADATA_BYTES;
 pub use self::fetch::Fetched;
-pub use self::offsets::MAX_TOTAL_METADATA_BYTES;
 pub use self::produce::{MAX_STORED_BATCH_BYTES, PendingProduce};
 use super::{Error, Gateway, Session, Unavailable};
 use crate::maintenance::shared_retention::SharedRetention;
@@ -32,6 +32,7 @@ use crate::replication::replica::Replica;
 use crate::types::access::Action;
 use crate::types::clients::ChannelUse;
 use crate::types::kafka::config::TopicConfig;
+use crate::types::kafka::rejection::{accepted, rejected};
 use crate::types::kafka::{ErrorCode, KafkaError, KafkaResult, TopicPartition};
 use crate::types::log_limiter::LogLimiter;
 
@@ -44,7 +45,6 @@ const MAX_REMEMBERED_WARNINGS: usize = 4096;
 
 /// The state that the Kafka sessions of a node share.
 pub(super) struct Shared {
-    coordinator: coordinator::Mailbox,
     retention: SharedRetention,
     rejections: LogLimiter,
     /// The warnings that were logged, each as a setting and what it was about.
@@ -53,12 +53,7 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(retention: SharedRetention) -> Self {
-        Self {
-            coordinator: coordinator::Mailbox::new(),
-            retention,
-            rejections: LogLimiter::default(),
-            warned: Mutex::default(),
-        }
+        Self { retention, rejections: LogLimiter::default(), warned: Mutex::default() }
     }
 }
 
@@ -131,6 +126,17 @@ impl KafkaSession {
         self.session.check(&self.client, Kind::EventsStore, topic, action).map_err(|error| topic_denied(&error))
     }
 
+    /// Checks a call that names no topic. It fails with `code` unless the caller may do `action` on some topic.
+    fn check_any_topic(&self, action: Action, code: ErrorCode) -> KafkaResult<()> {
+        self.session.check_credentials().map_err(|error| code.because(error.to_string()))?;
+        if self.session.caller.access.allows_any(&self.client, Kind::EventsStore, action) {
+            return Ok(());
+        }
+
+        // No name is allowed, so this fails, and logs the denial.
+        self.check("*", action).map_err(|error| code.because(error.message))
+    }
+
     fn may_see(&self, topic: &str) -> bool {
         self.session.check_credentials().is_ok()
             && self.session.caller.access.may_see(&self.client, Kind::EventsStore, topic)
@@ -191,40 +197,4 @@ fn signed(number: u64) -> i64 {
 /// Converts cluster time to a Kafka timestamp.
 fn timestamp_of(replica: &Replica, time: u64) -> i64 {
     signed(replica.offset().to_wall_time(time) / 1_000_000)
-}
-
-/// Returns the error for an operation that the state machine rejected.
-fn rejected(error: OperationError) -> KafkaError {
-    let code = match error {
-        OperationError::UnknownPartition => ErrorCode::UnknownTopicOrPartition,
-        OperationError::StaleProducerEpoch => ErrorCode::InvalidProducerEpoch,
-        OperationError::OutOfOrderSequence => ErrorCode::OutOfOrderSequenceNumber,
-        OperationError::PartitionCount => ErrorCode::InvalidPartitions,
-        OperationError::Fenced => ErrorCode::CoordinatorNotAvailable,
-        OperationError::GroupLimit | OperationError::TooManyCursors => ErrorCode::GroupMaxSizeReached,
-        OperationError::HasKafkaMembers => ErrorCode::GroupSubscribedToTopic,
-        OperationError::Exhausted => ErrorCode::KafkaStorageError,
-        OperationError::Conflict => ErrorCode::RequestTimedOut,
-        OperationError::Name | OperationError::IsPartition => {
-            return ErrorCode::InvalidTopic
-                .because("the name of the topic or of one of its partitions (TOPIC~NUMBER) is taken or too long");
-        }
-        OperationError::TooManyChannels => {
-            return ErrorCode::PolicyViolation
-                .because("the limit of channels (store.maxQueues), which also counts partitions, has been reached");
-        }
-        OperationError::CatalogFull => {
-            return ErrorCode::PolicyViolation.because("too many topics have a configuration, or the catalog is full");
-        }
-        OperationError::Malformed | OperationError::NotStored | OperationError::QueueFull => ErrorCode::InvalidRequest,
-    };
-    code.because(error.to_string())
-}
-
-/// Turns a rejection into its error.
-fn accepted(outcome: Outcome) -> KafkaResult<Outcome> {
-    match outcome {
-        Outcome::Rejected(error) => Err(rejected(error)),
-        outcome => Ok(outcome),
-    }
 }

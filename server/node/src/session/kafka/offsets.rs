@@ -1,67 +1,16 @@
-//! Committing, reading and deleting the offsets of groups.
+//! Reading and deleting the offsets of groups.
 
-use kubemq_broker::limits::MAX_COMMIT_METADATA_BYTES;
 use kubemq_broker::{Operation, OperationError, Outcome, Partition, SubscriberKey};
 
 use super::admin::event;
-use super::coordinator::unavailable;
-use super::groups::topics_with_commits;
 use super::{KafkaSession, accepted, locate};
+use crate::coordinator::commits::topics_with_commits;
 use crate::types::access::Action;
-use crate::types::kafka::coordinator::{GroupRequest, GroupResponse, OffsetToCommit};
-use crate::types::kafka::{CommittedOffset, ErrorCode, GroupPhase, KafkaResult, Membership, TopicPartition};
+use crate::types::kafka::{CommittedOffset, ErrorCode, GroupPhase, KafkaResult, TopicPartition};
 
 const UNAVAILABLE: ErrorCode = ErrorCode::CoordinatorNotAvailable;
-/// The max size of the metadata of all offsets in one commit, which is one message to the leader.
-pub const MAX_TOTAL_METADATA_BYTES: usize = 16 << 20;
 
 impl KafkaSession {
-    /// Commits offsets. An error that concerns the group is the result of each.
-    pub async fn commit_offsets(&self, membership: Membership, offsets: Vec<CommittedOffset>) -> Vec<KafkaResult<()>> {
-        let mut checked = self.check_group(&membership.group).and_then(|_| check_total_metadata(&offsets));
-        if checked.is_ok() && self.read(|state| offsets.iter().any(|offset| locate(state, &offset.at).is_err())) {
-            checked = self.barrier(UNAVAILABLE).await;
-        }
-        let mut valid = Vec::new();
-        let mut results = Vec::with_capacity(offsets.len());
-        for offset in offsets {
-            let offset = checked.clone().and_then(|()| self.check_offset(&membership.group, offset));
-            results.push(offset.map(|offset| valid.push(offset)));
-        }
-        if valid.is_empty() {
-            return results;
-        }
-        let (committed, error) = match self.ask(GroupRequest::Commit { membership, offsets: valid }).await {
-            Ok(GroupResponse::Each(committed)) => (committed, unavailable()),
-            Ok(_) => (Vec::new(), unavailable()),
-            Err(error) => (Vec::new(), error),
-        };
-        let mut committed = committed.into_iter();
-        for result in results.iter_mut().filter(|result| result.is_ok()) {
-            *result = committed.next().unwrap_or_else(|| Err(error.clone()));
-        }
-        results
-    }
-
-    fn check_offset(&self, group: &str, commit: CommittedOffset) -> KafkaResult<OffsetToCommit> {
-        self.check(&commit.at.topic, Action::Read)?;
-        let (topic, partition, is_new) = self.read(|state| {
-            let located = locate(state, &commit.at);
-            located.map(|at| (at.topic.id().0, at.number, !at.partition.channel().has_kafka_commit(group)))
-        })?;
-        if commit.metadata.len() > MAX_COMMIT_METADATA_BYTES {
-            let problem = format!("the metadata exceeds {MAX_COMMIT_METADATA_BYTES} bytes");
-            return Err(ErrorCode::OffsetMetadataTooLarge.because(problem));
-        }
-        // As for native subscribers, a node with a full index moves the offsets that it has, and adds none.
-        if let Some(error) = self.gateway().full_index_error().filter(|_| is_new) {
-            return Err(UNAVAILABLE.because(error.to_string()));
-        }
-        // KafkaJS resets a group by committing -1 or -2, and expects to read that back.
-        let offset = commit.offset.cast_unsigned();
-        Ok(OffsetToCommit { topic, partition, offset, metadata: commit.metadata })
-    }
-
     /// Returns a group's offsets in these partitions. The offset is -1 where it has none.
     ///
     /// # Errors
@@ -153,14 +102,6 @@ impl KafkaSession {
             outcome => accepted(outcome).map(drop),
         }
     }
-}
-
-fn check_total_metadata(offsets: &[CommittedOffset]) -> KafkaResult<()> {
-    if offsets.iter().map(|offset| offset.metadata.len()).sum::<usize>() > MAX_TOTAL_METADATA_BYTES {
-        let problem = format!("the metadata of all offsets exceeds {MAX_TOTAL_METADATA_BYTES} bytes");
-        return Err(ErrorCode::OffsetMetadataTooLarge.because(problem));
-    }
-    Ok(())
 }
 
 fn committed(at: TopicPartition, partition: &Partition<'_>, group: &SubscriberKey) -> Option<CommittedOffset> {

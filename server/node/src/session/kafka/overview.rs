@@ -2,8 +2,8 @@
 
 use kubemq_broker::{Channel, Kind, Name, Partition, State, SubscriberKey};
 
-use super::groups::groups_with_commits;
 use super::signed;
+use crate::coordinator::commits::groups_with_commits;
 use crate::maintenance::retention::TopicRetention;
 use crate::session::lag::MAX_REPORTED_SUBSCRIBERS;
 use crate::session::{Error, Gateway, Session, Unavailable};
@@ -27,7 +27,7 @@ impl Session {
         };
         let mut groups = Vec::new();
         if !names.is_empty() {
-            groups = self.gateway.describe_groups(names).await.map_err(|_| Unavailable::NotLeader)?;
+            groups = self.gateway.coordinator().describe(names).await.map_err(|_| Unavailable::NotLeader)?;
         }
         for group in &mut groups {
             group.topics.retain(|other| self.may_see(Kind::EventsStore, other));

@@ -17,7 +17,9 @@ use crate::replication::outbox::LeaderScope;
 use crate::session::notices::Rejected;
 use crate::session::{Error, Gateway, Submitted, Unavailable};
 use crate::types::access::Action;
-use crate::types::kafka::{Appended, ErrorCode, KafkaError, KafkaResult, ProduceBatch, ProducerSequence, Record};
+use crate::types::kafka::{
+    Appended, ErrorCode, KafkaError, KafkaResult, ProduceBatch, ProducerSequence, Record, TopicPartition,
+};
 use crate::types::traffic::{Side, TrafficRow};
 
 /// The max size of a batch once its records are encoded as events.
@@ -49,14 +51,43 @@ impl KafkaSession {
     ///
     /// # Errors
     ///
-    /// If there is no leader.
+    /// If the caller may write to no topic, or there is no leader.
     pub async fn new_producer_id(&self) -> KafkaResult<i64> {
+        self.check_any_topic(Action::Write, ErrorCode::ClusterAuthorizationFailed)?;
+
         let code = ErrorCode::CoordinatorLoadInProgress;
         let min = self.gateway().runtime().clock.wall().0 / 1_000;
         match self.commit(vec![Operation::from(KafkaOperation::NewProducer { min }).to_bytes()], code).await? {
             Outcome::ProducerId { id } => Ok(signed(id)),
             _ => Err(code.because("no producer id was issued")),
         }
+    }
+
+    /// Checks a batch before it is decompressed and decoded. The batches of a request share `barrier`, which starts as
+    /// `None`, so that they wait for the leader at most once.
+    ///
+    /// # Errors
+    ///
+    /// If the caller may not write to the topic, the partition does not exist, or the batch exceeds `max.message.bytes`.
+    pub async fn admit_batch(
+        &self,
+        to: TopicPartition,
+        wire_bytes: usize,
+        barrier: &mut Option<KafkaResult<()>>,
+    ) -> KafkaResult<()> {
+        self.check(&to.topic, Action::Write)?;
+
+        let find = || self.read(|state| locate(state, &to).map(drop));
+        if find().is_err() || self.gateway().require_rules().is_err() {
+            if barrier.is_none() {
+                *barrier = Some(self.barrier(ErrorCode::NotLeaderOrFollower).await);
+            }
+            barrier.clone().transpose()?;
+            find()?;
+        }
+
+        let max_bytes = self.config(&to.topic).max_batch_bytes();
+        self.check_wire_size(&ProduceBatch { to, wire_bytes, ..ProduceBatch::default() }, max_bytes)
     }
 
     /// Queues batches after those of earlier calls, once the outbox has capacity. The result completes when they are
@@ -106,10 +137,8 @@ impl KafkaSession {
 
     /// Returns the number of records.
     fn check_batch(&self, batch: &ProduceBatch, max_bytes: usize) -> KafkaResult<u16> {
-        if batch.wire_bytes > max_bytes {
-            let problem = format!("the batch has {} bytes, and max.message.bytes is {max_bytes}", batch.wire_bytes);
-            return Err(self.too_large(batch, problem));
-        }
+        self.check_wire_size(batch, max_bytes)?;
+
         if let Some(error) = self.gateway().no_space_error() {
             let rejected = Rejected { channel: &batch.to.topic, client: &self.client, id: "" };
             self.gateway().0.notices.rejected_send(Kind::EventsStore, &rejected, &error);
@@ -152,6 +181,14 @@ impl KafkaSession {
             operations.push(out.split().freeze());
         }
         Ok(bytes)
+    }
+
+    fn check_wire_size(&self, batch: &ProduceBatch, max_bytes: usize) -> KafkaResult<()> {
+        if batch.wire_bytes > max_bytes {
+            let problem = format!("the batch has {} bytes, and max.message.bytes is {max_bytes}", batch.wire_bytes);
+            return Err(self.too_large(batch, problem));
+        }
+        Ok(())
     }
 
     fn too_large(&self, batch: &ProduceBatch, problem: String) -> KafkaError {

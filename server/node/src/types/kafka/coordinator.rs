@@ -62,6 +62,9 @@ pub(crate) struct OffsetToCommit {
     pub(crate) partition: u16,
     pub(crate) offset: u64,
     pub(crate) metadata: String,
+    /// The operation that stores the audit record, if this resets a native group. Needs protocol version 6.
+    #[serde(default, skip_serializing_if = "Bytes::is_empty", with = "base64_bytes")]
+    pub(crate) audit: Bytes,
 }
 
 /// What is stored about a group apart from its members.

@@ -40,6 +40,7 @@ pub enum ErrorCode {
     RebalanceInProgress = 27,
     TopicAuthorizationFailed = 29,
     GroupAuthorizationFailed = 30,
+    ClusterAuthorizationFailed = 31,
     TopicAlreadyExists = 36,
     InvalidPartitions = 37,
     InvalidConfig = 40,

@@ -9,6 +9,7 @@ pub(crate) mod coordinator;
 mod error;
 mod groups;
 mod records;
+pub(crate) mod rejection;
 mod topics;
 
 pub use kubemq_proto::kafka::{Header, Record};

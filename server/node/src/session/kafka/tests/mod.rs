@@ -4,6 +4,7 @@ mod features;
 mod groups;
 mod records;
 mod retention;
+mod tenants;
 mod topics;
 
 use std::future::poll_fn;

@@ -1,4 +1,4 @@
-//! Runs the [group coordinator](crate::groups) while this node leads: it feeds it requests and time, commits what it
+//! Runs the [state machine of groups](crate::groups) while this node leads: it feeds it requests and time, commits what it
 //! stores, and delivers its responses.
 //!
 //! A coordinator starts when there is a group or a request. It first commits a new epoch, which makes the state machine
@@ -16,82 +16,28 @@ use kubemq_broker::{
     ChannelId, Group, KafkaOperation, Name, Operation, OperationError, Outcome, SetCursor, State, Step, SubscriberKey,
 };
 use kubemq_runtime::Instant;
-use kubemq_runtime::sync::{mpsc, oneshot};
-use parking_lot::Mutex;
 
-use super::accepted;
-use super::groups::committed_topics;
+use super::budget::{self, CROWDED_GROUPS, OffsetBudget, Reservation};
+use super::commits::committed_topics;
+use super::{MAX_QUEUED_REQUESTS, Requests, Responder, unavailable};
 use crate::catalog::Catalog;
 use crate::groups::{Applicant, Coordinator, Effect, StoredGroup, Ticket};
-use crate::replication::replica::Replica;
-use crate::session::{Gateway, Submitted, Unavailable};
+use crate::replication::outbox::Submitted;
+use crate::replication::replica::{Replica, Unavailable};
 use crate::types::collect::CollectTree as _;
 use crate::types::kafka::coordinator::{Client, GroupHeader, GroupRequest, GroupResponse, OffsetToCommit};
-use crate::types::kafka::{ErrorCode, JoinRequest, KafkaError, KafkaResult, Membership};
+use crate::types::kafka::rejection::accepted;
+use crate::types::kafka::{ErrorCode, JoinRequest, KafkaResult, Membership};
 
-/// The max number of requests that wait for the coordinator. Clients retry the others.
-const MAX_QUEUED_REQUESTS: usize = 16 * 1024;
 /// With this many writes in progress, the coordinator takes no further request.
 const MAX_PENDING_WRITES: usize = 16 * 1024;
-/// The backoff before a coordinator that has failed starts again.
-const RESTART_BACKOFF: Duration = Duration::from_millis(20);
 /// How often groups without members and offsets are deleted, and how long they must have been unused.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
-
-type Responder = oneshot::Sender<KafkaResult<GroupResponse>>;
-type Requests = mpsc::Receiver<(GroupRequest, Responder)>;
-
-pub(super) fn unavailable() -> KafkaError {
-    ErrorCode::CoordinatorNotAvailable.because("the group coordinator is not available")
-}
-
-/// The queue of this node's coordinator. A request whose responder is dropped counts as [`unavailable`].
-pub(super) struct Mailbox {
-    sender: mpsc::Sender<(GroupRequest, Responder)>,
-    /// Taken by the coordinator's task.
-    receiver: Mutex<Option<Requests>>,
-}
-
-impl Mailbox {
-    pub(super) fn new() -> Self {
-        let (sender, receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        Self { sender, receiver: Mutex::new(Some(receiver)) }
-    }
-}
-
-impl Gateway {
-    /// Queues a request for this node's coordinator, and returns the future of its response.
-    pub(crate) fn coordinate(&self, request: GroupRequest) -> impl Future<Output = KafkaResult<GroupResponse>> + use<> {
-        let (responder, response) = oneshot::channel();
-        self.0.kafka.coordinator.sender.try_send((request, responder)).ok();
-        response.map(|response| response.unwrap_or_else(|_| Err(unavailable())))
-    }
-}
-
-/// Coordinates the groups whenever this node leads, until it stops.
-pub(crate) async fn coordinate_groups(gateway: Gateway) {
-    let Some(mut requests) = gateway.0.kafka.coordinator.receiver.lock().take() else { return };
-    let replica = gateway.replica();
-    let leadership = replica.leadership();
-    loop {
-        tokio::select! {
-            biased;
-            () = leadership.wait_until_leader() => {}
-            _rejected = requests.recv() => continue,
-        }
-        let losses = leadership.losses();
-        let mut leading = leadership.leading();
-        tokio::select! {
-            biased;
-            () = leadership.lost_since(losses) => {}
-            _ = leading.wait_for(|is_leading| !is_leading) => {}
-            Err(Interrupted) = Driver::run(replica, &mut requests) => replica.runtime().clock.sleep(RESTART_BACKOFF).await,
-        }
-    }
-}
+/// The same from [`CROWDED_GROUPS`] on.
+const CROWDED_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A write was fenced, or its outcome is unknown. The coordinator must start again from the stored groups.
-struct Interrupted;
+pub(super) struct Interrupted;
 
 /// What to do when a write has its outcomes.
 enum AfterWrite {
@@ -101,18 +47,27 @@ enum AfterWrite {
         write: u64,
     },
     /// Respond with the result of each operation.
-    RespondToCommit(Responder),
+    RespondToCommit(Responder, PendingCommit),
     /// Send this response, unless the operation was rejected.
     Respond(Responder, GroupResponse),
     Nothing,
 }
 
+/// A commit whose operations are not applied yet.
+struct PendingCommit {
+    group: String,
+    /// One for each offset. Only those that are `Ok` have an operation.
+    admitted: Vec<KafkaResult<()>>,
+    reservation: Reservation,
+}
+
 /// The coordinator of one epoch.
-struct Driver<'a> {
+pub(super) struct Driver<'a> {
     replica: &'a Replica,
     epoch: u64,
     cluster_id: String,
     coordinator: Coordinator,
+    budget: OffsetBudget,
     /// The joins and syncs that wait.
     waiting: BTreeMap<Ticket, Responder>,
     last_ticket: Ticket,
@@ -121,7 +76,7 @@ struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    async fn run(replica: &'a Replica, requests: &mut Requests) -> Result<Infallible, Interrupted> {
+    pub(super) async fn run(replica: &'a Replica, requests: &mut Requests) -> Result<Infallible, Interrupted> {
         let has_groups = replica.dispatcher().read(|state| state.groups().iter().next().is_some());
         let first = if has_groups { None } else { requests.recv().await };
         let mut driver = Self::start(replica).await?;
@@ -132,7 +87,7 @@ impl<'a> Driver<'a> {
         }
         loop {
             driver.perform_effects();
-            let next_sweep = last_sweep + SWEEP_INTERVAL;
+            let next_sweep = last_sweep + driver.sweep_interval();
             let deadline = driver.coordinator.next_deadline().map_or(next_sweep, |deadline| deadline.min(next_sweep));
             let has_capacity = driver.writes.len() < MAX_PENDING_WRITES;
             let written =
@@ -174,6 +129,7 @@ impl<'a> Driver<'a> {
             epoch,
             cluster_id,
             coordinator,
+            budget: OffsetBudget::new(budget::max_offset_bytes(replica)),
             waiting: BTreeMap::new(),
             last_ticket: 0,
             writes: VecDeque::new(),
@@ -215,7 +171,9 @@ impl<'a> Driver<'a> {
                 return self.respond_after_writes(responder, GroupResponse::Each(results));
             }
             GroupRequest::Commit { membership, offsets } => match self.commit(&membership, offsets) {
-                Ok(operations) => return self.write(operations, AfterWrite::RespondToCommit(responder)),
+                Ok((operations, commit)) => {
+                    return self.write(operations, AfterWrite::RespondToCommit(responder, commit));
+                }
                 Err(error) => Err(error),
             },
             GroupRequest::Describe(names) => {
@@ -247,6 +205,11 @@ impl<'a> Driver<'a> {
             responder.send(Err(ErrorCode::InconsistentGroupProtocol.because(problem))).ok();
             return;
         }
+        if let Err(error) = self.check_space_for(&request.group) {
+            responder.send(Err(error)).ok();
+            return;
+        }
+
         let random = &self.replica.runtime().random;
         let prefix = request.member.instance_id.as_ref().unwrap_or(&client.id);
         let new_id = format!("{prefix}-{:016x}{:016x}", random.u64(), random.u64());
@@ -263,27 +226,71 @@ impl<'a> Driver<'a> {
         })
     }
 
-    /// Checks a commit, and returns its operations.
-    fn commit(&mut self, membership: &Membership, offsets: Vec<OffsetToCommit>) -> KafkaResult<Vec<Bytes>> {
-        let group =
-            Name::new(&membership.group).map_err(|error| ErrorCode::InvalidGroupId.because(error.to_string()))?;
-        if membership.generation < 0 {
-            let ids: BTreeSet<u64> = offsets.iter().map(|offset| offset.topic).collect_tree();
-            let name = |state: &State, id| state.channel_by_id(ChannelId(id)).map(|topic| topic.name().clone());
-            let mut topics = ids.into_iter().filter_map(|id| self.replica.dispatcher().read(|state| name(state, id)));
-            if topics.any(|topic| self.has_native_members(&membership.group, &topic)) {
-                return Err(ErrorCode::UnknownMemberId.because("the group has native subscribers on the topic"));
-            }
+    fn check_space_for(&self, group: &str) -> KafkaResult<()> {
+        let max_groups = self.replica.dispatcher().read(State::max_stored_groups);
+        if self.coordinator.has_space_for(group, max_groups) {
+            return Ok(());
         }
-        self.coordinator.check_commit(self.now(), membership)?;
-        // A group that the commit has created is stored first.
-        self.perform_effects();
-        let encode = |OffsetToCommit { topic, partition, offset, metadata }| {
-            let topic = ChannelId(topic);
-            let commit = SetCursor { epoch: self.epoch, topic, partition, group: group.clone(), offset, metadata };
-            Operation::from(KafkaOperation::SetCursor(commit)).to_bytes()
-        };
-        Ok(offsets.into_iter().map(encode).collect())
+
+        Err(ErrorCode::GroupMaxSizeReached
+            .because(format!("there are {max_groups} groups already; delete unused ones")))
+    }
+
+    /// Checks a commit, and returns the operations of the offsets that fit into the budget.
+    fn commit(
+        &mut self,
+        membership: &Membership,
+        offsets: Vec<OffsetToCommit>,
+    ) -> KafkaResult<(Vec<Bytes>, PendingCommit)> {
+        let name = membership.group.as_str();
+        let group = Name::new(name).map_err(|error| ErrorCode::InvalidGroupId.because(error.to_string()))?;
+        self.check_no_native_members(&group, &offsets)?;
+        self.check_space_for(name)?;
+
+        let groups = self.coordinator.count();
+        let (admitted, reservation) =
+            self.replica.dispatcher().read(|state| self.budget.admit(state, groups, name, &offsets));
+        if admitted.iter().any(Result::is_ok) {
+            self.coordinator.check_commit(self.now(), membership)?;
+            // A group that the commit has created is stored first.
+            self.perform_effects();
+        }
+        self.budget.reserve(&reservation);
+
+        let offsets = offsets.into_iter().zip(&admitted).filter(|(_, result)| result.is_ok());
+        let operations: Vec<Bytes> = offsets.map(|(offset, _)| self.set_cursor(&group, offset).to_bytes()).collect();
+        Ok((operations, PendingCommit { group: name.to_owned(), admitted, reservation }))
+    }
+
+    /// Checks the topics of a commit. Those that the group's Kafka members subscribe to were checked when they joined.
+    fn check_no_native_members(&self, group: &Name, offsets: &[OffsetToCommit]) -> KafkaResult<()> {
+        let key = SubscriberKey::group(group);
+        let ids: BTreeSet<u64> = offsets.iter().map(|offset| offset.topic).collect_tree();
+        let unchecked: Vec<String> = self.replica.dispatcher().read(|state| {
+            let topics = ids.iter().filter_map(|id| state.channel_by_id(ChannelId(*id)));
+            topics.filter(|it| !state.has_kafka_members(it.name(), &key)).map(|it| it.name().to_string()).collect()
+        });
+
+        if unchecked.iter().any(|topic| self.has_native_members(group.as_str(), topic)) {
+            return Err(ErrorCode::UnknownMemberId.because("the group has native subscribers on the topic"));
+        }
+        Ok(())
+    }
+
+    fn set_cursor(&self, group: &Name, offset: OffsetToCommit) -> Operation {
+        let OffsetToCommit { topic, partition, offset, metadata, audit } = offset;
+        let topic = ChannelId(topic);
+        let commit = SetCursor { epoch: self.epoch, topic, partition, group: group.clone(), offset, metadata };
+        let commit = Operation::from(KafkaOperation::SetCursor(commit));
+
+        match Operation::decode(&audit) {
+            Ok(record) => Operation::Chain { steps: vec![Step::Run(commit), Step::Run(record)] },
+            Err(_) => commit,
+        }
+    }
+
+    fn sweep_interval(&self) -> Duration {
+        if self.coordinator.count() >= CROWDED_GROUPS { CROWDED_SWEEP_INTERVAL } else { SWEEP_INTERVAL }
     }
 
     /// Deletes the groups that have no offsets and were not used since `time`.
@@ -292,8 +299,15 @@ impl<'a> Driver<'a> {
         if unused.is_empty() {
             return;
         }
-        let committed = self.replica.dispatcher().read(committed_topics);
-        for name in unused.iter().filter(|name| !committed.contains_key(*name)) {
+
+        let mut committed = self.replica.dispatcher().read(committed_topics);
+        for (_, then) in &self.writes {
+            if let AfterWrite::RespondToCommit(_, commit) = then {
+                committed.entry(commit.group.clone()).or_default();
+            }
+        }
+
+        for name in unused.iter().filter(|name| !committed.contains_key(*name)).take(MAX_PENDING_WRITES / 2) {
             if let Some(delete) = self.coordinator.delete(name).ok().and_then(|()| self.set_group(name, None)) {
                 self.write(vec![delete.to_bytes()], AfterWrite::Nothing);
             }
@@ -351,7 +365,14 @@ impl<'a> Driver<'a> {
             AfterWrite::Report { group, write } => {
                 self.coordinator.stored(self.now(), &group, write, results.next().unwrap_or(Ok(())));
             }
-            AfterWrite::RespondToCommit(responder) => drop(responder.send(Ok(GroupResponse::Each(results.collect())))),
+            AfterWrite::RespondToCommit(responder, PendingCommit { mut admitted, reservation, .. }) => {
+                self.budget.release(&reservation);
+
+                for result in admitted.iter_mut().filter(|result| result.is_ok()) {
+                    *result = results.next().unwrap_or_else(|| Err(unavailable()));
+                }
+                responder.send(Ok(GroupResponse::Each(admitted))).ok();
+            }
             AfterWrite::Respond(responder, response) => {
                 drop(responder.send(results.next().unwrap_or(Ok(())).map(|()| response)));
             }
