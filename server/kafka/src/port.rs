@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kubemq_node::types::kafka::{Listener, TopicDefaults};
 use kubemq_node::types::log_limiter::LogLimiter;
 use kubemq_wire::admission::Admission;
 
@@ -14,16 +15,22 @@ pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a client may read nothing of a response.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a client may read nothing of a response whose memory another consumer waits for.
+pub const CONTENDED_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The settings of the Kafka port.
 #[derive(Clone, Debug)]
 pub struct KafkaOptions {
+    /// Which of the node's ports this is.
+    pub listener: Listener,
     /// The host that clients are told to use. If `None`, it is the address at which a client reached this node.
     pub advertised_host: Option<String>,
     /// The port that clients are told to use.
     pub advertised_port: u16,
     /// Whether a request for metadata may create a missing topic.
     pub auto_create_topics: bool,
+    /// The defaults of topics.
+    pub topic_defaults: TopicDefaults,
 }
 
 /// The state of the port.

@@ -279,7 +279,7 @@ impl Checked {
         }
     }
 
-    fn size(&self, key: &Key) -> usize {
+    pub(super) fn size(&self, key: &Key) -> usize {
         usize::try_from(self.number(key)).unwrap_or(usize::MAX)
     }
 

@@ -2,7 +2,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use kubemq_node::types::kafka::TopicDefaults;
+
 use super::check::Checked;
+use super::key::Key;
 use super::keys;
 use super::load::Problem;
 use crate::peers::Cluster;
@@ -10,17 +13,28 @@ use crate::peers::Cluster;
 /// The max length of a host name.
 const MAX_HOST_BYTES: usize = 253;
 
-/// The Kafka port.
+/// The Kafka ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KafkaListener {
+    /// `kafka.port`.
+    pub main: KafkaEndpoint,
+    /// `kafka.externalPort`, if it is set.
+    pub external: Option<KafkaEndpoint>,
+    /// Whether a topic is created on first use.
+    pub auto_create_topics: bool,
+    /// The defaults of topics.
+    pub topic_defaults: TopicDefaults,
+}
+
+/// The addresses of one Kafka port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KafkaEndpoint {
     /// The listen address.
     pub address: SocketAddr,
     /// The host that clients are told to use, without brackets. `None` means the one at which a client reached the node.
     pub advertised_host: Option<String>,
     /// The port that clients are told to use. `None` means the one that was bound.
     pub advertised_port: Option<u16>,
-    /// Whether a topic is created on first use.
-    pub auto_create_topics: bool,
 }
 
 /// Returns `None` if the port is off.
@@ -32,27 +46,68 @@ pub(super) fn listener(
     if !checked.is_on(&keys::KAFKA_ENABLE) {
         return None;
     }
-    let mut reject = |key: &str, text: String| problems.push(Problem { location: format!("`{key}`"), text });
     if !cfg!(feature = "kafka-listener") {
-        reject(keys::KAFKA_ENABLE.name, "this program was built without the feature kafka-listener".to_owned());
+        problems.push(problem(&keys::KAFKA_ENABLE, "this program was built without the feature kafka-listener"));
     }
-    let configured = checked.text(&keys::KAFKA_ADVERTISED_HOST);
-    let advertised_host = if configured.is_empty() {
-        cluster.and_then(|cluster| cluster.plan.address().rsplit_once(':')).map(|(host, _)| without_brackets(host))
-    } else {
-        let host = without_brackets(&configured);
-        if !is_reachable_host(&host) {
-            let text = format!("\"{configured}\" is not a host that clients can connect to; give it without a port");
-            reject(keys::KAFKA_ADVERTISED_HOST.name, text);
-        }
-        Some(host)
-    };
-    Some(KafkaListener {
+
+    let peer_host =
+        cluster.and_then(|cluster| cluster.plan.address().rsplit_once(':')).map(|(host, _)| without_brackets(host));
+    let main = KafkaEndpoint {
         address: checked.address(&keys::GRPC_BIND, &keys::KAFKA_PORT),
-        advertised_host,
-        advertised_port: u16::try_from(checked.number(&keys::KAFKA_ADVERTISED_PORT)).ok().filter(|port| *port > 0),
+        advertised_host: host(checked, &keys::KAFKA_ADVERTISED_HOST, problems).or(peer_host),
+        advertised_port: port(checked, &keys::KAFKA_ADVERTISED_PORT),
+    };
+
+    Some(KafkaListener {
+        main,
+        external: external(checked, problems),
         auto_create_topics: checked.is_on(&keys::KAFKA_AUTO_CREATE),
+        topic_defaults: TopicDefaults {
+            partitions: u16::try_from(checked.number(&keys::KAFKA_DEFAULT_PARTITIONS)).unwrap_or(1),
+            max_batch_bytes: checked.size(&keys::KAFKA_MAX_MESSAGE_BYTES),
+        },
     })
+}
+
+fn external(checked: &Checked, problems: &mut Vec<Problem>) -> Option<KafkaEndpoint> {
+    let address = checked.address(&keys::GRPC_BIND, &keys::KAFKA_EXTERNAL_PORT);
+    let advertised_host = host(checked, &keys::KAFKA_EXTERNAL_ADVERTISED_HOST, problems);
+    let advertised_port = port(checked, &keys::KAFKA_EXTERNAL_ADVERTISED_PORT);
+
+    if address.port() == 0 {
+        if advertised_host.is_some() || advertised_port.is_some() {
+            problems.push(problem(&keys::KAFKA_EXTERNAL_PORT, "set it, or remove the external advertised address"));
+        }
+        return None;
+    }
+
+    if advertised_host.is_none() {
+        let text = "set it to the host at which clients reach kafka.externalPort";
+        problems.push(problem(&keys::KAFKA_EXTERNAL_ADVERTISED_HOST, text));
+    }
+    Some(KafkaEndpoint { address, advertised_host, advertised_port })
+}
+
+fn host(checked: &Checked, key: &Key, problems: &mut Vec<Problem>) -> Option<String> {
+    let configured = checked.text(key);
+    if configured.is_empty() {
+        return None;
+    }
+
+    let host = without_brackets(&configured);
+    if !is_reachable_host(&host) {
+        let text = format!("\"{configured}\" is not a host that clients can connect to; give it without a port");
+        problems.push(problem(key, &text));
+    }
+    Some(host)
+}
+
+fn port(checked: &Checked, key: &Key) -> Option<u16> {
+    u16::try_from(checked.number(key)).ok().filter(|port| *port > 0)
+}
+
+fn problem(key: &Key, text: &str) -> Problem {
+    Problem { location: format!("`{}`", key.name), text: text.to_owned() }
 }
 
 fn without_brackets(host: &str) -> String {
@@ -79,12 +134,23 @@ mod tests {
     }
 
     fn advertised_host(variables: &str) -> Result<Option<String>, InvalidConfig> {
-        Ok(load(&format!("CONNECTORS_KAFKA_ENABLE=true {variables}"))?.kafka.unwrap().advertised_host)
+        Ok(load(&format!("CONNECTORS_KAFKA_ENABLE=true {variables}"))?.kafka.unwrap().main.advertised_host)
     }
 
     #[test]
     fn the_variables_of_other_programs_open_no_port() {
         assert_eq!(load("KAFKA_ENABLE=true KAFKA_PORT=kafka:9092").unwrap().kafka, None);
+    }
+
+    #[test]
+    fn the_external_port_and_its_host_need_each_other() {
+        for (variable, missing) in [
+            ("KUBEMQ_KAFKA_EXTERNAL_PORT=9094", "`kafka.externalAdvertisedHost`"),
+            ("KUBEMQ_KAFKA_EXTERNAL_ADVERTISED_HOST=localhost", "`kafka.externalPort`"),
+        ] {
+            let error = advertised_host(variable).unwrap_err().to_string();
+            assert!(error.contains(missing), "{error}");
+        }
     }
 
     #[test]

@@ -54,7 +54,7 @@ mod show;
 mod traces;
 pub(crate) mod watched;
 
-pub use kafka::KafkaListener;
+pub use kafka::{KafkaEndpoint, KafkaListener};
 pub use load::{Origin, Problem, Sources};
 pub use routing::RoutingOptions;
 pub use show::{Line, example, listing};

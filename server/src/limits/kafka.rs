@@ -63,6 +63,13 @@ pub(super) static LIMITS: &[Limit] = &[
         "an_idle_client_is_disconnected",
     ),
     Limit::fixed(
+        Time(kafka::CONTENDED_WRITE_TIMEOUT),
+        "time for which a Kafka client may read none of its records, once another consumer waits for `limits.answers`",
+        "the connection is closed",
+        "none: a warning is logged",
+        "a_stalled_kafka_consumer_is_disconnected_when_another_needs_its_memory",
+    ),
+    Limit::fixed(
         Time(kafka::WRITE_TIMEOUT),
         "time for which a Kafka client may read nothing of a response",
         "the connection is closed",

@@ -1651,6 +1651,13 @@ pub(super) static LIMITS: &[Limit] = &[
         "none: the client gets an error",
         "partitions_only_grow_and_up_to_their_limit",
     ),
+    Limit::configured(
+        &keys::KAFKA_MAX_MESSAGE_BYTES,
+        "size of a Kafka record batch as it is sent, unless its topic sets `max.message.bytes`",
+        "the batch is rejected with MESSAGE_TOO_LARGE",
+        "none: the sender gets an error",
+        "topics_get_the_configured_partitions_and_batch_size",
+    ),
     Limit::fixed(
         Count(broker::MAX_TOPIC_DOCUMENTS as u64),
         "Kafka topics with a configuration of their own",

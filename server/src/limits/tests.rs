@@ -7,11 +7,12 @@ use super::*;
 use crate::config::key::Kind;
 
 /// Numeric keys that are defaults or intervals, not limits.
-const NOT_LIMITS: [&str; 9] = [
+const NOT_LIMITS: [&str; 10] = [
     "workerThreads",
     "cluster.electionTimeoutMilliseconds",
     "cluster.protocol",
     "cluster.size",
+    "kafka.defaultPartitions",
     "queue.defaultWaitTimeoutSeconds",
     "queue.defaultVisibilitySeconds",
     "rest.cors.maxAge",

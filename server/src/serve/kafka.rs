@@ -1,16 +1,16 @@
-//! The Kafka port of the process, and the address that the node publishes for it.
+//! The Kafka ports of the process, and the addresses that the node publishes for them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kubemq_listener::bind::{BindError, listen};
 use kubemq_node::session::Gateway;
-use kubemq_node::types::kafka::Address;
+use kubemq_node::types::kafka::{Address, Listener, TopicDefaults};
 use kubemq_runtime::{OnFailure, Task};
 use kubemq_wire::admission::Admission;
 use tokio::net::TcpListener;
 
-use crate::config::{Config, KafkaListener};
+use crate::config::{Config, KafkaEndpoint};
 
 /// Where the port listens, and what clients are told.
 #[derive(Clone)]
@@ -31,33 +31,46 @@ impl KafkaAddresses {
 /// The bound port.
 #[cfg_attr(not(feature = "kafka-listener"), expect(dead_code, reason = "the configuration cannot enable the port"))]
 pub(super) struct KafkaPort {
-    listener: TcpListener,
+    socket: TcpListener,
+    listener: Listener,
     pub(super) addresses: KafkaAddresses,
     auto_create_topics: bool,
+    topic_defaults: TopicDefaults,
 }
 
 impl KafkaPort {
     /// Binds the port, if it is enabled.
-    pub(super) fn bind(config: &Config) -> Result<Option<Self>, BindError> {
-        let Some(KafkaListener { address, advertised_host, advertised_port, auto_create_topics }) =
-            config.kafka.clone()
-        else {
-            return Ok(None);
+    pub(super) fn bind(config: &Config, listener: Listener) -> Result<Option<Self>, BindError> {
+        let Some(kafka) = &config.kafka else { return Ok(None) };
+        let (endpoint, flag) = match listener {
+            Listener::Main => (Some(kafka.main.clone()), "--set kafka.port"),
+            Listener::External => (kafka.external.clone(), "--set kafka.externalPort"),
         };
-        let (listener, bound) = listen("Kafka", address, "--set kafka.port")?;
+        let Some(KafkaEndpoint { address, advertised_host, advertised_port }) = endpoint else { return Ok(None) };
+
+        let (socket, bound) = listen("Kafka", address, flag)?;
         let addresses = KafkaAddresses { bound, host: advertised_host, port: advertised_port.unwrap_or(bound.port()) };
-        Ok(Some(Self { listener, addresses, auto_create_topics }))
+
+        Ok(Some(Self {
+            socket,
+            listener,
+            addresses,
+            auto_create_topics: kafka.auto_create_topics,
+            topic_defaults: kafka.topic_defaults,
+        }))
     }
 
     /// Starts serving.
     #[cfg(feature = "kafka-listener")]
     pub(super) fn start(self, admission: &Arc<Admission>) -> Option<Task<()>> {
         let options = kubemq_kafka::KafkaOptions {
+            listener: self.listener,
             advertised_host: self.addresses.host,
             advertised_port: self.addresses.port,
             auto_create_topics: self.auto_create_topics,
+            topic_defaults: self.topic_defaults,
         };
-        let serving = kubemq_kafka::serve(self.listener, Arc::clone(admission), options);
+        let serving = kubemq_kafka::serve(self.socket, Arc::clone(admission), options);
         Some(admission.runtime.tasks.spawn("kafka", OnFailure::StopNode, serving))
     }
 
@@ -68,9 +81,9 @@ impl KafkaPort {
 }
 
 /// Publishes the node's address to the other nodes, or withdraws one from an earlier run.
-pub(super) fn advertise(gateway: &Gateway, addresses: Option<KafkaAddresses>) {
+pub(super) fn advertise(gateway: &Gateway, listener: Listener, addresses: Option<KafkaAddresses>) {
     let address = addresses.and_then(|addresses| Some(Address { host: addresses.host?, port: addresses.port }));
     let tasks = &gateway.runtime().tasks;
     let gateway = gateway.clone();
-    drop(tasks.spawn("kafka-address", OnFailure::Log, async move { gateway.advertise_kafka(address).await }));
+    drop(tasks.spawn("kafka-address", OnFailure::Log, async move { gateway.advertise_kafka(listener, address).await }));
 }

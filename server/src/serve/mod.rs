@@ -26,6 +26,7 @@ use kubemq_listener::bind::listen;
 use kubemq_management::Management;
 use kubemq_node::membership::Verdict;
 use kubemq_node::node::Node;
+use kubemq_node::types::kafka::Listener;
 use kubemq_runtime::Runtime;
 use kubemq_wire::admission::Phase;
 use kubemq_wire::bindings::NodeBroker;
@@ -153,7 +154,8 @@ fn attach(
     let bindings = bindings::start(broker, bindings, node.gateway(), members.clone(), started_at);
     handles.engine.get_or_init(|| Arc::clone(bindings.engine()));
     handles.bindings.get_or_init(|| bindings);
-    kafka::advertise(node.gateway(), addresses.kafka.clone());
+    kafka::advertise(node.gateway(), Listener::Main, addresses.kafka.clone());
+    kafka::advertise(node.gateway(), Listener::External, addresses.kafka_external.clone());
     ready::announce_when_ready(node, members, config, addresses.clone());
     traces
 }

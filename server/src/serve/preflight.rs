@@ -50,7 +50,8 @@ fn shared_ports(config: &Config) -> Vec<String> {
         Some(("api.port", config.api.address)),
         Some(("grpc.port", config.grpc.address)),
         rest.then_some(("rest.port", config.rest.address)),
-        config.kafka.as_ref().map(|kafka| ("kafka.port", kafka.address)),
+        config.kafka.as_ref().map(|kafka| ("kafka.port", kafka.main.address)),
+        config.kafka.as_ref().and_then(|kafka| Some(("kafka.externalPort", kafka.external.as_ref()?.address))),
         config.cluster.as_ref().map(|cluster| ("cluster.port", cluster.address)),
     ];
     let ports: Vec<(&str, SocketAddr)> = ports.into_iter().flatten().filter(|(_, it)| it.port() != 0).collect();

@@ -4,11 +4,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
+use futures_util::future::{OptionFuture, join_all};
 use kubemq_listener::bind::{self, BindError, listen};
 use kubemq_listener::http::PrivateSocket;
 use kubemq_node::membership::Verdict;
 use kubemq_node::node::Node;
+use kubemq_node::types::kafka::Listener;
 use kubemq_runtime::sync::watch;
 use kubemq_runtime::{OnFailure, Runtime, Task};
 use kubemq_storage::Error as StorageError;
@@ -43,7 +44,7 @@ pub(super) struct Listeners {
     admin_socket: Option<PrivateSocket>,
     grpc: TcpListener,
     rest: Option<TcpListener>,
-    kafka: Option<KafkaPort>,
+    kafka: Vec<KafkaPort>,
     addresses: Addresses,
 }
 
@@ -57,11 +58,17 @@ impl Listeners {
             tracing::warn!("api.open is set: anyone who can reach {http_address} can read and delete messages");
         }
         // Before REST, which gives way if it is on its default port.
-        let kafka = KafkaPort::bind(config)?;
+        let kafka = KafkaPort::bind(config, Listener::Main)?;
+        let kafka_external = KafkaPort::bind(config, Listener::External)?;
         let (rest, rest_address) = rest_listener(config)?.unzip();
-        let kafka_addresses = kafka.as_ref().map(|kafka| kafka.addresses.clone());
-        let addresses =
-            Addresses { grpc: grpc_address, rest: rest_address, kafka: kafka_addresses, http: http_address };
+        let addresses = Addresses {
+            grpc: grpc_address,
+            rest: rest_address,
+            kafka: kafka.as_ref().map(|port| port.addresses.clone()),
+            kafka_external: kafka_external.as_ref().map(|port| port.addresses.clone()),
+            http: http_address,
+        };
+        let kafka = kafka.into_iter().chain(kafka_external).collect();
 
         let admin_socket = config.api.socket.as_deref().map(PrivateSocket::bind).transpose();
         let admin_socket = admin_socket.map_err(ServerError::AdminSocket)?;
@@ -94,7 +101,7 @@ pub(super) struct Process {
     pub(super) handles: NodeHandles,
     grpc: Task<()>,
     rest: Option<Task<()>>,
-    kafka: Option<Task<()>>,
+    kafka: Vec<Task<()>>,
     http: Task<()>,
 }
 
@@ -133,7 +140,7 @@ impl Process {
             let serving = rest::serve(listener, Arc::clone(&admission), config.rest.options.clone());
             runtime.tasks.spawn("rest", OnFailure::StopNode, serving)
         });
-        let kafka = kafka.and_then(|kafka| kafka.start(&admission));
+        let kafka = kafka.into_iter().filter_map(|port| port.start(&admission)).collect();
         let services = grpc_services::routes(Arc::clone(&admission));
         let serving = grpc::serve(grpc, grpc_options.clone(), Arc::clone(&admission), services);
         let grpc = runtime.tasks.spawn("grpc", OnFailure::StopNode, serving);
@@ -196,7 +203,7 @@ impl Process {
         let grpc = &mut self.grpc;
         let engine = self.handles.engine.get();
         let rest = OptionFuture::from(self.rest.take());
-        let kafka = OptionFuture::from(self.kafka.take());
+        let kafka = join_all(std::mem::take(&mut self.kafka));
         let bindings = async {
             if let Some(engine) = engine {
                 engine.stop(grace / 2).await;

@@ -5,7 +5,7 @@ use kubemq_node::membership::Profile;
 use crate::config::{self, Config};
 
 /// The keys, or prefixes of keys, whose values clients can observe. None of them is secret.
-const COMPARED: [&str; 21] = [
+const COMPARED: [&str; 23] = [
     "durability",
     "compatibility",
     "queue.",
@@ -20,6 +20,8 @@ const COMPARED: [&str; 21] = [
     "grpc.bodyLimit",
     "rest.bodyLimit",
     "kafka.autoCreateTopics",
+    "kafka.defaultPartitions",
+    "kafka.maxMessageBytes",
     "routing.enable",
     "routing.data",
     "api.admins",

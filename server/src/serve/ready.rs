@@ -52,6 +52,10 @@ struct Ready {
     kafka: Option<SocketAddr>,
     #[serde(skip_serializing_if = "Option::is_none")]
     kafka_advertised: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kafka_external: Option<SocketAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kafka_external_advertised: Option<String>,
     http: SocketAddr,
     dashboard: String,
     data: String,
@@ -66,6 +70,7 @@ pub(super) struct Addresses {
     pub(super) grpc: SocketAddr,
     pub(super) rest: Option<SocketAddr>,
     pub(super) kafka: Option<KafkaAddresses>,
+    pub(super) kafka_external: Option<KafkaAddresses>,
     pub(super) http: SocketAddr,
 }
 
@@ -79,9 +84,15 @@ fn dashboard_url(config: &Config, http: SocketAddr) -> String {
     }
 }
 
+/// Returns the part of the ready line for a Kafka port, which is empty if the port is off.
+fn kafka_text(bound: Option<SocketAddr>, advertised: Option<&str>) -> String {
+    let advertised = advertised.map(|address| format!(" (advertised as {address})")).unwrap_or_default();
+    bound.map(|bound| format!("Kafka {bound}{advertised}, ")).unwrap_or_default()
+}
+
 impl Ready {
     fn new(config: &Config, addresses: Addresses, runtime: &Runtime) -> Self {
-        let Addresses { grpc, rest, kafka, http } = addresses;
+        let Addresses { grpc, rest, kafka, kafka_external, http } = addresses;
         let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
         Self {
             level: "INFO",
@@ -91,6 +102,8 @@ impl Ready {
             rest,
             kafka: kafka.as_ref().map(|kafka| kafka.bound),
             kafka_advertised: kafka.and_then(|kafka| kafka.advertised()),
+            kafka_external: kafka_external.as_ref().map(|kafka| kafka.bound),
+            kafka_external_advertised: kafka_external.and_then(|kafka| kafka.advertised()),
             http,
             dashboard: dashboard_url(config, http),
             data: data.display().to_string(),
@@ -105,9 +118,9 @@ impl Ready {
         super::systemd::notify("ready");
         let printed = if telemetry::is_text(format, io::stdout().is_terminal()) {
             let rest = self.rest.map(|rest| format!("REST {rest}, ")).unwrap_or_default();
-            let advertised = self.kafka_advertised.as_ref().map(|address| format!(" (advertised as {address})"));
-            let kafka = self.kafka.map(|kafka| format!("Kafka {kafka}{}, ", advertised.unwrap_or_default()));
-            let kafka = kafka.unwrap_or_default();
+            let mut kafka = kafka_text(self.kafka, self.kafka_advertised.as_deref());
+            kafka.push_str(&kafka_text(self.kafka_external, self.kafka_external_advertised.as_deref()));
+
             output::line(format_args!(
                 "kubemq {} is ready: gRPC {}, {rest}{kafka}HTTP {}, data in {}, durability {}, dashboard at {}",
                 self.version, self.grpc, self.http, self.data, self.durability, self.dashboard

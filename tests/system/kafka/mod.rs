@@ -13,6 +13,8 @@ mod older_formats;
 mod raw;
 mod scenarios;
 mod security;
+mod settings;
+mod stalled;
 
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::process::free_port;

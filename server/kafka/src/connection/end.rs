@@ -18,6 +18,8 @@ pub(super) enum End {
     Stalled,
     #[error("the client does not read its responses")]
     NotReading,
+    #[error("the client does not read its records while other consumers wait for memory (limits.answers)")]
+    BlocksOthers,
     #[error("the client sent {0} without logging in; it needs SASL PLAIN or OAUTHBEARER, with a token")]
     NotLoggedIn(&'static str),
     #[error("a produce request with acks=0 failed: {0}")]

@@ -22,6 +22,7 @@ pub(super) struct Login<'a> {
     gateway: Gateway,
     peer: ConnectionInfo,
     own_address: Address,
+    is_java: bool,
     /// `None` until the client has authenticated.
     caller: Option<Caller>,
     /// The user of SASL PLAIN, which replaces the client id of the requests.
@@ -51,7 +52,12 @@ impl<'a> Login<'a> {
             true => None,
             false => Some(port.admission.authenticate_connection(None, &peer).await.map_err(|_| End::Closed)?),
         };
-        Ok(Self { port, gateway, peer, own_address, caller, user: None, exchange: None, context: None })
+        Ok(Self { port, gateway, peer, own_address, is_java: false, caller, user: None, exchange: None, context: None })
+    }
+
+    /// Records the client library, which ApiVersions names before any other request.
+    pub(super) fn set_software(&mut self, name: &str) {
+        self.is_java = name == "apache-kafka-java";
     }
 
     pub(super) fn is_authenticated(&self) -> bool {
@@ -75,8 +81,15 @@ impl<'a> Login<'a> {
         Ok(self.context.get_or_insert_with(|| {
             let session = self.gateway.session(caller.clone());
             let client_id = self.user.as_ref().unwrap_or(&header.client_id).clone();
-            let kafka = session.kafka(&client_id);
-            Context { port: self.port, session, kafka, client_id, own_address: self.own_address.clone() }
+            let kafka = session.kafka(&client_id).on_port(self.port.options.listener, self.port.options.topic_defaults);
+            Context {
+                port: self.port,
+                session,
+                kafka,
+                client_id,
+                own_address: self.own_address.clone(),
+                is_java: self.is_java,
+            }
         }))
     }
 

@@ -175,6 +175,10 @@ impl<'a> Requests<'a> {
     /// Serves a request after all earlier ones have their responses.
     async fn serve_alone(&mut self, header: &Header, request: Request) -> Result<(), End> {
         let permit = self.acquire(MAX_REQUESTS_IN_FLIGHT).await?;
+        if let Request::ApiVersions(request) = &request {
+            self.login.set_software(&request.client_software_name);
+        }
+
         let mut login_error = errors::NONE;
         let response = match request {
             Request::ApiVersions(_) => Response::new(header, &handlers::api_versions(errors::NONE)),

@@ -1,10 +1,12 @@
 //! Writes a connection's responses in the order of its requests.
 
 use std::collections::VecDeque;
-use std::io::IoSlice;
+use std::future::pending;
+use std::io::{self, IoSlice};
 
 use bytes::{Buf as _, Bytes};
 use futures_util::FutureExt as _;
+use kubemq_node::session::MemoryReservation;
 use kubemq_runtime::Clock;
 use kubemq_runtime::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
@@ -12,7 +14,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use super::end::End;
 use crate::handlers::Response;
 use crate::handlers::produce::Producing;
-use crate::port::WRITE_TIMEOUT;
+use crate::port::{CONTENDED_WRITE_TIMEOUT, WRITE_TIMEOUT};
 
 /// The max number of pieces in one write.
 const MAX_WRITE_PIECES: usize = 128;
@@ -80,10 +82,11 @@ impl<W: AsyncWrite + Unpin> Output<'_, W> {
         if self.pieces.is_empty() {
             return Ok(());
         }
+
+        let memory = self.held.iter().map(|(response, _)| &response.memory).find(|memory| !memory.is_empty());
         while !self.pieces.is_empty() {
             let slices: Vec<_> = self.pieces.iter().take(MAX_WRITE_PIECES).map(|piece| IoSlice::new(piece)).collect();
-            let writing = self.clock.timeout(WRITE_TIMEOUT, self.output.write_vectored(&slices));
-            let mut written = writing.await.map_err(|_| End::NotReading)??;
+            let mut written = unless_stalled(self.clock, memory, self.output.write_vectored(&slices)).await?;
             if written == 0 {
                 return Err(End::Closed);
             }
@@ -94,8 +97,29 @@ impl<W: AsyncWrite + Unpin> Output<'_, W> {
                 piece.advance(written);
             }
         }
-        self.clock.timeout(WRITE_TIMEOUT, self.output.flush()).await.map_err(|_| End::NotReading)??;
+
+        unless_stalled(self.clock, memory, self.output.flush()).await?;
         self.held.clear();
         Ok(())
+    }
+}
+
+/// Awaits one write. Only closing the connection frees the `memory` of a response that is partly sent. The client loses
+/// nothing by that, because it fetches the same records again.
+async fn unless_stalled<T>(
+    clock: &Clock,
+    memory: Option<&MemoryReservation>,
+    write: impl Future<Output = io::Result<T>>,
+) -> Result<T, End> {
+    let blocks_others = async {
+        let Some(memory) = memory else { return pending::<()>().await };
+        clock.sleep(CONTENDED_WRITE_TIMEOUT).await;
+        memory.blocks_others().await;
+    };
+
+    tokio::select! {
+        biased;
+        written = clock.timeout(WRITE_TIMEOUT, write) => written.map_err(|_| End::NotReading)?.map_err(End::from),
+        () = blocks_others => Err(End::BlocksOthers),
     }
 }

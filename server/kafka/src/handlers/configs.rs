@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use kubemq_node::session::KafkaSession;
-use kubemq_node::types::kafka::config::DEFAULT_MAX_BATCH_BYTES;
 use kubemq_node::types::kafka::{ConfigChange, ConfigEntry, ConfigType, ErrorCode, KafkaError, KafkaResult};
 
 use super::{Context, remove_repeats};
@@ -89,8 +88,8 @@ fn broker_config(context: &Context<'_>, name: &str) -> KafkaResult<Vec<ConfigEnt
         entry("delete.topic.enable", ConfigType::Boolean, &true),
         entry("log.cleanup.policy", ConfigType::List, &"delete"),
         entry("log.message.timestamp.type", ConfigType::String, &"CreateTime"),
-        entry("message.max.bytes", ConfigType::Int, &DEFAULT_MAX_BATCH_BYTES),
-        entry("num.partitions", ConfigType::Int, &1),
+        entry("message.max.bytes", ConfigType::Int, &context.port.options.topic_defaults.max_batch_bytes),
+        entry("num.partitions", ConfigType::Int, &context.port.options.topic_defaults.partitions),
         entry("socket.request.max.bytes", ConfigType::Int, &MAX_REQUEST_BYTES),
     ])
 }
@@ -103,7 +102,7 @@ fn check_is_topic(resource_type: i8) -> KafkaResult<()> {
     match resource_type {
         TOPIC => Ok(()),
         BROKER => {
-            Err(ErrorCode::InvalidRequest.because("broker settings are read-only: change KubeMQ's configuration"))
+            Err(ErrorCode::InvalidRequest.because("broker settings are read-only: change KubeMQ's kafka.* settings"))
         }
         _ => Err(unsupported_resource()),
     }

@@ -53,7 +53,7 @@ pub(super) async fn fetch(session: &KafkaSession, header: &Header, mut request: 
         partitions: topic.partitions.iter().zip(&mut results).map(|(wanted, result)| encode(wanted, result)).collect(),
     });
     let response = FetchResponse { responses: topics.collect(), ..FetchResponse::default() };
-    Response { pieces: header.encode_response(&response), _memory: fetched.memory }
+    Response { pieces: header.encode_response(&response), memory: fetched.memory }
 }
 
 fn encode(wanted: &FetchPartition, result: KafkaResult<kafka::FetchedPartition>) -> FetchedPartition {

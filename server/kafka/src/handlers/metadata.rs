@@ -2,7 +2,7 @@
 
 use kubemq_node::types::kafka::{Cluster, KafkaResult, Topic};
 
-use super::{Context, remove_repeats};
+use super::{Context, remove_repeats, spare_brokers};
 use crate::errors;
 use crate::protocol::messages::{
     FindCoordinatorRequest, FindCoordinatorResponse, MetadataBroker, MetadataPartition, MetadataRequest,
@@ -31,7 +31,9 @@ pub(super) async fn metadata(
             all.into_iter().map(|topic| (MetadataRequestTopic::default(), Ok(topic))).collect()
         }
     };
+
     let cluster = context.cluster();
+    let spares = spare_brokers::list(context, &cluster, found.len());
     let topics = found.into_iter().map(|(requested, found)| match found {
         Ok(topic) => describe(topic, &cluster),
         Err(error) => MetadataTopic {
@@ -43,7 +45,7 @@ pub(super) async fn metadata(
         },
     });
     let topics = topics.collect();
-    let brokers = cluster.brokers.into_iter().map(|broker| MetadataBroker {
+    let brokers = cluster.brokers.into_iter().chain(spares).map(|broker| MetadataBroker {
         node_id: broker.id,
         host: broker.address.host,
         port: broker.address.port.into(),

@@ -8,6 +8,7 @@ mod groups;
 mod metadata;
 mod offsets;
 pub(crate) mod produce;
+mod spare_brokers;
 mod topics;
 
 use std::collections::BTreeSet;
@@ -29,6 +30,8 @@ pub(crate) struct Context<'a> {
     pub(crate) client_id: String,
     /// The address of this node, for this client.
     pub(crate) own_address: Address,
+    /// Whether the client is Apache Kafka's for Java.
+    pub(crate) is_java: bool,
 }
 
 impl Context<'_> {
@@ -60,12 +63,12 @@ const MAX_LOGGED_BYTES: usize = 256;
 pub(crate) struct Response {
     pub(crate) pieces: Vec<Bytes>,
     /// The memory that the records of a fetch have reserved.
-    _memory: MemoryReservation,
+    pub(crate) memory: MemoryReservation,
 }
 
 impl Response {
     pub(crate) fn new(header: &Header, body: &impl Field) -> Self {
-        Self { pieces: header.encode_response(body), _memory: MemoryReservation::default() }
+        Self { pieces: header.encode_response(body), memory: MemoryReservation::default() }
     }
 }
 

@@ -16,8 +16,8 @@ use crate::protocol::messages::{
 const BROKER_DEFAULT: i32 = -1;
 /// Only so many topics of one request get their configuration back, which is a hundred times their size.
 const MAX_TOPICS_WITH_CONFIG: usize = 1000;
-const NOT_CREATED: &str = "the topic was not created; a client that uses it anyway creates it with one partition and \
-                           the default retention, which deletes old records even if it was meant to be compacted";
+const NOT_CREATED: &str = "the topic was not created; a client that uses it anyway creates it with the default \
+                           partitions and retention, which deletes old records even if it was meant to be compacted";
 
 pub(super) async fn create(context: &Context<'_>, mut request: CreateTopicsRequest) -> CreateTopicsResponse {
     remove_repeats(&mut request.topics, |topic| topic.name.clone());
@@ -31,7 +31,7 @@ pub(super) async fn create(context: &Context<'_>, mut request: CreateTopicsReque
             response.topics.push(created);
             continue;
         }
-        let result = match new_topic(topic) {
+        let result = match new_topic(topic, context.port.options.topic_defaults.partitions) {
             Ok(topic) => context.kafka.create_topic(&topic, request.validate_only).await,
             Err(error) => Err(error),
         };
@@ -67,9 +67,10 @@ pub(super) async fn create(context: &Context<'_>, mut request: CreateTopicsReque
     response
 }
 
-fn new_topic(topic: CreatableTopic) -> KafkaResult<NewTopic> {
+fn new_topic(topic: CreatableTopic, default_partitions: u16) -> KafkaResult<NewTopic> {
     let partitions = match (topic.num_partitions, topic.assignments.len()) {
-        (BROKER_DEFAULT, assigned) => assigned.max(1) as i32,
+        (BROKER_DEFAULT, 0) => i32::from(default_partitions),
+        (BROKER_DEFAULT, assigned) => assigned as i32,
         (partitions, 0) => partitions,
         _ => return Err(ErrorCode::InvalidRequest.because("give either a number of partitions or their assignments")),
     };

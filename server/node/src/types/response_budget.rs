@@ -113,6 +113,12 @@ impl ResponseBudget {
         if reservation.bytes <= SMALL_RESPONSE_BYTES {
             return pending().await;
         }
+
+        self.has_waiter().await;
+    }
+
+    /// Completes when a response waits for memory. Cancel safe.
+    async fn has_waiter(&self) {
         let mut wanted = pin!(self.0.contended.notified());
         // Register before the check, so that a waiter that arrives in between is not missed.
         wanted.as_mut().enable();
@@ -168,6 +174,14 @@ impl MemoryReservation {
 
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Completes when another response waits for memory, unless this reservation holds none. Cancel safe.
+    pub async fn blocks_others(&self) {
+        match &self.budget {
+            Some(budget) => budget.has_waiter().await,
+            None => pending().await,
+        }
     }
 
     /// Merges `other` into this reservation.
@@ -265,6 +279,22 @@ mod tests {
         );
         drop(taken);
         assert_eq!(budget.usage(), (0, MAX_BYTES));
+    }
+
+    #[test]
+    fn a_reservation_blocks_others_only_while_one_waits() {
+        let budget = ResponseBudget::new(MAX_BYTES);
+        let all = budget.reserve(MAX_BYTES);
+        let mut blocking = Box::pin(all.blocks_others());
+        assert_eq!(blocking.as_mut().now_or_never(), None);
+
+        let mut next = MemoryReservation::default();
+        let mut waiting = Box::pin(budget.wait(&mut next, BudgetExhausted(1)));
+        assert_eq!(waiting.as_mut().now_or_never(), None);
+
+        assert_eq!(blocking.now_or_never(), Some(()));
+        assert_eq!(all.blocks_others().now_or_never(), Some(()));
+        assert_eq!(budget.reserve(0).blocks_others().now_or_never(), None);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::cluster::{new_topic_name, topic_id};
 use super::{KafkaSession, accepted, locate, rejected, signed, unknown_partition};
 use crate::session::AuditEvent;
 use crate::types::access::Action;
-use crate::types::kafka::config::{RETENTION_BYTES, RETENTION_MS, TopicConfig};
+use crate::types::kafka::config::{MAX_MESSAGE_BYTES, RETENTION_BYTES, RETENTION_MS, TopicConfig};
 use crate::types::kafka::{ConfigChange, ConfigEntry, ErrorCode, KafkaResult, NewTopic, Topic, TopicPartition};
 
 /// The error of a change while there is no leader, or whose outcome is unknown.
@@ -38,7 +38,7 @@ impl KafkaSession {
         let count = (placeholder.is_none() || partitions > 1).then_some(partitions);
         let change = SetTopic { name, id: placeholder, partitions: count, document, followers: 0 };
         let event = event("topic.create", &topic.name).with("partitions", partitions).with("config", &config);
-        let id = match self.set_topic(change, event, validate_only).await? {
+        let id = match self.set_topic(change, Some(event), validate_only).await? {
             Outcome::Created { channel, .. } => {
                 self.warn_of_compaction(&topic.name, &config);
                 channel
@@ -76,7 +76,9 @@ impl KafkaSession {
         let (name, id) = self.writable(topic).await?;
         let count = partition_count(count)?;
         let change = SetTopic { name, id: Some(id), partitions: Some(count), document: None, followers: 0 };
-        match self.set_topic(change, event("topic.partitions", topic).with("partitions", count), validate_only).await? {
+        let event = event("topic.partitions", topic).with("partitions", count);
+
+        match self.set_topic(change, Some(event), validate_only).await? {
             Outcome::Rejected(OperationError::Conflict) => Err(unknown_partition()),
             outcome => accepted(outcome).map(drop),
         }
@@ -169,8 +171,9 @@ impl KafkaSession {
             let config = change(config)?;
             let document = Some((revision, document(&config)));
             let change = SetTopic { name, id: Some(id), partitions: None, document, followers: 0 };
-            match self.set_topic(change, event("topic.configure", topic).with("config", &config), validate_only).await?
-            {
+            let event = event("topic.configure", topic).with("config", &config);
+
+            match self.set_topic(change, Some(event), validate_only).await? {
                 Outcome::Rejected(OperationError::Conflict) => {}
                 Outcome::Created { .. } => {
                     self.warn_of_compaction(topic, &config);
@@ -190,14 +193,19 @@ impl KafkaSession {
     }
 
     /// Commits a change with its followers. With `validate_only`, one that would succeed has the outcome `Recorded`.
-    async fn set_topic(&self, change: SetTopic, event: AuditEvent, validate_only: bool) -> KafkaResult<Outcome> {
+    pub(super) async fn set_topic(
+        &self,
+        change: SetTopic,
+        event: Option<AuditEvent>,
+        validate_only: bool,
+    ) -> KafkaResult<Outcome> {
         let new_channels = match self.read(|state| state.check_topic(&change)) {
             Err(error) => return Ok(Outcome::Rejected(error)),
             Ok(_) if validate_only => return Ok(Outcome::Recorded),
             Ok(names) => names.len(),
         };
         let mut operations = vec![Operation::Tick.to_bytes(); new_channels];
-        operations.extend(self.audit_operation(event).map(|record| record.to_bytes()));
+        operations.extend(event.and_then(|event| self.audit_operation(event)).map(|record| record.to_bytes()));
         let followers = u16::try_from(operations.len()).unwrap_or(u16::MAX);
         operations.insert(0, Operation::from(KafkaOperation::SetTopic(SetTopic { followers, ..change })).to_bytes());
         self.commit(operations, UNAVAILABLE).await
@@ -221,6 +229,7 @@ impl KafkaSession {
             let limit = match entry.name {
                 RETENTION_MS => limits.age.map(|age| age.as_millis().to_string()),
                 RETENTION_BYTES => bytes.map(|bytes| bytes.to_string()),
+                MAX_MESSAGE_BYTES => Some(config.max_batch_bytes(self.defaults.max_batch_bytes).to_string()),
                 _ => continue,
             };
             entry.value = limit.unwrap_or_else(|| "-1".to_owned());

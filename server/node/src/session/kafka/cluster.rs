@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use kubemq_broker::{CONTROL_LEVEL, Channel, ChannelId, Kind, Name, Operation, State};
+use kubemq_broker::{
+    CONTROL_LEVEL, Channel, ChannelId, Kind, Name, Operation, OperationError, Outcome, SetTopic, State,
+};
 
 use super::{KafkaSession, accepted, unknown_partition};
 use crate::catalog::{CLUSTER_ID, Catalog};
 use crate::session::{Gateway, validate};
 use crate::types::access::Action;
 use crate::types::collect::CollectTree as _;
-use crate::types::kafka::{Address, Broker, Cluster, ErrorCode, KafkaResult, Topic};
+use crate::types::kafka::{Address, Broker, Cluster, ErrorCode, KafkaResult, Listener, Topic};
 
-/// The kind of member document that holds an [`Address`].
-const DOCUMENT: &str = "kafka";
 /// The upper half of every topic id, which keeps it from being one of Kafka's reserved ids. The lower is the channel's.
 const TOPIC_ID_PREFIX: u128 = (u64::from_be_bytes(*b"kubemq\0\0") as u128) << 64;
 /// Kafka's limit on the name of a topic.
@@ -27,14 +27,14 @@ impl Gateway {
 
     /// Keeps this node's address published for as long as the future is polled. With `None`, withdraws an earlier one
     /// and returns. A standalone node publishes nothing.
-    pub async fn advertise_kafka(&self, address: Option<Address>) {
+    pub async fn advertise_kafka(&self, listener: Listener, address: Option<Address>) {
         if !self.pubsub().is_clustered() {
             return;
         }
         let catalog = Catalog::new(self.replica());
         match address {
-            Some(address) => catalog.keep_published(DOCUMENT, &address).await,
-            None => catalog.withdraw(DOCUMENT).await,
+            Some(address) => catalog.keep_published(listener.document(), &address).await,
+            None => catalog.withdraw(listener.document()).await,
         }
     }
 }
@@ -45,7 +45,7 @@ impl KafkaSession {
     pub fn cluster(&self, own: &Address) -> Cluster {
         let replica = self.replica();
         let catalog = Catalog::new(replica);
-        let mut addresses = catalog.of_members::<Address>(DOCUMENT);
+        let mut addresses = catalog.of_members::<Address>(self.listener.document());
         if !self.gateway().pubsub().is_clustered() {
             addresses.clear();
         }
@@ -123,9 +123,23 @@ impl KafkaSession {
             return Err(unknown_partition());
         }
         self.check(name, Action::Write)?;
-        let create = Operation::Create { kind: Kind::EventsStore, channel: new_topic_name(name)? };
-        accepted(self.commit(vec![create.to_bytes()], ErrorCode::LeaderNotAvailable).await?)?;
-        self.existing(name)
+
+        match self.create_with_defaults(new_topic_name(name)?).await? {
+            // Another client has just created the topic.
+            Outcome::Rejected(OperationError::Conflict) => self.existing(name),
+            outcome => accepted(outcome).and_then(|_| self.existing(name)),
+        }
+    }
+
+    async fn create_with_defaults(&self, name: Name) -> KafkaResult<Outcome> {
+        let partitions = self.defaults.partitions;
+        if partitions == 1 {
+            let create = Operation::Create { kind: Kind::EventsStore, channel: name };
+            return self.commit(vec![create.to_bytes()], ErrorCode::LeaderNotAvailable).await;
+        }
+
+        let change = SetTopic { name, id: None, partitions: Some(partitions), document: None, followers: 0 };
+        self.set_topic(change, None, false).await.map_err(|error| ErrorCode::LeaderNotAvailable.because(error.message))
     }
 }
 

@@ -32,7 +32,7 @@ use crate::replication::replica::Replica;
 use crate::types::access::Action;
 use crate::types::clients::ChannelUse;
 use crate::types::kafka::config::TopicConfig;
-use crate::types::kafka::{ErrorCode, KafkaError, KafkaResult, TopicPartition};
+use crate::types::kafka::{ErrorCode, KafkaError, KafkaResult, Listener, TopicDefaults, TopicPartition};
 use crate::types::log_limiter::LogLimiter;
 
 /// The client id of a client that gives none.
@@ -72,6 +72,8 @@ pub struct KafkaSession {
     client: Arc<str>,
     /// The outbox lane, which keeps the connection's batches in order.
     lane: u64,
+    listener: Listener,
+    defaults: TopicDefaults,
     /// Shows the client as a consumer of the topics of its last fetch.
     consuming: Arc<Mutex<Vec<Arc<ChannelUse>>>>,
 }
@@ -85,6 +87,8 @@ impl Session {
             session: self.clone(),
             client: self.caller.identity.client().or(stated).unwrap_or(DEFAULT_CLIENT_ID).into(),
             lane: self.gateway.replica().outbox().lane(),
+            listener: Listener::Main,
+            defaults: TopicDefaults::default(),
             consuming: Arc::default(),
         }
     }
@@ -98,6 +102,12 @@ impl Gateway {
 }
 
 impl KafkaSession {
+    /// Applies the settings of the port that the client has reached.
+    #[must_use]
+    pub fn on_port(self, listener: Listener, defaults: TopicDefaults) -> Self {
+        Self { listener, defaults, ..self }
+    }
+
     fn gateway(&self) -> &Gateway {
         &self.session.gateway
     }

@@ -85,7 +85,7 @@ impl KafkaSession {
         })?;
         self.session.record_send(&self.client, Kind::EventsStore, name);
         let config = self.config(name);
-        let count = self.check_batch(batch, config.max_batch_bytes())?;
+        let count = self.check_batch(batch, config.max_batch_bytes(self.defaults.max_batch_bytes))?;
         let is_log_append_time = config.is_log_append_time();
         let greatest = batch.records.iter().map(|record| record.timestamp.max(0).unsigned_abs()).max();
         let id = batch.producer.map(batch_id).transpose()?;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{ConfigChange, ConfigEntry, ConfigType, ErrorCode, KafkaError, KafkaResult};
 use crate::types::collect::CollectTree as _;
 
-/// The default of `max.message.bytes`.
+/// Kafka's default of `max.message.bytes`.
 pub const DEFAULT_MAX_BATCH_BYTES: usize = 1_048_588;
 /// The max length of a value.
 const MAX_VALUE_BYTES: usize = 4 << 10;
@@ -17,7 +17,7 @@ const MAX_VALUE_BYTES: usize = 4 << 10;
 pub(crate) const RETENTION_MS: &str = "retention.ms";
 pub(crate) const RETENTION_BYTES: &str = "retention.bytes";
 const CLEANUP_POLICY: &str = "cleanup.policy";
-const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+pub(crate) const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 const TIMESTAMP_TYPE: &str = "message.timestamp.type";
 const MAX_LONG: &str = "9223372036854775807";
 
@@ -197,8 +197,8 @@ impl TopicConfig {
         KEYS.iter().map(entry).collect()
     }
 
-    pub(crate) fn max_batch_bytes(&self) -> usize {
-        self.0.get(MAX_MESSAGE_BYTES).and_then(|bytes| bytes.parse().ok()).unwrap_or(DEFAULT_MAX_BATCH_BYTES)
+    pub(crate) fn max_batch_bytes(&self, default: usize) -> usize {
+        self.0.get(MAX_MESSAGE_BYTES).and_then(|bytes| bytes.parse().ok()).unwrap_or(default)
     }
 
     pub(crate) fn is_log_append_time(&self) -> bool {
@@ -238,7 +238,7 @@ mod tests {
     fn every_default_is_valid_and_the_keys_are_sorted() {
         let defaults = KEYS.map(|(name, default, _)| (name.to_owned(), default.to_owned()));
         assert!(defaults.is_sorted());
-        assert_eq!(TopicConfig::of(&defaults).unwrap().max_batch_bytes(), DEFAULT_MAX_BATCH_BYTES);
+        assert_eq!(TopicConfig::of(&defaults).unwrap().max_batch_bytes(0), DEFAULT_MAX_BATCH_BYTES);
     }
 
     #[test]

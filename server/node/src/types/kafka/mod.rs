@@ -8,6 +8,7 @@ pub mod config;
 pub(crate) mod coordinator;
 mod error;
 mod groups;
+mod port;
 mod records;
 mod topics;
 
@@ -18,6 +19,7 @@ pub use self::groups::{
     Assignment, CommittedOffset, GroupDescription, GroupPhase, JoinRequest, JoinResponse, Joined, JoinedMember,
     MemberDescription, MemberIdentity, Membership, Protocol, SyncRequest, Synced,
 };
+pub use self::port::{Listener, TopicDefaults};
 pub use self::records::{
     Appended, FetchPartition, FetchRequest, FetchedPartition, FoundOffset, OffsetQuery, ProduceBatch, ProducerSequence,
 };
