@@ -46,10 +46,18 @@ bindingPorts: {}
 # The port for Kafka clients, with the Service kubemq-kafka.
 kafka:
   enabled: false
-  # Where clients are told to connect. The default is the Service, which only clients inside Kubernetes can reach. For
-  # others, set expose.kafka and give the address of the load balancer.
+  # Where clients are told to connect. The default is the Service, which only clients inside Kubernetes can reach. If
+  # all clients are outside, set expose.kafka and give the address of the load balancer.
   advertisedHost: ""
   advertisedPort: 9092
+  # A second port, such as 9094, with the Service kubemq-kafka-external, for clients both inside and outside Kubernetes.
+  # Set expose.kafkaExternal, and give the address at which clients reach that Service. Its port defaults to externalPort.
+  externalPort: 0
+  externalAdvertisedHost: ""
+  externalAdvertisedPort: 0
+  # Kafka's num.partitions and message.max.bytes. 0 keeps the broker's defaults, 1 and 1048588.
+  defaultPartitions: 0
+  maxMessageBytes: 0
 
 tls:
   # A Secret with tls.crt and tls.key, such as cert-manager creates. When it is set, every port requires TLS.
@@ -101,7 +109,7 @@ recovery:
   node: 0
 
 # The Service type of each interface: ClusterIP, NodePort or LoadBalancer.
-expose: {grpc: ClusterIP, rest: ClusterIP, api: ClusterIP, kafka: ClusterIP, bindings: ClusterIP}
+expose: {grpc: ClusterIP, rest: ClusterIP, api: ClusterIP, kafka: ClusterIP, kafkaExternal: ClusterIP, bindings: ClusterIP}
 
 # The annotations of each of those Services, and of the `headless` one: {grpc: {example.com/internal: "true"}}.
 serviceAnnotations: {}
@@ -145,7 +153,7 @@ affinity: {}
 pod: {}
 
 # If the network plugin enforces policies, only the nodes can reach the peer port, and any client can reach these ports,
-# the Kafka port and the bindingPorts.
+# the Kafka ports and the bindingPorts.
 networkPolicy:
   enabled: true
   ports: [50000, 9090, 8080]

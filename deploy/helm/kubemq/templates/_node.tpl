@@ -25,6 +25,9 @@ spec:
         - {name: cluster-port, containerPort: 5228}
         {{- if (.Values.kafka).enabled }}
         - {name: kafka-port, containerPort: 9092}
+        {{- with .Values.kafka.externalPort }}
+        - {name: kafka-external, containerPort: {{ . }}}
+        {{- end }}
         {{- end }}
         {{- range $portName, $port := .Values.bindingPorts }}
         - {name: {{ quote $portName }}, containerPort: {{ $port }}}

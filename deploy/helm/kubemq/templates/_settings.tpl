@@ -48,6 +48,18 @@ env:
   - name: CONNECTORS_KAFKA_ADVERTISED_HOST
     value: {{ .Values.kafka.advertisedHost | default (printf "%s-kafka.%s.svc" $name .Release.Namespace) | quote }}
   - {name: CONNECTORS_KAFKA_ADVERTISED_PORT, value: "{{ .Values.kafka.advertisedPort | default 9092 }}"}
+  {{- if .Values.kafka.externalPort }}
+  - {name: CONNECTORS_KAFKA_EXTERNAL_PORT, value: "{{ .Values.kafka.externalPort }}"}
+  - name: CONNECTORS_KAFKA_EXTERNAL_ADVERTISED_HOST
+    value: {{ required "kafka.externalPort needs kafka.externalAdvertisedHost" .Values.kafka.externalAdvertisedHost | quote }}
+  - {name: CONNECTORS_KAFKA_EXTERNAL_ADVERTISED_PORT, value: "{{ int .Values.kafka.externalAdvertisedPort }}"}
+  {{- end }}
+  {{- with .Values.kafka.defaultPartitions }}
+  - {name: CONNECTORS_KAFKA_DEFAULT_PARTITIONS, value: "{{ int . }}"}
+  {{- end }}
+  {{- with .Values.kafka.maxMessageBytes }}
+  - {name: CONNECTORS_KAFKA_MAX_MESSAGE_BYTES, value: "{{ int . }}"}
+  {{- end }}
   {{- end }}
   {{- with .Values.tls }}
   {{- if .secretName }}

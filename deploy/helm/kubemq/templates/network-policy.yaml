@@ -27,6 +27,9 @@ spec:
         {{- end }}
         {{- if (.Values.kafka).enabled }}
         - {port: 9092}
+        {{- with .Values.kafka.externalPort }}
+        - {port: {{ . }}}
+        {{- end }}
         {{- end }}
         {{- range .Values.bindingPorts }}
         - {port: {{ . }}}

@@ -53,6 +53,29 @@ spec:
 {{- if and (ne (.Values.expose.kafka | default "ClusterIP") "ClusterIP") (not .Values.kafka.advertisedHost) }}
 {{- fail "expose.kafka needs kafka.advertisedHost: clients outside Kubernetes cannot reach the name of the Service" }}
 {{- end }}
+{{- $externalType := .Values.expose.kafkaExternal | default "ClusterIP" }}
+{{- with .Values.kafka.externalPort }}
+{{- if has (float64 .) (values ($.Values.bindingPorts | default dict) | toJson | fromJsonArray) }}
+{{- fail "bindingPorts cannot use the port in kafka.externalPort" }}
+{{- end }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-kafka-external
+  labels: {app: {{ $name }}, interface: kafka-external}
+  {{- include "kubemq.serviceAnnotations" (list $ "kafkaExternal") }}
+spec:
+  type: {{ $externalType }}
+  selector: {app: {{ $name }}}
+  ports:
+    {{- $port := $.Values.kafka.externalAdvertisedPort | default . | int }}
+    - {name: kafka-external, port: {{ $port }}, targetPort: {{ . }}{{ if eq $externalType "NodePort" }}, nodePort: {{ $port }}{{ end }}}
+{{- else }}
+{{- if or .Values.kafka.externalAdvertisedHost .Values.kafka.externalAdvertisedPort (ne $externalType "ClusterIP") }}
+{{- fail "an external Kafka address needs kafka.externalPort, such as 9094" }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- with .Values.bindingPorts }}
 ---
