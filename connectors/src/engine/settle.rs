@@ -149,7 +149,7 @@ impl Settler {
             return;
         }
 
-        let done = match self.unfinished.first().filter(|_| self.context.order != Order::None) {
+        let done = match self.unfinished.first().filter(|_| self.context.order != Order::Unordered) {
             Some(first) => self.done.extract_if(.., |sequence| *sequence < *first).collect(),
             None => std::mem::take(&mut self.done),
         };

@@ -8,6 +8,7 @@ pub mod config;
 pub(crate) mod coordinator;
 mod error;
 mod groups;
+mod port;
 mod records;
 pub(crate) mod rejection;
 mod topics;
@@ -19,6 +20,7 @@ pub use self::groups::{
     Assignment, CommittedOffset, GroupDescription, GroupPhase, JoinRequest, JoinResponse, Joined, JoinedMember,
     MemberDescription, MemberIdentity, Membership, Protocol, SyncRequest, Synced,
 };
+pub use self::port::{Listener, TopicDefaults};
 pub use self::records::{
     Appended, FetchPartition, FetchRequest, FetchedPartition, FoundOffset, OffsetQuery, ProduceBatch, ProducerSequence,
 };
