@@ -400,9 +400,35 @@ impl Channel {
     /// All messages of a sealed block are assumed to have the same size.
     #[must_use]
     pub fn excess_over(&self, bytes: u64) -> u64 {
-        let mut excess = self.waiting_bytes.saturating_sub(bytes);
+        self.last_to_remove(1, self.waiting_bytes.saturating_sub(bytes))
+    }
+
+    /// Like [`Channel::excess_over`], so that at most `count` messages remain.
+    #[must_use]
+    pub fn excess_over_count(&self, count: u64) -> u64 {
+        let mut excess = self.waiting.saturating_sub(count);
+
+        for (first, end) in self.unsettled_ranges(1, self.next) {
+            if (1..=end - first).contains(&excess) {
+                return first + excess - 1;
+            }
+            excess = excess.saturating_sub(end - first);
+        }
+        0
+    }
+
+    /// Counts the unsettled messages after a sequence.
+    #[must_use]
+    pub fn waiting_after(&self, sequence: u64) -> u64 {
+        let from = sequence.saturating_add(1).min(self.next);
+
+        self.unsettled_ranges(from, self.next).map(|(first, end)| end - first).sum()
+    }
+
+    /// Returns the last sequence that must be removed, starting at `from`, to free `excess` bytes; 0 if none must.
+    pub(crate) fn last_to_remove(&self, mut from: u64, mut excess: u64) -> u64 {
         let mut upto = 0;
-        let mut from = 1;
+
         while excess > 0
             && let Some(first) = self.next_unsettled(from)
         {

@@ -70,6 +70,7 @@ pub use state::State;
 pub use state::audit::{AUDIT_CHANNEL, AUDIT_ID};
 pub use state::expiries::ExpiryKey;
 pub use state::kafka::partition::Partition;
+pub use state::kafka::split::TopicExcess;
 pub use state::memory::EvictionCursor;
 pub use state::referenced::{ReferenceWalk, ReferencedRange};
 pub use state::restore::{RestoreError, SnapshotLoader};

@@ -83,7 +83,7 @@ impl SubscriberName {
 
 impl Offset {
     fn new(channel: &Channel, sequence: u64) -> Self {
-        Self { sequence, lag: channel.waiting().min(channel.next_sequence().saturating_sub(sequence + 1)) }
+        Self { sequence, lag: channel.waiting_after(sequence) }
     }
 }
 

@@ -3,6 +3,7 @@
 //! | Name | Content |
 //! |---|---|
 //! | `cluster/id` | The cluster's id |
+//! | `cluster/epochs/ID` | The time of a restore or a recovery, which starts a leader epoch for Kafka clients |
 //! | `cluster/hold` | Exists while the cluster is on hold |
 //! | `jobs/…` | Running and ended jobs |
 //! | `members/ID/KIND` | What a member publishes about itself. The leader removes those of former members |

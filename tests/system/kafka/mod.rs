@@ -4,6 +4,7 @@ mod apache;
 mod clients;
 mod cluster;
 mod connection;
+mod epochs;
 mod features;
 mod full_disk;
 mod limits;

@@ -50,6 +50,7 @@ pub(super) const NEW_COORDINATOR: u8 = 31;
 pub(super) const SET_GROUP: u8 = 32;
 pub(super) const RESUME_CURSOR: u8 = 33;
 pub(super) const RECORD_START: u8 = 34;
+pub(super) const TRIM_AFTER_SPLIT: u8 = 35;
 
 /// Returns the latest format version of an operation.
 pub(super) fn latest_version(code: u8) -> u8 {

@@ -8,7 +8,7 @@ use super::codes::{
     ACK, ALL_OR_NONE, APPEND, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, DROP_VERSION, END_DELAYS,
     FAIL_DELIVERY, FORGET_KEYS, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION,
     MOVE_VERSION, OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, RELEASE, RELEASE_VERSION,
-    REMOVE_STALE_CURSORS, RESET_CURSOR, RESUME_CURSOR, SET_GROUP, SET_TOPIC, TRIM, latest_version,
+    REMOVE_STALE_CURSORS, RESET_CURSOR, RESUME_CURSOR, SET_GROUP, SET_TOPIC, TRIM, TRIM_AFTER_SPLIT, latest_version,
 };
 use super::{Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation};
 use crate::codec::{DecodeError, take_byte, take_bytes, take_number, take_number_u16, take_number_u32};
@@ -164,7 +164,7 @@ impl Operation {
                 count @ ..=MAX_ATOMIC_PUBLISHES => Self::AllOrNone { count },
                 _ => return Err(DecodeError::TooMany),
             },
-            APPEND..=SET_GROUP => KafkaOperation::decode(code, &mut rest)?.into(),
+            APPEND..=SET_GROUP | TRIM_AFTER_SPLIT => KafkaOperation::decode(code, &mut rest)?.into(),
             _ => Self::Tick,
         };
         if rest.is_empty() { Ok(operation) } else { Err(DecodeError::Trailing) }
@@ -172,7 +172,7 @@ impl Operation {
 }
 
 fn check_header(code: u8, version: u8) -> Result<(), DecodeError> {
-    if !(PUBLISH..=RECORD_START).contains(&code) {
+    if !(PUBLISH..=TRIM_AFTER_SPLIT).contains(&code) {
         return Err(DecodeError::UnknownCode(code));
     }
     if version == 0 || version > latest_version(code) {

@@ -3,7 +3,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::codes::{
-    APPEND, FORGET_PRODUCERS, NEW_COORDINATOR, NEW_PRODUCER, SET_CURSOR, SET_GROUP, SET_TOPIC, VERSION,
+    APPEND, FORGET_PRODUCERS, NEW_COORDINATOR, NEW_PRODUCER, SET_CURSOR, SET_GROUP, SET_TOPIC, TRIM_AFTER_SPLIT,
+    VERSION,
 };
 use crate::codec::{
     DecodeError, put_number, put_optional, put_slice, put_text, take_bytes, take_number, take_number_u16,
@@ -27,6 +28,14 @@ pub enum KafkaOperation {
     ForgetProducers {
         /// States that were used at or after this time (in nanoseconds) are kept.
         before: u64,
+    },
+    /// Trims the channel of a topic that has grown from one partition, but keeps the events from before that, which are
+    /// records of partition 0. It needs level 6.
+    TrimAfterSplit {
+        /// The topic's channel.
+        topic: ChannelId,
+        /// The last sequence to remove.
+        upto: u64,
     },
     /// Creates or changes a topic.
     SetTopic(SetTopic),
@@ -136,6 +145,7 @@ impl KafkaOperation {
             }
             Self::NewProducer { min } => put_head(NEW_PRODUCER, &[*min]),
             Self::ForgetProducers { before } => put_head(FORGET_PRODUCERS, &[*before]),
+            Self::TrimAfterSplit { topic, upto } => put_head(TRIM_AFTER_SPLIT, &[topic.0, *upto]),
             Self::SetTopic(SetTopic { name, id, partitions, document, followers }) => {
                 put_head(SET_TOPIC, &[(*followers).into()]);
                 put_text(out, name.as_str());
@@ -166,6 +176,7 @@ impl KafkaOperation {
             APPEND => Self::Append(take_append(from)?),
             NEW_PRODUCER => Self::NewProducer { min: take_number(from)? },
             FORGET_PRODUCERS => Self::ForgetProducers { before: take_number(from)? },
+            TRIM_AFTER_SPLIT => Self::TrimAfterSplit { topic: ChannelId(take_number(from)?), upto: take_number(from)? },
             SET_TOPIC => Self::SetTopic(take_topic(from)?),
             SET_CURSOR => Self::SetCursor(take_cursor(from)?),
             NEW_COORDINATOR => Self::NewCoordinator { epoch: take_number(from)? },

@@ -155,6 +155,7 @@ fn examples() -> Vec<Operation> {
         .into(),
         KafkaOperation::NewCoordinator { epoch: 2 }.into(),
         KafkaOperation::NewProducer { min: 1 << 50 }.into(),
+        KafkaOperation::TrimAfterSplit { topic: ChannelId(5), upto: 9 }.into(),
         KafkaOperation::ForgetProducers { before: 7 }.into(),
         Operation::LimitChannels { channels: 1 << 40 },
         Operation::Put { name: name("a/b"), revision: None, value: Bytes::from_static(b"{}") },

@@ -1,11 +1,13 @@
 //! Record batches in format 2, which every client has written since Kafka 0.11.
 
 pub(crate) mod compression;
+mod epoch;
 mod read;
 #[cfg(test)]
 mod tests;
 mod write;
 
+pub(crate) use self::epoch::with_leader_epoch;
 pub(crate) use self::read::{Batch, BatchError, RecordBytes};
 pub use self::read::{MAX_BATCH_HEADERS, MAX_DECOMPRESSED_BYTES};
 pub(crate) use self::write::{compressed, encode};

@@ -38,6 +38,7 @@ pub(super) async fn fetch(session: &KafkaSession, header: &Header, mut request: 
             from: partition(&topic.topic, wanted.partition),
             offset: wanted.fetch_offset,
             max_bytes: unsigned(wanted.partition_max_bytes),
+            known_epoch: super::epochs::known(wanted.current_leader_epoch),
         })
     });
     let query = kafka::FetchRequest {
@@ -47,16 +48,23 @@ pub(super) async fn fetch(session: &KafkaSession, header: &Header, mut request: 
         max_bytes: unsigned(request.max_bytes),
     };
     let fetched = session.fetch(&query).await;
+
+    let epoch = session.leader_epoch();
     let mut results = fetched.partitions;
     let topics = request.topics.into_iter().map(|topic| FetchedTopic {
         topic: topic.topic,
-        partitions: topic.partitions.iter().zip(&mut results).map(|(wanted, result)| encode(wanted, result)).collect(),
+        partitions: topic
+            .partitions
+            .iter()
+            .zip(&mut results)
+            .map(|(wanted, result)| encode(wanted, result, epoch))
+            .collect(),
     });
     let response = FetchResponse { responses: topics.collect(), ..FetchResponse::default() };
     Response { pieces: header.encode_response(&response), _memory: fetched.memory }
 }
 
-fn encode(wanted: &FetchPartition, result: KafkaResult<kafka::FetchedPartition>) -> FetchedPartition {
+fn encode(wanted: &FetchPartition, result: KafkaResult<kafka::FetchedPartition>, epoch: i32) -> FetchedPartition {
     let error_code = errors::code(&result);
     let response = FetchedPartition { partition_index: wanted.partition, error_code, ..FetchedPartition::default() };
     let Ok(read) = result else { return response };
@@ -68,7 +76,7 @@ fn encode(wanted: &FetchPartition, result: KafkaResult<kafka::FetchedPartition>)
         high_watermark: read.high_watermark,
         last_stable_offset: read.high_watermark,
         log_start_offset: read.log_start_offset,
-        records,
+        records: batch::with_leader_epoch(records, epoch),
         ..response
     }
 }
@@ -92,11 +100,18 @@ pub(super) async fn list_offsets(session: &KafkaSession, mut request: ListOffset
     });
     let queries: Vec<_> = queries.collect();
     let mut results = session.list_offsets(&queries).await.into_iter();
+
+    let epoch = session.leader_epoch();
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|wanted| {
             let response = ListedOffset { partition_index: wanted.partition_index, ..ListedOffset::default() };
             match query(wanted.timestamp).and_then(|_| results.next()) {
-                Some(Ok(found)) => ListedOffset { offset: found.offset, timestamp: found.timestamp, ..response },
+                Some(Ok(found)) => ListedOffset {
+                    offset: found.offset,
+                    timestamp: found.timestamp,
+                    leader_epoch: if found.offset < 0 { -1 } else { epoch },
+                    ..response
+                },
                 Some(Err(error)) => ListedOffset { error_code: error.code.number(), ..response },
                 None => ListedOffset { error_code: errors::UNSUPPORTED_VERSION, ..response },
             }

@@ -32,8 +32,9 @@ pub(super) async fn metadata(
         }
     };
     let cluster = context.cluster();
+    let leader_epoch = context.kafka.leader_epoch();
     let topics = found.into_iter().map(|(requested, found)| match found {
-        Ok(topic) => describe(topic, &cluster),
+        Ok(topic) => describe(topic, &cluster, leader_epoch),
         Err(error) => MetadataTopic {
             error_code: error.code.number(),
             // A name may be null only from version 12.
@@ -86,7 +87,7 @@ async fn look_up(
     found
 }
 
-fn describe(topic: Topic, cluster: &Cluster) -> MetadataTopic {
+fn describe(topic: Topic, cluster: &Cluster, leader_epoch: i32) -> MetadataTopic {
     let leader_id = cluster.leader.id;
     let followers = cluster.brokers.iter().map(|broker| broker.id).filter(|id| *id != leader_id);
     let reachable: Vec<i32> = [leader_id].into_iter().chain(followers).collect();
@@ -94,6 +95,7 @@ fn describe(topic: Topic, cluster: &Cluster) -> MetadataTopic {
     let partitions = (0..topic.partitions).map(|partition_index| MetadataPartition {
         partition_index,
         leader_id,
+        leader_epoch,
         replica_nodes: replicas.clone(),
         isr_nodes: reachable.clone(),
         offline_replicas: cluster.offline.clone(),

@@ -3,6 +3,7 @@
 //! A request that names an item several times gets it once wherever the item's response can be large.
 
 mod configs;
+mod epochs;
 mod fetch;
 mod groups;
 mod metadata;
@@ -93,6 +94,7 @@ pub(crate) async fn handle(context: &Context<'_>, header: &Header, request: Requ
     Some(match request {
         Request::Fetch(request) => Box::pin(fetch::fetch(kafka, header, request)).await,
         Request::ListOffsets(request) => respond!(fetch::list_offsets(kafka, request)),
+        Request::OffsetForLeaderEpoch(request) => respond!(epochs::ends(kafka, request)),
         Request::InitProducerId(request) => respond!(produce::init_producer_id(context, request)),
         Request::Metadata(request) => {
             Response::new(header, &Box::pin(metadata::metadata(context, version, request)).await?)

@@ -35,6 +35,7 @@ macro_rules! with_apis {
             DeleteTopics 20, 1..=5, 4, DeleteTopicsRequest DeleteTopicsResponse;
             DeleteRecords 21, 0..=2, 2, DeleteRecordsRequest DeleteRecordsResponse;
             InitProducerId 22, 0..=4, 2, InitProducerIdRequest InitProducerIdResponse;
+            OffsetForLeaderEpoch 23, 2..=4, 4, OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse;
             DescribeConfigs 32, 1..=4, 4, DescribeConfigsRequest DescribeConfigsResponse;
             AlterConfigs 33, 0..=2, 2, AlterConfigsRequest AlterConfigsResponse;
             SaslAuthenticate 36, 0..=2, 2, SaslAuthenticateRequest SaslAuthenticateResponse;

@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use kubemq_broker::{CATALOG_LEVEL, Operation};
 use kubemq_node::catalog::{CLUSTER_ID, HOLD, put_operation};
 use kubemq_node::membership::{ClusterId, new_node_id};
+use kubemq_node::types::kafka::epochs::EPOCH_PREFIX;
 use kubemq_raft::{Member, StoppedNode};
 use kubemq_runtime::Runtime;
 use kubemq_storage::LogId;
@@ -48,8 +49,13 @@ impl Directory {
     async fn found(&self, node: &StoppedNode, address: String, more: Vec<Operation>) -> Result<ClusterId, BackupError> {
         let id = ClusterId::random(&self.runtime);
         let put_id = put_operation(CLUSTER_ID, None, Some(&id));
-        let operations = [Operation::Raise { level: CATALOG_LEVEL }].into_iter().chain(put_id).chain(more);
+        let seconds = self.runtime.clock.wall().0 / 1_000_000_000;
+        let put_epoch = put_operation(&format!("{EPOCH_PREFIX}{id}"), None, Some(&seconds));
+
+        let operations =
+            [Operation::Raise { level: CATALOG_LEVEL }].into_iter().chain(put_id).chain(put_epoch).chain(more);
         let operations: Vec<Bytes> = operations.map(|operation| operation.to_bytes()).collect();
+
         id.write(&*self.disk, &self.data).await?;
         node.found_alone(new_node_id(&self.runtime), Member { address }, &operations).await?;
         Ok(id)

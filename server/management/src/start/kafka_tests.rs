@@ -108,7 +108,7 @@ async fn a_restored_node_has_the_topics_and_offsets_but_not_the_members() {
     assert_eq!(produce(&kafka, id, 0).await, Ok(0));
     let new_id = kafka.new_producer_id().await.unwrap();
     assert_eq!((new_id > lost_id, produce(&kafka, new_id, 0).await), (true, Ok(2)));
-    let partitions = vec![FetchPartition { from: at(1), offset: 0, max_bytes: 1 << 20 }];
+    let partitions = vec![FetchPartition { from: at(1), offset: 0, max_bytes: 1 << 20, known_epoch: None }];
     let request = FetchRequest { partitions, max_bytes: 1 << 20, ..FetchRequest::default() };
     assert_eq!(kafka.fetch(&request).await.partitions.next().unwrap().unwrap().records.len(), 4);
     assert!(kafka.topic_config("t").await.unwrap().iter().any(|entry| entry.is_explicit));

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{Channel, ChannelId, Kind, Operation, State};
+use kubemq_broker::{Channel, ChannelId, KafkaOperation, Kind, Operation, State, TopicExcess};
 use serde::{Deserialize, Serialize};
 
 use super::shared_retention::{MemberSettings, SharedRetention};
@@ -111,18 +111,25 @@ struct RetainedChannel {
     first: u64,
     /// The last sequence that the count and size limits remove.
     upto: u64,
-    /// The last sequence that the topic's `retention.bytes` removes. Unlike `upto`, partitions do not follow it.
-    upto_for_topic: u64,
+    /// What the topic's `retention.bytes` removes. Unlike `upto`, partitions do not follow it.
+    excess: TopicExcess,
     age: Option<Duration>,
 }
 
 impl RetainedChannel {
-    fn new(channel: &Channel, limits: RetentionLimits, topic_bytes: Option<u64>) -> Option<Self> {
+    fn new(channel: &Channel, limits: RetentionLimits, excess: Option<TopicExcess>) -> Option<Self> {
         let first = channel.first_sequence()?;
-        let by_number = limits.events.map_or(0, |events| channel.next_sequence().saturating_sub(events + 1));
+        let by_number = limits.events.map_or(0, |events| channel.excess_over_count(events));
         let by_size = limits.bytes.map_or(0, |bytes| channel.excess_over(bytes));
-        let upto_for_topic = topic_bytes.map_or(0, |bytes| channel.excess_over(bytes));
-        Some(Self { id: channel.id(), first, upto: by_number.max(by_size), upto_for_topic, age: limits.age })
+        let excess = excess.unwrap_or_default();
+
+        Some(Self { id: channel.id(), first, upto: by_number.max(by_size), excess, age: limits.age })
+    }
+
+    fn trim_after_split(&self) -> Option<Bytes> {
+        let upto = self.excess.after_split;
+
+        (upto > 0).then(|| Operation::from(KafkaOperation::TrimAfterSplit { topic: self.id, upto }).to_bytes())
     }
 }
 
@@ -146,13 +153,14 @@ pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, 
     let limits_for = |name: &str, config: &TopicConfig| retention.topic_limits(name, config);
     let retained = replica.dispatcher().read(|state| retained_channels(state, limits_for));
     oldest.retain_only(&retained);
+
     let mut trims = Vec::new();
     for channel in &retained {
         let by_age = oldest.last_expired(replica, channel).await.unwrap_or_else(|error| {
             tracing::warn!(channel = channel.id.0, %error, "could not read the age of stored events; age-based retention of this channel will be retried");
             0
         });
-        let mut upto = channel.upto_for_topic.max(by_age);
+        let mut upto = channel.excess.from_start.max(by_age);
         // If the index cannot be read, the topic keeps its events too, so that the next check finds them again.
         if channel.upto >= channel.first
             && let Ok(partitions) = follow_topic(replica, channel.id, channel.upto).await
@@ -162,6 +170,7 @@ pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, 
         }
         trims.push((channel.id, upto));
     }
+
     for topic in replica.dispatcher().read(PartitionedTopic::all) {
         trims.push((topic.id, topic.last_unheld(replica).await.unwrap_or(0)));
     }
@@ -170,10 +179,13 @@ pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, 
             state.channel_by_id(*id).and_then(Channel::first_sequence).is_some_and(|first| first <= *upto)
         });
     });
+
     let mut operations: Vec<Bytes> =
         trims.into_iter().map(|(channel, upto)| Operation::Trim { channel, upto }.to_bytes()).collect();
+    operations.extend(retained.iter().filter_map(RetainedChannel::trim_after_split));
     operations.extend(stale_offset_removals(replica, retention.offset_ttl()));
     operations.extend(producer_expiry(replica));
+
     if !operations.is_empty()
         && let Err(error) = replica.propose(operations).await
     {
@@ -190,12 +202,15 @@ fn retained_channels(
         let (config, _) = TopicConfig::read(state.documents(), channel.name());
         let limits = limits_for(channel.name(), &config);
         let partition_bytes = config.max_partition_bytes().flatten();
-        let combined_bytes = partition_bytes.map(|bytes| bytes.saturating_mul(channel.partition_count().into()));
-        retained.extend(RetainedChannel::new(channel, limits, combined_bytes));
+        let excess_of = |channel: &Channel| partition_bytes.map(|bytes| state.topic_excess(channel, bytes));
+        retained.extend(RetainedChannel::new(channel, limits, excess_of(channel)));
+
         let by_age = RetentionLimits { age: limits.age, ..RetentionLimits::default() };
         let partitions = state.partition_channels(channel);
-        retained.extend(partitions.filter_map(|partition| RetainedChannel::new(partition, by_age, partition_bytes)));
+        retained
+            .extend(partitions.filter_map(|partition| RetainedChannel::new(partition, by_age, excess_of(partition))));
     }
+
     retained.extend(state.audit_trail().and_then(|trail| RetainedChannel::new(trail, AUDIT_LIMITS, None)));
     retained
 }

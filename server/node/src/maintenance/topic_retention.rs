@@ -3,6 +3,7 @@
 //! Age applies to a topic's channel and its partitions alike. `retention.bytes` applies to each partition, and the
 //! topic's channel then drops what no partition holds, or what exceeds their combined limit. The count and size limits
 //! of rules and of the store measure the topic's channel, and the partitions follow it.
+//! [`State::topic_excess`] protects the records that partition 0 has only in the topic's channel.
 
 use std::time::Duration;
 

@@ -34,15 +34,14 @@ pub fn lags(channel: &Channel) -> Vec<Lag> {
         channel.cursor_infos().filter(|cursor| !cursor.name.starts_with(ONE_OFF_CLIENT_PREFIX)).collect();
     cursors.sort_unstable_by_key(|cursor| Reverse(cursor.last_used));
     cursors.truncate(MAX_REPORTED_SUBSCRIBERS);
-    let next = channel.next_sequence();
-    let first = channel.first_sequence().unwrap_or(next);
+
     let mut lags: Vec<Lag> = cursors
         .iter()
         .map(|cursor| Lag {
             name: cursor.name.to_owned(),
             kind: if cursor.is_group { "group" } else { "client" },
             sequence: cursor.after,
-            lag: next.saturating_sub(first.max(cursor.after + 1)),
+            lag: channel.waiting_after(cursor.after),
         })
         .collect();
     lags.sort_unstable();
@@ -91,7 +90,7 @@ pub fn backlog(state: &State, channel: &Channel, group: Option<&SubscriberKey>) 
         return state.partitions(channel).map(|partition| records_from(&partition, offset(&partition))).sum();
     }
     let offset = group.and_then(|group| channel.cursor(group)).unwrap_or(0);
-    channel.waiting().min(channel.next_sequence().saturating_sub(offset + 1))
+    channel.waiting_after(offset)
 }
 
 /// Returns whether a group's progress is in the partitions of a topic. An offset in the topic's own channel comes

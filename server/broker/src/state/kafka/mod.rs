@@ -4,6 +4,7 @@ mod append;
 mod commits;
 pub(crate) mod partition;
 pub(crate) mod records;
+pub(crate) mod split;
 mod topics;
 
 use bytes::Bytes;
@@ -71,6 +72,7 @@ impl State {
                 self.kafka.producers.forget_unused(before);
                 Ok(Outcome::Recorded)
             }
+            KafkaOperation::TrimAfterSplit { topic, upto } => self.trim_after_split(topic, upto, context),
             KafkaOperation::SetTopic(change) => self.set_topic(at, &change, followers, context),
             KafkaOperation::SetCursor(commit) => {
                 self.require_coordinator(commit.epoch)?;

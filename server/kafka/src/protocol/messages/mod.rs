@@ -2,11 +2,13 @@
 
 mod connection;
 mod data;
+mod epochs;
 mod groups;
 mod topics;
 
 pub(crate) use self::connection::*;
 pub(crate) use self::data::*;
+pub(crate) use self::epochs::*;
 pub(crate) use self::groups::*;
 pub(crate) use self::topics::*;
 

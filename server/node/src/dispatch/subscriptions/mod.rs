@@ -70,7 +70,7 @@ impl SubscriptionKey {
 
     /// Logs a warning if the channel no longer has the event `next`, which the subscriber needs. Returns whether it did.
     pub(crate) fn warn_if_removed(&self, channel: &Channel, next: u64) -> bool {
-        let first = channel.start();
+        let first = channel.next_unsettled(next).unwrap_or_else(|| channel.start());
         if next < first {
             tracing::warn!(
                 channel = &*self.channel,

@@ -18,6 +18,7 @@ use crate::replication::event_reader::{Events, ReadPlan};
 use crate::session::MemoryReservation;
 use crate::session::permit::Permit;
 use crate::types::access::Action;
+use crate::types::kafka::epochs::LeaderEpochs;
 use crate::types::kafka::{ErrorCode, FetchPartition, FetchRequest, FetchedPartition, KafkaResult, Record};
 use crate::types::traffic::Side;
 
@@ -179,9 +180,10 @@ impl KafkaSession {
             }
         }
         self.replica().dispatcher().read_for_fetch(|state, waiting| {
+            let epochs = LeaderEpochs::read(state.documents());
             let look = |wanted: &FetchPartition| match permits.get(wanted.from.topic.as_str()) {
                 Some(Err(denied)) => Err(denied.clone()),
-                _ => Available::of(state, wanted),
+                _ => epochs.check(wanted.known_epoch).and_then(|()| Available::of(state, wanted)),
             };
             let available: Vec<_> = request.partitions.iter().map(look).collect();
             let bytes = available.iter().flatten().fold(0, |sum: u64, available| sum.saturating_add(available.bytes));

@@ -7,6 +7,7 @@
 mod admin;
 mod cluster;
 pub(crate) mod coordinator;
+mod epochs;
 mod fetch;
 mod groups;
 mod offsets;

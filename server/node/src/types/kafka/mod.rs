@@ -6,6 +6,7 @@
 mod base64_bytes;
 pub mod config;
 pub(crate) mod coordinator;
+pub mod epochs;
 mod error;
 mod groups;
 mod records;

@@ -61,6 +61,8 @@ pub struct FetchPartition {
     pub offset: i64,
     /// The max size of its records. The first record of the whole fetch may exceed it.
     pub max_bytes: u64,
+    /// The leader epoch that the client takes for the current one.
+    pub known_epoch: Option<i32>,
 }
 
 /// What a fetch read from one partition.

@@ -53,8 +53,12 @@ fn code<T>(result: KafkaResult<T>) -> Option<ErrorCode> {
 }
 
 fn fetch_request(from: &[(i32, i64)], max_wait: Duration) -> FetchRequest {
-    let partition =
-        |&(partition, offset): &(i32, i64)| FetchPartition { from: at(partition), offset, max_bytes: 1 << 20 };
+    let partition = |&(partition, offset): &(i32, i64)| FetchPartition {
+        from: at(partition),
+        offset,
+        max_bytes: 1 << 20,
+        known_epoch: None,
+    };
     FetchRequest { partitions: from.iter().map(partition).collect(), max_wait, min_bytes: 1, max_bytes: 1 << 20 }
 }
 

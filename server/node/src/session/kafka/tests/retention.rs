@@ -103,3 +103,30 @@ async fn a_pattern_that_matches_a_topic_applies_to_its_partitions() {
     assert_eq!(fixture.receive("a.b~1", "g", 1).await[0].body, "wanted");
     fixture.node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn records_from_before_a_topic_grew_count_only_against_partition_0() {
+    let fixture = Fixture::with(options(), 1, &[("retention.bytes", "2500")]).await;
+    let old = "o".repeat(1_000);
+    let new = "n".repeat(1_000);
+    fixture.produce(batch(0, &[old.as_str(); 2])).await.unwrap();
+    fixture.kafka.create_partitions("t", 2, false).await.unwrap();
+
+    fixture.produce(batch(1, &[new.as_str(); 20])).await.unwrap();
+    assert_eq!(fixture.enforce_retention().await, 2 + 4, "the topic's channel stays bounded");
+    assert_eq!(fixture.contents(0).await, [old.as_str(); 2]);
+    assert_eq!(fixture.contents(1).await, [new.as_str(); 2]);
+
+    // Subscribers, lag, limits by count and snapshots all cope with the gap.
+    let initials: Vec<u8> = fixture.receive("t", "", 6).await.iter().map(|event| event.body[0]).collect();
+    assert_eq!(initials, b"oonnnn");
+    let state = State::restore(fixture.kafka.read(State::snapshot).chunks().all().unwrap()).unwrap();
+    let topic = state.topic("t").unwrap();
+    assert_eq!([1, 10, 22].map(|sequence| topic.waiting_after(sequence)), [5, 4, 0]);
+    assert_eq!([6, 5, 3].map(|count| topic.excess_over_count(count)), [0, 1, 19]);
+
+    fixture.produce(batch(0, &[new.as_str()])).await.unwrap();
+    fixture.enforce_retention().await;
+    assert_eq!(fixture.contents(0).await, [old, new]);
+    fixture.node.stop().await;
+}

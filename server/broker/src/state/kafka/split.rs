@@ -1,0 +1,97 @@
+//! Retention by size for a topic that has grown from one partition.
+//!
+//! The records from before the split belong to partition 0, but only the topic's channel indexes them. They count
+//! against the limit of that partition alone. While they remain, the channel is trimmed after them, which leaves a gap.
+
+use crate::channel::{Channel, Removed};
+use crate::effect::{OperationError, Outcome};
+use crate::levels::CLIENT_LEVEL;
+use crate::name::ChannelId;
+use crate::state::{ApplyContext, State};
+use crate::topic::Layout;
+
+/// The last sequences that a size limit removes from a topic's channel; 0 where it removes nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TopicExcess {
+    /// For an [`Operation::Trim`](crate::Operation::Trim).
+    pub from_start: u64,
+    /// For a [`KafkaOperation::TrimAfterSplit`](crate::KafkaOperation::TrimAfterSplit).
+    pub after_split: u64,
+}
+
+/// The size of the records from before the split.
+#[derive(Default)]
+struct UnsplitSize {
+    /// Their share of the channel's size.
+    estimated: u64,
+    /// Without the index block that spans the split, whose average size depends on the other partitions.
+    certain: u64,
+}
+
+impl UnsplitSize {
+    fn of(topic: &Channel, split: u64) -> Self {
+        let mut size = Self::default();
+        let mut from = topic.start();
+
+        while from < split {
+            let (end, count, bytes) = topic.runs.size_estimate(from).unwrap_or((from + 1, 1, 0));
+            let share = bytes / count.max(1) * (end.min(split) - from);
+
+            size.estimated += share;
+            size.certain += if end <= split { share } else { 0 };
+            from = end;
+        }
+        size
+    }
+}
+
+impl State {
+    /// Returns what the channel of a topic or of a partition must drop if each partition may hold `partition_bytes`.
+    #[must_use]
+    pub fn topic_excess(&self, topic: &Channel, partition_bytes: u64) -> TopicExcess {
+        let combined_bytes = partition_bytes.saturating_mul(topic.partition_count().into());
+        let with_unsplit = self.partition(topic, 0).filter(|partition| partition.extents().count() > 1);
+        let (Some(partition), Layout::Partitioned { split, .. }) = (with_unsplit, topic.layout()) else {
+            return TopicExcess { from_start: topic.excess_over(combined_bytes), after_split: 0 };
+        };
+
+        let unsplit = UnsplitSize::of(topic, *split);
+        let allowed = partition_bytes.saturating_sub(partition.channel().waiting_bytes());
+        let from_start = topic.last_to_remove(1, unsplit.certain.saturating_sub(allowed)).min(split - 1);
+
+        let later_bytes = topic.waiting_bytes().saturating_sub(unsplit.estimated);
+        let upto = topic.last_to_remove(*split, later_bytes.saturating_sub(combined_bytes)).min(max_gap_end(topic));
+        let removes_any = topic.next_unsettled(*split).is_some_and(|first| first <= upto);
+        let is_supported = self.documents.level() >= CLIENT_LEVEL;
+
+        TopicExcess { from_start, after_split: if removes_any && is_supported { upto } else { 0 } }
+    }
+
+    pub(super) fn trim_after_split(
+        &mut self,
+        id: ChannelId,
+        upto: u64,
+        context: &mut ApplyContext,
+    ) -> Result<Outcome, OperationError> {
+        self.documents.require(CLIENT_LEVEL)?;
+        let Some(&Layout::Partitioned { split, .. }) = self.topic_by_id(id).map(Channel::layout) else {
+            return Ok(Outcome::Trimmed { count: 0 });
+        };
+
+        let mut removed = Removed::default();
+        self.update_channel(id, |topic| {
+            let upto = upto.min(max_gap_end(topic));
+            topic.settle(split, upto, &mut removed);
+            topic.totals.expired = topic.totals.expired.saturating_add(removed.count);
+        });
+
+        let count = removed.count;
+        context.report_removed(id, removed);
+        Ok(Outcome::Trimmed { count })
+    }
+}
+
+/// Returns the last sequence that a gap may cover. The newest event stays, so that subscribers move past the gap.
+fn max_gap_end(topic: &Channel) -> u64 {
+    topic.next_sequence().saturating_sub(2)
+}

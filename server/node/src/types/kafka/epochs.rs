@@ -1,0 +1,103 @@
+//! Leader epochs, by which a consumer notices that offsets were assigned again (KIP-320).
+//!
+//! Only a restore or a recovery loses applied entries, so only they start an epoch, for all partitions at once. Each
+//! writes a document, whose revision is the log entry at which the epoch starts. Before the first, the epoch is 0.
+
+use kubemq_broker::{CLIENT_LEVEL, Document, Documents};
+
+use super::{ErrorCode, KafkaResult};
+
+/// The prefix of the documents. Each is named by its cluster id, and holds its time in seconds since 1970.
+pub const EPOCH_PREFIX: &str = "cluster/epochs/";
+/// The start of 2025. Epochs count the seconds since then, because a backup does not know how often it was restored.
+const TIME_ORIGIN_SECONDS: i64 = 1_735_689_600;
+
+/// Where an epoch ends in a partition. Both fields are -1 for an unknown epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EpochEnd {
+    /// The latest epoch that is not after the requested one.
+    pub epoch: i32,
+    /// The offset after its last record.
+    pub offset: i64,
+}
+
+/// The epochs of a cluster.
+pub(crate) struct LeaderEpochs {
+    /// The first entry and the number of each epoch after 0, in ascending order.
+    starts: Vec<(u64, i32)>,
+    /// `None` while a member may be unable to serve `OffsetForLeaderEpoch`.
+    pub(crate) current: Option<i32>,
+}
+
+impl LeaderEpochs {
+    pub(crate) fn read(documents: &Documents) -> Self {
+        let starts = documents.list(EPOCH_PREFIX).map(|(_, document)| (document.revision, number_by_time(document)));
+
+        Self::new(starts.collect(), documents.level())
+    }
+
+    fn new(mut starts: Vec<(u64, i32)>, level: u32) -> Self {
+        starts.sort_unstable();
+
+        // Epochs rise even if the clock does not.
+        let mut last = 0_i32;
+        for (_, epoch) in &mut starts {
+            last = last.saturating_add(1).max(*epoch);
+            *epoch = last;
+        }
+
+        // A node that was restored from an older backup must fence consumers before it has raised its level.
+        Self { starts, current: (last > 0 || level >= CLIENT_LEVEL).then_some(last) }
+    }
+
+    /// Rejects a client that takes an earlier epoch for the current one, which makes it check its position. A later
+    /// epoch is from another cluster at this address. It is accepted, because its client would retry forever.
+    pub(crate) fn check(&self, known: Option<i32>) -> KafkaResult<()> {
+        if known.zip(self.current).is_some_and(|(known, current)| known < current) {
+            return Err(ErrorCode::FencedLeaderEpoch.because("the cluster was restored; refresh the metadata"));
+        }
+        Ok(())
+    }
+
+    /// Returns the latest epoch up to `wanted`, and the entry at which it ended, if it has.
+    pub(crate) fn find(&self, wanted: i32) -> Option<(i32, Option<u64>)> {
+        let (earlier, later) = self.starts.split_at(self.starts.partition_point(|(_, epoch)| *epoch <= wanted));
+        let epoch = earlier.last().map_or(0, |(_, epoch)| *epoch);
+        let end = later.first().map(|(entry, _)| *entry);
+
+        (0..=self.current.unwrap_or(0)).contains(&wanted).then_some((epoch, end))
+    }
+}
+
+fn number_by_time(document: &Document) -> i32 {
+    let seconds: i64 = serde_json::from_slice(&document.value).unwrap_or(0);
+
+    i32::try_from(seconds.saturating_sub(TIME_ORIGIN_SECONDS)).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upgrade_fences_no_client() {
+        for (level, current) in [(CLIENT_LEVEL - 1, None), (CLIENT_LEVEL, Some(0))] {
+            let epochs = LeaderEpochs::new(Vec::new(), level);
+
+            assert_eq!((epochs.current, epochs.find(0)), (current, Some((0, None))));
+            assert!([None, Some(0), Some(7)].into_iter().all(|known| epochs.check(known).is_ok()));
+        }
+    }
+
+    #[test]
+    fn epochs_rise_and_a_lost_one_ends_with_its_predecessor() {
+        let epochs = LeaderEpochs::new(vec![(20, 50), (10, 100)], CLIENT_LEVEL - 1);
+
+        assert_eq!(epochs.current, Some(101));
+        assert!(epochs.check(Some(100)).is_err());
+        assert_eq!(
+            [-1, 99, 100, 101, 102].map(|wanted| epochs.find(wanted)),
+            [None, Some((0, Some(10))), Some((100, Some(20))), Some((101, None)), None]
+        );
+    }
+}

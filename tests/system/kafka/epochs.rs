@@ -1,0 +1,79 @@
+//! Guarantee: leader epochs show a consumer where a restore has cut each partition.
+
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka_protocol::messages::offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic};
+use kafka_protocol::messages::{CreatePartitionsRequest, OffsetForLeaderEpochRequest};
+use kubemq_tests::operator::{kubemq, printed};
+use kubemq_tests::{Options, Server};
+
+use super::connection::{Connection, text};
+use super::raw::{LATEST, batch_of, fetch_request, fetched, list_offsets_request, metadata_request};
+use super::{address, start, with_kafka};
+
+const TOPIC: &str = "orders";
+const FENCED_LEADER_EPOCH: i16 = 74;
+
+async fn current_epoch(kafka: &mut Connection) -> i32 {
+    kafka.call(12, &metadata_request(TOPIC)).await.topics[0].partitions[0].leader_epoch
+}
+
+/// Returns the epoch and the offset of the response.
+async fn end_of(kafka: &mut Connection, partition: i32, epoch: i32) -> (i32, i64) {
+    let wanted = OffsetForLeaderPartition::default().with_partition(partition).with_leader_epoch(epoch);
+    let topic = OffsetForLeaderTopic::default().with_topic(text(TOPIC)).with_partitions(vec![wanted]);
+    let response = kafka.call(4, &OffsetForLeaderEpochRequest::default().with_topics(vec![topic])).await;
+
+    let end = &response.topics[0].partitions[0];
+    assert_eq!(end.error_code, 0);
+    (end.leader_epoch, end.end_offset)
+}
+
+/// Fetches as a client that knows this epoch, and returns the epoch of the first record.
+async fn fetch_in(kafka: &mut Connection, epoch: i32, offset: i64) -> Result<i32, i16> {
+    let mut request = fetch_request(TOPIC, 0, offset);
+    request.topics[0].partitions[0].current_leader_epoch = epoch;
+
+    fetched(&kafka.call(12, &request).await).map(|records| records[0].partition_leader_epoch)
+}
+
+#[tokio::test]
+async fn a_restore_starts_an_epoch_and_a_new_leader_does_not() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup").display().to_string();
+    let server = start(&[]).await;
+    let mut kafka = Connection::open(&address(&server)).await;
+    kafka.create(TOPIC, 1).await;
+    kafka.produce(TOPIC, 0, batch_of(&["saved"; 2])).await.unwrap();
+    server.manage(&["backup", "save", &file]).await;
+
+    kafka.produce(TOPIC, 0, batch_of(&["lost"; 2])).await.unwrap();
+    assert_eq!(current_epoch(&mut kafka).await, 0);
+    assert_eq!(fetch_in(&mut kafka, 0, 3).await, Ok(0));
+    assert_eq!(end_of(&mut kafka, 0, 0).await, (0, 4));
+
+    let mut restored = Server::prepare(with_kafka(Options::default(), &[]));
+    printed(&kubemq(&["backup", "restore", &file, "--data", restored.data().to_str().unwrap()]).await, 0);
+    restored.restart().await;
+    let mut kafka = Connection::open(&address(&restored)).await;
+    kafka.produce(TOPIC, 0, batch_of(&["new"; 5])).await.unwrap();
+
+    let epoch = current_epoch(&mut kafka).await;
+    assert_eq!(fetch_in(&mut kafka, 0, 4).await, Err(FENCED_LEADER_EPOCH));
+    assert_eq!(end_of(&mut kafka, 0, 0).await, (0, 2));
+    assert_eq!(fetch_in(&mut kafka, epoch, 2).await, Ok(epoch));
+    assert_eq!(fetch_in(&mut kafka, -1, 2).await, Ok(epoch));
+    let listed = kafka.call(6, &list_offsets_request(TOPIC, 0, LATEST)).await;
+    assert_eq!(listed.topics[0].partitions[0].leader_epoch, epoch);
+
+    let growth = CreatePartitionsTopic::default().with_name(text(TOPIC)).with_count(2).with_assignments(None);
+    kafka.call(3, &CreatePartitionsRequest::default().with_topics(vec![growth])).await;
+    kafka.produce(TOPIC, 1, batch_of(&["new"])).await.unwrap();
+    restored.kill();
+    restored.restart().await;
+
+    let mut kafka = Connection::open(&address(&restored)).await;
+    assert_eq!(current_epoch(&mut kafka).await, epoch);
+    assert_eq!(end_of(&mut kafka, 0, epoch).await, (epoch, 7));
+    assert_eq!(end_of(&mut kafka, 0, 0).await, (0, 2));
+    assert_eq!(end_of(&mut kafka, 1, 0).await, (0, 0));
+}
