@@ -7,6 +7,7 @@
 mod admin;
 mod cluster;
 mod commit;
+mod epochs;
 mod fetch;
 mod groups;
 mod offsets;
