@@ -53,6 +53,10 @@ pub const MAX_CATALOG_BYTES: usize = 16 << 20;
 /// Max number of records in one `Append`. With its head, they must fit into one log entry.
 pub const MAX_APPEND_RECORDS: usize = 60_000;
 
+/// Max number of records in a producer's batch, which bounds the memory to decode it. From level 6, a batch may take
+/// several `Append`s.
+pub const MAX_BATCH_RECORDS: usize = 500_000;
+
 /// Max number of partitions of a topic.
 pub const MAX_PARTITIONS: u16 = 1_024;
 

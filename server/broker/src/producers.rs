@@ -4,12 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::effect::OperationError;
-use crate::limits::{MAX_PRODUCER_STATES, PRODUCER_BATCHES_KEPT};
+use crate::limits::{MAX_APPEND_RECORDS, MAX_BATCH_RECORDS, MAX_PRODUCER_STATES, PRODUCER_BATCHES_KEPT};
 use crate::name::ChannelId;
 use crate::operation::BatchId;
 
 /// A producer's sequences wrap to 0 at this number.
 const SEQUENCE_MODULUS: u64 = 1 << 31;
+/// How many appends a producer's latest batches can take, if each is stored in parts.
+const MAX_PARTS_KEPT: usize = PRODUCER_BATCHES_KEPT * MAX_BATCH_RECORDS.div_ceil(MAX_APPEND_RECORDS);
+
+impl BatchId {
+    /// Returns the id of the batch that starts `records` records later.
+    #[must_use]
+    pub fn after(self, records: usize) -> Self {
+        Self { sequence: ((u64::from(self.sequence) + records as u64) % SEQUENCE_MODULUS) as u32, ..self }
+    }
+}
 
 /// One producer in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,8 +105,9 @@ impl Producers {
         if is_next { Ok(None) } else { Err(OperationError::OutOfOrderSequence) }
     }
 
-    /// Records a batch that has passed [`Producers::check`].
-    pub(crate) fn record(&mut self, key: ProducerKey, epoch: u16, batch: StoredBatch) {
+    /// Records a batch that has passed [`Producers::check`]. With `allows_parts`, a full append may be only a part of
+    /// the client's batch, so more appends are remembered while there is one.
+    pub(crate) fn record(&mut self, key: ProducerKey, epoch: u16, batch: StoredBatch, allows_parts: bool) {
         if self.table.states.len() >= MAX_PRODUCER_STATES && !self.table.states.contains_key(&key) {
             self.forget_oldest();
         }
@@ -107,9 +118,13 @@ impl Producers {
             state.epoch = epoch;
             state.batches.clear();
         }
-        if state.batches.len() >= PRODUCER_BATCHES_KEPT {
+
+        let has_parts = allows_parts && state.batches.iter().any(|it| usize::from(it.count) == MAX_APPEND_RECORDS);
+        let kept = if has_parts { MAX_PARTS_KEPT } else { PRODUCER_BATCHES_KEPT };
+        while state.batches.len() >= kept {
             state.batches.remove(0);
         }
+
         state.batches.push(batch);
         table.by_age.insert((batch.time, key));
     }
@@ -161,7 +176,7 @@ impl Producers {
         let table = Arc::make_mut(&mut self.table);
         let is_valid = table.states.last_key_value().is_none_or(|(last, _)| *last < key)
             && table.states.len() < MAX_PRODUCER_STATES
-            && (1..=PRODUCER_BATCHES_KEPT).contains(&state.batches.len());
+            && (1..=MAX_PARTS_KEPT).contains(&state.batches.len());
         is_valid.then(|| {
             table.by_age.insert((state.last_used(), key));
             table.states.insert(key, state);

@@ -87,6 +87,22 @@ impl TimeIndex {
         }
         None
     }
+
+    /// Returns the spans among `sequences` that may have the greatest timestamp.
+    pub(crate) fn latest(&self, sequences: &Range<u64>) -> Vec<Range<u64>> {
+        let starts = std::iter::once(self.start).chain(self.spans.iter().map(|span| span.end));
+        let mut spans = starts
+            .zip(&self.spans)
+            .map(|(start, span)| (start.max(sequences.start)..span.end.min(sequences.end), span.greatest))
+            .filter(|(range, _)| !range.is_empty());
+
+        // The first span's maximums may be those of trimmed events.
+        let first = spans.next();
+        let by_timestamp = spans.clone().max_by_key(|(_, greatest)| greatest.timestamp_ms);
+        let by_entry = spans.max_by_key(|(_, greatest)| greatest.stored_at);
+
+        [first, by_timestamp, by_entry].into_iter().flatten().map(|(range, _)| range).collect()
+    }
 }
 
 #[cfg(test)]
@@ -103,6 +119,7 @@ mod tests {
         assert_eq!(index.find(3, times(400, 8)), Some(3..11));
         assert_eq!(index.find(11, times(400, 8)), Some(31..41));
         assert_eq!(index.find(11, times(400, 7)), Some(21..31));
+        assert_eq!(index.latest(&(3..41)), [3..11, 31..41, 21..31]);
         index.trim(12);
         assert_eq!(index.find(1, times(600, 8)), None);
         assert_eq!(index.find(1, times(100, 8)), Some(11..21));

@@ -42,6 +42,13 @@ pub(super) static LIMITS: &[Limit] = &[
         "records_and_headers_are_limited",
     ),
     Limit::fixed(
+        Bytes(kafka::MAX_FETCHED_BATCH_BYTES as u64),
+        "size of a fetched Kafka batch with several records",
+        "the response continues with another batch",
+        "none: the consumer gets all records",
+        "a_large_fetch_is_divided_into_batches",
+    ),
+    Limit::fixed(
         Count(kafka::MAX_REQUESTS_IN_FLIGHT as u64),
         "produce requests of one Kafka connection that wait for their responses",
         "further requests are not read until one is complete",

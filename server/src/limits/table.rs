@@ -1632,6 +1632,13 @@ pub(super) static LIMITS: &[Limit] = &[
     // Kafka's topics, producers and groups.
     Limit::fixed(
         Count(broker::MAX_APPEND_RECORDS as u64),
+        "records of a Kafka batch that are stored atomically",
+        "the batch is stored in parts; before protocol version 6, it fails with MESSAGE_TOO_LARGE",
+        "none: the client gets a response",
+        "a_batch_in_parts_is_stored_once",
+    ),
+    Limit::fixed(
+        Count(broker::MAX_BATCH_RECORDS as u64),
         "records in one Kafka batch",
         "the batch fails with MESSAGE_TOO_LARGE",
         "none: the client gets an error",

@@ -1,5 +1,6 @@
 //! The Kafka port.
 
+mod admin_calls;
 mod apache;
 mod clients;
 mod cluster;

@@ -48,6 +48,9 @@ scenarios! {
     a_static_member_returns_without_a_rebalance,
     groups_work_in_every_version,
     groups_and_their_offsets_are_listed_and_deleted,
+    topics_are_fetched_and_deleted_by_id,
+    one_request_covers_several_groups,
+    the_greatest_timestamp_is_found,
 }
 
 async fn with_topic(address: &str, topic: &str, partitions: i32) -> Connection {
@@ -409,4 +412,76 @@ async fn groups_and_their_offsets_are_listed_and_deleted(address: &str) {
         assert_eq!(response.results[0].error_code, expected, "{group}");
     }
     assert_eq!(kafka.committed("idle", "listed", 1).await, -1);
+}
+
+async fn topics_are_fetched_and_deleted_by_id(address: &str) {
+    let mut kafka = with_topic(address, "by-id", 1).await;
+    assert_eq!(produced(&kafka.call(11, &produce_request("by-id", 0, batch_of(&["a"]))).await), Ok(0));
+    let id = kafka.call(12, &metadata_request("by-id")).await.topics[0].topic_id;
+
+    let mut fetch = fetch_request("", 0, 0);
+    fetch.topics[0].topic_id = id;
+    for version in 13..=17 {
+        let response = kafka.call(version, &fetch).await;
+        assert_eq!(response.responses[0].topic_id, id);
+        assert_eq!(values(&fetched(&response).unwrap()), ["a"], "v{version}");
+    }
+
+    let topic = delete_topics_request::DeleteTopicState::default().with_name(None).with_topic_id(id);
+    let delete = DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
+    let deleted = kafka.call(6, &delete).await.responses.remove(0);
+    assert_eq!((deleted.error_code, deleted.name, deleted.topic_id), (0, Some(text("by-id")), id));
+    wait_for_partitions(&mut kafka, "by-id", 0).await;
+
+    kafka.create("by-id", 1).await;
+    assert_eq!(fetched(&kafka.call(17, &fetch).await), Err(100));
+    assert_eq!(kafka.call(6, &delete).await.responses[0].error_code, 100);
+}
+
+async fn one_request_covers_several_groups(address: &str) {
+    let mut kafka = with_topic(address, "batched", 1).await;
+    let names = ["left", "right"];
+    for (group, offset) in names.into_iter().zip([3, 4]) {
+        kafka.wait_for_coordinator(group).await;
+        let response = kafka.call(9, &Member::outside(group).commit("batched", 0, offset)).await;
+        assert_eq!(response.topics[0].partitions[0].error_code, 0);
+    }
+
+    let find = FindCoordinatorRequest::default().with_coordinator_keys(vec![text("left"), text("right")]);
+    for version in 4..=6 {
+        let found = kafka.call(version, &find).await.coordinators;
+        assert_eq!(Vec::from_iter(found.iter().map(|it| it.key.as_str())), names);
+        assert!(found.iter().all(|it| it.error_code == 0 && it.host.as_str() == "127.0.0.1"));
+    }
+
+    let group = |name: &str| {
+        offset_fetch_request::OffsetFetchRequestGroup::default().with_group_id(text(name)).with_topics(None)
+    };
+    let fetch = OffsetFetchRequest::default().with_groups(names.map(group).to_vec());
+    for version in 8..=9 {
+        let groups = kafka.call(version, &fetch).await.groups;
+        let offsets = groups.iter().map(|it| (it.group_id.as_str(), it.topics[0].partitions[0].committed_offset));
+        assert_eq!(Vec::from_iter(offsets), [("left", 3), ("right", 4)]);
+    }
+
+    for (group_type, is_listed) in [("Classic", true), ("Consumer", false)] {
+        let listed = kafka.call(5, &ListGroupsRequest::default().with_types_filter(vec![text(group_type)])).await;
+        assert_eq!(listed.groups.iter().any(|it| it.group_id.as_str() == "left"), is_listed);
+    }
+}
+
+async fn the_greatest_timestamp_is_found(address: &str) {
+    let mut kafka = with_topic(address, "greatest", 2).await;
+    let start = record("").timestamp - 1000;
+    let records = [10, 40, 40, 20].map(|time| Record { timestamp: start + time, ..record("x") });
+    kafka.produce("greatest", 0, batch(records.to_vec())).await.unwrap();
+
+    // -4 and -5 ask for the first local and the last tiered offset.
+    for (partition, query, expected) in
+        [(0, -3, (1, start + 40)), (1, -3, (-1, -1)), (0, -4, (0, -1)), (0, -5, (-1, -1))]
+    {
+        let response = kafka.call(9, &list_offsets_request("greatest", partition, query)).await;
+        let found = &response.topics[0].partitions[0];
+        assert_eq!((found.error_code, (found.offset, found.timestamp)), (0, expected), "{partition} {query}");
+    }
 }

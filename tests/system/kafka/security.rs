@@ -71,6 +71,23 @@ async fn logged_in(server: &Server, credentials: (&str, String)) -> Connection {
 }
 
 #[tokio::test]
+async fn sizes_and_topic_ids_need_the_right_to_the_topic() {
+    let server = Server::start_with(with_tokens()).await;
+    let mut writer = logged_in(&server, plain("writer", &token("writer", 600))).await;
+    writer.create("orders", 1).await;
+
+    let sizes = DescribeLogDirsRequest::default().with_topics(None);
+    let mut fetch = fetch_request("", 0, 0).with_max_wait_ms(0);
+    fetch.topics[0].topic_id = writer.call(12, &metadata_request("orders")).await.topics[0].topic_id;
+
+    for (client, topics, error) in [("reader", 1, None), ("other", 0, Some(29))] {
+        let mut kafka = logged_in(&server, plain(client, &token(client, 600))).await;
+        assert_eq!(kafka.call(4, &sizes).await.results[0].topics.len(), topics);
+        assert_eq!(fetched(&kafka.call(13, &fetch).await).err(), error);
+    }
+}
+
+#[tokio::test]
 async fn the_right_to_a_topic_shows_the_lag_in_its_partitions() {
     let server = Server::start_with(with_tokens_and(&[])).await;
     let mut kafka = logged_in(&server, plain("writer", &token("writer", 600))).await;

@@ -139,6 +139,25 @@ fn a_batch_is_stored_once_and_in_order() {
 }
 
 #[test]
+fn the_parts_of_a_batch_are_remembered_from_level_6() {
+    let retries =
+        [(CONTROL_LEVEL, Err(OperationError::OutOfOrderSequence)), (kubemq_broker::CLIENT_LEVEL, Ok((60_001, false)))];
+    for (level, expected) in retries {
+        let mut broker = Broker::new();
+        broker.apply(Operation::Raise { level });
+        set_topic(&mut broker, "t", Some(1), None);
+
+        append(&mut broker, 0, 60_000, id(7, 0, 0)).unwrap();
+        for sequence in 60_000..60_006 {
+            append(&mut broker, 0, 1, id(7, 0, sequence)).unwrap();
+        }
+        restart(&mut broker);
+
+        assert_eq!(append(&mut broker, 0, 1, id(7, 0, 60_000)), expected);
+    }
+}
+
+#[test]
 fn a_forgotten_producer_continues_at_any_sequence_and_wraps() {
     let mut broker = raised();
     set_topic(&mut broker, "t", Some(1), None);

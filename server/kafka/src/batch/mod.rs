@@ -8,6 +8,7 @@ mod write;
 
 pub(crate) use self::read::{Batch, BatchError, RecordBytes};
 pub use self::read::{MAX_BATCH_HEADERS, MAX_DECOMPRESSED_BYTES};
+pub use self::write::MAX_FETCHED_BATCH_BYTES;
 pub(crate) use self::write::{compressed, encode};
 
 const MAGIC: u8 = 2;

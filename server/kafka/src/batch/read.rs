@@ -2,7 +2,7 @@
 //! [`Batch::parse`], decompression, and [`RecordBytes::decode`].
 
 use bytes::{Buf as _, Bytes};
-use kubemq_broker::limits::MAX_APPEND_RECORDS;
+use kubemq_broker::limits::MAX_BATCH_RECORDS;
 use kubemq_node::types::kafka::{ProducerSequence, Record};
 
 use super::compression::{Codec, DecompressError};
@@ -33,7 +33,7 @@ pub(crate) enum BatchError {
     Transactional,
     #[error("the record batch is invalid: {0}")]
     Invalid(&'static str),
-    #[error("the batch has more than {MAX_APPEND_RECORDS} records or {MAX_BATCH_HEADERS} headers: lower batch.size")]
+    #[error("the batch has more than {MAX_BATCH_RECORDS} records or {MAX_BATCH_HEADERS} headers: lower batch.size")]
     TooManyItems,
     #[error("the batch has more than {MAX_DECOMPRESSED_BYTES} bytes after decompression: lower batch.size")]
     TooLarge,
@@ -106,7 +106,7 @@ impl Batch {
         if count <= 0 || last_offset_delta != count - 1 {
             return Err(BatchError::Invalid("its count of records is wrong"));
         }
-        if count as usize > MAX_APPEND_RECORDS {
+        if count as usize > MAX_BATCH_RECORDS {
             return Err(BatchError::TooManyItems);
         }
         if producer.id >= 0 && (producer.sequence < 0 || producer.epoch < 0) {

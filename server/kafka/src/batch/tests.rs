@@ -2,7 +2,7 @@ use bytes::{Bytes, BytesMut};
 use kafka_protocol::records::{
     Compression, Record as TheirRecord, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
-use kubemq_broker::limits::MAX_APPEND_RECORDS;
+use kubemq_broker::limits::MAX_BATCH_RECORDS;
 use kubemq_node::types::kafka::{ProducerSequence, Record};
 
 use super::write::seal;
@@ -106,12 +106,31 @@ fn invalid_batches_get_kafkas_error_codes() {
 #[test]
 fn records_and_headers_are_limited() {
     let with_records = |count: usize| {
-        let records: Vec<_> = (0..count as i64).map(|offset| Record { offset, ..Record::default() }).collect();
-        decode(encode(&records, count as i64, false)).map(|records| records.len())
+        let mut batch = encode(&records(), count as i64, false).to_vec();
+        batch[RECORDS_AT - 4..RECORDS_AT].copy_from_slice(&(count as u32).to_be_bytes());
+        seal(&mut batch);
+        Batch::parse(&batch.into()).map(|batch| batch.count)
     };
-    assert_eq!(with_records(MAX_APPEND_RECORDS), Ok(MAX_APPEND_RECORDS));
-    assert_eq!(with_records(MAX_APPEND_RECORDS + 1), Err(BatchError::TooManyItems));
+    assert_eq!(with_records(MAX_BATCH_RECORDS), Ok(MAX_BATCH_RECORDS));
+    assert_eq!(with_records(MAX_BATCH_RECORDS + 1), Err(BatchError::TooManyItems));
     let mut records = records();
     records[1].headers = vec![(String::new(), None); MAX_BATCH_HEADERS - 1];
     assert_eq!(decode(encode(&records, 3, false)), Err(BatchError::TooManyItems));
+}
+
+#[test]
+fn a_large_fetch_is_divided_into_batches() {
+    let batch_lengths = |count: i64, value_bytes: usize| -> Vec<usize> {
+        let value = Some(Bytes::from(vec![0_u8; value_bytes]));
+        let records: Vec<_> =
+            (0..count).map(|offset| Record { offset, value: value.clone(), ..Record::default() }).collect();
+
+        let sets = RecordBatchDecoder::decode_all(&mut encode(&records, count, false)).unwrap();
+        assert!(sets.iter().flat_map(|set| &set.records).map(|record| record.offset).eq(0..count));
+        sets.iter().map(|set| set.records.len()).collect()
+    };
+
+    assert_eq!(batch_lengths(50_000, 0).len(), 2);
+    assert_eq!(batch_lengths(5, MAX_FETCHED_BATCH_BYTES / 3), [2, 2, 1]);
+    assert_eq!(batch_lengths(2, MAX_FETCHED_BATCH_BYTES), [1, 1]);
 }

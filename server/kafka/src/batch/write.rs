@@ -9,6 +9,9 @@ use crate::protocol::codec::put_varint;
 
 /// The most that a record's length, attributes and deltas take.
 const MAX_RECORD_PREFIX_BYTES: usize = 21;
+/// The size at which a fetch response starts another batch: Kafka's default limit. It also keeps a batch far below
+/// 131,070 records, which is the most that older versions of Sarama accept.
+pub const MAX_FETCHED_BATCH_BYTES: usize = 1 << 20;
 
 /// Encodes records so that the consumer continues at `next_offset`, also if there is a gap before it.
 pub(crate) fn encode(records: &[Record], next_offset: i64, is_log_append_time: bool) -> Bytes {
@@ -22,7 +25,7 @@ pub(crate) fn encode(records: &[Record], next_offset: i64, is_log_append_time: b
             i32::try_from(record.offset - first.offset).is_ok()
                 && (!is_log_append_time || record.timestamp == first.timestamp)
         };
-        let (batch, after) = rest.split_at(rest.iter().take_while(belongs).count());
+        let (batch, after) = rest.split_at(fitting(rest.iter().take_while(belongs)));
         let end = after.first().map_or(next_offset, |record| record.offset);
         put_batch(&mut buffer, batch, first.offset..end, attributes);
         rest = after;
@@ -31,6 +34,17 @@ pub(crate) fn encode(records: &[Record], next_offset: i64, is_log_append_time: b
         put_batch(&mut buffer, &[], next_offset - 1..next_offset, attributes);
     }
     buffer.freeze()
+}
+
+/// Returns how many of the records fit into one batch. The first always does.
+fn fitting<'a>(records: impl Iterator<Item = &'a Record>) -> usize {
+    let mut bytes = RECORDS_AT;
+    let fitting = records.take_while(|record| {
+        bytes += MAX_RECORD_PREFIX_BYTES + contents_bytes(record);
+        bytes <= MAX_FETCHED_BATCH_BYTES
+    });
+
+    fitting.count().max(1)
 }
 
 fn put_batch(buffer: &mut BytesMut, records: &[Record], offsets: std::ops::Range<i64>, attributes: i16) {

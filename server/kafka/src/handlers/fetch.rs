@@ -19,6 +19,11 @@ use crate::{batch, errors};
 /// The timestamps that stand for the ends of a partition.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
+/// The timestamp that asks for the record with the greatest one.
+const MAX_TIMESTAMP: i64 = -3;
+/// The timestamps that ask where local storage starts and tiered storage ends. All records are local.
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
 
 pub(super) async fn fetch(session: &KafkaSession, header: &Header, mut request: FetchRequest) -> Response {
     // No response has ever opened a session, so this one is from another broker at the same address.
@@ -26,9 +31,12 @@ pub(super) async fn fetch(session: &KafkaSession, header: &Header, mut request: 
         let response = FetchResponse { error_code: errors::FETCH_SESSION_ID_NOT_FOUND, ..FetchResponse::default() };
         return Response::new(header, &response);
     }
+
+    let unresolved = if header.version >= 13 { resolve_topic_ids(session, &mut request).await } else { Vec::new() };
+
     // A waiting fetch looks at each of its partitions after every new record, under the dispatcher's lock.
     let mut seen = BTreeSet::new();
-    for FetchTopic { topic, partitions } in &mut request.topics {
+    for FetchTopic { topic, partitions, .. } in &mut request.topics {
         partitions.retain(|wanted| seen.insert(partition(topic, wanted.partition)));
     }
     drop(seen);
@@ -49,11 +57,39 @@ pub(super) async fn fetch(session: &KafkaSession, header: &Header, mut request: 
     let fetched = session.fetch(&query).await;
     let mut results = fetched.partitions;
     let topics = request.topics.into_iter().map(|topic| FetchedTopic {
+        topic_id: topic.topic_id,
         topic: topic.topic,
         partitions: topic.partitions.iter().zip(&mut results).map(|(wanted, result)| encode(wanted, result)).collect(),
     });
-    let response = FetchResponse { responses: topics.collect(), ..FetchResponse::default() };
+    let response = FetchResponse { responses: topics.chain(unresolved).collect(), ..FetchResponse::default() };
     Response { pieces: header.encode_response(&response), _memory: fetched.memory }
+}
+
+/// Fills in the names of a request's topics. Removes those that fail, and returns their responses.
+async fn resolve_topic_ids(session: &KafkaSession, request: &mut FetchRequest) -> Vec<FetchedTopic> {
+    let ids: Vec<u128> = request.topics.iter().map(|topic| topic.topic_id).collect();
+    let names = session.topic_names(&ids).await;
+
+    let mut unresolved = Vec::new();
+    for (topic, name) in std::mem::take(&mut request.topics).into_iter().zip(names) {
+        let error_code = errors::code(&name);
+        if let Ok(name) = name {
+            request.topics.push(FetchTopic { topic: name, ..topic });
+            continue;
+        }
+
+        let failed = |wanted: &FetchPartition| FetchedPartition {
+            partition_index: wanted.partition,
+            error_code,
+            ..Default::default()
+        };
+        let partitions = topic.partitions.iter().map(failed).collect();
+        unresolved.push(FetchedTopic { topic: String::new(), topic_id: topic.topic_id, partitions });
+        // A fetch with an error does not wait.
+        request.max_wait_ms = 0;
+    }
+
+    unresolved
 }
 
 fn encode(wanted: &FetchPartition, result: KafkaResult<kafka::FetchedPartition>) -> FetchedPartition {
@@ -81,7 +117,8 @@ pub(super) async fn list_offsets(session: &KafkaSession, mut request: ListOffset
     }
     let query = |timestamp| match timestamp {
         LATEST => Some(OffsetQuery::Latest),
-        EARLIEST => Some(OffsetQuery::Earliest),
+        EARLIEST | EARLIEST_LOCAL => Some(OffsetQuery::Earliest),
+        MAX_TIMESTAMP => Some(OffsetQuery::MaxTimestamp),
         0.. => Some(OffsetQuery::Time(timestamp)),
         // Later versions of the request give other negative values a meaning.
         _ => None,
@@ -98,6 +135,7 @@ pub(super) async fn list_offsets(session: &KafkaSession, mut request: ListOffset
             match query(wanted.timestamp).and_then(|_| results.next()) {
                 Some(Ok(found)) => ListedOffset { offset: found.offset, timestamp: found.timestamp, ..response },
                 Some(Err(error)) => ListedOffset { error_code: error.code.number(), ..response },
+                None if wanted.timestamp == LATEST_TIERED => response,
                 None => ListedOffset { error_code: errors::UNSUPPORTED_VERSION, ..response },
             }
         });

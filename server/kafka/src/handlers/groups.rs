@@ -22,6 +22,9 @@ use crate::protocol::messages::{
 };
 use crate::{consumer, errors};
 
+/// The type of every group.
+const GROUP_TYPE: &str = "classic";
+
 pub(super) async fn join(context: &Context<'_>, version: i16, request: JoinGroupRequest) -> JoinGroupResponse {
     let failure = |error_code, member_id| JoinGroupResponse { error_code, member_id, ..JoinGroupResponse::default() };
     // Such subscriptions are not even parsed.
@@ -139,7 +142,7 @@ pub(super) async fn heartbeat(session: &KafkaSession, request: HeartbeatRequest)
 pub(super) async fn leave(session: &KafkaSession, version: i16, request: LeaveGroupRequest) -> LeaveGroupResponse {
     let has_one_member = version < 3;
     let leaving = match has_one_member {
-        true => vec![LeavingMember { member_id: request.member_id, group_instance_id: None }],
+        true => vec![LeavingMember { member_id: request.member_id, ..LeavingMember::default() }],
         false => request.members,
     };
     let identities = leaving.iter().map(|it| identity(it.member_id.clone(), it.group_instance_id.clone())).collect();
@@ -189,6 +192,11 @@ fn described(group_id: String, group: GroupDescription) -> DescribedGroup {
 }
 
 pub(super) async fn list(session: &KafkaSession, request: ListGroupsRequest) -> ListGroupsResponse {
+    let types = &request.types_filter;
+    if !types.is_empty() && !types.iter().any(|name| name.eq_ignore_ascii_case(GROUP_TYPE)) {
+        return ListGroupsResponse::default();
+    }
+
     let states: BTreeSet<String> = request.states_filter.iter().map(|state| state.to_ascii_lowercase()).collect();
     let result = session.list_groups().await;
     let error_code = errors::code(&result);
@@ -198,7 +206,9 @@ pub(super) async fn list(session: &KafkaSession, request: ListGroupsRequest) -> 
         group_id: group.name,
         protocol_type: group.protocol_type,
         group_state: group.phase.name().to_owned(),
+        group_type: GROUP_TYPE.to_owned(),
     });
+
     ListGroupsResponse { throttle_time_ms: 0, error_code, groups: groups.collect() }
 }
 

@@ -5,7 +5,7 @@ use kubemq_node::types::kafka::{Cluster, KafkaResult, Topic};
 use super::{Context, remove_repeats};
 use crate::errors;
 use crate::protocol::messages::{
-    FindCoordinatorRequest, FindCoordinatorResponse, MetadataBroker, MetadataPartition, MetadataRequest,
+    Coordinator, FindCoordinatorRequest, FindCoordinatorResponse, MetadataBroker, MetadataPartition, MetadataRequest,
     MetadataRequestTopic, MetadataResponse, MetadataTopic,
 };
 
@@ -107,12 +107,30 @@ fn describe(topic: Topic, cluster: &Cluster) -> MetadataTopic {
     }
 }
 
-pub(super) fn find_coordinator(context: &Context<'_>, request: &FindCoordinatorRequest) -> FindCoordinatorResponse {
+/// From version 4, a request has several keys. They all have the same coordinator.
+pub(super) fn find_coordinator(context: &Context<'_>, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
+    let found = coordinator(context, request.key_type);
+
+    let coordinators = request.coordinator_keys.into_iter().map(|key| Coordinator {
+        key,
+        node_id: found.node_id,
+        host: found.host.clone(),
+        port: found.port,
+        error_code: found.error_code,
+        error_message: found.error_message.clone(),
+    });
+    let coordinators = coordinators.collect();
+
+    FindCoordinatorResponse { coordinators, ..found }
+}
+
+fn coordinator(context: &Context<'_>, key_type: i8) -> FindCoordinatorResponse {
     let failure = |error_code, reason: &str| {
         context.warn(reason, None);
         FindCoordinatorResponse { error_code, error_message: Some(reason.to_owned()), ..Default::default() }
     };
-    match request.key_type {
+
+    match key_type {
         GROUP_KEY => {
             let leader = context.cluster().leader;
             let port = leader.address.port.into();

@@ -2,6 +2,7 @@
 //!
 //! A request that names an item several times gets it once wherever the item's response can be large.
 
+mod cluster;
 mod configs;
 mod fetch;
 mod groups;
@@ -9,6 +10,7 @@ mod metadata;
 mod offsets;
 pub(crate) mod produce;
 mod topics;
+mod unsupported;
 
 use std::collections::BTreeSet;
 
@@ -18,7 +20,9 @@ use kubemq_node::types::kafka::{Address, Cluster, TopicPartition};
 
 use crate::port::Port;
 use crate::protocol::codec::Field;
-use crate::protocol::messages::{ApiVersion, ApiVersionsResponse};
+use crate::protocol::messages::{
+    ApiVersion, ApiVersionsResponse, DescribeClientQuotasResponse, ListPartitionReassignmentsResponse,
+};
 use crate::protocol::{Api, Header, Request};
 
 /// What the requests of one authenticated connection are served with.
@@ -97,7 +101,7 @@ pub(crate) async fn handle(context: &Context<'_>, header: &Header, request: Requ
         Request::Metadata(request) => {
             Response::new(header, &Box::pin(metadata::metadata(context, version, request)).await?)
         }
-        Request::FindCoordinator(request) => Response::new(header, &metadata::find_coordinator(context, &request)),
+        Request::FindCoordinator(request) => Response::new(header, &metadata::find_coordinator(context, request)),
         Request::JoinGroup(request) => respond!(groups::join(context, version, request)),
         Request::SyncGroup(request) => respond!(groups::sync(context, request)),
         Request::Heartbeat(request) => respond!(groups::heartbeat(kafka, request)),
@@ -115,6 +119,17 @@ pub(crate) async fn handle(context: &Context<'_>, header: &Header, request: Requ
         Request::DescribeConfigs(request) => respond!(configs::describe(context, request)),
         Request::AlterConfigs(request) => respond!(configs::replace(kafka, request)),
         Request::IncrementalAlterConfigs(request) => respond!(configs::edit(kafka, request)),
+        Request::DescribeCluster(request) => Response::new(header, &cluster::describe(context, &request)),
+        Request::DescribeLogDirs(request) => Response::new(header, &cluster::log_dirs(kafka, request)),
+        Request::DescribeAcls(_) => Response::new(header, &unsupported::describe_acls()),
+        Request::CreateAcls(request) => Response::new(header, &unsupported::create_acls(&request)),
+        Request::DeleteAcls(request) => Response::new(header, &unsupported::delete_acls(&request)),
+        Request::DescribeClientQuotas(_) => Response::new(header, &DescribeClientQuotasResponse::default()),
+        Request::AlterClientQuotas(request) => Response::new(header, &unsupported::alter_quotas(request)),
+        Request::ListPartitionReassignments(_) => Response::new(header, &ListPartitionReassignmentsResponse::default()),
+        Request::AlterPartitionReassignments(request) => Response::new(header, &unsupported::reassign(request)),
+        Request::ElectLeaders(request) => respond!(unsupported::elect_leaders(kafka, request)),
+        Request::ConsumerGroupHeartbeat(_) => Response::new(header, &unsupported::consumer_heartbeat(context)),
         // The connection serves these itself.
         Request::Produce(_) | Request::ApiVersions(_) | Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => {
             return None;

@@ -6,10 +6,10 @@ use kubemq_node::session::KafkaSession;
 use kubemq_node::types::kafka::{CommittedOffset, ErrorCode, KafkaError, KafkaResult, Membership};
 
 use super::groups::identity;
-use super::partition;
+use super::{partition, remove_repeats};
 use crate::errors;
 use crate::protocol::messages::{
-    CommittedPartition, CommittedTopic, OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest,
+    CommittedGroup, CommittedPartition, CommittedTopic, OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest,
     OffsetDeleteResponse, OffsetFetchRequest, OffsetFetchResponse, OffsetFetchTopic, PartitionError, TopicErrors,
 };
 
@@ -43,7 +43,35 @@ fn topic_errors(
     TopicErrors { name, partitions: partitions.collect() }
 }
 
-pub(super) async fn fetch(session: &KafkaSession, version: i16, request: OffsetFetchRequest) -> OffsetFetchResponse {
+/// From version 8, a request has several groups.
+pub(super) async fn fetch(
+    session: &KafkaSession,
+    version: i16,
+    mut request: OffsetFetchRequest,
+) -> OffsetFetchResponse {
+    if version < 8 {
+        return fetch_group(session, version, request).await;
+    }
+
+    remove_repeats(&mut request.groups, |group| group.group_id.clone());
+
+    let no_leader = ErrorCode::CoordinatorLoadInProgress.number();
+    let mut groups: Vec<CommittedGroup> = Vec::new();
+    for group in request.groups {
+        let single =
+            OffsetFetchRequest { group_id: group.group_id.clone(), topics: group.topics, ..Default::default() };
+        // The request waits for a leader only once.
+        let found = match groups.last().is_some_and(|last| last.error_code == no_leader) {
+            true => OffsetFetchResponse { error_code: no_leader, ..Default::default() },
+            false => fetch_group(session, version, single).await,
+        };
+        groups.push(CommittedGroup { group_id: group.group_id, topics: found.topics, error_code: found.error_code });
+    }
+
+    OffsetFetchResponse { groups, ..Default::default() }
+}
+
+async fn fetch_group(session: &KafkaSession, version: i16, request: OffsetFetchRequest) -> OffsetFetchResponse {
     let Some(mut topics) = request.topics else { return fetch_all(session, &request.group_id).await };
     let mut seen = BTreeSet::new();
     let mut wanted = Vec::new();
@@ -75,7 +103,7 @@ async fn fetch_all(session: &KafkaSession, group: &str) -> OffsetFetchResponse {
         name: offsets[0].at.topic.clone(),
         partitions: offsets.iter().cloned().map(committed).collect(),
     });
-    OffsetFetchResponse { throttle_time_ms: 0, topics: topics.collect(), error_code }
+    OffsetFetchResponse { topics: topics.collect(), error_code, ..Default::default() }
 }
 
 /// Returns the error of a failed `OffsetFetch`. librdkafka retries it only while the coordinator is loading. If the

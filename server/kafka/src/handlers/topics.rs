@@ -8,7 +8,7 @@ use super::{Context, partition, remove_repeats};
 use crate::errors;
 use crate::protocol::messages::{
     CreatableTopic, CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
-    CreatedConfig, CreatedTopic, DeleteRecordsRequest, DeleteRecordsResponse, DeleteTopicsRequest,
+    CreatedConfig, CreatedTopic, DeletableTopic, DeleteRecordsRequest, DeleteRecordsResponse, DeleteTopicsRequest,
     DeleteTopicsResponse, DeletedTopic, GrownTopic, TrimmedPartition, TrimmedTopic,
 };
 
@@ -76,15 +76,35 @@ fn new_topic(topic: CreatableTopic) -> KafkaResult<NewTopic> {
     Ok(NewTopic { name: topic.name, partitions, config: configs::values(topic.configs) })
 }
 
-pub(super) async fn delete(session: &KafkaSession, mut request: DeleteTopicsRequest) -> DeleteTopicsResponse {
-    remove_repeats(&mut request.topic_names, String::clone);
+pub(super) async fn delete(session: &KafkaSession, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
+    let mut topics = request.topics;
+    topics.extend(request.topic_names.into_iter().map(|name| DeletableTopic { name: Some(name), topic_id: 0 }));
+    remove_repeats(&mut topics, |topic| (topic.name.clone(), topic.topic_id));
+
     let mut response = DeleteTopicsResponse::default();
-    for name in request.topic_names {
-        let result = session.delete_topic(&name).await;
-        let error_code = errors::code(&result);
-        response.responses.push(DeletedTopic { name, error_code, error_message: errors::message(&result) });
+    for topic in topics {
+        let result = delete_one(session, &topic).await;
+        response.responses.push(DeletedTopic {
+            error_code: errors::code(&result),
+            error_message: errors::message(&result),
+            name: result.ok().or(topic.name),
+            topic_id: topic.topic_id,
+        });
     }
+
     response
+}
+
+/// Deletes a topic, and returns its name.
+async fn delete_one(session: &KafkaSession, topic: &DeletableTopic) -> KafkaResult<String> {
+    let name = match (topic.name.as_deref(), topic.topic_id) {
+        (Some(name), 0) => name.to_owned(),
+        (None | Some(""), 1..) => session.topic_by_id(topic.topic_id).await?.name,
+        _ => return Err(ErrorCode::InvalidRequest.because("give either the name of a topic or its id")),
+    };
+
+    session.delete_topic(&name).await?;
+    Ok(name)
 }
 
 pub(super) async fn create_partitions(

@@ -196,6 +196,24 @@ impl Field for bool {
     }
 }
 
+/// A nullable structure that the broker always leaves out.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Null;
+
+impl Field for Null {
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        if i8::read(reader)? < 0 { Ok(Self) } else { Err(DecodeError::Length) }
+    }
+
+    fn write(&self, writer: &mut Writer) {
+        writer.current.put_i8(-1);
+    }
+
+    fn sample(_: &mut impl FnMut() -> u64, _: i16) -> Self {
+        Self
+    }
+}
+
 /// A type that is preceded by its length, and can therefore be null.
 pub(crate) trait Prefixed: Sized {
     const WIDTH: Width;

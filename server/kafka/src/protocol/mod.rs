@@ -16,32 +16,45 @@ use self::messages::*;
 macro_rules! with_apis {
     ($macro:ident) => {
         $macro! {
-            Produce 0, 3..=9, 9, ProduceRequest ProduceResponse;
-            Fetch 1, 4..=12, 12, FetchRequest FetchResponse;
-            ListOffsets 2, 1..=6, 6, ListOffsetsRequest ListOffsetsResponse;
+            Produce 0, 3..=11, 9, ProduceRequest ProduceResponse;
+            Fetch 1, 4..=17, 12, FetchRequest FetchResponse;
+            ListOffsets 2, 1..=9, 6, ListOffsetsRequest ListOffsetsResponse;
             Metadata 3, 0..=12, 9, MetadataRequest MetadataResponse;
-            OffsetCommit 8, 1..=8, 8, OffsetCommitRequest OffsetCommitResponse;
-            OffsetFetch 9, 1..=7, 6, OffsetFetchRequest OffsetFetchResponse;
-            FindCoordinator 10, 0..=3, 3, FindCoordinatorRequest FindCoordinatorResponse;
+            OffsetCommit 8, 1..=9, 8, OffsetCommitRequest OffsetCommitResponse;
+            OffsetFetch 9, 1..=9, 6, OffsetFetchRequest OffsetFetchResponse;
+            FindCoordinator 10, 0..=6, 3, FindCoordinatorRequest FindCoordinatorResponse;
             JoinGroup 11, 0..=9, 6, JoinGroupRequest JoinGroupResponse;
             Heartbeat 12, 0..=4, 4, HeartbeatRequest HeartbeatResponse;
-            LeaveGroup 13, 0..=4, 4, LeaveGroupRequest LeaveGroupResponse;
+            LeaveGroup 13, 0..=5, 4, LeaveGroupRequest LeaveGroupResponse;
             SyncGroup 14, 0..=5, 4, SyncGroupRequest SyncGroupResponse;
             DescribeGroups 15, 0..=5, 5, DescribeGroupsRequest DescribeGroupsResponse;
-            ListGroups 16, 0..=4, 3, ListGroupsRequest ListGroupsResponse;
+            ListGroups 16, 0..=5, 3, ListGroupsRequest ListGroupsResponse;
             SaslHandshake 17, 0..=1, i16::MAX, SaslHandshakeRequest SaslHandshakeResponse;
-            ApiVersions 18, 0..=3, 3, ApiVersionsRequest ApiVersionsResponse;
+            ApiVersions 18, 0..=4, 3, ApiVersionsRequest ApiVersionsResponse;
             CreateTopics 19, 2..=7, 5, CreateTopicsRequest CreateTopicsResponse;
-            DeleteTopics 20, 1..=5, 4, DeleteTopicsRequest DeleteTopicsResponse;
+            DeleteTopics 20, 1..=6, 4, DeleteTopicsRequest DeleteTopicsResponse;
             DeleteRecords 21, 0..=2, 2, DeleteRecordsRequest DeleteRecordsResponse;
-            InitProducerId 22, 0..=4, 2, InitProducerIdRequest InitProducerIdResponse;
+            InitProducerId 22, 0..=5, 2, InitProducerIdRequest InitProducerIdResponse;
+            DescribeAcls 29, 0..=3, 2, DescribeAclsRequest DescribeAclsResponse;
+            CreateAcls 30, 0..=3, 2, CreateAclsRequest CreateAclsResponse;
+            DeleteAcls 31, 0..=3, 2, DeleteAclsRequest DeleteAclsResponse;
             DescribeConfigs 32, 1..=4, 4, DescribeConfigsRequest DescribeConfigsResponse;
             AlterConfigs 33, 0..=2, 2, AlterConfigsRequest AlterConfigsResponse;
+            DescribeLogDirs 35, 0..=4, 2, DescribeLogDirsRequest DescribeLogDirsResponse;
             SaslAuthenticate 36, 0..=2, 2, SaslAuthenticateRequest SaslAuthenticateResponse;
             CreatePartitions 37, 0..=3, 2, CreatePartitionsRequest CreatePartitionsResponse;
             DeleteGroups 42, 0..=2, 2, DeleteGroupsRequest DeleteGroupsResponse;
+            ElectLeaders 43, 0..=2, 2, ElectLeadersRequest ElectLeadersResponse;
             IncrementalAlterConfigs 44, 0..=1, 1, IncrementalAlterConfigsRequest IncrementalAlterConfigsResponse;
+            AlterPartitionReassignments 45, 0..=0, 0,
+                AlterPartitionReassignmentsRequest AlterPartitionReassignmentsResponse;
+            ListPartitionReassignments 46, 0..=0, 0,
+                ListPartitionReassignmentsRequest ListPartitionReassignmentsResponse;
             OffsetDelete 47, 0..=0, i16::MAX, OffsetDeleteRequest OffsetDeleteResponse;
+            DescribeClientQuotas 48, 0..=1, 1, DescribeClientQuotasRequest DescribeClientQuotasResponse;
+            AlterClientQuotas 49, 0..=1, 1, AlterClientQuotasRequest AlterClientQuotasResponse;
+            DescribeCluster 60, 0..=2, 0, DescribeClusterRequest DescribeClusterResponse;
+            ConsumerGroupHeartbeat 68, 0..=1, 0, ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse;
         }
     };
 }

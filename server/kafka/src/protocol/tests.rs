@@ -16,7 +16,9 @@ const SAMPLES_PER_VERSION: u64 = 12;
 fn scalar_fields(message: &impl Debug) -> Vec<(String, String)> {
     let text = format!("{message:?}");
     let pairs = text.split([',', '{', '}']).filter_map(|part| part.trim().split_once(": "));
-    let pairs = pairs.filter(|(name, value)| *name != "topic_id" && !value.contains('[') && !value.is_empty());
+    // The other crate has other types for these, so only their bytes are compared.
+    let pairs = pairs.filter(|(name, value)| !["topic_id", "value_bits"].contains(name) && *value != "Null");
+    let pairs = pairs.filter(|(_, value)| !value.contains('[') && !value.is_empty());
     let unwrapped = |value: &str| value.rsplit('(').next().unwrap().trim_end_matches(')').to_owned();
     pairs.map(|(name, value)| (name.to_owned(), unwrapped(value))).collect()
 }
@@ -44,8 +46,8 @@ where
     Response: Field + Debug,
 {
     assert_eq!(TheirRequest::KEY, api as i16);
-    // Kafka 4 no longer defines this version, so it has a test of its own.
-    for version in api.versions().filter(|version| api != Api::OffsetCommit || *version != 1) {
+    // Kafka 4 no longer defines the oldest versions, so they have tests of their own.
+    for version in api.versions().filter(|version| *version >= TheirRequest::VERSIONS.min) {
         for seed in 0..SAMPLES_PER_VERSION {
             let random = Random::from_seed(seed);
             let mut random = || random.below(u64::MAX);
@@ -110,6 +112,20 @@ fn version_1_of_a_commit_has_a_timestamp_before_the_metadata() {
     assert_eq!(decode(parts.concat().into()), Ok((header(Api::OffsetCommit, 1), Request::OffsetCommit(request))));
     let respond = |version| header(Api::OffsetCommit, version).encode_response(&OffsetCommitResponse::default());
     assert_eq!(respond(1), respond(2));
+}
+
+#[test]
+fn version_0_of_an_acl_has_no_pattern_type() {
+    let frame = b"\0\x1d\0\0\0\0\0\x01\0\0\x02\0\x01t\xff\xff\xff\xff\x04\x03";
+    let filter = DescribeAclsRequest {
+        resource_type_filter: 2,
+        resource_name_filter: Some("t".to_owned()),
+        operation: 4,
+        permission_type: 3,
+        ..Default::default()
+    };
+
+    assert_eq!(decode(Bytes::from_static(frame)), Ok((header(Api::DescribeAcls, 0), Request::DescribeAcls(filter))));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::effect::{BlockKey, Effect, OperationError, Outcome};
+use crate::levels::CLIENT_LEVEL;
 use crate::name::{ChannelId, Kind};
 use crate::operation::{Append, Operation};
 use crate::options::RecordOptions;
@@ -39,7 +40,7 @@ impl State {
         self.index_times(channel, sequence, sizes().map(u64::from).sum(), EventTimes::of(timestamp_ms, time));
         if let Some((key, id)) = producer {
             let batch = StoredBatch { sequence: id.sequence, count, stored_as: sequence, time };
-            self.kafka.producers.record(key, id.epoch, batch);
+            self.kafka.producers.record(key, id.epoch, batch, self.documents.level() >= CLIENT_LEVEL);
         }
         Ok(Outcome::Stored { sequence, time })
     }

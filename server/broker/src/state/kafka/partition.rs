@@ -155,6 +155,20 @@ impl Channel {
         self.topic.as_ref()?.times.find(from, times)
     }
 
+    /// Returns a few ranges of `sequences`, one of which has the greatest timestamp.
+    #[must_use]
+    pub fn find_latest(&self, sequences: &Range<u64>) -> Vec<Range<u64>> {
+        let mut ranges = self.topic.as_ref().map(|topic| topic.times.latest(sequences)).unwrap_or_default();
+
+        // The events before the index have the times of their entries, which rise.
+        let indexed = self.time_index_start().min(sequences.end);
+        if sequences.start < indexed {
+            ranges.push(indexed - 1..indexed);
+        }
+
+        ranges
+    }
+
     /// Returns the lowest sequence whose body is at this position in the log or after it, or the next sequence if there
     /// is none. Intended for channels that contain no copies.
     #[must_use]

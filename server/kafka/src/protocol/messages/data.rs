@@ -30,7 +30,7 @@ structures! {
     InitProducerIdResponse { throttle_time_ms: i32, error_code: i16, producer_id: i64 = -1, producer_epoch: i16 }
 
     FetchRequest {
-        replica_id: i32 = -1,
+        replica_id: i32 [0..=14] = -1,
         max_wait_ms: i32,
         min_bytes: i32,
         max_bytes: i32,
@@ -41,7 +41,7 @@ structures! {
         forgotten_topics_data: Vec<ForgottenTopic> [7..],
         rack_id: String [11..],
     }
-    FetchTopic { topic: String, partitions: Vec<FetchPartition> }
+    FetchTopic { topic: String [0..=12], topic_id: u128 [13..], partitions: Vec<FetchPartition> }
     FetchPartition {
         partition: i32,
         current_leader_epoch: i32 [9..] = -1,
@@ -50,9 +50,9 @@ structures! {
         log_start_offset: i64 [5..] = -1,
         partition_max_bytes: i32,
     }
-    ForgottenTopic { topic: String, partitions: Vec<i32> }
+    ForgottenTopic { topic: String [0..=12], topic_id: u128 [13..], partitions: Vec<i32> }
     FetchResponse { throttle_time_ms: i32, error_code: i16 [7..], session_id: i32 [7..], responses: Vec<FetchedTopic> }
-    FetchedTopic { topic: String, partitions: Vec<FetchedPartition> }
+    FetchedTopic { topic: String [0..=12], topic_id: u128 [13..], partitions: Vec<FetchedPartition> }
     // The records are never null, which librdkafka cannot read.
     FetchedPartition {
         partition_index: i32,

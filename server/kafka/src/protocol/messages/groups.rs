@@ -6,15 +6,17 @@ use super::OPERATIONS_OMITTED;
 use crate::protocol::codec::{DecodeError, Field, Reader, Writer, structures};
 
 structures! {
-    FindCoordinatorRequest { key: String, key_type: i8 [1..] }
+    FindCoordinatorRequest { key: String [0..=3], key_type: i8 [1..], coordinator_keys: Vec<String> [4..] }
     FindCoordinatorResponse {
         throttle_time_ms: i32 [1..],
-        error_code: i16,
-        error_message: Option<String> [1..],
-        node_id: i32 = -1,
-        host: String,
-        port: i32 = -1,
+        error_code: i16 [0..=3],
+        error_message: Option<String> [1..=3],
+        node_id: i32 [0..=3] = -1,
+        host: String [0..=3],
+        port: i32 [0..=3] = -1,
+        coordinators: Vec<Coordinator> [4..],
     }
+    Coordinator { key: String, node_id: i32, host: String, port: i32, error_code: i16, error_message: Option<String> }
 
     JoinGroupRequest {
         group_id: String,
@@ -67,7 +69,7 @@ structures! {
     HeartbeatResponse { throttle_time_ms: i32 [1..], error_code: i16 }
 
     LeaveGroupRequest { group_id: String, member_id: String [0..=2], members: Vec<LeavingMember> [3..] }
-    LeavingMember { member_id: String, group_instance_id: Option<String> }
+    LeavingMember { member_id: String, group_instance_id: Option<String>, reason: Option<String> [5..] }
     LeaveGroupResponse { throttle_time_ms: i32 [1..], error_code: i16, members: Vec<LeftMember> [3..] }
     LeftMember { member_id: String, group_instance_id: Option<String>, error_code: i16 }
 
@@ -91,9 +93,26 @@ structures! {
     TopicErrors { name: String, partitions: Vec<PartitionError> }
     PartitionError { partition_index: i32, error_code: i16 }
 
-    OffsetFetchRequest { group_id: String, topics: Option<Vec<OffsetFetchTopic>>, require_stable: bool [7..] }
+    OffsetFetchRequest {
+        group_id: String [0..=7],
+        topics: Option<Vec<OffsetFetchTopic>> [0..=7],
+        groups: Vec<OffsetFetchGroup> [8..],
+        require_stable: bool [7..],
+    }
+    OffsetFetchGroup {
+        group_id: String,
+        member_id: Option<String> [9..],
+        member_epoch: i32 [9..] = -1,
+        topics: Option<Vec<OffsetFetchTopic>>,
+    }
     OffsetFetchTopic { name: String, partition_indexes: Vec<i32> }
-    OffsetFetchResponse { throttle_time_ms: i32 [3..], topics: Vec<CommittedTopic>, error_code: i16 [2..] }
+    OffsetFetchResponse {
+        throttle_time_ms: i32 [3..],
+        topics: Vec<CommittedTopic> [0..=7],
+        error_code: i16 [2..=7],
+        groups: Vec<CommittedGroup> [8..],
+    }
+    CommittedGroup { group_id: String, topics: Vec<CommittedTopic>, error_code: i16 }
     CommittedTopic { name: String, partitions: Vec<CommittedPartition> }
     CommittedPartition {
         partition_index: i32,
@@ -128,9 +147,9 @@ structures! {
         member_assignment: Bytes,
     }
 
-    ListGroupsRequest { states_filter: Vec<String> [4..] }
+    ListGroupsRequest { states_filter: Vec<String> [4..], types_filter: Vec<String> [5..] }
     ListGroupsResponse { throttle_time_ms: i32 [1..], error_code: i16, groups: Vec<ListedGroup> }
-    ListedGroup { group_id: String, protocol_type: String, group_state: String [4..] }
+    ListedGroup { group_id: String, protocol_type: String, group_state: String [4..], group_type: String [5..] }
 
     DeleteGroupsRequest { groups_names: Vec<String> }
     DeleteGroupsResponse { throttle_time_ms: i32, results: Vec<DeletedGroup> }

@@ -25,9 +25,10 @@ structures! {
     }
     CreatedConfig { name: String, value: Option<String>, read_only: bool, config_source: i8, is_sensitive: bool }
 
-    DeleteTopicsRequest { topic_names: Vec<String>, timeout_ms: i32 }
+    DeleteTopicsRequest { topics: Vec<DeletableTopic> [6..], topic_names: Vec<String> [0..=5], timeout_ms: i32 }
+    DeletableTopic { name: Option<String>, topic_id: u128 }
     DeleteTopicsResponse { throttle_time_ms: i32, responses: Vec<DeletedTopic> }
-    DeletedTopic { name: String, error_code: i16, error_message: Option<String> [5..] }
+    DeletedTopic { name: Option<String>, topic_id: u128 [6..], error_code: i16, error_message: Option<String> [5..] }
 
     CreatePartitionsRequest { topics: Vec<GrowingTopic>, timeout_ms: i32, validate_only: bool }
     GrowingTopic { name: String, count: i32, assignments: Option<Vec<NewPartition>> }

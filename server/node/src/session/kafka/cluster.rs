@@ -104,6 +104,31 @@ impl KafkaSession {
     /// If there is no such topic, the caller may not see it, or there is no leader.
     pub async fn topic_by_id(&self, id: u128) -> KafkaResult<Topic> {
         self.barrier(ErrorCode::LeaderNotAvailable).await?;
+        self.existing_by_id(id)
+    }
+
+    /// Returns the names of the topics that a fetch gives by id. It asks the leader only if an id is unknown.
+    pub async fn topic_names(&self, ids: &[u128]) -> Vec<KafkaResult<String>> {
+        let mut barrier = None;
+        let mut names = Vec::with_capacity(ids.len());
+        for &id in ids {
+            let mut topic = self.existing_by_id(id);
+            if topic.as_ref().is_err_and(|error| error.code == ErrorCode::UnknownTopicId) {
+                let passed: KafkaResult<()> = match barrier.take() {
+                    Some(passed) => passed,
+                    None => self.barrier(ErrorCode::NotLeaderOrFollower).await,
+                };
+                topic = passed.clone().and_then(|()| self.existing_by_id(id));
+                barrier = Some(passed);
+            }
+
+            names.push(topic.map(|topic| topic.name));
+        }
+
+        names
+    }
+
+    fn existing_by_id(&self, id: u128) -> KafkaResult<Topic> {
         let channel = u64::try_from(id ^ TOPIC_ID_PREFIX).ok().map(ChannelId);
         let topic = self.read(|state| state.topic_by_id(channel?).map(describe));
         let topic = topic.ok_or_else(|| ErrorCode::UnknownTopicId.because("no topic has this id"))?;
@@ -137,7 +162,7 @@ fn describe(topic: &Channel) -> Topic {
     Topic { name: topic.name().to_string(), id: topic_id(topic.id()), partitions: topic.partition_count().into() }
 }
 
-fn is_valid_in_kafka(name: &str) -> bool {
+pub(super) fn is_valid_in_kafka(name: &str) -> bool {
     name.len() <= MAX_TOPIC_NAME_BYTES
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-'))
 }

@@ -7,10 +7,13 @@
 mod admin;
 mod cluster;
 pub(crate) mod coordinator;
+mod disk;
 mod fetch;
 mod groups;
+mod max_timestamp;
 mod offsets;
 mod overview;
+mod parts;
 mod produce;
 mod search;
 #[cfg(test)]

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use kubemq_broker::limits::MAX_APPEND_RECORDS;
+use kubemq_broker::limits::{MAX_APPEND_RECORDS, MAX_BATCH_RECORDS};
 use kubemq_broker::{
-    Append, BatchId, KafkaOperation, Kind, Name, Operation, Outcome, RecordOptions, put_publish_header,
+    Append, BatchId, CLIENT_LEVEL, KafkaOperation, Kind, Name, Operation, Outcome, RecordOptions, put_publish_header,
 };
 use kubemq_proto::kafka::{Placement, encode_event, placement};
 use kubemq_runtime::UnixNanos;
 
-use super::{KafkaSession, accepted, locate, signed, timestamp_of, unknown_partition};
+use super::{KafkaSession, locate, parts, signed, timestamp_of, unknown_partition};
 use crate::replication::outbox::LeaderScope;
 use crate::session::notices::Rejected;
 use crate::session::{Error, Gateway, Submitted, Unavailable};
@@ -85,14 +85,15 @@ impl KafkaSession {
         })?;
         self.session.record_send(&self.client, Kind::EventsStore, name);
         let config = self.config(name);
-        let count = self.check_batch(batch, config.max_batch_bytes())?;
+        self.check_batch(batch, config.max_batch_bytes())?;
         let is_log_append_time = config.is_log_append_time();
-        let greatest = batch.records.iter().map(|record| record.timestamp.max(0).unsigned_abs()).max();
+
         let id = batch.producer.map(batch_id).transpose()?;
-        let append = Append { topic, partition, count, timestamp_ms: greatest.filter(|_| !is_log_append_time), id };
-        let mut operations = Vec::with_capacity(1 + batch.records.len());
-        operations.push(Operation::from(KafkaOperation::Append(append)).to_bytes());
+        let head = Append { topic, partition, count: 0, timestamp_ms: None, id };
+        let mut operations = Vec::with_capacity(batch.records.len() + batch.records.len().div_ceil(MAX_APPEND_RECORDS));
         let bytes = self.encode_records(batch, !is_log_append_time, &mut operations)?;
+        parts::insert_heads(&mut operations, head, &batch.records, !is_log_append_time);
+
         self.warn_of_dedup(name);
         Ok(SubmittedBatch {
             submitted: self.replica().outbox().submit(operations, self.lane, LeaderScope::Any),
@@ -104,8 +105,7 @@ impl KafkaSession {
         })
     }
 
-    /// Returns the number of records.
-    fn check_batch(&self, batch: &ProduceBatch, max_bytes: usize) -> KafkaResult<u16> {
+    fn check_batch(&self, batch: &ProduceBatch, max_bytes: usize) -> KafkaResult<()> {
         if batch.wire_bytes > max_bytes {
             let problem = format!("the batch has {} bytes, and max.message.bytes is {max_bytes}", batch.wire_bytes);
             return Err(self.too_large(batch, problem));
@@ -115,10 +115,14 @@ impl KafkaSession {
             self.gateway().0.notices.rejected_send(Kind::EventsStore, &rejected, &error);
             return Err(ErrorCode::KafkaStorageError.because(error.to_string()));
         }
-        match u16::try_from(batch.records.len()) {
-            Ok(0) => Err(ErrorCode::InvalidRecord.because("the batch has no records")),
-            Ok(count) if usize::from(count) <= MAX_APPEND_RECORDS => Ok(count),
-            _ => Err(self.too_large(batch, format!("the batch has more than {MAX_APPEND_RECORDS} records"))),
+
+        // Below this level, the state does not remember enough parts to recognize every retry.
+        let allows_parts = self.replica().documents().borrow().level() >= CLIENT_LEVEL;
+        let max_records = if allows_parts { MAX_BATCH_RECORDS } else { MAX_APPEND_RECORDS };
+        match batch.records.len() {
+            0 => Err(ErrorCode::InvalidRecord.because("the batch has no records")),
+            count if count <= max_records => Ok(()),
+            _ => Err(self.too_large(batch, format!("the batch has more than {max_records} records"))),
         }
     }
 
@@ -198,23 +202,22 @@ fn count_rejected(gateway: &Gateway, records: usize) {
 
 impl SubmittedBatch {
     fn finish(&self, gateway: &Gateway, outcomes: Result<Vec<Outcome>, Unavailable>) -> KafkaResult<Appended> {
-        let unknown = || ErrorCode::RequestTimedOut.because(Unavailable::Unknown.to_string());
-        let outcome = match outcomes {
-            Ok(outcomes) => accepted(outcomes.first().copied().ok_or_else(unknown)?)?,
-            Err(Unavailable::NotLeader) => {
+        let parts::Stored { base_offset, time, is_new } = match outcomes {
+            Ok(outcomes) => parts::combine(&outcomes)?,
+            // If the first of several parts found no leader, a later one may still have been stored.
+            Err(Unavailable::NotLeader) if self.records <= MAX_APPEND_RECORDS => {
                 return Err(ErrorCode::NotLeaderOrFollower.because("the cluster has no leader"));
             }
-            Err(_) => return Err(unknown()),
+            Err(_) => return Err(ErrorCode::RequestTimedOut.because(Unavailable::Unknown.to_string())),
         };
-        let (Outcome::Stored { sequence, time } | Outcome::AlreadyAppended { sequence, time }) = outcome else {
-            return Err(unknown());
-        };
-        if matches!(outcome, Outcome::Stored { .. }) {
+
+        if is_new {
             let stored_at = UnixNanos(gateway.replica().offset().to_wall_time(time));
             self.row.add(self.records as u64, self.bytes as u64, stored_at);
         }
+
         Ok(Appended {
-            base_offset: signed(sequence) - 1,
+            base_offset,
             log_append_time: self.is_log_append_time.then(|| timestamp_of(gateway.replica(), time)),
             log_start_offset: self.log_start_offset,
         })

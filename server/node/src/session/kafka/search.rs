@@ -8,6 +8,7 @@ use super::fetch::to_record;
 use super::{KafkaSession, locate, signed, storage_error};
 use crate::session::Unavailable;
 use crate::session::subscription::FETCH_BYTES;
+use crate::types::access::Action;
 use crate::types::kafka::{ErrorCode, FoundOffset, KafkaResult, OffsetQuery, TopicPartition};
 
 /// How much a search reads in one partition. It then returns the offset that it has reached, so a consumer that starts
@@ -47,6 +48,10 @@ impl KafkaSession {
             OffsetQuery::Earliest => return Ok(FoundOffset { offset: signed(offsets.start), timestamp: -1 }),
             OffsetQuery::Latest => return Ok(FoundOffset { offset: signed(offsets.end), timestamp: -1 }),
             OffsetQuery::Time(timestamp) => timestamp,
+            OffsetQuery::MaxTimestamp => {
+                self.check(&at.topic, Action::Read)?;
+                self.max_timestamp(&extents).await.map_err(|error| storage_error(&error))?
+            }
         };
         let timestamp_ms = timestamp.max(0).unsigned_abs();
         let stored_at = self.replica().offset().to_cluster_time(timestamp_ms.saturating_mul(1_000_000));

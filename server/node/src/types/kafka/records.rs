@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::{Record, TopicPartition};
 
-/// The records of one partition in a produce request. They get consecutive offsets, or none is stored.
+/// The records of one partition in a produce request. If they fit into one log entry, they get consecutive
+/// offsets or none is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProduceBatch {
     /// Where they go.
@@ -31,7 +32,7 @@ pub struct ProducerSequence {
 /// A batch that was stored, now or by an earlier attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
-    /// The offset of its first record.
+    /// The offset of its first record, or -1 if its records do not have consecutive offsets.
     pub base_offset: i64,
     /// The timestamp of its records, if the topic has `message.timestamp.type=LogAppendTime`.
     pub log_append_time: Option<i64>,
@@ -88,6 +89,8 @@ pub enum OffsetQuery {
     Latest,
     /// That of the first record with this timestamp or a later one.
     Time(i64),
+    /// That of the first record with the greatest timestamp.
+    MaxTimestamp,
 }
 
 /// The result of an [`OffsetQuery`], with Kafka's -1 for a value that does not exist.

@@ -1,7 +1,7 @@
 //! Producing, fetching and searching.
 
 use futures_util::FutureExt as _;
-use kubemq_broker::limits::MAX_APPEND_RECORDS;
+use kubemq_broker::limits::{MAX_APPEND_RECORDS, MAX_BATCH_RECORDS};
 
 use super::*;
 
@@ -63,7 +63,7 @@ async fn kafka_batches_are_bounded_and_the_largest_are_stored_whole() {
     let huge = Record { value: Some(vec![0; MAX_STORED_BATCH_BYTES / 2].into()), ..Record::default() };
     for (batch, expected) in [
         (ProduceBatch { wire_bytes: 101, ..of(1) }, ErrorCode::MessageTooLarge),
-        (of(MAX_APPEND_RECORDS + 1), ErrorCode::MessageTooLarge),
+        (ProduceBatch { records: vec![Record::default(); MAX_BATCH_RECORDS + 1], ..of(0) }, ErrorCode::MessageTooLarge),
         (ProduceBatch { records: vec![huge; 2], ..of(0) }, ErrorCode::MessageTooLarge),
         (of(0), ErrorCode::InvalidRecord),
         (batch(1, &["x"]), ErrorCode::UnknownTopicOrPartition),
@@ -74,6 +74,29 @@ async fn kafka_batches_are_bounded_and_the_largest_are_stored_whole() {
     let offsets: Vec<i64> = results.into_iter().map(|result| result.unwrap().base_offset).collect();
     assert_eq!(offsets, [0, 1, 60_001, 62_001]);
     assert_eq!(fixture.fetch(0, 59_999).await.unwrap().records.len(), 2_003);
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_in_parts_is_stored_once() {
+    let fixture = Fixture::new(1).await;
+    let id = fixture.kafka.new_producer_id().await.unwrap();
+    let numbered = |sequence: i32, values: &[&str]| ProduceBatch {
+        producer: Some(ProducerSequence { id, epoch: 0, sequence }),
+        ..batch(0, values)
+    };
+    let mut large = vec!["x"; MAX_APPEND_RECORDS];
+    large.push("y");
+
+    // A producer can have five batches in flight, and retry all of them.
+    for _ in 0..2 {
+        assert_eq!(fixture.produce(numbered(0, &large)).await, Ok(0));
+        for sequence in 60_001..60_005 {
+            assert_eq!(fixture.produce(numbered(sequence, &["z"])).await, Ok(i64::from(sequence)));
+        }
+    }
+
+    assert_eq!(values(&fixture.fetch(0, 59_999).await.unwrap()), ["x", "y", "z", "z", "z", "z"]);
     fixture.node.stop().await;
 }
 

@@ -1,0 +1,67 @@
+//! Guarantee: tools get a true description of the cluster, and a response for each feature that the broker lacks.
+
+use kafka_protocol::messages::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
+use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
+use kafka_protocol::messages::*;
+
+use super::connection::{Connection, text};
+use super::raw::{batch_of, metadata_request};
+use super::{address, start};
+
+#[tokio::test]
+async fn the_cluster_and_the_sizes_of_partitions_are_described() {
+    let server = start(&[]).await;
+    let mut kafka = Connection::open(&address(&server)).await;
+    kafka.create("orders", 2).await;
+    kafka.produce("orders", 1, batch_of(&[&"x".repeat(5000)])).await.unwrap();
+
+    let metadata = kafka.call(12, &metadata_request("orders")).await;
+    let cluster = kafka.call(0, &DescribeClusterRequest::default()).await;
+    assert_eq!((Some(cluster.cluster_id), cluster.controller_id), (metadata.cluster_id, metadata.controller_id));
+    assert_eq!(format!("{}:{}", cluster.brokers[0].host.as_str(), cluster.brokers[0].port), address(&server));
+    assert_eq!(kafka.call(1, &DescribeClusterRequest::default().with_endpoint_type(2)).await.error_code, 114);
+
+    let all = kafka.call(1, &DescribeLogDirsRequest::default().with_topics(None)).await.results.remove(0).topics;
+    assert_eq!((all.len(), all[0].partitions[0].partition_size), (1, 0));
+    assert!((5000..5200).contains(&all[0].partitions[1].partition_size), "{all:?}");
+
+    let wanted = DescribableLogDirTopic::default().with_topic(text("orders")).with_partitions(vec![1, 7]);
+    let some = kafka.call(4, &DescribeLogDirsRequest::default().with_topics(Some(vec![wanted]))).await;
+    assert_eq!(some.results[0].topics[0].partitions[..], all[0].partitions[1..]);
+}
+
+#[tokio::test]
+async fn calls_for_missing_features_get_a_response() {
+    let server = start(&[]).await;
+    let mut kafka = Connection::open(&address(&server)).await;
+    kafka.create("orders", 1).await;
+
+    let create = CreateAclsRequest::default().with_creations(vec![Default::default()]);
+    let delete = DeleteAclsRequest::default().with_filters(vec![Default::default()]);
+    assert_eq!(kafka.call(1, &DescribeAclsRequest::default()).await.error_code, 54);
+    assert_eq!(kafka.call(3, &create).await.results[0].error_code, 54);
+    assert_eq!(kafka.call(3, &delete).await.filter_results[0].error_code, 54);
+
+    let alter = AlterClientQuotasRequest::default().with_entries(vec![Default::default()]);
+    assert_eq!(kafka.call(1, &alter).await.entries[0].error_code, 42);
+    assert_eq!(kafka.call(1, &DescribeClientQuotasRequest::default()).await.entries, Some(Vec::new()));
+
+    for (replicas, expected) in [(Some(vec![BrokerId(2)]), 39), (None, 85)] {
+        let partitions = vec![ReassignablePartition::default().with_replicas(replicas)];
+        let topics = vec![ReassignableTopic::default().with_name(text("orders")).with_partitions(partitions)];
+        let response = kafka.call(0, &AlterPartitionReassignmentsRequest::default().with_topics(topics)).await;
+        assert_eq!(response.responses[0].partitions[0].error_code, expected);
+    }
+    let running = kafka.call(0, &ListPartitionReassignmentsRequest::default()).await;
+    assert_eq!((running.error_code, running.topics.len()), (0, 0));
+
+    let topic =
+        elect_leaders_request::TopicPartitions::default().with_topic(text("orders")).with_partitions(vec![0, 1]);
+    let elected = kafka.call(2, &ElectLeadersRequest::default().with_topic_partitions(Some(vec![topic]))).await;
+    let results = &elected.replica_election_results[0].partition_result;
+    assert_eq!(Vec::from_iter(results.iter().map(|it| it.error_code)), [84, 3]);
+
+    let heartbeat = kafka.call(1, &ConsumerGroupHeartbeatRequest::default()).await;
+    assert_eq!(heartbeat.error_code, 35);
+    assert!(heartbeat.error_message.unwrap().contains("group.protocol=classic"));
+}
