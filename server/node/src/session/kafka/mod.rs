@@ -8,10 +8,13 @@ mod admin;
 mod cluster;
 mod commit;
 mod epochs;
+mod disk;
 mod fetch;
 mod groups;
+mod max_timestamp;
 mod offsets;
 mod overview;
+mod parts;
 mod produce;
 mod search;
 #[cfg(test)]

@@ -48,6 +48,10 @@ impl KafkaSession {
             OffsetQuery::Earliest => return Ok(FoundOffset { offset: signed(offsets.start), timestamp: -1 }),
             OffsetQuery::Latest => return Ok(FoundOffset { offset: signed(offsets.end), timestamp: -1 }),
             OffsetQuery::Time(timestamp) => timestamp,
+            OffsetQuery::MaxTimestamp => {
+                self.check(&at.topic, Action::Read)?;
+                self.max_timestamp(&extents).await.map_err(|error| storage_error(&error))?
+            }
         };
 
         // A search reads records, and reveals their timestamps.
