@@ -30,6 +30,10 @@ pub struct Subscriber {
     pub lag: u64,
     /// The number of its open subscriptions.
     pub members: u64,
+    /// For a group that reads a topic by partition, the number of partitions in which it has an offset. `lag` is then
+    /// their sum, and `sequence` is that far behind the topic's last event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partitions: Option<u64>,
 }
 
 /// Moves an offset. Open subscriptions end with a retryable status, and resume at the new offset.
@@ -75,4 +79,8 @@ pub struct Offset {
     pub sequence: u64,
     /// The number of stored events after it.
     pub lag: u64,
+    /// For a group that reads a topic by partition, the number of partitions in which it has an offset. `lag` is then
+    /// their sum, and `sequence` is that far behind the topic's last event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partitions: Option<u64>,
 }

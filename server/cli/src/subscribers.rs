@@ -17,6 +17,8 @@ use crate::output::{self, CommandOutcome, Failure, units};
   kubemq subscribers reset prices --client shop --to 2026-01-31T12:00:00Z
   kubemq subscribers delete prices --group retired
 
+In a topic with several partitions, these commands cover all partitions of a group.
+
 Exit codes: 0 success, 1 rejected or unreachable, 2 usage error.")]
 pub struct Subscribers {
     #[command(subcommand)]
@@ -93,9 +95,11 @@ fn type_name(kind: SubscriberType) -> &'static str {
 async fn list(channel: &str, broker: &Management) -> Result<(), Failure> {
     let all: Vec<Subscriber> = broker.list(&list_path(channel), usize::MAX).await?;
     let header = ["NAME", "TYPE", "SEQUENCE", "LAG", "MEMBERS"];
+
     Ok(output::items(broker.output(), &all, &header, "the channel has no subscribers", |it| {
-        let numbers = [it.sequence, it.lag, it.members].map(|number| number.to_string());
-        [it.name.clone(), type_name(it.kind).to_owned()].into_iter().chain(numbers).collect()
+        let sequence = if it.partitions.is_some() { "-".to_owned() } else { it.sequence.to_string() };
+
+        vec![it.name.clone(), type_name(it.kind).to_owned(), sequence, it.lag.to_string(), it.members.to_string()]
     })?)
 }
 
@@ -121,27 +125,50 @@ impl Offset {
             let text = format!("This would move {}.", self.describe(&result, "would"));
             return Ok(output::result(broker.output(), &result, text)?);
         }
+
         output::announce(&format!("This will move {}.", self.describe(&result, "will")), self.yes)?;
         let result: ResetResult = broker.send(Method::PUT, &path, &Reset { dry_run: false, ..preview }).await?;
-        let text = format!("The offset is now {}, with a lag of {}.", result.after.sequence, result.after.lag);
+
+        let text = match result.after.partitions {
+            Some(_) => format!("The group now has a lag of {}.", result.after.lag),
+            None => format!("The offset is now {}, with a lag of {}.", result.after.sequence, result.after.lag),
+        };
         Ok(output::result(broker.output(), &result, text)?)
     }
 
     fn describe(&self, ResetResult { before, after }: &ResetResult, modal: &str) -> String {
-        let ((kind, name), events) = (self.subscriber(), units::count(before.lag.abs_diff(after.lag), "event"));
+        let (kind, name) = self.subscriber();
+        let subject = format!("the {kind} '{name}' in {}", self.location(after));
+
+        // The group may move forward in one partition and back in another, so only the lag is certain.
+        if after.partitions.is_some() {
+            return format!("{subject}, so its lag {modal} go from {} to {}", before.lag, after.lag);
+        }
+
+        let events = units::count(before.lag.abs_diff(after.lag), "event");
         let effect = if after.lag < before.lag { format!("skip {events}") } else { format!("receive {events} again") };
-        let (from, to) = (before.sequence, after.sequence);
-        format!("the {kind} '{name}' in '{}' from sequence {from} to {to}, so it {modal} {effect}", self.channel)
+
+        format!("{subject} from sequence {} to {}, so it {modal} {effect}", before.sequence, after.sequence)
+    }
+
+    fn location(&self, offset: &kubemq_api::Offset) -> String {
+        match offset.partitions {
+            Some(count) => format!("{} of '{}'", units::count(count, "partition"), self.channel),
+            None => format!("'{}'", self.channel),
+        }
     }
 
     async fn delete(&self, broker: &Management) -> Result<(), Failure> {
-        let ((kind, name), channel) = (self.subscriber(), &self.channel);
+        let (kind, name) = self.subscriber();
         let preview = format!("{}?dryRun=true", self.path());
         let found: kubemq_api::Offset = broker.send(Method::DELETE, &preview, &json!({})).await?;
+
+        let location = self.location(&found);
         let lag = units::count(found.lag, "event");
         let plan =
-            format!("This will delete the offset of the {kind} '{name}', which has not received {lag} in '{channel}'.");
+            format!("This will delete the offset of the {kind} '{name}', which has not received {lag} in {location}.");
         output::announce(&plan, self.yes)?;
+
         broker.send::<Value>(Method::DELETE, &self.path(), &json!({})).await?;
         Ok(output::result(broker.output(), &json!({"deleted": name, "type": kind}), "The offset was deleted.")?)
     }

@@ -13,6 +13,7 @@ mod older_formats;
 mod raw;
 mod scenarios;
 mod security;
+mod whole_groups;
 
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::process::free_port;

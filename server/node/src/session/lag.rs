@@ -96,7 +96,8 @@ pub fn backlog(state: &State, channel: &Channel, group: Option<&SubscriberKey>) 
 
 /// Returns whether a group's progress is in the partitions of a topic. An offset in the topic's own channel comes
 /// first, unless Kafka members have taken over from the native ones that left it.
-fn reads_by_partition(state: &State, topic: &Channel, group: &SubscriberKey) -> bool {
+#[must_use]
+pub fn reads_by_partition(state: &State, topic: &Channel, group: &SubscriberKey) -> bool {
     state.partition_channels(topic).any(|partition| partition.cursor(group).is_some())
         && (topic.cursor(group).is_none() || state.has_kafka_members(topic.name(), group))
 }

@@ -43,6 +43,7 @@ async fn list_subscribers(
         sequence: offset.sequence,
         lag: offset.lag,
         members,
+        partitions: offset.partitions,
     });
     Ok(Json(Page {
         items: items.collect(),
@@ -136,6 +137,6 @@ fn require_stored_events(kind: ChannelKind) -> Result<(), Problem> {
     Err(Problem::invalid("kind", "only the subscribers of `events_store` have offsets"))
 }
 
-fn describe(offsets::Offset { sequence, lag }: offsets::Offset) -> Offset {
-    Offset { sequence, lag }
+fn describe(offsets::Offset { sequence, lag, partitions }: offsets::Offset) -> Offset {
+    Offset { sequence, lag, partitions }
 }

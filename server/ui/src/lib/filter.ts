@@ -51,4 +51,6 @@ export function parsePosition(text: string): number | string | undefined {
   return Number.isNaN(time.getTime()) ? undefined : time.toISOString();
 }
 
-export const positionHint = () => `For example 1200, or 2026-03-01 14:30 in ${isUtc.get() ? "UTC" : "your time zone"}.`;
+const exampleTime = () => `2026-03-01 14:30 in ${isUtc.get() ? "UTC" : "your time zone"}`;
+export const positionHint = () => `For example 1200, or ${exampleTime()}.`;
+export const timeHint = () => `For example ${exampleTime()}.`;

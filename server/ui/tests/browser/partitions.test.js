@@ -69,7 +69,7 @@ test("a group is marked if its lag leaves out a partition with records", async (
 
 test("links lead from a topic to the offsets in a partition, and back", async (t) => {
   const page = await open(t, `${broker.nodes[0].url}#/channels/events_store/orders?tab=offsets`);
-  await link(page, "each partition").click();
+  await link(rows(page, "Offsets").first(), "in 1 partition").click();
   await link(rows(page, "Partitions"), "0").click();
   await page.getByRole("heading", { name: "orders~0" }).waitFor();
   await link(page, "Offsets").click();
@@ -77,6 +77,20 @@ test("links lead from a topic to the offsets in a partition, and back", async (t
   await link(page, "Partitions").click();
   await link(page, "orders").click();
   await see(page, "Members of billing");
+});
+
+test("a group is reset in all partitions at once", async (t) => {
+  const outsider = [string("reports"), int(4, 0xffffffff), string("")];
+  await call(8, 2, ...outsider, int(8, 0), array([string("orders"), array([int(4, 0), int(8, 9), string("")])]));
+
+  const page = await open(t, `${broker.nodes[0].url}#/channels/events_store/orders?tab=offsets`);
+  await button(page, "Reset reports").click();
+  const dialog = page.getByRole("dialog");
+  await see(dialog, "This sets its offset in 2 partitions. Its lag goes from 0 to 10.");
+
+  await dialog.getByRole("textbox").fill("reports");
+  await button(dialog, "Reset").click();
+  await link(page, "in 2 partitions").waitFor();
 });
 
 test("deleting a topic warns about its consumers", async (t) => {

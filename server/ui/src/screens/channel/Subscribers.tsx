@@ -11,7 +11,7 @@ import { PagedTable } from "../../components/Table";
 import { Badge, Figure } from "../../components/Text";
 import { toast } from "../../components/Toast";
 import { useDebounced } from "../../lib/debounce";
-import { parsePosition, positionHint } from "../../lib/filter";
+import { parsePosition, positionHint, timeHint } from "../../lib/filter";
 import { count, plural } from "../../lib/format";
 import { channelLink } from "../../lib/router";
 
@@ -29,6 +29,14 @@ export function Subscribers({ channel }: { channel: ChannelDetails }) {
       </Button>
     </>
   );
+
+  const offset = ({ name, sequence, partitions }: Subscriber) =>
+    partitions ? (
+      <a href={channelLink(channel, { tab: "partitions", group: name })}>in {plural(partitions, "partition")}</a>
+    ) : (
+      sequence
+    );
+
   return (
     <>
       <Loaded resource={pages}>
@@ -39,9 +47,7 @@ export function Subscribers({ channel }: { channel: ChannelDetails }) {
             rowKey={({ type, name }) => `${type}/${name}`}
             empty={
               <Empty title="No saved offsets">
-                A subscriber or consumer group appears here once it has received an event. If a topic has several
-                partitions, its Kafka groups have their offsets in{" "}
-                <a href={channelLink(channel, { tab: "partitions" })}>each partition</a>.
+                A subscriber or consumer group appears here once it has received an event.
               </Empty>
             }
             columns={[
@@ -55,7 +61,7 @@ export function Subscribers({ channel }: { channel: ChannelDetails }) {
                 ),
               },
               { title: "Lag", type: "number", cell: ({ lag }) => <Figure value={lag} /> },
-              { title: "Offset", type: "number", cell: ({ sequence }) => sequence },
+              { title: "Offset", type: "number", cell: offset },
               { title: "Connected", type: "number", cell: ({ members }) => <Figure value={members} /> },
               channel.canRead && channel.canWrite && { title: "Actions", type: "actions", cell: actions },
             ]}
@@ -75,10 +81,14 @@ interface DialogProps {
 }
 
 function effectOf({ before, after }: ResetResult): string {
+  const lag = `Its lag goes from ${count(before.lag)} to ${count(after.lag)}.`;
+  if (after.partitions) return `This sets its offset in ${plural(after.partitions, "partition")}. ${lag}`;
   if (after.lag === before.lag) return "This does not change what it receives next.";
+
   const events = plural(Math.abs(after.lag - before.lag), "event");
   const effect = after.lag > before.lag ? `It receives ${events} again.` : `It skips ${events}.`;
-  return `${effect} Its lag goes from ${count(before.lag)} to ${count(after.lag)}.`;
+
+  return `${effect} ${lag}`;
 }
 
 function ResetDialog({ channel, subscriber, onClose }: DialogProps) {
@@ -109,11 +119,11 @@ function ResetDialog({ channel, subscriber, onClose }: DialogProps) {
         options={[
           ["first", "From the oldest event"],
           ["last", "With new events only"],
-          ["position", "From a sequence or time"],
+          ["position", subscriber.partitions ? "From a time" : "From a sequence or time"],
         ]}
       />
       {choice === "position" && (
-        <Field label="Sequence or time" value={position} onInput={setPosition} hint={positionHint()} />
+        <Field label={subscriber.partitions ? "Time" : "Sequence or time"} value={position} onInput={setPosition} hint={subscriber.partitions ? timeHint() : positionHint()} />
       )}
       {result && <Notice tone="info">{effectOf(result)} Its open subscriptions end and resume there.</Notice>}
       <ErrorNotice error={preview.error} isChange={false} />

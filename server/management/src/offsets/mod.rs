@@ -1,14 +1,19 @@
 //! The subscribers of stored events as operators see them, and resets of their offsets.
 
-use std::collections::BTreeMap;
+mod partitioned;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kubemq_broker::{Channel, ChannelId, Kind, Name, Operation, OperationError, Outcome, Start, Step, SubscriberKey};
+use kubemq_broker::{
+    Channel, ChannelId, Kind, Name, Operation, OperationError, Outcome, Start, State, Step, SubscriberKey,
+};
 use kubemq_node::catalog::{Catalog, CatalogError};
 use kubemq_node::session::{Error, Session};
 use kubemq_node::types::access::Action;
 use kubemq_proto::subscribe::ONE_OFF_CLIENT_PREFIX;
 
+use self::partitioned::PartitionedGroup;
 use crate::audit::{self, AuditEvent};
 use crate::error::ManagementError;
 use crate::state::{catch_up, channel_id};
@@ -32,6 +37,9 @@ pub struct Offset {
     pub sequence: u64,
     /// The number of stored events after it.
     pub lag: u64,
+    /// For a group that reads a topic by partition, the number of partitions in which it has an offset. `lag` is then
+    /// their sum, and `sequence` is that far behind the topic's last event.
+    pub partitions: Option<u64>,
 }
 
 /// One page of the subscribers of a channel.
@@ -83,11 +91,36 @@ impl SubscriberName {
 
 impl Offset {
     fn new(channel: &Channel, sequence: u64) -> Self {
-        Self { sequence, lag: channel.waiting().min(channel.next_sequence().saturating_sub(sequence + 1)) }
+        let lag = channel.waiting().min(channel.next_sequence().saturating_sub(sequence + 1));
+
+        Self { sequence, lag, partitions: None }
     }
 }
 
-/// Returns up to `limit` subscribers of a channel that sort after `after`. One-time subscribers are left out.
+/// Where a subscriber's progress is saved.
+enum Saved {
+    InChannel(Offset),
+    InPartitions(PartitionedGroup),
+}
+
+impl Saved {
+    fn read(state: &State, channel: &Channel, key: &SubscriberKey) -> Option<Self> {
+        match PartitionedGroup::read(state, channel, key) {
+            Some(group) => Some(Self::InPartitions(group)),
+            None => Some(Self::InChannel(Offset::new(channel, channel.cursor(key)?))),
+        }
+    }
+
+    fn offset(&self) -> Offset {
+        match self {
+            Self::InChannel(offset) => *offset,
+            Self::InPartitions(group) => group.offset(),
+        }
+    }
+}
+
+/// Returns up to `limit` subscribers of a channel that sort after `after`. One-time subscribers are left out. A
+/// group that reads a topic by partition is listed once.
 ///
 /// # Errors
 ///
@@ -101,28 +134,41 @@ pub async fn list(
     if !session.may_see(Kind::EventsStore, name) {
         return Err(Error::AccessDenied.into());
     }
+
     let replica = session.gateway().replica();
     let is_stale = !catch_up(session.gateway()).await;
     let id = channel_id(session, Kind::EventsStore, name)?;
+
     let counts = session.gateway().subscription_counts(name, COUNT_TIMEOUT).await;
     let mut members = BTreeMap::<SubscriberKey, u64>::new();
     for (subscriber, count) in counts.received.into_values().flatten() {
         *members.entry(subscriber).or_default() += count;
     }
+
     let after = after.map(|after| (after.is_group, after.name.as_str()));
     let (mut items, total): (Vec<_>, _) = replica.dispatcher().read(|state| {
         let Some(channel) = state.channel_by_id(id) else { return (Vec::new(), 0) };
-        let cursors = || channel.cursor_infos().filter(|cursor| !cursor.name.starts_with(ONE_OFF_CLIENT_PREFIX));
-        let items =
-            cursors().filter(|cursor| Some((cursor.is_group, cursor.name)) > after).take(limit + 1).map(|cursor| {
-                let subscriber = SubscriberName { is_group: cursor.is_group, name: cursor.name.to_owned() };
-                let members = subscriber.key().and_then(|key| members.get(&key).copied()).unwrap_or(0);
-                (subscriber, Offset::new(channel, cursor.after), members)
-            });
-        (items.collect(), cursors().count())
+
+        let mut names = BTreeSet::<(bool, &str)>::new();
+        names.extend(channel.cursor_infos().map(|cursor| (cursor.is_group, cursor.name)));
+        names.extend(partitioned::group_names(state, channel).map(|group| (true, group)));
+        names.retain(|(_, name)| !name.starts_with(ONE_OFF_CLIENT_PREFIX));
+
+        let total = names.len();
+        let items = names.into_iter().filter(|it| Some(*it) > after).take(limit + 1).filter_map(|(is_group, name)| {
+            let subscriber = SubscriberName { is_group, name: name.to_owned() };
+            let key = subscriber.key()?;
+            let offset = Saved::read(state, channel, &key)?.offset();
+
+            Some((subscriber, offset, members.get(&key).copied().unwrap_or(0)))
+        });
+
+        (items.collect(), total)
     });
+
     let has_more = items.len() > limit;
     items.truncate(limit);
+
     Ok(SubscriberPage { items, has_more, total, is_stale, missing: counts.missing.into_keys().collect() })
 }
 
@@ -149,7 +195,12 @@ pub async fn reset(
     to: ResetTo,
     is_dry_run: bool,
 ) -> Result<(Offset, Offset), ManagementError> {
-    let (channel, key, before) = find(session, name, subscriber).await?;
+    let (channel, key, saved) = find(session, name, subscriber).await?;
+    let before = match saved {
+        Saved::InChannel(offset) => offset,
+        Saved::InPartitions(group) => return reset_partitions(session, name, subscriber, group, to, is_dry_run).await,
+    };
+
     let replica = session.gateway().replica();
     let start = match to {
         ResetTo::First => Start::First,
@@ -159,6 +210,7 @@ pub async fn reset(
             Start::At(replica.index().first_event_from(channel, replica.offset().to_cluster_time(time)).await?)
         }
     };
+
     let mut committed = None;
     if !is_dry_run {
         let event = subscriber.event("subscriber.reset", name).with("offsetBefore", before.sequence);
@@ -168,13 +220,39 @@ pub async fn reset(
             Start::New | Start::Last => event.with("to", "last"),
         };
         let reset = Operation::ResetCursor { channel, subscriber: key, to: Some(start) };
-        if let Outcome::Advanced { after } = commit_reset(session, name, subscriber, reset, event).await? {
+        if let Outcome::Advanced { after } = commit_reset(session, name, subscriber, vec![reset], event).await? {
             committed = Some(after);
         }
     }
+
     let offset = |channel: &Channel| Offset::new(channel, committed.unwrap_or_else(|| channel.initial_cursor(start)));
     let after = replica.dispatcher().read(|state| state.channel_by_id(channel).map(offset));
-    Ok((before, after.unwrap_or(Offset { sequence: committed.unwrap_or(0), lag: 0 })))
+
+    Ok((before, after.unwrap_or(Offset { sequence: committed.unwrap_or(0), lag: 0, partitions: None })))
+}
+
+async fn reset_partitions(
+    session: &Session,
+    name: &str,
+    subscriber: &SubscriberName,
+    mut group: PartitionedGroup,
+    to: ResetTo,
+    is_dry_run: bool,
+) -> Result<(Offset, Offset), ManagementError> {
+    let before = group.offset();
+    group.move_to(session, to).await?;
+    let after = group.offset();
+
+    if !is_dry_run {
+        let event = subscriber.event("subscriber.reset", name).with("partitions", after.partitions);
+        let event = event.with("lagBefore", before.lag).with("lagAfter", after.lag);
+
+        for chain in group.saving_chains() {
+            commit_reset(session, name, subscriber, chain, event.clone()).await?;
+        }
+    }
+
+    Ok((before, after))
 }
 
 /// Removes a subscriber's offset unless this is a dry run, and returns it. Its subscriptions end as after a reset,
@@ -189,13 +267,26 @@ pub async fn delete(
     subscriber: &SubscriberName,
     is_dry_run: bool,
 ) -> Result<Offset, ManagementError> {
-    let (channel, key, before) = find(session, name, subscriber).await?;
+    let (channel, key, saved) = find(session, name, subscriber).await?;
+    let before = saved.offset();
     if is_dry_run {
         return Ok(before);
     }
-    let event = subscriber.event("subscriber.delete", name).with("offsetBefore", before.sequence);
-    commit_reset(session, name, subscriber, Operation::ResetCursor { channel, subscriber: key, to: None }, event)
-        .await?;
+
+    let event = subscriber.event("subscriber.delete", name);
+    match saved {
+        Saved::InChannel(_) => {
+            let removal = Operation::ResetCursor { channel, subscriber: key, to: None };
+            commit_reset(session, name, subscriber, vec![removal], event.with("offsetBefore", before.sequence)).await?;
+        }
+        Saved::InPartitions(group) => {
+            let event = event.with("partitions", before.partitions).with("lagBefore", before.lag);
+            for chain in group.removing_chains() {
+                commit_reset(session, name, subscriber, chain, event.clone()).await?;
+            }
+        }
+    }
+
     Ok(before)
 }
 
@@ -204,25 +295,28 @@ async fn find(
     session: &Session,
     name: &str,
     subscriber: &SubscriberName,
-) -> Result<(ChannelId, SubscriberKey, Offset), ManagementError> {
+) -> Result<(ChannelId, SubscriberKey, Saved), ManagementError> {
     session.check("", Kind::EventsStore, name, Action::Read)?;
     session.check("", Kind::EventsStore, name, Action::Write)?;
+
     let replica = session.gateway().replica();
     replica.leadership().barrier().await?;
     let id = channel_id(session, Kind::EventsStore, name)?;
     if !Catalog::new(replica).is_enabled() {
         return Err(CatalogError::NotUpgraded.into());
     }
+
     let found = replica.dispatcher().read(|state| {
         let channel = state.channel_by_id(id)?;
         let key = subscriber.key()?;
-        let offset = Offset::new(channel, channel.cursor(&key)?);
-        Some((state.has_kafka_members(name, &key), key, offset))
+        let saved = Saved::read(state, channel, &key)?;
+        Some((state.has_kafka_members(name, &key), key, saved))
     });
+
     match found.ok_or_else(|| subscriber.not_found(name))? {
         // The state machine checks this too, but a dry run does not reach it.
         (true, ..) => Err(CatalogError::Rejected(OperationError::HasKafkaMembers).into()),
-        (false, key, offset) => Ok((id, key, offset)),
+        (false, key, saved) => Ok((id, key, saved)),
     }
 }
 
@@ -230,10 +324,12 @@ async fn commit_reset(
     session: &Session,
     name: &str,
     subscriber: &SubscriberName,
-    reset: Operation,
+    chain: Vec<Operation>,
     event: AuditEvent,
 ) -> Result<Outcome, ManagementError> {
-    match audit::commit(session, vec![Step::Run(reset)], event).await {
+    let steps = chain.into_iter().map(Step::Run).collect();
+
+    match audit::commit(session, steps, event).await {
         Err(CatalogError::Rejected(OperationError::Conflict)) => Err(subscriber.not_found(name)),
         outcome => Ok(outcome?),
     }
