@@ -1768,6 +1768,12 @@ export interface components {
             lag: number;
             /**
              * Format: int64
+             * @description For a group that reads a topic by partition, the number of partitions in which it has an offset. `lag` is then
+             *     their sum, and `sequence` is that far behind the topic's last event.
+             */
+            partitions?: number | null;
+            /**
+             * Format: int64
              * @description The sequence of the last event that counts as received.
              */
             sequence: number;
@@ -2187,6 +2193,12 @@ export interface components {
                 name: string;
                 /**
                  * Format: int64
+                 * @description For a group that reads a topic by partition, the number of partitions in which it has an offset. `lag` is then
+                 *     their sum, and `sequence` is that far behind the topic's last event.
+                 */
+                partitions?: number | null;
+                /**
+                 * Format: int64
                  * @description The sequence of the last event that it received.
                  */
                 sequence: number;
@@ -2423,6 +2435,12 @@ export interface components {
             members: number;
             /** @description The client id or the name of the group. */
             name: string;
+            /**
+             * Format: int64
+             * @description For a group that reads a topic by partition, the number of partitions in which it has an offset. `lag` is then
+             *     their sum, and `sequence` is that far behind the topic's last event.
+             */
+            partitions?: number | null;
             /**
              * Format: int64
              * @description The sequence of the last event that it received.

@@ -123,7 +123,12 @@ function ResetDialog({ channel, subscriber, onClose }: DialogProps) {
         ]}
       />
       {choice === "position" && (
-        <Field label={subscriber.partitions ? "Time" : "Sequence or time"} value={position} onInput={setPosition} hint={subscriber.partitions ? timeHint() : positionHint()} />
+        <Field
+          label={subscriber.partitions ? "Time" : "Sequence or time"}
+          value={position}
+          onInput={setPosition}
+          hint={subscriber.partitions ? timeHint() : positionHint()}
+        />
       )}
       {result && <Notice tone="info">{effectOf(result)} Its open subscriptions end and resume there.</Notice>}
       <ErrorNotice error={preview.error} isChange={false} />
