@@ -50,7 +50,15 @@ enum Completion {
 
 impl Settler {
     pub(super) fn new(context: Arc<SourceContext>, consumer: Arc<dyn StoredConsumer>, stop: CancellationToken) -> Self {
-        Self { context, consumer, done: Vec::new(), unfinished: BTreeSet::new(), in_flight: FuturesUnordered::new(), commits: 0, stop }
+        Self {
+            context,
+            consumer,
+            done: Vec::new(),
+            unfinished: BTreeSet::new(),
+            in_flight: FuturesUnordered::new(),
+            commits: 0,
+            stop,
+        }
     }
 
     /// Returns how many messages are only waiting to be settled.
@@ -182,9 +190,9 @@ impl Settler {
             Some(Completion::Commit) => self.commits -= 1,
             Some(Completion::ReadyToSettle(0)) => {}
             Some(Completion::ReadyToSettle(sequence)) => {
-self.unfinished.remove(&sequence);
-self.done.push(sequence);
-}
+                self.unfinished.remove(&sequence);
+                self.done.push(sequence);
+            }
             None => std::future::pending().await,
         }
     }

@@ -17,6 +17,7 @@ mod scenarios;
 mod security;
 mod settings;
 mod stalled;
+mod whole_groups;
 
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::process::free_port;

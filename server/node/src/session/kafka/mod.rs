@@ -7,8 +7,8 @@
 mod admin;
 mod cluster;
 mod commit;
-mod epochs;
 mod disk;
+mod epochs;
 mod fetch;
 mod groups;
 mod max_timestamp;
