@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use super::metrics::Metrics;
 use crate::Response;
+use crate::runtime::Instant;
 
 /// The response metadata that has the reason.
 const REASON_KEY: &str = "not_applied";

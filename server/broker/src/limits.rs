@@ -53,6 +53,10 @@ pub const MAX_CATALOG_BYTES: usize = 16 << 20;
 /// Max number of records in one `Append`. With its head, they must fit into one log entry.
 pub const MAX_APPEND_RECORDS: usize = 60_000;
 
+/// Max number of records in a producer's batch, which bounds the memory to decode it. From level 6, a batch may take
+/// several `Append`s.
+pub const MAX_BATCH_RECORDS: usize = 500_000;
+
 /// Max number of partitions of a topic.
 pub const MAX_PARTITIONS: u16 = 1_024;
 
@@ -68,8 +72,11 @@ pub const PRODUCER_BATCHES_KEPT: usize = 5;
 /// Max size of the metadata of a committed offset.
 pub const MAX_COMMIT_METADATA_BYTES: usize = 4 << 10;
 
-/// Max number of Kafka groups.
+/// Max number of Kafka groups with members. Below protocol level 6, empty groups count too.
 pub const MAX_GROUPS: usize = 10_000;
+
+/// Max number of Kafka groups, including the empty ones.
+pub const MAX_STORED_GROUPS: usize = 100_000;
 
 /// Max number of members of a Kafka group.
 pub const MAX_GROUP_MEMBERS: usize = 1_000;

@@ -42,6 +42,13 @@ pub(super) static LIMITS: &[Limit] = &[
         "records_and_headers_are_limited",
     ),
     Limit::fixed(
+        Bytes(kafka::MAX_FETCHED_BATCH_BYTES as u64),
+        "size of a fetched Kafka batch with several records",
+        "the response continues with another batch",
+        "none: the consumer gets all records",
+        "a_large_fetch_is_divided_into_batches",
+    ),
+    Limit::fixed(
         Count(kafka::MAX_REQUESTS_IN_FLIGHT as u64),
         "produce requests of one Kafka connection that wait for their responses",
         "further requests are not read until one is complete",
@@ -61,6 +68,13 @@ pub(super) static LIMITS: &[Limit] = &[
         "the connection is closed",
         "none: the client reconnects",
         "an_idle_client_is_disconnected",
+    ),
+    Limit::fixed(
+        Time(kafka::CONTENDED_WRITE_TIMEOUT),
+        "time for which a Kafka client may read none of its records, once another consumer waits for `limits.answers`",
+        "the connection is closed",
+        "none: a warning is logged",
+        "a_stalled_kafka_consumer_is_disconnected_when_another_needs_its_memory",
     ),
     Limit::fixed(
         Time(kafka::WRITE_TIMEOUT),

@@ -1632,6 +1632,13 @@ pub(super) static LIMITS: &[Limit] = &[
     // Kafka's topics, producers and groups.
     Limit::fixed(
         Count(broker::MAX_APPEND_RECORDS as u64),
+        "records of a Kafka batch that are stored atomically",
+        "the batch is stored in parts; before protocol version 6, it fails with MESSAGE_TOO_LARGE",
+        "none: the client gets a response",
+        "a_batch_in_parts_is_stored_once",
+    ),
+    Limit::fixed(
+        Count(broker::MAX_BATCH_RECORDS as u64),
         "records in one Kafka batch",
         "the batch fails with MESSAGE_TOO_LARGE",
         "none: the client gets an error",
@@ -1650,6 +1657,13 @@ pub(super) static LIMITS: &[Limit] = &[
         "the request fails with INVALID_PARTITIONS",
         "none: the client gets an error",
         "partitions_only_grow_and_up_to_their_limit",
+    ),
+    Limit::configured(
+        &keys::KAFKA_MAX_MESSAGE_BYTES,
+        "size of a Kafka record batch as it is sent, unless its topic sets `max.message.bytes`",
+        "the batch is rejected with MESSAGE_TOO_LARGE",
+        "none: the sender gets an error",
+        "topics_get_the_configured_partitions_and_batch_size",
     ),
     Limit::fixed(
         Count(broker::MAX_TOPIC_DOCUMENTS as u64),
@@ -1674,10 +1688,24 @@ pub(super) static LIMITS: &[Limit] = &[
     ),
     Limit::fixed(
         Count(broker::MAX_GROUPS as u64),
-        "Kafka groups",
-        "a new group fails with GROUP_MAX_SIZE_REACHED",
-        "none: the client gets an error",
+        "Kafka groups with members",
+        "the first join of another group fails with GROUP_MAX_SIZE_REACHED",
+        "kubemq_buffer_used{buffer=\"kafka_active_groups\"}",
         "groups_and_their_members_are_bounded",
+    ),
+    Limit::fixed(
+        Count(broker::MAX_STORED_GROUPS as u64),
+        "Kafka groups including empty ones, of which the offsets of one topic can keep half",
+        "a new group fails with GROUP_MAX_SIZE_REACHED",
+        "kubemq_buffer_used{buffer=\"kafka_groups\"}",
+        "level_6_stores_more_empty_groups",
+    ),
+    Limit::fixed(
+        Count(node::kafka::OFFSETS_INDEX_PERCENT),
+        "percentage of `limits.index` for the offsets of Kafka groups, of which one topic can use half",
+        "a commit that needs more memory fails with OFFSET_METADATA_TOO_LARGE",
+        "kubemq_buffer_used{buffer=\"kafka_offsets_bytes\"}",
+        "commits_stop_neither_sends_nor_the_groups_of_other_topics",
     ),
     Limit::fixed(
         Count(broker::MAX_GROUP_MEMBERS as u64),

@@ -1,9 +1,11 @@
 //! The Kafka port.
 
+mod admin_calls;
 mod apache;
 mod clients;
 mod cluster;
 mod connection;
+mod epochs;
 mod features;
 mod full_disk;
 mod limits;
@@ -13,6 +15,9 @@ mod older_formats;
 mod raw;
 mod scenarios;
 mod security;
+mod settings;
+mod stalled;
+mod whole_groups;
 
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::process::free_port;

@@ -71,6 +71,23 @@ async fn logged_in(server: &Server, credentials: (&str, String)) -> Connection {
 }
 
 #[tokio::test]
+async fn sizes_and_topic_ids_need_the_right_to_the_topic() {
+    let server = Server::start_with(with_tokens()).await;
+    let mut writer = logged_in(&server, plain("writer", &token("writer", 600))).await;
+    writer.create("orders", 1).await;
+
+    let sizes = DescribeLogDirsRequest::default().with_topics(None);
+    let mut fetch = fetch_request("", 0, 0).with_max_wait_ms(0);
+    fetch.topics[0].topic_id = writer.call(12, &metadata_request("orders")).await.topics[0].topic_id;
+
+    for (client, topics, error) in [("reader", 1, None), ("other", 0, Some(29))] {
+        let mut kafka = logged_in(&server, plain(client, &token(client, 600))).await;
+        assert_eq!(kafka.call(4, &sizes).await.results[0].topics.len(), topics);
+        assert_eq!(fetched(&kafka.call(13, &fetch).await).err(), error);
+    }
+}
+
+#[tokio::test]
 async fn the_right_to_a_topic_shows_the_lag_in_its_partitions() {
     let server = Server::start_with(with_tokens_and(&[])).await;
     let mut kafka = logged_in(&server, plain("writer", &token("writer", 600))).await;
@@ -132,6 +149,38 @@ async fn the_policy_applies_to_the_client_of_the_token() {
     assert_eq!(other.read_frame().await.unwrap(), "");
     assert_eq!(other.fetch("orders", 0, 0).await, Err(29));
     assert_eq!(other.call(12, &MetadataRequest::default().with_topics(None)).await.topics, []);
+}
+
+#[tokio::test]
+async fn permission_and_size_are_checked_before_a_batch_is_decoded() {
+    let server = Server::start_with(with_tokens()).await;
+    let mut writer = logged_in(&server, bearer(&token("writer", 600))).await;
+    let mut reader = logged_in(&server, bearer(&token("reader", 600))).await;
+    writer.create("orders", 1).await;
+    let malformed = |size: usize| bytes::Bytes::from(vec![0_u8; size]);
+
+    assert_eq!(reader.produce("orders", 0, malformed(100)).await, Err(29));
+    assert_eq!(writer.produce("orders", 1, malformed(100)).await, Err(3));
+    assert_eq!(writer.produce("orders", 0, malformed(2 << 20)).await, Err(10));
+    assert!(matches!(writer.produce("orders", 0, malformed(100)).await, Err(2 | 87)));
+}
+
+#[tokio::test]
+async fn the_overview_and_the_metrics_show_groups_near_their_limit() {
+    let server = super::start(&["limits.index=1MiB"]).await;
+    let mut kafka = Connection::open(&address(&server)).await;
+    kafka.create("orders", 1).await;
+    let port = Rest::new(server.http());
+    let is_reported = async || port.call("GET", "/api/v1/overview", &[], "").await.text.contains("too_many_groups");
+    assert!(!is_reported().await);
+
+    for job in 0..260 {
+        assert_eq!(kafka.commit(&Member::outside(&format!("{job:0250}")), "orders", 0, 0).await, 0);
+    }
+
+    assert!(is_reported().await);
+    let metrics = port.call("GET", "/metrics", &[], "").await.text;
+    assert!(metrics.contains("kubemq_buffer_used{buffer=\"kafka_groups\"} 260"));
 }
 
 #[tokio::test]

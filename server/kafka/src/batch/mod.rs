@@ -1,13 +1,16 @@
 //! Record batches in format 2, which every client has written since Kafka 0.11.
 
 pub(crate) mod compression;
+mod epoch;
 mod read;
 #[cfg(test)]
 mod tests;
 mod write;
 
+pub(crate) use self::epoch::with_leader_epoch;
 pub(crate) use self::read::{Batch, BatchError, RecordBytes};
 pub use self::read::{MAX_BATCH_HEADERS, MAX_DECOMPRESSED_BYTES};
+pub use self::write::MAX_FETCHED_BATCH_BYTES;
 pub(crate) use self::write::{compressed, encode};
 
 const MAGIC: u8 = 2;

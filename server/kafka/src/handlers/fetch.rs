@@ -19,6 +19,11 @@ use crate::{batch, errors};
 /// The timestamps that stand for the ends of a partition.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
+/// The timestamp that asks for the record with the greatest one.
+const MAX_TIMESTAMP: i64 = -3;
+/// The timestamps that ask where local storage starts and tiered storage ends. All records are local.
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
 
 pub(super) async fn fetch(session: &KafkaSession, header: &Header, mut request: FetchRequest) -> Response {
     // No response has ever opened a session, so this one is from another broker at the same address.
@@ -26,9 +31,12 @@ pub(super) async fn fetch(session: &KafkaSession, header: &Header, mut request: 
         let response = FetchResponse { error_code: errors::FETCH_SESSION_ID_NOT_FOUND, ..FetchResponse::default() };
         return Response::new(header, &response);
     }
+
+    let unresolved = if header.version >= 13 { resolve_topic_ids(session, &mut request).await } else { Vec::new() };
+
     // A waiting fetch looks at each of its partitions after every new record, under the dispatcher's lock.
     let mut seen = BTreeSet::new();
-    for FetchTopic { topic, partitions } in &mut request.topics {
+    for FetchTopic { topic, partitions, .. } in &mut request.topics {
         partitions.retain(|wanted| seen.insert(partition(topic, wanted.partition)));
     }
     drop(seen);
@@ -38,6 +46,7 @@ pub(super) async fn fetch(session: &KafkaSession, header: &Header, mut request: 
             from: partition(&topic.topic, wanted.partition),
             offset: wanted.fetch_offset,
             max_bytes: unsigned(wanted.partition_max_bytes),
+            known_epoch: super::epochs::known(wanted.current_leader_epoch),
         })
     });
     let query = kafka::FetchRequest {
@@ -47,16 +56,51 @@ pub(super) async fn fetch(session: &KafkaSession, header: &Header, mut request: 
         max_bytes: unsigned(request.max_bytes),
     };
     let fetched = session.fetch(&query).await;
+
+    let epoch = session.leader_epoch();
     let mut results = fetched.partitions;
     let topics = request.topics.into_iter().map(|topic| FetchedTopic {
+        topic_id: topic.topic_id,
         topic: topic.topic,
-        partitions: topic.partitions.iter().zip(&mut results).map(|(wanted, result)| encode(wanted, result)).collect(),
+        partitions: topic
+            .partitions
+            .iter()
+            .zip(&mut results)
+            .map(|(wanted, result)| encode(wanted, result, epoch))
+            .collect(),
     });
-    let response = FetchResponse { responses: topics.collect(), ..FetchResponse::default() };
-    Response { pieces: header.encode_response(&response), _memory: fetched.memory }
+    let response = FetchResponse { responses: topics.chain(unresolved).collect(), ..FetchResponse::default() };
+    Response { pieces: header.encode_response(&response), memory: fetched.memory }
 }
 
-fn encode(wanted: &FetchPartition, result: KafkaResult<kafka::FetchedPartition>) -> FetchedPartition {
+/// Fills in the names of a request's topics. Removes those that fail, and returns their responses.
+async fn resolve_topic_ids(session: &KafkaSession, request: &mut FetchRequest) -> Vec<FetchedTopic> {
+    let ids: Vec<u128> = request.topics.iter().map(|topic| topic.topic_id).collect();
+    let names = session.topic_names(&ids).await;
+
+    let mut unresolved = Vec::new();
+    for (topic, name) in std::mem::take(&mut request.topics).into_iter().zip(names) {
+        let error_code = errors::code(&name);
+        if let Ok(name) = name {
+            request.topics.push(FetchTopic { topic: name, ..topic });
+            continue;
+        }
+
+        let failed = |wanted: &FetchPartition| FetchedPartition {
+            partition_index: wanted.partition,
+            error_code,
+            ..Default::default()
+        };
+        let partitions = topic.partitions.iter().map(failed).collect();
+        unresolved.push(FetchedTopic { topic: String::new(), topic_id: topic.topic_id, partitions });
+        // A fetch with an error does not wait.
+        request.max_wait_ms = 0;
+    }
+
+    unresolved
+}
+
+fn encode(wanted: &FetchPartition, result: KafkaResult<kafka::FetchedPartition>, epoch: i32) -> FetchedPartition {
     let error_code = errors::code(&result);
     let response = FetchedPartition { partition_index: wanted.partition, error_code, ..FetchedPartition::default() };
     let Ok(read) = result else { return response };
@@ -68,7 +112,7 @@ fn encode(wanted: &FetchPartition, result: KafkaResult<kafka::FetchedPartition>)
         high_watermark: read.high_watermark,
         last_stable_offset: read.high_watermark,
         log_start_offset: read.log_start_offset,
-        records,
+        records: batch::with_leader_epoch(records, epoch),
         ..response
     }
 }
@@ -81,7 +125,8 @@ pub(super) async fn list_offsets(session: &KafkaSession, mut request: ListOffset
     }
     let query = |timestamp| match timestamp {
         LATEST => Some(OffsetQuery::Latest),
-        EARLIEST => Some(OffsetQuery::Earliest),
+        EARLIEST | EARLIEST_LOCAL => Some(OffsetQuery::Earliest),
+        MAX_TIMESTAMP => Some(OffsetQuery::MaxTimestamp),
         0.. => Some(OffsetQuery::Time(timestamp)),
         // Later versions of the request give other negative values a meaning.
         _ => None,
@@ -92,12 +137,20 @@ pub(super) async fn list_offsets(session: &KafkaSession, mut request: ListOffset
     });
     let queries: Vec<_> = queries.collect();
     let mut results = session.list_offsets(&queries).await.into_iter();
+
+    let epoch = session.leader_epoch();
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|wanted| {
             let response = ListedOffset { partition_index: wanted.partition_index, ..ListedOffset::default() };
             match query(wanted.timestamp).and_then(|_| results.next()) {
-                Some(Ok(found)) => ListedOffset { offset: found.offset, timestamp: found.timestamp, ..response },
+                Some(Ok(found)) => ListedOffset {
+                    offset: found.offset,
+                    timestamp: found.timestamp,
+                    leader_epoch: if found.offset < 0 { -1 } else { epoch },
+                    ..response
+                },
                 Some(Err(error)) => ListedOffset { error_code: error.code.number(), ..response },
+                None if wanted.timestamp == LATEST_TIERED => response,
                 None => ListedOffset { error_code: errors::UNSUPPORTED_VERSION, ..response },
             }
         });

@@ -2,10 +2,10 @@
 
 use kubemq_node::types::kafka::{Cluster, KafkaResult, Topic};
 
-use super::{Context, remove_repeats};
+use super::{Context, remove_repeats, spare_brokers};
 use crate::errors;
 use crate::protocol::messages::{
-    FindCoordinatorRequest, FindCoordinatorResponse, MetadataBroker, MetadataPartition, MetadataRequest,
+    Coordinator, FindCoordinatorRequest, FindCoordinatorResponse, MetadataBroker, MetadataPartition, MetadataRequest,
     MetadataRequestTopic, MetadataResponse, MetadataTopic,
 };
 
@@ -31,9 +31,12 @@ pub(super) async fn metadata(
             all.into_iter().map(|topic| (MetadataRequestTopic::default(), Ok(topic))).collect()
         }
     };
+
     let cluster = context.cluster();
+    let spares = spare_brokers::list(context, &cluster, found.len());
+    let leader_epoch = context.kafka.leader_epoch();
     let topics = found.into_iter().map(|(requested, found)| match found {
-        Ok(topic) => describe(topic, &cluster),
+        Ok(topic) => describe(topic, &cluster, leader_epoch),
         Err(error) => MetadataTopic {
             error_code: error.code.number(),
             // A name may be null only from version 12.
@@ -43,7 +46,7 @@ pub(super) async fn metadata(
         },
     });
     let topics = topics.collect();
-    let brokers = cluster.brokers.into_iter().map(|broker| MetadataBroker {
+    let brokers = cluster.brokers.into_iter().chain(spares).map(|broker| MetadataBroker {
         node_id: broker.id,
         host: broker.address.host,
         port: broker.address.port.into(),
@@ -86,7 +89,7 @@ async fn look_up(
     found
 }
 
-fn describe(topic: Topic, cluster: &Cluster) -> MetadataTopic {
+fn describe(topic: Topic, cluster: &Cluster, leader_epoch: i32) -> MetadataTopic {
     let leader_id = cluster.leader.id;
     let followers = cluster.brokers.iter().map(|broker| broker.id).filter(|id| *id != leader_id);
     let reachable: Vec<i32> = [leader_id].into_iter().chain(followers).collect();
@@ -94,6 +97,7 @@ fn describe(topic: Topic, cluster: &Cluster) -> MetadataTopic {
     let partitions = (0..topic.partitions).map(|partition_index| MetadataPartition {
         partition_index,
         leader_id,
+        leader_epoch,
         replica_nodes: replicas.clone(),
         isr_nodes: reachable.clone(),
         offline_replicas: cluster.offline.clone(),
@@ -107,12 +111,30 @@ fn describe(topic: Topic, cluster: &Cluster) -> MetadataTopic {
     }
 }
 
-pub(super) fn find_coordinator(context: &Context<'_>, request: &FindCoordinatorRequest) -> FindCoordinatorResponse {
+/// From version 4, a request has several keys. They all have the same coordinator.
+pub(super) fn find_coordinator(context: &Context<'_>, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
+    let found = coordinator(context, request.key_type);
+
+    let coordinators = request.coordinator_keys.into_iter().map(|key| Coordinator {
+        key,
+        node_id: found.node_id,
+        host: found.host.clone(),
+        port: found.port,
+        error_code: found.error_code,
+        error_message: found.error_message.clone(),
+    });
+    let coordinators = coordinators.collect();
+
+    FindCoordinatorResponse { coordinators, ..found }
+}
+
+fn coordinator(context: &Context<'_>, key_type: i8) -> FindCoordinatorResponse {
     let failure = |error_code, reason: &str| {
         context.warn(reason, None);
         FindCoordinatorResponse { error_code, error_message: Some(reason.to_owned()), ..Default::default() }
     };
-    match request.key_type {
+
+    match key_type {
         GROUP_KEY => {
             let leader = context.cluster().leader;
             let port = leader.address.port.into();

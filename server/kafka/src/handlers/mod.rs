@@ -2,13 +2,17 @@
 //!
 //! A request that names an item several times gets it once wherever the item's response can be large.
 
+mod cluster;
 mod configs;
+mod epochs;
 mod fetch;
 mod groups;
 mod metadata;
 mod offsets;
 pub(crate) mod produce;
+mod spare_brokers;
 mod topics;
+mod unsupported;
 
 use std::collections::BTreeSet;
 
@@ -18,7 +22,9 @@ use kubemq_node::types::kafka::{Address, Cluster, TopicPartition};
 
 use crate::port::Port;
 use crate::protocol::codec::Field;
-use crate::protocol::messages::{ApiVersion, ApiVersionsResponse};
+use crate::protocol::messages::{
+    ApiVersion, ApiVersionsResponse, DescribeClientQuotasResponse, ListPartitionReassignmentsResponse,
+};
 use crate::protocol::{Api, Header, Request};
 
 /// What the requests of one authenticated connection are served with.
@@ -29,6 +35,8 @@ pub(crate) struct Context<'a> {
     pub(crate) client_id: String,
     /// The address of this node, for this client.
     pub(crate) own_address: Address,
+    /// Whether the client is Apache Kafka's for Java.
+    pub(crate) is_java: bool,
 }
 
 impl Context<'_> {
@@ -60,12 +68,12 @@ const MAX_LOGGED_BYTES: usize = 256;
 pub(crate) struct Response {
     pub(crate) pieces: Vec<Bytes>,
     /// The memory that the records of a fetch have reserved.
-    _memory: MemoryReservation,
+    pub(crate) memory: MemoryReservation,
 }
 
 impl Response {
     pub(crate) fn new(header: &Header, body: &impl Field) -> Self {
-        Self { pieces: header.encode_response(body), _memory: MemoryReservation::default() }
+        Self { pieces: header.encode_response(body), memory: MemoryReservation::default() }
     }
 }
 
@@ -93,11 +101,12 @@ pub(crate) async fn handle(context: &Context<'_>, header: &Header, request: Requ
     Some(match request {
         Request::Fetch(request) => Box::pin(fetch::fetch(kafka, header, request)).await,
         Request::ListOffsets(request) => respond!(fetch::list_offsets(kafka, request)),
+        Request::OffsetForLeaderEpoch(request) => respond!(epochs::ends(kafka, request)),
         Request::InitProducerId(request) => respond!(produce::init_producer_id(context, request)),
         Request::Metadata(request) => {
             Response::new(header, &Box::pin(metadata::metadata(context, version, request)).await?)
         }
-        Request::FindCoordinator(request) => Response::new(header, &metadata::find_coordinator(context, &request)),
+        Request::FindCoordinator(request) => Response::new(header, &metadata::find_coordinator(context, request)),
         Request::JoinGroup(request) => respond!(groups::join(context, version, request)),
         Request::SyncGroup(request) => respond!(groups::sync(context, request)),
         Request::Heartbeat(request) => respond!(groups::heartbeat(kafka, request)),
@@ -115,6 +124,17 @@ pub(crate) async fn handle(context: &Context<'_>, header: &Header, request: Requ
         Request::DescribeConfigs(request) => respond!(configs::describe(context, request)),
         Request::AlterConfigs(request) => respond!(configs::replace(kafka, request)),
         Request::IncrementalAlterConfigs(request) => respond!(configs::edit(kafka, request)),
+        Request::DescribeCluster(request) => Response::new(header, &cluster::describe(context, &request)),
+        Request::DescribeLogDirs(request) => Response::new(header, &cluster::log_dirs(kafka, request)),
+        Request::DescribeAcls(_) => Response::new(header, &unsupported::describe_acls()),
+        Request::CreateAcls(request) => Response::new(header, &unsupported::create_acls(&request)),
+        Request::DeleteAcls(request) => Response::new(header, &unsupported::delete_acls(&request)),
+        Request::DescribeClientQuotas(_) => Response::new(header, &DescribeClientQuotasResponse::default()),
+        Request::AlterClientQuotas(request) => Response::new(header, &unsupported::alter_quotas(request)),
+        Request::ListPartitionReassignments(_) => Response::new(header, &ListPartitionReassignmentsResponse::default()),
+        Request::AlterPartitionReassignments(request) => Response::new(header, &unsupported::reassign(request)),
+        Request::ElectLeaders(request) => respond!(unsupported::elect_leaders(kafka, request)),
+        Request::ConsumerGroupHeartbeat(_) => Response::new(header, &unsupported::consumer_heartbeat(context)),
         // The connection serves these itself.
         Request::Produce(_) | Request::ApiVersions(_) | Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => {
             return None;

@@ -1414,7 +1414,7 @@ export interface components {
          * @description The kinds of problem.
          * @enum {string}
          */
-        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting";
+        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups";
         /** @description What became of the messages of an import. After a dry run the counts are 0. */
         ImportResult: {
             /**
@@ -1766,6 +1766,12 @@ export interface components {
              * @description The number of stored events after it.
              */
             lag: number;
+            /**
+             * Format: int64
+             * @description For a group that reads a topic by partition, the number of partitions in which it has an offset. `lag` is then
+             *     their sum, and `sequence` is that far behind the topic's last event.
+             */
+            partitions?: number | null;
             /**
              * Format: int64
              * @description The sequence of the last event that counts as received.
@@ -2187,6 +2193,12 @@ export interface components {
                 name: string;
                 /**
                  * Format: int64
+                 * @description For a group that reads a topic by partition, the number of partitions in which it has an offset. `lag` is then
+                 *     their sum, and `sequence` is that far behind the topic's last event.
+                 */
+                partitions?: number | null;
+                /**
+                 * Format: int64
                  * @description The sequence of the last event that it received.
                  */
                 sequence: number;
@@ -2423,6 +2435,12 @@ export interface components {
             members: number;
             /** @description The client id or the name of the group. */
             name: string;
+            /**
+             * Format: int64
+             * @description For a group that reads a topic by partition, the number of partitions in which it has an offset. `lag` is then
+             *     their sum, and `sequence` is that far behind the topic's last event.
+             */
+            partitions?: number | null;
             /**
              * Format: int64
              * @description The sequence of the last event that it received.

@@ -2,15 +2,19 @@
 //! produce and administer, `Read` to fetch and commit, and either to see a topic.
 //!
 //! Any node serves any call. Reads use this node's replica, after a read barrier wherever a lagging follower would
-//! otherwise give a wrong response. Requests about groups go to the [coordinator] on the leader.
+//! otherwise give a wrong response. Requests about groups go to the [coordinator](crate::coordinator) on the leader.
 
 mod admin;
 mod cluster;
-pub(crate) mod coordinator;
+mod commit;
+mod disk;
+mod epochs;
 mod fetch;
 mod groups;
+mod max_timestamp;
 mod offsets;
 mod overview;
+mod parts;
 mod produce;
 mod search;
 #[cfg(test)]
@@ -20,11 +24,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kubemq_broker::{CONTROL_LEVEL, Channel, Kind, OperationError, Outcome, Partition, State};
+use kubemq_broker::{CONTROL_LEVEL, Channel, Kind, Outcome, Partition, State};
 use parking_lot::Mutex;
 
+pub use self::commit::MAX_TOTAL_METADATA_BYTES;
 pub use self::fetch::Fetched;
-pub use self::offsets::MAX_TOTAL_METADATA_BYTES;
 pub use self::produce::{MAX_STORED_BATCH_BYTES, PendingProduce};
 use super::{Error, Gateway, Session, Unavailable};
 use crate::maintenance::shared_retention::SharedRetention;
@@ -32,7 +36,8 @@ use crate::replication::replica::Replica;
 use crate::types::access::Action;
 use crate::types::clients::ChannelUse;
 use crate::types::kafka::config::TopicConfig;
-use crate::types::kafka::{ErrorCode, KafkaError, KafkaResult, TopicPartition};
+use crate::types::kafka::rejection::{accepted, rejected};
+use crate::types::kafka::{ErrorCode, KafkaError, KafkaResult, Listener, TopicDefaults, TopicPartition};
 use crate::types::log_limiter::LogLimiter;
 
 /// The client id of a client that gives none.
@@ -44,7 +49,6 @@ const MAX_REMEMBERED_WARNINGS: usize = 4096;
 
 /// The state that the Kafka sessions of a node share.
 pub(super) struct Shared {
-    coordinator: coordinator::Mailbox,
     retention: SharedRetention,
     rejections: LogLimiter,
     /// The warnings that were logged, each as a setting and what it was about.
@@ -53,12 +57,7 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(retention: SharedRetention) -> Self {
-        Self {
-            coordinator: coordinator::Mailbox::new(),
-            retention,
-            rejections: LogLimiter::default(),
-            warned: Mutex::default(),
-        }
+        Self { retention, rejections: LogLimiter::default(), warned: Mutex::default() }
     }
 }
 
@@ -72,6 +71,8 @@ pub struct KafkaSession {
     client: Arc<str>,
     /// The outbox lane, which keeps the connection's batches in order.
     lane: u64,
+    listener: Listener,
+    defaults: TopicDefaults,
     /// Shows the client as a consumer of the topics of its last fetch.
     consuming: Arc<Mutex<Vec<Arc<ChannelUse>>>>,
 }
@@ -85,6 +86,8 @@ impl Session {
             session: self.clone(),
             client: self.caller.identity.client().or(stated).unwrap_or(DEFAULT_CLIENT_ID).into(),
             lane: self.gateway.replica().outbox().lane(),
+            listener: Listener::Main,
+            defaults: TopicDefaults::default(),
             consuming: Arc::default(),
         }
     }
@@ -98,6 +101,12 @@ impl Gateway {
 }
 
 impl KafkaSession {
+    /// Applies the settings of the port that the client has reached.
+    #[must_use]
+    pub fn on_port(self, listener: Listener, defaults: TopicDefaults) -> Self {
+        Self { listener, defaults, ..self }
+    }
+
     fn gateway(&self) -> &Gateway {
         &self.session.gateway
     }
@@ -129,6 +138,17 @@ impl KafkaSession {
 
     fn check(&self, topic: &str, action: Action) -> KafkaResult<()> {
         self.session.check(&self.client, Kind::EventsStore, topic, action).map_err(|error| topic_denied(&error))
+    }
+
+    /// Checks a call that names no topic. It fails with `code` unless the caller may do `action` on some topic.
+    fn check_any_topic(&self, action: Action, code: ErrorCode) -> KafkaResult<()> {
+        self.session.check_credentials().map_err(|error| code.because(error.to_string()))?;
+        if self.session.caller.access.allows_any(&self.client, Kind::EventsStore, action) {
+            return Ok(());
+        }
+
+        // No name is allowed, so this fails, and logs the denial.
+        self.check("*", action).map_err(|error| code.because(error.message))
     }
 
     fn may_see(&self, topic: &str) -> bool {
@@ -191,40 +211,4 @@ fn signed(number: u64) -> i64 {
 /// Converts cluster time to a Kafka timestamp.
 fn timestamp_of(replica: &Replica, time: u64) -> i64 {
     signed(replica.offset().to_wall_time(time) / 1_000_000)
-}
-
-/// Returns the error for an operation that the state machine rejected.
-fn rejected(error: OperationError) -> KafkaError {
-    let code = match error {
-        OperationError::UnknownPartition => ErrorCode::UnknownTopicOrPartition,
-        OperationError::StaleProducerEpoch => ErrorCode::InvalidProducerEpoch,
-        OperationError::OutOfOrderSequence => ErrorCode::OutOfOrderSequenceNumber,
-        OperationError::PartitionCount => ErrorCode::InvalidPartitions,
-        OperationError::Fenced => ErrorCode::CoordinatorNotAvailable,
-        OperationError::GroupLimit | OperationError::TooManyCursors => ErrorCode::GroupMaxSizeReached,
-        OperationError::HasKafkaMembers => ErrorCode::GroupSubscribedToTopic,
-        OperationError::Exhausted => ErrorCode::KafkaStorageError,
-        OperationError::Conflict => ErrorCode::RequestTimedOut,
-        OperationError::Name | OperationError::IsPartition => {
-            return ErrorCode::InvalidTopic
-                .because("the name of the topic or of one of its partitions (TOPIC~NUMBER) is taken or too long");
-        }
-        OperationError::TooManyChannels => {
-            return ErrorCode::PolicyViolation
-                .because("the limit of channels (store.maxQueues), which also counts partitions, has been reached");
-        }
-        OperationError::CatalogFull => {
-            return ErrorCode::PolicyViolation.because("too many topics have a configuration, or the catalog is full");
-        }
-        OperationError::Malformed | OperationError::NotStored | OperationError::QueueFull => ErrorCode::InvalidRequest,
-    };
-    code.because(error.to_string())
-}
-
-/// Turns a rejection into its error.
-fn accepted(outcome: Outcome) -> KafkaResult<Outcome> {
-    match outcome {
-        Outcome::Rejected(error) => Err(rejected(error)),
-        outcome => Ok(outcome),
-    }
 }

@@ -6,9 +6,12 @@
 mod base64_bytes;
 pub mod config;
 pub(crate) mod coordinator;
+pub mod epochs;
 mod error;
 mod groups;
+mod port;
 mod records;
+pub(crate) mod rejection;
 mod topics;
 
 pub use kubemq_proto::kafka::{Header, Record};
@@ -18,6 +21,7 @@ pub use self::groups::{
     Assignment, CommittedOffset, GroupDescription, GroupPhase, JoinRequest, JoinResponse, Joined, JoinedMember,
     MemberDescription, MemberIdentity, Membership, Protocol, SyncRequest, Synced,
 };
+pub use self::port::{Listener, TopicDefaults};
 pub use self::records::{
     Appended, FetchPartition, FetchRequest, FetchedPartition, FoundOffset, OffsetQuery, ProduceBatch, ProducerSequence,
 };
