@@ -260,10 +260,34 @@ kafka:
   # 0 to 65535. Environment: CONNECTORS_KAFKA_ADVERTISED_PORT, KUBEMQ_KAFKA_ADVERTISED_PORT. Since 0.4.
   advertisedPort: 0
 
-  # Whether a topic is created, with one partition, when a Kafka client that may write to it first uses it.
-  # Values: true or false. Environment: CONNECTORS_KAFKA_AUTO_CREATE_TOPICS, KUBEMQ_KAFKA_AUTO_CREATE_TOPICS.
-  # Since 0.4.
+  # A second port for Kafka clients, on grpc.bindAddress, which advertises its own address. Use it for clients
+  # outside the network of the nodes. 0 means none. Values: a port, 0 to 65535. Environment:
+  # CONNECTORS_KAFKA_EXTERNAL_PORT, KUBEMQ_KAFKA_EXTERNAL_PORT. Since 0.5.
+  externalPort: 0
+
+  # The host name or address that clients of kafka.externalPort are told to connect to. That port needs it.
+  # Values: text. Environment: CONNECTORS_KAFKA_EXTERNAL_ADVERTISED_HOST, KUBEMQ_KAFKA_EXTERNAL_ADVERTISED_HOST.
+  # Since 0.5.
+  # externalAdvertisedHost:
+
+  # The port that clients of kafka.externalPort are told to connect to; 0 means kafka.externalPort. Values: a
+  # port, 0 to 65535. Environment: CONNECTORS_KAFKA_EXTERNAL_ADVERTISED_PORT,
+  # KUBEMQ_KAFKA_EXTERNAL_ADVERTISED_PORT. Since 0.5.
+  externalAdvertisedPort: 0
+
+  # Whether a topic is created when a Kafka client that may write to it first uses it. Values: true or false.
+  # Environment: CONNECTORS_KAFKA_AUTO_CREATE_TOPICS, KUBEMQ_KAFKA_AUTO_CREATE_TOPICS. Since 0.4.
   autoCreateTopics: true
+
+  # The partitions of a topic that a Kafka client creates by using it, or without giving a number. It is Kafka's
+  # num.partitions. Values: 1 to 1024 partitions. Environment: CONNECTORS_KAFKA_DEFAULT_PARTITIONS,
+  # KUBEMQ_KAFKA_DEFAULT_PARTITIONS. Since 0.5.
+  defaultPartitions: 1
+
+  # The max size of a record batch as it is sent, for topics without max.message.bytes. It is Kafka's
+  # message.max.bytes. Values: 1 to 2147483647. Environment: CONNECTORS_KAFKA_MAX_MESSAGE_BYTES,
+  # KUBEMQ_KAFKA_MAX_MESSAGE_BYTES. Since 0.5.
+  maxMessageBytes: 1048588
 
 security:
 
