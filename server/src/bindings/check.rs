@@ -167,7 +167,7 @@ mod tests {
     }
 
     fn read(bindings: &serde_json::Value) -> Vec<Binding> {
-        let tree = file::parse(&bindings.to_string(), Path::new("bindings.yaml")).unwrap();
+        let tree = file::parse(&format!("bindings: {bindings}"), Path::new("bindings.yaml")).unwrap();
         config::read_file(&tree, &REGISTRY, &Resolver::default(), |_| false).unwrap().bindings
     }
 
@@ -188,7 +188,7 @@ mod tests {
                 {"name": "back", "source": end(from), "target": end("a")},
             ]);
 
-            let tree = file::parse(&bindings.to_string(), Path::new("bindings.yaml")).unwrap();
+            let tree = file::parse(&format!("bindings: {bindings}"), Path::new("bindings.yaml")).unwrap();
             let warnings = config::read_file(&tree, &REGISTRY, &Resolver::default(), |_| false).unwrap().warnings;
 
             assert_eq!(warnings.concat().matches("can circle").count(), expected, "{bindings}");

@@ -17,7 +17,8 @@ const BROKER_DEFAULT: i32 = -1;
 /// Only so many topics of one request get their configuration back, which is a hundred times their size.
 const MAX_TOPICS_WITH_CONFIG: usize = 1000;
 const NOT_CREATED: &str = "the topic was not created; a client that uses it anyway creates it with the default \
-                           partitions and retention, which deletes old records even if it was meant to be compacted";
+                           partitions and the default retention, which deletes old records even if it was meant to be \
+                           compacted";
 
 pub(super) async fn create(context: &Context<'_>, mut request: CreateTopicsRequest) -> CreateTopicsResponse {
     remove_repeats(&mut request.topics, |topic| topic.name.clone());
