@@ -160,6 +160,14 @@ pub struct Channel {
     pub(crate) last_activity: u64,
 }
 
+impl ChannelId {
+    /// Returns the log entry that created the channel.
+    #[must_use]
+    pub fn entry(self) -> u64 {
+        Reference::from_word(self.0).entry()
+    }
+}
+
 impl Channel {
     pub(crate) fn new(id: ChannelId, kind: Kind, name: Arc<str>, time: u64) -> Self {
         Self {

@@ -7,11 +7,14 @@ use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::{Options, Server};
 
 use super::connection::{Connection, text};
-use super::raw::{LATEST, batch_of, fetch_request, fetched, list_offsets_request, metadata_request};
+use super::raw::{
+    LATEST, Member, batch_of, fetch_request, fetched, list_offsets_request, metadata_request, offset_fetch_request,
+};
 use super::{address, start, with_kafka};
 
 const TOPIC: &str = "orders";
 const FENCED_LEADER_EPOCH: i16 = 74;
+const UNKNOWN_TOPIC_ID: i16 = 100;
 
 async fn current_epoch(kafka: &mut Connection) -> i32 {
     kafka.call(12, &metadata_request(TOPIC)).await.topics[0].partitions[0].leader_epoch
@@ -36,6 +39,30 @@ async fn fetch_in(kafka: &mut Connection, epoch: i32, offset: i64) -> Result<i32
     fetched(&kafka.call(12, &request).await).map(|records| records[0].partition_leader_epoch)
 }
 
+/// Checks that a new topic is not found by the id of a lost topic that was created at the same log position.
+async fn check_id_of_new_topic(kafka: &mut Connection, earlier_upper_half: u64) {
+    kafka.create("later", 1).await;
+    let id = kafka.call(12, &metadata_request("later")).await.topics[0].topic_id;
+    let lost_id = format!("{earlier_upper_half:016x}{:016x}", id.as_u64_pair().1);
+
+    let mut request = fetch_request("", 0, 0).with_max_wait_ms(0);
+    request.topics[0].topic_id = id;
+    assert_eq!(fetched(&kafka.call(13, &request).await).err(), None);
+
+    request.topics[0].topic_id = lost_id.parse().unwrap();
+    assert_eq!(fetched(&kafka.call(13, &request).await).err(), Some(UNKNOWN_TOPIC_ID));
+}
+
+/// Checks that a committed offset has the current epoch, unless it is beyond the partition's end.
+async fn check_epochs_of_commits(kafka: &mut Connection, epoch: i32, end: i64) {
+    for (offset, expected) in [(end, epoch), (end + 1, -1)] {
+        assert_eq!(kafka.commit(&Member::outside("cache"), TOPIC, 0, offset).await, 0);
+
+        let response = kafka.call(7, &offset_fetch_request("cache", TOPIC, 0)).await;
+        assert_eq!(response.topics[0].partitions[0].committed_leader_epoch, expected);
+    }
+}
+
 #[tokio::test]
 async fn a_restore_starts_an_epoch_and_a_new_leader_does_not() {
     let directory = tempfile::tempdir().unwrap();
@@ -50,6 +77,7 @@ async fn a_restore_starts_an_epoch_and_a_new_leader_does_not() {
     assert_eq!(current_epoch(&mut kafka).await, 0);
     assert_eq!(fetch_in(&mut kafka, 0, 3).await, Ok(0));
     assert_eq!(end_of(&mut kafka, 0, 0).await, (0, 4));
+    let saved_id = kafka.call(12, &metadata_request(TOPIC)).await.topics[0].topic_id;
 
     let mut restored = Server::prepare(with_kafka(Options::default(), &[]));
     printed(&kubemq(&["backup", "restore", &file, "--data", restored.data().to_str().unwrap()]).await, 0);
@@ -64,6 +92,10 @@ async fn a_restore_starts_an_epoch_and_a_new_leader_does_not() {
     assert_eq!(fetch_in(&mut kafka, -1, 2).await, Ok(epoch));
     let listed = kafka.call(6, &list_offsets_request(TOPIC, 0, LATEST)).await;
     assert_eq!(listed.topics[0].partitions[0].leader_epoch, epoch);
+
+    assert_eq!(kafka.call(12, &metadata_request(TOPIC)).await.topics[0].topic_id, saved_id);
+    check_id_of_new_topic(&mut kafka, saved_id.as_u64_pair().0).await;
+    check_epochs_of_commits(&mut kafka, epoch, 7).await;
 
     let growth = CreatePartitionsTopic::default().with_name(text(TOPIC)).with_count(2).with_assignments(None);
     kafka.call(3, &CreatePartitionsRequest::default().with_topics(vec![growth])).await;

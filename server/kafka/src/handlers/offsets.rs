@@ -88,7 +88,8 @@ async fn fetch_group(session: &KafkaSession, version: i16, request: OffsetFetchR
     let topics = topics.into_iter().map(|topic| {
         let partitions = topic.partition_indexes.into_iter().zip(&mut results).map(|(partition_index, result)| {
             let error_code = errors::code(&result);
-            result.map_or(CommittedPartition { partition_index, error_code, ..Default::default() }, committed)
+            let failed = CommittedPartition { partition_index, error_code, ..Default::default() };
+            result.map_or(failed, |offset| committed(session, offset))
         });
         CommittedTopic { name: topic.name, partitions: partitions.collect() }
     });
@@ -101,7 +102,7 @@ async fn fetch_all(session: &KafkaSession, group: &str) -> OffsetFetchResponse {
     let offsets = result.unwrap_or_default();
     let topics = offsets.chunk_by(|one, next| one.at.topic == next.at.topic).map(|offsets| CommittedTopic {
         name: offsets[0].at.topic.clone(),
-        partitions: offsets.iter().cloned().map(committed).collect(),
+        partitions: offsets.iter().map(|offset| committed(session, offset.clone())).collect(),
     });
     OffsetFetchResponse { topics: topics.collect(), error_code, ..Default::default() }
 }
@@ -115,10 +116,11 @@ fn fetch_error(error: KafkaError) -> KafkaError {
     }
 }
 
-fn committed(offset: CommittedOffset) -> CommittedPartition {
+fn committed(session: &KafkaSession, offset: CommittedOffset) -> CommittedPartition {
     CommittedPartition {
         partition_index: offset.at.partition,
         committed_offset: offset.offset,
+        committed_leader_epoch: session.committed_epoch(&offset),
         metadata: offset.metadata,
         ..CommittedPartition::default()
     }

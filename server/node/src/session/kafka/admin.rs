@@ -48,7 +48,8 @@ impl KafkaSession {
             }
             outcome => accepted(outcome).map(|_| ChannelId::default())?,
         };
-        let created = Topic { name: topic.name.clone(), id: topic_id(id), partitions: topic.partitions };
+        let created =
+            Topic { name: topic.name.clone(), id: topic_id(id, &self.epochs()), partitions: topic.partitions };
         Ok((created, self.entries(&topic.name, &config)))
     }
 

@@ -11,9 +11,10 @@ use crate::catalog::{CLUSTER_ID, Catalog};
 use crate::session::{Gateway, validate};
 use crate::types::access::Action;
 use crate::types::collect::CollectTree as _;
+use crate::types::kafka::epochs::LeaderEpochs;
 use crate::types::kafka::{Address, Broker, Cluster, ErrorCode, KafkaResult, Listener, Topic};
 
-/// The upper half of every topic id, which keeps it from being one of Kafka's reserved ids. The lower is the channel's.
+/// The upper half of a topic id in epoch 0, which keeps it from being one of Kafka's reserved ids.
 const TOPIC_ID_PREFIX: u128 = (u64::from_be_bytes(*b"kubemq\0\0") as u128) << 64;
 /// Kafka's limit on the name of a topic.
 const MAX_TOPIC_NAME_BYTES: usize = 249;
@@ -90,7 +91,11 @@ impl KafkaSession {
     /// If there is no leader.
     pub async fn all_topics(&self) -> KafkaResult<Vec<Topic>> {
         self.barrier(ErrorCode::LeaderNotAvailable).await?;
-        let mut topics: Vec<Topic> = self.read(|state| state.channels(Kind::EventsStore).map(describe).collect());
+
+        let epochs = self.epochs();
+        let mut topics: Vec<Topic> =
+            self.read(|state| state.channels(Kind::EventsStore).map(|topic| describe(topic, &epochs)).collect());
+
         // One name that Kafka does not allow stops kafka-python's subscriptions by pattern, and some of Kafka's tools.
         topics.retain(|topic| is_valid_in_kafka(&topic.name) && self.may_see(&topic.name));
         topics.sort_unstable_by(|one, other| one.name.cmp(&other.name));
@@ -129,14 +134,19 @@ impl KafkaSession {
     }
 
     fn existing_by_id(&self, id: u128) -> KafkaResult<Topic> {
-        let channel = u64::try_from(id ^ TOPIC_ID_PREFIX).ok().map(ChannelId);
-        let topic = self.read(|state| state.topic_by_id(channel?).map(describe));
+        let channel = ChannelId(id as u64);
+        let epochs = self.epochs();
+        let topic = self.read(|state| state.topic_by_id(channel).map(|topic| describe(topic, &epochs)));
+        let topic = topic.filter(|topic| topic.id == id);
         let topic = topic.ok_or_else(|| ErrorCode::UnknownTopicId.because("no topic has this id"))?;
+
         self.check_visible(&topic.name).map(|()| topic)
     }
 
     fn existing(&self, name: &str) -> KafkaResult<Topic> {
-        match self.read(|state: &State| state.topic(name).map(describe)) {
+        let epochs = self.epochs();
+
+        match self.read(|state: &State| state.topic(name).map(|topic| describe(topic, &epochs))) {
             Some(topic) => Ok(topic),
             None => Err(new_topic_name(name).err().unwrap_or_else(unknown_partition)),
         }
@@ -168,12 +178,20 @@ impl KafkaSession {
     }
 }
 
-pub(super) fn topic_id(channel: ChannelId) -> u128 {
-    TOPIC_ID_PREFIX | u128::from(channel.0)
+/// The lower half is the channel's id, a log position that a restore assigns again. The upper half therefore includes the
+/// epoch in which the topic was created.
+pub(super) fn topic_id(channel: ChannelId, epochs: &LeaderEpochs) -> u128 {
+    let epoch = u128::from(epochs.of_entry(channel.entry()).unsigned_abs());
+
+    (TOPIC_ID_PREFIX ^ (epoch << 64)) | u128::from(channel.0)
 }
 
-fn describe(topic: &Channel) -> Topic {
-    Topic { name: topic.name().to_string(), id: topic_id(topic.id()), partitions: topic.partition_count().into() }
+fn describe(topic: &Channel, epochs: &LeaderEpochs) -> Topic {
+    Topic {
+        name: topic.name().to_string(),
+        id: topic_id(topic.id(), epochs),
+        partitions: topic.partition_count().into(),
+    }
 }
 
 pub(super) fn is_valid_in_kafka(name: &str) -> bool {

@@ -2,7 +2,7 @@
 
 use super::{KafkaSession, locate, signed, storage_error};
 use crate::types::kafka::epochs::{EpochEnd, LeaderEpochs};
-use crate::types::kafka::{ErrorCode, KafkaResult, TopicPartition};
+use crate::types::kafka::{CommittedOffset, ErrorCode, KafkaResult, TopicPartition};
 
 impl KafkaSession {
     /// Returns the leader epoch of every partition, or -1 during an upgrade from a version without epochs.
@@ -12,6 +12,16 @@ impl KafkaSession {
     #[must_use]
     pub fn leader_epoch(&self) -> i32 {
         self.epochs().current.unwrap_or(-1)
+    }
+
+    /// Returns the epoch with which a consumer that starts at a committed offset notices a later restore.
+    ///
+    /// An offset beyond the partition's end gets -1, so that the consumer applies its reset policy and sees no truncation.
+    #[must_use]
+    pub fn committed_epoch(&self, commit: &CommittedOffset) -> i32 {
+        let end = self.read(|state| locate(state, &commit.at).map(|located| signed(located.partition.offsets().end)));
+
+        if end.is_ok_and(|end| (0..=end).contains(&commit.offset)) { self.leader_epoch() } else { -1 }
     }
 
     /// Looks up where epochs end. Each query has a partition, the epoch, and the one that the client takes for current.
@@ -36,7 +46,7 @@ impl KafkaSession {
         ends
     }
 
-    fn epochs(&self) -> LeaderEpochs {
+    pub(super) fn epochs(&self) -> LeaderEpochs {
         self.read(|state| LeaderEpochs::read(state.documents()))
     }
 

@@ -59,6 +59,11 @@ impl LeaderEpochs {
         Ok(())
     }
 
+    /// Returns the epoch in which a log entry was written.
+    pub(crate) fn of_entry(&self, entry: u64) -> i32 {
+        self.starts.iter().rfind(|(start, _)| *start <= entry).map_or(0, |(_, epoch)| *epoch)
+    }
+
     /// Returns the latest epoch up to `wanted`, and the entry at which it ended, if it has.
     pub(crate) fn find(&self, wanted: i32) -> Option<(i32, Option<u64>)> {
         let (earlier, later) = self.starts.split_at(self.starts.partition_point(|(_, epoch)| *epoch <= wanted));
@@ -94,6 +99,7 @@ mod tests {
         let epochs = LeaderEpochs::new(vec![(20, 50), (10, 100)], CLIENT_LEVEL - 1);
 
         assert_eq!(epochs.current, Some(101));
+        assert_eq!([9, 10, 19, 20].map(|entry| epochs.of_entry(entry)), [0, 100, 100, 101]);
         assert!(epochs.check(Some(100)).is_err());
         assert_eq!(
             [-1, 99, 100, 101, 102].map(|wanted| epochs.find(wanted)),
