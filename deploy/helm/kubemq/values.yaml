@@ -119,6 +119,8 @@ checks:
   enabled: true
   # For example, to keep out the sidecar of a service mesh, with which the Job would never end.
   podAnnotations: {}
+  # The node ports that your Kubernetes allows. A Kafka Service of type NodePort must advertise one of them.
+  nodePortRange: 30000-32767
 
 # `helm test` sends a message to this queue through the gRPC Service, and receives it.
 test:

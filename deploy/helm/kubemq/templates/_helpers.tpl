@@ -88,3 +88,15 @@ checksum/config: {{ toYaml . | sha256sum }}
   annotations: {{- toYaml . | nindent 4 }}
 {{- end }}
 {{- end }}
+
+{{- /* A Service's node port, given the root context, the port and the name of the value that sets it. */}}
+{{- define "kubemq.nodePort" -}}
+{{- $port := index . 1 }}
+{{- $range := ((first .).Values.checks).nodePortRange | default "30000-32767" }}
+{{- $bounds := splitList "-" $range }}
+{{- /* Helm would restart the pods with the wrong port even though Kubernetes rejects the Service. */}}
+{{- if or (lt $port (int (first $bounds))) (gt $port (int (last $bounds))) }}
+  {{- fail (print $port " is not a node port: set " (last .) " within " $range " (checks.nodePortRange)") }}
+{{- end -}}
+nodePort: {{ $port }}
+{{- end }}

@@ -41,7 +41,8 @@ spec:
       containers:
         - name: check
           {{- include "kubemq.image" . | nindent 10 }}
-          args: [config, check, --members, --name={{ $name }}-0]
+          {{- /* Without the flag, a file that has only unknown keys is ignored. */}}
+          args: [config, check, --members, --name={{ $name }}-0{{ if .Values.config }}, --config=/etc/kubemq/config.yaml{{ end }}]
           {{- include "kubemq.environment" . | trim | nindent 10 }}
           resources:
             requests: {cpu: 10m, memory: 32Mi}

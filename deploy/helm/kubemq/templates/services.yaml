@@ -30,9 +30,6 @@ spec:
     - {name: {{ $interface }}-port, port: {{ $port }}}
 {{- end }}
 {{- if (.Values.kafka).enabled }}
-{{- if has 9092.0 (values (.Values.bindingPorts | default dict) | toJson | fromJsonArray) }}
-{{- fail "bindingPorts cannot use 9092 while kafka.enabled is set" }}
-{{- end }}
 ---
 apiVersion: v1
 kind: Service
@@ -46,7 +43,7 @@ spec:
   ports:
     {{- $port := .Values.kafka.advertisedPort | default 9092 | int }}
     {{- if eq (toString .Values.expose.kafka) "NodePort" }}
-    - {name: kafka-port, port: {{ $port }}, targetPort: 9092, nodePort: {{ $port }}}
+    - {name: kafka-port, port: {{ $port }}, targetPort: 9092, {{ include "kubemq.nodePort" (list $ $port "kafka.advertisedPort") }}}
     {{- else }}
     - {name: kafka-port, port: {{ $port }}, targetPort: 9092}
     {{- end }}
@@ -55,9 +52,6 @@ spec:
 {{- end }}
 {{- $externalType := .Values.expose.kafkaExternal | default "ClusterIP" }}
 {{- with .Values.kafka.externalPort }}
-{{- if has (float64 .) (values ($.Values.bindingPorts | default dict) | toJson | fromJsonArray) }}
-{{- fail "bindingPorts cannot use the port in kafka.externalPort" }}
-{{- end }}
 ---
 apiVersion: v1
 kind: Service
@@ -70,7 +64,8 @@ spec:
   selector: {app: {{ $name }}}
   ports:
     {{- $port := $.Values.kafka.externalAdvertisedPort | default . | int }}
-    - {name: kafka-external, port: {{ $port }}, targetPort: {{ . }}{{ if eq $externalType "NodePort" }}, nodePort: {{ $port }}{{ end }}}
+    - {name: kafka-external, port: {{ $port }}, targetPort: {{ . }}
+      {{- if eq $externalType "NodePort" }}, {{ include "kubemq.nodePort" (list $ $port "kafka.externalAdvertisedPort") }}{{ end }}}
 {{- else }}
 {{- if or .Values.kafka.externalAdvertisedHost .Values.kafka.externalAdvertisedPort (ne $externalType "ClusterIP") }}
 {{- fail "an external Kafka address needs kafka.externalPort, such as 9094" }}

@@ -16,6 +16,16 @@
 {{- end }}
 
 {{- if not (.Values.recovery).action }}
+{{- /* The Job of the check mounts no claims. A parent chart may create one in the same upgrade. */}}
+{{- if and $set .Chart.IsRoot (.Values.checks).enabled }}
+{{- range .Values.extraVolumes }}
+  {{- $claim := (.persistentVolumeClaim).claimName }}
+  {{- if and $claim (not (lookup "v1" "PersistentVolumeClaim" $namespace $claim)) }}
+    {{- fail (print "the claim " $claim " in extraVolumes does not exist: create it first") }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
 {{- /* Stopped nodes cannot say who the members are, but their volumes can. */}}
 {{- if and (eq $current 0) (or $set .Release.IsInstall) }}
 {{- range $number := untilStep $wanted 7 1 | reverse }}
