@@ -10,7 +10,7 @@
 //! | Layer | Job |
 //! |---|---|
 //! | [`config`], [`isolation`] | Parses bindings from files and from the API; runs a driver in a child process |
-//! | [`check`], [`registry`] | Finds what would keep a binding from running; finds a kind by name |
+//! | [`check`], [`circles`], [`registry`] | Finds what would keep a binding from running; finds circles of bindings; finds a kind by name |
 //! | [`engine`] | Runs the bindings: fetches, schedules, retries and settles messages |
 //! | [`middleware`], [`remote`] | What wraps each call of a target; the client of another broker |
 //! | [`binding`], [`channel_target`], [`echo`] | A validated binding; the two targets that need no driver |
