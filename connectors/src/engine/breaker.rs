@@ -38,9 +38,11 @@ pub(super) struct Breaker {
 
 enum Circuit {
     Closed,
-    /// The future completes when a probe has passed.
-    Open(BoxFuture<'static, ()>),
-    HalfOpen,
+    /// The future completes when a request may be tried, with whether the target responded to its probe.
+    Open(BoxFuture<'static, bool>),
+    HalfOpen {
+        has_responded: bool,
+    },
 }
 
 impl Breaker {
@@ -54,7 +56,12 @@ impl Breaker {
     }
 
     pub(super) fn is_half_open(&self) -> bool {
-        matches!(self.circuit, Circuit::HalfOpen)
+        matches!(self.circuit, Circuit::HalfOpen { .. })
+    }
+
+    /// Returns whether the target responded to a probe just before the current request.
+    pub(super) fn has_just_responded(&self) -> bool {
+        matches!(self.circuit, Circuit::HalfOpen { has_responded: true })
     }
 
     /// Returns how many requests may be in flight now.
@@ -62,7 +69,7 @@ impl Breaker {
         match self.circuit {
             Circuit::Closed => concurrency,
             Circuit::Open(_) => 0,
-            Circuit::HalfOpen => 1,
+            Circuit::HalfOpen { .. } => 1,
         }
     }
 
@@ -116,9 +123,11 @@ impl Breaker {
                 runtime::sleep(backoff.next_delay()).await;
                 // The probe may lack a right that the work does not need, so only a request can tell.
                 if failure.is_setup() || failure.is_ambiguous() {
-                    break;
+                    return failure.is_setup();
                 }
             }
+
+            true
         };
         self.circuit = Circuit::Open(recovery.boxed());
     }
@@ -126,8 +135,8 @@ impl Breaker {
     /// Waits until an open breaker lets a request through again. Never returns otherwise. Cancel safe.
     pub(super) async fn half_opened(&mut self) {
         let Circuit::Open(recovery) = &mut self.circuit else { return pending().await };
-        recovery.await;
-        self.circuit = Circuit::HalfOpen;
+        let has_responded = recovery.await;
+        self.circuit = Circuit::HalfOpen { has_responded };
     }
 }
 

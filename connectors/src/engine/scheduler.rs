@@ -329,6 +329,7 @@ impl<P: Payload> Scheduler<P> {
     fn stall(&mut self, mut jobs: Vec<Job<P>>, failure: &Failure) {
         let is_ambiguous = failure.is_ambiguous();
         let is_trial = self.breaker.is_half_open();
+        let was_reachable = self.breaker.has_just_responded();
         let stall = Stall { is_ambiguous, is_trial, next_request: self.next_request };
         self.breaker.record_outage(failure);
         if let Some(first) = jobs.first() {
@@ -342,7 +343,8 @@ impl<P: Payload> Scheduler<P> {
 
         if is_ambiguous && let [job] = jobs.as_mut_slice() {
             job.ambiguous_failures = job.ambiguous_failures.saturating_add(1);
-            if self.needs_probe(job) {
+            // A silent target could return during the probe, and good messages would be blamed.
+            if was_reachable && self.needs_probe(job) {
                 self.backlog.release(job);
                 self.probe = jobs.pop().map(|job| Probe::new(job, failure.clone()));
                 return;

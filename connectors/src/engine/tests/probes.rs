@@ -81,3 +81,13 @@ async fn items_of_an_external_source_are_probed() {
     assert_eq!(harness.received(), ["x", "x", "a"]);
     assert_eq!(harness.dead_letters(), ["x"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn outage_that_begins_with_a_timeout_blames_no_message() {
+    let script: ResponseScript = |body, attempt| fails_x(if body == "0" && attempt == 1 { "x" } else { "" }, 0);
+    let harness = Harness::with(filled(&numbers(3)), "queue", &[("max_receive_count", "1")], SECOND, script);
+
+    harness.memory.wait_for_count("in", 0).await;
+    assert_eq!(harness.received(), ["0", "0", "1", "2"]);
+    assert!(harness.dead_letters().is_empty());
+}
