@@ -108,6 +108,7 @@ async fn message_cannot_name_several_indexes_or_an_api() {
 #[ignore = "needs a real server: tests/services"]
 async fn data_streams_are_written_and_a_closed_or_blocked_index_blames_no_message() {
     let server = OpenSearch::start().await;
+    kubemq_listener::tls::crypto_provider().install_default().ok();
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let call = async |method: &str, path: &str, body: Value| {
         let url = format!("http://127.0.0.1:{}/{path}", server.process.port);
@@ -147,6 +148,7 @@ async fn tombstones_delete() {
 }
 
 async fn deletes_reach_every_index_of_an_alias(port: u16) {
+    kubemq_listener::tls::crypto_provider().install_default().ok();
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let call = async |method: &str, path: &str, body: &'static str| -> Value {
         let call = client.request(method.parse().unwrap(), format!("http://127.0.0.1:{port}/{path}"));
