@@ -17,7 +17,7 @@ use crate::output::{self, CommandOutcome, Failure, units};
   kubemq subscribers reset prices --client shop --to 2026-01-31T12:00:00Z
   kubemq subscribers delete prices --group retired
 
-In a topic with several partitions, these commands cover all partitions of a group.
+For a group, these commands cover all partitions of a topic.
 
 Exit codes: 0 success, 1 rejected or unreachable, 2 usage error.")]
 pub struct Subscribers {
