@@ -76,6 +76,16 @@ impl Model {
         (0..self.sent.len()).find(|number| self.sent[*number].is_acknowledged && !is_handled(number))
     }
 
+    /// Returns whether the order is by key, and no good message waits behind a bad one.
+    pub(super) fn has_nothing_to_probe_with(&self, dead_letters: &BTreeSet<usize>) -> bool {
+        let is_waiting = |(number, sent): (usize, &Sent)| {
+            let is_handled = self.written.contains(&number) || dead_letters.contains(&number);
+            sent.is_acknowledged && sent.poison.is_none() && !is_handled
+        };
+
+        self.is_keyed && !self.sent.iter().enumerate().any(is_waiting)
+    }
+
     /// Checks the state after the binding has drained its channel.
     pub(super) fn check_end(&self, dead_letters: &BTreeSet<usize>) -> Result<(), String> {
         if let Some(number) = self.first_missing(dead_letters) {

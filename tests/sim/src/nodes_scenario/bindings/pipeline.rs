@@ -137,10 +137,15 @@ impl Pipeline {
 
         let world = self.scenario.cluster.world();
         let mut dead_letters = BTreeSet::new();
-        for _ in 0..DRAIN_SECONDS {
+        for second in 0..DRAIN_SECONDS {
             dead_letters.extend(self.take_dead_letters().await?);
             if self.model.lock().first_missing(&dead_letters).is_none() && self.is_settled() {
                 break;
+            }
+
+            // That message has another key, so it can have been written before the last bad one first failed.
+            if second == DRAIN_SECONDS / 2 && self.model.lock().has_nothing_to_probe_with(&dead_letters) {
+                self.send(self.scenario.leader().await?, Sent { key: u64::MAX, ..Sent::default() }).await;
             }
             world.sleep(Duration::from_secs(1)).await;
         }
