@@ -1,7 +1,7 @@
 //! The kind `model`, a target that reports each request to its binding's [`Model`].
 //!
 //! A request takes effect at the instant at which it starts, and only its response takes time. No fence can stop a request
-//! that is under way, so none is delayed here.
+//! that is in flight, so none is delayed here.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
