@@ -215,7 +215,7 @@ impl Intake {
         let transform = binding.transform.clone();
         let schedule = Schedule { batching, order, concurrency, resumes_in_order, transform, calls_in_order };
         let mut scheduler = Scheduler::new(&binding.name, &self.chain, &self.state, schedule);
-        scheduler.may_probe = binding.on_error != OnError::Block;
+        scheduler.may_look_ahead = binding.on_error != OnError::Block;
         let mut arrived = Vec::<PendingItem>::new();
         let mut is_stopping = false;
         let mut stopped = std::pin::pin!(self.stop.cancelled());

@@ -2,7 +2,7 @@
 //!
 //! A failure counts against a message only if the message was sent alone, and either the error is about that message or
 //! the target demonstrably accepts others. A failed batch is halved until that is the case. Any other failure is an
-//! outage: the circuit breaker opens and the messages wait. If the order lets no other message go first, a [`Probe`]
+//! outage: the circuit breaker opens and the messages wait. If the order lets no other message go first, a [`Lookahead`]
 //! decides.
 
 use std::future::pending;
@@ -19,8 +19,8 @@ use super::backlog::Backlog;
 use super::blame::{Evidence, Stall};
 use super::breaker::{Breaker, OUTAGE_BACKOFF};
 use super::job::{Job, Payload, RetryRule};
+use super::lookahead::{self, FailedLookahead, Lookahead, MAX_LOOKAHEAD_MESSAGES};
 use super::outputs;
-use super::probe::{self, FailedProbe, MAX_PROBE_MESSAGES, Probe};
 use super::rejections::Rejection;
 use super::skip::Blocker;
 use super::state::State;
@@ -77,10 +77,10 @@ pub(super) struct Scheduler<P> {
     next_position: u64,
     next_request: u64,
     evidence: Evidence,
-    pub(super) may_probe: bool,
-    probe: Option<Probe<P>>,
-    /// The last probe since the target accepted a message.
-    failed_probe: Option<FailedProbe>,
+    pub(super) may_look_ahead: bool,
+    lookahead: Option<Lookahead<P>>,
+    /// The last lookahead since the target accepted a message.
+    failed_lookahead: Option<FailedLookahead>,
     last_request_was_retry: bool,
     wake_at: Option<Instant>,
     /// Changes when an operator skips a message.
@@ -114,9 +114,9 @@ impl<P: Payload> Scheduler<P> {
             next_position: 0,
             next_request: 0,
             evidence: Evidence::default(),
-            may_probe: true,
-            probe: None,
-            failed_probe: None,
+            may_look_ahead: true,
+            lookahead: None,
+            failed_lookahead: None,
             last_request_was_retry: false,
             wake_at: None,
             skipped: state.skips.subscribe(),
@@ -140,14 +140,14 @@ impl<P: Payload> Scheduler<P> {
 
     /// Returns whether another request could start if there were a message for it.
     pub(super) fn has_capacity(&self) -> bool {
-        self.probe.is_none() && self.in_flight.len() < self.breaker.capacity(self.concurrency)
+        self.lookahead.is_none() && self.in_flight.len() < self.breaker.capacity(self.concurrency)
     }
 
     /// Starts as many requests as the order, the concurrency and the circuit breaker allow. Returns whether a batch is
     /// among them. They are sent once [`advance`](Self::advance) is called.
     pub(super) fn start_requests(&mut self) -> bool {
         self.wake_at = None;
-        self.continue_probe();
+        self.continue_lookahead();
 
         let now = Instant::now();
         let mut has_batch = false;
@@ -188,7 +188,7 @@ impl<P: Payload> Scheduler<P> {
     pub(super) fn take_unstarted(&mut self) -> Vec<Job<P>> {
         self.wake_at = None;
         if self.is_idle() {
-            self.end_probe();
+            self.end_lookahead();
         }
 
         self.backlog.take_all()
@@ -293,7 +293,7 @@ impl<P: Payload> Scheduler<P> {
         }
         let mut jobs: Vec<Job<P>> = jobs.collect();
         let Some(failure) = outcome.failure else { return self.backlog.put_back(jobs) };
-        if self.probe.is_some() {
+        if self.lookahead.is_some() {
             return self.add_suspect(jobs, &failure);
         }
 
@@ -343,10 +343,10 @@ impl<P: Payload> Scheduler<P> {
 
         if is_ambiguous && let [job] = jobs.as_mut_slice() {
             job.ambiguous_failures = job.ambiguous_failures.saturating_add(1);
-            // A silent target could return during the probe, and good messages would be blamed.
-            if was_reachable && self.needs_probe(job) {
+            // A silent target could return during the lookahead, and good messages would be blamed.
+            if was_reachable && self.needs_lookahead(job) {
                 self.backlog.release(job);
-                self.probe = jobs.pop().map(|job| Probe::new(job, failure.clone()));
+                self.lookahead = jobs.pop().map(|job| Lookahead::new(job, failure.clone()));
                 return;
             }
         }
@@ -362,8 +362,8 @@ impl<P: Payload> Scheduler<P> {
     }
 
     /// Returns whether the messages behind one that has just failed are tried now.
-    fn needs_probe(&self, job: &Job<P>) -> bool {
-        if !self.may_probe || !self.is_idle() || !probe::is_eligible(job) || !probe::is_at_limit(job) {
+    fn needs_lookahead(&self, job: &Job<P>) -> bool {
+        if !self.may_look_ahead || !self.is_idle() || !lookahead::is_eligible(job) || !lookahead::is_at_limit(job) {
             return false;
         }
         // Messages that may go first anyway show whose fault it is.
@@ -371,17 +371,18 @@ impl<P: Payload> Scheduler<P> {
             return false;
         }
 
-        let next = self.backlog.unblocked_without(job).take(MAX_PROBE_MESSAGES);
-        let candidates = next.take_while(|next| probe::is_eligible(next)).count();
-        candidates > 0 && self.failed_probe.as_ref().is_none_or(|failed| failed.may_repeat(candidates))
+        let next = self.backlog.unblocked_without(job).take(MAX_LOOKAHEAD_MESSAGES);
+        let candidates = next.take_while(|next| lookahead::is_eligible(next)).count();
+        candidates > 0 && self.failed_lookahead.as_ref().is_none_or(|failed| failed.may_repeat(candidates))
     }
 
-    /// Sends the next message of a probe, although the circuit breaker is open.
-    fn continue_probe(&mut self) {
-        while self.probe.is_some() && self.is_idle() {
-            let next = self.backlog.unblocked().next().filter(|job| probe::is_eligible(job)).map(|job| job.position);
+    /// Sends the next message of a lookahead, although the circuit breaker is open.
+    fn continue_lookahead(&mut self) {
+        while self.lookahead.is_some() && self.is_idle() {
+            let next =
+                self.backlog.unblocked().next().filter(|job| lookahead::is_eligible(job)).map(|job| job.position);
             let Some(job) = next.and_then(|position| self.backlog.take_one(|job| job.position == position)) else {
-                return self.end_probe();
+                return self.end_lookahead();
             };
 
             if !job.payload.is_withdrawn() {
@@ -392,41 +393,41 @@ impl<P: Payload> Scheduler<P> {
         }
     }
 
-    /// Records that a message of a probe has failed.
+    /// Records that a message of a lookahead has failed.
     fn add_suspect(&mut self, jobs: Vec<Job<P>>, failure: &Failure) {
-        let Some(probe) = &mut self.probe else { return };
+        let Some(lookahead) = &mut self.lookahead else { return };
         for job in jobs {
-            probe.add(job, failure.clone());
+            lookahead.add(job, failure.clone());
         }
 
         if failure.class() == FailureClass::Unavailable && !failure.is_ambiguous() {
             self.breaker.record_outage(failure);
-        } else if !probe.is_exhausted() {
+        } else if !lookahead.is_exhausted() {
             return;
         }
 
-        self.end_probe();
-        if let Some(failed) = &mut self.failed_probe {
+        self.end_lookahead();
+        if let Some(failed) = &mut self.failed_lookahead {
             failed.wait_for_interval();
         }
     }
 
-    /// Ends a probe as an outage. Its messages return to their positions.
-    fn end_probe(&mut self) {
-        let Some(probe) = self.probe.take() else { return };
+    /// Ends a lookahead as an outage. Its messages return to their positions.
+    fn end_lookahead(&mut self) {
+        let Some(lookahead) = self.lookahead.take() else { return };
 
-        self.failed_probe = Some(probe.to_failed());
-        for (job, _) in probe.suspects {
+        self.failed_lookahead = Some(lookahead.to_failed());
+        for (job, _) in lookahead.suspects {
             self.backlog.insert(job);
         }
     }
 
-    /// Applies `on_error` to the failed messages of a probe, because the target has accepted one behind them.
+    /// Applies `on_error` to the failed messages of a lookahead, because the target has accepted one behind them.
     fn blame_suspects(&mut self) {
-        self.failed_probe = None;
-        let Some(probe) = self.probe.take() else { return };
+        self.failed_lookahead = None;
+        let Some(lookahead) = self.lookahead.take() else { return };
 
-        for (mut job, failure) in probe.suspects {
+        for (mut job, failure) in lookahead.suspects {
             // The rejection counts the last attempt.
             job.failures = job.failures.saturating_add(job.ambiguous_failures.saturating_sub(1));
             // A source may discard an item that it gets back with a permanent failure.

@@ -1335,11 +1335,11 @@ pub(super) static LIMITS: &[Limit] = &[
         "retry_after_is_honored_up_to_a_limit",
     ),
     Limit::fixed(
-        Count(kubemq_connectors::engine::MAX_PROBE_MESSAGES as u64),
+        Count(kubemq_connectors::engine::MAX_LOOKAHEAD_MESSAGES as u64),
         "messages that a binding tries behind one that keeps failing with an ambiguous error",
         "the failures count as an outage",
         "none: the binding shows as waiting",
-        "outage_is_probed_rarely_and_resumes_in_order",
+        "outage_has_few_lookaheads_and_resumes_in_order",
     ),
     // Between the nodes of a cluster.
     Limit::fixed(

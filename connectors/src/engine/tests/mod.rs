@@ -1,8 +1,8 @@
 mod batches;
 mod external;
 mod faults;
+mod lookahead;
 mod outages;
-mod probes;
 mod queue_rules;
 mod redriven;
 mod transform;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::engine::breaker::probe_at_start;
 use crate::engine::state::State;
-use crate::engine::{MAX_PENDING_MESSAGES, MAX_PROBE_MESSAGES, MAX_RETRY_AFTER, Phase};
+use crate::engine::{MAX_LOOKAHEAD_MESSAGES, MAX_PENDING_MESSAGES, MAX_RETRY_AFTER, Phase};
 
 /// Fails the bodies that are multiples of three, as a topic does with one of its partitions down.
 fn one_partition_is_down(body: &str, _: usize) -> Result<Response, Failure> {
@@ -17,7 +17,7 @@ fn one_partition_is_down(body: &str, _: usize) -> Result<Response, Failure> {
 async fn target_that_passes_probes_and_fails_requests_makes_no_dead_letters() {
     let scripts: [ResponseScript; 2] =
         [|_, _| Err(Failure::unavailable("overloaded")), |_, _| Err(Failure::ambiguous("overloaded"))];
-    for (script, tried) in scripts.into_iter().zip([numbers(1), numbers(1 + MAX_PROBE_MESSAGES)]) {
+    for (script, tried) in scripts.into_iter().zip([numbers(1), numbers(1 + MAX_LOOKAHEAD_MESSAGES)]) {
         for order in [("order", "strict"), ("order", "none"), ("concurrency", "1")] {
             let settings = [order, ("max_receive_count", "1")];
             let harness = Harness::with(filled(&numbers(40)), "queue", &settings, SECOND / 100, script);

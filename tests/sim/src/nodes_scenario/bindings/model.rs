@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kubemq_connectors::Failure;
-use kubemq_connectors::engine::MAX_PROBE_MESSAGES;
+use kubemq_connectors::engine::MAX_LOOKAHEAD_MESSAGES;
 
 /// A message. Its number is its position among the sends, which are made one at a time.
 #[derive(Clone, Default)]
@@ -25,7 +25,7 @@ pub(super) struct Model {
     /// The response to every request, while the target is down.
     outage: Option<Failure>,
     ambiguous_outages: usize,
-    /// The messages that failed in an ambiguous outage. A probe may blame them.
+    /// The messages that failed in an ambiguous outage. A lookahead may blame them.
     suspects: BTreeSet<usize>,
     written: BTreeSet<usize>,
     /// The sequences that were written to each key, in order.
@@ -77,7 +77,7 @@ impl Model {
     }
 
     /// Returns whether the order is by key, and no good message waits behind a bad one.
-    pub(super) fn has_nothing_to_probe_with(&self, dead_letters: &BTreeSet<usize>) -> bool {
+    pub(super) fn has_nothing_to_look_ahead_to(&self, dead_letters: &BTreeSet<usize>) -> bool {
         let is_waiting = |(number, sent): (usize, &Sent)| {
             let is_handled = self.written.contains(&number) || dead_letters.contains(&number);
             sent.is_acknowledged && sent.poison.is_none() && !is_handled
@@ -93,7 +93,7 @@ impl Model {
         }
 
         let good: BTreeSet<usize> = dead_letters.iter().copied().filter(|it| self.sent[*it].poison.is_none()).collect();
-        if !good.is_subset(&self.suspects) || good.len() > self.ambiguous_outages * MAX_PROBE_MESSAGES {
+        if !good.is_subset(&self.suspects) || good.len() > self.ambiguous_outages * MAX_LOOKAHEAD_MESSAGES {
             return Err(format!("the good messages {good:?} are dead letters"));
         }
 

@@ -22,7 +22,7 @@ const LIVE_KEYS: u64 = 3;
 const MESSAGES_PER_KEY_SET: u64 = 12;
 /// Only the first two of this many messages can be poison. A longer row would look like an outage.
 const POISON_INTERVAL: u64 = 25;
-/// How long a binding may take to drain. After a probe in an outage, it waits five minutes for the next one.
+/// How long a binding may take to drain. After a lookahead in an outage, it waits five minutes for the next one.
 const DRAIN_SECONDS: u64 = 420;
 /// Time for the repeats that follow the last new message.
 const QUIET_PERIOD: Duration = Duration::from_secs(15);
@@ -130,7 +130,7 @@ impl Pipeline {
 
     /// Waits until the binding has drained its channel, and checks the target. Returns a summary.
     pub(super) async fn finish(&self) -> Result<String, String> {
-        // A probe needs a good message behind the last bad one.
+        // A lookahead needs a good message behind the last bad one.
         if !self.send(self.scenario.leader().await?, Sent { key: u64::MAX, ..Sent::default() }).await {
             return Err(format!("{}: a send failed without faults", self.name));
         }
@@ -144,7 +144,7 @@ impl Pipeline {
             }
 
             // That message has another key, so it can have been written before the last bad one first failed.
-            if second == DRAIN_SECONDS / 2 && self.model.lock().has_nothing_to_probe_with(&dead_letters) {
+            if second == DRAIN_SECONDS / 2 && self.model.lock().has_nothing_to_look_ahead_to(&dead_letters) {
                 self.send(self.scenario.leader().await?, Sent { key: u64::MAX, ..Sent::default() }).await;
             }
             world.sleep(Duration::from_secs(1)).await;

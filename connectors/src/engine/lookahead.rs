@@ -10,29 +10,29 @@ use crate::runtime::Instant;
 use crate::source::OnError;
 use crate::{Failure, Progress};
 
-/// How many messages behind the first one may fail before a probe ends as an outage.
-pub const MAX_PROBE_MESSAGES: usize = 4;
-/// Minimum interval between two probes in an outage.
-const PROBE_INTERVAL: Duration = Duration::from_secs(300);
-/// The interval is at least this many times the duration of the probe. An outage that ends during a probe costs dead
+/// How many messages behind the first one may fail before a lookahead ends as an outage.
+pub const MAX_LOOKAHEAD_MESSAGES: usize = 4;
+/// Minimum interval between two lookaheads in an outage.
+const LOOKAHEAD_INTERVAL: Duration = Duration::from_secs(300);
+/// The interval is at least this many times the duration of the lookahead. An outage that ends during a lookahead costs dead
 /// letters, so that must stay unlikely with slow timeouts too.
 const INTERVAL_PER_DURATION: u32 = 20;
 
-/// A probe in progress. Its messages keep no ordering key busy, because no other request starts meanwhile.
-pub(super) struct Probe<P> {
+/// A lookahead in progress. Its messages keep no ordering key busy, because no other request starts meanwhile.
+pub(super) struct Lookahead<P> {
     /// The messages that have failed, in order, each with its last failure.
     pub(super) suspects: Vec<(Job<P>, Failure)>,
     started_at: Instant,
 }
 
-/// A probe in which the target accepted nothing.
-pub(super) struct FailedProbe {
+/// A lookahead in which the target accepted nothing.
+pub(super) struct FailedLookahead {
     /// How many messages behind the first one it tried.
     tried: usize,
     repeat_at: Instant,
 }
 
-impl<P: Payload> Probe<P> {
+impl<P: Payload> Lookahead<P> {
     pub(super) fn new(job: Job<P>, failure: Failure) -> Self {
         Self { suspects: vec![(job, failure)], started_at: Instant::now() }
     }
@@ -50,28 +50,28 @@ impl<P: Payload> Probe<P> {
     }
 
     pub(super) fn is_exhausted(&self) -> bool {
-        self.suspects.len() > MAX_PROBE_MESSAGES
+        self.suspects.len() > MAX_LOOKAHEAD_MESSAGES
     }
 
-    pub(super) fn to_failed(&self) -> FailedProbe {
-        let interval = PROBE_INTERVAL.max(self.started_at.elapsed() * INTERVAL_PER_DURATION);
-        FailedProbe { tried: self.suspects.len() - 1, repeat_at: Instant::now() + interval }
+    pub(super) fn to_failed(&self) -> FailedLookahead {
+        let interval = LOOKAHEAD_INTERVAL.max(self.started_at.elapsed() * INTERVAL_PER_DURATION);
+        FailedLookahead { tried: self.suspects.len() - 1, repeat_at: Instant::now() + interval }
     }
 }
 
-impl FailedProbe {
-    /// Returns whether the interval has elapsed, or the probe ran out of messages and there are more now.
+impl FailedLookahead {
+    /// Returns whether the interval has elapsed, or the lookahead ran out of messages and there are more now.
     pub(super) fn may_repeat(&self, candidates: usize) -> bool {
-        candidates.min(MAX_PROBE_MESSAGES) > self.tried || Instant::now() >= self.repeat_at
+        candidates.min(MAX_LOOKAHEAD_MESSAGES) > self.tried || Instant::now() >= self.repeat_at
     }
 
-    /// Lets only the interval allow another probe.
+    /// Lets only the interval allow another lookahead.
     pub(super) fn wait_for_interval(&mut self) {
-        self.tried = MAX_PROBE_MESSAGES;
+        self.tried = MAX_LOOKAHEAD_MESSAGES;
     }
 }
 
-/// Returns whether a message can take part in a probe, which may give it up.
+/// Returns whether a message can take part in a lookahead, which may give it up.
 pub(super) fn is_eligible<P>(job: &Job<P>) -> bool {
     job.rule.on_error != OnError::Block
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::OnError;
-use crate::engine::MAX_PROBE_MESSAGES;
+use crate::engine::MAX_LOOKAHEAD_MESSAGES;
 
 const LIMIT: (&str, &str) = ("max_receive_count", "2");
 
@@ -40,7 +40,7 @@ async fn bad_message_of_a_batch_is_isolated_and_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn blocking_binding_never_probes() {
+async fn blocking_binding_never_looks_ahead() {
     let harness = run("x a", &[LIMIT, ("on_error", "block")], Batching::NONE).await;
 
     assert!(harness.received().len() > 2 && harness.received().iter().all(|body| body == "x"));
@@ -57,14 +57,14 @@ async fn bad_messages_at_the_end_wait_for_a_new_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn outage_is_probed_rarely_and_resumes_in_order() {
+async fn outage_has_few_lookaheads_and_resumes_in_order() {
     static IS_UP: AtomicBool = AtomicBool::new(false);
     let script: ResponseScript = |_, _| fails_x(if IS_UP.load(Ordering::Relaxed) { "" } else { "x" }, 0);
     let harness = Harness::with(filled(&numbers(20)), "queue", &[LIMIT], NO_LATENCY, script);
 
     tokio::time::sleep(450 * SECOND).await;
     let failed = harness.received();
-    assert_eq!(failed.iter().filter(|body| *body != "0").count(), 2 * MAX_PROBE_MESSAGES);
+    assert_eq!(failed.iter().filter(|body| *body != "0").count(), 2 * MAX_LOOKAHEAD_MESSAGES);
 
     IS_UP.store(true, Ordering::Relaxed);
     harness.memory.wait_for_count("in", 0).await;
@@ -73,7 +73,7 @@ async fn outage_is_probed_rarely_and_resumes_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn items_of_an_external_source_are_probed() {
+async fn lookahead_works_for_an_external_source() {
     let harness = Harness::start("queue", &[LIMIT, ("order", "strict")], NO_LATENCY, fails_x);
 
     let delivered = external::deliver(&harness, OnError::DeadLetter, &["x", "a"]);
