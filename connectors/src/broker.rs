@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 /// A channel's messaging pattern. It is renamed because in this crate a "kind" is a kind of source or target.
 pub use kubemq_broker::Kind as Pattern;
 use kubemq_listener::ingest::IngestBudget;
@@ -135,6 +136,11 @@ pub trait LocalBroker: Send + Sync + 'static {
     /// Returns a client of this broker with the given client id and that client's permissions.
     fn client(&self, client: &str) -> Arc<dyn Broker>;
 
+    /// Returns this broker for one run of a binding that moves between nodes.
+    fn fenced(&self, _binding: &str) -> Option<FencedBroker> {
+        None
+    }
+
     /// Returns a value that a binding keeps across restarts and failovers.
     fn saved_value(&self, key: ValueKey<'_>) -> Box<dyn SavedValue>;
 
@@ -171,6 +177,15 @@ pub trait LocalBroker: Send + Sync + 'static {
     ///
     /// A permanent failure if the key cannot verify any token.
     fn verifier(&self, tokens: &TokenRequirements) -> Result<Verifier, Failure>;
+}
+
+/// The local broker, for one run of a binding.
+pub struct FencedBroker {
+    /// Once it has opened a consumer or loaded a value, the acknowledgements, offsets and saves of earlier runs have no
+    /// effect, on whichever node they were made.
+    pub broker: Arc<dyn LocalBroker>,
+    /// Completes when those of this run have no effect either. The run must then end at once.
+    pub ended: BoxFuture<'static, Failure>,
 }
 
 /// What the ports that bindings open share with the broker's own.

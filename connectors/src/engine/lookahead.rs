@@ -14,8 +14,8 @@ use crate::{Failure, Progress};
 pub const MAX_LOOKAHEAD_MESSAGES: usize = 4;
 /// Minimum interval between two lookaheads in an outage.
 const LOOKAHEAD_INTERVAL: Duration = Duration::from_secs(300);
-/// The interval is at least this many times the duration of the lookahead. An outage that ends during a lookahead costs dead
-/// letters, so that must stay unlikely with slow timeouts too.
+/// The interval is at least this many times the duration of the lookahead. An outage that ends meanwhile costs
+/// dead letters, so that must stay unlikely with slow timeouts too.
 const INTERVAL_PER_DURATION: u32 = 20;
 
 /// A lookahead in progress. Its messages keep no ordering key busy, because no other request starts meanwhile.

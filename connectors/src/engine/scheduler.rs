@@ -2,8 +2,8 @@
 //!
 //! A failure counts against a message only if the message was sent alone, and either the error is about that message or
 //! the target demonstrably accepts others. A failed batch is halved until that is the case. Any other failure is an
-//! outage: the circuit breaker opens and the messages wait. If the order lets no other message go first, a [`Lookahead`]
-//! decides.
+//! outage: the circuit breaker opens and the messages wait. If the order lets no other message go first, a
+//! [`Lookahead`] decides.
 
 use std::future::pending;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio_util::sync::CancellationToken;
 
 use super::breaker::probe_at_start;
@@ -44,6 +44,8 @@ pub(super) struct Worker {
     pub(super) state: Arc<State>,
     pub(super) metrics: Arc<Metrics>,
     local_broker: Arc<dyn LocalBroker>,
+    /// The local broker as the sources and targets of the current run use it.
+    run_broker: Mutex<Arc<dyn LocalBroker>>,
     /// The middleware chain, while the target is connected.
     chain: Mutex<Option<Arc<Chain>>>,
     lease: OnceLock<Lease>,
@@ -61,6 +63,7 @@ impl Worker {
             binding: Arc::new(binding),
             state: Arc::default(),
             metrics: Arc::default(),
+            run_broker: Mutex::new(Arc::clone(&local_broker)),
             local_broker,
             chain: Mutex::default(),
             lease: OnceLock::new(),
@@ -180,6 +183,7 @@ impl Worker {
             return Err(Failure::permanent(problem));
         }
         self.state.begin_run(self.binding.sources.len());
+        let fenced = self.fence_earlier_runs();
         let (targets, late_targets) = tokio::select! {
             biased;
             targets = self.connect_targets() => targets?,
@@ -208,6 +212,7 @@ impl Worker {
         tracing::debug!(binding = &*binding.name, "binding is starting");
         let results: Vec<Result<(), Failure>> = tokio::select! {
             biased;
+            failure = fenced => vec![Err(failure)],
             results = forwarding => results,
             never = probing => never,
             never = self.connect_late(late_targets).then(|()| std::future::pending()) => never,
@@ -215,6 +220,21 @@ impl Worker {
         *self.chain.lock().unwrap_or_else(PoisonError::into_inner) = None;
         target.close().await;
         results.into_iter().collect()
+    }
+
+    /// Lets only the run that starts now record progress, if the binding moves between nodes. Returns a future that
+    /// completes when this run can record none either.
+    fn fence_earlier_runs(&self) -> BoxFuture<'static, Failure> {
+        let has_one_owner = self.lease.get().is_some() && !self.binding.shares_requests();
+        let fenced = has_one_owner.then(|| self.local_broker.fenced(&self.binding.name)).flatten();
+        let Some(fenced) = fenced else { return std::future::pending().boxed() };
+
+        *self.run_broker.lock().unwrap_or_else(PoisonError::into_inner) = fenced.broker;
+        fenced.ended
+    }
+
+    fn run_broker(&self) -> Arc<dyn LocalBroker> {
+        Arc::clone(&self.run_broker.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     async fn connect(&self, endpoint: &BindingEndpoint<TargetType>) -> Result<Arc<dyn Target>, Failure> {
@@ -262,7 +282,7 @@ impl Worker {
     fn settings(&self, values: &Values, names: Vec<String>) -> Settings {
         let local_channels =
             self.local_broker.cluster_id().map(|cluster_id| LocalChannels { cluster_id, names }).unwrap_or_default();
-        let local_broker = Some(Arc::clone(&self.local_broker));
+        let local_broker = Some(self.run_broker());
         let binding = Arc::clone(&self.binding.name);
         let on_error = self.binding.on_error;
         let siblings = crate::Siblings::of(values, self.binding.sources.iter().map(|source| &source.values))
@@ -302,10 +322,10 @@ impl Worker {
             Some(client) => client.to_owned(),
             None => default_client_id(&self.binding.name),
         };
+        let local_broker = self.run_broker();
         if self.is_local(values) {
-            return Ok(self.local_broker.client(&client));
+            return Ok(local_broker.client(&client));
         }
-        let local_broker = Arc::clone(&self.local_broker);
         Ok(Arc::new(Remote::new(values, &client, Arc::clone(&self.binding.name), local_broker)?))
     }
 

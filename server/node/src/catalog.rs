@@ -8,7 +8,7 @@
 //! | `jobs/…` | Running and ended jobs |
 //! | `members/ID/KIND` | What a member publishes about itself. The leader removes those of former members |
 //! | `bindings/NAME` | A binding that was defined through the API |
-//! | `binding-state/…` | A value that a binding needs after a restart, such as an offset |
+//! | `binding-state/…` | A value that a binding needs after a restart, such as an offset, or its current owner |
 //! | `rules/KIND/PATTERN` | A channel rule that was defined through the API |
 //! | `paused/BINDING` | Exists while the binding is paused |
 //! | `queue-pauses/QUEUE-ID` | Exists while the queue is paused |

@@ -353,6 +353,12 @@ impl Held {
         self.gateway.replica().submit(split_operations(sequences, |sequences| Operation::Ack { channel, sequences }))
     }
 
+    /// Marks the messages as being acknowledged, and returns those that were held. The caller submits the operations.
+    pub(super) fn begin_ack(&mut self, sequences: &[u64]) -> Vec<u64> {
+        self.spans.settle(sequences, "ack");
+        self.settle(sequences).iter().map(|message| message.sequence).collect()
+    }
+
     /// Runs `publish` and acknowledges the message in one step. Neither happens if the publish is rejected, or if the
     /// message is already settled.
     pub(super) fn ack_with(&mut self, sequence: u64, publish: Operation) -> Submitted {

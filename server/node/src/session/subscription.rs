@@ -614,8 +614,9 @@ impl Drop for StoredSubscription {
         let leave = if self.connection.is_lost() { Leave::Lost } else { Leave::Clean };
         let commit = self.gateway.replica().dispatcher().subscribers().leave(&self.key, &self.member, leave);
         if let Some(commit) = commit {
+            let operation = commit.encode(&self.gateway.replica().documents().borrow());
             // This is ordered before the client's next request.
-            self.gateway.replica().submit(vec![commit.operation.to_bytes()]).forget();
+            self.gateway.replica().submit(vec![operation]).forget();
         }
     }
 }

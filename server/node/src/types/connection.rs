@@ -17,6 +17,7 @@ use kubemq_runtime::{Clock, Instant};
 use parking_lot::Mutex;
 
 use super::clients::Registration;
+use super::fence::Fence;
 
 /// The timeout for a client to acknowledge a ping, in the cases where the node waits for the acknowledgment.
 pub(crate) const PING_ACK_TIMEOUT: Duration = Duration::from_millis(50);
@@ -41,6 +42,8 @@ struct ConnectionState {
     pings: Option<Pings>,
     /// Whether an in-process caller explicitly confirms the events that it has processed.
     confirms: bool,
+    /// Guards the offsets of a binding.
+    fence: Option<Box<Fence>>,
     registration: Registration,
     timed_jobs: AtomicU64,
 }
@@ -145,6 +148,16 @@ impl Connection {
     #[must_use]
     pub fn with_explicit_confirmation() -> Self {
         Self(Arc::new(ConnectionState { confirms: true, ..ConnectionState::default() }))
+    }
+
+    /// Like [`Self::with_explicit_confirmation`], for a binding whose offsets count only while it is the owner.
+    #[must_use]
+    pub fn fenced(fence: Fence) -> Self {
+        Self(Arc::new(ConnectionState { confirms: true, fence: Some(Box::new(fence)), ..ConnectionState::default() }))
+    }
+
+    pub(crate) fn fence(&self) -> Option<&Fence> {
+        self.0.fence.as_deref()
     }
 
     /// Returns whether the caller is in this process and confirms stored events explicitly.

@@ -7,6 +7,7 @@ pub(crate) mod clients;
 pub mod codec;
 pub(crate) mod collect;
 pub mod connection;
+pub mod fence;
 pub mod filter;
 pub mod health;
 pub mod kafka;

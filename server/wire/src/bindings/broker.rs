@@ -9,8 +9,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::poll_fn;
 use kubemq_connectors::broker::{
-    Broker, IncomingMessage, LocalBroker, Pattern, Policy, PortSettings, PubSubSubscriber, ReplyTo, RpcResponse, Start,
-    StoredConsumer, Subscription, TokenRequirements, Verifier,
+    Broker, FencedBroker, IncomingMessage, LocalBroker, Pattern, Policy, PortSettings, PubSubSubscriber, ReplyTo,
+    RpcResponse, Start, StoredConsumer, Subscription, TokenRequirements, Verifier,
 };
 use kubemq_connectors::dead_letter::DeadLetter;
 use kubemq_connectors::saved_value::{SavedValue, ValueKey};
@@ -29,6 +29,7 @@ use kubemq_raft::Status;
 use kubemq_runtime::sync::watch;
 
 use super::failure::{classify, classify_stored};
+use super::ownership::Tenure;
 use super::saved_value::ReplicatedValue;
 use super::stored::{QueueConsumer, StoredEvents};
 use super::traces::BindingTracer;
@@ -36,19 +37,22 @@ use crate::admission::IngestBudget;
 use crate::auth::{self, Security, SignatureAlgorithm, TokenRules};
 
 /// The local node, its authorization policy and its gRPC address.
+#[derive(Clone)]
 pub struct NodeBroker {
     gateway: Gateway,
     access: Access,
     address: SocketAddr,
     raft_status: watch::Receiver<Status>,
     ports: PortSettings,
+    /// Set if this serves one run of one binding.
+    tenure: Option<Arc<Tenure>>,
 }
 
 impl NodeBroker {
     /// Creates the interface for a node with the given gRPC address and Raft status.
     #[must_use]
     pub fn new(gateway: Gateway, access: Access, address: SocketAddr, raft_status: watch::Receiver<Status>) -> Self {
-        Self { gateway, access, address, raft_status, ports: PortSettings::default() }
+        Self { gateway, access, address, raft_status, ports: PortSettings::default(), tenure: None }
     }
 
     /// Makes the ports of bindings share the node's ingest budget and security settings.
@@ -63,11 +67,19 @@ impl LocalBroker for NodeBroker {
     fn client(&self, client: &str) -> Arc<dyn Broker> {
         let caller = Caller { identity: Identity::of(client), access: self.access.clone(), ..Caller::default() };
         let session = self.gateway.session(caller);
-        Arc::new(Client { relay: session.relay(), session, name: client.into() })
+        Arc::new(Client { relay: session.relay(), session, name: client.into(), tenure: self.tenure.clone() })
+    }
+
+    fn fenced(&self, binding: &str) -> Option<FencedBroker> {
+        let tenure = Arc::new(Tenure::new(self.gateway.clone(), binding));
+        let broker = Arc::new(Self { tenure: Some(Arc::clone(&tenure)), ..self.clone() });
+
+        Some(FencedBroker { broker, ended: Box::pin(async move { tenure.ended().await }) })
     }
 
     fn saved_value(&self, ValueKey { binding, address, name }: ValueKey<'_>) -> Box<dyn SavedValue> {
-        Box::new(ReplicatedValue(self.gateway.binding_state(binding, address, name)))
+        let state = self.gateway.binding_state(binding, address, name);
+        Box::new(ReplicatedValue { state, tenure: self.tenure.clone() })
     }
 
     /// The queue belongs to the binding, so no permission is needed, and the consumer is not listed as a client.
@@ -129,6 +141,7 @@ struct Client {
     /// Sends the messages that already have a client id.
     relay: Relay,
     name: String,
+    tenure: Option<Arc<Tenure>>,
 }
 
 impl Client {
@@ -232,13 +245,19 @@ impl Broker for Client {
     }
 
     async fn open(&self, pattern: Pattern, subscription: &Subscription) -> Result<Box<dyn StoredConsumer>, Failure> {
+        let connection = match &self.tenure {
+            Some(tenure) => Connection::fenced(tenure.fence().await?.clone()),
+            None => Connection::with_explicit_confirmation(),
+        };
+
         if pattern == Pattern::Queue {
             let consumer = self.session.consumer(self.name.clone(), subscription.channel.clone()).map_err(classify)?;
-            return Ok(Box::new(QueueConsumer::new(consumer)));
+            return Ok(Box::new(QueueConsumer::new(consumer).with_tenure(self.tenure.clone())));
         }
+
         // Events that were received but not processed when the binding stops are delivered again.
         let mut session = self.session.clone();
-        session.caller.connection = Connection::with_explicit_confirmation();
+        session.caller.connection = connection;
         let events = session.subscribe_stored(&self.subscriber(subscription), position(subscription.start)).await;
         Ok(Box::new(StoredEvents::new(events.map_err(classify_stored)?, self.session.runtime().clock.clone())))
     }

@@ -6,6 +6,8 @@ mod failure;
 pub mod ownership;
 mod saved_value;
 pub(crate) mod stored;
+#[cfg(test)]
+mod tests;
 mod traces;
 
 pub use self::broker::{NodeBroker, verifier};

@@ -11,7 +11,7 @@ use kubemq_connectors::Failure;
 use kubemq_connectors::broker::{Delivery, LocalQueue, Pattern, Policy, QueueChanges, QueueRule, StoredConsumer};
 use kubemq_node::session::bindings::QueueWatch;
 use kubemq_node::session::subscription::{StoredSubscription, WriteProgress};
-use kubemq_node::session::{self, Consumer, Dequeued, Fetch, Held, Submitted};
+use kubemq_node::session::{self, Consumer, Dequeued, Fetch, Held};
 use kubemq_node::types::access::Action;
 use kubemq_node::types::rules::OrderSource;
 use kubemq_node::types::traffic::TrafficRow;
@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 
 use super::broker::to_message;
 use super::failure::classify;
+use super::ownership::Tenure;
 
 /// The max bytes that a binding fetches at once, beyond the first message. It holds them for as long as its target is
 /// down.
@@ -39,6 +40,7 @@ pub(super) struct QueueConsumer {
     watch: Mutex<QueueWatch>,
     /// When it last found no later messages of the keys that it holds.
     without_successors_at: Mutex<Option<Instant>>,
+    tenure: Option<Arc<Tenure>>,
 }
 
 impl QueueConsumer {
@@ -55,7 +57,31 @@ impl QueueConsumer {
             held: Mutex::default(),
             watch: Mutex::default(),
             without_successors_at: Mutex::default(),
+            tenure: None,
         }
+    }
+
+    /// Makes its acknowledgements count only during this run of its binding.
+    pub(super) fn with_tenure(self, tenure: Option<Arc<Tenure>>) -> Self {
+        Self { tenure, ..self }
+    }
+
+    /// Calls `ack` for each batch that has some of these messages, and returns the results.
+    fn ack_each<T>(&self, sequences: &[u64], ack: impl Fn(&mut Held, &[u64]) -> T) -> Vec<T> {
+        let mut sequences = sequences.to_vec();
+        sequences.sort_unstable();
+
+        let mut batches = self.held.lock();
+        let mut acks = Vec::new();
+        for held in batches.iter_mut() {
+            let own: Vec<u64> = held.unsettled().filter(|sequence| sequences.binary_search(sequence).is_ok()).collect();
+            if !own.is_empty() {
+                acks.push(ack(held, &own));
+            }
+        }
+
+        batches.retain(|held| !held.is_settled());
+        acks
     }
 
     async fn take_until(&self, max: usize, wait: Duration) -> Result<Vec<Delivery>, Failure> {
@@ -137,20 +163,15 @@ impl StoredConsumer for QueueConsumer {
     }
 
     async fn settle(&self, sequences: &[u64]) -> Result<(), Failure> {
-        let mut sequences = sequences.to_vec();
-        sequences.sort_unstable();
-        let submitted: Vec<Submitted> = {
-            let mut held = self.held.lock();
-            let submitted = held.iter_mut().filter_map(|held| {
-                let own: Vec<u64> =
-                    held.unsettled().filter(|sequence| sequences.binary_search(sequence).is_ok()).collect();
-                (!own.is_empty()).then(|| held.ack(&own))
-            });
-            let submitted = submitted.collect();
-            held.retain(|held| !held.is_settled());
-            submitted
+        let Some(tenure) = &self.tenure else {
+            let results = join_all(self.ack_each(sequences, Held::ack)).await;
+            return results.into_iter().try_for_each(|outcomes| outcomes.map(drop).map_err(Failure::unavailable));
         };
-        join_all(submitted).await.into_iter().try_for_each(|outcomes| outcomes.map(drop).map_err(Failure::unavailable))
+
+        let fence = tenure.fence().await?;
+        let results = join_all(self.ack_each(sequences, |held, own| held.ack_fenced(own, fence))).await;
+        let result: Result<(), _> = results.into_iter().collect();
+        result.inspect_err(|_| tenure.fail()).map_err(Failure::unavailable)
     }
 
     async fn nack(&self, sequence: u64) -> Result<(), Failure> {

@@ -22,7 +22,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::task::Waker;
 
-use kubemq_broker::{Channel, ChannelId, Kind, Lookup, MessageRange, Operation, SubscriberKey};
+use bytes::Bytes;
+use kubemq_broker::{Channel, ChannelId, Documents, Kind, Lookup, MessageRange, Operation, SubscriberKey};
 use kubemq_runtime::sync::Notify;
 
 use self::member::Window;
@@ -34,6 +35,7 @@ use self::spans::Spans;
 use super::{Core, evicted};
 use crate::types::collect::CollectTree as _;
 use crate::types::connection::Connection;
+use crate::types::fence::Fence;
 
 /// The number of checks after which events claimed under a previous leader are reassigned, if their member has not
 /// rejoined.
@@ -114,6 +116,8 @@ struct ActiveSubscription {
     position: Option<Position>,
     /// The generation of the cursor that the position started from.
     generation: u64,
+    /// Guards the offset of a binding. A group has none, because its offset also belongs to the other members.
+    fence: Option<Fence>,
     joining: usize,
     members: BTreeMap<u64, Arc<Member>>,
     /// Members that wait for events, longest wait first.
@@ -155,7 +159,18 @@ pub(crate) struct Assignment {
 #[derive(Clone, Debug)]
 pub(crate) struct OffsetCommit {
     pub(crate) key: SubscriptionKey,
-    pub(crate) operation: Operation,
+    operation: Operation,
+    fence: Option<Fence>,
+}
+
+impl OffsetCommit {
+    /// Returns the encoded operation.
+    pub(crate) fn encode(&self, documents: &Documents) -> Bytes {
+        match &self.fence {
+            Some(fence) => fence.guard(self.operation.clone(), documents).to_bytes(),
+            None => self.operation.to_bytes(),
+        }
+    }
 }
 
 impl SubscriptionTable {
@@ -212,10 +227,12 @@ impl SubscriptionTable {
     fn join(&mut self, key: &SubscriptionKey, cursor: OpenedCursor, connection: Connection) -> Option<Arc<Member>> {
         let OpenedCursor { channel, after, generation } = cursor;
         self.next_member += 1;
+        let fence = connection.fence().filter(|_| !key.subscriber.is_group()).cloned();
         let member = Arc::new(Member::new(self.next_member, generation, connection));
         let active = self.channels.get_mut(&key.channel)?.get_mut(&key.channel_key())?;
         active.joining -= 1;
         active.generation = active.generation.max(generation);
+        active.fence = fence;
         active.position.get_or_insert_with(|| {
             // A leader that does not deliver yet still collects claims. It applies them all when it starts.
             let received = if self.is_new { None } else { self.received.remove(&(channel, key.subscriber.clone())) };
@@ -582,6 +599,7 @@ fn offset_commit(
 ) -> Option<OffsetCommit> {
     let after = instances.iter().filter_map(|active| active.committable_offset()).min()?;
     let generation = instances.iter().map(|active| active.generation).max()?;
+    let fence = instances.iter().find_map(|active| active.fence.clone());
     let mut positions: Vec<&mut Position> =
         instances.iter_mut().filter_map(|active| active.position.as_mut()).collect();
     let is_new = positions.iter().any(|position| position.refresh || position.proposed < after);
@@ -596,7 +614,7 @@ fn offset_commit(
     let key = SubscriptionKey { channel: Arc::clone(channel), subscriber: subscriber.clone(), instance: 0 };
     let operation =
         Operation::MoveCursor { channel: id, subscriber: subscriber.clone(), after, events, bytes, generation };
-    Some(OffsetCommit { key, operation })
+    Some(OffsetCommit { key, operation, fence })
 }
 
 impl Position {

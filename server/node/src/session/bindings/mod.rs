@@ -6,6 +6,7 @@ mod prefetched;
 mod sources;
 mod state;
 mod state_queue;
+mod takeover;
 #[cfg(test)]
 mod tests;
 

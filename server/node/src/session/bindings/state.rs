@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::state_queue;
 use crate::catalog::{CatalogError, decode, put_operation};
 use crate::session::Gateway;
+use crate::types::fence::Fence;
 use crate::types::names;
 
 /// The prefix of the documents.
@@ -73,24 +74,30 @@ impl BindingState {
     ///
     /// # Errors
     ///
-    /// If there is no space for it, or the outcome is unknown.
-    pub async fn save(&self, value: StateValue) -> Result<(), CatalogError> {
+    /// If there is no space for it, the binding has a later owner than that of `fence`, or the outcome is unknown.
+    pub async fn save(&self, value: StateValue, fence: Option<&Fence>) -> Result<(), CatalogError> {
         // A node that has not caught up may not know the level.
         self.gateway.replica().leadership().available().await?;
         if self.documents().level() >= CONTROL_LEVEL {
-            return self.write_document(value).await;
+            return self.write_document(value, fence).await;
         }
         state_queue::replace(&self.gateway, &self.queue, &self.binding, &value).await?;
         if self.documents().level() >= CONTROL_LEVEL {
             // The level has risen meanwhile, and the leader may already have migrated the previous value.
-            self.write_document(value).await?;
+            self.write_document(value, fence).await?;
             self.migrate().await?;
         }
         Ok(())
     }
 
-    async fn write_document(&self, value: StateValue) -> Result<(), CatalogError> {
-        commit(&self.gateway, &self.write_operations(value, None)?).await
+    async fn write_document(&self, value: StateValue, fence: Option<&Fence>) -> Result<(), CatalogError> {
+        let mut operations = self.write_operations(value, None)?;
+        if let Some(fence) = fence {
+            let documents = self.documents();
+            operations = operations.into_iter().map(|operation| fence.guard(operation, &documents)).collect();
+        }
+
+        commit(&self.gateway, &operations).await
     }
 
     /// Returns the operations that make space for the document and write it. With a `revision`, it must have that one.

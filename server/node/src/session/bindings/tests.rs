@@ -47,8 +47,8 @@ async fn each_value_is_separate_and_survives_a_restart_without_a_queue() {
     for key @ [binding, address, name] in keys {
         let state = node.gateway().binding_state(binding, address, name);
         assert_eq!(state.load().await, Ok(None));
-        state.save(value("replaced")).await.unwrap();
-        state.save(value(&key.concat())).await.unwrap();
+        state.save(value("replaced"), None).await.unwrap();
+        state.save(value(&key.concat()), None).await.unwrap();
     }
     node.stop().await;
 
@@ -67,7 +67,7 @@ async fn before_the_upgrade_a_value_is_where_the_older_version_reads_it() {
     node.replica().rules().set_file_rules(vec![Rule::new("queues", ">", spec).unwrap()]);
     let state = state_of(&node, "bridge");
     for body in ["7", "9", "2"] {
-        state.save(value(body)).await.unwrap();
+        state.save(value(body), None).await.unwrap();
     }
     let session = node.session();
     let mut held = session.take(Take::new(QUEUE, 16, session.after(Duration::ZERO))).await.unwrap();
@@ -84,7 +84,7 @@ async fn the_migration_keeps_newer_values_and_the_queues_of_applications() {
     let disk = MemoryDisk::default();
     let node = start_before_the_upgrade(&disk).await;
     for binding in ["bridge", "running"] {
-        state_of(&node, binding).save(value("old")).await.unwrap();
+        state_of(&node, binding).save(value("old"), None).await.unwrap();
     }
     let channel = "market.place.eu.orders".to_owned();
     let order = Message { client: "shop".to_owned(), channel, body: "order".into(), ..Message::default() };
@@ -93,7 +93,7 @@ async fn the_migration_keeps_newer_values_and_the_queues_of_applications() {
 
     let node = start(&disk).await;
     assert_eq!(state_of(&node, "running").load().await, Ok(Some(value("old"))));
-    state_of(&node, "running").save(value("new")).await.unwrap();
+    state_of(&node, "running").save(value("new"), None).await.unwrap();
     node.gateway().clone().migrate_binding_state().await;
     assert_eq!(queues(&node), ["market.place.eu.orders"]);
     assert_eq!(state_of(&node, "bridge").load().await, Ok(Some(value("old"))));
@@ -110,17 +110,17 @@ async fn saved_state_is_bounded_and_only_deleted_bindings_lose_theirs() {
         let document = format!("members/{}/{SOURCES_DOCUMENT}", node.replica().node());
         Catalog::new(node.replica()).put(&document, None, Some(&sources)).await.unwrap();
         for binding in ["kept", "deleted"] {
-            state_of(&node, binding).save(value.clone()).await.unwrap();
+            state_of(&node, binding).save(value.clone(), None).await.unwrap();
         }
         let filler = json!({"binding": "kept", "value": value});
         let fill = |number: usize| put_operation(&format!("{PREFIX}{number}"), None, Some(&filler)).unwrap();
         commit(node.gateway(), &(2..capacity).map(fill).collect::<Vec<_>>()).await.unwrap();
-        state_of(&node, "kept").save(value.clone()).await.unwrap();
+        state_of(&node, "kept").save(value.clone(), None).await.unwrap();
         assert_eq!(state_of(&node, "deleted").load().await, Ok(Some(value.clone())));
 
-        node.gateway().binding_state("kept", "shop:50000", "second").save(value.clone()).await.unwrap();
+        node.gateway().binding_state("kept", "shop:50000", "second").save(value.clone(), None).await.unwrap();
         assert_eq!(state_of(&node, "deleted").load().await, Ok(None));
-        assert_eq!(state_of(&node, "new").save(value.clone()).await, Err(OperationError::CatalogFull.into()));
+        assert_eq!(state_of(&node, "new").save(value.clone(), None).await, Err(OperationError::CatalogFull.into()));
         assert_eq!(state_of(&node, "kept").load().await, Ok(Some(value)));
         node.stop().await;
     }

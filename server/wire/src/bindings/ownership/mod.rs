@@ -3,6 +3,7 @@
 mod grant;
 mod handover;
 mod liveness;
+mod tenure;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use async_trait::async_trait;
 pub use self::grant::{Grant, poll_live_members};
 pub use self::handover::{HANDOVER_DELAY, HANDOVER_POLL_INTERVAL, Handover};
 pub use self::liveness::{LiveMembers, MEMBER_TIMEOUT};
+pub(super) use self::tenure::Tenure;
 
 /// How a node reaches the other members.
 #[async_trait]

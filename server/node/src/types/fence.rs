@@ -1,0 +1,24 @@
+//! Keeps the late writes of a binding's previous owner out of the replicated state.
+
+use kubemq_broker::{CONTROL_LEVEL, Documents, Name, Operation, Step};
+
+/// A fencing token: the revision of a document that each new owner of a binding writes before it reads its source.
+#[derive(Clone, Debug)]
+pub struct Fence {
+    pub(crate) document: Name,
+    /// 0 while no owner has written the document.
+    pub(crate) revision: u64,
+}
+
+impl Fence {
+    /// Returns an operation that runs `operation`, or is rejected as a conflict if a later owner has taken over. Below
+    /// [`CONTROL_LEVEL`], no owner writes the document.
+    pub(crate) fn guard(&self, operation: Operation, documents: &Documents) -> Operation {
+        if documents.level() < CONTROL_LEVEL {
+            return operation;
+        }
+
+        let is_owner = Step::Revision { name: self.document.clone(), revision: self.revision };
+        Operation::Chain { steps: vec![is_owner, Step::Run(operation)] }
+    }
+}
