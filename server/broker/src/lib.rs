@@ -58,8 +58,8 @@ pub use levels::{CATALOG_LEVEL, CLIENT_LEVEL, CONTROL_LEVEL, FIRST_LEVEL, NEWEST
 pub use limits::Limits;
 pub use name::{ChannelId, Kind, Name, NameError};
 pub use operation::{
-    Append, BatchId, Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation, SetCursor, SetTopic, Step,
-    put_publish_header,
+    Append, BatchCodec, BatchId, Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation, SetCursor,
+    SetTopic, Step, put_publish_header,
 };
 pub use options::{Arrival, Cause, Death, Dedup, DeliveryOrder, KeyHash, PublishOptions, RecordOptions};
 pub use origins::BatchView;

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::name::ChannelId;
+use crate::operation::BatchCodec;
 use crate::time_index::{Span, TimeIndex};
 
 /// Memory used per commit, including its share of the tree nodes but excluding its texts.
@@ -37,11 +38,20 @@ pub(crate) struct Commit {
     pub(crate) metadata: Box<str>,
 }
 
+/// The last batch that a producer sent compressed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CompressedBatch {
+    pub(crate) codec: BatchCodec,
+    /// The sequence after its last record.
+    pub(crate) end: u64,
+}
+
 /// See the module documentation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TopicState {
     pub(crate) layout: Layout,
     pub(crate) times: TimeIndex,
+    pub(crate) last_compressed: Option<CompressedBatch>,
     /// By group.
     commits: BTreeMap<Box<str>, Commit>,
     commit_bytes: u64,

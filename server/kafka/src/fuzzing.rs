@@ -1,9 +1,10 @@
 //! Samples and entry points for `tests/fuzz`. They are generic or inline, so that the program does not contain them.
 
 use bytes::Bytes;
+use kubemq_broker::BatchCodec;
 use kubemq_node::types::kafka::Record;
 
-use crate::batch::compression::Codec;
+use crate::batch::compression::decompress;
 use crate::batch::{self, Batch};
 use crate::consumer;
 use crate::protocol::codec::Field;
@@ -44,8 +45,7 @@ pub fn batch(mut random: impl FnMut() -> u64) -> Vec<u8> {
                 .collect(),
         })
         .collect();
-    let codecs = [None, None, Some(Codec::Gzip), Some(Codec::Snappy), Some(Codec::Lz4), Some(Codec::Zstd)];
-    let codec = codecs[random() as usize % codecs.len()];
+    let codec = BatchCodec::from_number((random() % 6) as u8);
     batch::compressed(&batch::encode(&records, count, false), codec).unwrap_or_default()
 }
 
@@ -57,7 +57,7 @@ pub fn read_batch(bytes: &[u8]) -> Option<bool> {
     let decode = |bytes: Bytes| {
         let batch = Batch::parse(&bytes).ok()?;
         let records = match batch.codec {
-            Some(codec) => codec.decompress(&batch.payload, MAX_DECOMPRESSED_BYTES).ok()?.into(),
+            Some(codec) => decompress(codec, &batch.payload, MAX_DECOMPRESSED_BYTES).ok()?.into(),
             None => batch.payload.clone(),
         };
         Some(batch.check_records(records).ok()?.decode())

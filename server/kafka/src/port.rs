@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kubemq_node::types::kafka::{Listener, TopicDefaults};
 use kubemq_node::types::log_limiter::LogLimiter;
+use kubemq_runtime::sync::Semaphore;
 use kubemq_wire::admission::Admission;
 
 /// The max size of a request.
@@ -17,6 +18,8 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a client may read nothing of a response whose memory another consumer waits for.
 pub const CONTENDED_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How many fetch responses are compressed at a time. The others wait, so that they leave threads for reading the disk.
+pub(crate) const MAX_CONCURRENT_COMPRESSIONS: usize = 8;
 
 /// The settings of the Kafka port.
 #[derive(Clone, Debug)]
@@ -39,6 +42,8 @@ pub(crate) struct Port {
     pub(crate) options: KafkaOptions,
     /// Limits the warnings that clients can cause.
     pub(crate) warnings: LogLimiter,
+    /// Has [`MAX_CONCURRENT_COMPRESSIONS`] permits.
+    pub(crate) compressions: Arc<Semaphore>,
 }
 
 impl Port {

@@ -10,7 +10,7 @@ use kubemq_listener::accept::{Peer, accept};
 use kubemq_listener::disconnect::Disconnector;
 use kubemq_node::session::Gateway;
 use kubemq_node::types::log_limiter::LogLimiter;
-use kubemq_runtime::sync::{mpsc, watch};
+use kubemq_runtime::sync::{Semaphore, mpsc, watch};
 use kubemq_wire::admission::Admission;
 use kubemq_wire::auth;
 use kubemq_wire::limits::DRAIN_TIMEOUT;
@@ -18,7 +18,7 @@ use socket2::SockRef;
 use tokio::net::TcpListener;
 
 use crate::connection;
-use crate::port::{KafkaOptions, Port};
+use crate::port::{KafkaOptions, MAX_CONCURRENT_COMPRESSIONS, Port};
 
 /// How long a node waits for the cluster to support Kafka clients before it logs that an upgrade is needed.
 const UPGRADE_WAIT: Duration = Duration::from_secs(10);
@@ -38,7 +38,12 @@ enum Availability {
 /// Serves Kafka clients until the node shuts down and their requests have ended.
 #[must_use]
 pub fn serve(listener: TcpListener, admission: Arc<Admission>, options: KafkaOptions) -> BoxFuture<'static, ()> {
-    let port = Arc::new(Port { admission: Arc::clone(&admission), options, warnings: LogLimiter::default() });
+    let port = Arc::new(Port {
+        admission: Arc::clone(&admission),
+        options,
+        warnings: LogLimiter::default(),
+        compressions: Arc::new(Semaphore::new(MAX_CONCURRENT_COMPRESSIONS)),
+    });
     async move {
         let runtime = &admission.runtime;
         let (announce, availability) = watch::channel(Availability::Starting);

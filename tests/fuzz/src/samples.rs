@@ -5,10 +5,10 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    Append, Arrival, BatchId, BatchView, CLIENT_LEVEL, CONTROL_LEVEL, Cause, ChannelId, Death, Dedup, Deferral,
-    DeliveryOrder, DropReason, Group, KafkaOperation, KeyHash, Kind, Limits, MoveItem, MoveMode, Name, Operation,
-    PublishOptions, RecordOptions, Scheduled, Sequences, SetCursor, SetTopic, Start, StartRequest, State, Stored,
-    SubscriberKey, TimerRef,
+    Append, Arrival, BatchCodec, BatchId, BatchView, CLIENT_LEVEL, CONTROL_LEVEL, Cause, ChannelId, Death, Dedup,
+    Deferral, DeliveryOrder, DropReason, Group, KafkaOperation, KeyHash, Kind, Limits, MoveItem, MoveMode, Name,
+    Operation, PublishOptions, RecordOptions, Scheduled, Sequences, SetCursor, SetTopic, Start, StartRequest, State,
+    Stored, SubscriberKey, TimerRef,
 };
 use kubemq_raft::ClockOffset;
 use kubemq_raft::batch::{Envelope, Header, Origin};
@@ -134,6 +134,7 @@ fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperat
                 count: 1,
                 timestamp_ms: is_set().then(|| random.u64()),
                 id,
+                codec: BatchCodec::from_number(random.below(8) as u8),
             })
         }
         2 => KafkaOperation::SetTopic(SetTopic {

@@ -4,6 +4,7 @@ mod admin_calls;
 mod apache;
 mod clients;
 mod cluster;
+mod compression;
 mod connection;
 mod epochs;
 mod features;

@@ -19,6 +19,7 @@ use kafka_protocol::records::{
 use kubemq_tests::wait::{WAIT_TIMEOUT, wall};
 use kubemq_tests::wait_until;
 
+use super::compression::decompress;
 use super::connection::{Connection, text};
 
 pub(super) const LATEST: i64 = -1;
@@ -89,8 +90,16 @@ pub(super) fn fetched(response: &FetchResponse) -> Result<Vec<Record>, i16> {
     if *error_code != 0 {
         return Err(*error_code);
     }
-    let sets = RecordBatchDecoder::decode_all(&mut records.clone().expect("records that are not null")).unwrap();
-    Ok(sets.into_iter().flat_map(|set| set.records).collect())
+
+    let mut batches = records.clone().expect("records that are not null");
+    let decompressor = |input: &mut Bytes, codec| Ok(decompress(input, codec));
+    let mut all = Vec::new();
+    while !batches.is_empty() {
+        all.extend(
+            RecordBatchDecoder::decode_with_custom_compression(&mut batches, Some(decompressor)).unwrap().records,
+        );
+    }
+    Ok(all)
 }
 
 pub(super) fn values(records: &[Record]) -> Vec<String> {

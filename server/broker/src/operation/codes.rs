@@ -15,6 +15,8 @@ pub(super) const RELEASE_VERSION: u8 = 2;
 pub(super) const DROP_VERSION: u8 = 2;
 /// The format version of a cursor move with a generation. Without one, version 1 is written, which needs no level.
 pub(super) const MOVE_CURSOR_VERSION: u8 = 2;
+/// The format version of an append with a codec, which needs level 6. Without one, version 1 is written.
+pub(super) const APPEND_VERSION: u8 = 2;
 
 pub(super) const PUBLISH: u8 = 1;
 pub(super) const ACK: u8 = 2;
@@ -60,6 +62,7 @@ pub(super) fn latest_version(code: u8) -> u8 {
         RELEASE => RELEASE_VERSION,
         DROP => DROP_VERSION,
         MOVE_CURSOR => MOVE_CURSOR_VERSION,
+        APPEND => APPEND_VERSION,
         _ => VERSION,
     }
 }

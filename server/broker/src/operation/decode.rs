@@ -164,7 +164,7 @@ impl Operation {
                 count @ ..=MAX_ATOMIC_PUBLISHES => Self::AllOrNone { count },
                 _ => return Err(DecodeError::TooMany),
             },
-            APPEND..=SET_GROUP | TRIM_AFTER_SPLIT => KafkaOperation::decode(code, &mut rest)?.into(),
+            APPEND..=SET_GROUP | TRIM_AFTER_SPLIT => KafkaOperation::decode(code, version, &mut rest)?.into(),
             _ => Self::Tick,
         };
         if rest.is_empty() { Ok(operation) } else { Err(DecodeError::Trailing) }

@@ -3,11 +3,11 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::codes::{
-    APPEND, FORGET_PRODUCERS, NEW_COORDINATOR, NEW_PRODUCER, SET_CURSOR, SET_GROUP, SET_TOPIC, TRIM_AFTER_SPLIT,
-    VERSION,
+    APPEND, APPEND_VERSION, FORGET_PRODUCERS, NEW_COORDINATOR, NEW_PRODUCER, SET_CURSOR, SET_GROUP, SET_TOPIC,
+    TRIM_AFTER_SPLIT, VERSION,
 };
 use crate::codec::{
-    DecodeError, put_number, put_optional, put_slice, put_text, take_bytes, take_number, take_number_u16,
+    DecodeError, put_number, put_optional, put_slice, put_text, take_byte, take_bytes, take_number, take_number_u16,
     take_number_u32, take_optional, take_text,
 };
 use crate::groups::Group;
@@ -69,6 +69,30 @@ pub struct BatchId {
     pub sequence: u32,
 }
 
+/// How the records of a batch are compressed. The numbers are Kafka's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchCodec {
+    /// gzip.
+    Gzip = 1,
+    /// Snappy.
+    Snappy = 2,
+    /// LZ4.
+    Lz4 = 3,
+    /// Zstandard.
+    Zstd = 4,
+}
+
+impl BatchCodec {
+    /// Every codec.
+    pub const ALL: [Self; 4] = [Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
+
+    /// Returns the codec with this number.
+    #[must_use]
+    pub fn from_number(number: u8) -> Option<Self> {
+        Self::ALL.into_iter().find(|codec| *codec as u8 == number)
+    }
+}
+
 /// The head of a record batch. If it is rejected or a retry, its publishes are skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Append {
@@ -82,6 +106,8 @@ pub struct Append {
     pub timestamp_ms: Option<u64>,
     /// `None` unless the producer is idempotent.
     pub id: Option<BatchId>,
+    /// How the producer had compressed the batch. It must be `None` below level 6.
+    pub codec: Option<BatchCodec>,
 }
 
 /// The creation or change of a topic.
@@ -129,12 +155,14 @@ impl KafkaOperation {
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
+        let version =
+            if matches!(self, Self::Append(Append { codec: Some(_), .. })) { APPEND_VERSION } else { VERSION };
         let mut put_head = |code: u8, numbers: &[u64]| {
-            out.put_slice(&[code, VERSION]);
+            out.put_slice(&[code, version]);
             numbers.iter().for_each(|number| put_number(out, *number));
         };
         match self {
-            Self::Append(Append { topic, partition, count, timestamp_ms, id }) => {
+            Self::Append(Append { topic, partition, count, timestamp_ms, id, codec }) => {
                 put_head(APPEND, &[topic.0, (*partition).into(), (*count).into()]);
                 put_optional(out, *timestamp_ms, put_number);
                 put_optional(out, *id, |out, id| {
@@ -142,6 +170,9 @@ impl KafkaOperation {
                     put_number(out, id.epoch.into());
                     put_number(out, id.sequence.into());
                 });
+                if let Some(codec) = codec {
+                    out.put_u8(*codec as u8);
+                }
             }
             Self::NewProducer { min } => put_head(NEW_PRODUCER, &[*min]),
             Self::ForgetProducers { before } => put_head(FORGET_PRODUCERS, &[*before]),
@@ -171,9 +202,9 @@ impl KafkaOperation {
     }
 
     /// Decodes what follows the code and the version.
-    pub(super) fn decode(code: u8, from: &mut Bytes) -> Result<Self, DecodeError> {
+    pub(super) fn decode(code: u8, version: u8, from: &mut Bytes) -> Result<Self, DecodeError> {
         Ok(match code {
-            APPEND => Self::Append(take_append(from)?),
+            APPEND => Self::Append(take_append(from, version)?),
             NEW_PRODUCER => Self::NewProducer { min: take_number(from)? },
             FORGET_PRODUCERS => Self::ForgetProducers { before: take_number(from)? },
             TRIM_AFTER_SPLIT => Self::TrimAfterSplit { topic: ChannelId(take_number(from)?), upto: take_number(from)? },
@@ -202,7 +233,7 @@ fn take_name(from: &mut Bytes) -> Result<Name, DecodeError> {
     Ok(Name::from_bytes(take_bytes(from)?)?)
 }
 
-fn take_append(from: &mut Bytes) -> Result<Append, DecodeError> {
+fn take_append(from: &mut Bytes, version: u8) -> Result<Append, DecodeError> {
     let take_id = |from: &mut Bytes| -> Result<BatchId, DecodeError> {
         Ok(BatchId { producer: take_number(from)?, epoch: take_number_u16(from)?, sequence: take_number_u32(from)? })
     };
@@ -212,6 +243,10 @@ fn take_append(from: &mut Bytes) -> Result<Append, DecodeError> {
         count: take_number_u16(from)?,
         timestamp_ms: take_optional(from, take_number)?,
         id: take_optional(from, take_id)?,
+        codec: match version {
+            ..APPEND_VERSION => None,
+            _ => Some(BatchCodec::from_number(take_byte(from)?).ok_or(DecodeError::Number)?),
+        },
     };
     if usize::from(append.count) > MAX_APPEND_RECORDS { Err(DecodeError::TooMany) } else { Ok(append) }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 pub use self::chain::Step;
 pub use self::encode::put_publish_header;
-pub use self::kafka::{Append, BatchId, KafkaOperation, SetCursor, SetTopic};
+pub use self::kafka::{Append, BatchCodec, BatchId, KafkaOperation, SetCursor, SetTopic};
 use crate::cursors::{Start, StartRequest, SubscriberKey};
 use crate::name::{ChannelId, Kind, Name};
 use crate::options::{Arrival, KeyHash, PublishOptions};

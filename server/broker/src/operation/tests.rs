@@ -128,6 +128,7 @@ fn examples() -> Vec<Operation> {
             count: 60_000,
             timestamp_ms: Some(u64::MAX),
             id: Some(BatchId { producer: 1 << 50, epoch: 3, sequence: 1 << 30 }),
+            codec: Some(BatchCodec::Zstd),
         })
         .into(),
         KafkaOperation::SetTopic(SetTopic {
@@ -191,6 +192,15 @@ fn a_cursor_move_without_a_generation_is_written_as_version_1() {
     let moved =
         Operation::MoveCursor { channel: ChannelId(7), subscriber, after: 3, events: 2, bytes: 9, generation: 0 };
     assert_eq!(moved.to_bytes()[..], [13, 1, 7, 2, 1, b'c', 3, 2, 9]);
+}
+
+#[test]
+fn an_append_without_a_codec_is_written_as_version_1() {
+    let append = Append { topic: ChannelId(7), partition: 2, count: 3, timestamp_ms: None, id: None, codec: None };
+    let bytes = Operation::from(KafkaOperation::Append(append)).to_bytes();
+
+    assert_eq!(bytes[..], [26, 1, 7, 2, 3, 0, 0]);
+    assert_eq!(Operation::decode(&bytes), Ok(KafkaOperation::Append(append).into()));
 }
 
 #[test]

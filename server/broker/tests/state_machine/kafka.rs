@@ -6,8 +6,9 @@ use kubemq_broker::limits::{
     MAX_PRODUCER_STATES, MAX_STORED_GROUPS, MAX_STORED_MEMBER_BYTES, MAX_TOPIC_DOCUMENTS,
 };
 use kubemq_broker::{
-    Append, BatchId, CONTROL_LEVEL, Channel, ChannelId, Group, KafkaOperation, Kind, Operation, OperationError,
-    Outcome, PublishOptions, RULES_LEVEL, RecordOptions, SetCursor, SetTopic, Start, State, SubscriberKey,
+    Append, BatchCodec, BatchId, CLIENT_LEVEL, CONTROL_LEVEL, Channel, ChannelId, Group, KafkaOperation, Kind,
+    Operation, OperationError, Outcome, PublishOptions, RULES_LEVEL, RecordOptions, SetCursor, SetTopic, Start, State,
+    SubscriberKey,
 };
 
 use crate::common::Random;
@@ -48,7 +49,7 @@ fn set_topic(broker: &mut Broker, topic: &str, partitions: Option<u16>, document
 }
 
 fn batch(topic: ChannelId, partition: u16, count: u16, id: Option<BatchId>) -> Vec<Operation> {
-    let append = KafkaOperation::Append(Append { topic, partition, count, timestamp_ms: Some(5), id });
+    let append = KafkaOperation::Append(Append { topic, partition, count, timestamp_ms: Some(5), id, codec: None });
     std::iter::once(append.into()).chain(vec![event("t", None); count.into()]).collect()
 }
 
@@ -440,4 +441,32 @@ fn random_step(broker: &mut Broker, random: &mut Random) -> String {
         _ => KafkaOperation::NewProducer { min: 0 }.into(),
     };
     format!("{:?}", broker.apply(operation))
+}
+
+/// Appends two records to the topic `t`.
+fn append_compressed(broker: &mut Broker, partition: u16, codec: BatchCodec) -> Outcome {
+    let topic = id_of(broker, "t").unwrap();
+    let append = Append { topic, partition, count: 2, timestamp_ms: None, id: None, codec: Some(codec) };
+
+    broker.apply_all(&[KafkaOperation::Append(append).into(), event("t", None), event("t", None)]).0[0]
+}
+
+#[test]
+fn from_level_6_a_partition_remembers_its_last_compressed_batch() {
+    let mut broker = raised();
+    set_topic(&mut broker, "t", Some(1), None);
+    assert_eq!(append_compressed(&mut broker, 0, BatchCodec::Gzip), rejected(OperationError::Malformed));
+
+    broker.apply(Operation::Raise { level: CLIENT_LEVEL });
+    append_compressed(&mut broker, 0, BatchCodec::Gzip);
+    append_compressed(&mut broker, 0, BatchCodec::Lz4);
+    append(&mut broker, 0, 1, None).unwrap();
+    set_topic(&mut broker, "t", Some(2), None);
+    append_compressed(&mut broker, 1, BatchCodec::Zstd);
+    restart(&mut broker);
+
+    let codec = |channel, sequence| broker.state.channel(Kind::EventsStore, channel).unwrap().codec_from(sequence);
+    assert_eq!([1, 4, 5].map(|sequence| codec("t", sequence)), [Some(BatchCodec::Lz4), Some(BatchCodec::Lz4), None]);
+    assert_eq!(codec("t~0", 6), None);
+    assert_eq!(codec("t~1", 1), Some(BatchCodec::Zstd));
 }

@@ -1,21 +1,18 @@
-//! The four codecs. Only decompression is needed, because records are stored and fetched uncompressed.
+//! The four codecs.
 
-use std::io::Read;
+use std::io::{Read, Write as _};
 
-use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
+use kubemq_broker::BatchCodec;
+use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
+use zstd::zstd_safe::zstd_sys::ZSTD_ErrorCode;
+use zstd::zstd_safe::{self, is_error_kind};
 
 /// The start of snappy data in the framing of Java's library. Two version numbers follow it.
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
 const XERIAL_HEADER_BYTES: usize = 16;
-
-/// How the records of a batch are compressed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Codec {
-    Gzip,
-    Snappy,
-    Lz4,
-    Zstd,
-}
+/// Records are compressed again for each fetch, so speed matters more than the last few percent.
+const ZSTD_LEVEL: i32 = 1;
+const GZIP_LEVEL: u32 = 1;
 
 /// Why records cannot be decompressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,15 +21,13 @@ pub(crate) enum DecompressError {
     TooLarge,
 }
 
-impl Codec {
-    /// Decompresses `input`, unless the result exceeds `max_bytes`. It uses about twice that much memory.
-    pub(crate) fn decompress(self, input: &[u8], max_bytes: usize) -> Result<Vec<u8>, DecompressError> {
-        match self {
-            Self::Gzip => read_all(flate2::bufread::MultiGzDecoder::new(input), max_bytes),
-            Self::Snappy => snappy(input, max_bytes),
-            Self::Lz4 => read_all(lz4_flex::frame::FrameDecoder::new(input), max_bytes),
-            Self::Zstd => zstd(input, max_bytes),
-        }
+/// Decompresses `input`, unless the result exceeds `max_bytes`. It uses about twice that much memory.
+pub(crate) fn decompress(codec: BatchCodec, input: &[u8], max_bytes: usize) -> Result<Vec<u8>, DecompressError> {
+    match codec {
+        BatchCodec::Gzip => read_all(flate2::bufread::MultiGzDecoder::new(input), max_bytes),
+        BatchCodec::Snappy => snappy(input, max_bytes),
+        BatchCodec::Lz4 => read_all(lz4_flex::frame::FrameDecoder::new(input), max_bytes),
+        BatchCodec::Zstd => zstd(input, max_bytes),
     }
 }
 
@@ -70,40 +65,38 @@ fn snappy_block(block: &[u8], output: &mut Vec<u8>, max_bytes: usize) -> Result<
     Ok(())
 }
 
-fn zstd(mut input: &[u8], max_bytes: usize) -> Result<Vec<u8>, DecompressError> {
-    let mut output = Vec::new();
-    while !input.is_empty() {
-        // A new decoder's window grows with its output. One that is reused would allocate the size that a frame states.
-        let mut decoder = FrameDecoder::new();
-        decoder.init(&mut input).map_err(|_| DecompressError::Corrupt)?;
-        let strategy = BlockDecodingStrategy::UptoBytes(max_bytes - output.len() + 1);
-        let is_finished = decoder.decode_blocks(&mut input, strategy).map_err(|_| DecompressError::Corrupt)?;
-        if !is_finished || output.len() + decoder.can_collect() > max_bytes {
-            return Err(DecompressError::TooLarge);
-        }
-        output.reserve(decoder.can_collect());
-        decoder.collect_to_writer(&mut output).map_err(|_| DecompressError::Corrupt)?;
-    }
+/// Decodes all frames in one call, so that the output is the window. A streaming decoder would allocate the window that
+/// a frame states.
+fn zstd(input: &[u8], max_bytes: usize) -> Result<Vec<u8>, DecompressError> {
+    let mut output = Vec::with_capacity(max_bytes);
+    zstd_safe::decompress(&mut output, input).map_err(|code| {
+        let is_too_large = is_error_kind(code, ZSTD_ErrorCode::ZSTD_error_dstSize_tooSmall);
+        if is_too_large { DecompressError::TooLarge } else { DecompressError::Corrupt }
+    })?;
+
+    output.shrink_to_fit();
     Ok(output)
 }
 
-/// Compresses for tests and fuzzing. Being inline, it is compiled only there.
-#[inline]
-pub(crate) fn compress(codec: Codec, input: &[u8]) -> Option<Vec<u8>> {
-    use std::io::Write as _;
+/// Compresses `input` in a form that every client reads.
+pub(crate) fn compress(codec: BatchCodec, input: &[u8]) -> Option<Vec<u8>> {
     match codec {
-        Codec::Gzip => {
-            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        BatchCodec::Gzip => {
+            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::new(GZIP_LEVEL));
             encoder.write_all(input).ok()?;
             encoder.finish().ok()
         }
-        Codec::Snappy => snap::raw::Encoder::new().compress_vec(input).ok(),
-        Codec::Lz4 => {
-            let mut encoder = lz4_flex::frame::FrameEncoder::new(Vec::new());
+        // One raw block, as librdkafka sends it.
+        BatchCodec::Snappy => snap::raw::Encoder::new().compress_vec(input).ok(),
+        // Independent blocks, which Java requires. Its reader allocates two buffers of the block size.
+        BatchCodec::Lz4 => {
+            let frame = FrameInfo::new().block_size(BlockSize::Max64KB);
+            let mut encoder = FrameEncoder::with_frame_info(frame, Vec::new());
             encoder.write_all(input).ok()?;
             encoder.finish().ok()
         }
-        Codec::Zstd => Some(ruzstd::encoding::compress_to_vec(input, ruzstd::encoding::CompressionLevel::Fastest)),
+        // The frame states the size of its content, so clients need not guess it.
+        BatchCodec::Zstd => zstd::bulk::compress(input, ZSTD_LEVEL).ok(),
     }
 }
 
@@ -111,35 +104,51 @@ pub(crate) fn compress(codec: Codec, input: &[u8]) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
-    const CODECS: [Codec; 4] = [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
-
     #[test]
     fn output_is_limited_to_the_byte() {
         let input = b"0123456789".repeat(30_000);
-        for codec in CODECS {
+        for codec in BatchCodec::ALL {
             let compressed = compress(codec, &input).unwrap();
-            assert_eq!(codec.decompress(&compressed, input.len()).as_ref(), Ok(&input), "{codec:?}");
+            assert_eq!(decompress(codec, &compressed, input.len()).as_ref(), Ok(&input), "{codec:?}");
             for max_bytes in [input.len() - 1, 1000, 0] {
-                assert_eq!(codec.decompress(&compressed, max_bytes), Err(DecompressError::TooLarge), "{codec:?}");
+                assert_eq!(decompress(codec, &compressed, max_bytes), Err(DecompressError::TooLarge), "{codec:?}");
             }
             let cut = &compressed[..compressed.len() / 2];
-            assert_eq!(codec.decompress(cut, input.len()), Err(DecompressError::Corrupt), "{codec:?}");
+            assert_eq!(decompress(codec, cut, input.len()), Err(DecompressError::Corrupt), "{codec:?}");
         }
     }
 
     #[test]
     fn several_frames_and_blocks_share_the_limit() {
         let parts = |codec| [compress(codec, b"first ").unwrap(), compress(codec, b"second").unwrap()];
-        let blocks = parts(Codec::Snappy).map(|block| [&(block.len() as u32).to_be_bytes()[..], &block].concat());
+        let blocks = parts(BatchCodec::Snappy).map(|block| [&(block.len() as u32).to_be_bytes()[..], &block].concat());
         let xerial = [XERIAL_MAGIC, &[0, 0, 0, 1, 0, 0, 0, 1], &blocks.concat()].concat();
         let inputs = [
-            (Codec::Gzip, parts(Codec::Gzip).concat()),
-            (Codec::Zstd, parts(Codec::Zstd).concat()),
-            (Codec::Snappy, xerial),
+            (BatchCodec::Gzip, parts(BatchCodec::Gzip).concat()),
+            (BatchCodec::Zstd, parts(BatchCodec::Zstd).concat()),
+            (BatchCodec::Snappy, xerial),
         ];
         for (codec, input) in inputs {
-            assert_eq!(codec.decompress(&input, 12).unwrap(), b"first second", "{codec:?}");
-            assert_eq!(codec.decompress(&input, 11), Err(DecompressError::TooLarge), "{codec:?}");
+            assert_eq!(decompress(codec, &input, 12).unwrap(), b"first second", "{codec:?}");
+            assert_eq!(decompress(codec, &input, 11), Err(DecompressError::TooLarge), "{codec:?}");
+        }
+    }
+
+    #[test]
+    fn a_zstd_stream_is_limited_by_its_output_and_not_by_its_window() {
+        let input: Vec<u8> = (0..40_000_u64).flat_map(|number| (number * number).to_string().into_bytes()).collect();
+        let mut encoder = zstd::Encoder::new(Vec::new(), 3).unwrap();
+        encoder.write_all(&input).unwrap();
+        let mut stream = encoder.finish().unwrap();
+
+        // The header has no content size. Make it state a window of 1 GiB.
+        assert_eq!(stream[4], 0);
+        stream[5] = (30 - 10) << 3;
+
+        let output = decompress(BatchCodec::Zstd, &stream, 8 * input.len()).unwrap();
+        assert!(output == input && output.capacity() == input.len());
+        for max_bytes in (0..input.len()).step_by(4999) {
+            assert_eq!(decompress(BatchCodec::Zstd, &stream, max_bytes), Err(DecompressError::TooLarge), "{max_bytes}");
         }
     }
 }

@@ -1,12 +1,14 @@
 //! Record batches in format 2, which every client has written since Kafka 0.11.
 
 pub(crate) mod compression;
+mod compressor;
 mod epoch;
 mod read;
 #[cfg(test)]
 mod tests;
 mod write;
 
+pub(crate) use self::compressor::Compressor;
 pub(crate) use self::epoch::with_leader_epoch;
 pub(crate) use self::read::{Batch, BatchError, RecordBytes};
 pub use self::read::{MAX_BATCH_HEADERS, MAX_DECOMPRESSED_BYTES};

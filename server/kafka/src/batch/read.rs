@@ -2,10 +2,11 @@
 //! [`Batch::parse`], decompression, and [`RecordBytes::decode`].
 
 use bytes::{Buf as _, Bytes};
+use kubemq_broker::BatchCodec;
 use kubemq_broker::limits::MAX_BATCH_RECORDS;
 use kubemq_node::types::kafka::{ProducerSequence, Record};
 
-use super::compression::{Codec, DecompressError};
+use super::compression::DecompressError;
 use super::{
     ATTRIBUTES_AT, CHECKSUM_AT, CODEC_BITS, CONTROL_BIT, LEADER_EPOCH_AT, LENGTH_AT, MAGIC, MAGIC_AT, RECORDS_AT,
     TRANSACTIONAL_BIT,
@@ -66,7 +67,7 @@ impl From<DecompressError> for BatchError {
 #[derive(Clone, Debug)]
 pub(crate) struct Batch {
     pub(crate) producer: Option<ProducerSequence>,
-    pub(crate) codec: Option<Codec>,
+    pub(crate) codec: Option<BatchCodec>,
     /// The records as they were sent.
     pub(crate) payload: Bytes,
     pub(crate) count: usize,
@@ -147,14 +148,12 @@ impl Batch {
     }
 }
 
-fn codec(attributes: i16) -> Result<Option<Codec>, BatchError> {
+fn codec(attributes: i16) -> Result<Option<BatchCodec>, BatchError> {
     match attributes & CODEC_BITS {
         0 => Ok(None),
-        1 => Ok(Some(Codec::Gzip)),
-        2 => Ok(Some(Codec::Snappy)),
-        3 => Ok(Some(Codec::Lz4)),
-        4 => Ok(Some(Codec::Zstd)),
-        _ => Err(BatchError::Invalid("its compression is unknown")),
+        number => {
+            BatchCodec::from_number(number as u8).map(Some).ok_or(BatchError::Invalid("its compression is unknown"))
+        }
     }
 }
 

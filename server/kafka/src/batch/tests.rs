@@ -2,9 +2,11 @@ use bytes::{Bytes, BytesMut};
 use kafka_protocol::records::{
     Compression, Record as TheirRecord, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
+use kubemq_broker::BatchCodec;
 use kubemq_broker::limits::MAX_BATCH_RECORDS;
 use kubemq_node::types::kafka::{ProducerSequence, Record};
 
+use super::compression::decompress;
 use super::write::seal;
 use super::*;
 
@@ -133,4 +135,100 @@ fn a_large_fetch_is_divided_into_batches() {
     assert_eq!(batch_lengths(50_000, 0).len(), 2);
     assert_eq!(batch_lengths(5, MAX_FETCHED_BATCH_BYTES / 3), [2, 2, 1]);
     assert_eq!(batch_lengths(2, MAX_FETCHED_BATCH_BYTES), [1, 1]);
+}
+
+/// What a consumer reads from one batch.
+#[derive(Debug, PartialEq)]
+struct Consumed {
+    records: Vec<TheirRecord>,
+    last_offset: i64,
+}
+
+/// Decodes batches with another implementation. Also returns the number of each one's codec.
+fn consume(mut batches: Bytes) -> (Vec<Consumed>, Vec<u8>) {
+    let expand = |bytes: &mut Bytes, compression: Compression| {
+        Ok(match BatchCodec::from_number(compression as u8) {
+            Some(codec) => Bytes::from(decompress(codec, bytes, MAX_FETCHED_BATCH_BYTES).unwrap()),
+            None => bytes.clone(),
+        })
+    };
+
+    let mut consumed = Vec::new();
+    let mut codecs = Vec::new();
+    while !batches.is_empty() {
+        let delta = i32::from_be_bytes(batches[ATTRIBUTES_AT + 2..][..4].try_into().unwrap());
+        let last_offset = i64::from_be_bytes(batches[..8].try_into().unwrap()) + i64::from(delta);
+        let set = RecordBatchDecoder::decode_with_custom_compression(&mut batches, Some(expand)).unwrap();
+        consumed.push(Consumed { records: set.records, last_offset });
+        codecs.push(set.compression as u8);
+    }
+    (consumed, codecs)
+}
+
+fn record_at(offset: i64, value: Vec<u8>) -> Record {
+    Record { offset, value: Some(value.into()), ..Record::default() }
+}
+
+fn noise(bytes: usize) -> Vec<u8> {
+    let mut state = 1_u64;
+    let mut next = || {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (state >> 56) as u8
+    };
+    (0..bytes).map(|_| next()).collect()
+}
+
+#[test]
+fn compressed_batches_keep_their_records_and_gaps() {
+    const FAR: i64 = 1 << 33;
+    let text = || b"text ".repeat(200);
+    let records = [
+        record_at(5, b"tiny".to_vec()),
+        record_at(FAR, text()),
+        record_at(FAR + 1000, text()),
+        record_at(2 * FAR, b"tiny".to_vec()),
+        record_at(3 * FAR, text()),
+        record_at(4 * FAR, b"tiny".to_vec()),
+    ];
+
+    for codec in BatchCodec::ALL {
+        let plain = encode(&records, 4 * FAR + 10, false);
+        let (batches, codecs) = consume(Compressor::default().compress("t", codec, plain.clone()));
+
+        assert_eq!(codecs, [0, codec as u8, 0, codec as u8, 0]);
+        assert_eq!(batches, consume(plain).0);
+        let offsets = batches.iter().flat_map(|batch| &batch.records).map(|record| record.offset);
+        assert!(offsets.eq(records.iter().map(|record| record.offset)));
+    }
+}
+
+#[test]
+fn a_compressed_batch_covers_as_much_of_a_trailing_gap_as_it_can() {
+    let records = [record_at(7, vec![0; 1000])];
+
+    for (next_offset, last_offset) in [(8, 7), (5000, 4999), (1 << 40, 7 + i64::from(i32::MAX))] {
+        let plain = encode(&records, next_offset, false);
+        let (batches, codecs) = consume(Compressor::default().compress("t", BatchCodec::Zstd, plain));
+        assert_eq!(codecs, [BatchCodec::Zstd as u8]);
+        assert_eq!(batches[0].last_offset, last_offset);
+    }
+
+    let only_gap = encode(&[], 1 << 40, false);
+    assert_eq!(Compressor::default().compress("t", BatchCodec::Zstd, only_gap.clone()), only_gap);
+}
+
+#[test]
+fn a_topic_that_does_not_shrink_is_tried_only_now_and_then() {
+    let mut compressor = Compressor::default();
+    let mut shrinks = |topic: &str, value: Vec<u8>| {
+        let plain = encode(&[record_at(0, value)], 1, false);
+        compressor.compress(topic, BatchCodec::Zstd, plain.clone()) != plain
+    };
+
+    assert!(!shrinks("t", noise(1000)));
+    assert!(shrinks("other", vec![0; 1000]));
+    assert_eq!((0..100).position(|_| shrinks("t", vec![0; 1000])), Some(32));
+
+    assert!(!shrinks("t", noise(1000)));
+    assert!(shrinks("t", vec![0; 100_000]), "a much larger batch is tried at once");
 }

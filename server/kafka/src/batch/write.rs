@@ -1,9 +1,10 @@
 //! Encodes the batches of a fetch response.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use kubemq_broker::BatchCodec;
 use kubemq_node::types::kafka::Record;
 
-use super::compression::{Codec, compress};
+use super::compression::compress;
 use super::{ATTRIBUTES_AT, CHECKSUM_AT, LEADER_EPOCH_AT, LENGTH_AT, LOG_APPEND_TIME_BIT, MAGIC, RECORDS_AT};
 use crate::protocol::codec::put_varint;
 
@@ -118,15 +119,14 @@ fn put_nullable(buffer: &mut BytesMut, bytes: Option<&[u8]>) {
     buffer.put_slice(bytes.unwrap_or_default());
 }
 
-/// Compresses an encoded batch and seals it, for tests and fuzzing. Being inline, it is compiled only there.
-#[inline]
-pub(crate) fn compressed(batch: &[u8], codec: Option<Codec>) -> Option<Vec<u8>> {
+/// Compresses an encoded batch and seals it.
+pub(crate) fn compressed(batch: &[u8], codec: Option<BatchCodec>) -> Option<Vec<u8>> {
     let (header, records) = batch.split_at_checked(RECORDS_AT)?;
     let mut batch = header.to_vec();
     match codec {
         None => batch.extend(records),
         Some(codec) => {
-            batch[ATTRIBUTES_AT + 1] |= codec as u8 + 1;
+            batch[ATTRIBUTES_AT + 1] |= codec as u8;
             batch.extend(compress(codec, records)?);
         }
     }

@@ -1,5 +1,7 @@
 //! Who is on a connection: the SASL exchange, re-authentication, and the session that results.
 
+use std::sync::Arc;
+
 use kubemq_node::session::{Caller, Gateway};
 use kubemq_node::types::kafka::Address;
 use kubemq_runtime::Instant;
@@ -89,6 +91,7 @@ impl<'a> Login<'a> {
                 client_id,
                 own_address: self.own_address.clone(),
                 is_java: self.is_java,
+                compressor: Arc::default(),
             }
         }))
     }

@@ -1,13 +1,15 @@
 //! Fetch and ListOffsets.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kubemq_broker::BatchCodec;
 use kubemq_node::session::KafkaSession;
 use kubemq_node::types::kafka::{self, KafkaResult, OffsetQuery};
 
-use super::{Response, partition};
+use super::{Context, Response, partition};
 use crate::port::IDLE_TIMEOUT;
 use crate::protocol::Header;
 use crate::protocol::messages::{
@@ -25,11 +27,19 @@ const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
-pub(super) async fn fetch(session: &KafkaSession, header: &Header, mut request: FetchRequest) -> Response {
+/// The first version of Fetch whose clients read zstd.
+const ZSTD_VERSION: i16 = 10;
+/// Up to this size, compressing a response takes about as long as handing it to another thread.
+const MAX_INLINE_COMPRESSION_BYTES: usize = 8 * 1024;
+
+/// Returns `None` if the thread that compresses the response has failed.
+pub(super) async fn fetch(context: &Context<'_>, header: &Header, mut request: FetchRequest) -> Option<Response> {
+    let session = &context.kafka;
+
     // No response has ever opened a session, so this one is from another broker at the same address.
     if request.session_epoch > 0 {
         let response = FetchResponse { error_code: errors::FETCH_SESSION_ID_NOT_FOUND, ..FetchResponse::default() };
-        return Response::new(header, &response);
+        return Some(Response::new(header, &response));
     }
 
     let unresolved = if header.version >= 13 { resolve_topic_ids(session, &mut request).await } else { Vec::new() };
@@ -58,7 +68,11 @@ pub(super) async fn fetch(session: &KafkaSession, header: &Header, mut request: 
     let fetched = session.fetch(&query).await;
 
     let epoch = session.leader_epoch();
-    let mut results = fetched.partitions;
+    let is_readable = |codec: &BatchCodec| *codec != BatchCodec::Zstd || header.version >= ZSTD_VERSION;
+    let mut codecs = Vec::new();
+    let mut results = fetched.partitions.inspect(|result| {
+        codecs.push(result.as_ref().ok().and_then(|read| read.codec).filter(is_readable));
+    });
     let topics = request.topics.into_iter().map(|topic| FetchedTopic {
         topic_id: topic.topic_id,
         topic: topic.topic,
@@ -69,8 +83,48 @@ pub(super) async fn fetch(session: &KafkaSession, header: &Header, mut request: 
             .map(|(wanted, result)| encode(wanted, result, epoch))
             .collect(),
     });
-    let response = FetchResponse { responses: topics.chain(unresolved).collect(), ..FetchResponse::default() };
-    Response { pieces: header.encode_response(&response), memory: fetched.memory }
+    let topics = topics.collect();
+    // This frees the stored events, so that the compressed copies take their place in the reserved memory.
+    drop(results);
+
+    let mut responses = compress(context, topics, codecs).await?;
+    responses.extend(unresolved);
+    let response = FetchResponse { responses, ..FetchResponse::default() };
+    Some(Response { pieces: header.encode_response(&response), memory: fetched.memory })
+}
+
+/// Compresses the records of a response. `codecs` has one item for each of its partitions.
+async fn compress(
+    context: &Context<'_>,
+    mut topics: Vec<FetchedTopic>,
+    codecs: Vec<Option<BatchCodec>>,
+) -> Option<Vec<FetchedTopic>> {
+    let partitions = topics.iter().flat_map(|topic| &topic.partitions).zip(&codecs);
+    let bytes: usize = partitions.filter(|(_, codec)| codec.is_some()).map(|(it, _)| it.records.len()).sum();
+
+    let compressor = Arc::clone(&context.compressor);
+    let work = move || {
+        let mut compressor = compressor.lock();
+        let mut codecs = codecs.into_iter();
+        for FetchedTopic { topic, partitions, .. } in &mut topics {
+            for partition in partitions {
+                if let Some(codec) = codecs.next().flatten() {
+                    partition.records = compressor.compress(topic, codec, std::mem::take(&mut partition.records));
+                }
+            }
+        }
+        topics
+    };
+    if bytes <= MAX_INLINE_COMPRESSION_BYTES {
+        return Some(work());
+    }
+
+    let permit = Arc::clone(&context.port.compressions).acquire_owned().await.ok()?;
+    let compressing = context.session.runtime().tasks.spawn_blocking("kafka-compress", move || {
+        let _permit = permit;
+        work()
+    });
+    compressing.await.ok()
 }
 
 /// Fills in the names of a request's topics. Removes those that fail, and returns their responses.

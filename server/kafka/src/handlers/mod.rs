@@ -15,11 +15,14 @@ mod topics;
 mod unsupported;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kubemq_node::session::{KafkaSession, MemoryReservation, Session};
 use kubemq_node::types::kafka::{Address, Cluster, TopicPartition};
+use parking_lot::Mutex;
 
+use crate::batch::Compressor;
 use crate::port::Port;
 use crate::protocol::codec::Field;
 use crate::protocol::messages::{
@@ -37,6 +40,7 @@ pub(crate) struct Context<'a> {
     pub(crate) own_address: Address,
     /// Whether the client is Apache Kafka's for Java.
     pub(crate) is_java: bool,
+    pub(crate) compressor: Arc<Mutex<Compressor>>,
 }
 
 impl Context<'_> {
@@ -99,7 +103,7 @@ pub(crate) async fn handle(context: &Context<'_>, header: &Header, request: Requ
         };
     }
     Some(match request {
-        Request::Fetch(request) => Box::pin(fetch::fetch(kafka, header, request)).await,
+        Request::Fetch(request) => Box::pin(fetch::fetch(context, header, request)).await?,
         Request::ListOffsets(request) => respond!(fetch::list_offsets(kafka, request)),
         Request::OffsetForLeaderEpoch(request) => respond!(epochs::ends(kafka, request)),
         Request::InitProducerId(request) => respond!(produce::init_producer_id(context, request)),

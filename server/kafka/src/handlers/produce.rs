@@ -1,14 +1,14 @@
 //! Produce and InitProducerId.
 
 use bytes::Bytes;
-use kubemq_broker::Kind;
+use kubemq_broker::{BatchCodec, Kind};
 use kubemq_listener::ingest::Reservation;
 use kubemq_node::session::PendingProduce;
 use kubemq_node::types::kafka::{ProduceBatch, TopicPartition};
 use kubemq_node::types::traffic::Side;
 
 use super::{Context, Response, partition};
-use crate::batch::compression::{Codec, DecompressError};
+use crate::batch::compression::{DecompressError, decompress};
 use crate::batch::{Batch, BatchError, MAX_DECOMPRESSED_BYTES, RecordBytes};
 use crate::errors;
 use crate::protocol::Header;
@@ -146,17 +146,23 @@ impl Decoder<'_> {
         let records: RecordBytes = batch.check_records(uncompressed)?;
         self.make_available(records.memory_bytes).await;
         self.used += records.memory_bytes;
-        Ok(ProduceBatch { to, producer: batch.producer, wire_bytes: bytes.len(), records: records.decode() })
+        Ok(ProduceBatch {
+            to,
+            producer: batch.producer,
+            wire_bytes: bytes.len(),
+            codec: batch.codec,
+            records: records.decode(),
+        })
     }
 
-    async fn decompress(&mut self, codec: Codec, input: &Bytes) -> Result<Bytes, DecompressError> {
+    async fn decompress(&mut self, codec: BatchCodec, input: &Bytes) -> Result<Bytes, DecompressError> {
         let mut max_bytes = input.len();
         loop {
             max_bytes = (max_bytes * EXPANSION_FACTOR).clamp(MIN_DECOMPRESSION_BYTES, MAX_DECOMPRESSED_BYTES);
             self.make_available(2 * max_bytes).await;
             let input = input.clone();
             let tasks = &self.context.session.runtime().tasks;
-            let decompressing = tasks.spawn_blocking("kafka-decompress", move || codec.decompress(&input, max_bytes));
+            let decompressing = tasks.spawn_blocking("kafka-decompress", move || decompress(codec, &input, max_bytes));
             match decompressing.await.unwrap_or(Err(DecompressError::Corrupt)) {
                 Ok(output) => {
                     self.used += output.capacity();

@@ -11,6 +11,7 @@ use crate::producers::{ProducerKey, StoredBatch};
 use crate::reference::Reference;
 use crate::state::{ApplyContext, State};
 use crate::time_index::{EventTimes, Span};
+use crate::topic::CompressedBatch;
 
 impl State {
     pub(super) fn append(
@@ -20,7 +21,10 @@ impl State {
         publishes: &[Bytes],
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        let Append { topic, partition, count, timestamp_ms, id } = append;
+        let Append { topic, partition, count, timestamp_ms, id, codec } = append;
+        if codec.is_some() {
+            self.documents.require(CLIENT_LEVEL)?;
+        }
         let header_bytes = common_header(publishes).ok_or(OperationError::Malformed)?;
         let channel = self.partition_id(topic, partition)?;
         let producer = id.map(|id| (ProducerKey { topic, partition, producer: id.producer }, id));
@@ -38,6 +42,10 @@ impl State {
         }
         let sequence = self.store_events(channel, first, sizes(), context);
         self.index_times(channel, sequence, sizes().map(u64::from).sum(), EventTimes::of(timestamp_ms, time));
+        if let Some(codec) = codec {
+            let batch = CompressedBatch { codec, end: sequence + u64::from(count) };
+            self.update_channel(channel, |channel| channel.topic_mut().last_compressed = Some(batch));
+        }
         if let Some((key, id)) = producer {
             let batch = StoredBatch { sequence: id.sequence, count, stored_as: sequence, time };
             self.kafka.producers.record(key, id.epoch, batch, self.documents.level() >= CLIENT_LEVEL);

@@ -6,6 +6,7 @@ use crate::channel::{Channel, Lookup};
 use crate::cursors::SubscriberKey;
 use crate::effect::OperationError;
 use crate::name::{ChannelId, Kind};
+use crate::operation::BatchCodec;
 use crate::state::State;
 use crate::state::audit::AUDIT_ID;
 use crate::time_index::EventTimes;
@@ -153,6 +154,13 @@ impl Channel {
     #[must_use]
     pub fn find_by_time(&self, from: u64, times: EventTimes) -> Option<Range<u64>> {
         self.topic.as_ref()?.times.find(from, times)
+    }
+
+    /// Returns the codec of the last batch that a producer sent compressed, unless it ends before `sequence`. With Apache
+    /// Kafka, a consumer that reads on from there would get that batch, so it must know the codec.
+    #[must_use]
+    pub fn codec_from(&self, sequence: u64) -> Option<BatchCodec> {
+        self.topic.as_ref()?.last_compressed.filter(|batch| sequence < batch.end).map(|batch| batch.codec)
     }
 
     /// Returns a few ranges of `sequences`, one of which has the greatest timestamp.

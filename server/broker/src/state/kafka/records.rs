@@ -10,10 +10,11 @@ use crate::cursors::SubscriberKey;
 use crate::groups::Group;
 use crate::limits::{MAX_COMMIT_METADATA_BYTES, MAX_GROUP_RECORD_BYTES, MAX_PARTITIONS, MAX_STORED_MEMBER_BYTES};
 use crate::name::{ChannelId, Kind, Name};
+use crate::operation::BatchCodec;
 use crate::producers::{ProducerKey, ProducerState, StoredBatch};
 use crate::state::State;
 use crate::time_index::{EventTimes, Span};
-use crate::topic::{Commit, Layout};
+use crate::topic::{Commit, CompressedBatch, Layout};
 
 /// The records that belong to a channel. They follow its cursors.
 pub(crate) const TOPIC: u8 = 20;
@@ -34,6 +35,8 @@ const FULL_RECORD_BYTES: usize = 64 << 10;
 const SINGLE: u8 = 0;
 const PARTITIONED: u8 = 1;
 const PARTITION_OF: u8 = 2;
+/// Starts the last compressed batch, which precedes the layout. No topic has one below level 6.
+const LAST_COMPRESSED: u8 = 3;
 
 /// Records with their tags.
 #[derive(Default)]
@@ -63,6 +66,10 @@ impl Records {
         let Some(topic) = &channel.topic else { return records };
         let out = records.record(TOPIC);
         put_numbers(out, [topic.times.start, topic.times.open_bytes]);
+        if let Some(CompressedBatch { codec, end }) = topic.last_compressed {
+            out.put_slice(&[LAST_COMPRESSED, codec as u8]);
+            put_number(out, end);
+        }
         match &topic.layout {
             Layout::Single => out.put_u8(SINGLE),
             Layout::Partitioned { split, partitions } => {
@@ -141,7 +148,16 @@ fn read_topic(record: &mut Bytes, channel: &mut Channel) -> Option<()> {
     let sequences = 1..=channel.next_sequence();
     let topic = channel.topic_from(take_number(record).ok().filter(|start| sequences.contains(start))?);
     topic.times.open_bytes = take_number(record).ok()?;
-    topic.layout = match take_byte(record).ok()? {
+
+    let mut kind = take_byte(record).ok()?;
+    if kind == LAST_COMPRESSED {
+        let codec = BatchCodec::from_number(take_byte(record).ok()?)?;
+        let end = take_number(record).ok().filter(|end| sequences.contains(end))?;
+        topic.last_compressed = Some(CompressedBatch { codec, end });
+        kind = take_byte(record).ok()?;
+    }
+
+    topic.layout = match kind {
         SINGLE => Layout::Single,
         PARTITIONED => {
             let split = take_number(record).ok().filter(|split| sequences.contains(split))?;

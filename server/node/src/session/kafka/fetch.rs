@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use kubemq_broker::{ChannelId, Kind, MessageRange, State};
+use kubemq_broker::{BatchCodec, ChannelId, Kind, MessageRange, State};
 use kubemq_proto::kafka::decode_event;
 use kubemq_raft::ClockOffset;
 use kubemq_runtime::sync::Notify;
@@ -49,6 +49,8 @@ struct Available {
     bytes: u64,
     /// The channel that gets the partition's next record.
     tail: ChannelId,
+    /// The codec that producers have used from the requested offset on.
+    codec: Option<BatchCodec>,
 }
 
 impl Available {
@@ -64,7 +66,8 @@ impl Available {
         let first = offset + 1;
         let extent = partition.extents().find(|(_, sequences)| sequences.contains(&first));
         let (channel, end) = extent.map_or((tail, first), |(channel, sequences)| (channel.id(), sequences.end));
-        Ok(Self { offsets, channel, sequences: first..end, bytes: partition.bytes_from(offset), tail })
+        let codec = state.channel_by_id(channel).and_then(|channel| channel.codec_from(first));
+        Ok(Self { offsets, channel, sequences: first..end, bytes: partition.bytes_from(offset), tail, codec })
     }
 }
 
@@ -282,7 +285,9 @@ impl KafkaSession {
 
         if !fetched.records.is_empty() {
             let topic = wanted.from.topic.as_str();
-            fetched.is_log_append_time = self.config(topic).is_log_append_time();
+            let config = self.config(topic);
+            fetched.is_log_append_time = config.is_log_append_time();
+            fetched.codec = config.codec(available.codec);
             let row = self.gateway().traffic().row(Kind::EventsStore, Side::Receive, topic, &self.client);
             row.add(fetched.records.len() as u64, bytes, self.gateway().runtime().clock.wall());
         }

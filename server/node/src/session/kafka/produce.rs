@@ -120,7 +120,8 @@ impl KafkaSession {
         let is_log_append_time = config.is_log_append_time();
 
         let id = batch.producer.map(batch_id).transpose()?;
-        let head = Append { topic, partition, count: 0, timestamp_ms: None, id };
+        let codec = batch.codec.filter(|_| self.replica().documents().borrow().level() >= CLIENT_LEVEL);
+        let head = Append { topic, partition, count: 0, timestamp_ms: None, id, codec };
         let mut operations = Vec::with_capacity(batch.records.len() + batch.records.len().div_ceil(MAX_APPEND_RECORDS));
         let bytes = self.encode_records(batch, !is_log_append_time, &mut operations)?;
         parts::insert_heads(&mut operations, head, &batch.records, !is_log_append_time);

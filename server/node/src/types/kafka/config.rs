@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kubemq_broker::{Documents, TOPIC_PREFIX};
+use kubemq_broker::{BatchCodec, Documents, TOPIC_PREFIX};
 use serde::{Deserialize, Serialize};
 
 use super::{ConfigChange, ConfigEntry, ConfigType, ErrorCode, KafkaError, KafkaResult};
@@ -18,6 +18,7 @@ pub(crate) const RETENTION_MS: &str = "retention.ms";
 pub(crate) const RETENTION_BYTES: &str = "retention.bytes";
 const CLEANUP_POLICY: &str = "cleanup.policy";
 pub(crate) const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+const COMPRESSION_TYPE: &str = "compression.type";
 const TIMESTAMP_TYPE: &str = "message.timestamp.type";
 const MAX_LONG: &str = "9223372036854775807";
 
@@ -42,7 +43,7 @@ const KEYS: [(&str, &str, Values); 40] = [
     (CLEANUP_POLICY, "delete", Values::List(&["compact", "delete"])),
     ("compression.gzip.level", "-1", Values::Int(-1)),
     ("compression.lz4.level", "9", Values::Int(1)),
-    ("compression.type", "producer", Values::OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"])),
+    (COMPRESSION_TYPE, "producer", Values::OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"])),
     ("compression.zstd.level", "3", Values::Int(-131_072)),
     ("delete.retention.ms", "86400000", Values::Long(0)),
     ("errors.deadletterqueue.group.enable", "false", Values::Boolean),
@@ -199,6 +200,18 @@ impl TopicConfig {
 
     pub(crate) fn max_batch_bytes(&self, default: usize) -> usize {
         self.0.get(MAX_MESSAGE_BYTES).and_then(|bytes| bytes.parse().ok()).unwrap_or(default)
+    }
+
+    /// Returns the codec for fetches, given that of the producers.
+    pub(crate) fn codec(&self, producers: Option<BatchCodec>) -> Option<BatchCodec> {
+        match self.0.get(COMPRESSION_TYPE).map(String::as_str) {
+            Some("uncompressed") => None,
+            Some("gzip") => Some(BatchCodec::Gzip),
+            Some("snappy") => Some(BatchCodec::Snappy),
+            Some("lz4") => Some(BatchCodec::Lz4),
+            Some("zstd") => Some(BatchCodec::Zstd),
+            _ => producers,
+        }
     }
 
     pub(crate) fn is_log_append_time(&self) -> bool {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kubemq_broker::BatchCodec;
+
 use super::{Record, TopicPartition};
 
 /// The records of one partition in a produce request. If they fit into one log entry, they get consecutive
@@ -14,6 +16,8 @@ pub struct ProduceBatch {
     pub producer: Option<ProducerSequence>,
     /// The size of the batch as the client sent it, which `max.message.bytes` limits.
     pub wire_bytes: usize,
+    /// How the client had compressed it.
+    pub codec: Option<BatchCodec>,
     /// The decompressed records, with absolute timestamps. Their offsets are ignored.
     pub records: Vec<Record>,
 }
@@ -80,6 +84,8 @@ pub struct FetchedPartition {
     pub next_offset: i64,
     /// Whether the topic has `message.timestamp.type=LogAppendTime`.
     pub is_log_append_time: bool,
+    /// The codec with which the records may be compressed.
+    pub codec: Option<BatchCodec>,
 }
 
 /// Which offset of a partition a client looks for.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use kubemq_broker::BatchCodec;
 use kubemq_node::session::{KafkaSession, Message};
 use kubemq_node::types::kafka::{ErrorCode, OffsetQuery, ProduceBatch, ProducerSequence, Record};
 
@@ -52,6 +53,8 @@ impl KafkaClient {
             to: at(partition),
             producer,
             wire_bytes: 0,
+            // The codec changes from batch to batch, and some batches have none.
+            codec: BatchCodec::from_number((sequence % 5) as u8),
             records: (sequence..*next_sequence).map(record).collect(),
         }
     }
