@@ -117,6 +117,12 @@ impl Node {
         self.0.shared.tracker.lock().missing_parts
     }
 
+    /// Returns whether a backup or the transfer of a snapshot keeps this node from reclaiming disk space.
+    #[must_use]
+    pub fn is_reclaim_paused(&self) -> bool {
+        !self.0.shared.tracker.lock().leases.is_empty()
+    }
+
     /// Returns the members to which this node, as leader, is sending a snapshot.
     #[must_use]
     pub fn resyncs(&self) -> BTreeMap<u64, ResyncProgress> {

@@ -68,6 +68,21 @@ pub fn decode_event(stored: &Bytes, timestamp: i64) -> Option<Record> {
     Some(builder.finish(body, timestamp))
 }
 
+/// Returns the value of one tag of a stored event, whose bytes it shares.
+#[must_use]
+pub fn stored_tag(stored: &Bytes, wanted: &str) -> Option<Bytes> {
+    let mut found = None;
+
+    for_each_field(stored, |field, bytes| {
+        if field == TAGS_FIELD {
+            let (name, value) = decode_tag(bytes)?;
+            found = if name == wanted { Some(value) } else { found };
+        }
+        Some(())
+    })?;
+    found.map(|value| stored.slice_ref(value))
+}
+
 fn decode_tag(entry: &[u8]) -> Option<(&str, &[u8])> {
     let mut name = "";
     let mut value: &[u8] = &[];

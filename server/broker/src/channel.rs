@@ -1,15 +1,20 @@
 //! One channel: which messages it holds and where their bodies are in the log. A channel only stores and settles
 //! messages; [`crate::state`] handles moves, timers and limits.
 
+mod packs;
+mod sizes;
+
 use std::ops::Range;
 use std::sync::Arc;
 
+pub use self::sizes::Measure;
 use crate::copies::{Copies, MessageCopy, RemovedCopies};
 use crate::cursors::{Cursors, SubscriberKey};
 use crate::failed_deliveries::FailedDeliveries;
 use crate::name::{ChannelId, Kind};
 use crate::operation::{Deferral, MoveItem};
 use crate::options::DeliveryOrder;
+use crate::packed::Packed;
 use crate::reference::Reference;
 use crate::runs::{Run, RunLookup, Runs, SealedBlock};
 use crate::sequences::Sequences;
@@ -18,7 +23,7 @@ use crate::timer::after;
 use crate::topic::TopicState;
 
 /// Memory used by an empty channel, excluding its name: the struct and its slots in two trees and a hash map.
-const CHANNEL_BYTES: u64 = 352;
+const CHANNEL_BYTES: u64 = 360;
 
 /// A channel's counters since it was created. They saturate instead of overflowing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -154,6 +159,9 @@ pub struct Channel {
     pub(crate) failed_deliveries: FailedDeliveries,
     /// `None` unless the channel has served as a Kafka topic or partition.
     pub(crate) topic: Option<Box<TopicState>>,
+    /// `None` unless some of its events have been packed. Their sequences count as settled.
+    pub(crate) packed: Option<Arc<Packed>>,
+    /// The number and the size of the unsettled messages.
     waiting: u64,
     waiting_bytes: u64,
     pub(crate) totals: Totals,
@@ -183,6 +191,7 @@ impl Channel {
             cursors: Cursors::default(),
             failed_deliveries: FailedDeliveries::default(),
             topic: None,
+            packed: None,
             waiting: 0,
             waiting_bytes: 0,
             totals: Totals::default(),
@@ -224,19 +233,19 @@ impl Channel {
     /// The sequence below which the events of an events-store channel were trimmed.
     #[must_use]
     pub fn start(&self) -> u64 {
-        self.settled.floor()
+        self.packed_sequences().map_or(self.settled.floor(), |packed| packed.start)
     }
 
-    /// The lowest stored sequence that is unsettled.
+    /// The lowest sequence that is unsettled or packed. Compaction may have removed its event.
     #[must_use]
     pub fn first_sequence(&self) -> Option<u64> {
-        self.next_unsettled(1)
+        self.next_retained(1)
     }
 
-    /// The highest stored sequence that is unsettled.
+    /// The highest sequence that is unsettled or packed.
     #[must_use]
     pub fn last_sequence(&self) -> Option<u64> {
-        self.previous_unsettled(u64::MAX)
+        self.previous_unsettled(u64::MAX).or_else(|| Some(self.packed_sequences()?.end - 1))
     }
 
     /// The last stored sequence at or before `from` that is unsettled.
@@ -245,16 +254,16 @@ impl Channel {
         self.settled.previous_unsettled(from.min(self.next - 1))
     }
 
-    /// The number of unsettled messages, including those in flight.
+    /// The number of unsettled messages, including those in flight, and of packed events.
     #[must_use]
     pub fn waiting(&self) -> u64 {
-        self.waiting
+        self.waiting.saturating_add(self.packed_size().count)
     }
 
-    /// Total size of the unsettled messages.
+    /// The original size of those messages.
     #[must_use]
     pub fn waiting_bytes(&self) -> u64 {
-        self.waiting_bytes
+        self.waiting_bytes.saturating_add(self.packed_size().bytes)
     }
 
     /// The channel's counters.
@@ -284,7 +293,7 @@ impl Channel {
         sequence > 0 && sequence < self.next && !self.settled.is_settled(sequence)
     }
 
-    /// Looks up the message with this sequence. It is missing if it is settled or was never stored.
+    /// Looks up the message with this sequence. It is missing if it is settled, is packed or was never stored.
     #[must_use]
     pub fn locate(&self, sequence: u64) -> Lookup<Location<'_>> {
         if !self.is_unsettled(sequence) {
@@ -394,67 +403,14 @@ impl Channel {
         })
     }
 
-    /// Returns the lowest sequence whose body is in `entry` or a later entry, or the next sequence if there is none.
+    /// Returns the lowest unpacked sequence whose body is in `entry` or a later entry, or the next sequence if there is none.
     /// Intended for channels that contain no copies.
     #[must_use]
     pub fn first_from_entry(&self, entry: u64) -> Lookup<u64> {
         let block = self.runs.block_from_entry(entry);
         let Some(runs) = self.runs.of_block(block) else { return block.map_or(Lookup::Missing, Lookup::Evicted) };
         let first = runs.iter().find(|run| run.entry >= entry).map_or(self.next, |run| run.first_sequence);
-        Lookup::Found(first.max(self.start()))
-    }
-
-    /// Returns the last sequence that must be removed, oldest first, so that at most `bytes` remain; 0 if none must.
-    /// All messages of a sealed block are assumed to have the same size.
-    #[must_use]
-    pub fn excess_over(&self, bytes: u64) -> u64 {
-        self.last_to_remove(1, self.waiting_bytes.saturating_sub(bytes))
-    }
-
-    /// Like [`Channel::excess_over`], so that at most `count` messages remain.
-    #[must_use]
-    pub fn excess_over_count(&self, count: u64) -> u64 {
-        let mut excess = self.waiting.saturating_sub(count);
-
-        for (first, end) in self.unsettled_ranges(1, self.next) {
-            if (1..=end - first).contains(&excess) {
-                return first + excess - 1;
-            }
-            excess = excess.saturating_sub(end - first);
-        }
-        0
-    }
-
-    /// Counts the unsettled messages after a sequence.
-    #[must_use]
-    pub fn waiting_after(&self, sequence: u64) -> u64 {
-        let from = sequence.saturating_add(1).min(self.next);
-
-        self.unsettled_ranges(from, self.next).map(|(first, end)| end - first).sum()
-    }
-
-    /// Returns the last sequence that must be removed, starting at `from`, to free `excess` bytes; 0 if none must.
-    pub(crate) fn last_to_remove(&self, mut from: u64, mut excess: u64) -> u64 {
-        let mut upto = 0;
-
-        while excess > 0
-            && let Some(first) = self.next_unsettled(from)
-        {
-            let (end, count, bytes) = match self.copies.find(first) {
-                Some(copy) => (first + 1, 1, u64::from(copy.bytes)),
-                None => self.runs.size_estimate(first).unwrap_or((first + 1, 1, 0)),
-            };
-            // There may be copies between the messages of a run.
-            let end = if self.copies.count() > 0 { first + 1 } else { self.settled.next_settled(first, end) };
-            let each = bytes / count.max(1);
-            let size = each * (end - first);
-            (from, upto) = (end, end - 1);
-            if size >= excess {
-                upto = upto.min(first + excess.div_ceil(each.max(1)) - 1);
-            }
-            excess = excess.saturating_sub(size);
-        }
-        upto
+        Lookup::Found(first.max(self.first_unpacked()))
     }
 
     /// Returns the count and total size of a run's unsettled messages.
@@ -471,7 +427,7 @@ impl Channel {
     /// Whether the channel has no stored messages, no delayed messages and no cursors.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.waiting == 0 && self.totals.delayed == 0 && self.cursors.len() == 0
+        self.waiting == 0 && self.packed_sequences().is_none() && self.totals.delayed == 0 && self.cursors.len() == 0
     }
 
     /// Returns the memory used by this channel, except its [`Channel::key_bytes`].
@@ -485,6 +441,7 @@ impl Channel {
             + self.cursors.index_bytes()
             + self.failed_deliveries.index_bytes()
             + self.topic.as_ref().map_or(0, |topic| topic.index_bytes())
+            + self.packed.as_ref().map_or(0, |packed| packed.index_bytes())
     }
 
     /// Returns the memory used by messages with a key, a priority or a backoff.
@@ -547,8 +504,15 @@ impl Channel {
         self.totals.settled_bytes = self.totals.settled_bytes.saturating_add(bytes);
     }
 
-    /// Settles all unsettled messages from `first` to `last`, inclusive.
+    /// Removes all messages from `first` to `last`, inclusive.
     pub(crate) fn settle(&mut self, first: u64, last: u64, removed: &mut Removed) {
+        if self.packed.is_some() {
+            self.settle_packed(&(first..last.saturating_add(1)), removed);
+        }
+        self.settle_unpacked(first, last, removed);
+    }
+
+    fn settle_unpacked(&mut self, first: u64, last: u64, removed: &mut Removed) {
         let end = last.saturating_add(1).min(self.next);
         let mut from = self.settled.next_unsettled(first.min(self.next));
         while from < end {
@@ -561,8 +525,8 @@ impl Channel {
             debug_assert_eq!(runs + copies, to - from, "every unsettled sequence is in a run or a copy");
             self.waiting = self.waiting.saturating_sub(to - from);
             self.waiting_bytes = self.waiting_bytes.saturating_sub(run_bytes + copy_bytes);
-            removed.count += to - from;
-            removed.bytes += run_bytes + copy_bytes;
+            removed.count = removed.count.saturating_add(to - from);
+            removed.bytes = removed.bytes.saturating_add(run_bytes + copy_bytes);
             removed.sequences.add_range(from, to - 1);
             from = self.settled.next_unsettled(to);
         }

@@ -11,5 +11,7 @@ pub const RULES_LEVEL: u32 = 4;
 pub const CONTROL_LEVEL: u32 = 5;
 /// The level that adds what offsets and queues remember about their clients.
 pub const CLIENT_LEVEL: u32 = 6;
+/// The level that adds packs.
+pub const PACK_LEVEL: u32 = CLIENT_LEVEL;
 /// The highest level whose operations this program can apply.
 pub const NEWEST_LEVEL: u32 = CLIENT_LEVEL;

@@ -11,10 +11,10 @@
 //! |---|---|
 //! | `state` | The [`State`], its operations, its snapshots and its memory |
 //! | `channel`, `timers`, `catalog`, `origins`, `keys`, `producers` | The parts of the state |
-//! | `runs`, `due_window`, `topic` | The index of a channel's messages; the delayed messages that are due next; a channel as a Kafka topic |
-//! | `effect`, `copies` | The results of applying an entry; the messages that were stored again |
+//! | `runs`, `packed`, `due_window`, `topic` | The index of a channel's messages; its packed prefix; the delayed messages that are due next; a channel as a Kafka topic |
+//! | `effect`, `copies`, `packed_sizes` | The results of applying an entry; the messages that were stored again; the sizes of packed events |
 //! | `operation` | The changes that entries contain, and their encoding |
-//! | `cursors`, `options`, `sequences`, `timer`, `groups`, `time_index` | Values that operations and the state share |
+//! | `cursors`, `options`, `sequences`, `timer`, `groups`, `time_index`, `pack` | Values that operations and the state share |
 //! | `codec` | The encoding of numbers and strings |
 //! | `name`, `reference`, `settled`, `failed_deliveries`, `start_history` | Names, locations in the log, and marks on sequences |
 //! | [`limits`], `levels` | Constants |
@@ -35,6 +35,9 @@ mod name;
 mod operation;
 mod options;
 mod origins;
+mod pack;
+mod packed;
+mod packed_sizes;
 mod producers;
 mod reference;
 mod runs;
@@ -48,22 +51,23 @@ mod timers;
 mod topic;
 
 pub use catalog::{Document, Documents, TOPIC_PREFIX};
-pub use channel::{Channel, Location, Lookup, MessageRange, Totals};
+pub use channel::{Channel, Location, Lookup, Measure, MessageRange, Totals};
 pub use codec::DecodeError;
 pub use copies::MessageCopy;
 pub use cursors::{CursorInfo, Start, StartRequest, SubscriberKey};
 pub use effect::{Applied, BatchOutcome, BatchResponse, BlockKey, Effect, OperationError, Outcome};
 pub use groups::{Group, Groups};
-pub use levels::{CATALOG_LEVEL, CLIENT_LEVEL, CONTROL_LEVEL, FIRST_LEVEL, NEWEST_LEVEL, RULES_LEVEL};
+pub use levels::{CATALOG_LEVEL, CLIENT_LEVEL, CONTROL_LEVEL, FIRST_LEVEL, NEWEST_LEVEL, PACK_LEVEL, RULES_LEVEL};
 pub use limits::Limits;
 pub use name::{ChannelId, Kind, Name, NameError};
 pub use operation::{
-    Append, BatchCodec, BatchId, Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation, SetCursor,
-    SetTopic, Step, put_publish_header,
+    AddPack, Append, BatchCodec, BatchId, Deferral, DropReason, Freed, KafkaOperation, MoveItem, MoveMode, NewPack,
+    Operation, PACK_PART_HEADER, PackOperation, PackShare, ReplacePacks, SetCursor, SetTopic, Step, put_publish_header,
 };
 pub use options::{Arrival, Cause, Death, Dedup, DeliveryOrder, KeyHash, PublishOptions, RecordOptions};
 pub use origins::BatchView;
-pub use reference::Stored;
+pub use pack::{CleanPoint, Pack, PackSummary, PackedRange, Size};
+pub use reference::{Reference, Stored};
 pub use runs::{Run, decode_run_block};
 pub use sequences::Sequences;
 pub use state::State;

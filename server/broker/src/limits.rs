@@ -60,6 +60,12 @@ pub const MAX_BATCH_RECORDS: usize = 500_000;
 /// Max number of partitions of a topic.
 pub const MAX_PARTITIONS: u16 = 1_024;
 
+/// Max number of parts of a pack.
+pub const MAX_PACK_PARTS: u16 = 4_096;
+
+/// Max number of packs that one rewrite replaces.
+pub const MAX_REPLACED_PACKS: usize = 64;
+
 /// Max number of topics with a configuration of their own, each of which is a catalog document.
 pub const MAX_TOPIC_DOCUMENTS: usize = 5_000;
 

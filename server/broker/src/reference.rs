@@ -15,32 +15,37 @@ pub struct Stored {
 
 /// An entry index (48 bits) and a part of that entry (16 bits). References sort in log order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Reference(u64);
+pub struct Reference(u64);
 
 impl Reference {
     /// Creates a reference. Entries at or beyond [`ENTRY_BOUND`] are rejected before anything is stored.
-    pub(crate) fn new(entry: u64, part: u16) -> Self {
+    #[must_use]
+    pub fn new(entry: u64, part: u16) -> Self {
         debug_assert!(entry < ENTRY_BOUND, "entries beyond the bound are rejected earlier");
         Self((entry << 16) | u64::from(part))
     }
 
     /// Returns the packed 64-bit form.
-    pub(crate) fn word(self) -> u64 {
+    #[must_use]
+    pub fn word(self) -> u64 {
         self.0
     }
 
     /// Creates a reference from its packed form.
-    pub(crate) fn from_word(word: u64) -> Self {
+    #[must_use]
+    pub fn from_word(word: u64) -> Self {
         Self(word)
     }
 
     /// The entry.
-    pub(crate) fn entry(self) -> u64 {
+    #[must_use]
+    pub fn entry(self) -> u64 {
         self.0 >> 16
     }
 
     /// The part.
-    pub(crate) fn part(self) -> u16 {
+    #[must_use]
+    pub fn part(self) -> u16 {
         (self.0 & 0xffff) as u16
     }
 }

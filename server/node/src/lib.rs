@@ -19,7 +19,7 @@
 //! | [`replication`] | The outbox, the state machine, leader changes, and the local or remote leader |
 //! | [`cluster`] | Links to the other nodes, typed requests and broadcasts |
 //! | `dispatch`, `groups` | The [`Dispatcher`]: the replicated state with its deliveries and polls, behind a private lock; the state machine of Kafka groups |
-//! | [`types`] | Small types that several layers share |
+//! | [`types`], [`packs`] | Small types that several layers share; the format of compressed events |
 
 pub mod catalog;
 pub mod cluster;
@@ -32,6 +32,7 @@ pub mod limits;
 pub mod maintenance;
 pub mod membership;
 pub mod node;
+pub mod packs;
 pub mod pubsub;
 pub mod replication;
 pub mod session;

@@ -37,6 +37,14 @@ pub mod followers {
     pub use crate::cluster::followers::CLAIM_TIMEOUT;
 }
 
+pub mod packs {
+    pub use crate::maintenance::packing::{
+        MAX_COMPACTION_KEYS, MIN_PACK_BYTES, MIN_PACKED_RETENTION, SWEEP_WINDOW_BYTES,
+    };
+    pub use crate::packs::{MAX_BLOCK_BYTES, MAX_COMPRESSED_BYTES, MAX_PACK_BYTES};
+    pub use crate::replication::pack_reader::cache::{MAX_PACK_CACHE_BYTES, MIN_PACK_CACHE_BYTES};
+}
+
 pub mod in_flight {
     pub use crate::dispatch::in_flight::MAX_IN_FLIGHT;
 }

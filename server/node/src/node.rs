@@ -28,6 +28,7 @@ use self::serve::Server;
 pub use self::start::{ExtraTasks, OpenedNode};
 use crate::health::STALL_TIMEOUT;
 use crate::maintenance::drops::log_drops;
+use crate::maintenance::packing::DEFAULT_PACK_AFTER;
 use crate::maintenance::retention::Retention;
 use crate::maintenance::scrub::{ScrubOptions, Scrubber};
 use crate::membership::{ClusterSetup, Membership, Profile};
@@ -64,6 +65,8 @@ pub struct Options {
     pub pubsub: pubsub::Limits,
     /// How long stored events are kept.
     pub retention: Retention,
+    /// The age from which stored events are packed. Without one, only those of compacted channels are.
+    pub pack_after: Option<Duration>,
     /// The compatibility mode of subscriptions to stored events.
     pub subscriptions: CompatibilityMode,
     /// Whether everything else behaves as in KubeMQ 2.4.
@@ -106,6 +109,7 @@ impl Options {
             queue: QueueLimits::default(),
             pubsub: pubsub::Limits::default(),
             retention: Retention::default(),
+            pack_after: Some(DEFAULT_PACK_AFTER),
             subscriptions: CompatibilityMode::default(),
             compatibility: CompatibilityMode::default(),
             state: Limits::default(),

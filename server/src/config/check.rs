@@ -119,6 +119,7 @@ impl Checked {
             data,
             segment_bytes: self.number(&keys::SEGMENT),
             snapshot_idle: Duration::from_secs(self.number(&keys::SNAPSHOT_IDLE)),
+            pack_after: keys::pack_after(&self.text(&keys::PACK_AFTER)).unwrap_or_default(),
             scrub: ScrubOptions {
                 bytes_per_second: self.number(&keys::SCRUB),
                 interval: Duration::from_secs(self.number(&keys::SCRUB_INTERVAL)),
@@ -335,6 +336,7 @@ mod tests {
         assert_eq!(config.pubsub, pubsub::Limits::default());
         assert_eq!(config.retention, Retention::default());
         assert_eq!(config.scrub, ScrubOptions::default());
+        assert_eq!(config.pack_after, Some(kubemq_node::maintenance::packing::DEFAULT_PACK_AFTER));
         assert_eq!(config.snapshot_idle, kubemq_raft::Options::new(0).snapshot_idle);
         assert_eq!(config.log, Logging { level: "info".to_owned(), format: LogFormat::Auto });
         assert_eq!(config.grace, Duration::from_secs(10));

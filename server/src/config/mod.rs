@@ -70,6 +70,8 @@ pub struct Config {
     pub segment_bytes: u64,
     /// The idle time after the last write before a snapshot is written.
     pub snapshot_idle: Duration,
+    /// The age from which stored events are compressed; `None` if that is off.
+    pub pack_after: Option<Duration>,
     /// The rate and interval of scrubbing, which rereads stored data to detect corruption.
     pub scrub: ScrubOptions,
     /// When the log is fsynced, which determines what an acknowledgment guarantees.

@@ -102,6 +102,7 @@ fn options(config: &Config, election_timeout: Option<Duration>, data: PathBuf) -
         queue: config.queue.clone(),
         pubsub: config.pubsub.clone(),
         retention: config.retention.clone(),
+        pack_after: config.pack_after,
         subscriptions: config.subscriptions,
         compatibility: config.compatibility,
         index_bytes,

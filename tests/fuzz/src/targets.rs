@@ -47,11 +47,12 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 15] = [
+pub const TARGETS: [Target; 16] = [
     Target { name: "operation", seeds: 30_000, sample: operation, read: read_operation },
     Target { name: "snapshot", seeds: 10_000, sample: samples::snapshot, read: read_snapshot },
     Target { name: "runs", seeds: 5_000, sample: samples::runs, read: read_runs },
     Target { name: "timers", seeds: 5_000, sample: samples::timers, read: read_timers },
+    Target { name: "pack", seeds: 10_000, sample: pack, read: read_pack },
     Target { name: "envelope", seeds: 20_000, sample: samples::envelope, read: read_envelope },
     Target { name: "frame", seeds: 20_000, sample: samples::frame, read: read_frame },
     Target { name: "config", seeds: 1_000, sample: samples::config, read: read_config },
@@ -64,6 +65,16 @@ pub const TARGETS: [Target; 15] = [
     Target { name: "kafka", seeds: 20_000, sample: protocols::kafka_request, read: protocols::read_kafka_request },
     Target { name: "kafka_batch", seeds: 3_000, sample: protocols::kafka_batch, read: protocols::read_kafka_batch },
 ];
+
+fn pack(random: &Random) -> Vec<u8> {
+    let mut samples = kubemq_node::packs::fuzzing::samples();
+
+    samples.swap_remove(random.below(samples.len() as u64) as usize)
+}
+
+fn read_pack(bytes: &[u8]) -> Verdict {
+    if kubemq_node::packs::fuzzing::decode(bytes) { Verdict::Accepted } else { Verdict::Rejected }
+}
 
 fn operation(random: &Random) -> Vec<u8> {
     samples::operation(random).to_bytes().to_vec()

@@ -53,6 +53,12 @@ pub(super) const SET_GROUP: u8 = 32;
 pub(super) const RESUME_CURSOR: u8 = 33;
 pub(super) const RECORD_START: u8 = 34;
 pub(super) const TRIM_AFTER_SPLIT: u8 = 35;
+pub(super) const ADD_PACK: u8 = 36;
+pub(super) const REPLACE_PACKS: u8 = 37;
+pub(super) const PACK_PART: u8 = 38;
+pub(super) const SET_CLEAN_POINT: u8 = 39;
+/// The highest code.
+pub(super) const LAST_CODE: u8 = SET_CLEAN_POINT;
 
 /// Returns the latest format version of an operation.
 pub(super) fn latest_version(code: u8) -> u8 {

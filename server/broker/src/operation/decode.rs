@@ -5,12 +5,13 @@ use bytes::Bytes;
 
 use super::chain::{self, Step};
 use super::codes::{
-    ACK, ALL_OR_NONE, APPEND, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, DROP_VERSION, END_DELAYS,
-    FAIL_DELIVERY, FORGET_KEYS, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION,
-    MOVE_VERSION, OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, RELEASE, RELEASE_VERSION,
-    REMOVE_STALE_CURSORS, RESET_CURSOR, RESUME_CURSOR, SET_GROUP, SET_TOPIC, TRIM, TRIM_AFTER_SPLIT, latest_version,
+    ACK, ADD_PACK, ALL_OR_NONE, APPEND, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, DROP_VERSION,
+    END_DELAYS, FAIL_DELIVERY, FORGET_KEYS, LAST_CODE, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR,
+    MOVE_CURSOR_VERSION, MOVE_VERSION, OPEN_CURSOR, PACK_PART, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE,
+    RECORD_START, RELEASE, RELEASE_VERSION, REMOVE_STALE_CURSORS, REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR,
+    SET_CLEAN_POINT, SET_GROUP, SET_TOPIC, TRIM, TRIM_AFTER_SPLIT, latest_version,
 };
-use super::{Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation};
+use super::{Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation, PackOperation};
 use crate::codec::{DecodeError, take_byte, take_bytes, take_number, take_number_u16, take_number_u32};
 use crate::cursors::{Start, StartRequest, SubscriberKey};
 use crate::levels::NEWEST_LEVEL;
@@ -31,7 +32,7 @@ impl Operation {
     pub fn check_supported(bytes: &[u8]) -> Result<(), DecodeError> {
         use DecodeError::{UnknownCode, UnknownLevel, UnknownVersion};
         match *bytes {
-            [code, version, ..] if code < RAISE => check_header(code, version),
+            [code, version, ..] if code < RAISE || code == PACK_PART => check_header(code, version),
             _ => match Self::decode(&Bytes::copy_from_slice(bytes)) {
                 Err(error @ (UnknownCode(_) | UnknownVersion { .. } | UnknownLevel(_))) => Err(error),
                 _ => Ok(()),
@@ -43,9 +44,12 @@ impl Operation {
     #[inline]
     #[must_use]
     pub fn followers(bytes: &Bytes) -> usize {
-        match matches!(bytes.first(), Some(&(ALL_OR_NONE | APPEND | SET_TOPIC))).then(|| Self::decode(bytes)) {
+        match matches!(bytes.first(), Some(&(ALL_OR_NONE | APPEND | SET_TOPIC | ADD_PACK | REPLACE_PACKS)))
+            .then(|| Self::decode(bytes))
+        {
             Some(Ok(Self::AllOrNone { count })) => count.into(),
             Some(Ok(Self::Kafka(operation))) => operation.followers().into(),
+            Some(Ok(Self::Pack(operation))) => operation.followers().into(),
             _ => 0,
         }
     }
@@ -165,6 +169,7 @@ impl Operation {
                 _ => return Err(DecodeError::TooMany),
             },
             APPEND..=SET_GROUP | TRIM_AFTER_SPLIT => KafkaOperation::decode(code, version, &mut rest)?.into(),
+            ADD_PACK..=SET_CLEAN_POINT => PackOperation::decode(code, &mut rest)?.into(),
             _ => Self::Tick,
         };
         if rest.is_empty() { Ok(operation) } else { Err(DecodeError::Trailing) }
@@ -172,7 +177,7 @@ impl Operation {
 }
 
 fn check_header(code: u8, version: u8) -> Result<(), DecodeError> {
-    if !(PUBLISH..=TRIM_AFTER_SPLIT).contains(&code) {
+    if !(PUBLISH..=LAST_CODE).contains(&code) {
         return Err(DecodeError::UnknownCode(code));
     }
     if version == 0 || version > latest_version(code) {

@@ -180,6 +180,7 @@ impl Operation {
                 key.encode(out);
             }
             Self::Kafka(operation) => operation.encode(out),
+            Self::Pack(operation) => operation.encode(out),
             Self::ForgetKeys => put_header(out, FORGET_KEYS),
             Self::AllOrNone { count } => {
                 put_header(out, ALL_OR_NONE);

@@ -5,6 +5,7 @@ mod codes;
 mod decode;
 mod encode;
 mod kafka;
+mod pack;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,7 @@ use bytes::Bytes;
 pub use self::chain::Step;
 pub use self::encode::put_publish_header;
 pub use self::kafka::{Append, BatchCodec, BatchId, KafkaOperation, SetCursor, SetTopic};
+pub use self::pack::{AddPack, Freed, NewPack, PACK_PART_HEADER, PackOperation, PackShare, ReplacePacks};
 use crate::cursors::{Start, StartRequest, SubscriberKey};
 use crate::name::{ChannelId, Kind, Name};
 use crate::options::{Arrival, KeyHash, PublishOptions};
@@ -328,6 +330,14 @@ pub enum Operation {
     },
     /// An operation behind Kafka's topics, producers and groups. Needs level 5.
     Kafka(Box<KafkaOperation>),
+    /// An operation that stores or replaces packs. Needs level 6.
+    Pack(Box<PackOperation>),
+}
+
+impl From<PackOperation> for Operation {
+    fn from(operation: PackOperation) -> Self {
+        Self::Pack(Box::new(operation))
+    }
 }
 
 impl From<KafkaOperation> for Operation {

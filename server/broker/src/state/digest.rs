@@ -2,7 +2,8 @@
 //! else.
 
 use super::State;
-use super::kafka::records::Records;
+use super::packs;
+use super::records::Records;
 use super::snapshot::{outcome_as_numbers, totals_as_list};
 use crate::channel::Channel;
 use crate::codec::Checksum;
@@ -109,6 +110,7 @@ fn add_channel(sum: &mut Checksum, channel: &Channel) {
         }
     }
     add_records(sum, Records::of_channel(channel));
+    add_records(sum, packs::records::of_channel(channel));
     for (sequence, deliveries) in channel.failed_deliveries.iter() {
         sum.word(sequence);
         sum.word(u64::from(deliveries));

@@ -1,5 +1,5 @@
 //! The replicated state, and the only way to change it: [`State::apply`]. The individual operations are implemented in
-//! `publish`, `queue`, `events_store`, `kafka`, `chain` and [`crate::catalog`]; no other code changes the state.
+//! `publish`, `queue`, `events_store`, `kafka`, `packs`, `chain` and [`crate::catalog`]; no other code changes the state.
 
 pub(crate) mod audit;
 mod chain;
@@ -9,8 +9,10 @@ mod events_store;
 pub(crate) mod expiries;
 pub(crate) mod kafka;
 pub(crate) mod memory;
+pub(crate) mod packs;
 mod publish;
 mod queue;
+mod records;
 pub(crate) mod referenced;
 pub(crate) mod restore;
 mod resume;
@@ -149,6 +151,9 @@ impl State {
                 Ok(Operation::Kafka(operation)) => {
                     self.apply_kafka(Reference::new(entry, part), *operation, following, &mut results, context);
                 }
+                Ok(Operation::Pack(operation)) => {
+                    self.apply_pack(Reference::new(entry, part), &operation, following, &mut results, context);
+                }
                 Ok(operation) => {
                     let outcome = self.run(Reference::new(entry, part), operation, context);
                     results.push(outcome.unwrap_or_else(Outcome::Rejected));
@@ -225,6 +230,7 @@ impl State {
                 Ok(Outcome::Recorded)
             }
             Operation::Kafka(operation) => self.run_kafka(at, *operation, &[], context),
+            Operation::Pack(operation) => self.run_pack(at, &operation, &[], context),
             // It applies to the parts of a batch, so it cannot be a step of a chain.
             Operation::AllOrNone { .. } => Err(OperationError::Malformed),
         }

@@ -386,7 +386,12 @@ impl ApplyContext {
         if removed.count > 0 {
             self.effects.push(Effect::Settled { channel: id, sequences: removed.sequences });
         }
-        for first_sequence in removed.dropped {
+        self.report_dropped(id, removed.dropped);
+    }
+
+    /// Reports the sealed blocks of runs that start at these sequences as no longer needed.
+    pub(crate) fn report_dropped(&mut self, id: ChannelId, blocks: Vec<u64>) {
+        for first_sequence in blocks {
             let key = BlockKey::Runs { channel: id, first_sequence };
             self.effects.push(Effect::Dropped { key });
         }

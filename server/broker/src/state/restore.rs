@@ -11,6 +11,7 @@ use super::State;
 use super::expiries::{Expiries, Expiring, ExpiryKey};
 use super::kafka::records::{self as kafka, COMMITS, COUNTERS, MEMBER_PART, TOPIC};
 use super::memory::ChannelMemory;
+use super::packs::records::{self as packs, PACKED, PACKS};
 use super::snapshot::{
     BACKOFFS, CHANNEL, COPIES, CURSORS, DEDUP_KEYS, DELAYED_OPTIONS, DOCUMENT, END, EXPIRIES, FAILED_DELIVERIES, FULL,
     GENERATIONS, HEADER, MAGIC, OLDEST_VERSION, ORIGIN, PARTIAL, RESULTS, RUNS, START_HISTORIES, TIMER_BLOCK, TIMERS,
@@ -239,17 +240,19 @@ impl PartialState {
             self.finish_origin()?;
         }
         if !matches!(
-            tag,
-            FULL | PARTIAL
-                | CURSORS
-                | GENERATIONS
-                | START_HISTORIES
-                | FAILED_DELIVERIES
-                | BACKOFFS
-                | RUNS
-                | COPIES
-                | TOPIC..=COMMITS
-        ) {
+                   tag,
+                   FULL | PARTIAL
+                       | CURSORS
+                       | GENERATIONS
+                       | START_HISTORIES
+                       | FAILED_DELIVERIES
+                       | BACKOFFS
+                       | RUNS
+                       | COPIES
+                       | TOPIC..=COMMITS
+        | PACKED..=PACKS
+               )
+        {
             self.finish_channel()?;
         }
         let unreadable = |_: Malformed| RestoreError::Record(tag);
@@ -295,6 +298,7 @@ impl PartialState {
             RESULTS => self.results(record).ok_or(RestoreError::Record(tag)),
             DOCUMENT => read_document(record, &mut self.state.documents).ok_or(RestoreError::Record(tag)),
             TOPIC..=COMMITS => kafka::read_of_channel(tag, record, self.channel()?).ok_or(RestoreError::Record(tag)),
+            PACKED..=PACKS => packs::read(tag, record, self.channel()?).ok_or(RestoreError::Record(tag)),
             COUNTERS..=MEMBER_PART => self.kafka.read(tag, record, &mut self.state).ok_or(RestoreError::Record(tag)),
             other => Err(RestoreError::Record(other)),
         }

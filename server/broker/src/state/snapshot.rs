@@ -14,7 +14,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::State;
 use super::expiries::ExpiryKey;
-use super::kafka::records::Records;
+use super::packs;
+use super::records::Records;
 use super::referenced::ReferenceWalk;
 use super::restore::RestoreError;
 use super::snapshot_reader::{PreviousSnapshot, WalkStep};
@@ -69,8 +70,7 @@ pub(crate) const GENERATIONS: u8 = 16;
 pub(crate) const BACKOFFS: u8 = 17;
 pub(crate) const DEDUP_KEYS: u8 = 18;
 pub(crate) const DELAYED_OPTIONS: u8 = 19;
-// The tags from 20 to 27 are those of `kafka::records`.
-/// The tags from 20 to 28 are in `kafka::records`.
+// The tags from 20 to 28 are in `kafka::records`, and those from 30 to 32 in `packs::records`.
 pub(crate) const START_HISTORIES: u8 = 29;
 
 /// Max number of items in one record.
@@ -111,11 +111,15 @@ impl Snapshot {
         ReferenceWalk::new(self.state.clone())
     }
 
-    /// Returns the number of stored and delayed messages. Each references one body.
+    /// Returns the number of bodies that are referenced: one for each unpacked or delayed message, and the parts of packs.
     #[must_use]
-    pub fn messages(&self) -> u64 {
-        let channels = self.state.channels_from(ChannelId::default());
-        channels.map(|channel| channel.waiting() + channel.totals().delayed).sum()
+    pub fn bodies(&self) -> u64 {
+        let of_channel = |channel: &Channel| {
+            let pack_parts: u64 = channel.packs().iter().map(|pack| u64::from(pack.parts)).sum();
+            channel.unpacked_count() + channel.totals().delayed + pack_parts
+        };
+
+        self.state.channels_from(ChannelId::default()).map(of_channel).sum()
     }
 
     /// Returns every resident block that the on-disk index should hold. These are the blocks that
@@ -260,6 +264,7 @@ impl SnapshotChunks {
                     self.cursors(&channel);
                     self.start_histories(&channel);
                     self.records(Records::of_channel(&channel));
+                    self.records(packs::records::of_channel(&channel));
                     self.failed_deliveries(&channel);
                     Stage::Runs(channel, 0)
                 }

@@ -417,6 +417,7 @@ impl Model {
             | Operation::Chain { .. }
             | Operation::ResetCursor { .. }
             | Operation::Kafka(_)
+            | Operation::Pack(_)
             | Operation::LimitChannels { .. } => {
                 panic!("the model covers channels only; see the tests of the catalog")
             }

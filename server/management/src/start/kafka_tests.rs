@@ -23,8 +23,12 @@ fn at(partition: i32) -> TopicPartition {
 /// Sends two records to partition 1, and returns their offset.
 async fn produce(kafka: &KafkaSession, id: i64, sequence: i32) -> Result<i64, ErrorCode> {
     let records = vec![Record { value: Some("value".into()), ..Record::default() }; 2];
-    let batch =
-        ProduceBatch { to: at(1), producer: Some(ProducerSequence { id, epoch: 0, sequence }), wire_bytes: 0, records };
+    let batch = ProduceBatch {
+        to: at(1),
+        producer: Some(ProducerSequence { id, epoch: 0, sequence }),
+        records,
+        ..ProduceBatch::default()
+    };
     kafka.produce(vec![batch]).await.await.remove(0).map(|appended| appended.base_offset).map_err(|error| error.code)
 }
 

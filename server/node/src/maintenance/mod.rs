@@ -1,5 +1,5 @@
 //! A node's background work: it releases delayed messages, drops expired ones, commits offsets, enforces retention
-//! and the bounds of queues, scrubs its files, and repairs corruption from its peers.
+//! and the bounds of queues, packs and compacts stored events, scrubs its files, and repairs corruption from its peers.
 
 pub(crate) mod channel_limit;
 pub(crate) mod drops;
@@ -8,6 +8,7 @@ pub(crate) mod idle;
 pub(crate) mod keys;
 pub(crate) mod offsets;
 pub(crate) mod overflow;
+pub mod packing;
 pub(crate) mod repair;
 pub mod retention;
 pub mod scrub;

@@ -10,9 +10,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{Channel, ChannelId, KafkaOperation, Kind, Operation, State, TopicExcess};
+use kubemq_broker::{Channel, ChannelId, KafkaOperation, Kind, Operation, PACK_LEVEL, State, TopicExcess};
 use serde::{Deserialize, Serialize};
 
+use super::packing::MIN_PACK_BYTES;
 use super::shared_retention::{MemberSettings, SharedRetention};
 use super::topic_retention::{PartitionedTopic, follow_topic, producer_expiry};
 use crate::catalog::Catalog;
@@ -109,6 +110,8 @@ struct RetainedChannel {
     id: ChannelId,
     /// The sequence of the oldest event.
     first: u64,
+    /// Whether that event is packed.
+    is_packed: bool,
     /// The last sequence that the count and size limits remove.
     upto: u64,
     /// What the topic's `retention.bytes` removes. Unlike `upto`, partitions do not follow it.
@@ -122,8 +125,9 @@ impl RetainedChannel {
         let by_number = limits.events.map_or(0, |events| channel.excess_over_count(events));
         let by_size = limits.bytes.map_or(0, |bytes| channel.excess_over(bytes));
         let excess = excess.unwrap_or_default();
+        let is_packed = first < channel.first_unpacked();
 
-        Some(Self { id: channel.id(), first, upto: by_number.max(by_size), excess, age: limits.age })
+        Some(Self { id: channel.id(), first, is_packed, upto: by_number.max(by_size), excess, age: limits.age })
     }
 
     fn trim_after_split(&self) -> Option<Bytes> {
@@ -151,7 +155,8 @@ pub(crate) async fn enforce_retention(replica: Replica, mut shared: SharedRetent
 /// Removes what has exceeded its limits by now.
 pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, oldest: &mut OldestEvents) {
     let limits_for = |name: &str, config: &TopicConfig| retention.topic_limits(name, config);
-    let retained = replica.dispatcher().read(|state| retained_channels(state, limits_for));
+    let will_pack = |topic: ChannelId| replica.packing().will_pack(topic);
+    let retained = replica.dispatcher().read(|state| retained_channels(state, limits_for, will_pack));
     oldest.retain_only(&retained);
 
     let mut trims = Vec::new();
@@ -171,9 +176,20 @@ pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, 
         trims.push((channel.id, upto));
     }
 
+    let mut unheld = BTreeMap::new();
     for topic in replica.dispatcher().read(PartitionedTopic::all) {
-        trims.push((topic.id, topic.last_unheld(replica).await.unwrap_or(0)));
+        // The lookup may have to decode packs, so it is repeated only after a change.
+        let upto = match oldest.unheld.remove(&topic.id) {
+            Some((known, upto)) if known == topic => Ok(upto),
+            _ => topic.last_unheld(replica).await,
+        };
+        if let Ok(upto) = upto {
+            trims.push((topic.id, upto));
+            unheld.insert(topic.id, (topic, upto));
+        }
     }
+    oldest.unheld = unheld;
+
     replica.dispatcher().read(|state| {
         trims.retain(|(id, upto)| {
             state.channel_by_id(*id).and_then(Channel::first_sequence).is_some_and(|first| first <= *upto)
@@ -196,13 +212,20 @@ pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, 
 fn retained_channels(
     state: &State,
     limits_for: impl Fn(&str, &TopicConfig) -> RetentionLimits,
+    will_pack: impl Fn(ChannelId) -> bool,
 ) -> Vec<RetainedChannel> {
     let mut retained = Vec::new();
     for channel in state.channels(Kind::EventsStore) {
         let (config, _) = TopicConfig::read(state.documents(), channel.name());
         let limits = limits_for(channel.name(), &config);
         let partition_bytes = config.max_partition_bytes().flatten();
-        let excess_of = |channel: &Channel| partition_bytes.map(|bytes| state.topic_excess(channel, bytes));
+        // The limit measures packs, and only the first one shows how much space the events will take.
+        let awaits_pack = |own: &Channel| {
+            let is_unmeasured = own.packed_size().bytes == 0 && own.unpacked_bytes() >= MIN_PACK_BYTES;
+            is_unmeasured && state.documents().level() >= PACK_LEVEL && will_pack(channel.id())
+        };
+        let excess_of =
+            |own: &Channel| partition_bytes.filter(|_| !awaits_pack(own)).map(|bytes| state.topic_excess(own, bytes));
         retained.extend(RetainedChannel::new(channel, limits, excess_of(channel)));
 
         let by_age = RetentionLimits { age: limits.age, ..RetentionLimits::default() };
@@ -233,6 +256,10 @@ fn stale_offset_removals(replica: &Replica, offset_ttl: Option<Duration>) -> Vec
 pub(crate) struct OldestEvents {
     /// The sequence and the entry of each channel's oldest event, whose index block may be evicted.
     entries: BTreeMap<ChannelId, (u64, u64)>,
+    /// The sequence and the time of each channel's oldest event, if that is packed.
+    packed_times: BTreeMap<ChannelId, (u64, u64)>,
+    /// The last result of [`PartitionedTopic::last_unheld`] for each topic.
+    unheld: BTreeMap<ChannelId, (PartitionedTopic, u64)>,
     times: EntryTimes,
 }
 
@@ -240,12 +267,16 @@ impl OldestEvents {
     fn retain_only(&mut self, retained: &[RetainedChannel]) {
         let ids: std::collections::BTreeSet<ChannelId> = retained.iter().map(|channel| channel.id).collect_tree();
         self.entries.retain(|id, _| ids.contains(id));
+        self.packed_times.retain(|id, _| ids.contains(id));
     }
 
     /// Returns the sequence of the last event that is too old, or 0 if there is none.
     async fn last_expired(&mut self, replica: &Replica, channel: &RetainedChannel) -> Result<u64, Unavailable> {
         let Some(age) = channel.age else { return Ok(0) };
         let limit = replica.time().0.saturating_sub(u64::try_from(age.as_nanos()).unwrap_or(u64::MAX));
+        if channel.is_packed {
+            return self.last_expired_packed(replica, channel, limit).await;
+        }
 
         let oldest_entry = match self.entries.get(&channel.id) {
             Some((first, entry)) if *first == channel.first => *entry,
@@ -261,6 +292,26 @@ impl OldestEvents {
         }
 
         Ok(replica.index().search_by_time(channel.id, limit, &mut self.times).await? - 1)
+    }
+
+    /// Once a pack has started to expire, a search decodes it. So there is one only when its next event has expired.
+    async fn last_expired_packed(
+        &mut self,
+        replica: &Replica,
+        channel: &RetainedChannel,
+        limit: u64,
+    ) -> Result<u64, Unavailable> {
+        if self.packed_times.get(&channel.id).is_some_and(|(first, time)| *first == channel.first && *time >= limit) {
+            return Ok(0);
+        }
+
+        let first_kept = replica.index().search_by_time(channel.id, limit, &mut self.times).await?;
+        if first_kept > 1
+            && let Some(time) = replica.index().stored_at(channel.id, first_kept).await?
+        {
+            self.packed_times.insert(channel.id, (first_kept, time));
+        }
+        Ok(first_kept - 1)
     }
 }
 
@@ -307,7 +358,7 @@ mod tests {
         let mut state = State::default();
         let _applied = state.apply(1, 1, &[batch]);
         let defaults = RetentionLimits { age: None, events: Some(1), bytes: None };
-        let retained = retained_channels(&state, |_, _| defaults);
+        let retained = retained_channels(&state, |_, _| defaults, |_| false);
         assert_eq!((retained[0].upto, retained[0].age), (2, Some(AUDIT_RETENTION)));
     }
 

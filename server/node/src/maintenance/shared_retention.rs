@@ -11,6 +11,7 @@ use super::retention::{Retention, RetentionLimits};
 use super::shared_rules::rules_of_members;
 use crate::catalog::Catalog;
 use crate::replication::replica::Replica;
+use crate::types::compaction::{Compaction, KeySource};
 use crate::types::kafka::config::TopicConfig;
 use crate::types::rules::RuleSet;
 
@@ -76,8 +77,9 @@ impl MemberSettings {
             events: member.defaults.events,
             bytes: member.defaults.bytes.filter(|_| config.max_partition_bytes().is_none()),
         };
-        let of_member = |member: &Retention| {
-            let defaults = if config.keeps_everything() { RetentionLimits::default() } else { defaults(member) };
+        let of_member = |member: &Retention, is_compacted: bool| {
+            let defaults =
+                if is_compacted || config.keeps_everything() { RetentionLimits::default() } else { defaults(member) };
             member.limits_over(channel, defaults)
         };
         let generous = |one: RetentionLimits, other: RetentionLimits| RetentionLimits {
@@ -85,17 +87,36 @@ impl MemberSettings {
             events: most_generous(one.events, other.events),
             bytes: most_generous(one.bytes, other.bytes),
         };
-        let fallback = self.0.iter().map(of_member).reduce(generous).unwrap_or_default();
+        let fallback = |is_compacted: bool| {
+            self.0.iter().map(|member| of_member(member, is_compacted)).reduce(generous).unwrap_or_default()
+        };
         let under_rules = self.1.iter().map(|rules| match rules.resolve(Kind::EventsStore, channel) {
-            Some(rule) => RetentionLimits {
-                age: rule.max_age.or(fallback.age),
-                events: rule.max_messages.or(fallback.events),
-                bytes: rule.max_bytes.or(fallback.bytes),
-            },
-            None => fallback,
+            Some(rule) => {
+                // The store's default retention would delete the last value of a key.
+                let fallback = fallback(rule.compact_by.is_some());
+                RetentionLimits {
+                    age: rule.max_age.or(fallback.age),
+                    events: rule.max_messages.or(fallback.events),
+                    bytes: rule.max_bytes.or(fallback.bytes),
+                }
+            }
+            None => fallback(false),
         });
-        let limits = under_rules.reduce(generous).unwrap_or(fallback);
+        let limits = under_rules.reduce(generous).unwrap_or_else(|| fallback(false));
         RetentionLimits { age: limits.age.into_iter().chain(config.max_age().flatten()).min(), ..limits }
+    }
+
+    /// Returns how a channel is compacted: by its configuration as a topic, or else by a rule that all members have.
+    pub(crate) fn compaction(&self, channel: &str, config: &TopicConfig) -> Option<Compaction> {
+        if config.is_compacted() {
+            return Some(config.compaction(KeySource::Record));
+        }
+
+        let tag_of =
+            |rules: &Arc<RuleSet>| Some(rules.resolve(Kind::EventsStore, channel)?.compact_by.as_ref()?.name.clone());
+        let tag = tag_of(self.1.first()?)?;
+        let is_agreed = self.1.iter().all(|rules| tag_of(rules).as_ref() == Some(&tag));
+        is_agreed.then(|| config.compaction(KeySource::Tag(tag)))
     }
 
     pub(super) fn offset_ttl(&self) -> Option<Duration> {

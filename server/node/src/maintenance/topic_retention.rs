@@ -31,7 +31,8 @@ pub(super) async fn follow_topic(
     let partitions =
         replica.dispatcher().read(|state| state.channel_by_id(topic).map(|topic| topic.partition_ids().to_vec()));
     let Some(partitions) = partitions.filter(|partitions| !partitions.is_empty()) else { return Ok(Vec::new()) };
-    let Some(last) = replica.index().message(topic, upto).await? else { return Ok(Vec::new()) };
+    // Compaction may have removed the event with that very sequence.
+    let Some(last) = replica.index().messages(topic, upto, true, 1).await?.pop() else { return Ok(Vec::new()) };
     let mut trims = Vec::new();
     for partition in partitions {
         let first_kept = replica.index().first_from_body(partition, last.entry, last.part.saturating_add(1)).await?;
@@ -41,6 +42,7 @@ pub(super) async fn follow_topic(
 }
 
 /// A topic with several partitions.
+#[derive(PartialEq, Eq)]
 pub(super) struct PartitionedTopic {
     pub(super) id: ChannelId,
     /// The sequence of its last event.
@@ -69,8 +71,10 @@ impl PartitionedTopic {
     pub(super) async fn last_unheld(&self, replica: &Replica) -> Result<u64, Unavailable> {
         let mut bodies = Vec::new();
         for (channel, sequence) in &self.oldest {
-            // The record was trimmed in the meantime. Check again next time.
-            let Some(record) = replica.index().message(*channel, *sequence).await? else { return Ok(0) };
+            // The records were trimmed in the meantime. Check again next time.
+            let Some(record) = replica.index().messages(*channel, *sequence, false, 1).await?.pop() else {
+                return Ok(0);
+            };
             bodies.push((record.entry, record.part));
         }
         let Some((entry, part)) = bodies.into_iter().min() else { return Ok(self.last) };

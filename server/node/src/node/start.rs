@@ -33,6 +33,7 @@ use crate::maintenance::idle::delete_idle_channels;
 use crate::maintenance::keys::forget_expired_keys;
 use crate::maintenance::offsets::commit_offsets;
 use crate::maintenance::overflow::drop_overflow;
+use crate::maintenance::packing::Packer;
 use crate::maintenance::repair::repair_from_peers;
 use crate::maintenance::retention::enforce_retention;
 use crate::maintenance::scrub::scrub_periodically;
@@ -49,9 +50,11 @@ use crate::replication::leader::{LeaderConnection, Local};
 use crate::replication::leadership::{LeaderRouting, Leadership};
 use crate::replication::machine::Machine;
 use crate::replication::outbox::Outbox;
+use crate::replication::pack_reader::cache::PackCache;
 use crate::replication::replica::{Replica, ReplicaParts};
 use crate::session::processing_timeout::enforce_processing_timeouts;
 use crate::session::{Gateway, Settings};
+use crate::types::packing::PackingStatus;
 use crate::types::rules::Rules;
 
 /// How long a standalone node may take to replay its log.
@@ -243,6 +246,8 @@ impl GatewayParts {
             leadership,
             memory,
             corruption: CorruptionTracker::default(),
+            pack_cache: PackCache::new(options.index_bytes),
+            packing: PackingStatus::default(),
             documents,
             rules,
             health: Mutex::default(),
@@ -350,7 +355,7 @@ impl OpenedNode {
             ]);
             tasks.extend(extra.in_cluster.into_iter().map(|(name, task)| critical(name, task)));
             tasks.extend([
-                critical("shared-retention", Box::pin(retention.publish(replica()))),
+                critical("shared-retention", Box::pin(retention.clone().publish(replica()))),
                 critical("former-members", Box::pin(Catalog::new(node.replica()).remove_former_members())),
             ]);
         }
@@ -358,6 +363,7 @@ impl OpenedNode {
         tasks.push(critical("health", Box::pin(monitor)));
         tasks.push(critical("timeouts", Box::pin(enforce_processing_timeouts(node.gateway().clone()))));
         tasks.push(critical("kafka-groups", Box::pin(node.gateway().coordinator().clone().run())));
+        tasks.extend(Packer::new(replica(), options.pack_after, retention).spawn());
         tasks.into_iter().map(|task| task.abort_on_drop()).collect()
     }
 

@@ -1,16 +1,17 @@
-//! Lookups in the index of stored messages. They wait for evicted index blocks, and read the log for exact times.
+//! Lookups in the index of stored messages. They wait for evicted index blocks, and read the log for exact times and for
+//! packed events. An event may be packed at any moment, but never leaves the packs for the index again.
 
 use std::ops::Range;
 use std::time::Duration;
 
-use kubemq_broker::{Channel, ChannelId, DelayedPage, DelayedPosition, Lookup, MessageRange};
-use kubemq_runtime::Clock;
-use kubemq_storage::log::Log;
+use kubemq_broker::{Channel, ChannelId, DelayedPage, DelayedPosition, Lookup, MessageRange, PackedRange, Reference};
 
 use super::bodies::{RangeRead, read_in_log_order};
 use super::entry_times::EntryTimes;
-use super::replica::Unavailable;
-use crate::dispatch::{Dispatcher, Reserved};
+use super::event_reader::ReadPlan;
+use super::pack_reader::{FoundEvent, Target};
+use super::replica::{Replica, Unavailable};
+use crate::dispatch::Reserved;
 
 /// How long a call waits for an evicted index block.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -21,13 +22,12 @@ const DELAYED_BLOCKS_PER_STEP: usize = 64;
 /// How many ranges of events are looked up under one lock.
 const MAX_RANGES: usize = 4096;
 
+/// How many packed events one plan has.
+const MAX_PACKED_EVENTS: u64 = 64 * 1024;
+
 /// See the module documentation.
 #[derive(Clone, Copy)]
-pub struct IndexLookup<'a> {
-    pub(super) dispatcher: &'a Dispatcher,
-    pub(super) log: &'a Log,
-    pub(super) clock: &'a Clock,
-}
+pub struct IndexLookup<'a>(pub(super) &'a Replica);
 
 impl IndexLookup<'_> {
     /// Returns the sequence of the first event that was stored at or after `time`, or the channel's next sequence if
@@ -47,7 +47,43 @@ impl IndexLookup<'_> {
         time: u64,
         known: &mut EntryTimes,
     ) -> Result<u64, Unavailable> {
-        let bracket = known.bracket(self.log, time);
+        loop {
+            let packed_end = self.packed_end(channel);
+            if let Some(found) = Box::pin(self.0.packs().seek(channel, Target::Time(time))).await? {
+                return Ok(found);
+            }
+
+            let found = self.search_unpacked_by_time(channel, time, known).await?;
+            if self.is_unaffected(channel, found, packed_end) {
+                return Ok(found);
+            }
+        }
+    }
+
+    /// Returns the sequence after a channel's last packed one, or 0 if it has none.
+    fn packed_end(self, channel: ChannelId) -> u64 {
+        self.0
+            .dispatcher()
+            .read(|state| state.channel_by_id(channel)?.packed_sequences())
+            .map_or(0, |packed| packed.end)
+    }
+
+    /// Returns whether the result of a search among unpacked events holds, although more may have been packed since the
+    /// packs ended at `packed_end`.
+    fn is_unaffected(self, channel: ChannelId, found: u64, packed_end: u64) -> bool {
+        let now = self.packed_end(channel);
+
+        now <= packed_end || now < found
+    }
+
+    /// Like [`Self::search_by_time`], but ignores packed events.
+    pub(crate) async fn search_unpacked_by_time(
+        self,
+        channel: ChannelId,
+        time: u64,
+        known: &mut EntryTimes,
+    ) -> Result<u64, Unavailable> {
+        let bracket = known.bracket(self.0.log(), time);
         let first_entry = bracket.before.map_or(0, |before| before + 1);
         let low = self.look_up(channel, |channel| channel.first_from_entry(first_entry)).await?;
         let high = match bracket.from {
@@ -70,7 +106,7 @@ impl IndexLookup<'_> {
 
     /// Returns whether a range of events was stored before `time`.
     async fn is_before(self, range: &MessageRange, time: u64, known: &mut EntryTimes) -> Result<bool, Unavailable> {
-        if known.bracket(self.log, time).from.is_some_and(|from| range.entry >= from) {
+        if known.bracket(self.0.log(), time).from.is_some_and(|from| range.entry >= from) {
             return Ok(false);
         }
 
@@ -79,7 +115,8 @@ impl IndexLookup<'_> {
         Ok(stored_at < time)
     }
 
-    /// Returns when an event or a queue message was sent, or `None` if it no longer exists.
+    /// Returns when an event or a queue message was sent, or `None` if it no longer exists. For an event that compaction
+    /// has removed, returns the time of the next one.
     ///
     /// # Errors
     ///
@@ -87,25 +124,30 @@ impl IndexLookup<'_> {
     pub async fn stored_at(self, channel: ChannelId, sequence: u64) -> Result<Option<u64>, Unavailable> {
         match self.look_up(channel, |channel| channel.next_range(sequence)).await? {
             Some(range) if range.first_sequence == sequence => self.time_of(&range).await.map(Some),
-            _ => Ok(None),
+            _ => {
+                let packed = Box::pin(self.0.packs().first_events(channel, sequence..u64::MAX, 1)).await?;
+                Ok(packed.first().map(|found| found.event.time))
+            }
         }
     }
 
     /// Reads the time of a range's entry.
     async fn time_of(self, range: &MessageRange) -> Result<u64, Unavailable> {
         let first = MessageRange { count: 1, ..*range };
-        if let Some(RangeRead::Read(read)) = read_in_log_order(self.log, &[&first], u64::MAX).await.pop() {
+        if let Some(RangeRead::Read(read)) = read_in_log_order(self.0.log(), &[&first], u64::MAX).await.pop() {
             return Ok(read.time);
         }
 
-        match self.log.read_part(range.entry, range.first_part).await {
+        match self.0.log().read_part(range.entry, range.first_part).await {
             Ok(read) => Ok(read.time),
             // One corrupt event must not break time lookups or retention for the others.
-            Err(error) => self.log.time_of(range.entry).await.ok_or_else(|| Unavailable::Unreadable(error.to_string())),
+            Err(error) => {
+                self.0.log().time_of(range.entry).await.ok_or_else(|| Unavailable::Unreadable(error.to_string()))
+            }
         }
     }
 
-    /// Returns up to `max` unsettled messages from sequence `from` on, including those in flight. An empty result means
+    /// Returns up to `max` messages from sequence `from` on, including those in flight or packed. An empty result means
     /// that there are none.
     ///
     /// # Errors
@@ -118,21 +160,69 @@ impl IndexLookup<'_> {
         reverse: bool,
         max: usize,
     ) -> Result<Vec<Reserved>, Unavailable> {
-        Ok(self.look_up(channel, |channel| messages_of(channel, from, reverse, max)).await?.unwrap_or_default())
+        if reverse {
+            let unpacked = self.look_up(channel, |channel| messages_of(channel, from, true, max)).await?;
+            if let Some(unpacked) = unpacked.filter(|unpacked| !unpacked.is_empty()) {
+                return Ok(unpacked);
+            }
+
+            let packed = Box::pin(self.0.packs().last_events(channel, from, max as u64)).await?;
+            return Ok(packed.iter().map(|found| location_of(channel, found)).collect());
+        }
+
+        let mut from = from;
+        loop {
+            let packed_end = self.packed_end(channel);
+            if from < packed_end {
+                let packed = Box::pin(self.0.packs().first_events(channel, from..packed_end, max)).await?;
+                if !packed.is_empty() {
+                    return Ok(packed.iter().map(|found| location_of(channel, found)).collect());
+                }
+                from = packed_end;
+            }
+
+            let unpacked = self.look_up(channel, |channel| messages_of(channel, from, false, max)).await?;
+            if self.packed_end(channel) <= from {
+                return Ok(unpacked.unwrap_or_default());
+            }
+        }
     }
 
-    /// Returns the unsettled message with this sequence.
+    /// Returns the message with this sequence, if it is unsettled or packed. A packed event has the location at which it
+    /// was first stored.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`] if an evicted index block cannot be loaded.
+    /// [`Unavailable`] if an evicted index block or a pack cannot be loaded.
     pub async fn message(self, id: ChannelId, sequence: u64) -> Result<Option<Reserved>, Unavailable> {
+        if let Some(message) = self.unpacked_message(id, sequence).await? {
+            return Ok(Some(message));
+        }
+
+        let packed = Box::pin(self.0.packs().first_events(id, sequence..sequence.saturating_add(1), 1)).await?;
+        Ok(packed.first().map(|found| location_of(id, found)))
+    }
+
+    /// Returns the unsettled message with this sequence.
+    pub(crate) async fn unpacked_message(self, id: ChannelId, sequence: u64) -> Result<Option<Reserved>, Unavailable> {
         self.look_up(id, |channel| channel.locate(sequence).map(|at| Reserved::new(id, sequence, &at))).await
     }
 
-    /// Returns where the first events with these sequences are in the log: at least one if there are any, and then as
-    /// many as fit into about `max_bytes`.
-    pub(super) async fn ranges(
+    /// Returns where the first events with these sequences are: at least one if there are any, and then as many as fit
+    /// into about `max_bytes`.
+    pub(super) async fn plan(
+        self,
+        id: ChannelId,
+        sequences: Range<u64>,
+        max_bytes: u64,
+    ) -> Result<ReadPlan, Unavailable> {
+        let plan = self.look_up(id, |channel| plan_of(channel, &sequences, max_bytes)).await?;
+
+        Ok(plan.unwrap_or(ReadPlan::unpacked(id, Vec::new())))
+    }
+
+    /// Like [`Self::plan`], but ignores packed events.
+    pub(crate) async fn unpacked_ranges(
         self,
         channel: ChannelId,
         sequences: Range<u64>,
@@ -141,9 +231,21 @@ impl IndexLookup<'_> {
         Ok(self.look_up(channel, |channel| ranges_of(channel, sequences.clone(), max_bytes)).await?.unwrap_or_default())
     }
 
-    /// Returns the sequence of the first event whose body is at this position in the log or after it.
+    /// Returns the sequence of the first event that was stored at this position in the log or after it.
     pub(crate) async fn first_from_body(self, channel: ChannelId, entry: u64, part: u16) -> Result<u64, Unavailable> {
-        Ok(self.look_up(channel, |channel| channel.first_from_body(entry, part)).await?.unwrap_or(1))
+        loop {
+            let packed_end = self.packed_end(channel);
+            if let Some(found) =
+                Box::pin(self.0.packs().seek(channel, Target::Body(Reference::new(entry, part)))).await?
+            {
+                return Ok(found);
+            }
+
+            let found = self.look_up(channel, |channel| channel.first_from_body(entry, part)).await?.unwrap_or(1);
+            if self.is_unaffected(channel, found, packed_end) {
+                return Ok(found);
+            }
+        }
     }
 
     /// Returns the next delayed messages of a channel. There may be none although the page has a successor.
@@ -158,7 +260,7 @@ impl IndexLookup<'_> {
         reverse: bool,
     ) -> Result<DelayedPage, Unavailable> {
         loop {
-            match self.dispatcher.index_blocks().delayed(channel, from, reverse, DELAYED_BLOCKS_PER_STEP) {
+            match self.0.dispatcher().index_blocks().delayed(channel, from, reverse, DELAYED_BLOCKS_PER_STEP) {
                 Ok(page) => return Ok(page),
                 Err(loaded) => self.wait_for_load(loaded).await?,
             }
@@ -168,7 +270,7 @@ impl IndexLookup<'_> {
     /// Waits, with a timeout, for evicted index blocks to be loaded.
     pub(crate) async fn wait_for_load<T>(self, loaded: impl Future<Output = T>) -> Result<T, Unavailable> {
         let timed_out = |_| Unavailable::Unreadable("timed out loading an index block".to_owned());
-        self.clock.timeout(LOAD_TIMEOUT, loaded).await.map_err(timed_out)
+        self.0.runtime().clock.timeout(LOAD_TIMEOUT, loaded).await.map_err(timed_out)
     }
 
     /// Runs a query on a channel. If it needs an evicted block, retries when that is loaded.
@@ -178,7 +280,7 @@ impl IndexLookup<'_> {
         query: impl Fn(&Channel) -> Lookup<T>,
     ) -> Result<Option<T>, Unavailable> {
         loop {
-            match self.dispatcher.index_blocks().look_up(channel, &query) {
+            match self.0.dispatcher().index_blocks().look_up(channel, &query) {
                 Ok(found) => return Ok(found),
                 Err(loaded) => self.wait_for_load(loaded).await?,
             }
@@ -202,7 +304,37 @@ fn messages_of(channel: &Channel, from: u64, reverse: bool, max: usize) -> Looku
     Lookup::Found(messages)
 }
 
-/// Returns the ranges of [`IndexLookup::ranges`], as far as their index blocks are in memory.
+fn location_of(channel: ChannelId, FoundEvent { sequence, event }: &FoundEvent) -> Reserved {
+    let entry = event.body.entry();
+    let part = event.body.part();
+
+    Reserved {
+        channel,
+        sequence: *sequence,
+        entry,
+        part,
+        bytes: event.bytes.len() as u64,
+        receive_count: 0,
+        copy: None,
+    }
+}
+
+/// Returns the plan of [`IndexLookup::plan`], as far as its index blocks are in memory.
+fn plan_of(channel: &Channel, sequences: &Range<u64>, max_bytes: u64) -> Lookup<ReadPlan> {
+    let Some(packed) = channel.plan_packed(sequences.clone(), MAX_PACKED_EVENTS, max_bytes) else {
+        return ranges_of(channel, sequences.clone(), max_bytes).map(|ranges| ReadPlan::unpacked(channel.id(), ranges));
+    };
+
+    let end = sequences.end.min(channel.packed_sequences().map_or(0, |packed| packed.end));
+    let bytes_left = if packed.sequences.end == end { max_bytes.saturating_sub(packed.bytes) } else { 0 };
+    let ranges = ranges_of(channel, sequences.clone(), bytes_left).found().unwrap_or_default();
+
+    // The count and the size limit the read. Its sequences must not, because gaps may be longer than their average.
+    let packed = PackedRange { sequences: sequences.start..end, ..packed };
+    Lookup::Found(ReadPlan { channel: channel.id(), packed: Some(packed), ranges })
+}
+
+/// Returns the ranges of [`IndexLookup::unpacked_ranges`], as far as their index blocks are in memory.
 fn ranges_of(channel: &Channel, mut sequences: Range<u64>, mut bytes: u64) -> Lookup<Vec<MessageRange>> {
     let mut ranges = Vec::new();
     while !sequences.is_empty() && bytes > 0 && ranges.len() < MAX_RANGES {

@@ -123,7 +123,7 @@ impl StateMachine for Machine {
         // The size of the delayed messages is not recorded, so they count with the channel's mean size.
         let of_channel = |channel: &Channel| {
             let totals = channel.totals();
-            channel.waiting_bytes() + totals.delayed * (totals.sent_bytes / totals.sent.max(1))
+            channel.unpacked_bytes() + channel.pack_bytes() + totals.delayed * (totals.sent_bytes / totals.sent.max(1))
         };
 
         Some(
@@ -149,7 +149,7 @@ impl SnapshotSource for StateSnapshot {
     }
 
     fn estimated_parts(&self) -> u64 {
-        self.0.messages()
+        self.0.bodies()
     }
 }
 

@@ -1,6 +1,7 @@
 //! This node's replica of the broker: the outbox, the state machine, the index, and the local or remote leader.
 
 pub(crate) mod bodies;
+pub(crate) mod body_recovery;
 pub mod corruption;
 pub(crate) mod entry_times;
 pub(crate) mod event_reader;
@@ -11,4 +12,5 @@ pub mod leadership;
 pub mod lookup;
 pub(crate) mod machine;
 pub(crate) mod outbox;
+pub(crate) mod pack_reader;
 pub mod replica;

@@ -19,11 +19,14 @@ use super::index_memory::IndexMemory;
 use super::leadership::Leadership;
 use super::lookup::IndexLookup;
 use super::outbox::{COMMON, LeaderScope, Outbox, Submitted};
+use super::pack_reader::PackReader;
+use super::pack_reader::cache::PackCache;
 use crate::cluster::Links;
 use crate::cluster::request::RequestError;
 use crate::dispatch::Dispatcher;
 use crate::types::certificates::CertificateExpiries;
 use crate::types::health::{ClusterHealth, HealthReport};
+use crate::types::packing::PackingStatus;
 use crate::types::rules::Rules;
 use crate::types::service::{Outage, ServiceState};
 
@@ -88,6 +91,8 @@ pub(crate) struct ReplicaParts {
     pub(crate) leadership: Leadership,
     pub(crate) memory: IndexMemory,
     pub(crate) corruption: CorruptionTracker,
+    pub(crate) pack_cache: PackCache,
+    pub(crate) packing: PackingStatus,
     pub(crate) documents: watch::Receiver<Documents>,
     pub(crate) rules: Rules,
     pub(crate) health: Mutex<ClusterHealth>,
@@ -130,12 +135,27 @@ impl Replica {
     /// Returns the lookups in the index of stored messages.
     #[must_use]
     pub fn index(&self) -> IndexLookup<'_> {
-        IndexLookup { dispatcher: &self.0.dispatcher, log: &self.0.log, clock: &self.0.runtime.clock }
+        IndexLookup(self)
     }
 
     /// Returns the reader of stored events.
     pub(crate) fn events(&self) -> EventReader<'_> {
         EventReader(self)
+    }
+
+    /// Returns the reader of packed events.
+    pub(crate) fn packs(&self) -> PackReader<'_> {
+        PackReader(self)
+    }
+
+    pub(super) fn pack_cache(&self) -> &PackCache {
+        &self.0.pack_cache
+    }
+
+    /// Returns what this node has yet to pack and compact while it leads.
+    #[must_use]
+    pub fn packing(&self) -> &PackingStatus {
+        &self.0.packing
     }
 
     /// Returns when a message was stored, unless the disk fails or hangs. Operators must get the other figures then.

@@ -1,7 +1,7 @@
 //! Reading stored messages without delivering them. The management layer checks permissions before it calls this.
 
 use bytes::Bytes;
-use kubemq_broker::{Delayed, Kind, MoveItem, Operation, Stored};
+use kubemq_broker::{Channel, Delayed, Kind, MoveItem, Operation, Stored};
 use kubemq_proto::frame::Frame;
 use kubemq_storage::Error as StorageError;
 use prost::Message as _;
@@ -45,7 +45,14 @@ impl Gateway {
 
     async fn read_events(&self, events: &[Reserved]) -> Result<Vec<Option<Delivery>>, Unavailable> {
         let Some(first) = events.first() else { return Ok(Vec::new()) };
-        let plan = ReadPlan { channel: first.channel, ranges: ranges_of(events, PREFETCH_BYTES) };
+        let first_unpacked =
+            self.replica().dispatcher().read(|state| state.channel_by_id(first.channel).map(Channel::first_unpacked));
+        let packed = events.iter().take_while(|event| Some(event.sequence) < first_unpacked).count();
+        if packed > 0 {
+            return self.read_packed_events(&events[..packed]).await;
+        }
+
+        let plan = ReadPlan::unpacked(first.channel, ranges_of(events, PREFETCH_BYTES));
         let read = self.replica().events().read(&plan).await.or_error()?;
 
         // A search keeps only its matches, which must not keep the others in memory.
@@ -53,6 +60,20 @@ impl Gateway {
         let deliveries = events.iter().zip(read.events).map(|(location, event)| {
             let bytes = if needs_copies { Bytes::copy_from_slice(&event.event?) } else { event.event? };
             Some(Delivery::new(location, event.time, 0, bytes))
+        });
+        Ok(deliveries.collect())
+    }
+
+    /// Reads the first of these events, which are neighbors in their channel in either order.
+    async fn read_packed_events(&self, events: &[Reserved]) -> Result<Vec<Option<Delivery>>, Unavailable> {
+        let count: usize = ranges_of(events, PREFETCH_BYTES).iter().map(|range| usize::from(range.count)).sum();
+        let Some((first, last)) = events.first().zip(events[..count].last()) else { return Ok(Vec::new()) };
+        let sequences = first.sequence.min(last.sequence)..first.sequence.max(last.sequence) + 1;
+        let found = self.replica().packs().all_events(first.channel, sequences).await?;
+
+        let deliveries = events[..count].iter().map(|location| {
+            let event = &found[found.binary_search_by_key(&location.sequence, |found| found.sequence).ok()?].event;
+            Some(Delivery::new(location, event.time, 0, Bytes::copy_from_slice(&event.bytes)))
         });
         Ok(deliveries.collect())
     }

@@ -212,6 +212,7 @@ impl Session {
                     member,
                     connection,
                     reading: None,
+                    unread: None,
                     read_error: None,
                     batch_events: FETCH_EVENTS,
                     is_lagging: false,
@@ -363,7 +364,8 @@ impl Drop for PendingSubscription {
 
 /// How a read from disk ended.
 enum ReadOutcome {
-    Buffered,
+    /// The events are in the member's buffer, except these.
+    Buffered(Option<Assignment>),
     /// The events were taken from the member in the meantime.
     Revoked,
     Failed(Unavailable),
@@ -376,6 +378,8 @@ pub struct StoredSubscription {
     member: Arc<Member>,
     connection: Connection,
     reading: Option<BoxFuture<'static, ReadOutcome>>,
+    /// Packed events that are assigned to the member, but were more than the last read had estimated.
+    unread: Option<Assignment>,
     /// Ends the subscription once the events before the unreadable one are delivered.
     read_error: Option<Unavailable>,
     /// How many events the next fetch gets at most.
@@ -507,7 +511,7 @@ impl StoredSubscription {
         self.reading = None;
 
         match outcome {
-            ReadOutcome::Buffered => {}
+            ReadOutcome::Buffered(unread) => self.unread = unread,
             // A long read looks like a stalled connection. On a slow disk, only a smaller batch ever arrives.
             ReadOutcome::Revoked => self.batch_events = 1,
             ReadOutcome::Failed(error) => self.read_error = Some(error),
@@ -531,19 +535,27 @@ impl StoredSubscription {
         let want = FetchLimit { events, bytes: budget.allowance().clamp(SMALL_RESPONSE_BYTES, FETCH_BYTES) };
 
         let replica = self.gateway.replica();
-        let assigned = replica.dispatcher().subscribers().assign_events(&self.key, &self.member, want, waker);
-        let Some(Assignment { generation, channel, ranges }) = assigned else {
+        let unread = self.unread.take().filter(|unread| self.member.holds(unread.generation));
+        let assigned = match unread {
+            Some(unread) if events == 0 => {
+                self.unread = Some(unread);
+                return false;
+            }
+            Some(unread) => Some(unread.limited_to(want)),
+            None => replica.dispatcher().subscribers().assign_events(&self.key, &self.member, want, waker),
+        };
+        let Some(Assignment { generation, channel, packed, ranges }) = assigned else {
             self.is_lagging = false;
             return false;
         };
         self.batch_events = FETCH_EVENTS.min(2 * self.batch_events);
 
         let filter = self.filter();
-        let mut plan = ReadPlan { channel, ranges };
+        let mut plan = ReadPlan { channel, packed, ranges };
         let cached = replica.events().take_cached(&mut plan);
         self.member.add(generation, filtered(cached.events, filter.as_deref()), budget.reserve(cached.copied_bytes));
 
-        if !plan.ranges.is_empty() {
+        if !plan.is_empty() {
             self.start_reading(plan, generation, filter);
         }
         true
@@ -558,11 +570,12 @@ impl StoredSubscription {
         self.is_lagging = true;
         self.reading = Some(Box::pin(async move {
             let read = replica.events().read(&plan).await;
+            let unread = unread_part(plan, generation, read.next_sequence());
             let is_buffered = member.add(generation, filtered(read.events, filter.as_deref()), memory);
 
             match read.error {
                 Some(error) => ReadOutcome::Failed(error),
-                None if is_buffered => ReadOutcome::Buffered,
+                None if is_buffered => ReadOutcome::Buffered(unread),
                 None => ReadOutcome::Revoked,
             }
         }));
@@ -575,6 +588,15 @@ impl StoredSubscription {
         let settings = replica.rules().resolve(Kind::EventsStore, replica.topic_of(channel))?;
         settings.filter_for(subscriber.name()).filter(|_| subscriber.is_group()).cloned()
     }
+}
+
+/// Returns the packed events of a plan from `next` on, if there are any.
+fn unread_part(plan: ReadPlan, generation: u64, next: Option<u64>) -> Option<Assignment> {
+    let mut packed = plan.packed?;
+    packed.sequences.start = next?;
+
+    let has_more = !packed.sequences.is_empty();
+    has_more.then(|| Assignment { generation, channel: plan.channel, packed: Some(packed), ranges: Vec::new() })
 }
 
 /// Marks the events that `filter` rejects as skipped.

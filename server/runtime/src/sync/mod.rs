@@ -3,6 +3,6 @@
 //! tokio's channels and locks are deterministic, except for its `watch`, which wakes waiters in random order. Our
 //! [`watch`] wakes them in FIFO order.
 
-pub use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+pub use tokio::sync::{Mutex, MutexGuard, Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 pub mod watch;

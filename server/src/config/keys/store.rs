@@ -1,5 +1,9 @@
 //! Keys for the node and its store: where data is kept, and for how long.
 
+use std::time::Duration;
+
+use kubemq_schema::quantities;
+
 use crate::config::key::{GIB, I64_MAX, Kind, MIB};
 
 keys! {
@@ -32,6 +36,17 @@ keys! {
         default: "64MiB",
         doc: "The size of one log segment file, which is preallocated. Disk space is reclaimed in whole segments.",
         since: "0.1",
+    }
+
+    PACK_AFTER {
+        name: "store.packAfter",
+        aliases: &[],
+        env: &["STORE_PACK_AFTER"],
+        kind: Kind::Custom { values: "a duration from 1s to 365d, or off", parse: check_pack_after },
+        default: "5m",
+        doc: "The age from which the leader compresses stored events. It does so earlier if disk space or index memory \
+             runs short. With `off`, only compacted channels are compressed.",
+        since: "0.5",
     }
 
     SNAPSHOT_IDLE {
@@ -192,4 +207,19 @@ keys! {
              store channel without a group is rejected if it subscribes to that channel again.",
         since: "0.2",
     }
+}
+
+/// Parses `store.packAfter`. `None` means off.
+pub(crate) fn pack_after(text: &str) -> Result<Option<Duration>, String> {
+    if text.eq_ignore_ascii_case("off") || text == "false" {
+        return Ok(None);
+    }
+
+    let allowed = Duration::from_secs(1)..=Duration::from_secs(365 * 24 * 3600);
+    let age = quantities::duration(text, "seconds").ok().filter(|age| allowed.contains(age));
+    age.map(Some).ok_or_else(|| format!("{text:?} is neither off nor a duration from 1s to 365d, such as 90s or 5m"))
+}
+
+fn check_pack_after(text: &str) -> Result<String, String> {
+    Ok(pack_after(text)?.map_or("off", |_| text).to_owned())
 }

@@ -177,7 +177,7 @@ impl Channel {
         ranges
     }
 
-    /// Returns the lowest sequence whose body is at this position in the log or after it, or the next sequence if there
+    /// Returns the lowest unpacked sequence whose body is at this position in the log or after it, or the next sequence if there
     /// is none. Intended for channels that contain no copies.
     #[must_use]
     pub fn first_from_body(&self, entry: u64, part: u16) -> Lookup<u64> {

@@ -1,6 +1,6 @@
 //! The snapshot records of Kafka's state, which the digest hashes too. A state that Kafka never touched has none.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 
 use crate::channel::Channel;
 use crate::codec::{
@@ -13,6 +13,7 @@ use crate::name::{ChannelId, Kind, Name};
 use crate::operation::BatchCodec;
 use crate::producers::{ProducerKey, ProducerState, StoredBatch};
 use crate::state::State;
+use crate::state::records::{Records, put_numbers};
 use crate::time_index::{EventTimes, Span};
 use crate::topic::{Commit, CompressedBatch, Layout};
 
@@ -29,38 +30,13 @@ const GROUP_MEMBER: u8 = 27;
 /// A further part of the member before it.
 pub(crate) const MEMBER_PART: u8 = 28;
 
-/// A record takes no more items once it has this size.
-const FULL_RECORD_BYTES: usize = 64 << 10;
-
 const SINGLE: u8 = 0;
 const PARTITIONED: u8 = 1;
 const PARTITION_OF: u8 = 2;
 /// Starts the last compressed batch, which precedes the layout. No topic has one below level 6.
 const LAST_COMPRESSED: u8 = 3;
 
-/// Records with their tags.
-#[derive(Default)]
-pub(crate) struct Records(pub(crate) Vec<(u8, BytesMut)>);
-
 impl Records {
-    /// Starts a record.
-    fn record(&mut self, tag: u8) -> &mut BytesMut {
-        let index = self.0.len();
-        self.0.push((tag, BytesMut::new()));
-        &mut self.0[index].1
-    }
-
-    /// Returns the record for the next item of a list.
-    fn item(&mut self, tag: u8) -> &mut BytesMut {
-        match self.0.last() {
-            Some((last, content)) if *last == tag && content.len() < FULL_RECORD_BYTES => {
-                let index = self.0.len() - 1;
-                &mut self.0[index].1
-            }
-            _ => self.record(tag),
-        }
-    }
-
     pub(crate) fn of_channel(channel: &Channel) -> Self {
         let mut records = Self::default();
         let Some(topic) = &channel.topic else { return records };
@@ -124,10 +100,6 @@ impl Records {
         }
         records
     }
-}
-
-fn put_numbers(out: &mut BytesMut, numbers: impl IntoIterator<Item = u64>) {
-    numbers.into_iter().for_each(|number| put_number(out, number));
 }
 
 /// Reads a record from [`TOPIC`] to [`COMMITS`].

@@ -3,7 +3,7 @@
 //! The records from before the split belong to partition 0, but only the topic's channel indexes them. They count
 //! against the limit of that partition alone. While they remain, the channel is trimmed after them, which leaves a gap.
 
-use crate::channel::{Channel, Removed};
+use crate::channel::{Channel, Measure, Removed};
 use crate::effect::{OperationError, Outcome};
 use crate::levels::CLIENT_LEVEL;
 use crate::name::ChannelId;
@@ -30,12 +30,13 @@ struct UnsplitSize {
 
 impl UnsplitSize {
     fn of(topic: &Channel, split: u64) -> Self {
-        let mut size = Self::default();
-        let mut from = topic.start();
+        let packed = topic.packed_size_of(1..split).stored;
+        let mut size = Self { estimated: packed, certain: packed };
+        let mut from = topic.first_unpacked();
 
         while from < split {
             let (end, count, bytes) = topic.runs.size_estimate(from).unwrap_or((from + 1, 1, 0));
-            let share = bytes / count.max(1) * (end.min(split) - from);
+            let share = topic.measure_unpacked(bytes / count.max(1) * (end.min(split) - from), Measure::Stored);
 
             size.estimated += share;
             size.certain += if end <= split { share } else { 0 };
@@ -46,22 +47,25 @@ impl UnsplitSize {
 }
 
 impl State {
-    /// Returns what the channel of a topic or of a partition must drop if each partition may hold `partition_bytes`.
+    /// Returns what the channel of a topic or of a partition must drop if each partition may take `partition_bytes` on
+    /// disk.
     #[must_use]
     pub fn topic_excess(&self, topic: &Channel, partition_bytes: u64) -> TopicExcess {
         let combined_bytes = partition_bytes.saturating_mul(topic.partition_count().into());
+        let last_to_remove = |from: u64, excess: u64| topic.last_to_remove(from, excess, Measure::Stored);
         let with_unsplit = self.partition(topic, 0).filter(|partition| partition.extents().count() > 1);
         let (Some(partition), Layout::Partitioned { split, .. }) = (with_unsplit, topic.layout()) else {
-            return TopicExcess { from_start: topic.excess_over(combined_bytes), after_split: 0 };
+            let excess = topic.measure(Measure::Stored).saturating_sub(combined_bytes);
+            return TopicExcess { from_start: last_to_remove(1, excess), after_split: 0 };
         };
 
         let unsplit = UnsplitSize::of(topic, *split);
-        let allowed = partition_bytes.saturating_sub(partition.channel().waiting_bytes());
-        let from_start = topic.last_to_remove(1, unsplit.certain.saturating_sub(allowed)).min(split - 1);
+        let allowed = partition_bytes.saturating_sub(partition.channel().measure(Measure::Stored));
+        let from_start = last_to_remove(1, unsplit.certain.saturating_sub(allowed)).min(split - 1);
 
-        let later_bytes = topic.waiting_bytes().saturating_sub(unsplit.estimated);
-        let upto = topic.last_to_remove(*split, later_bytes.saturating_sub(combined_bytes)).min(max_gap_end(topic));
-        let removes_any = topic.next_unsettled(*split).is_some_and(|first| first <= upto);
+        let later_bytes = topic.measure(Measure::Stored).saturating_sub(unsplit.estimated);
+        let upto = last_to_remove(*split, later_bytes.saturating_sub(combined_bytes)).min(max_gap_end(topic));
+        let removes_any = topic.next_retained(*split).is_some_and(|first| first <= upto);
         let is_supported = self.documents.level() >= CLIENT_LEVEL;
 
         TopicExcess { from_start, after_split: if removes_any && is_supported { upto } else { 0 } }

@@ -112,6 +112,11 @@ impl State {
         });
     }
 
+    /// Returns the revision of a topic's document, or 0 if it has none.
+    pub(crate) fn topic_revision(&self, topic: &str) -> u64 {
+        self.documents.get(&document_name(topic)).map_or(0, |document| document.revision)
+    }
+
     /// Removes the partitions, the producer states and the document of an events-store channel that was deleted.
     pub(crate) fn remove_topic(&mut self, topic: &Channel, context: &mut ApplyContext) {
         for partition in topic.partition_ids() {

@@ -9,6 +9,7 @@ use super::ReferencedRange;
 use super::evicted::{EvictedBlocks, EvictedByOwner, Owner};
 use crate::channel::Channel;
 use crate::copies::MessageCopy;
+use crate::pack::Pack;
 use crate::reference::Reference;
 use crate::runs::Run;
 use crate::state::State;
@@ -23,11 +24,13 @@ const OPERATION_BYTES: u64 = 16;
 /// Returns all sources of a state.
 pub(super) fn of(state: &State, mut evicted: EvictedByOwner) -> Vec<Source> {
     let mut sources = Vec::new();
-    for (id, channel) in state.channels.iter().filter(|(_, channel)| channel.waiting() > 0) {
+    for (id, channel) in state.channels.iter().filter(|(_, channel)| channel.unpacked_count() > 0) {
         let runs = ChannelRuns::new(channel, evicted.remove(&Owner::Channel(*id)));
         sources.push(Source::Runs(Box::new(runs)));
         sources.extend(channel.copies.blocks().map(|block| Source::Copies(CopyBlock::new(channel, block))));
     }
+
+    sources.push(Source::Packs(pack_ranges(state)));
 
     for (number, bucket) in state.timers.buckets() {
         let timers = BucketTimers::new(bucket, evicted.remove(&Owner::Bucket(*number)));
@@ -42,6 +45,7 @@ pub(super) enum Source {
     Runs(Box<ChannelRuns>),
     Copies(CopyBlock),
     Timers(Box<BucketTimers>),
+    Packs(std::vec::IntoIter<ReferencedRange>),
 }
 
 /// What a source does next.
@@ -58,13 +62,14 @@ impl Source {
             Self::Runs(runs) => runs.advance(),
             Self::Copies(copies) => Ok(copies.advance()),
             Self::Timers(timers) => timers.advance(state),
+            Self::Packs(ranges) => Ok(ranges.next().map_or(Advance::End, Advance::Next)),
         }
     }
 
     pub(super) fn feed(&mut self, bytes: Bytes) {
         let evicted = match self {
             Self::Runs(runs) => runs.evicted.as_mut(),
-            Self::Copies(_) => None,
+            Self::Copies(_) | Self::Packs(_) => None,
             Self::Timers(timers) => timers.evicted.as_mut(),
         };
         if let Some(evicted) = evicted {
@@ -228,6 +233,20 @@ fn timer_ranges<'a>(state: &State, timers: impl Iterator<Item = &'a Timer>) -> s
         Some(range(timer.body, 1, u64::from(timer.scheduled.bytes), channel))
     });
     ranges.collect::<Vec<_>>().into_iter()
+}
+
+/// Lists the packs of all channels. A rewritten pack is later in the log than its successors, so they must be sorted.
+fn pack_ranges(state: &State) -> std::vec::IntoIter<ReferencedRange> {
+    let range_of = |pack: &Pack| ReferencedRange {
+        entry: pack.body.entry(),
+        first_part: pack.body.part(),
+        count: pack.parts,
+        bytes: pack.stored_bytes,
+    };
+
+    let mut ranges: Vec<_> = state.channels.values().flat_map(|channel| channel.packs()).map(range_of).collect();
+    ranges.sort_unstable_by_key(|range| range.start());
+    ranges.into_iter()
 }
 
 /// Builds the range of `count` bodies starting at `first`, given the total size of their messages and their channel.

@@ -80,6 +80,7 @@ pub(crate) struct StoredEvent {
     pub(crate) sequence: u64,
     pub(crate) time: u64,
     /// The stored bytes, or `None` if the event is skipped because it is unreadable or the group's filter rejects it.
+    /// The last sequence of a gap stands for the whole gap.
     pub(crate) event: Option<Bytes>,
 }
 
@@ -240,6 +241,11 @@ impl Member {
         (window.taken, !window.events.is_empty())
     }
 
+    /// Returns whether the events that were assigned in `generation` are still the member's.
+    pub(crate) fn holds(&self, generation: u64) -> bool {
+        self.window.lock().generation == generation
+    }
+
     /// Buffers events that were read, with their memory. Returns `false` if they were revoked since `generation`.
     pub(crate) fn add(&self, generation: u64, events: Vec<StoredEvent>, memory: MemoryReservation) -> bool {
         let mut window = self.window.lock();
@@ -284,13 +290,13 @@ impl Window {
         self.spans.get_mut(self.open)
     }
 
-    /// Removes the next event from its span, so that it holds back no offset. It does not count as taken, because
-    /// clients and other nodes confirm events by the number that they have received.
+    /// Removes the next events up to `sequence` from their span, so that they hold back no offset. They do not count as
+    /// taken, because clients and other nodes confirm events by the number that they have received.
     fn skip(&mut self, sequence: u64) {
-        let Some(span) = self.open_span().filter(|span| span.next == sequence) else { return };
+        let Some(span) = self.open_span().filter(|span| (span.next..span.end).contains(&sequence)) else { return };
         let rest = AssignedSpan { committed: sequence + 1, next: sequence + 1, end: span.end };
-        span.end = sequence;
-        if span.committed == sequence {
+        span.end = span.next;
+        if span.committed == span.end {
             self.spans.remove(self.open);
         } else {
             self.open += 1;

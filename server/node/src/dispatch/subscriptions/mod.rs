@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
-use kubemq_broker::{Channel, ChannelId, Documents, Kind, Lookup, MessageRange, Operation, SubscriberKey};
+use kubemq_broker::{Channel, ChannelId, Documents, Kind, Lookup, MessageRange, Operation, PackedRange, SubscriberKey};
 use kubemq_runtime::sync::Notify;
 
 use self::member::Window;
@@ -72,7 +72,7 @@ impl SubscriptionKey {
 
     /// Logs a warning if the channel no longer has the event `next`, which the subscriber needs. Returns whether it did.
     pub(crate) fn warn_if_removed(&self, channel: &Channel, next: u64) -> bool {
-        let first = channel.next_unsettled(next).unwrap_or_else(|| channel.start());
+        let first = channel.next_retained(next).unwrap_or_else(|| channel.start());
         if next < first {
             tracing::warn!(
                 channel = &*self.channel,
@@ -152,7 +152,20 @@ pub(crate) struct Assignment {
     /// The generation of the member's window.
     pub(crate) generation: u64,
     pub(crate) channel: ChannelId,
+    /// An assignment has either packed events or others.
+    pub(crate) packed: Option<PackedRange>,
     pub(crate) ranges: Vec<MessageRange>,
+}
+
+impl Assignment {
+    /// Makes the next read of packed events take as many as `limit` allows.
+    pub(crate) fn limited_to(mut self, limit: FetchLimit) -> Self {
+        if let Some(packed) = &mut self.packed {
+            packed.count = limit.events;
+            packed.bytes = limit.bytes;
+        }
+        self
+    }
 }
 
 /// An offset to commit.
@@ -429,10 +442,15 @@ impl Core {
             u64::MAX
         };
         let mut window = member.window.lock();
-        let (ranges, evicted) =
-            position.take(channel, FetchLimit { events: want.events.min(max_events), ..want }, &mut window);
-        self.dispatch.evicted.request(channel.id(), evicted);
-        if ranges.is_empty() {
+        let want = FetchLimit { events: want.events.min(max_events), ..want };
+        let packed = position.take_packed(channel, want, &mut window);
+        let mut ranges = Vec::new();
+        if packed.is_none() {
+            let evicted;
+            (ranges, evicted) = position.take(channel, want, &mut window);
+            self.dispatch.evicted.request(channel.id(), evicted);
+        }
+        if packed.is_none() && ranges.is_empty() {
             drop(window);
             active.wait(member, waker);
             return None;
@@ -440,7 +458,7 @@ impl Core {
         if position.has_more(channel) {
             active.wake(1);
         }
-        Some(Assignment { generation: window.generation, channel: channel.id(), ranges })
+        Some(Assignment { generation: window.generation, channel: channel.id(), packed, ranges })
     }
 
     /// Removes a member. Returns the offset to commit, if it has changed. Only the leader knows the offset of a group.
@@ -659,7 +677,22 @@ impl Position {
         self.next < channel.next_sequence() || !self.released.is_empty()
     }
 
-    /// Takes the next ranges for a member: released events first, then new ones. Also returns the evicted index block,
+    /// Takes the next events for a member if they are packed: released events first, then new ones.
+    fn take_packed(&mut self, channel: &Channel, want: FetchLimit, window: &mut Window) -> Option<PackedRange> {
+        let packed_end = channel.packed_sequences()?.end;
+        let mut candidates =
+            self.released.iter().chain([(self.next, u64::MAX)]).take_while(|(from, _)| *from < packed_end);
+        let range = candidates.find_map(|(from, end)| channel.plan_packed(from..end, want.events, want.bytes))?;
+        drop(candidates);
+
+        // Released events before the range were trimmed in the meantime.
+        self.released.remove((0, range.sequences.end));
+        self.next = self.next.max(range.sequences.end);
+        window.add(range.sequences.start, range.sequences.end);
+        Some(range)
+    }
+
+    /// Takes the next unpacked ranges for a member: released events first, then new ones. Also returns the evicted index block,
     /// if any, that must be loaded for the following events.
     fn take(&mut self, channel: &Channel, want: FetchLimit, window: &mut Window) -> (Vec<MessageRange>, Option<u64>) {
         let mut ranges = Vec::new();

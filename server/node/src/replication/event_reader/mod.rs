@@ -1,20 +1,21 @@
 //! Reads stored events, for subscribers, bindings, Kafka fetches, searches, browsing and export.
 //!
 //! A read has two steps, so that its caller can reserve memory in between: the index yields a [`ReadPlan`], and the log
-//! the events. An event that cannot be read now ends the read with an error. It is skipped only if its channel no longer
+//! the events, from their entries or from [packs](super::pack_reader). An event that cannot be read now ends the read with an error. It is skipped only if its channel no longer
 //! has it, or if it is lost on every node, which is logged and counted (see [`corruption`](super::corruption)).
 
-mod recovery;
+mod packed;
 #[cfg(test)]
 mod tests;
 
 use std::ops::Range;
 
 use bytes::Bytes;
-use kubemq_broker::{Channel, ChannelId, MessageRange, Operation};
+use kubemq_broker::{Channel, ChannelId, MessageRange, Operation, PackedRange, Reference};
 use kubemq_storage::log::PartsRead;
 
 use super::bodies::{self, RangeRead};
+use super::body_recovery::{Body, Recovered};
 use super::replica::{Replica, Unavailable};
 use crate::dispatch::StoredEvent;
 
@@ -22,20 +23,62 @@ use crate::dispatch::StoredEvent;
 #[derive(Clone, Debug)]
 pub(crate) struct ReadPlan {
     pub(crate) channel: ChannelId,
+    /// The packed events, which come first. A read that ends among them reads none of the others.
+    pub(crate) packed: Option<PackedRange>,
     pub(crate) ranges: Vec<MessageRange>,
 }
 
 impl ReadPlan {
+    /// Returns the plan for events that are not packed.
+    pub(crate) fn unpacked(channel: ChannelId, ranges: Vec<MessageRange>) -> Self {
+        Self { channel, packed: None, ranges }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.packed.is_none() && self.ranges.is_empty()
+    }
+
+    /// Returns the number and the estimated size of the events of each range, the packed one first.
+    pub(crate) fn sizes(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        let packed = self.packed.iter().map(|range| (range.count, range.bytes));
+
+        packed.chain(self.ranges.iter().map(|range| (range.count.into(), range.bytes)))
+    }
+
     /// Estimates the size of the events, with `overhead` bytes added to each.
     pub(crate) fn bytes(&self, overhead: u64) -> u64 {
-        self.ranges.iter().map(|range| range.bytes + u64::from(range.count) * overhead).sum()
+        self.sizes().map(|(count, bytes)| bytes + count * overhead).sum()
+    }
+
+    /// Shortens the plan to the events that fit into `memory`, with `overhead` bytes added to each. Returns the rest of
+    /// that memory.
+    pub(crate) fn cut_to(&mut self, mut memory: u64, overhead: u64) -> u64 {
+        let mut afford = |count: u64, bytes: u64| {
+            let each = bytes.div_ceil(count);
+            let affordable = count.min(memory / (each + overhead));
+            memory = memory.saturating_sub((each + overhead) * count);
+            (affordable, each * affordable)
+        };
+
+        self.packed = self.packed.take().and_then(|range| {
+            let (count, bytes) = afford(range.count, range.bytes);
+            (count > 0).then_some(PackedRange { count, bytes, ..range })
+        });
+        self.ranges.retain_mut(|range| {
+            let (count, bytes) = afford(range.count.into(), range.bytes);
+            range.count = u16::try_from(count).unwrap_or(range.count);
+            range.bytes = bytes;
+            count > 0
+        });
+        memory
     }
 }
 
 /// The events of a plan, or the first of them.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
-    /// One for each planned sequence, in order. One that is skipped has no content.
+    /// One for each planned sequence, in order. One that is skipped has no content, and among packed events it stands for
+    /// all sequences since the one before it.
     pub(crate) events: Vec<StoredEvent>,
     /// Why the following event cannot be read now.
     pub(crate) error: Option<Unavailable>,
@@ -45,6 +88,14 @@ impl Events {
     /// Returns the sequence at which the next read continues, unless nothing was read.
     pub(crate) fn next_sequence(&self) -> Option<u64> {
         self.events.last().map(|last| last.sequence + 1)
+    }
+
+    /// Adds a gap.
+    fn skip(&mut self, sequences: Range<u64>) {
+        if !sequences.is_empty() {
+            self.events.pop_if(|last| last.event.is_none() && last.sequence + 1 == sequences.start);
+            self.events.push(StoredEvent { sequence: sequences.end - 1, time: 0, event: None });
+        }
     }
 
     /// Fails only if there is no event before the error. Otherwise the next read meets the error again.
@@ -82,14 +133,14 @@ impl EventReader<'_> {
         sequences: Range<u64>,
         max_bytes: u64,
     ) -> Result<ReadPlan, Unavailable> {
-        Ok(ReadPlan { channel, ranges: self.0.index().ranges(channel, sequences, max_bytes).await? })
+        self.0.index().plan(channel, sequences, max_bytes).await
     }
 
     /// Removes the first events from a plan and returns them, as far as they are in memory.
     pub(crate) fn take_cached(self, plan: &mut ReadPlan) -> CachedEvents {
         let mut cached = CachedEvents::default();
         let mut taken = 0;
-        for range in &plan.ranges {
+        for range in plan.ranges.iter().filter(|_| plan.packed.is_none()) {
             let Some(entry) = self.0.log().cached_entry(range.entry) else { break };
             let parts: Option<Vec<Bytes>> = bodies::parts(range).map(|part| entry.part(part)).collect();
             let Some(mut parts) = parts else { break };
@@ -129,24 +180,59 @@ impl EventReader<'_> {
     }
 
     async fn assemble(self, plan: &ReadPlan, reads: Vec<RangeRead>) -> Events {
-        let mut events = Vec::with_capacity(plan.ranges.iter().map(|range| usize::from(range.count)).sum());
-        for (range, read) in plan.ranges.iter().zip(reads) {
-            match read {
-                RangeRead::Read(parts) => events.extend(decode_range(range, parts)),
+        let mut read = Events::default();
+        if let Some(packed) = &plan.packed {
+            read = Box::pin(self.read_packed(plan.channel, packed)).await;
+            if read.next_sequence() != Some(packed.sequences.end) {
+                return read;
+            }
+        }
+
+        read.events.reserve(plan.ranges.iter().map(|range| usize::from(range.count)).sum());
+        for (range, range_read) in plan.ranges.iter().zip(reads) {
+            match range_read {
+                RangeRead::Read(parts) => read.events.extend(decode_range(range, parts)),
                 RangeRead::OverLimit => break,
                 RangeRead::Failed => {
                     for sequence in range.sequences() {
                         match Box::pin(self.recover(plan.channel, sequence)).await {
-                            Ok(Some(read)) => events.push(decode(sequence, read.time, &read.bytes)),
-                            Ok(None) => events.push(StoredEvent { sequence, time: 0, event: None }),
-                            Err(error) => return Events { events, error: Some(error) },
+                            Ok(event) => read.events.push(event),
+                            Err(error) => return Events { error: Some(error), ..read },
                         }
                     }
                 }
             }
         }
+        read
+    }
 
-        Events { events, error: None }
+    /// Looks up an event again and reads it: it has moved, was packed or removed, or is corrupt on this node.
+    async fn recover(self, channel: ChannelId, sequence: u64) -> Result<StoredEvent, Unavailable> {
+        let replica = self.0;
+        let skipped = StoredEvent { sequence, time: 0, event: None };
+
+        if let Some(event) = replica.index().unpacked_message(channel, sequence).await? {
+            let part = Reference::new(event.entry, event.part);
+            let is_referenced = || {
+                replica
+                    .dispatcher()
+                    .read(|state| state.channel_by_id(channel).is_some_and(|it| it.is_unsettled(sequence)))
+            };
+            match replica.recover_body(part, is_referenced).await? {
+                Recovered::Read(read) => return Ok(decode(sequence, read.time, &read.bytes)),
+                Recovered::Failed(cause) => {
+                    return replica.skip_lost(Body { channel, sequence, part }, &cause).map(|()| skipped);
+                }
+                Recovered::Unreferenced => {}
+            }
+        }
+
+        let packed = replica.packs().first_events(channel, sequence..sequence + 1, 1).await?;
+        Ok(packed.first().map_or(skipped, |found| StoredEvent {
+            sequence,
+            time: found.event.time,
+            event: Some(Bytes::copy_from_slice(&found.event.bytes)),
+        }))
     }
 }
 

@@ -37,12 +37,9 @@ impl KafkaSession {
         let placeholder = self.read(|state| state.topic(&topic.name).filter(|it| it.is_placeholder()).map(Channel::id));
         let count = (placeholder.is_none() || partitions > 1).then_some(partitions);
         let change = SetTopic { name, id: placeholder, partitions: count, document, followers: 0 };
-        let event = event("topic.create", &topic.name).with("partitions", partitions).with("config", &config);
+        let event = event("topic.create", &topic.name).with("partitions", partitions).with("config", config.explicit());
         let id = match self.set_topic(change, Some(event), validate_only).await? {
-            Outcome::Created { channel, .. } => {
-                self.warn_of_compaction(&topic.name, &config);
-                channel
-            }
+            Outcome::Created { channel, .. } => channel,
             Outcome::Rejected(OperationError::Conflict | OperationError::PartitionCount) => {
                 return Err(ErrorCode::TopicAlreadyExists.because(format!("topic {} already exists", topic.name)));
             }
@@ -172,14 +169,10 @@ impl KafkaSession {
             let config = change(config)?;
             let document = Some((revision, document(&config)));
             let change = SetTopic { name, id: Some(id), partitions: None, document, followers: 0 };
-            let event = event("topic.configure", topic).with("config", &config);
+            let event = event("topic.configure", topic).with("config", config.explicit());
 
             match self.set_topic(change, Some(event), validate_only).await? {
                 Outcome::Rejected(OperationError::Conflict) => {}
-                Outcome::Created { .. } => {
-                    self.warn_of_compaction(topic, &config);
-                    return Ok(());
-                }
                 outcome => return accepted(outcome).map(drop),
             }
         }
@@ -236,17 +229,6 @@ impl KafkaSession {
             entry.value = limit.unwrap_or_else(|| "-1".to_owned());
         }
         entries
-    }
-
-    fn warn_of_compaction(&self, topic: &str, config: &TopicConfig) {
-        if config.asks_for_compaction() && self.is_new_warning("cleanup.policy", topic) {
-            tracing::warn!(
-                topic,
-                "topics are never compacted: old values of a key stay, and a tombstone erases nothing; plan disk space \
-                 for all of its records, because retention also deletes the latest value of a key, and with it the \
-                 state of Kafka Streams or Connect"
-            );
-        }
     }
 }
 

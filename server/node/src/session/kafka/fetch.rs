@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use kubemq_broker::{BatchCodec, ChannelId, Kind, MessageRange, State};
+use kubemq_broker::{BatchCodec, ChannelId, Kind, State};
 use kubemq_proto::kafka::decode_event;
 use kubemq_raft::ClockOffset;
 use kubemq_runtime::sync::Notify;
@@ -209,7 +209,14 @@ impl KafkaSession {
         let mut space =
             Space { bytes: max_bytes, memory: self.gateway().0.response_budget.allowance(), is_empty: true };
         let mut all = Vec::with_capacity(available.len());
-        for (wanted, available) in request.partitions.iter().zip(available) {
+        for (wanted, mut available) in request.partitions.iter().zip(available) {
+            if let Ok(unsplit) = &available
+                && unsplit.channel != unsplit.tail
+                && let Some(later) = Box::pin(self.after_compacted_extent(wanted, unsplit)).await
+            {
+                available = later;
+            }
+
             all.push(match available {
                 Ok(available) => self.plan_partition(available, wanted.max_bytes, &mut space).await,
                 Err(error) => Err(error),
@@ -219,11 +226,29 @@ impl KafkaSession {
         all
     }
 
+    /// If compaction has removed the rest of the records from before a topic grew, returns what follows them. A response
+    /// without records would stall some clients.
+    async fn after_compacted_extent(
+        &self,
+        wanted: &FetchPartition,
+        unsplit: &Available,
+    ) -> Option<KafkaResult<Available>> {
+        let Available { channel, sequences, .. } = unsplit;
+        let first = self.replica().index().messages(*channel, sequences.start, false, 1).await.ok()?.pop();
+        if first.is_some_and(|first| first.sequence < sequences.end) {
+            return None;
+        }
+
+        let later = FetchPartition { offset: signed(sequences.end) - 1, ..wanted.clone() };
+        // The records may be missing because they have just been trimmed.
+        Some(self.read(|state| Available::of(state, wanted).and_then(|_| Available::of(state, &later))))
+    }
+
     async fn plan_partition(&self, available: Available, max_bytes: u64, space: &mut Space) -> KafkaResult<Planned> {
         let channel = available.channel;
         let bytes = max_bytes.min(space.bytes).min(space.memory).max(u64::from(space.is_empty));
         if available.sequences.is_empty() || bytes == 0 {
-            return Ok(Planned { available, plan: ReadPlan { channel, ranges: Vec::new() } });
+            return Ok(Planned { available, plan: ReadPlan::unpacked(channel, Vec::new()) });
         }
 
         let plan = self.replica().events().plan(channel, available.sequences.clone(), bytes).await;
@@ -231,15 +256,15 @@ impl KafkaSession {
 
         space.bytes = space.bytes.saturating_sub(plan.bytes(0));
         space.memory = space.memory.saturating_sub(plan.bytes(RECORD_OVERHEAD_BYTES));
-        space.is_empty &= plan.ranges.is_empty();
+        space.is_empty &= plan.is_empty();
         Ok(Planned { available, plan })
     }
 
     /// Reserves memory for as many of the planned records as the node can afford, and returns how much they may use.
     async fn reserve(&self, planned: &[KafkaResult<Planned>], memory: &mut MemoryReservation) -> u64 {
         let sizes = || {
-            let ranges = planned.iter().flatten().flat_map(|planned| &planned.plan.ranges);
-            ranges.flat_map(|range| std::iter::repeat_n(record_memory(range), range.count.into()))
+            let ranges = planned.iter().flatten().flat_map(|planned| planned.plan.sizes());
+            ranges.flat_map(|(count, bytes)| (0..count).map(move |_| bytes.div_ceil(count) + RECORD_OVERHEAD_BYTES))
         };
 
         let budget = &self.gateway().0.response_budget;
@@ -275,7 +300,7 @@ impl KafkaSession {
         fetched.records.reserve(read.events.len());
         for event in &read.events {
             let size = event.event.as_ref().map_or(0, |stored| stored.len() as u64);
-            if !space.take(size, &mut partition_bytes) {
+            if event.event.is_some() && !space.take(size, &mut partition_bytes) {
                 break;
             }
             bytes += size;
@@ -303,23 +328,10 @@ impl KafkaSession {
     }
 }
 
-/// Estimates the memory of each record of a range.
-fn record_memory(range: &MessageRange) -> u64 {
-    range.bytes.div_ceil(range.count.into()) + RECORD_OVERHEAD_BYTES
-}
-
 /// Shortens the plans to the records for which `memory` was reserved.
 fn cut_to(planned: &mut [KafkaResult<Planned>], mut memory: u64) {
     for Planned { plan, .. } in planned.iter_mut().flatten() {
-        plan.ranges.retain_mut(|range| {
-            let each = record_memory(range);
-            let affordable = u16::try_from(memory / each).unwrap_or(u16::MAX);
-            memory = memory.saturating_sub(each * u64::from(range.count));
-
-            range.count = range.count.min(affordable);
-            range.bytes = (each - RECORD_OVERHEAD_BYTES) * u64::from(range.count);
-            range.count > 0
-        });
+        memory = plan.cut_to(memory, RECORD_OVERHEAD_BYTES);
     }
 }
 

@@ -117,6 +117,9 @@ impl KafkaSession {
         self.session.record_send(&self.client, Kind::EventsStore, name);
         let config = self.config(name);
         self.check_batch(batch, config.max_batch_bytes(self.defaults.max_batch_bytes))?;
+        if config.is_compacted() && batch.records.iter().any(|record| record.key.is_none()) {
+            return Err(ErrorCode::InvalidRecord.because("a compacted topic accepts only records with a key"));
+        }
         let is_log_append_time = config.is_log_append_time();
 
         let id = batch.producer.map(batch_id).transpose()?;

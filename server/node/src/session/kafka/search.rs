@@ -106,7 +106,7 @@ impl KafkaSession {
         let reader = self.replica().events();
         loop {
             let plan = reader.plan(channel, sequences.clone(), FETCH_BYTES).await?;
-            if search.bytes_read >= MAX_SCAN_BYTES && !plan.ranges.is_empty() {
+            if search.bytes_read >= MAX_SCAN_BYTES && !plan.is_empty() {
                 return Ok(Some(FoundOffset { offset: signed(sequences.start) - 1, timestamp: search.timestamp }));
             }
 

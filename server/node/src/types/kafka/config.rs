@@ -1,6 +1,7 @@
 //! The configuration of a topic. Its explicit keys are the catalog document `topics/NAME`, a JSON object of strings.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
 use std::time::Duration;
 
 use kubemq_broker::{BatchCodec, Documents, TOPIC_PREFIX};
@@ -8,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ConfigChange, ConfigEntry, ConfigType, ErrorCode, KafkaError, KafkaResult};
 use crate::types::collect::CollectTree as _;
+use crate::types::compaction::{Compaction, KeySource};
 
 /// Kafka's default of `max.message.bytes`.
 pub const DEFAULT_MAX_BATCH_BYTES: usize = 1_048_588;
@@ -20,6 +22,15 @@ const CLEANUP_POLICY: &str = "cleanup.policy";
 pub(crate) const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 const COMPRESSION_TYPE: &str = "compression.type";
 const TIMESTAMP_TYPE: &str = "message.timestamp.type";
+const DELETE_RETENTION_MS: &str = "delete.retention.ms";
+const MAX_COMPACTION_LAG_MS: &str = "max.compaction.lag.ms";
+const MIN_COMPACTION_LAG_MS: &str = "min.compaction.lag.ms";
+const MIN_DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
+const SEGMENT_BYTES: &str = "segment.bytes";
+const SEGMENT_MS: &str = "segment.ms";
+/// Stored beside a cleanup policy that this release has set. Release 0.4.0 accepted `compact` and kept every value, so its
+/// topics are compacted only once their owner sets the policy again. Clients never see this key.
+const COMPACTION_CONFIRMED: &str = "kubemq.compaction.confirmed";
 const MAX_LONG: &str = "9223372036854775807";
 
 /// The values that a key accepts.
@@ -45,7 +56,7 @@ const KEYS: [(&str, &str, Values); 40] = [
     ("compression.lz4.level", "9", Values::Int(1)),
     (COMPRESSION_TYPE, "producer", Values::OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"])),
     ("compression.zstd.level", "3", Values::Int(-131_072)),
-    ("delete.retention.ms", "86400000", Values::Long(0)),
+    (DELETE_RETENTION_MS, "86400000", Values::Long(0)),
     ("errors.deadletterqueue.group.enable", "false", Values::Boolean),
     ("file.delete.delay.ms", "60000", Values::Long(0)),
     ("flush.messages", MAX_LONG, Values::Long(1)),
@@ -55,7 +66,7 @@ const KEYS: [(&str, &str, Values); 40] = [
     ("leader.replication.throttled.replicas", "", Values::List(&[])),
     ("local.retention.bytes", "-2", Values::Long(-2)),
     ("local.retention.ms", "-2", Values::Long(-2)),
-    ("max.compaction.lag.ms", MAX_LONG, Values::Long(1)),
+    (MAX_COMPACTION_LAG_MS, MAX_LONG, Values::Long(1)),
     ("max.decompressed.message.bytes", "2147483639", Values::Int(0)),
     (MAX_MESSAGE_BYTES, "1048588", Values::Int(0)),
     ("message.downconversion.enable", "true", Values::Boolean),
@@ -64,8 +75,8 @@ const KEYS: [(&str, &str, Values); 40] = [
     ("message.timestamp.before.max.ms", MAX_LONG, Values::Long(0)),
     ("message.timestamp.difference.max.ms", MAX_LONG, Values::Long(0)),
     (TIMESTAMP_TYPE, "CreateTime", Values::OneOf(&["CreateTime", "LogAppendTime"])),
-    ("min.cleanable.dirty.ratio", "0.5", Values::Ratio),
-    ("min.compaction.lag.ms", "0", Values::Long(0)),
+    (MIN_DIRTY_RATIO, "0.5", Values::Ratio),
+    (MIN_COMPACTION_LAG_MS, "0", Values::Long(0)),
     ("min.insync.replicas", "1", Values::Int(1)),
     ("preallocate", "false", Values::Boolean),
     ("remote.copy.lag.bytes", "-1", Values::Long(-1)),
@@ -75,10 +86,10 @@ const KEYS: [(&str, &str, Values); 40] = [
     ("remote.storage.enable", "false", Values::Boolean),
     (RETENTION_BYTES, "-1", Values::Long(i64::MIN)),
     (RETENTION_MS, "604800000", Values::Long(-1)),
-    ("segment.bytes", "1073741824", Values::Int(14)),
+    (SEGMENT_BYTES, "1073741824", Values::Int(14)),
     ("segment.index.bytes", "10485760", Values::Int(4)),
     ("segment.jitter.ms", "0", Values::Long(0)),
-    ("segment.ms", "604800000", Values::Long(1)),
+    (SEGMENT_MS, "604800000", Values::Long(1)),
     ("unclean.leader.election.enable", "false", Values::Boolean),
 ];
 
@@ -159,6 +170,7 @@ impl TopicConfig {
         let value = match change {
             ConfigChange::Delete => {
                 self.0.remove(name);
+                self.confirm_if_policy(name);
                 return Ok(());
             }
             ConfigChange::Set(text) | ConfigChange::Append(text) | ConfigChange::Subtract(text)
@@ -184,7 +196,23 @@ impl TopicConfig {
         }
         values.check(&value).map_err(|expected| invalid(format!("{name} must be {expected}")))?;
         self.0.insert(name.to_owned(), value);
+        self.confirm_if_policy(name);
         Ok(())
+    }
+
+    fn confirm_if_policy(&mut self, changed: &str) {
+        if changed == CLEANUP_POLICY && self.asks_for_compaction() {
+            self.0.insert(COMPACTION_CONFIRMED.to_owned(), "true".to_owned());
+        } else if changed == CLEANUP_POLICY {
+            self.0.remove(COMPACTION_CONFIRMED);
+        }
+    }
+
+    /// Returns the keys that clients have set, with their values.
+    pub(crate) fn explicit(&self) -> BTreeMap<&str, &str> {
+        let known = self.0.iter().filter(|(name, _)| *name != COMPACTION_CONFIRMED);
+
+        known.map(|(name, value)| (name.as_str(), value.as_str())).collect_tree()
     }
 
     /// Returns all keys, with their defaults where they are not set.
@@ -218,6 +246,34 @@ impl TopicConfig {
         self.0.get(TIMESTAMP_TYPE).is_some_and(|value| value == "LogAppendTime")
     }
 
+    /// Returns whether the topic is compacted by the keys of its records.
+    pub(crate) fn is_compacted(&self) -> bool {
+        self.asks_for_compaction() && self.0.contains_key(COMPACTION_CONFIRMED)
+    }
+
+    /// Returns the settings of compaction by this key.
+    pub(crate) fn compaction(&self, key: KeySource) -> Compaction {
+        let duration = |name| Duration::from_millis(self.number(name));
+
+        Compaction {
+            key,
+            min_lag: duration(MIN_COMPACTION_LAG_MS),
+            max_lag: duration(MAX_COMPACTION_LAG_MS),
+            min_dirty_ratio: self.number(MIN_DIRTY_RATIO),
+            tombstone_ttl: duration(DELETE_RETENTION_MS),
+            active_age: duration(SEGMENT_MS),
+            active_bytes: self.number(SEGMENT_BYTES),
+        }
+    }
+
+    /// Returns the value of a numeric key, or its default.
+    fn number<T: FromStr + Default>(&self, name: &str) -> T {
+        let default = KEYS.iter().find(|(key, ..)| *key == name).map(|(_, default, _)| *default);
+
+        self.0.get(name).map(String::as_str).or(default).and_then(|value| value.parse().ok()).unwrap_or_default()
+    }
+
+    /// Returns whether the cleanup policy lists `compact`, confirmed or not.
     pub(crate) fn asks_for_compaction(&self) -> bool {
         self.0.get(CLEANUP_POLICY).is_some_and(|policy| items(policy).any(|item| item == "compact"))
     }

@@ -43,7 +43,7 @@ const QUEUES: &[Kind] = &[Kind::Queue];
 const STORED: &[Kind] = &[Kind::Queue, Kind::EventsStore];
 
 /// The name of each setting, and the kinds of channels that can have it.
-pub const SETTINGS: [(&str, &[Kind]); 20] = [
+pub const SETTINGS: [(&str, &[Kind]); 21] = [
     ("maxReceiveCount", QUEUES),
     ("deadLetterQueue", QUEUES),
     ("maxAge", STORED),
@@ -61,6 +61,7 @@ pub const SETTINGS: [(&str, &[Kind]); 20] = [
     ("priorityBy", QUEUES),
     ("deliverAt", QUEUES),
     ("delayKey", QUEUES),
+    ("compactBy", &[Kind::EventsStore]),
     ("startPosition", &[Kind::EventsStore]),
     ("filters", &[Kind::Events, Kind::EventsStore]),
     ("without", &[Kind::Queue, Kind::EventsStore, Kind::Events]),
@@ -100,6 +101,8 @@ pub struct Settings {
     pub deliver_at: Option<Tag>,
     /// `delayKey`.
     pub delay_key: Option<Tag>,
+    /// `compactBy`.
+    pub compact_by: Option<Tag>,
     /// `startPosition`.
     pub start_position: StartPolicy,
     /// `filters` by group pattern. A filter wins over those after it.
@@ -243,6 +246,7 @@ impl Settings {
             "priorityBy" => self.order = Some(OrderSource::Priority(tag()?)),
             "deliverAt" => self.deliver_at = Some(tag()?),
             "delayKey" => self.delay_key = Some(tag()?),
+            "compactBy" => self.compact_by = Some(tag()?),
             "startPosition" => self.start_position = start_policy(value)?,
             "filters" => self.filters = filters(value)?,
             // It decides which settings are merged, and is none of them.

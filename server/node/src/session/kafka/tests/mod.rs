@@ -1,7 +1,9 @@
 //! Kafka's calls against a node in memory. The simulation covers several nodes and their failures.
 
+mod compaction;
 mod features;
 mod groups;
+mod packs;
 mod records;
 mod retention;
 mod tenants;

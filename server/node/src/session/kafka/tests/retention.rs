@@ -8,7 +8,7 @@ use crate::maintenance::retention::{OldestEvents, Retention, RetentionLimits, en
 impl Fixture {
     /// Runs retention twice, because a topic follows its partitions one check later. Returns the number of events in
     /// the topic's channel.
-    async fn enforce_retention(&self) -> u64 {
+    pub(super) async fn enforce_retention(&self) -> u64 {
         let replica = self.node.replica();
         for _ in 0..2 {
             enforce_once(replica, &self.node.gateway().0.kafka.retention.known(replica), &mut OldestEvents::default())
@@ -49,15 +49,19 @@ async fn the_configuration_overrides_the_store_and_only_tightens_a_rule() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_compacted_topic_keeps_everything_until_it_has_an_age_limit() {
+async fn a_compacted_topic_keeps_every_key_until_it_has_an_age_limit() {
+    let keyed = || {
+        let records = ["a", "b"].map(|key| Record { key: Some(key.into()), ..record("value", 1) });
+        ProduceBatch { records: records.to_vec(), ..batch(1, &[]) }
+    };
     let one = RetentionLimits { age: Some(Duration::ZERO), events: Some(1), bytes: Some(1) };
     let fixture = Fixture::with(with_defaults(one), 2, &[("cleanup.policy", "compact")]).await;
-    fixture.produce(batch(1, &["a", "b"])).await.unwrap();
+    fixture.produce(keyed()).await.unwrap();
     assert_eq!((fixture.enforce_retention().await, fixture.contents(1).await.len()), (2, 2));
     fixture.node.stop().await;
 
     let fixture = Fixture::with(options(), 2, &[("cleanup.policy", "compact,delete"), ("retention.ms", "0")]).await;
-    fixture.produce(batch(1, &["a", "b"])).await.unwrap();
+    fixture.produce(keyed()).await.unwrap();
     assert_eq!((fixture.enforce_retention().await, fixture.contents(1).await.len()), (0, 0));
     fixture.node.stop().await;
 }
@@ -106,7 +110,7 @@ async fn a_pattern_that_matches_a_topic_applies_to_its_partitions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn records_from_before_a_topic_grew_count_only_against_partition_0() {
-    let fixture = Fixture::with(options(), 1, &[("retention.bytes", "2500")]).await;
+    let fixture = Fixture::with(Options { pack_after: None, ..options() }, 1, &[("retention.bytes", "2500")]).await;
     let old = "o".repeat(1_000);
     let new = "n".repeat(1_000);
     fixture.produce(batch(0, &[old.as_str(); 2])).await.unwrap();

@@ -1,0 +1,164 @@
+//! A channel's [packed](crate::packed) prefix.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::{Channel, Removed};
+use crate::pack::{CleanPoint, Pack, PackedRange, Size};
+use crate::packed::Packed;
+use crate::packed_sizes::SizeSpan;
+use crate::topic::Layout;
+
+impl Channel {
+    /// Returns the packs of a topic's channel, oldest events first. A partition's events are in those of its topic.
+    #[must_use]
+    pub fn packs(&self) -> &VecDeque<Pack> {
+        static NONE: VecDeque<Pack> = VecDeque::new();
+
+        self.packed.as_ref().map_or(&NONE, |packed| packed.packs())
+    }
+
+    /// Returns the size of [`Channel::packs`] in the log.
+    #[must_use]
+    pub fn pack_bytes(&self) -> u64 {
+        self.packed.as_ref().map_or(0, |packed| packed.pack_bytes())
+    }
+
+    /// Returns the amount of the retained events that are packed.
+    #[must_use]
+    pub fn packed_size(&self) -> Size {
+        self.packed.as_ref().map_or(Size::default(), |packed| packed.sizes.total())
+    }
+
+    /// Estimates the amount of the retained events among `sequences` that are packed.
+    #[must_use]
+    pub fn packed_size_of(&self, sequences: Range<u64>) -> Size {
+        self.packed_spans(sequences).fold(Size::default(), |sum, span| sum + span.size)
+    }
+
+    /// Returns the sequences from the first retained one that is packed to the last, unless there are none.
+    #[must_use]
+    pub fn packed_sequences(&self) -> Option<Range<u64>> {
+        let spans = self.packed.as_ref()?.sizes.spans();
+
+        Some(spans.front()?.sequences.start..spans.back()?.sequences.end)
+    }
+
+    /// Returns the retained parts of `sequences` that are packed. A pack may still hold events outside of them.
+    #[must_use]
+    pub fn retained_packed(&self, sequences: Range<u64>) -> Vec<Range<u64>> {
+        let mut ranges: Vec<Range<u64>> = Vec::new();
+
+        for span in self.packed_spans(sequences) {
+            match ranges.last_mut() {
+                Some(last) if last.end == span.sequences.start => last.end = span.sequences.end,
+                _ => ranges.push(span.sequences),
+            }
+        }
+        ranges
+    }
+
+    /// Returns the first packed events among `sequences`, up to about `max_count` of them or `max_bytes`.
+    #[must_use]
+    pub fn plan_packed(&self, sequences: Range<u64>, max_count: u64, max_bytes: u64) -> Option<PackedRange> {
+        self.packed.as_ref()?.sizes.plan(sequences, max_count, max_bytes)
+    }
+
+    /// Returns the first sequence at or after `from` that is stored and was not trimmed. Compaction may have removed
+    /// its event.
+    #[must_use]
+    pub fn next_retained(&self, from: u64) -> Option<u64> {
+        let packed = self.packed_spans(from..u64::MAX).next().map(|span| span.sequences.start);
+
+        packed.or_else(|| self.next_unsettled(from))
+    }
+
+    /// Returns the sequence below which every event is packed or gone.
+    #[must_use]
+    pub fn first_unpacked(&self) -> u64 {
+        self.settled.floor()
+    }
+
+    /// Returns the size of the messages that are not packed.
+    #[must_use]
+    pub fn unpacked_bytes(&self) -> u64 {
+        self.waiting_bytes
+    }
+
+    /// Returns the number of messages that are not packed.
+    #[must_use]
+    pub fn unpacked_count(&self) -> u64 {
+        self.waiting
+    }
+
+    /// Returns how far a topic is compacted.
+    #[must_use]
+    pub fn clean_point(&self) -> CleanPoint {
+        self.packed.as_ref().map_or(CleanPoint::default(), |packed| packed.clean_point)
+    }
+
+    /// Returns how many events compaction has removed from this channel.
+    #[must_use]
+    pub fn compacted(&self) -> u64 {
+        self.packed.as_ref().map_or(0, |packed| packed.compacted)
+    }
+
+    pub(crate) fn packed_spans(&self, sequences: Range<u64>) -> impl Iterator<Item = SizeSpan> + '_ {
+        self.packed.as_ref().map(|packed| packed.sizes.within(sequences)).into_iter().flatten()
+    }
+
+    pub(crate) fn packed_mut(&mut self) -> &mut Packed {
+        Arc::make_mut(self.packed.get_or_insert_default())
+    }
+
+    /// Moves the events below `end` from the runs to the packed prefix, where they take `stored` bytes. Returns the
+    /// sealed blocks of runs that became empty.
+    pub(crate) fn mark_packed(&mut self, end: u64, stored: u64) -> Vec<u64> {
+        let ranges: Vec<(u64, u64)> = self.unsettled_ranges(1, end).collect();
+        let count: u64 = ranges.iter().map(|(first, end)| end - first).sum();
+        let mut dropped = Vec::new();
+
+        for (first, end) in ranges {
+            let mut removed = Removed::default();
+            self.settle_unpacked(first, end - 1, &mut removed);
+            dropped.append(&mut removed.dropped);
+
+            let stored = crate::pack::scale(stored, removed.count, count);
+            let span =
+                SizeSpan { sequences: first..end, size: Size { count: removed.count, bytes: removed.bytes, stored } };
+            // Retention measures the events before the split apart from the others.
+            let may_join = self.split() != Some(first);
+            self.packed_mut().sizes.push(span, may_join);
+        }
+        dropped
+    }
+
+    /// Stops retaining the packed events among `sequences`.
+    #[cold]
+    pub(super) fn settle_packed(&mut self, sequences: &Range<u64>, removed: &mut Removed) {
+        if self.packed_spans(sequences.clone()).next().is_none() {
+            return;
+        }
+
+        for span in self.packed_mut().sizes.remove(sequences) {
+            removed.count = removed.count.saturating_add(span.size.count);
+            removed.bytes = removed.bytes.saturating_add(span.size.bytes);
+            removed.sequences.add_range(span.sequences.start, span.sequences.end - 1);
+        }
+
+        // Which packs the partitions still need is known only from the packs' directories.
+        if self.split().is_none() {
+            self.packed_mut().remove_trimmed_packs();
+        }
+    }
+
+    /// For a topic with several partitions, returns the first sequence that is indexed in a partition channel too.
+    #[must_use]
+    pub fn split(&self) -> Option<u64> {
+        match self.topic.as_ref()?.layout {
+            Layout::Partitioned { split, .. } => Some(split),
+            Layout::Single | Layout::PartitionOf(_) => None,
+        }
+    }
+}

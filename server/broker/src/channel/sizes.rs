@@ -1,0 +1,120 @@
+//! Measures a channel for retention and for the lag of subscribers. Sizes within a sealed block of runs or a packed span
+//! are averages.
+
+use super::Channel;
+use crate::pack::{Size, scale, scale_up};
+
+/// Which size of packed events counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Measure {
+    /// The size before compression.
+    Original,
+    /// The size on disk. Events that are not packed yet count as if they compressed like the packed ones.
+    Stored,
+}
+
+impl Measure {
+    pub(crate) fn of(self, size: Size) -> u64 {
+        match self {
+            Self::Original => size.bytes,
+            Self::Stored => size.stored,
+        }
+    }
+}
+
+impl Channel {
+    /// Returns the size of all messages.
+    #[must_use]
+    pub fn measure(&self, measure: Measure) -> u64 {
+        measure.of(self.packed_size()).saturating_add(self.measure_unpacked(self.waiting_bytes, measure))
+    }
+
+    /// Returns what unpacked messages with a size of `bytes` count.
+    pub(crate) fn measure_unpacked(&self, bytes: u64, measure: Measure) -> u64 {
+        let packed = self.packed_size();
+
+        if packed.bytes == 0 { bytes } else { scale(bytes, measure.of(packed), packed.bytes) }
+    }
+
+    /// Returns the last sequence that must be removed, oldest first, so that at most `bytes` remain; 0 if none must.
+    #[must_use]
+    pub fn excess_over(&self, bytes: u64) -> u64 {
+        self.last_to_remove(1, self.waiting_bytes().saturating_sub(bytes), Measure::Original)
+    }
+
+    /// Like [`Channel::excess_over`], so that at most `count` messages remain.
+    #[must_use]
+    pub fn excess_over_count(&self, count: u64) -> u64 {
+        let mut excess = self.waiting().saturating_sub(count);
+        let packed_upto = self.last_packed_to_remove(1, &mut excess, |size| size.count);
+
+        for (first, end) in self.unsettled_ranges(1, self.next) {
+            if (1..=end - first).contains(&excess) {
+                return first + excess - 1;
+            }
+            excess = excess.saturating_sub(end - first);
+        }
+        packed_upto
+    }
+
+    /// Counts the messages after a sequence. Among compacted events, this is an estimate.
+    #[must_use]
+    pub fn waiting_after(&self, sequence: u64) -> u64 {
+        let from = sequence.saturating_add(1).min(self.next);
+        let unpacked: u64 = self.unsettled_ranges(from, self.next).map(|(first, end)| end - first).sum();
+
+        unpacked.saturating_add(self.packed_size_of(from..self.next).count)
+    }
+
+    /// Returns the last sequence that must be removed, starting at `from`, to free `excess` bytes; 0 if none must.
+    pub(crate) fn last_to_remove(&self, from: u64, mut excess: u64, measure: Measure) -> u64 {
+        let packed_upto = self.last_packed_to_remove(from, &mut excess, |size| measure.of(size));
+
+        let packed = self.packed_size();
+        let original = if packed.bytes == 0 { excess } else { scale(excess, packed.bytes, measure.of(packed)) };
+
+        packed_upto.max(self.last_unpacked_to_remove(from, original))
+    }
+
+    /// Like [`Channel::last_to_remove`] among the packed events, for any figure. Lowers `excess` by what they hold.
+    fn last_packed_to_remove(&self, from: u64, excess: &mut u64, figure: impl Fn(Size) -> u64) -> u64 {
+        let mut upto = 0;
+
+        for span in self.packed_spans(from..self.next) {
+            if *excess == 0 {
+                break;
+            }
+
+            let held = figure(span.size);
+            let length = if held > *excess { scale_up(span.len(), *excess, held) } else { span.len() };
+            upto = span.sequences.start + length - 1;
+            *excess = excess.saturating_sub(held);
+        }
+        upto
+    }
+
+    fn last_unpacked_to_remove(&self, mut from: u64, mut excess: u64) -> u64 {
+        let mut upto = 0;
+
+        while excess > 0
+            && let Some(first) = self.next_unsettled(from)
+        {
+            let (end, count, bytes) = match self.copies.find(first) {
+                Some(copy) => (first + 1, 1, u64::from(copy.bytes)),
+                None => self.runs.size_estimate(first).unwrap_or((first + 1, 1, 0)),
+            };
+            // There may be copies between the messages of a run.
+            let end = if self.copies.count() > 0 { first + 1 } else { self.settled.next_settled(first, end) };
+            let each = bytes / count.max(1);
+            let size = each * (end - first);
+
+            from = end;
+            upto = end - 1;
+            if size >= excess {
+                upto = upto.min(first + excess.div_ceil(each.max(1)) - 1);
+            }
+            excess = excess.saturating_sub(size);
+        }
+        upto
+    }
+}

@@ -1,0 +1,63 @@
+//! The packed prefix of an events-store channel. The runs of its events are settled, so they use no memory each.
+//!
+//! A topic's channel lists the packs, which hold the events of its partitions too. A partition has only sizes.
+
+use std::collections::VecDeque;
+
+use crate::pack::{CleanPoint, Pack};
+use crate::packed_sizes::{PackedSizes, SizeSpan};
+use crate::reference::Reference;
+
+/// See the module documentation.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Packed {
+    pub(crate) sizes: PackedSizes,
+    packs: VecDeque<Pack>,
+    /// The size of `packs` in the log.
+    pack_bytes: u64,
+    /// Where the last event that was ever packed was first stored. It outlives that event's pack.
+    pub(crate) last_body: Reference,
+    pub(crate) clean_point: CleanPoint,
+    /// The number of events that compaction has removed.
+    pub(crate) compacted: u64,
+}
+
+impl Packed {
+    pub(crate) fn packs(&self) -> &VecDeque<Pack> {
+        &self.packs
+    }
+
+    pub(crate) fn pack_bytes(&self) -> u64 {
+        self.pack_bytes
+    }
+
+    /// Replaces `count` packs from `index` on.
+    pub(crate) fn splice(&mut self, index: usize, count: usize, new: Option<Pack>) {
+        let removed: u64 = self.packs.drain(index..index + count).map(|pack| u64::from(pack.stored_bytes)).sum();
+        self.pack_bytes -= removed;
+
+        if let Some(pack) = new {
+            self.pack_bytes += u64::from(pack.stored_bytes);
+            self.packs.insert(index, pack);
+        }
+
+        if self.packs.len() < self.packs.capacity() / 4 {
+            self.packs.shrink_to_fit();
+        }
+    }
+
+    /// Removes the packs before the first retained sequence. Only for a topic without partition channels.
+    pub(crate) fn remove_trimmed_packs(&mut self) {
+        let start = self.sizes.spans().front().map_or(u64::MAX, |span| span.sequences.start);
+        let count = self.packs.partition_point(|pack| pack.summary.end <= start);
+
+        self.splice(0, count, None);
+    }
+
+    /// Returns the memory used.
+    pub(crate) fn index_bytes(&self) -> u64 {
+        let lists = self.packs.len() * size_of::<Pack>() + self.sizes.spans().len() * size_of::<SizeSpan>();
+
+        (size_of::<Self>() + lists) as u64
+    }
+}

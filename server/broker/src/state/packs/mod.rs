@@ -1,0 +1,164 @@
+//! Applies the [operations](PackOperation) that store and replace packs. It checks that the list of packs stays in
+//! order, and trusts the proposer for their contents.
+
+pub(crate) mod records;
+
+use bytes::Bytes;
+
+use super::{ApplyContext, State};
+use crate::channel::Channel;
+use crate::effect::{OperationError, Outcome};
+use crate::levels::PACK_LEVEL;
+use crate::name::ChannelId;
+use crate::operation::{AddPack, NewPack, PACK_PART_HEADER, PackOperation, ReplacePacks};
+use crate::pack::Pack;
+use crate::reference::Reference;
+use crate::topic::Layout;
+
+impl State {
+    /// Runs the operation at `at`, which `following` follow in their batch. Adds its outcome to `results`, once for
+    /// itself and once for each part of its pack.
+    pub(crate) fn apply_pack(
+        &mut self,
+        at: Reference,
+        operation: &PackOperation,
+        following: &[Bytes],
+        results: &mut Vec<Outcome>,
+        context: &mut ApplyContext,
+    ) {
+        let parts = &following[..following.len().min(operation.followers().into())];
+        let outcome = self.run_pack(at, operation, parts, context).unwrap_or_else(Outcome::Rejected);
+
+        results.extend(std::iter::repeat_n(outcome, 1 + parts.len()));
+    }
+
+    /// Runs an operation, given exactly the parts of its pack.
+    pub(crate) fn run_pack(
+        &mut self,
+        at: Reference,
+        operation: &PackOperation,
+        parts: &[Bytes],
+        context: &mut ApplyContext,
+    ) -> Result<Outcome, OperationError> {
+        self.documents.require(PACK_LEVEL)?;
+        let are_parts = parts.iter().all(|part| part.starts_with(&PACK_PART_HEADER));
+        if parts.len() != usize::from(operation.followers()) || !are_parts {
+            return Err(OperationError::Malformed);
+        }
+
+        match operation {
+            PackOperation::Add(add) => self.add_pack(add, stored_pack(at, add.pack, parts)?, context)?,
+            PackOperation::Replace(replace) => {
+                let pack = replace.pack.map(|pack| stored_pack(at, pack, parts)).transpose()?;
+                self.replace_packs(replace, pack)?;
+            }
+            PackOperation::SetCleanPoint { topic, point } => {
+                let is_packed = |topic: &&Channel| point.sequence <= topic.first_unpacked();
+                self.topic_by_id(*topic).filter(is_packed).ok_or(OperationError::Conflict)?;
+                self.update_channel(*topic, |topic| topic.packed_mut().clean_point = *point);
+            }
+            PackOperation::Part(_) => return Err(OperationError::Malformed),
+        }
+        Ok(Outcome::Recorded)
+    }
+
+    fn add_pack(&mut self, add: &AddPack, pack: Pack, context: &mut ApplyContext) -> Result<(), OperationError> {
+        let topic = self.topic_by_id(add.topic).ok_or(OperationError::Conflict)?;
+        let is_new = topic.packed.as_ref().is_none_or(|packed| packed.last_body < add.first_body)
+            && add.first_body <= pack.summary.last_body
+            && topic.packs().back().is_none_or(|last| pack.summary.follows(&last.summary));
+
+        let mut has_events = false;
+        for share in &add.shares {
+            let channel = self.channel_of_topic(add.topic, share.channel)?;
+            if share.end > channel.next_sequence() || channel.copies.count() > 0 {
+                return Err(OperationError::Malformed);
+            }
+            has_events |= channel.first_unpacked() < share.end;
+        }
+        if !is_new || !has_events {
+            return Err(OperationError::Conflict);
+        }
+
+        for share in &add.shares {
+            let dropped = self.update_channel(share.channel, |channel| channel.mark_packed(share.end, share.stored));
+            context.report_dropped(share.channel, dropped.unwrap_or_default());
+        }
+
+        self.update_channel(add.topic, |topic| {
+            let packed = topic.packed_mut();
+            packed.last_body = pack.summary.last_body;
+            packed.splice(packed.packs().len(), 0, Some(pack));
+        });
+        Ok(())
+    }
+
+    fn replace_packs(&mut self, replace: &ReplacePacks, pack: Option<Pack>) -> Result<(), OperationError> {
+        let topic = self.topic_by_id(replace.topic).ok_or(OperationError::Conflict)?;
+        if replace.revision.is_some_and(|revision| revision != self.topic_revision(topic.name())) {
+            return Err(OperationError::Conflict);
+        }
+
+        let index = position_of(topic, &replace.replaced).ok_or(OperationError::Conflict)?;
+        let count = replace.replaced.len();
+        if let Some(new) = &pack {
+            let before = index.checked_sub(1).and_then(|before| topic.packs().get(before));
+            let last = &topic.packs()[index + count - 1].summary;
+            let is_within = new.summary.end <= last.end && new.summary.last_body <= last.last_body;
+            if !is_within || before.is_some_and(|before| !new.summary.follows(&before.summary)) {
+                return Err(OperationError::Malformed);
+            }
+        }
+        for freed in &replace.freed {
+            self.channel_of_topic(replace.topic, freed.channel)?;
+        }
+
+        for freed in &replace.freed {
+            self.update_channel(freed.channel, |channel| {
+                let packed = channel.packed_mut();
+                packed.sizes.shrink(&freed.sequences, freed.size);
+                packed.compacted = packed.compacted.saturating_add(freed.size.count);
+            });
+        }
+        self.update_channel(replace.topic, |topic| topic.packed_mut().splice(index, count, pack));
+        Ok(())
+    }
+
+    /// Returns a channel if it is the topic's own or one of its partitions.
+    fn channel_of_topic(&self, topic: ChannelId, id: ChannelId) -> Result<&Channel, OperationError> {
+        let belongs = |channel: &&Channel| id == topic || *channel.layout() == Layout::PartitionOf(topic);
+
+        self.channel_by_id(id).filter(belongs).ok_or(OperationError::UnknownPartition)
+    }
+
+    /// Returns the topic whose packs hold a channel's events, and the number of the partition if the channel is one.
+    #[must_use]
+    pub fn pack_owner<'a>(&'a self, channel: &'a Channel) -> Option<(&'a Channel, Option<u16>)> {
+        let Layout::PartitionOf(topic) = channel.layout() else { return Some((channel, None)) };
+        let topic = self.channel_by_id(*topic)?;
+        // Partitions are created in the order of their numbers, so their ids rise.
+        let number = topic.partition_ids().binary_search(&channel.id()).ok()?;
+
+        Some((topic, u16::try_from(number).ok()))
+    }
+}
+
+/// Returns the pack whose parts follow the operation at `at`.
+fn stored_pack(at: Reference, new: NewPack, parts: &[Bytes]) -> Result<Pack, OperationError> {
+    // Readers compute the part after the last one.
+    at.part().checked_add(new.parts + 1).ok_or(OperationError::Exhausted)?;
+    let stored_bytes = u32::try_from(parts.iter().map(Bytes::len).sum::<usize>()).ok();
+    let stored_bytes =
+        stored_bytes.filter(|_| new.summary.first <= new.summary.end).ok_or(OperationError::Malformed)?;
+
+    Ok(Pack { body: Reference::new(at.entry(), at.part() + 1), parts: new.parts, stored_bytes, summary: new.summary })
+}
+
+/// Returns the index of the first of these packs, if the topic has them all in a row.
+fn position_of(topic: &Channel, bodies: &[Reference]) -> Option<usize> {
+    let first = bodies.first()?;
+    let index = topic.packs().iter().rposition(|pack| pack.body == *first)?;
+    let found = topic.packs().range(index..).take(bodies.len()).map(|pack| &pack.body);
+
+    found.eq(bodies).then_some(index)
+}

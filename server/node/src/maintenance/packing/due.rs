@@ -1,0 +1,147 @@
+//! Decides which topics to pack, and up to which event.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kubemq_broker::{Channel, ChannelId, Kind, Measure, Reference, State};
+
+use super::cleanup::SMALL_PACK_BYTES;
+use super::error::PackingError;
+use super::pacer::{is_short_of_index, is_short_of_space};
+use super::{Packer, Topic};
+use crate::maintenance::shared_retention::MemberSettings;
+use crate::replication::entry_times::EntryTimes;
+use crate::types::collect::CollectTree as _;
+use crate::types::kafka::config::TopicConfig;
+use crate::types::packing::PackJob;
+
+/// A channel is packed only when it has this much to pack.
+pub const MIN_PACK_BYTES: u64 = 16 << 10;
+/// A channel that keeps its events for less than this is not packed by age.
+pub const MIN_PACKED_RETENTION: Duration = Duration::from_secs(3600);
+
+/// A topic with events to pack.
+#[derive(Clone, Debug)]
+pub(super) struct Due {
+    pub(super) topic: Topic,
+    /// Its events before this position in the log are packed.
+    pub(super) before: Reference,
+    /// Whether they are packed even if they do not compress.
+    pub(super) is_required: bool,
+}
+
+/// A topic that has enough unpacked events, if they are old enough.
+struct Candidate {
+    topic: Topic,
+    /// The age from which they are packed.
+    age: Duration,
+}
+
+impl Packer {
+    /// Returns the topics that are due, and records them in the status.
+    pub(super) async fn due_for_packing(&self, settings: &MemberSettings, times: &mut EntryTimes) -> Vec<Due> {
+        let status = self.replica.packing();
+        let Some(pack_after) = self.pack_after else { return Vec::new() };
+        let is_urgent = is_short_of_space(&self.replica);
+        let is_required = is_short_of_index(&self.replica) && !self.replica.lacks_disk_space();
+        status.retry_incompressible(if is_required { u64::MAX } else { self.replica.time().0 });
+
+        let candidates: Vec<Candidate> = self.replica.dispatcher().read(|state| {
+            let topics = state.channels(Kind::EventsStore);
+            let pending = topics.filter(|topic| unpacked_bytes(state, topic) >= MIN_PACK_BYTES);
+            pending.filter_map(|topic| candidate(state, topic, settings, pack_after, is_urgent)).collect()
+        });
+
+        let mut all = Vec::new();
+        let mut failed = Vec::new();
+        for Candidate { topic, age } in candidates.into_iter().filter(|it| !status.is_incompressible(it.topic.id)) {
+            match self.end_of_due_events(topic.id, age, times).await {
+                Ok(Some(before)) => {
+                    status.mark_due(PackJob::Packing, topic.id, &topic.name, self.replica.time().0);
+                    all.push(Due { topic, before, is_required });
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    self.report(PackJob::Packing, &topic, &error);
+                    failed.push(topic.id);
+                }
+            }
+        }
+
+        let ids: BTreeSet<ChannelId> = all.iter().map(|due| due.topic.id).chain(failed).collect_tree();
+        status.retain(PackJob::Packing, |topic| ids.contains(&topic));
+        all
+    }
+
+    /// Returns the position in the log after the events that are older than `age`, if they are worth a pack.
+    async fn end_of_due_events(
+        &self,
+        id: ChannelId,
+        age: Duration,
+        times: &mut EntryTimes,
+    ) -> Result<Option<Reference>, PackingError> {
+        let applied = self.replica.dispatcher().read(State::entry);
+        let index = self.replica.index();
+        let end = index.search_unpacked_by_time(id, self.time_ago(age), times).await?;
+
+        let pending = self.replica.dispatcher().read(|state| {
+            let topic = state.channel_by_id(id)?;
+            let younger = topic.unpacked_bytes() / topic.unpacked_count().max(1) * topic.waiting_after(end - 1);
+            Some((topic.first_unpacked(), unpacked_bytes(state, topic).saturating_sub(younger)))
+        });
+        let Some((first, bytes)) = pending.filter(|(_, bytes)| *bytes >= MIN_PACK_BYTES) else { return Ok(None) };
+
+        // Small packs have to be merged later, so a slow channel waits for more, until its events are twice as old.
+        if bytes < SMALL_PACK_BYTES && !age.is_zero() {
+            let overdue_end = index.search_unpacked_by_time(id, self.time_ago(age.saturating_mul(2)), times).await?;
+            if overdue_end <= first {
+                return Ok(None);
+            }
+        }
+
+        self.position_of(id, end, applied).await.map(Some)
+    }
+
+    /// Returns the position in the log of a topic's first unpacked event from `sequence` on, but at most the one after
+    /// the entry `applied`.
+    pub(super) async fn position_of(
+        &self,
+        topic: ChannelId,
+        sequence: u64,
+        applied: u64,
+    ) -> Result<Reference, PackingError> {
+        let after_applied = Reference::new(applied + 1, 0);
+        let ranges = self.replica.index().unpacked_ranges(topic, sequence..u64::MAX, 1).await?;
+
+        Ok(ranges
+            .first()
+            .map_or(after_applied, |range| Reference::new(range.entry, range.first_part).min(after_applied)))
+    }
+}
+
+fn candidate(
+    state: &State,
+    topic: &Channel,
+    settings: &MemberSettings,
+    pack_after: Duration,
+    is_urgent: bool,
+) -> Option<Candidate> {
+    let (config, _) = TopicConfig::read(state.documents(), topic.name());
+    let is_short_lived = settings.topic_limits(topic.name(), &config).age.is_some_and(|age| age < MIN_PACKED_RETENTION);
+
+    // `retention.bytes` measures packs, so events must be packed before they reach that limit.
+    let nears_limit = config.max_partition_bytes().flatten().is_some_and(|limit| {
+        let unpacked = |channel: &Channel| channel.measure(Measure::Stored) - channel.packed_size().stored;
+        let combined = limit.saturating_mul(topic.partition_count().into());
+        unpacked(topic) > combined / 2 || state.partition_channels(topic).any(|it| unpacked(it) > limit / 2)
+    });
+
+    let age = if is_urgent || nears_limit { Some(Duration::ZERO) } else { (!is_short_lived).then_some(pack_after) }?;
+    Some(Candidate { topic: Topic { id: topic.id(), name: Arc::clone(topic.name()) }, age })
+}
+
+/// Returns the size of a topic's unpacked events. Its partitions may hold some that its own channel has dropped.
+fn unpacked_bytes(state: &State, topic: &Channel) -> u64 {
+    topic.unpacked_bytes().max(state.partition_channels(topic).map(Channel::unpacked_bytes).sum())
+}

@@ -1,0 +1,179 @@
+//! The leader rewrites older stored events as compressed [packs](crate::packs), and proposes those like any other body.
+//! Replication, repair, backups and the reclamation of disk space then need no knowledge of them.
+//!
+//! One thread does all of it: it [packs](pack) what is [due], [merges and cleans up](cleanup) packs, and
+//! [compacts](compaction). Its two jobs take turns at one [`Writer`], which has one pack in flight and gives way to clients.
+
+mod cleanup;
+mod compaction;
+mod due;
+mod error;
+mod gather;
+mod pacer;
+mod pack;
+mod rewrite;
+mod tally;
+mod writer;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join;
+use kubemq_broker::{ChannelId, PACK_LEVEL};
+use kubemq_runtime::OnFailure;
+use kubemq_runtime::sync::{Mutex, oneshot};
+
+pub use self::compaction::key_map::MAX_COMPACTION_KEYS;
+pub use self::due::{MIN_PACK_BYTES, MIN_PACKED_RETENTION};
+use self::error::PackingError;
+pub use self::pack::SWEEP_WINDOW_BYTES;
+use self::writer::Writer;
+use super::shared_retention::{MemberSettings, SharedRetention};
+use crate::catalog::Catalog;
+use crate::replication::entry_times::EntryTimes;
+use crate::replication::replica::Replica;
+use crate::types::packing::PackJob;
+
+/// The default age from which stored events are packed.
+pub const DEFAULT_PACK_AFTER: Duration = Duration::from_secs(300);
+/// How often the leader checks for work. With a shorter age for packing, it checks that often, down to the minimum.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A channel of stored events, with its partitions if it has any.
+#[derive(Clone, Debug)]
+struct Topic {
+    id: ChannelId,
+    name: Arc<str>,
+}
+
+/// See the module documentation.
+pub(crate) struct Packer {
+    replica: Replica,
+    /// The age from which events are packed. Without one, only those of compacted channels are.
+    pack_after: Option<Duration>,
+    retention: SharedRetention,
+    writer: Mutex<Writer>,
+}
+
+/// What the jobs remember from one check to the next.
+#[derive(Default)]
+pub(crate) struct Progress {
+    times: EntryTimes,
+    cleanup: cleanup::Cursors,
+}
+
+impl Packer {
+    pub(crate) fn new(replica: Replica, pack_after: Option<Duration>, retention: SharedRetention) -> Self {
+        let writer = Mutex::new(Writer::new(replica.clone()));
+
+        Self { replica, pack_after, retention, writer }
+    }
+
+    /// Starts the thread. A thread cannot be aborted, so the first task stands in for it, and stops it when it is aborted.
+    pub(crate) fn spawn(self) -> [kubemq_runtime::Task<()>; 2] {
+        let tasks = self.replica.runtime().tasks.clone();
+        let (running, stopped) = oneshot::channel::<()>();
+        self.replica.packing().set_packs_by_age(self.pack_after.is_some());
+
+        let stopper = tasks.spawn("packer-stop", OnFailure::Log, async move {
+            let _running = running;
+            std::future::pending().await
+        });
+        let thread = tasks.spawn_thread("packer", OnFailure::Log, async move {
+            let _guard = StatusGuard(&self.replica);
+            tokio::select! {
+                biased;
+                _ = stopped => {}
+                _ = join(Box::pin(self.keep_packing()), Box::pin(self.keep_compacting())) => {}
+            }
+        });
+        [stopper, thread]
+    }
+
+    async fn keep_packing(&self) {
+        let mut retention = self.retention.clone();
+        let mut progress = Progress::default();
+        let mut has_more = false;
+
+        loop {
+            if !has_more {
+                self.wait_for_next_check(&[PackJob::Packing, PackJob::Cleanup]).await;
+            }
+            has_more = match retention.of_members(&self.replica) {
+                Some(settings) => self.pack_once(&settings, &mut progress).await,
+                None => false,
+            };
+        }
+    }
+
+    async fn keep_compacting(&self) {
+        let mut retention = self.retention.clone();
+        let mut progress = Progress::default();
+
+        loop {
+            self.wait_for_next_check(&[PackJob::Compaction]).await;
+            if let Some(settings) = retention.of_members(&self.replica) {
+                self.compact_once(&settings, &mut progress).await;
+            }
+        }
+    }
+
+    /// Packs what is due, for about one interval. Returns whether more is due.
+    pub(crate) async fn pack_once(&self, settings: &MemberSettings, progress: &mut Progress) -> bool {
+        self.clean_up(&mut progress.cleanup).await;
+
+        let deadline = self.replica.runtime().clock.now() + CHECK_INTERVAL;
+        let mut due = self.due_for_packing(settings, &mut progress.times).await;
+        while !due.is_empty() && self.replica.runtime().clock.now() < deadline {
+            due = self.pack_round(due).await;
+        }
+        !due.is_empty()
+    }
+
+    /// Waits for an interval, and then until this node may write packs.
+    async fn wait_for_next_check(&self, jobs: &[PackJob]) {
+        let interval = self.pack_after.map_or(CHECK_INTERVAL, |age| age.clamp(MIN_CHECK_INTERVAL, CHECK_INTERVAL));
+        let catalog = Catalog::new(&self.replica);
+        self.replica.runtime().clock.sleep(interval).await;
+
+        if !self.replica.leadership().is_leader() || catalog.is_on_hold() {
+            jobs.iter().for_each(|job| self.replica.packing().retain(*job, |_| false));
+        }
+        catalog.wait_for(|documents| documents.level() >= PACK_LEVEL).await;
+        catalog.wait_until_active_leader().await;
+    }
+
+    /// Records and logs that a job has failed. The next check retries it.
+    fn report(&self, job: PackJob, topic: &Topic, error: &PackingError) {
+        let status = self.replica.packing();
+        let channel = &*topic.name;
+        if matches!(error, PackingError::Outdated) {
+            tracing::debug!(channel, job = job.name(), "the channel or the leader changed during a job on packs");
+            return;
+        }
+
+        status.mark_due(job, topic.id, &topic.name, self.replica.time().0);
+        if status.record_problem(job, topic.id, error.to_string()) && !error.is_pause() {
+            tracing::warn!(channel, %error, "{} of stored events failed; they stay as they are, and it will be retried", job.name());
+        }
+    }
+
+    /// Returns the cluster time that lies `age` in the past.
+    fn time_ago(&self, age: Duration) -> u64 {
+        self.replica.time().0.saturating_sub(nanos(age))
+    }
+}
+
+/// Keeps retention from waiting for a thread that has ended.
+struct StatusGuard<'a>(&'a Replica);
+
+impl Drop for StatusGuard<'_> {
+    fn drop(&mut self) {
+        self.0.packing().set_packs_by_age(false);
+    }
+}
+
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}

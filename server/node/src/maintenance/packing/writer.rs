@@ -1,0 +1,117 @@
+//! Proposes packs, one at a time.
+
+use bytes::Bytes;
+use kubemq_broker::{NewPack, Operation, OperationError, Outcome, PackOperation, PackSummary};
+use kubemq_runtime::sync::MutexGuard;
+
+use super::Packer;
+use super::error::PackingError;
+use super::pacer::{Commit, Pacer};
+use crate::catalog::Catalog;
+use crate::packs::{EncodedPack, MAX_PACK_BYTES, PackedEvent};
+use crate::replication::replica::Replica;
+
+/// On a nearly full disk, packs may take this fraction of a segment from the reserve until space is reclaimed.
+const FULL_DISK_SEGMENT_FRACTION: u64 = 4;
+
+/// See the module documentation.
+pub(super) struct Writer {
+    replica: Replica,
+    pacer: Pacer,
+    /// The size of the packs that were written to a nearly full disk, and the size of the log before the last one.
+    bytes_on_full_disk: u64,
+    log_bytes: u64,
+}
+
+impl Packer {
+    /// Waits for the writer. No other job changes a pack until the result is dropped.
+    pub(super) async fn take_turn(&self) -> Result<MutexGuard<'_, Writer>, PackingError> {
+        let mut writer = self.writer.lock().await;
+        if !self.replica.leadership().is_leader() || Catalog::new(&self.replica).is_on_hold() {
+            return Err(PackingError::Outdated);
+        }
+        if self.replica.raft().is_reclaim_paused() {
+            return Err(PackingError::ReclaimPaused);
+        }
+
+        writer.pacer.start_step(&self.replica);
+        Ok(writer)
+    }
+}
+
+impl Writer {
+    pub(super) fn new(replica: Replica) -> Self {
+        Self { replica, pacer: Pacer::default(), bytes_on_full_disk: 0, log_bytes: 0 }
+    }
+
+    /// Commits an operation with the parts of its pack, and then gives way to clients.
+    pub(super) async fn commit(
+        &mut self,
+        operation: PackOperation,
+        pack: Option<EncodedPack>,
+    ) -> Result<(), PackingError> {
+        if Catalog::new(&self.replica).is_on_hold() {
+            return Err(PackingError::Outdated);
+        }
+
+        let mut operations: Vec<Bytes> = vec![Operation::from(operation).to_bytes()];
+        let mut bytes = 0;
+        if let Some(pack) = pack {
+            self.reserve_disk_space(pack.stored_bytes())?;
+            bytes = pack.decoded.directory.blocks.iter().map(|block| block.bytes).sum();
+            operations.extend(pack.parts);
+        }
+
+        let started = self.replica.runtime().clock.now();
+        match self.replica.propose(operations).await?.first() {
+            Some(Outcome::Rejected(OperationError::Conflict)) => return Err(PackingError::Outdated),
+            Some(Outcome::Rejected(error)) => return Err(PackingError::Rejected(*error)),
+            _ => {}
+        }
+
+        let duration = self.replica.runtime().clock.now().since(started);
+        self.pacer.end_step(&self.replica, Some(Commit { duration, bytes })).await;
+        Ok(())
+    }
+
+    /// Gives way to clients after a step that wrote nothing.
+    pub(super) async fn give_way(&mut self) {
+        self.pacer.end_step(&self.replica, None).await;
+    }
+
+    /// A pack takes space at once, and frees more only when the segments of its events are reclaimed.
+    fn reserve_disk_space(&mut self, bytes: u64) -> Result<(), PackingError> {
+        let log = self.replica.log();
+        if !self.replica.lacks_disk_space() {
+            self.bytes_on_full_disk = 0;
+            return Ok(());
+        }
+
+        let log_bytes = log.segments().iter().map(|segment| segment.bytes).sum();
+        if log_bytes < self.log_bytes {
+            self.bytes_on_full_disk = 0;
+        }
+        if bytes > MAX_PACK_BYTES || self.bytes_on_full_disk >= log.segment_bytes() / FULL_DISK_SEGMENT_FRACTION {
+            return Err(PackingError::DiskFull);
+        }
+
+        self.bytes_on_full_disk += bytes;
+        self.log_bytes = log_bytes;
+        Ok(())
+    }
+}
+
+/// Describes a pack with these events. `cover` gives its end, its last body and its last time.
+pub(super) fn describe(pack: &EncodedPack, events: &[PackedEvent], cover: PackSummary) -> NewPack {
+    let weight: u64 = events.iter().map(PackedEvent::weight).sum();
+    let tombstone_times = events.iter().map(|event| event.tombstone_time).filter(|time| *time > 0);
+
+    let summary = PackSummary {
+        first: events.iter().find_map(|event| event.sequence_in(None)).unwrap_or(cover.end),
+        first_time: events.first().map_or(cover.last_time, |first| first.time),
+        tombstone_time: tombstone_times.min().unwrap_or(0),
+        bytes: u32::try_from(weight).unwrap_or(u32::MAX),
+        ..cover
+    };
+    NewPack { parts: u16::try_from(pack.parts.len()).unwrap_or(u16::MAX), summary }
+}

@@ -1,0 +1,66 @@
+use kubemq_runtime::Random;
+
+use super::*;
+
+fn events(count: u64, partitions: u64, body: impl Fn(u64) -> Vec<u8>) -> Vec<PackedEvent> {
+    let event = |number: u64| PackedEvent {
+        body: Reference::new(10 + number / 7, (number % 7) as u16),
+        time: 1_000 + number / 7,
+        topic_sequence: if number < 3 { 0 } else { number + 1 },
+        partition: Some((number % partitions) as u16),
+        partition_sequence: 1 + number / partitions,
+        tombstone_time: if number.is_multiple_of(5) { 77 } else { 0 },
+        bytes: body(number).into(),
+    };
+    (0..count).map(event).collect()
+}
+
+fn round_trip(events: &[PackedEvent]) -> EncodedPack {
+    let pack = EncodedPack::encode(events, vec![9, 9]).unwrap();
+    assert_eq!(DecodedPack::decode(&pack.parts).unwrap().into_events(), events);
+    pack
+}
+
+#[test]
+fn a_block_holds_one_partition_up_to_its_size() {
+    let pack = round_trip(&events(3_000, 2, |number| format!("{number:0200}").into_bytes()));
+
+    let blocks = &pack.decoded.directory.blocks;
+    assert_eq!(blocks.iter().map(|block| block.partition.unwrap()).collect::<Vec<_>>(), [0, 0, 1, 1]);
+    assert!(blocks.iter().all(|block| block.is_compressed && block.bytes <= MAX_BLOCK_BYTES));
+    assert_eq!(blocks[0].partition_sequences.end, blocks[1].partition_sequences.start);
+    assert!(pack.stored_bytes() < 3_000 * 200 / 10);
+}
+
+#[test]
+fn empty_incompressible_and_huge_events_are_kept_as_they_are() {
+    let random = Random::from_seed(1);
+    let noise = |_| (0..50_000).flat_map(|_| random.u64().to_le_bytes()).collect();
+    let is_compressed = |pack: EncodedPack| pack.decoded.directory.blocks[0].is_compressed;
+
+    round_trip(&events(10_000, 1, |_| Vec::new()));
+    assert!(!is_compressed(round_trip(&events(1, 1, noise))));
+    assert!(is_compressed(round_trip(&events(1, 1, |_| vec![0; MAX_PACK_BYTES as usize + 1]))));
+    assert!(!is_compressed(round_trip(&events(1, 1, |_| vec![0; MAX_COMPRESSED_BYTES as usize + 1]))));
+}
+
+#[test]
+fn a_block_is_rejected_before_it_expands_beyond_its_limits() {
+    let pack = round_trip(&events(100, 1, |_| vec![0; 1_000]));
+    let info = &pack.decoded.directory.blocks[0];
+
+    for wrong in [
+        BlockInfo { bytes: info.bytes - 1, ..info.clone() },
+        BlockInfo { bytes: MAX_BLOCK_BYTES + 1, ..info.clone() },
+        BlockInfo { count: 1, bytes: MAX_COMPRESSED_BYTES + 1, ..info.clone() },
+        BlockInfo { count: u32::MAX.into(), ..info.clone() },
+        BlockInfo { topic_sequences: 1..50, ..info.clone() },
+    ] {
+        assert_eq!(decode_block(&wrong, &pack.parts[1]), Err(PackError::Malformed("block")), "{wrong:?}");
+    }
+}
+
+#[test]
+fn the_samples_for_fuzzing_are_valid() {
+    assert_eq!(fuzzing::samples().iter().map(|sample| fuzzing::decode(sample)).collect::<Vec<_>>(), [true, true]);
+}

@@ -1,0 +1,133 @@
+//! The decoded directories and blocks that were used last. A subscriber reads a block in several steps.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kubemq_broker::Reference;
+use parking_lot::Mutex;
+
+use crate::packs::{BlockInfo, Directory, PackedEvent};
+
+/// The cache gets this fraction of the index's limit, in addition to that limit.
+const INDEX_FRACTION: u64 = 8;
+/// The least capacity, which holds one whole pack.
+pub const MIN_PACK_CACHE_BYTES: u64 = 8 << 20;
+/// The greatest capacity.
+pub const MAX_PACK_CACHE_BYTES: u64 = 64 << 20;
+/// The memory of an item in the cache's own maps.
+const ITEM_BYTES: u64 = 160;
+
+/// A decoded part.
+#[derive(Clone)]
+pub(super) enum Decoded {
+    Directory(Arc<Directory>),
+    Block(Arc<Vec<PackedEvent>>),
+}
+
+impl Decoded {
+    fn bytes(&self) -> u64 {
+        let bytes = match self {
+            Self::Directory(directory) => {
+                directory.blocks.len() * size_of::<BlockInfo>() + size_of_val(directory.partition_ends.as_slice())
+            }
+            Self::Block(events) => events.iter().map(|event| size_of::<PackedEvent>() + event.bytes.len()).sum(),
+        };
+
+        ITEM_BYTES + bytes as u64
+    }
+}
+
+struct Item {
+    decoded: Decoded,
+    bytes: u64,
+    last_use: u64,
+}
+
+/// See the module documentation.
+pub(crate) struct PackCache {
+    capacity: u64,
+    contents: Mutex<Contents>,
+}
+
+#[derive(Default)]
+struct Contents {
+    items: BTreeMap<Reference, Item>,
+    by_last_use: BTreeMap<u64, Reference>,
+    uses: u64,
+    bytes: u64,
+}
+
+impl PackCache {
+    /// Returns an empty cache for a node whose index may use `index_bytes`.
+    pub(crate) fn new(index_bytes: u64) -> Self {
+        let capacity = (index_bytes / INDEX_FRACTION).clamp(MIN_PACK_CACHE_BYTES, MAX_PACK_CACHE_BYTES);
+
+        Self { capacity, contents: Mutex::default() }
+    }
+
+    pub(super) fn get(&self, part: Reference) -> Option<Decoded> {
+        let mut contents = self.contents.lock();
+        let item = contents.remove(part)?;
+        let decoded = item.decoded.clone();
+
+        contents.add(part, item);
+        Some(decoded)
+    }
+
+    pub(super) fn insert(&self, part: Reference, decoded: Decoded) {
+        let bytes = decoded.bytes();
+        if bytes > self.capacity / 2 {
+            return;
+        }
+
+        let mut contents = self.contents.lock();
+        contents.remove(part);
+        contents.add(part, Item { decoded, bytes, last_use: 0 });
+
+        while contents.bytes > self.capacity
+            && let Some((_, oldest)) = contents.by_last_use.pop_first()
+        {
+            contents.remove(oldest);
+        }
+    }
+}
+
+impl Contents {
+    fn add(&mut self, part: Reference, item: Item) {
+        self.uses += 1;
+        self.bytes += item.bytes;
+
+        self.by_last_use.insert(self.uses, part);
+        self.items.insert(part, Item { last_use: self.uses, ..item });
+    }
+
+    fn remove(&mut self, part: Reference) -> Option<Item> {
+        let item = self.items.remove(&part)?;
+
+        self.by_last_use.remove(&item.last_use);
+        self.bytes -= item.bytes;
+        Some(item)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pack_cache_is_bounded_and_keeps_what_was_used_last() {
+        assert_eq!(PackCache::new(u64::MAX).capacity, MAX_PACK_CACHE_BYTES);
+        let cache = PackCache::new(0);
+        let block =
+            Decoded::Block(Arc::new(vec![PackedEvent { bytes: vec![0; 1 << 20].into(), ..Default::default() }]));
+
+        for entry in 1..=20 {
+            cache.insert(Reference::new(entry, 0), block.clone());
+            cache.get(Reference::new(1, 0)).unwrap();
+        }
+
+        let kept: Vec<u64> = cache.contents.lock().items.keys().map(|part| part.entry()).collect();
+        assert_eq!(kept, [1, 15, 16, 17, 18, 19, 20]);
+        assert!(cache.contents.lock().bytes <= MIN_PACK_CACHE_BYTES);
+    }
+}
