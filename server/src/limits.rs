@@ -4,8 +4,6 @@
 //! `kubemq config reference` prints the list, and it is a page of the manual. The list enforces nothing: each limit is
 //! defined where it is used, and the list refers to that constant or key.
 
-#[cfg(feature = "kafka-listener")]
-mod kafka;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -16,10 +14,7 @@ use crate::quantity::Quantity;
 
 /// Returns the limits of this build.
 pub fn all() -> impl Iterator<Item = &'static Limit> {
-    let limits = table::LIMITS.iter();
-    #[cfg(feature = "kafka-listener")]
-    let limits = limits.chain(kafka::LIMITS);
-    limits
+    table::AREAS.iter().flat_map(|area| area.limits)
 }
 
 /// One limit.
@@ -48,48 +43,37 @@ pub enum LimitValue {
 }
 
 impl Limit {
-    const fn configured(
-        key: &'static Key,
-        what: &'static str,
-        reached: &'static str,
-        metric: &'static str,
-        test: &'static str,
-    ) -> Self {
-        Self { what, value: LimitValue::Configured(key), reached, metric, test }
-    }
-
-    const fn fixed(
-        quantity: Quantity,
-        what: &'static str,
-        reached: &'static str,
-        metric: &'static str,
-        test: &'static str,
-    ) -> Self {
-        Self { what, value: LimitValue::Fixed(quantity), reached, metric, test }
-    }
-
     /// Returns whether the limit has a metric, rather than a phrase that explains why it has none.
     #[must_use]
     pub fn has_metric(&self) -> bool {
         !self.metric.contains(' ')
     }
-}
 
-/// Renders the list as a Markdown table: configurable limits first, then fixed ones, each in list order.
-#[must_use]
-pub fn markdown() -> String {
-    let mut text = String::from("| Limit | Value | When it is reached | Metric |\n|---|---|---|---|\n");
-    let configured = |limit: &&Limit| matches!(limit.value, LimitValue::Configured(_));
-    for limit in all().filter(configured).chain(all().filter(|limit| !configured(limit))) {
-        let value = match &limit.value {
+    fn markdown_row(&self) -> String {
+        let value = match &self.value {
             LimitValue::Configured(key) if key.name == keys::MAX_CHANNELS.name => format!("`{}`, auto", key.name),
             LimitValue::Configured(key) => {
                 format!("`{}`, {}", key.name, if key.default == "0" { "none" } else { key.default })
             }
             LimitValue::Fixed(quantity) => quantity.to_string(),
         };
-        let metric = if limit.has_metric() { format!("`{}`", limit.metric) } else { limit.metric.to_owned() };
-        text.push_str(&format!("| {} | {value} | {} | {metric} |\n", limit.what, limit.reached));
+        let metric = if self.has_metric() { format!("`{}`", self.metric) } else { self.metric.to_owned() };
+
+        format!("| {} | {value} | {} | {metric} |\n", self.what, self.reached)
+    }
+}
+
+/// Renders each area as a heading and a Markdown table: configurable limits first, then fixed ones, each in list order.
+#[must_use]
+pub fn markdown() -> String {
+    let mut text = String::new();
+    for area in table::AREAS {
+        text.push_str(&format!("\n## {}\n\n", area.title));
+        text.push_str("| Limit | Value | When it is reached | Metric |\n|---|---|---|---|\n");
+
+        let mut limits: Vec<&Limit> = area.limits.iter().collect();
+        limits.sort_by_key(|limit| matches!(limit.value, LimitValue::Fixed(_)));
+        text.extend(limits.into_iter().map(Limit::markdown_row));
     }
     text
 }

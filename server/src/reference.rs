@@ -35,8 +35,8 @@ pub fn configuration() -> String {
 pub fn limits() -> String {
     let mut text = String::from(
         "# Limits\n\n\
-         Everything that can grow is bounded by one of these limits. Configurable limits come first, with their key \
-         and default; the rest are fixed.\n\n",
+         Everything that can grow is bounded by one of these limits. In each table, configurable limits come first, \
+         with their key and default; the rest are fixed.\n",
     );
     text.push_str(&limits::markdown());
     text

@@ -16,8 +16,8 @@ struct Limit<'a> {
 
 impl<'a> Limit<'a> {
     fn parse(entry: &'a str) -> Self {
-        let (entry, _) = entry.split_once("\n    )").unwrap();
-        let value = entry.lines().nth(1).unwrap();
+        let (entry, _) = entry.split_once("\n    }").unwrap();
+        let (value, _) = entry.split_once("what:").unwrap();
 
         let is_constant = |path: &&str| path.contains("::") && words(path).any(is_upper_case);
         let path = value.split([' ', '(', ')', '&', ',']).find(is_constant).unwrap_or(value);
@@ -45,7 +45,7 @@ fn every_limit_names_a_test_that_is_tied_to_it() {
 
     let list = rust_files(&["server/src/limits"]).concat();
     let mut problems = Vec::new();
-    for limit in list.split("\n    Limit::").skip(1).map(Limit::parse) {
+    for limit in list.split("\n    Limit {").skip(1).map(Limit::parse) {
         let Limit { path, test } = limit;
         match (&tests_named(&files, test)[..], quotes.remove(path).map(str::trim)) {
             ([code], None) if limit.is_used_by(code, &settings) => {}

@@ -1,0 +1,231 @@
+//! Limits: storage and backups.
+
+use kubemq_broker::limits as broker;
+use kubemq_node::limits as node;
+use kubemq_raft::limits as raft;
+use kubemq_storage::limits as storage;
+
+use crate::config::keys;
+use crate::limits::Limit;
+use crate::limits::LimitValue::{Configured, Fixed};
+use crate::quantity::Quantity::{Bytes, Count, Time};
+
+pub(super) static LIMITS: &[Limit] = &[
+    Limit {
+        value: Configured(&keys::TAIL_CACHE),
+        what: "memory for caching the newest part of the log",
+        reached: "entries that are fsynced and applied are evicted, and read from disk when needed",
+        metric: "kubemq_buffer_used{buffer=\"tail_cache_bytes\"}",
+        test: "unapplied_entries_stay_in_memory_and_applied_ones_leave_it",
+    },
+    Limit {
+        value: Configured(&keys::PAGE_CACHE),
+        what: "recently written log data in the OS page cache",
+        reached: "the oldest data is evicted, and read from disk when needed",
+        metric: "kubemq_buffer_used{buffer=\"page_cache_bytes\"}",
+        test: "the_page_cache_keeps_the_most_recent_writes_and_reads",
+    },
+    Limit {
+        value: Fixed(Bytes(storage::page_cache::MAX_READ_CACHE_BYTES)),
+        what: "recently read data from older segments in the OS page cache",
+        reached: "the oldest data is evicted",
+        metric: "kubemq_buffer_used{buffer=\"page_cache_bytes\"}",
+        test: "the_page_cache_keeps_the_most_recent_writes_and_reads",
+    },
+    Limit {
+        value: Configured(&keys::SEGMENT),
+        what: "size of one log segment; a single entry may be larger",
+        reached: "a new segment is started",
+        metric: "kubemq_store_segments",
+        test: "a_full_segment_rolls_over",
+    },
+    Limit {
+        value: Configured(&keys::FLUSH_INTERVAL),
+        what: "milliseconds between acknowledgment and fsync, with durability interval",
+        reached: "the log is fsynced",
+        metric: "kubemq_log_unflushed_bytes",
+        test: "interval_sync_acknowledges_entries_before_syncing_them",
+    },
+    Limit {
+        value: Fixed(Bytes(storage::sync_lag::EARLY_SYNC_BYTES)),
+        what: "acknowledged bytes not covered by an fsync, with durability interval",
+        reached: "an fsync starts immediately, or as soon as the current one finishes",
+        metric: "kubemq_log_unflushed_bytes",
+        test: "many_unsynced_bytes_trigger_an_early_sync",
+    },
+    Limit {
+        value: Configured(&keys::SNAPSHOT_IDLE),
+        what: "seconds between the last write and a snapshot",
+        reached: "a snapshot is written",
+        metric: "kubemq_store_segments",
+        test: "a_snapshot_is_written_after_an_idle_period",
+    },
+    Limit {
+        value: Configured(&keys::FREE_DISK),
+        what: "minimum free disk space",
+        reached: "sends are rejected, but settlements are not",
+        metric: "kubemq_store_nearly_full",
+        test: "sends_are_rejected_below_the_configured_free_space",
+    },
+    Limit {
+        value: Configured(&keys::SCRUB),
+        what: "scrub rate, in bytes per second",
+        reached: "the scrubber is throttled",
+        metric: "kubemq_scrub_read_bytes_total",
+        test: "scrubbing_respects_the_rate_limit",
+    },
+    Limit {
+        value: Configured(&keys::SCRUB_INTERVAL),
+        what: "seconds between two scrubs",
+        reached: "the next scrub starts",
+        metric: "kubemq_scrub_last_pass_seconds",
+        test: "the_log_is_scrubbed_unless_the_rate_is_zero",
+    },
+    Limit {
+        value: Fixed(Bytes(storage::reader::MAX_READ_AHEAD_BYTES)),
+        what: "read-ahead cache for log segments; a single chunk may be larger",
+        reached: "the oldest chunk is evicted",
+        metric: "kubemq_buffer_used{buffer=\"read_ahead_bytes\"}",
+        test: "the_read_ahead_cache_is_bounded",
+    },
+    Limit {
+        value: Fixed(Bytes(storage::reader::MAX_ROW_CACHE_BYTES as u64)),
+        what: "cache for the positions of messages in sealed segments",
+        reached: "the oldest positions are evicted, and read again when they are needed",
+        metric: "none: always reached on a large store",
+        test: "the_row_cache_evicts_its_oldest_pages",
+    },
+    Limit {
+        value: Fixed(Bytes(storage::reader::SEQUENTIAL_READ_BYTES)),
+        what: "size of one read-ahead for sequential reads",
+        reached: "further data needs another disk read",
+        metric: "kubemq_log_file_reads_total",
+        test: "sequential_reads_hit_the_disk_about_once_per_mib",
+    },
+    Limit {
+        value: Fixed(Count(storage::log_files::MAX_OPEN_FILES as u64)),
+        what: "idle log segments that are kept open",
+        reached: "the least recently read segment is closed, and reopened when needed",
+        metric: "process_open_fds",
+        test: "a_long_log_is_fully_readable_with_few_open_files",
+    },
+    Limit {
+        value: Fixed(Count(storage::file_manager::MAX_RECYCLABLE_FILES as u64)),
+        what: "freed log segments that are kept for reuse",
+        reached: "further freed segments are deleted",
+        metric: "kubemq_store_bytes",
+        test: "recyclable_files_are_limited_in_number_and_age",
+    },
+    Limit {
+        value: Fixed(Time(storage::file_manager::RECYCLE_TIMEOUT)),
+        what: "time that freed log segments are kept for reuse",
+        reached: "they are deleted",
+        metric: "kubemq_store_bytes",
+        test: "recyclable_files_are_limited_in_number_and_age",
+    },
+    Limit {
+        value: Fixed(Bytes(storage::index::MAX_BLOCK_BYTES as u64)),
+        what: "size of one index block",
+        reached: "the block is not written to disk and stays in memory",
+        metric: "kubemq_index_refused_total",
+        test: "large_blocks_are_rejected",
+    },
+    Limit {
+        value: Fixed(Count(storage::index_writer::MAX_QUEUED_REQUESTS as u64)),
+        what: "requests queued for the on-disk index",
+        reached: "blocks stay in memory and are retried later",
+        metric: "kubemq_index_refused_total",
+        test: "a_full_queue_rejects_immediately",
+    },
+    Limit {
+        value: Fixed(Bytes(storage::index_writer::MAX_QUEUED_BYTES as u64)),
+        what: "bytes of the requests queued for the on-disk index",
+        reached: "blocks stay in memory and are retried later",
+        metric: "kubemq_index_refused_total",
+        test: "a_full_queue_rejects_immediately",
+    },
+    Limit {
+        value: Fixed(Bytes(storage::snapshot::MAX_CHUNK_BYTES as u64)),
+        what: "size of one snapshot chunk",
+        reached: "the snapshot is not written; a larger chunk in a file is treated as corruption",
+        metric: "kubemq_snapshot_failures_total",
+        test: "oversized_metadata_and_chunks_are_rejected",
+    },
+    Limit {
+        value: Fixed(Bytes(storage::snapshot::MAX_META_BYTES as u64)),
+        what: "size of a snapshot's metadata",
+        reached: "the snapshot is not written; larger metadata in a file is treated as corruption",
+        metric: "kubemq_snapshot_failures_total",
+        test: "oversized_metadata_and_chunks_are_rejected",
+    },
+    Limit {
+        value: Fixed(Count(storage::snapshot_files::KEPT_SNAPSHOTS as u64)),
+        what: "snapshots kept on disk",
+        reached: "the oldest is deleted",
+        metric: "none: always reached; `kubemq_snapshot_bytes` is the size of one snapshot",
+        test: "snapshots_round_trip_and_two_are_kept",
+    },
+    Limit {
+        value: Fixed(Count(raft::options::MAX_COMPACTION_RANGES as u64)),
+        what: "referenced messages, or runs of them, that compaction copies in one pass",
+        reached: "the rest are copied shortly afterwards",
+        metric: "kubemq_store_segments",
+        test: "compaction_runs_in_rounds_until_disk_space_is_reclaimed",
+    },
+    Limit {
+        value: Fixed(Bytes(raft::snapshot::MAX_FRAME_BYTES as u64)),
+        what: "message bodies in one frame of a snapshot transfer; a single body may be larger",
+        reached: "a new frame is started",
+        metric: "none: `kubemq_raft_follower_lag_entries` shows the receiver's progress",
+        test: "a_large_body_is_sent_in_its_own_frame",
+    },
+    Limit {
+        value: Fixed(Count(node::corruption::MAX_REPORTED as u64)),
+        what: "corrupt messages that are logged, each only once",
+        reached: "further ones are not logged, and are counted every time they are encountered",
+        metric: "kubemq_damaged_messages_total",
+        test: "messages_beyond_the_remembered_limit_are_counted_each_time",
+    },
+    Limit {
+        value: Fixed(Count(kubemq_storage::fs::spare_inodes::SPARE_INODES as u64)),
+        what: "files that a node can still create on a disk without inodes; sends are rejected from the first one on",
+        reached: "the node exits when it needs another log segment",
+        metric: "kubemq_store_nearly_full",
+        test: "a_disk_without_inodes_rejects_sends_and_serves_consumers",
+    },
+    Limit {
+        value: Fixed(Count(node::entry_times::MAX_ENTRY_TIMES as u64)),
+        what: "times of log entries that retention by age remembers",
+        reached: "all are forgotten, and a few are read again",
+        metric: "none: only reads are repeated",
+        test: "remembered_entry_times_are_bounded",
+    },
+    Limit {
+        value: Fixed(Count(node::scrub::MAX_KNOWN_CORRUPTIONS as u64)),
+        what: "corrupt locations that the scrubber tracks",
+        reached: "further ones are not reported",
+        metric: "kubemq_scrub_damaged",
+        test: "known_corruptions_are_bounded",
+    },
+    Limit {
+        value: Fixed(Count(crate::admin::api::MAX_BACKUPS as u64)),
+        what: "backups that one node saves at the same time",
+        reached: "further ones are rejected with status 429",
+        metric: "kubemq_backup_last_success_timestamp_seconds",
+        test: "backups_are_limited_to_admins_and_to_two_at_a_time",
+    },
+    Limit {
+        value: Fixed(Bytes(kubemq_management::backup::MAX_SPOOL_MEMORY_BYTES as u64)),
+        what: "memory for the list of a backup's messages while it is verified or restored",
+        reached: "the rest goes to a temporary file",
+        metric: "none: it is not part of a running node",
+        test: "gaps_are_found_among_more_unordered_bodies_than_fit_in_memory",
+    },
+    Limit {
+        value: Fixed(Bytes(broker::WALK_READ_AHEAD_BYTES)),
+        what: "evicted index blocks that a snapshot, backup or resync reads ahead, beyond one for each channel",
+        reached: "it reads them in smaller pieces",
+        metric: "none: it only affects speed",
+        test: "the_walk_is_in_log_order_and_its_costs_are_bounded",
+    },
+];
