@@ -80,7 +80,13 @@ async fn the_examples_in_the_manual_work() {
     client.store("orders", [1]).await;
     let billing = kubemq_proto::kubemq::Subscribe { group: "billing".to_owned(), ..from_first("orders", "c") };
     let _subscription = client.read(billing).await;
-    let blocks = kubemq_tests::manual::examples(include_str!("../../../deploy/manual/messages.md"), "sh");
+    let pages = [
+        include_str!("../../../deploy/manual/messages.md"),
+        include_str!("../../../deploy/manual/dead-letters.md"),
+        include_str!("../../../deploy/manual/offsets.md"),
+        include_str!("../../../deploy/manual/audit.md"),
+    ];
+    let blocks: Vec<&str> = pages.into_iter().flat_map(|page| kubemq_tests::manual::examples(page, "sh")).collect();
     let mut command = std::process::Command::new("bash");
     command.args(["-euc", &blocks.join("\n").replace("localhost:8080", &server.http())]).env("no_proxy", "*");
     let running = kubemq_tests::wait::runtime().tasks.spawn_blocking("examples", move || command.output().unwrap());
