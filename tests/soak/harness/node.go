@@ -61,6 +61,11 @@ func NewNode(name string, memoryLimit int64, settings ...string) *Node {
 	return node
 }
 
+// Configure replaces the settings, from the next start.
+func (n *Node) Configure(settings ...string) {
+	n.settings = settings
+}
+
 // reservePort binds a socket that never listens. A node can bind the port too, but the kernel assigns it to no other
 // process, even between restarts.
 func reservePort() int {

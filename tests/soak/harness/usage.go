@@ -8,6 +8,9 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // counter returns a figure of /proc/PID/FILE in bytes.
@@ -43,6 +46,23 @@ func (n *Node) BytesRead() int64 {
 	return n.counter("io", "rchar")
 }
 
+// BytesReadFromDevice returns what the kernel has read for the process, including read-ahead.
+func (n *Node) BytesReadFromDevice() int64 {
+	return n.counter("io", "read_bytes")
+}
+
+// DropPageCache makes the next reads of the node's files go to the device.
+func (n *Node) DropPageCache() {
+	filepath.WalkDir(n.Data, func(path string, _ fs.DirEntry, _ error) error {
+		// The node deletes files meanwhile.
+		if file, err := os.Open(path); err == nil {
+			defer file.Close()
+			Check(unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED))
+		}
+		return nil
+	})
+}
+
 // Memory returns the process's anonymous resident memory.
 func (n *Node) Memory() int64 {
 	return n.counter("status", "RssAnon")
@@ -68,8 +88,12 @@ func (n *Node) TrackMemory() func() int64 {
 
 // DiskBytes returns the space that a folder of the data directory takes.
 func (n *Node) DiskBytes(folder string) int64 {
+	return diskBytes(filepath.Join(n.Data, folder))
+}
+
+func diskBytes(path string) int64 {
 	var total int64
-	filepath.Walk(filepath.Join(n.Data, folder), func(_ string, info fs.FileInfo, err error) error {
+	filepath.Walk(path, func(_ string, info fs.FileInfo, err error) error {
 		// The node deletes files meanwhile.
 		if err == nil {
 			total += info.Sys().(*syscall.Stat_t).Blocks * 512
@@ -82,6 +106,16 @@ func (n *Node) DiskBytes(folder string) int64 {
 // LogBytes returns the size of the log, including body files.
 func (n *Node) LogBytes() int64 {
 	return Must(n.Metric("kubemq_store_bytes"))
+}
+
+// CPUTime returns the process's CPU time, more exactly than /proc does.
+func (n *Node) CPUTime() time.Duration {
+	// As clock_getcpuclockid(3) computes it.
+	clock := ^int32(n.process.Load().Pid)<<3 | 2
+
+	var used unix.Timespec
+	Check(unix.ClockGettime(clock, &used))
+	return time.Duration(used.Nano())
 }
 
 // cpuTicks returns the process's CPU time in hundredths of a second.

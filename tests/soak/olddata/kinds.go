@@ -29,7 +29,7 @@ type kind struct {
 	sendMethod string
 	encode     func(buffer []byte, batch []item) []byte
 	// It receives the results of a batch of this many messages.
-	confirm func(*stream, int)
+	confirm func(*harness.Stream, int)
 	// It reads or consumes the first messages of a channel, and returns the size of the responses.
 	replay func(node *harness.Node, channel string, count int) int64
 }
@@ -60,8 +60,8 @@ func (k kind) send(node *harness.Node, batch []item, times int) {
 		}
 	}()
 
-	results := call(node, k.sendMethod, requests)
-	defer results.close()
+	results := node.Call(k.sendMethod, requests)
+	defer results.Close()
 	for range times {
 		k.confirm(results, len(batch))
 		<-window
@@ -73,16 +73,16 @@ func encodeEvents(buffer []byte, batch []item) []byte {
 	for _, item := range batch {
 		event.Channel = item.channel
 		event.Body = item.body
-		buffer = appendMessage(buffer, event)
+		buffer = harness.AppendMessage(buffer, event)
 	}
 	return buffer
 }
 
-func confirmEvents(results *stream, count int) {
+func confirmEvents(results *harness.Stream, count int) {
 	var result pb.Result
 	for range count {
 		result.Reset()
-		if results.receive(&result); !result.Sent {
+		if results.Receive(&result); !result.Sent {
 			harness.Fail("an event was rejected: %s", result.Error)
 		}
 	}
@@ -95,12 +95,12 @@ func replayEvents(node *harness.Node, channel string, count int) (size int64) {
 		ClientID:            node.Name,
 		Channel:             channel,
 	}
-	events := call(node, "SubscribeToEvents", bytes.NewReader(appendMessage(nil, request)))
-	defer events.close()
+	events := node.Call("SubscribeToEvents", bytes.NewReader(harness.AppendMessage(nil, request)))
+	defer events.Close()
 
 	for index := range count {
 		var event pb.EventReceive
-		size += events.receive(&event)
+		size += events.Receive(&event)
 		if event.Sequence != uint64(index+1) || len(event.Body) != bodyBytes {
 			harness.Fail("event %d of %s has sequence %d and %d bytes", index+1, channel, event.Sequence, len(event.Body))
 		}
@@ -114,12 +114,12 @@ func encodeQueueBatch(buffer []byte, batch []item) []byte {
 		message := &pb.QueueMessage{MessageID: "m", ClientID: clientID, Channel: item.channel, Body: item.body}
 		request.Messages = append(request.Messages, message)
 	}
-	return appendMessage(buffer, request)
+	return harness.AppendMessage(buffer, request)
 }
 
-func confirmQueueBatch(results *stream, _ int) {
+func confirmQueueBatch(results *harness.Stream, _ int) {
 	var response pb.QueuesUpstreamResponse
-	if results.receive(&response); response.IsError {
+	if results.Receive(&response); response.IsError {
 		harness.Fail("a batch was rejected: %s", response.Error)
 	}
 
@@ -141,9 +141,9 @@ func consumeQueue(node *harness.Node, channel string, count int) (size int64) {
 		}
 
 		var response pb.ReceiveQueueMessagesResponse
-		responses := call(node, "ReceiveQueueMessages", bytes.NewReader(appendMessage(nil, request)))
-		size += responses.receive(&response)
-		responses.close()
+		responses := node.Call("ReceiveQueueMessages", bytes.NewReader(harness.AppendMessage(nil, request)))
+		size += responses.Receive(&response)
+		responses.Close()
 
 		if len(response.Messages) == 0 {
 			harness.Fail("%s lacks %d messages: %s", channel, count, response.Error)
