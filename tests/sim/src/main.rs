@@ -18,7 +18,7 @@ const USAGE: &str = "usage:
   kubemq-sim run --seed N [--seconds 60] [--scene SCENE] [--plant BUG] [--trace FILE]
   kubemq-sim fixed [--seconds 30] [--scene SCENE] [--jobs CORES] [--failures 1]
   kubemq-sim sweep [--minutes 3] [--from N] [--count N] [--seconds 30] [--scene SCENE] [--jobs 1] [--failures 1]
-SCENE is nodes, raft, operators, management, rules, kafka or bindings";
+SCENE is nodes, raft, operators, management, rules, kafka, bindings or streams";
 
 /// Seeds that are a multiple of this run twice and must produce the same trace.
 const REPLAY_CHECK_EVERY: u64 = 16;
@@ -194,6 +194,7 @@ fn sweep(arguments: &Arguments) -> anyhow::Result<bool> {
             1 => Scenario::Operators,
             2 if seed % 8 == 6 => Scenario::Rules,
             0 if seed % 8 == 4 => Scenario::Kafka,
+            2 if seed % 16 == 10 => Scenario::Streams,
             _ => Scenario::Nodes,
         });
         Seed { scenario, seed }

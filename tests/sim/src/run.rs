@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::excuses::Excuses;
 use crate::faults::FaultPlan;
-use crate::nodes_scenario::{bindings, kafka, management, operators, rules};
+use crate::nodes_scenario::{bindings, kafka, management, operators, rules, streams};
 use crate::world::Failure;
 
 /// A bug that is planted on purpose, to check that the simulation detects it.
@@ -112,15 +112,26 @@ pub enum Scenario {
     Kafka,
     /// Whole nodes, with the binding engine and a model of its target.
     Bindings,
+    /// Whole nodes that pack, compact and trim topics while clients read them.
+    Streams,
 }
 
 impl Scenario {
     /// Parses the value of `--scene`.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        [Self::Raft, Self::Nodes, Self::Operators, Self::Management, Self::Rules, Self::Kafka, Self::Bindings]
-            .into_iter()
-            .find(|scenario| scenario.to_string() == name)
+        [
+            Self::Raft,
+            Self::Nodes,
+            Self::Operators,
+            Self::Management,
+            Self::Rules,
+            Self::Kafka,
+            Self::Bindings,
+            Self::Streams,
+        ]
+        .into_iter()
+        .find(|scenario| scenario.to_string() == name)
     }
 }
 
@@ -134,6 +145,7 @@ impl fmt::Display for Scenario {
             Self::Rules => "rules",
             Self::Kafka => "kafka",
             Self::Bindings => "bindings",
+            Self::Streams => "streams",
         })
     }
 }
@@ -170,6 +182,7 @@ impl RunConfig {
             Scenario::Operators => operators::fault_plan(self.seed, self.seconds),
             Scenario::Management | Scenario::Kafka => management::fault_plan(self.seed, self.seconds),
             Scenario::Rules => rules::fault_plan(self.seed, self.seconds),
+            Scenario::Streams => streams::fault_plan(self.seed, self.seconds),
             Scenario::Bindings => bindings::fault_plan(self.seed, self.seconds),
         })
     }
@@ -220,6 +233,7 @@ pub fn run(config: &RunConfig) -> RunReport {
         Scenario::Rules => rules::run(config),
         Scenario::Kafka => kafka::run(config),
         Scenario::Bindings => bindings::run(config),
+        Scenario::Streams => streams::run(config),
     };
     // With tracing on, the nodes also log, and each log line reads the system clock.
     if let Err(reason) = crate::tripwire::check()

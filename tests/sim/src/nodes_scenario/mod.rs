@@ -27,6 +27,7 @@ pub mod rules;
 mod scripted;
 #[cfg(test)]
 mod slow;
+pub mod streams;
 #[cfg(test)]
 mod transfers;
 
@@ -37,6 +38,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use kubemq_management::Management;
+use kubemq_node::maintenance::packing::DEFAULT_PACK_AFTER;
 use kubemq_node::membership::{Membership, Verdict};
 use kubemq_node::node::{Formation, Node, NodeResources, Options, StartError};
 use kubemq_node::types::routing::Routing;
@@ -119,13 +121,15 @@ struct Nodes {
     sizes: Sizes,
     /// The channel rules in each node's configuration file.
     rules: Vec<Rule>,
+    /// The age from which stored events are packed.
+    pack_after: Duration,
     /// How the operator starts each node. A node without an entry is bootstrapped with fixed ids.
     launches: Mutex<BTreeMap<usize, Launch>>,
 }
 
 impl Nodes {
     fn new(sizes: Sizes) -> Self {
-        Self { sizes, rules: Vec::new(), launches: Mutex::default() }
+        Self { sizes, rules: Vec::new(), pack_after: DEFAULT_PACK_AFTER, launches: Mutex::default() }
     }
 }
 
@@ -151,6 +155,7 @@ impl Program for Nodes {
 
     fn boot(&self, boot: Boot) -> BoxFuture<'static, Result<Running, String>> {
         let (sizes, rules, launch) = (self.sizes, self.rules.clone(), self.launches.lock().get(&boot.node).cloned());
+        let pack_after = Some(self.pack_after);
         Box::pin(async move {
             let (node, joins) = (boot.node, boot.joins);
             let member = |node| (node as u64, Member { address: address(node) });
@@ -176,6 +181,7 @@ impl Program for Nodes {
                 queue: QueueLimits { max_response_bytes: 400_000, ..QueueLimits::default() },
                 retention: events::retention(),
                 index_goal_bytes: sizes.index,
+                pack_after,
                 rules,
                 routing: Routing::enabled(None),
                 ..Options::new("data")

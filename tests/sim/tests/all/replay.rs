@@ -149,6 +149,11 @@ fn a_binding_without_its_fence_is_detected() {
 }
 
 #[test]
+fn streams_replay() {
+    assert_eq!(hash_in_subprocess(Scenario::Streams, 21), hash(Scenario::Streams, 21));
+}
+
+#[test]
 fn rules_replay() {
     assert_eq!(hash_in_subprocess(Scenario::Rules, 21), hash(Scenario::Rules, 21));
 }

@@ -58,7 +58,7 @@ fn at(partition: i32) -> TopicPartition {
 }
 
 /// Returns whether a client retries after this error without doing anything else.
-fn is_retriable(error: &KafkaError) -> bool {
+pub(super) fn is_retriable(error: &KafkaError) -> bool {
     use ErrorCode::{
         CoordinatorLoadInProgress, CoordinatorNotAvailable, KafkaStorageError, LeaderNotAvailable, NotLeaderOrFollower,
         RequestTimedOut,
