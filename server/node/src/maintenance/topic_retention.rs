@@ -69,6 +69,11 @@ impl PartitionedTopic {
 
     /// Returns the topic's last sequence before the oldest event that a partition holds.
     pub(super) async fn last_unheld(&self, replica: &Replica) -> Result<u64, Unavailable> {
+        // Partition 0 starts where the topic's channel does, even if compaction has removed its first records.
+        if self.oldest.iter().any(|(channel, _)| *channel == self.id) {
+            return Ok(0);
+        }
+
         let mut bodies = Vec::new();
         for (channel, sequence) in &self.oldest {
             // The records were trimmed in the meantime. Check again next time.

@@ -85,15 +85,25 @@ pub(super) async fn gather(replica: &Replica, due: &Due, max_bytes: u64) -> Resu
         let topic = state.topic_by_id(due.topic.id)?;
         let partitions =
             state.partition_channels(topic).zip(0..).map(|(channel, number)| Cursor::new(channel, Some(number)));
-        Some(([Cursor::new(topic, None)].into_iter().chain(partitions).collect::<Vec<_>>(), topic.split()))
+        Some((
+            [Cursor::new(topic, None)].into_iter().chain(partitions).collect::<Vec<_>>(),
+            topic.split(),
+            last_packed(topic),
+        ))
     });
-    let (mut cursors, split) = found.ok_or(PackingError::Outdated)?;
+    let (mut cursors, split, packed_before) = found.ok_or(PackingError::Outdated)?;
     let partitions = cursors[1..].iter().map(|cursor| (cursor.channel, cursor.next)).collect();
     let mut gathered = Gathered { events: Vec::new(), topic_start: cursors[0].next, partitions, has_more: false };
 
     let mut heads = BinaryHeap::new();
     for (index, cursor) in cursors.iter_mut().enumerate() {
         heads.extend(cursor.peek(replica).await?.map(|body| Reverse((body, index))));
+    }
+
+    // An earlier proposal with an unknown outcome may just have been applied. The starts would then be too low, and
+    // readers, which search packs by the ends of partitions, would miss events.
+    if replica.dispatcher().read(|state| state.topic_by_id(due.topic.id).and_then(last_packed)) > packed_before {
+        return Err(PackingError::Outdated);
     }
 
     // Retention measures the events from before the topic grew apart from the others, so no pack has both.
@@ -116,6 +126,10 @@ pub(super) async fn gather(replica: &Replica, due: &Due, max_bytes: u64) -> Resu
         gathered.events.push(event);
     }
     Ok(gathered)
+}
+
+fn last_packed(topic: &Channel) -> Option<Reference> {
+    topic.packs().back().map(|pack| pack.summary.last_body)
 }
 
 /// Reads the times and the bytes of the events of several topics, in one pass over the log. Returns a result for each.

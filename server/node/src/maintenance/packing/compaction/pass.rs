@@ -177,7 +177,7 @@ impl<'a> Pass<'a> {
             read_bytes += u64::from(pack.summary.bytes);
 
             let mut loaded = LoadedPack::load(&self.packer.replica, self.compacted.topic.id, pack).await?;
-            let has_changes = self.filter(&mut loaded.events)?;
+            let has_changes = self.filter(&mut loaded.events)? || has_trimmed_tombstone(&loaded);
             let joins = has_changes || is_small(&pack);
             if !joins || !is_neighbor || !group.rewrite.has_space_for(&loaded) {
                 self.flush(&mut group, writer).await?;
@@ -306,6 +306,13 @@ impl<'a> Pass<'a> {
     fn read<T>(&self, query: impl FnOnce(&Channel) -> T) -> Result<T, PackingError> {
         self.packer.read_topic(self.compacted.topic.id, query)
     }
+}
+
+/// Returns whether the tombstone that expires first has been trimmed. Until the pack is rewritten, it makes passes due.
+fn has_trimmed_tombstone(loaded: &LoadedPack) -> bool {
+    let time = loaded.pack.summary.tombstone_time;
+
+    time > 0 && loaded.events.iter().all(|event| event.tombstone_time != time)
 }
 
 /// Neighboring packs that are rewritten together if one of them has changed, or if there are many.

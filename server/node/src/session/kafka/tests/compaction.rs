@@ -219,3 +219,40 @@ async fn a_value_that_its_partition_has_trimmed_does_not_outlive_its_tombstone_f
     assert_eq!(fixture.receive("t", "", 1).await[0].body, "kept");
     fixture.node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleting_the_records_of_one_partition_does_not_move_the_start_of_a_compacted_other() {
+    let fixture = Fixture::compacted(1, &[]).await;
+    for value in ["1", "2", "3"] {
+        fixture.put(0, "a", Some(value)).await;
+    }
+    fixture.kafka.create_partitions("t", 2, false).await.unwrap();
+    fixture.put(1, "b", Some("1")).await;
+    fixture.compact().await;
+
+    fixture.kafka.delete_records(&at(1), -1).await.unwrap();
+    fixture.enforce_retention().await;
+
+    // A consumer whose offset is out of range may skip to the end, past the key's last value.
+    assert_eq!(fixture.fetch(0, 0).await.unwrap().records[0].offset, 2);
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trimmed_tombstone_does_not_keep_a_pass_due() {
+    let fixture = Fixture::compacted(1, &[("delete.retention.ms", "3600000")]).await;
+    fixture.put(0, "a", None).await;
+    fixture.put(0, "b", Some("1")).await;
+    fixture.compact().await;
+    let has_tombstones = |topic: &Channel| topic.packs().iter().any(|pack| pack.summary.tombstone_time > 0);
+    assert!(fixture.topic(has_tombstones));
+
+    fixture.kafka.delete_records(&at(0), 1).await.unwrap();
+    let expire = [("delete.retention.ms".to_owned(), ConfigChange::Set("0".to_owned()))];
+    fixture.kafka.alter_topic_config("t", &expire, false).await.unwrap();
+    fixture.compact().await;
+
+    assert!(!fixture.topic(has_tombstones));
+    assert_eq!(fixture.offsets(0).await, [1]);
+    fixture.node.stop().await;
+}
