@@ -37,12 +37,23 @@ pub fn find(server: &Server, wanted: &str) -> (PathBuf, Vec<u8>, usize) {
 /// # Panics
 ///
 /// Panics if no segment contains the text.
-#[expect(clippy::disallowed_types, reason = "simulated corruption bypasses the broker's disk interface")]
 pub fn flip(server: &Server, text: &str) -> PathBuf {
-    let (path, bytes, at) = find(server, text);
-    // Modify the file in place, because the server has it open.
-    let mut file = std::fs::OpenOptions::new().write(true).open(&path).expect("to open the log segment");
-    file.seek(SeekFrom::Start((at + 100) as u64)).expect("to seek");
-    file.write_all(&[bytes[at + 100] ^ 1]).expect("to write the flipped byte");
+    let (path, _, at) = find(server, text);
+    flip_at(&path, at + 100);
     path
+}
+
+/// Flips a bit at this offset of a file.
+///
+/// # Panics
+///
+/// Panics if the file is shorter.
+#[expect(clippy::disallowed_types, reason = "simulated corruption bypasses the broker's disk interface")]
+pub fn flip_at(path: &Path, offset: usize) {
+    let bytes = std::fs::read(path).expect("to read the log segment");
+
+    // Modify the file in place, because the server has it open.
+    let mut file = std::fs::OpenOptions::new().write(true).open(path).expect("to open the log segment");
+    file.seek(SeekFrom::Start(offset as u64)).expect("to seek");
+    file.write_all(&[bytes[offset] ^ 1]).expect("to write the flipped byte");
 }

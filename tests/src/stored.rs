@@ -59,6 +59,26 @@ impl Client {
         }
     }
 
+    /// Stores events in their order, many at a time.
+    ///
+    /// # Panics
+    ///
+    /// Panics if an event is rejected.
+    pub async fn store_all(&self, events: &[Event]) {
+        const MAX_IN_FLIGHT: usize = 200;
+        let mut stream = self.try_publish().await.expect("an event stream");
+
+        for chunk in events.chunks(MAX_IN_FLIGHT) {
+            for event in chunk {
+                stream.send(event.clone()).await;
+            }
+            for _ in chunk {
+                let result = stream.next().await;
+                assert!(result.sent && result.error.is_empty(), "an event was rejected: {result:?}");
+            }
+        }
+    }
+
     /// Stores one event and returns the result.
     ///
     /// # Panics

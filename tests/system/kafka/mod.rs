@@ -13,6 +13,7 @@ mod limits;
 mod native;
 mod old_records;
 mod older_formats;
+mod packs;
 mod raw;
 mod scenarios;
 mod security;

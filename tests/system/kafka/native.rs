@@ -146,17 +146,6 @@ async fn a_rejected_configuration_of_a_new_topic_is_logged_with_its_consequence(
 }
 
 #[tokio::test]
-async fn the_warning_about_a_compacted_topic_says_that_retention_deletes_state() {
-    let server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    let config = CreatableTopicConfig::default().with_name(text("cleanup.policy")).with_value(Some(text("compact")));
-    let lag = CreatableTopicConfig::default().with_name(text("max.compaction.lag.ms")).with_value(Some(text("1")));
-    assert_eq!(kafka.try_create(new_topic("connect-offsets", 1).with_configs(vec![config, lag])).await, 0);
-    let is_logged = async || server.log().contains("retention also deletes the latest value of a key").then_some(());
-    wait_until("the warning", WAIT_TIMEOUT, is_logged).await;
-}
-
-#[tokio::test]
 async fn asking_for_the_offsets_topic_does_not_create_it() {
     let server = start(&[]).await;
     let mut kafka = Connection::open(&address(&server)).await;

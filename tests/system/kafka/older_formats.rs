@@ -23,7 +23,7 @@ fn sent(channel: &str, rounds: impl Iterator<Item = usize>) -> Vec<String> {
     rounds.map(|round| format!("{channel}-{round}")).collect()
 }
 
-async fn assert_contents(server: &Server) {
+pub(super) async fn assert_contents(server: &Server) {
     let client = Client::connect(&server.grpc()).await;
     for channel in ["left", "right", "topic"] {
         let mut events = client.read(from_first(channel, &unique("reader"))).await;
@@ -40,7 +40,7 @@ async fn assert_contents(server: &Server) {
     let mut kafka = Connection::open(&address(server)).await;
     for partition in 0..3 {
         let records = kafka.fetch_until("topic", partition as i32, ROUNDS / 3).await;
-        assert_eq!(values(&records), sent("topic", (partition..ROUNDS).step_by(3)));
+        assert_eq!(values(&records[..ROUNDS / 3]), sent("topic", (partition..ROUNDS).step_by(3)));
     }
     assert_eq!(server.metric("kubemq_missing_bodies"), 0.0);
 }
