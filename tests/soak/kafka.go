@@ -33,7 +33,7 @@ type topic struct {
 // addKafka adds a partitioned topic with an idempotent producer, a group of two, and consumers that start from offset 0.
 func addKafka(s *soak) {
 	t := &topic{cluster: s.cluster}
-	harness.Wait(t.create)
+	harness.Wait(func() error { return t.create(topicName, partitionCount, nil) })
 
 	var group []*ledger.Reader
 	for number := range partitionCount {
@@ -83,14 +83,19 @@ func (t *topic) connect(options ...kgo.Opt) *kgo.Client {
 	return harness.Must(kgo.NewClient(options...))
 }
 
-func (t *topic) create() error {
+func (t *topic) create(name string, partitions int32, config map[string]string) error {
 	ctx, cancel := harness.Context()
 	defer cancel()
 	client := t.connect()
 	defer client.Close()
 
+	wanted := kmsg.CreateTopicsRequestTopic{Topic: name, NumPartitions: partitions, ReplicationFactor: -1}
+	for key, value := range config {
+		wanted.Configs = append(wanted.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: key, Value: &value})
+	}
+
 	request := kmsg.NewPtrCreateTopicsRequest()
-	request.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: topicName, NumPartitions: partitionCount, ReplicationFactor: -1}}
+	request.Topics = []kmsg.CreateTopicsRequestTopic{wanted}
 	response, err := request.RequestWith(ctx, client)
 	if err != nil {
 		return err

@@ -25,12 +25,14 @@ const (
 var settings = []string{
 	"store.segmentSize=1MiB", "store.snapshotIdle=3",
 	"limits.tailCache=1MiB", "limits.index=4MiB", "limits.ingest=32MiB", "limits.answers=32MiB",
+	// Stored events are packed and compacted all through the run.
+	"store.packAfter=2s",
 	// Memory must not depend on the machine's cores.
 	"workerThreads=2",
 }
 
 // Each workload registers its applications and checks with the soak.
-var workloads = []func(*soak){addEvents, addQueues, addKafka}
+var workloads = []func(*soak){addEvents, addQueues, addKafka, addCompaction}
 
 type soak struct {
 	cluster harness.Cluster

@@ -44,12 +44,17 @@ func NewChannel(name string, bodyBytes int) *Channel {
 	return &Channel{Name: name, bodyBytes: bodyBytes, numberAt: map[uint64]int{}}
 }
 
-// body returns the number, followed by incompressible bytes that no other message has.
+// body returns the number, followed by random bytes that no other message has. The last quarter is zeros, so that packing
+// is worthwhile.
 func (c *Channel) body(number int) []byte {
 	body := make([]byte, c.bodyBytes)
 	binary.BigEndian.PutUint64(body, uint64(number))
-	rand.NewChaCha8(sha256.Sum256(fmt.Appendf(nil, "%s %d", c.Name, number))).Read(body[8:])
+	rand.NewChaCha8(sha256.Sum256(fmt.Appendf(nil, "%s %d", c.Name, number))).Read(body[8:max(8, c.bodyBytes*3/4)])
 	return body
+}
+
+func numberOf(body []byte) int {
+	return int(binary.BigEndian.Uint64(body))
 }
 
 // Send passes the next body to the function, which returns nil if the broker acknowledged it.
@@ -95,7 +100,7 @@ func (c *Channel) identify(sequence uint64, body []byte) (int, error) {
 		return 0, c.errorf("sequence %d has a body that was never sent", sequence)
 	}
 
-	number := int(binary.BigEndian.Uint64(body))
+	number := numberOf(body)
 	message := &c.messages[number]
 	earlier, isTaken := c.numberAt[sequence]
 	switch {
