@@ -19,6 +19,7 @@ func init() {
 		"store_last":           func(w *world) { storeFrom(w, kubemq.StartFromLastEvent(), 10) },
 		"store_sequence":       func(w *world) { storeFrom(w, kubemq.StartFromSequence(4), 4) },
 		"store_sequence_ahead": storeSequenceAhead,
+		"store_gaps":           storeGaps,
 		"store_time":           storeTime,
 		"store_delta":          storeDelta,
 		"store_groups":         storeGroups,
@@ -131,6 +132,18 @@ func storeSequenceAhead(w *world) {
 	i := w.follow(client, w.queue, "", kubemq.StartFromSequence(4))
 	first := w.firstNew(client, i)
 	check(first.body == "new 1" && w.at(first, 4), "%+v", first)
+}
+
+func storeGaps(w *world) {
+	client := w.client()
+	defer client.Close()
+	i := w.follow(client, "compacted", "", kubemq.StartFromSequence(2))
+	i.has("3", "7", "8", "10")
+	w.store(client, "compacted", "11")
+	i.has("3", "7", "8", "10", "11")
+	for index, sequence := range []int{3, 7, 8, 10, 11} {
+		check(w.at(i.all()[index], sequence), "%+v", i.all())
+	}
 }
 
 func storeTime(w *world) {

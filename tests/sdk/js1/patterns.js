@@ -253,6 +253,15 @@ async function storeSequenceAhead(w) {
   same([text(event.body), event.sequence], ['new 1', 4]);
 }
 
+async function storeGaps(w) {
+  const client = w.client('EventsStoreClient');
+  const inbox = await toStore(client, 'compacted', EventStoreType.StartAtSequence, 2);
+  await inbox.has('3', '7', '8', '10');
+  await send(client, 'compacted', '11');
+  await inbox.has('3', '7', '8', '10', '11');
+  same(inbox.received.map((event) => String(event.sequence)), inbox.bodies());
+}
+
 async function storeTime(w) {
   const client = w.client('EventsStoreClient');
   await send(client, w.channel, ...texts(1, 5));
@@ -502,6 +511,7 @@ module.exports = {
   store_last: (w) => storeFrom(w, 10, EventStoreType.StartFromLast),
   store_sequence: (w) => storeFrom(w, 4, EventStoreType.StartAtSequence, 4),
   store_sequence_ahead: storeSequenceAhead,
+  store_gaps: storeGaps,
   store_time: storeTime,
   store_delta: storeDelta,
   store_groups: storeGroups,

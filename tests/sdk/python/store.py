@@ -86,6 +86,15 @@ async def store_sequence_ahead(w):
         check(event.body == b"new 1" and event.sequence == 4, event)
 
 
+async def store_gaps(w):
+    async with w.events() as client:
+        inbox = await to_store(w, client, "compacted", Start.StartAtSequence, events_store_sequence_value=2)
+        await inbox.has("3", "7", "8", "10")
+        await store(client, "compacted", "11")
+        await inbox.has("3", "7", "8", "10", "11")
+        check([str(event.sequence) for event in inbox.received] == inbox.bodies(), inbox.received)
+
+
 async def store_time(w):
     async with w.events() as client:
         await store(client, w.channel, *texts(1, 5))
@@ -194,6 +203,7 @@ SCENARIOS = {
     "store_last": lambda w: store_from(w, 10, Start.StartFromLast),
     "store_sequence": lambda w: store_from(w, 4, Start.StartAtSequence, events_store_sequence_value=4),
     "store_sequence_ahead": store_sequence_ahead,
+    "store_gaps": store_gaps,
     "store_time": store_time,
     "store_delta": store_delta,
     "store_groups": store_groups,

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
+use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
+use kafka_protocol::records::Record;
+use kubemq_tests::api::Api;
 use kubemq_tests::sdk::{directory, install, skips_without};
 use kubemq_tests::secured::SecurityFiles;
 use kubemq_tests::settings::kill_rounds_and_seed;
@@ -11,7 +14,8 @@ use kubemq_tests::wait::{WAIT_TIMEOUT, runtime};
 use kubemq_tests::{Server, wait_until};
 use serde_json::Value;
 
-use super::connection::Connection;
+use super::connection::{Connection, text};
+use super::raw::{Member, batch, new_topic, record};
 use super::{KafkaCluster, address, with_kafka};
 
 const RUN_TIMEOUT_SECONDS: &str = "600";
@@ -65,24 +69,72 @@ pub(super) async fn succeed(mut command: Command) -> String {
 
 impl KafkaClient {
     pub(super) async fn run(self, bootstrap: &str, environment: &[(&str, &str)]) {
-        if skips_without(self.needs) {
-            return;
+        if !skips_without(self.needs) {
+            self.start(bootstrap, self.name, environment).await;
         }
+    }
+
+    /// Runs the client's program, and returns its output.
+    async fn start(self, bootstrap: &str, topic: &str, environment: &[(&str, &str)]) -> String {
         let mut command = with_timeout(directory().join(self.runner).join("start"));
-        command.arg(install(self.runner)).args([self.name, bootstrap, self.name]).envs(environment.iter().copied());
-        succeed(command).await;
+        command.arg(install(self.runner)).args([self.name, bootstrap, topic]).envs(environment.iter().copied());
+        succeed(command).await
+    }
+
+    /// Returns the best codec that the client can fetch.
+    fn codec(self) -> &'static str {
+        match self.name {
+            "kafkajs" => "gzip",
+            "kafka-python-2" => "lz4",
+            _ => "zstd",
+        }
+    }
+
+    /// The client's group resumes in a gap of a compacted topic, and reads compressed batches that have gaps.
+    async fn read_across_gaps(self, KafkaCluster { cluster, addresses, .. }: &KafkaCluster) {
+        const TOPIC: &str = "compacted";
+        const COMMITTED: i64 = 15;
+        let kept: Vec<i64> = (0..1000).filter(|offset| offset % 10 < 2).chain([1999]).collect();
+        let value = |offset: i64| format!("value-{offset}.").repeat(20);
+        let keyed = |offset: i64| {
+            let key = kept.iter().find(|kept| **kept >= offset).unwrap();
+            Record { key: Some(key.to_string().into()), ..record(&value(offset)) }
+        };
+
+        let mut kafka = Connection::open(&addresses[0]).await;
+        let configs = [("cleanup.policy", "compact"), ("compression.type", self.codec())]
+            .map(|(name, value)| CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value))));
+        assert_eq!(kafka.try_create(new_topic(TOPIC, 1).with_configs(configs.into())).await, 0);
+        assert_eq!(kafka.produce(TOPIC, 0, batch((0..2000).map(keyed).collect())).await, Ok(0));
+        assert_eq!(kafka.commit(&Member::outside(TOPIC), TOPIC, 0, COMMITTED).await, 0);
+        for node in &cluster.nodes {
+            Api::of(node).get_when(&format!("/channels/events_store/{TOPIC}"), |it| it["ready"] == kept.len()).await;
+        }
+
+        let unread = kept.iter().filter(|offset| **offset >= COMMITTED);
+        let expected: Vec<String> = unread.map(|offset| format!("{offset} {}", value(*offset))).collect();
+        let output = self.start(&addresses.join(","), TOPIC, &[("KAFKA_PRINT", &expected.len().to_string())]).await;
+        assert_eq!(output.lines().collect::<Vec<_>>(), expected);
     }
 }
 
 async fn works_with_one_node_and_three(client: KafkaClient) {
+    if skips_without(client.needs) {
+        return;
+    }
     let files = SecurityFiles::create(&[]);
     let server = Server::start_with(with_kafka(files.options(&[]), &[])).await;
     let token = files.token("tester");
     let ca = files.path("ca.pem").display().to_string();
     client.run(&address(&server), &[("KAFKA_USER", "tester"), ("KAFKA_PASSWORD", &token), ("KAFKA_CA", &ca)]).await;
     drop(server);
-    let cluster = KafkaCluster::start(&[]).await;
-    client.run(&cluster.addresses.join(","), &[]).await;
+
+    let cluster = KafkaCluster::start(&["store.packAfter=1s"]).await;
+    client.run(&cluster.addresses.join(","), &[("KAFKA_COMPACTS_SOON", "1")]).await;
+    // Streams has restored its state across gaps, and its consumer is that of the Java tools.
+    if client.name != "kafka-streams" {
+        client.read_across_gaps(&cluster).await;
+    }
 }
 
 #[tokio::test]

@@ -15,12 +15,15 @@ use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use kubemq_proto::kubemq::Event;
+use kubemq_tests::api::Api;
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::manual::examples;
 use kubemq_tests::sdk::{directory, install, skips_without, work_directory};
+use kubemq_tests::stored::stored;
 use kubemq_tests::wait::{WAIT_TIMEOUT, runtime, wait_until};
-use kubemq_tests::{Server, shell, sleep};
-use serde_json::Value;
+use kubemq_tests::{Client, Options, Server, shell, sleep};
+use serde_json::{Value, json};
 use tokio::sync::mpsc::{Receiver, channel};
 
 /// Timeout for a complete run of one SDK. Only a hung run reaches it.
@@ -185,10 +188,31 @@ impl Sdk {
     }
 }
 
+/// Returns the options of every node. It packs stored events while the scenarios read them.
+fn options() -> Options {
+    Options { arguments: ["--set", "store.packAfter=1s"].map(str::to_owned).into(), ..Options::default() }
+}
+
+/// Prepares the channel that the scenario `store_gaps` reads.
+async fn compact_a_channel(nodes: &[Server]) {
+    const KEPT: [u64; 4] = [3, 7, 8, 10];
+    let event = |sequence: u64| {
+        let key = KEPT.into_iter().find(|kept| *kept >= sequence).unwrap();
+        Event { tags: [("key".to_owned(), key.to_string())].into(), ..stored("compacted", sequence.to_string()) }
+    };
+    Client::connect(&nodes[0].grpc()).await.store_all(&(1..=10).map(event).collect::<Vec<_>>()).await;
+
+    Api::of(&nodes[0]).ok("PUT", "/rules/events_store/compacted", &json!({"spec": {"compactBy": "tags.key"}})).await;
+    for node in nodes {
+        Api::of(node).get_when("/channels/events_store/compacted", |channel| channel["ready"] == KEPT.len()).await;
+    }
+}
+
 /// Runs an SDK's scenarios against its own server.
 async fn run_on_one_node(mut sdk: Sdk) -> Sdk {
     if !sdk.scenarios.is_empty() {
-        let mut server = Server::start().await;
+        let mut server = Server::start_with(options()).await;
+        compact_a_channel(std::slice::from_ref(&server)).await;
         let address = sdk.address(&server);
         sdk.run_scenarios(&sdk.scenarios.clone(), &[address], Some(&mut server)).await;
     }
@@ -209,7 +233,8 @@ async fn run_on_three_nodes(mut sdk: Sdk) -> Sdk {
     }
     let ends_a_node = |scenario: &String| scenario.contains("reconnect") || scenario.contains("restart");
     let (ending, others): (Vec<String>, Vec<String>) = sdk.scenarios.iter().cloned().partition(ends_a_node);
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_with(&options()).await;
+    compact_a_channel(&cluster.nodes).await;
     let [first, second, leader] = &mut cluster.nodes[..] else { unreachable!("three nodes") };
     let addresses = [sdk.address(first), sdk.address(second)];
     let is_done = Cell::new(false);

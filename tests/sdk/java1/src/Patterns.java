@@ -46,6 +46,7 @@ final class Patterns {
         entry("store_last", w -> storeFrom(w, 10, EventsStoreType.StartFromLast, 0)),
         entry("store_sequence", w -> storeFrom(w, 4, EventsStoreType.StartAtSequence, 4)),
         entry("store_sequence_ahead", Patterns::storeSequenceAhead),
+        entry("store_gaps", Patterns::storeGaps),
         entry("store_time", Patterns::storeTime),
         entry("store_delta", Patterns::storeDelta),
         entry("store_groups", Patterns::storeGroups),
@@ -408,6 +409,14 @@ final class Patterns {
         send(sender(w, w.channel, true), World.texts(1, 3));
         Delivery got = firstNew(w, toStore(w, EventsStoreType.StartAtSequence, 4));
         World.check("new 1".equals(got.body) && got.sequence == 4, got);
+    }
+
+    private static void storeGaps(World w) throws Exception {
+        Inbox inbox = toStore(w, "java1", "compacted", "", EventsStoreType.StartAtSequence, 2);
+        inbox.has(List.of("3", "7", "8", "10"));
+        send(sender(w, "compacted", true), List.of("11"));
+        inbox.has(List.of("3", "7", "8", "10", "11"));
+        World.same(inbox.received.stream().map(got -> String.valueOf(got.sequence)).toList(), inbox.bodies());
     }
 
     private static void storeTime(World w) throws Exception {

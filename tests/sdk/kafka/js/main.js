@@ -9,7 +9,7 @@ const { KAFKA_USER: username, KAFKA_PASSWORD: password, KAFKA_CA: ca } = process
 const kafka = new Kafka({
   brokers: bootstrap.split(","),
   connectionTimeout: 30_000,
-  logLevel: logLevel.WARN,
+  logLevel: process.env.KAFKA_PRINT ? logLevel.NOTHING : logLevel.WARN,
   sasl: username && { mechanism: "plain", username, password },
   ssl: ca && { ca: [readFileSync(ca, "utf8")] },
 });
@@ -38,7 +38,22 @@ async function consume(expected) {
   assert.deepEqual(received[0].headers.repeated.map(String), ["1", "2"]);
 }
 
+async function printRecords(count) {
+  const consumer = kafka.consumer({ groupId: topic, maxWaitTimeInMs: 100 });
+  const lines = [];
+  await consumer.connect();
+  await consumer.subscribe({ topic });
+  await new Promise((resolve, reject) => {
+    const eachMessage = async ({ message }) => lines.push(`${message.offset} ${message.value}`) >= count && resolve();
+    consumer.run({ eachMessage }).catch(reject);
+  });
+  await consumer.disconnect();
+  console.log(lines.join("\n"));
+}
+
 async function main() {
+  if (process.env.KAFKA_PRINT) return printRecords(Number(process.env.KAFKA_PRINT));
+
   const admin = kafka.admin();
   await admin.connect();
   assert.ok(await admin.createTopics({ topics: [{ topic, numPartitions: 3 }], waitForLeaders: false }));

@@ -70,6 +70,19 @@ def by_key(records):
     return sorted(records, key=lambda record: record[0])
 
 
+def print_records(count):
+    consumer = Consumer({**CONFIG, "group.id": TOPIC})
+    consumer.subscribe([TOPIC])
+    for message in consumer.consume(count, 90):
+        assert not message.error(), message.error()
+        print(message.offset(), message.value().decode())
+    consumer.close()
+
+
+if "KAFKA_PRINT" in os.environ:
+    print_records(int(os.environ["KAFKA_PRINT"]))
+    sys.exit()
+
 admin = AdminClient(CONFIG)
 result(admin.create_topics([NewTopic(TOPIC, 4, config={"retention.ms": "86400000"})]))
 

@@ -1,5 +1,6 @@
 """kafka-python, whose release 2.0.2 guesses the broker's version and uses old requests."""
 
+import itertools
 import os
 import sys
 import time
@@ -43,6 +44,17 @@ def consume(expected):
     consumer.commit()
     consumer.close()
 
+
+def print_records(count):
+    consumer = KafkaConsumer(TOPIC, **CONFIG, group_id=TOPIC, consumer_timeout_ms=90_000)
+    for record in itertools.islice(consumer, count):
+        print(record.offset, record.value.decode())
+    consumer.close()
+
+
+if "KAFKA_PRINT" in os.environ:
+    print_records(int(os.environ["KAFKA_PRINT"]))
+    sys.exit()
 
 admin = KafkaAdminClient(**CONFIG)
 admin.create_topics([NewTopic(TOPIC, 3, 1)])

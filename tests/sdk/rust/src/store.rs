@@ -17,6 +17,7 @@ pub async fn run(id: &str, w: World) -> bool {
         "store_last" => store_from(w, Start::StartFromLast, 10).await,
         "store_sequence" => store_from(w, Start::StartAtSequence(4), 4).await,
         "store_sequence_ahead" => store_sequence_ahead(w).await,
+        "store_gaps" => store_gaps(w).await,
         "store_time" => store_time(w).await,
         "store_delta" => store_delta(w).await,
         "store_groups" => store_groups(w).await,
@@ -122,6 +123,16 @@ async fn store_sequence_ahead(w: World) {
     let inbox = follow(&client, &w.channel, "", Start::StartAtSequence(4)).await;
     let got = first_new(&w, &client, &inbox).await;
     assert!(got.body == "new 1" && got.sequence == 4, "{got:?}");
+}
+
+async fn store_gaps(w: World) {
+    let client = w.client().await;
+    let inbox = follow(&client, "compacted", "", Start::StartAtSequence(2)).await;
+    inbox.has(&list(&["3", "7", "8", "10"])).await;
+    store(&client, "compacted", &list(&["11"])).await;
+    inbox.has(&list(&["3", "7", "8", "10", "11"])).await;
+    let sequences: Vec<u64> = inbox.all().iter().map(|got| got.sequence).collect();
+    assert_eq!(sequences, [3, 7, 8, 10, 11]);
 }
 
 async fn store_time(w: World) {

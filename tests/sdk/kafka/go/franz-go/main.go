@@ -3,6 +3,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"log"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -49,7 +50,23 @@ func consume(expected []string) {
 	Check(client.CommitUncommittedOffsets(ctx))
 }
 
+func printRecords(count int) {
+	client := connect(kgo.ConsumerGroup(Topic), kgo.ConsumeTopics(Topic))
+	defer client.Close()
+	for count > 0 {
+		fetches := client.PollFetches(ctx)
+		Check(fetches.Err())
+		fetches.EachRecord(func(record *kgo.Record) { fmt.Println(record.Offset, string(record.Value)) })
+		count -= fetches.NumRecords()
+	}
+}
+
 func main() {
+	if count := RecordsToPrint(); count > 0 {
+		printRecords(count)
+		return
+	}
+
 	admin := kadm.NewClient(connect())
 	Must(admin.CreateTopic(ctx, 3, -1, nil, Topic))
 	codecs := []kgo.CompressionCodec{

@@ -3,6 +3,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"log"
 	"os"
 	"sync"
@@ -110,7 +111,25 @@ func (r run) consume(expected []string) {
 	Expect(received.values, expected)
 }
 
+// printRecords starts at the offset that the group has committed.
+func (r run) printRecords(count int) {
+	client := Must(sarama.NewClient(Brokers, r.config()))
+	offsets := Must(sarama.NewOffsetManagerFromClient(r.topic, client))
+	committed, _ := Must(offsets.ManagePartition(r.topic, 0)).NextOffset()
+
+	partition := Must(Must(sarama.NewConsumerFromClient(client)).ConsumePartition(r.topic, 0, committed))
+	for range count {
+		message := <-partition.Messages()
+		fmt.Println(message.Offset, string(message.Value))
+	}
+}
+
 func main() {
+	if count := RecordsToPrint(); count > 0 {
+		run{sarama.DefaultVersion, Topic}.printRecords(count)
+		return
+	}
+
 	versions := map[string]sarama.KafkaVersion{
 		"default": sarama.DefaultVersion, "2.8": sarama.V2_8_0_0, "newest": sarama.MaxVersion,
 	}

@@ -2,12 +2,14 @@
 package settings
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
 	"log"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -17,6 +19,11 @@ var (
 	User     = os.Getenv("KAFKA_USER")
 	Password = os.Getenv("KAFKA_PASSWORD")
 )
+
+// RecordsToPrint returns 0 unless the runner is only to print records.
+func RecordsToPrint() int {
+	return Must(strconv.Atoi(cmp.Or(os.Getenv("KAFKA_PRINT"), "0")))
+}
 
 // TLS returns nil for a connection without TLS.
 func TLS() *tls.Config {
