@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -65,6 +66,18 @@ func keyedRecord(body []byte) *kgo.Record {
 	return &kgo.Record{Topic: compactedTopic, Key: []byte(key), Value: body}
 }
 
+func receiveRecord(table *ledger.Table, record *kgo.Record) {
+	body := record.Value
+	if body == nil && len(record.Headers) > 0 {
+		body = record.Headers[0].Value
+	}
+	harness.Check(table.Receive(uint64(record.Offset+1), body))
+
+	if sent := keyedRecord(body); !bytes.Equal(record.Key, sent.Key) || (record.Value == nil) != (sent.Value == nil) {
+		harness.Fail("%s: the record at offset %d differs from the one that was sent", compactedTopic, record.Offset)
+	}
+}
+
 // readTable reads the compacted topic up to its last record, which compaction never removes.
 func (t *topic) readTable(ctx context.Context, table *ledger.Table) (int, error) {
 	client := t.connect(kgo.ConsumeTopics(compactedTopic))
@@ -79,11 +92,7 @@ func (t *topic) readTable(ctx context.Context, table *ledger.Table) (int, error)
 
 		fetches.EachPartition(func(partition kgo.FetchTopicPartition) {
 			for _, record := range partition.Records {
-				body := record.Value
-				if body == nil && len(record.Headers) > 0 {
-					body = record.Headers[0].Value
-				}
-				harness.Check(table.Receive(uint64(record.Offset+1), body))
+				receiveRecord(table, record)
 				isAtEnd = record.Offset+1 >= partition.HighWatermark
 			}
 		})

@@ -102,8 +102,11 @@ impl KafkaClient {
         };
 
         let mut kafka = Connection::open(&addresses[0]).await;
-        let configs = [("cleanup.policy", "compact"), ("compression.type", self.codec())]
-            .map(|(name, value)| CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value))));
+        let configs =
+            [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0"), ("compression.type", self.codec())]
+                .map(|(name, value)| {
+                    CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
+                });
         assert_eq!(kafka.try_create(new_topic(TOPIC, 1).with_configs(configs.into())).await, 0);
         assert_eq!(kafka.produce(TOPIC, 0, batch((0..2000).map(keyed).collect())).await, Ok(0));
         assert_eq!(kafka.commit(&Member::outside(TOPIC), TOPIC, 0, COMMITTED).await, 0);

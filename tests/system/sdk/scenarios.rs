@@ -32,6 +32,9 @@ const RUN_TIMEOUT_SECONDS: &str = "600";
 /// How long a node is leader before it is killed.
 const LEADER_KILL_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The age from which stored events are packed and compacted.
+const PACK_AFTER: Duration = Duration::from_secs(1);
+
 /// A slow scenario that does not depend on the number of nodes, and the reason for skipping it on a cluster.
 const SINGLE_NODE_SCENARIO: (&str, &str) = ("events_idle", "each node responds to pings locally");
 
@@ -190,7 +193,9 @@ impl Sdk {
 
 /// Returns the options of every node. It packs stored events while the scenarios read them.
 fn options() -> Options {
-    Options { arguments: ["--set", "store.packAfter=1s"].map(str::to_owned).into(), ..Options::default() }
+    let setting = format!("store.packAfter={}s", PACK_AFTER.as_secs());
+
+    Options { arguments: vec!["--set".to_owned(), setting], ..Options::default() }
 }
 
 /// Prepares the channel that the scenario `store_gaps` reads.
@@ -202,6 +207,8 @@ async fn compact_a_channel(nodes: &[Server]) {
     };
     Client::connect(&nodes[0].grpc()).await.store_all(&(1..=10).map(event).collect::<Vec<_>>()).await;
 
+    // The first pass must find all of them old enough, because a few more would not make another one due.
+    sleep(2 * PACK_AFTER).await;
     Api::of(&nodes[0]).ok("PUT", "/rules/events_store/compacted", &json!({"spec": {"compactBy": "tags.key"}})).await;
     for node in nodes {
         Api::of(node).get_when("/channels/events_store/compacted", |channel| channel["ready"] == KEPT.len()).await;

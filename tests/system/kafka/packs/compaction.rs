@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kubemq_proto::kubemq::subscribe::EventsStoreType::{StartAtSequence, StartAtTime};
 use kubemq_proto::kubemq::{Event, Subscribe};
 use kubemq_tests::api::Api;
@@ -15,8 +16,8 @@ use serde_json::{Value, json};
 use super::log_files::wait_until_packed;
 use super::{assert_events, body, label, options, store};
 use crate::kafka::address;
-use crate::kafka::connection::Connection;
-use crate::kafka::raw::values;
+use crate::kafka::connection::{Connection, text};
+use crate::kafka::raw::{new_topic, values};
 
 const CHANNEL: &str = "prices";
 /// The last event of each key. The long gap is larger than a block, and than a group's window.
@@ -37,6 +38,16 @@ fn price(channel: &str, sequence: u64) -> Event {
 
 fn rule() -> Value {
     json!({"spec": {"compactBy": "tags.key"}})
+}
+
+/// Creates a channel in which any new event makes a pass due. By default, a pass that starts while the last events are too
+/// young would leave them until many more follow.
+async fn create_channel(server: &Server, channel: &str) {
+    let ratio =
+        CreatableTopicConfig::default().with_name(text("min.cleanable.dirty.ratio")).with_value(Some(text("0")));
+    let mut kafka = Connection::open(&address(server)).await;
+
+    assert_eq!(kafka.try_create(new_topic(channel, 1).with_configs(vec![ratio])).await, 0);
 }
 
 async fn wait_for_count(server: &Server, channel: &str, count: usize) {
@@ -129,6 +140,8 @@ async fn assert_bindings(server: &Server) {
 async fn every_reader_on_every_node_crosses_the_gaps() {
     let cluster = Cluster::start_with(&options(&[])).await;
     let first = &cluster.nodes[0];
+    create_channel(first, CHANNEL).await;
+
     let client = Client::connect(&first.grpc()).await;
     let events: Vec<Event> = (1..=KEPT[4]).map(|sequence| price(CHANNEL, sequence)).collect();
     let (early, later) = events.split_at(FIRST_LATE as usize - 1);
@@ -181,7 +194,10 @@ async fn a_rule_compacts_only_once_all_members_have_it() {
 
     let api = Api::of(leader);
     let client = Client::connect(&leader.grpc()).await;
-    let store_three_values = async |channel: &str| client.store_all(&[1, 2, 3].map(|it| price(channel, it))).await;
+    let store_three_values = async |channel: &str| {
+        create_channel(leader, channel).await;
+        client.store_all(&[1, 2, 3].map(|sequence| price(channel, sequence))).await;
+    };
     store_three_values("disputed").await;
 
     // The check that compacts the first of these would have compacted the channel, and it ends before the next one.
