@@ -77,8 +77,9 @@ enum DoctorCommand {
 
 Writes one line of JSON for each queue message and stored event: its channel,
 kind, sequence, times in Unix nanoseconds, metadata, tags, and base64 body. The
-line for an unreadable message gives the reason. Warnings about data that may
-be wrong go to standard error. The command changes nothing.
+line for an unreadable message, or for a block of compressed events, gives the
+reason. Warnings about data that may be wrong go to standard error. The command
+changes nothing.
 
 Exit codes: 0 everything was exported, 1 the files could not be read, 2 usage
 error, 70 some data is missing or may be wrong.")]
@@ -160,7 +161,7 @@ async fn export_messages(runtime: &Runtime, data: PathBuf, channels: Vec<String>
                 }
                 let line = ExportLine::new(&item);
                 let count = if line.is_readable() { &mut written } else { &mut unreadable };
-                *count += 1;
+                *count += item.count;
                 output::json(&line)
             })
             .await?;
@@ -284,10 +285,14 @@ pub(crate) mod tests {
 
     /// Starts a node on an in-memory disk, with small segments that fill up quickly.
     pub(crate) async fn start(disk: &MemoryDisk) -> Node {
+        start_with(disk, Options::new("/data")).await
+    }
+
+    pub(crate) async fn start_with(disk: &MemoryDisk, options: Options) -> Node {
         let runtime = Runtime::real();
         let index = IndexWriter::start(|| Ok((MemoryIndex::default(), OpenOutcome::Fresh)), &runtime);
         let log = log::Options { segment_bytes: 32 << 10, tail_cache_bytes: 0, ..Default::default() };
         let resources = NodeResources { runtime, disk: Arc::new(disk.clone()), peers: Arc::new(NoPeers), index };
-        Node::start(Options { log, ..Options::new("/data") }, resources).await.unwrap()
+        Node::start(Options { log, ..options }, resources).await.unwrap()
     }
 }

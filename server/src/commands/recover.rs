@@ -61,6 +61,11 @@ impl Recover {
              Acknowledged messages that only the other nodes had will be missing.",
             last.term, last.index
         ));
+        if survivor.has_released_bodies {
+            output::note(format_args!(
+                "This node did not finish a resync, so stored events that the others packed meanwhile may be missing too."
+            ));
+        }
         if !self.yes {
             output::confirm(format_args!("Continue?"))?;
         }

@@ -4,9 +4,12 @@
 use std::path::Path;
 use std::process::Command;
 
+use kubemq_tests::api::Api;
+use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::process::{Options, binary};
+use kubemq_tests::stored::stored;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server};
+use kubemq_tests::{Client, Server, shell};
 
 /// Checks the files at a path. Returns the exit code and the output.
 fn check(data: &Path, format: &str) -> (Option<i32>, String) {
@@ -58,4 +61,25 @@ async fn only_a_complete_copy_passes() {
     assert_reports(&data, 70, "The log is missing or empty");
     std::fs::remove_dir_all(data.join("log")).unwrap();
     assert_reports(&data, 70, "The log is missing or empty");
+}
+
+#[tokio::test]
+async fn packed_events_are_restored_from_a_backup_and_exported() {
+    let arguments = ["--set", "store.packAfter=1s"].map(str::to_owned).into();
+    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let client = Client::connect(&server.grpc()).await;
+    for _ in 0..3 {
+        assert!(client.store_event(stored("log", "abc".repeat(10_000))).await.sent);
+    }
+    Api::of(&server).get_when("/channels/events_store/log", |channel| channel["unpackedBytes"] == 0).await;
+
+    let directory = tempfile::tempdir().unwrap();
+    let [backup, data] = ["backup", "data"].map(|name| directory.path().join(name).to_str().unwrap().to_owned());
+    server.manage(&["backup", "save", &backup]).await;
+    printed(&kubemq(&["backup", "restore", &backup, "--data", &data]).await, 0);
+
+    assert_reports(Path::new(&data), 0, "1 events_store with 3 messages");
+    let lines = shell::lines(&kubemq(&["doctor", "export", "--data", &data]).await);
+    assert_eq!(lines.iter().map(|line| &line["sequence"]).collect::<Vec<_>>(), [1, 2, 3]);
+    assert!(lines.iter().all(|line| line["body"] == "YWJj".repeat(10_000)));
 }

@@ -4,15 +4,16 @@
 //! Replay continues past unreadable parts of the log. As a result, settled messages may reappear, or messages may get
 //! different sequences. Each such risk is reported once, as a warning, rather than per message. No files are changed.
 
+mod packed;
+mod released;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kubemq_broker::limits::MAX_RELEASE_TIMERS;
 use kubemq_broker::{
-    BatchOutcome, BatchView, Channel, Kind, Limits, MessageCopy, Operation, RestoreError, Sequences, SnapshotLoader,
-    State, TimerRef,
+    BatchOutcome, BatchView, Channel, Kind, Limits, MessageCopy, Operation, RestoreError, SnapshotLoader, State,
 };
 use kubemq_raft::{ClockOffset, Envelope};
 use kubemq_runtime::{Runtime, chain};
@@ -20,6 +21,8 @@ use kubemq_storage::fs::Disk;
 use kubemq_storage::log::{PartRead, Salvage};
 use kubemq_storage::snapshot::{SnapshotFile, Snapshots};
 use kubemq_storage::{Entry, EntryKind, Error};
+
+pub(in crate::commands) use self::released::removals_of_released;
 
 /// The max number of warnings reported.
 const MAX_WARNINGS: usize = 1_000;
@@ -33,12 +36,22 @@ pub(super) struct RecoveredMessage<'a> {
     pub(super) channel: &'a str,
     /// `None` for a delayed message.
     pub(super) sequence: Option<u64>,
+    /// How many messages it stands for. That is 1, except for an unreadable part of a pack.
+    pub(super) count: u64,
     /// When a delayed message is due, in nanoseconds.
     pub(super) due: Option<u64>,
     pub(super) copy: Option<&'a MessageCopy>,
     pub(super) content: Result<Content, String>,
     /// The clock offset that converts its times to those shown to clients.
     pub(super) clock_offset: ClockOffset,
+}
+
+impl<'a> RecoveredMessage<'a> {
+    fn new(channel: &'a Channel, content: Result<Content, String>, clock_offset: ClockOffset) -> Self {
+        let kind = channel.kind();
+
+        Self { kind, channel: channel.name(), sequence: None, count: 1, due: None, copy: None, content, clock_offset }
+    }
 }
 
 /// The readable contents of a message.
@@ -83,6 +96,8 @@ impl RecoveredState {
             shift_known: BTreeSet::new(),
             gaps: 0,
             unknown_batches: 0,
+            has_lost_operations: false,
+            skips_packs: false,
         };
         let mut next = from;
         while let Some(entry) = salvage.next_entry(next).await? {
@@ -112,33 +127,14 @@ impl RecoveredState {
         &mut self,
         mut visit: impl FnMut(RecoveredMessage<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let offset = self.offset;
         for kind in [Kind::Queue, Kind::EventsStore] {
             let mut channels: Vec<&Channel> = self.state.channels(kind).collect();
             channels.sort_unstable_by_key(|channel| channel.name());
             for channel in channels {
-                let mut from = 1;
-                while let Some(sequence) = channel.next_unsettled(from) {
-                    from = sequence + 1;
-                    let Some(location) = channel.locate(sequence).found() else { continue };
-                    if self.salvage.is_released(location.entry, location.part) {
-                        continue;
-                    }
-
-                    let content = content(&mut self.salvage, location.entry, location.part).await;
-                    let (channel, sequence, copy) = (&**channel.name(), Some(sequence), location.copy);
-                    visit(RecoveredMessage {
-                        kind,
-                        channel,
-                        sequence,
-                        due: None,
-                        copy,
-                        content,
-                        clock_offset: offset,
-                    })?;
-                }
+                visit_channel(&mut self.salvage, channel, self.offset, &mut visit).await?;
             }
         }
+
         for delayed in self.state.delayed() {
             let Some(channel) = self.state.channel_by_id(delayed.channel) else { continue };
             if self.salvage.is_released(delayed.entry, delayed.part) {
@@ -146,52 +142,45 @@ impl RecoveredState {
             }
 
             let content = content(&mut self.salvage, delayed.entry, delayed.part).await;
-            let (kind, channel, due) = (channel.kind(), &**channel.name(), Some(delayed.due));
-            visit(RecoveredMessage { kind, channel, sequence: None, due, copy: None, content, clock_offset: offset })?;
+            visit(RecoveredMessage { due: Some(delayed.due), ..RecoveredMessage::new(channel, content, self.offset) })?;
         }
         Ok(())
     }
 }
 
-/// Returns the operations that remove the messages whose bodies an unfinished resync has released. The cluster had
-/// already settled or removed them.
-pub(in crate::commands) async fn removals_of_released(
-    disk: &Arc<dyn Disk>,
-    runtime: &Runtime,
-    data: &Path,
-) -> Result<Vec<Operation>, Error> {
-    let salvage = Salvage::open(Arc::clone(disk), &data.join("log")).await?;
-    let RecoveredState { salvage, state, .. } = RecoveredState::open(disk, runtime, data, salvage).await?;
+/// Visits a channel's packed events, and then its other messages.
+async fn visit_channel<E>(
+    salvage: &mut Salvage,
+    channel: &Channel,
+    offset: ClockOffset,
+    visit: &mut impl FnMut(RecoveredMessage<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    for pack in channel.packs() {
+        if released::is_pack_released(pack, &|entry, part| salvage.is_released(entry, part)) {
+            continue;
+        }
 
-    let mut removals = Vec::new();
-    for queue in state.channels(Kind::Queue) {
-        let sets = released_sequences(queue, &salvage).split().into_iter().filter(|set| !set.is_empty());
-        removals.extend(sets.map(|sequences| Operation::Ack { channel: queue.id(), sequences }));
-    }
-    for channel in state.channels(Kind::EventsStore) {
-        if let Some(&(_, upto)) = released_sequences(channel, &salvage).ranges().last() {
-            removals.push(Operation::Trim { channel: channel.id(), upto });
+        for packed::Recovered { sequence, count, content } in packed::recover(salvage, channel, pack).await {
+            visit(RecoveredMessage {
+                sequence: Some(sequence),
+                count,
+                ..RecoveredMessage::new(channel, content, offset)
+            })?;
         }
     }
 
-    let delayed = state.delayed().filter(|delayed| salvage.is_released(delayed.entry, delayed.part));
-    let timers: Vec<TimerRef> = delayed.map(|delayed| delayed.timer()).collect();
-    for timers in timers.chunks(MAX_RELEASE_TIMERS) {
-        removals.push(Operation::EndDelays { timers: timers.to_vec(), cancels: true });
-    }
-    Ok(removals)
-}
-
-fn released_sequences(channel: &Channel, salvage: &Salvage) -> Sequences {
-    let mut released = Sequences::new();
     let mut from = 1;
     while let Some(sequence) = channel.next_unsettled(from) {
         from = sequence + 1;
-        if channel.locate(sequence).found().is_some_and(|it| salvage.is_released(it.entry, it.part)) {
-            released.add(sequence);
+        let Some(location) = channel.locate(sequence).found() else { continue };
+        if salvage.is_released(location.entry, location.part) {
+            continue;
         }
+
+        let message = RecoveredMessage::new(channel, content(salvage, location.entry, location.part).await, offset);
+        visit(RecoveredMessage { sequence: Some(sequence), copy: location.copy, ..message })?;
     }
-    released
+    Ok(())
 }
 
 /// Returns the state from the newest readable snapshot, the index of the first log entry after it, and its clock
@@ -252,11 +241,15 @@ struct Replay {
     gaps: u64,
     /// The number of batches whose sender was unreadable.
     unknown_batches: u64,
+    has_lost_operations: bool,
+    /// Whether an operation on packs has been left out.
+    skips_packs: bool,
 }
 
 impl Replay {
     fn record_gap(&mut self, first: u64, last: u64) {
         self.gaps += 1;
+        self.has_lost_operations = true;
         self.shift_known.clear();
         self.warn(format!(
             "entries {first} to {last} of the log cannot be read: messages they stored are lost, messages they \
@@ -269,7 +262,11 @@ impl Replay {
             return;
         }
         let index = entry.id.index;
-        let operations: Vec<Bytes> = (1..entry.parts.count()).map(|part| self.operation(entry, part)).collect();
+        let mut operations: Vec<Bytes> = (1..entry.parts.count()).map(|part| self.operation(entry, part)).collect();
+        if self.has_lost_operations {
+            self.skip_packs(index, &mut operations);
+        }
+
         let envelope = entry.parts.get_checked(0).and_then(|_| Envelope::from_parts(&entry.parts).ok());
         let Some(envelope) = envelope else {
             self.record_gap(index, index);
@@ -291,6 +288,17 @@ impl Replay {
             rest = others;
         }
         drop(self.state.apply(index, entry.time, &batches));
+    }
+
+    /// Blanks the operations on packs. After a loss, a pack may replace other events than it holds. Without it, its events
+    /// are read from their earlier copies, which stay in the log until a snapshot no longer needs them.
+    fn skip_packs(&mut self, index: u64, operations: &mut [Bytes]) {
+        for operation in operations.iter_mut().filter(|it| matches!(Operation::decode(it), Ok(Operation::Pack(_)))) {
+            operation.clear();
+            if !std::mem::replace(&mut self.skips_packs, true) {
+                self.warn(format!("packs from entry {index} on are ignored: events that compaction removed reappear"));
+            }
+        }
     }
 
     fn warn(&mut self, warning: String) {
@@ -315,6 +323,7 @@ impl Replay {
         } else {
             format!("part {part} of entry {index} is corrupt: its effect is unknown")
         });
+        self.has_lost_operations |= !decodes_as_message;
         if decodes_as_message { bytes } else { Bytes::new() }
     }
 
@@ -353,8 +362,8 @@ pub(super) struct MessageCounts(pub(super) BTreeMap<(&'static str, String), Mess
 impl MessageCounts {
     pub(super) fn count(&mut self, item: &RecoveredMessage<'_>) {
         let counts = self.0.entry((item.kind.name(), item.channel.to_owned())).or_default();
-        counts.messages += 1;
-        counts.unreadable += u64::from(item.content.is_err());
+        counts.messages += item.count;
+        counts.unreadable += if item.content.is_err() { item.count } else { 0 };
     }
 
     /// Returns the number of channels of a kind, and their total counts.
@@ -369,5 +378,7 @@ impl MessageCounts {
     }
 }
 
+#[cfg(test)]
+mod pack_tests;
 #[cfg(test)]
 mod tests;
