@@ -23,9 +23,9 @@ compatibility: lenient
 # Channel rules, such as `[{kind: queues, pattern: orders.*, maxReceiveCount: 5, orderBy: tags.customer}]`. Each
 # has a `kind` (queues, events_store or events), a `pattern` and its settings: maxReceiveCount, deadLetterQueue,
 # maxAge, onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff, batchWait, processingTimeout, dedupBy,
-# dedupWindow, orderBy, priorityBy, deliverAt, delayKey, startPosition, filters or without. They are reloaded
-# when the file changes. Give all nodes the same rules, or set them once with `kubemq rules set`. Values: a list
-# of sections. Environment: KUBEMQ_CHANNELS. Since 0.3.
+# dedupWindow, orderBy, priorityBy, deliverAt, delayKey, compactBy, startPosition, filters or without. They are
+# reloaded when the file changes. Give all nodes the same rules, or set them once with `kubemq rules set`.
+# Values: a list of sections. Environment: KUBEMQ_CHANNELS. Since 0.3.
 # channels:
 
 # Messages to send at fixed times, such as `[{name: nightly, cron: '30 2 * * *', zone: Europe/Berlin, channel:
@@ -53,6 +53,11 @@ store:
   # The size of one log segment file, which is preallocated. Disk space is reclaimed in whole segments. Values:
   # 1MiB to 1GiB. Environment: STORE_SEGMENT_SIZE. Since 0.1.
   segmentSize: 64MiB
+
+  # The age from which the leader compresses stored events. It does so earlier if disk space or index memory runs
+  # short. With `off`, only compacted channels are compressed. Values: a duration from 1s to 365d, or off.
+  # Environment: STORE_PACK_AFTER. Since 0.5.
+  packAfter: 5m
 
   # The idle time after the last write before a snapshot of the index is written. A snapshot shortens the log
   # replay at the next start and allows disk space to be reclaimed. Under load, a snapshot is written whenever the

@@ -12,6 +12,7 @@ pub(crate) mod conditions;
 mod families;
 mod health;
 mod node;
+mod packing;
 mod process;
 mod pubsub;
 mod schedules;
@@ -137,6 +138,7 @@ impl Metrics {
                 let mut families = NodeStats::read(sources).await.families(&self.host);
                 families.extend(buffers::families(&sources.buffers()));
                 families.extend(health::families(sources.gateway.replica()));
+                families.push(packing::lag_family(&sources.gateway.pack_backlogs()));
                 families.extend(sources.histograms());
                 families.extend(schedules::families(&sources.schedules));
                 families.extend(spans::families(&sources.spans));

@@ -37,7 +37,7 @@ pub enum ChannelOrder {
     Oldest,
     /// The most messages first.
     Messages,
-    /// The largest first.
+    /// The largest first, by `bytes`.
     Bytes,
 }
 
@@ -62,8 +62,12 @@ pub struct Channel {
     pub behind_key: u64,
     /// Messages that are not due yet.
     pub delayed: u64,
-    /// The size of the stored messages.
+    /// The size of the stored messages before compression.
     pub bytes: u64,
+    /// Their size in the log of each node. Null from nodes of version 0.4.0, for which it equals `bytes`.
+    pub stored_bytes: Option<u64>,
+    /// The size of those that are not compressed yet.
+    pub unpacked_bytes: Option<u64>,
     /// When the oldest message was stored, in RFC 3339.
     pub oldest_at: Option<String>,
     /// Connected consumers or subscribers.
@@ -92,6 +96,9 @@ pub struct ChannelTotals {
     pub dead_lettered: u64,
     /// Messages that expired, or stored events that retention removed.
     pub expired: u64,
+    /// Stored events that compaction removed.
+    #[serde(default)]
+    pub compacted: u64,
     /// Events that a slow subscriber missed.
     pub dropped: u64,
 }
@@ -108,6 +115,9 @@ pub struct ChannelDetails {
     pub first_sequence: Option<u64>,
     /// The sequence of the newest message.
     pub last_sequence: Option<u64>,
+    /// For a compacted channel, what identifies the events of which the last one is kept: `key` for the keys of Kafka
+    /// records, or `tags.NAME`.
+    pub compacted_by: Option<String>,
     /// The limits and rule settings that apply to the channel.
     pub settings: Vec<ChannelSetting>,
     /// The connected clients that consume from the channel. Empty unless the caller is an admin.

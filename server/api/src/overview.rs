@@ -50,8 +50,10 @@ pub struct OverviewTotals {
     pub delayed: u64,
     /// Messages in dead-letter queues. They also count as `ready`.
     pub dead_letters: u64,
-    /// The size of the stored messages.
+    /// The size of the stored messages before compression.
     pub bytes: u64,
+    /// Their size in the log of each node. Null from nodes of version 0.4.0, for which it equals `bytes`.
+    pub stored_bytes: Option<u64>,
     /// Connected consumers and subscribers.
     pub consumers: u64,
     /// Messages sent so far. The difference between two responses gives a live rate.
@@ -140,6 +142,10 @@ pub enum FindingCode {
     JobWaiting,
     /// Kafka groups or their offsets are near a limit.
     TooManyGroups,
+    /// The packing or the compaction of stored events fails or lags. The subject is the channel.
+    PackingBehind,
+    /// A topic that version 0.4.0 stored with `cleanup.policy=compact` keeps every value. The subject is the channel.
+    CompactionUnconfirmed,
 }
 
 /// How urgent a problem is.

@@ -109,6 +109,9 @@ struct ListedChannel {
     paused: bool,
     /// Those that consumers hold. Version 0.4.0 does not report them.
     in_flight: Option<u64>,
+    /// The size of the stored messages before compression, and in the log. This broker reports them on request.
+    bytes: Option<u64>,
+    stored_bytes: Option<u64>,
 }
 
 /// A client or consumer group that subscribes to stored events.
@@ -210,7 +213,18 @@ pub(super) async fn list(
         }
     }
     if connection.output == Format::Table {
-        let header = ["NAME", "TYPE", "ACTIVE", "MESSAGES_IN", "BYTES_IN", "MESSAGES_OUT", "BYTES_OUT", "WAITING"];
+        let header = [
+            "NAME",
+            "TYPE",
+            "ACTIVE",
+            "MESSAGES_IN",
+            "BYTES_IN",
+            "MESSAGES_OUT",
+            "BYTES_OUT",
+            "WAITING",
+            "SIZE",
+            "STORED",
+        ];
         output::table(&header, &rows)?;
         output::line(format_args!("\nTOTAL CHANNELS: {}", rows.len()))?;
         if !subscribers.is_empty() {
@@ -291,8 +305,8 @@ async fn fetch_list(
     kind: Kind,
     filter: &str,
 ) -> Result<bytes::Bytes, Failure> {
-    let tags = [("channel_type", kind.name()), ("channel_search", filter)];
-    manage(client, runtime, client_id, "list-channels", if filter.is_empty() { &tags[..1] } else { &tags }).await
+    let tags = [("channel_type", kind.name()), ("sizes", "true"), ("channel_search", filter)];
+    manage(client, runtime, client_id, "list-channels", if filter.is_empty() { &tags[..2] } else { &tags }).await
 }
 
 fn unreadable(error: &serde_json::Error) -> Failure {
@@ -336,7 +350,7 @@ pub async fn manage(
 }
 
 fn cells(channel: ListedChannel) -> Vec<String> {
-    let ListedChannel { name, kind, is_active, incoming, outgoing, .. } = channel;
+    let ListedChannel { name, kind, is_active, incoming, outgoing, bytes, stored_bytes, .. } = channel;
     let numbers = [
         incoming.messages,
         incoming.volume,
@@ -345,7 +359,8 @@ fn cells(channel: ListedChannel) -> Vec<String> {
         incoming.waiting.max(outgoing.waiting),
     ];
     let active = if is_active { "yes" } else { "no" };
-    [name, kind, active.to_owned()].into_iter().chain(numbers.iter().map(i64::to_string)).collect()
+    let sizes = [bytes, stored_bytes].map(|size| size.map_or_else(|| "-".to_owned(), |size| size.to_string()));
+    [name, kind, active.to_owned()].into_iter().chain(numbers.iter().map(i64::to_string)).chain(sizes).collect()
 }
 
 /// Returns one table row with the offset and lag of each subscriber of an events-store channel.
@@ -365,7 +380,7 @@ mod tests {
         let text = r#"{"name":"orders","type":"queues","lastActivity":1,"isActive":true,"more":0,
             "incoming":{"messages":3,"volume":30,"waiting":1},"outgoing":{"messages":2,"volume":20}}"#;
         let listed: ListedChannel = serde_json::from_str(text).unwrap();
-        assert_eq!(cells(listed), ["orders", "queues", "yes", "3", "30", "2", "20", "1"]);
+        assert_eq!(cells(listed), ["orders", "queues", "yes", "3", "30", "2", "20", "1", "-", "-"]);
         let text = r#"{"name":"log","type":"events_store","isActive":true,"incoming":{"messages":3,"volume":30},
             "outgoing":{"messages":2,"volume":20},"readers":[{"name":"team","type":"group","sequence":2,"lag":1}]}"#;
         let listed: ListedChannel = serde_json::from_str(text).unwrap();

@@ -76,7 +76,7 @@ fn row(kind: Kind, channel: &ChannelView, consumers: u64) -> Value {
     json!({
         "name": &*channel.name,
         "messages": channel.waiting,
-        "bytes": channel.waiting_bytes,
+        "bytes": channel.sizes.original,
         "first_sequence": channel.first.unwrap_or(0),
         "last_sequence": channel.last.unwrap_or(0),
         "sent": channel.totals.sent,

@@ -18,7 +18,7 @@ use prometheus::proto::{MetricFamily, MetricType};
 
 use super::families::{counter, family, gauge, histogram, metric, seconds};
 use super::pubsub::{self, PubSubStats};
-use super::{MetricSources, as_u64, channels, traffic};
+use super::{MetricSources, as_u64, channels, packing, traffic};
 
 /// A node's statistics at one point in time.
 #[derive(Clone, Debug, Default)]
@@ -143,6 +143,7 @@ impl NodeStats {
         self.add_rejected(&mut families, host);
         families.extend(channels::queue_families(&self.state, host));
         families.extend(channels::timeout_families(&self.state, &self.timeouts, host));
+        families.extend(packing::channel_families(&self.state, host));
         families.push(channels::drop_family(&self.state, host));
         families.push(self.duplicate_family(host));
         let version = [("version", env!("CARGO_PKG_VERSION"))];

@@ -3,7 +3,7 @@
 use kubemq_tests::api::Api;
 use kubemq_tests::http::http_get;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, shell};
+use kubemq_tests::{Client, Options, Server, shell};
 use serde_json::{Value, json};
 
 #[tokio::test]
@@ -67,4 +67,25 @@ async fn commands_guard_against_empty_selections_and_unfilled_placeholders() {
     let checked =
         api.ok("PUT", "/bindings/b?dryRun=true", &json!({"spec": {"source": source, "target": target}})).await;
     assert!(checked["status"]["error"].as_str().unwrap().contains("placeholder `sequence`"), "{checked}");
+}
+
+#[tokio::test]
+async fn a_compacted_channel_shows_its_key_its_lifted_retention_and_its_oldest_survivor() {
+    let arguments = ["--set", "store.packAfter=1s"].map(str::to_owned).into();
+    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let api = Api::of(&server);
+    let path = "/channels/events_store/prices";
+    server.manage(&["rules", "set", "events_store", "prices", "compactBy=tags.id"]).await;
+    for body in ["old", "new"] {
+        api.ok("POST", &format!("{path}/messages"), &json!({"body": body, "tags": {"id": "a"}})).await;
+    }
+
+    let channel = api.get_when(path, |channel| channel["totals"]["compacted"] == 1).await;
+
+    assert_eq!(channel["compactedBy"], "tags.id");
+    let max_age = channel["settings"].as_array().unwrap().iter().find(|it| it["name"] == "maxAge").unwrap();
+    assert_eq!((&max_age["value"], &max_age["rule"]), (&json!("unlimited"), &json!("rule prices")));
+    let survivor = &api.ok("POST", &format!("{path}/browse"), &json!({})).await["items"][0];
+    assert_eq!((&survivor["body"], &survivor["time"]), (&json!("new"), &channel["oldestAt"]), "{survivor}");
+    assert_eq!(server.metric("kubemq_events_compacted_total"), 1.0);
 }

@@ -21,9 +21,16 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, wait_until};
 
 /// Metrics that a short single-node test cannot change, so only their presence is checked.
-const UNCHANGED_METRICS: [&str; 40] = [
+const UNCHANGED_METRICS: [&str; 45] = [
     // Tested in `api/conditions.rs`.
     "kubemq_condition",
+    "kubemq_events_compacted_total",
+    // Tested in `settings/store.rs`.
+    "kubemq_events_original_bytes",
+    "kubemq_events_stored_bytes",
+    "kubemq_events_unpacked_bytes",
+    // Nothing is due here; see the unit test beside its code.
+    "kubemq_packing_lag_seconds",
     // There are no channel rules here; see `api/rules.rs`.
     "kubemq_messages_backing_off",
     "kubemq_messages_duplicate_total",

@@ -8,7 +8,7 @@ use kubemq_tests::http::http_get;
 use kubemq_tests::small_disk::SmallDisk;
 use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::wait::{WAIT_TIMEOUT, now};
-use kubemq_tests::{Client, Options, Server, sleep, wait_until};
+use kubemq_tests::{Client, Options, Server, shell, sleep, wait_until};
 use serde_json::Value;
 
 use super::{connected, options, start};
@@ -55,6 +55,33 @@ async fn timing_events_offsets_and_idle_channels_are_kept_for_the_configured_min
     })
     .await;
     assert!(now().since(started) > Duration::from_secs(60));
+}
+
+#[tokio::test]
+async fn events_are_packed_at_the_configured_age_unless_that_is_off() {
+    let (disabled, other_client) = connected(&["store.packAfter=off"]).await;
+    let (enabled, client) = connected(&["store.packAfter=1s"]).await;
+    for client in [&other_client, &client] {
+        for _ in 0..10 {
+            assert!(client.store_event(stored("log", vec![7; 10_000])).await.sent);
+        }
+    }
+    let path = "/channels/events_store/log";
+    let original = Api::of(&disabled).get(path).await;
+
+    let packed = Api::of(&enabled).get_when(path, |channel| channel["unpackedBytes"] == 0).await;
+
+    let number = |channel: &Value, name: &str| channel[name].as_f64().unwrap();
+    assert!(number(&packed, "bytes") >= 100_000.0 && number(&packed, "storedBytes") < 10_000.0, "{packed}");
+    assert_eq!(enabled.metric("kubemq_events_original_bytes"), number(&packed, "bytes"));
+    assert_eq!(enabled.metric("kubemq_events_stored_bytes"), number(&packed, "storedBytes"));
+    assert_eq!(Api::of(&enabled).get("/overview").await["totals"]["storedBytes"], packed["storedBytes"]);
+
+    let listed = shell::run(&enabled, &["channels", "list", "--type", "events_store"], "").await;
+    assert_eq!(shell::lines(&listed)[0]["storedBytes"], packed["storedBytes"]);
+
+    assert_eq!(Api::of(&disabled).get(path).await["storedBytes"], original["bytes"]);
+    assert_eq!(disabled.metric("kubemq_events_unpacked_bytes"), number(&original, "bytes"));
 }
 
 #[tokio::test]

@@ -224,6 +224,13 @@ groups:
         annotations:
           summary: A job cannot go on
           description: "The job on {{ $labels.channel }} is waiting. `kubemq jobs list` shows why."
+      - alert: KubeMQPackingBehind
+        expr: max by (namespace, job, type, channel) (kubemq_condition{job=~".+", code="packing_behind"}) == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The packing or compaction of stored events fails or lags
+          description: "{{ $labels.channel }} takes more disk space than it should. The overview shows why."
       - alert: KubeMQQueuePaused
         expr: max by (namespace, job, channel) (kubemq_queue_paused{job=~".+"}) == 1
         for: 1h

@@ -16,7 +16,7 @@ const MAX_PROBLEM_LINES: usize = 2;
 /// The width below which names are not shortened to make room for more columns.
 const MIN_NAME_WIDTH: usize = 20;
 /// The columns after the name. On a narrow screen the last ones are left out.
-const COLUMNS: [&str; 11] = [
+const COLUMNS: [&str; 12] = [
     "KIND",
     "READY",
     "IN/S",
@@ -28,6 +28,7 @@ const COLUMNS: [&str; 11] = [
     "SIZE",
     "BACKING OFF",
     "BEHIND KEY",
+    "STORED",
 ];
 
 /// The order of the channels.
@@ -174,7 +175,11 @@ impl<'a> Frame<'a> {
         let OverviewTotals { ready, in_flight, backing_off, behind_key, delayed, dead_letters, bytes, .. } = totals;
         let backing_off = if *backing_off > 0 { format!(" {backing_off} backing off,") } else { String::new() };
         let behind_key = if *behind_key > 0 { format!(" {behind_key} behind their key,") } else { String::new() };
-        let (dead_letters, bytes) = (units::count(*dead_letters, "dead letter"), units::size(*bytes));
+        let dead_letters = units::count(*dead_letters, "dead letter");
+        let bytes = match totals.stored_bytes.filter(|stored| stored != bytes) {
+            Some(stored) => format!("{} stored as {}", units::size(*bytes), units::size(stored)),
+            None => units::size(*bytes),
+        };
         let mut lines = vec![
             line(Style::Title, format!("kubemq on {node} ({cluster})   {}", units::time(time))),
             line(Style::Plain, format!("Traffic: {sent}/s in, {delivered}/s out, {channels}, {consumers}")),
@@ -250,6 +255,7 @@ impl<'a> Frame<'a> {
             units::size(channel.bytes),
             channel.backing_off.to_string(),
             channel.behind_key.to_string(),
+            units::size(channel.stored_bytes.unwrap_or(channel.bytes)),
         ]
     }
 }

@@ -3,16 +3,19 @@
 //! Replicated facts come from this node's own state, after a read barrier. The rest comes from the [`Reports`] of
 //! all nodes. Without a leader the view is still available, and marked as stale.
 
+mod packed_times;
 mod reports;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kubemq_broker::{Channel, ChannelId, Kind, Lookup, Name, SubscriberKey, Totals};
+use kubemq_broker::{Channel, ChannelId, Kind, Lookup, Name, Reference, SubscriberKey, Totals};
 use kubemq_node::View;
 use kubemq_node::session::{Error, Session, lag};
 use kubemq_node::types::report::ChannelActivity;
+use kubemq_node::types::sizes::Sizes;
 
+use self::packed_times::PackedTimes;
 pub use self::reports::{ReportCache, Reports};
 use crate::state::catch_up;
 
@@ -28,6 +31,7 @@ pub struct Inventory {
     pub reports: Reports,
     /// The sums of those reports.
     activity: BTreeMap<Kind, BTreeMap<Arc<str>, ChannelActivity>>,
+    packed_times: PackedTimes,
 }
 
 /// A channel and its figures.
@@ -48,7 +52,9 @@ pub struct ChannelFigures {
     /// Whether an operator has paused the queue.
     pub is_paused: bool,
     /// The size of the stored messages.
-    pub bytes: u64,
+    pub sizes: Sizes,
+    /// The number of events that compaction has removed.
+    pub compacted: u64,
     /// The counters of stored messages.
     pub totals: Totals,
     /// What the nodes report.
@@ -76,10 +82,31 @@ pub struct Oldest {
 enum Since {
     /// It came with this log entry.
     Entry(u64),
-    /// It was stored again at this time.
+    /// It was stored, or stored again, at this time.
     Time(u64),
+    /// It is in this pack.
+    Pack(Reference),
     /// Its index block is on disk.
     Unknown,
+}
+
+impl Since {
+    fn of(channel: &Channel, sequence: u64) -> Self {
+        let packs = channel.packs();
+        let pack = packs.get(packs.partition_point(|pack| pack.summary.end <= sequence));
+
+        match (pack, channel.locate(sequence)) {
+            // With several partitions, a pack may start with an event that only its partition retains.
+            (Some(pack), _) if sequence <= pack.summary.first && channel.split().is_none() => {
+                Self::Time(pack.summary.first_time)
+            }
+            (Some(pack), _) => Self::Pack(pack.body),
+            (None, Lookup::Found(location)) => {
+                location.copy.map_or(Self::Entry(location.entry), |copy| Self::Time(copy.time))
+            }
+            (None, Lookup::Evicted(_) | Lookup::Missing) => Self::Unknown,
+        }
+    }
 }
 
 impl ReportCache {
@@ -95,7 +122,8 @@ impl ReportCache {
                 .or_default()
                 .add(&channel.activity);
         }
-        Inventory { session: session.clone(), is_stale: !is_current, reports, activity }
+        let packed_times = self.packed_times.clone();
+        Inventory { session: session.clone(), is_stale: !is_current, reports, activity, packed_times }
     }
 
     /// Returns the reports of all nodes, with their clients.
@@ -207,16 +235,18 @@ impl Inventory {
         match oldest.since {
             Since::Entry(entry) => entry,
             Since::Time(time) => self.session.gateway().replica().log().locate_time(time).before.unwrap_or(0),
-            Since::Unknown => 0,
+            Since::Pack(_) | Since::Unknown => 0,
         }
     }
 
     /// Returns when a message was stored in its channel, in nanoseconds since the Unix epoch. This may read the disk.
     pub async fn stored_at(&self, oldest: Oldest) -> Option<u64> {
         let replica = self.session.gateway().replica();
+        let read = replica.stored_at_for_display(oldest.channel, oldest.sequence);
         let time = match oldest.since {
             Since::Time(time) => time,
-            Since::Entry(_) | Since::Unknown => replica.stored_at_for_display(oldest.channel, oldest.sequence).await?,
+            Since::Pack(pack) => self.packed_times.get_or_read((pack, oldest.sequence), read).await?,
+            Since::Entry(_) | Since::Unknown => read.await?,
         };
         Some(replica.offset().to_wall_time(time))
     }
@@ -232,7 +262,8 @@ impl ChannelFigures {
             behind_key: 0,
             ordered: None,
             is_paused: false,
-            bytes: 0,
+            sizes: Sizes::default(),
+            compacted: 0,
             totals: Totals::default(),
             activity: ChannelActivity::default(),
             oldest: None,
@@ -246,21 +277,15 @@ impl ChannelFigures {
         let first = channel.first_sequence();
         let last = channel.last_sequence();
         let copy = |sequence: u64| channel.locate(sequence).found()?.copy;
-        let oldest = first.map(|sequence| {
-            let since = match channel.locate(sequence) {
-                Lookup::Found(location) => {
-                    location.copy.map_or(Since::Entry(location.entry), |copy| Since::Time(copy.time))
-                }
-                Lookup::Evicted(_) | Lookup::Missing => Since::Unknown,
-            };
-            Oldest { channel: channel.id(), sequence, since }
-        });
+        let oldest =
+            first.map(|sequence| Oldest { channel: channel.id(), sequence, since: Since::of(channel, sequence) });
         Self {
             waiting: channel.waiting(),
             backing_off: channel.backing_off(now),
             ordered: channel.has_ordered().then(|| channel.id()),
             is_paused: view.is_paused(channel.id()),
-            bytes: channel.waiting_bytes(),
+            sizes: Sizes::of(channel),
+            compacted: channel.compacted(),
             totals: *channel.totals(),
             oldest,
             last_sequence: last,

@@ -9,6 +9,8 @@ use kubemq_node::types::report::NodeReport;
 use kubemq_runtime::Instant;
 use parking_lot::Mutex;
 
+use super::packed_times::PackedTimes;
+
 /// How long another node may take to report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the reports of the other nodes are reused.
@@ -32,9 +34,13 @@ impl Reports {
     }
 }
 
-/// The last reports of the other nodes with their time: without clients, and with them. Clones share them.
+/// What one view of the cluster leaves for the next. Clones share it.
 #[derive(Clone, Default)]
-pub struct ReportCache(Arc<[Mutex<Option<Cached>>; 2]>);
+pub struct ReportCache {
+    /// The last reports of the other nodes with their time: without clients, and with them.
+    reports: Arc<[Mutex<Option<Cached>>; 2]>,
+    pub(super) packed_times: PackedTimes,
+}
 
 type Cached = (Instant, Reports);
 
@@ -42,7 +48,7 @@ impl ReportCache {
     /// Returns the reports of all nodes. Those of other nodes may be a second old.
     pub(super) async fn collect(&self, gateway: &Gateway, with_clients: bool) -> Reports {
         let clock = &gateway.runtime().clock;
-        let slot = &self.0[usize::from(with_clients)];
+        let slot = &self.reports[usize::from(with_clients)];
         let cached = slot.lock().clone().filter(|(time, _)| clock.now().since(*time) < REPORT_TTL);
         let mut reports = match cached {
             Some((_, reports)) => reports,

@@ -57,7 +57,8 @@ impl Api<'_> {
             }
             "list-channels" => {
                 let filter = if tag("channel_search").is_empty() { tag("search") } else { tag("channel_search") };
-                match self.list(&request.client, kind, filter, tag("backing_off") == "true").await {
+                let extras = Extras { obstacles: tag("backing_off") == "true", sizes: tag("sizes") == "true" };
+                match self.list(&request.client, kind, filter, extras).await {
                     // Clients recognize this error string and retry.
                     Err(Error::Unavailable(Unavailable::NotLeader)) => return Ok(Err(Rejection::SnapshotNotReady)),
                     listed => listed,
@@ -80,17 +81,18 @@ impl Api<'_> {
     }
 
     /// Returns the channels of a kind that match the filter and are visible to `client`, as a JSON array. If they do not
-    /// fit into one response, the list starts with the channel that the filter names exactly, and is cut. The
-    /// [`Obstacles`] are listed only on request, because an SDK may reject a field that it does not know.
-    async fn list(self, client: &str, kind: Kind, filter: &str, with_obstacles: bool) -> Result<Bytes, Error> {
+    /// fit into one response, the list starts with the channel that the filter names exactly, and is cut.
+    async fn list(self, client: &str, kind: Kind, filter: &str, extras: Extras) -> Result<Bytes, Error> {
         let filter = Filter::new(filter);
         let channels = self.0.channels(client, kind, |name| filter.matches(name)).await?;
-        let in_flight = if with_obstacles { Box::pin(self.0.in_flight_counts()).await } else { BTreeMap::new() };
+        let in_flight = if extras.obstacles { Box::pin(self.0.in_flight_counts()).await } else { BTreeMap::new() };
 
         let mut listed = Vec::with_capacity(channels.stored.len() + channels.pubsub.len());
         for channel in &channels.stored {
-            let obstacles = if with_obstacles { Some(self.0.obstacles(channel, &in_flight).await) } else { None };
-            listed.push(ListedChannel { obstacles, ..ListedChannel::stored(kind, channel) });
+            let obstacles = if extras.obstacles { Some(self.0.obstacles(channel, &in_flight).await) } else { None };
+            let sizes = ListedSizes { bytes: channel.sizes.original, stored_bytes: channel.sizes.stored };
+            let sizes = (extras.sizes && kind.is_stored()).then_some(sizes);
+            listed.push(ListedChannel { obstacles, sizes, ..ListedChannel::stored(kind, channel) });
         }
         listed.extend(channels.pubsub.iter().map(|channel| ListedChannel::pubsub(kind, channel)));
 
@@ -153,7 +155,7 @@ fn info(queue: &ChannelView, subscribers: i64) -> QueueInfo {
     QueueInfo {
         name: queue.name.as_ref().to_owned(),
         messages: stored::nanos(queue.waiting),
-        bytes: stored::nanos(queue.waiting_bytes),
+        bytes: stored::nanos(queue.sizes.original),
         first_sequence: stored::nanos(queue.first.unwrap_or(0)),
         last_sequence: stored::nanos(queue.last.unwrap_or(0)),
         sent: stored::nanos(queue.totals.sent),
@@ -161,6 +163,20 @@ fn info(queue: &ChannelView, subscribers: i64) -> QueueInfo {
         waiting: stored::nanos(queue.waiting),
         subscribers,
     }
+}
+
+/// What a list has only on request, because an SDK may reject a field that it does not know.
+#[derive(Clone, Copy)]
+struct Extras {
+    obstacles: bool,
+    sizes: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ListedSizes {
+    bytes: u64,
+    stored_bytes: u64,
 }
 
 #[derive(Serialize)]
@@ -177,6 +193,8 @@ struct ListedChannel<'a> {
     readers: &'a [Lag],
     #[serde(flatten)]
     obstacles: Option<Obstacles>,
+    #[serde(flatten)]
+    sizes: Option<ListedSizes>,
 }
 
 impl<'a> ListedChannel<'a> {
@@ -198,6 +216,7 @@ impl<'a> ListedChannel<'a> {
             outgoing: counters(channel.totals.settled, channel.totals.settled_bytes),
             readers: &channel.subscriber_lags,
             obstacles: None,
+            sizes: None,
         }
     }
 
@@ -219,6 +238,7 @@ impl<'a> ListedChannel<'a> {
             outgoing: counters(counted.delivered, counted.delivered_bytes, counted.responses),
             readers: &[],
             obstacles: None,
+            sizes: None,
         }
     }
 }
@@ -299,7 +319,7 @@ mod tests {
             name: "q".into(),
             totals: Totals { sent: u64::MAX, delayed: 2, expired: 3, settled: 4, ..Totals::default() },
             waiting: 5,
-            waiting_bytes: 6,
+            sizes: crate::types::sizes::Sizes::default(),
             first: None,
             last: None,
             last_activity: 7_000_000,

@@ -1,3 +1,5 @@
+use kubemq_broker::limits::{MAX_PACK_PARTS, MAX_REPLACED_PACKS};
+use kubemq_broker::{ChannelId, NewPack, Operation, PackOperation, PackSummary, ReplacePacks};
 use kubemq_runtime::Random;
 
 use super::*;
@@ -58,6 +60,24 @@ fn a_block_is_rejected_before_it_expands_beyond_its_limits() {
     ] {
         assert_eq!(decode_block(&wrong, &pack.parts[1]), Err(PackError::Malformed("block")), "{wrong:?}");
     }
+}
+
+#[test]
+fn a_rewrite_with_too_many_parts_or_packs_is_malformed() {
+    let decodes = |parts: u16, packs: usize| {
+        let replace = ReplacePacks {
+            topic: ChannelId(1),
+            revision: None,
+            replaced: vec![Reference::new(1, 1); packs],
+            pack: Some(NewPack { parts, summary: PackSummary::default() }),
+            freed: Vec::new(),
+        };
+        Operation::decode(&Operation::from(PackOperation::Replace(replace)).to_bytes()).is_ok()
+    };
+
+    assert!(decodes(MAX_PACK_PARTS, MAX_REPLACED_PACKS));
+    assert!(!decodes(MAX_PACK_PARTS + 1, 1));
+    assert!(!decodes(1, MAX_REPLACED_PACKS + 1));
 }
 
 #[test]

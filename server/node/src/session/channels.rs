@@ -15,6 +15,7 @@ use crate::pubsub::{ChannelCounters, OTHERS, Pattern, PubSub};
 use crate::types::access::Action;
 use crate::types::collect::CollectTree as _;
 use crate::types::names::is_return_queue;
+use crate::types::sizes::Sizes;
 
 /// A channel that was used within this time counts as active.
 const ACTIVITY_WINDOW: Duration = Duration::from_secs(60);
@@ -42,7 +43,7 @@ pub struct ChannelView {
     /// The number of messages that the channel holds.
     pub waiting: u64,
     /// Their size.
-    pub waiting_bytes: u64,
+    pub sizes: Sizes,
     /// The first sequence.
     pub first: Option<u64>,
     /// The last sequence.
@@ -303,7 +304,7 @@ impl ChannelView {
             name: Arc::clone(channel.name()),
             totals: *channel.totals(),
             waiting: channel.waiting(),
-            waiting_bytes: channel.waiting_bytes(),
+            sizes: Sizes::of(channel),
             first: channel.first_sequence(),
             last: channel.last_sequence(),
             last_activity: channel.last_activity(),

@@ -7,14 +7,18 @@ use kubemq_broker::{Kind, SubscriberKey};
 use kubemq_storage::fs::Inodes;
 
 use super::{Gateway, validate};
+use crate::catalog::Catalog;
 use crate::cluster::request::Responses;
 use crate::cluster::requests::{CountMembers, ReadReport};
 use crate::pubsub::{OTHERS, Pattern};
 use crate::types::clients::UseView;
-use crate::types::report::{ChannelActivity, ChannelReport, ClientChannel, ClientReport, NodeReport};
+use crate::types::packing::PackBacklog;
+use crate::types::report::{ChannelActivity, ChannelReport, ClientChannel, ClientReport, NodeReport, OverduePackJob};
 
 /// The max number of channels with consumers in one report, and the max number of channels of all its clients.
 pub(super) const MAX_REPORTED_ROWS: usize = 20_000;
+/// A job on packs is reported only with this lag, so that one retry or a short backup raises no alarm.
+const MIN_REPORTED_PACK_LAG: Duration = Duration::from_secs(60);
 
 impl Gateway {
     /// Returns the [reports](Self::report) that the other nodes send within `timeout`.
@@ -51,8 +55,31 @@ impl Gateway {
             channels: if with_clients { Vec::new() } else { self.channel_reports() },
             incidents: if with_clients { Vec::new() } else { self.incidents() },
             overdue: if with_clients { Vec::new() } else { self.overdue_messages(self.runtime().clock.now()) },
+            pack_jobs: if with_clients { Vec::new() } else { self.overdue_pack_jobs() },
             clients: if with_clients { self.client_reports() } else { Vec::new() },
         }
+    }
+
+    /// Returns the jobs on packs that this node has to do, the oldest first.
+    #[must_use]
+    pub fn pack_backlogs(&self) -> Vec<PackBacklog> {
+        let replica = self.replica();
+        // The packer forgets its jobs only at its next check.
+        let is_active = replica.leadership().is_leader() && !Catalog::new(replica).is_on_hold();
+
+        if is_active { replica.packing().backlogs(replica.time().0) } else { Vec::new() }
+    }
+
+    fn overdue_pack_jobs(&self) -> Vec<OverduePackJob> {
+        let overdue = self.pack_backlogs().into_iter().take_while(|backlog| backlog.lag >= MIN_REPORTED_PACK_LAG);
+        let describe = |PackBacklog { job, channel, lag, problem }| OverduePackJob {
+            job: job.name().to_owned(),
+            channel: channel.as_ref().to_owned(),
+            lag,
+            problem,
+        };
+
+        overdue.take(MAX_REPORTED_ROWS).map(describe).collect()
     }
 
     fn channel_reports(&self) -> Vec<ChannelReport> {

@@ -22,5 +22,6 @@ pub mod resync;
 pub mod routing;
 pub mod rules;
 pub mod service;
+pub mod sizes;
 pub mod traffic;
 pub(crate) mod wildcard;

@@ -35,6 +35,8 @@ pub struct NodeReport {
     pub incidents: Vec<Incident>,
     /// The oldest overdue message of each queue that has one.
     pub overdue: Vec<OverdueMessage>,
+    /// The overdue jobs on packs, the oldest first. Only the leader has any.
+    pub pack_jobs: Vec<OverduePackJob>,
     /// The node's clients, if they were asked for.
     pub clients: Vec<ClientReport>,
 }
@@ -64,6 +66,19 @@ pub struct OverdueMessage {
     pub sequence: u64,
     /// The time since its delivery.
     pub held_for: Duration,
+}
+
+/// A job on the packs of a channel that has been due for a minute or more.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OverduePackJob {
+    /// The job's [name](super::packing::PackJob::name). It is text, so that later versions can add jobs.
+    pub job: String,
+    /// The name of the channel.
+    pub channel: String,
+    /// For how long it has been due.
+    pub lag: Duration,
+    /// Why its last attempt failed, or why it waits.
+    pub problem: Option<String>,
 }
 
 /// A node's part of a channel's figures.

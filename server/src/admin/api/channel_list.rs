@@ -56,7 +56,7 @@ async fn list_channels(call: Call, Query(query): Query<ChannelQuery>) -> Result<
                 oldest.map_or(u64::MAX, |oldest| inventory.age_rank(oldest))
             }
             ChannelOrder::Messages => u64::MAX - channel.waiting,
-            ChannelOrder::Bytes => u64::MAX - channel.bytes,
+            ChannelOrder::Bytes => u64::MAX - channel.sizes.original,
         };
         pager.offer((rank, Arc::clone(&channel.name), kind), channel);
     };
@@ -121,7 +121,9 @@ impl ChannelsView {
             behind_key: channel.behind_key(),
             paused: channel.is_paused,
             delayed: channel.totals.delayed,
-            bytes: channel.bytes,
+            bytes: channel.sizes.original,
+            stored_bytes: Some(channel.sizes.stored),
+            unpacked_bytes: Some(channel.sizes.unpacked),
             oldest_at: oldest_at.map(time::format),
             consumers: channel.activity.consumers,
             dead_letters: self.holds_dead_letters(channel),
@@ -131,6 +133,7 @@ impl ChannelsView {
                 redelivered: channel.totals.redelivered,
                 dead_lettered: channel.totals.dead_lettered,
                 expired: channel.totals.expired,
+                compacted: channel.compacted,
                 dropped: channel.activity.dropped,
             },
         }

@@ -57,6 +57,7 @@ async fn get_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<C
         channel: view.describe(&figures, oldest_at),
         first_sequence: figures.oldest.map(|oldest| oldest.sequence),
         last_sequence: figures.last_sequence,
+        compacted_by: (kind == Kind::EventsStore).then(|| call.gateway.compacted_by(name)).flatten(),
         settings: settings(&call, kind, name),
         clients,
         history: call.shared.history.of_channel(kind, name),
@@ -118,13 +119,14 @@ fn settings(call: &Call, kind: Kind, name: &str) -> Vec<ChannelSetting> {
         pattern: Some(rule.pattern().to_owned()),
     });
     let mut settings: Vec<_> = from_rules.collect();
-    let mut limits = limits(call, kind, name);
+    let mut limits = limits(call, kind, name, settings.iter().find(|setting| setting.name == "compactBy"));
     limits.retain(|limit| settings.iter().all(|setting| setting.name != limit.name));
     settings.append(&mut limits);
     if kind == Kind::EventsStore {
         let mut of_topic = topic_settings(call.gateway.topic_retention(name));
         settings.retain(|setting| of_topic.iter().all(|other| other.name != setting.name));
         settings.append(&mut of_topic);
+        settings.extend(call.gateway.compacting_policy(name).map(|policy| topic_setting("cleanup.policy", policy)));
     }
     settings
 }
@@ -138,13 +140,11 @@ fn topic_settings(TopicRetention { limits, unconfigured, partition_bytes }: Topi
         ("retention.bytes", partition_bytes.is_some(), partition_bytes.map(format_size)),
     ];
     let changed = rows.into_iter().filter(|(_, is_changed, _)| *is_changed);
-    let settings = changed.map(|(name, _, value)| ChannelSetting {
-        name: name.to_owned(),
-        value: shown(value),
-        rule: "topic configuration".to_owned(),
-        pattern: None,
-    });
-    settings.collect()
+    changed.map(|(name, _, value)| topic_setting(name, shown(value))).collect()
+}
+
+fn topic_setting(name: &str, value: String) -> ChannelSetting {
+    ChannelSetting { name: name.to_owned(), value, rule: "topic configuration".to_owned(), pattern: None }
 }
 
 fn duration(time: Duration) -> String {
@@ -155,8 +155,9 @@ fn shown(limit: Option<String>) -> String {
     limit.unwrap_or_else(|| "unlimited".to_owned())
 }
 
-/// Returns the limits that apply to a channel without rules, each with its configuration key.
-fn limits(call: &Call, kind: Kind, name: &str) -> Vec<ChannelSetting> {
+/// Returns the limits that apply to a channel without rules, each with its configuration key. The setting `compact_by`
+/// lifts the store's defaults.
+fn limits(call: &Call, kind: Kind, name: &str, compact_by: Option<&ChannelSetting>) -> Vec<ChannelSetting> {
     let setting = |name: &str, value: String, rule: &str| ChannelSetting {
         name: name.to_owned(),
         value,
@@ -177,22 +178,17 @@ fn limits(call: &Call, kind: Kind, name: &str) -> Vec<ChannelSetting> {
             let retention = &call.shared.setup.retention;
             let RetentionLimits { age, events, bytes } = retention.limits_for(name);
             let rule = retention.rule_for(name);
-            let origin = |is_set: fn(&RetentionLimits) -> bool, key: &str| match rule {
-                Some((pattern, limits)) if is_set(limits) => format!("store.retention: {pattern}"),
-                _ => key.to_owned(),
+            let limit = |name: &str, value, is_set: fn(&RetentionLimits) -> bool, key: &str| match (rule, compact_by) {
+                (Some((pattern, limits)), _) if is_set(limits) => {
+                    setting(name, shown(value), &format!("store.retention: {pattern}"))
+                }
+                (_, Some(lifting)) => ChannelSetting { name: name.to_owned(), value: shown(None), ..lifting.clone() },
+                _ => setting(name, shown(value), key),
             };
             vec![
-                setting("maxAge", shown(age.map(duration)), &origin(|it| it.age.is_some(), "store.maxRetention")),
-                setting(
-                    "maxMessages",
-                    shown(events.map(|events| events.to_string())),
-                    &origin(|it| it.events.is_some(), "store.maxMessages"),
-                ),
-                setting(
-                    "maxBytes",
-                    shown(bytes.map(format_size)),
-                    &origin(|it| it.bytes.is_some(), "store.maxQueueSize"),
-                ),
+                limit("maxAge", age.map(duration), |it| it.age.is_some(), "store.maxRetention"),
+                limit("maxMessages", events.map(|it| it.to_string()), |it| it.events.is_some(), "store.maxMessages"),
+                limit("maxBytes", bytes.map(format_size), |it| it.bytes.is_some(), "store.maxQueueSize"),
             ]
         }
         Kind::Events | Kind::Commands | Kind::Queries => Vec::new(),

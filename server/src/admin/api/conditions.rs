@@ -11,7 +11,7 @@ use kubemq_management::inventory::{ChannelFigures, Reports};
 use kubemq_management::jobs::{self, JobState};
 use kubemq_node::session::Session;
 use kubemq_node::session::lag::topic_lags;
-use kubemq_node::types::report::{Incident, OverdueMessage};
+use kubemq_node::types::report::{Incident, OverdueMessage, OverduePackJob};
 use kubemq_runtime::Instant;
 use parking_lot::Mutex;
 
@@ -22,6 +22,8 @@ use super::findings::{counted, finding};
 const TREND_WINDOW: Duration = Duration::from_secs(60);
 /// A group with a smaller lag is not behind.
 const MIN_LAG: u64 = 100;
+/// A job on packs that works is reported from this lag on.
+const MAX_PACK_LAG: Duration = Duration::from_secs(15 * 60);
 /// The max number of queues, of channels with stored events, and of groups that are watched.
 const MAX_WATCHED: usize = 10_000;
 
@@ -86,6 +88,10 @@ impl Trends {
         findings.extend(stuck);
 
         findings.extend(self.groups_behind(group_lags(session, &candidates.stored_events), now));
+        findings.extend(reports.nodes.values().flat_map(|report| &report.pack_jobs).filter_map(of_pack_job));
+        let unconfirmed = session.gateway().unconfirmed_compactions();
+        findings.extend(unconfirmed.iter().map(|(topic, policy)| of_unconfirmed_compaction(topic, policy)));
+
         for job in jobs::list(session).await.0 {
             if let JobState::Waiting(reason) = &job.state {
                 let summary = format!("The job on queue {} is waiting: {reason}.", job.spec.channel);
@@ -190,6 +196,34 @@ fn of_overdue<'a>(messages: impl Iterator<Item = &'a OverdueMessage>, stuck: &[F
     findings
 }
 
+/// Reports a job on packs that cannot go on, or is far behind.
+fn of_pack_job(OverduePackJob { job, channel, lag, problem }: &OverduePackJob) -> Option<Finding> {
+    let time = counted(lag.as_secs() / 60, "minute");
+    let (summary, advice) = match problem {
+        Some(problem) => (
+            format!("The {job} of {channel} has been due for {time} and cannot go on: {problem}."),
+            "It retries by itself. Until it succeeds, the events stay as they are and take more disk space.",
+        ),
+        None if *lag >= MAX_PACK_LAG => (
+            format!("The {job} of {channel} is {time} behind."),
+            "It gives way to clients, and catches up when they send less. Until then, watch the free disk space.",
+        ),
+        None => return None,
+    };
+
+    Some(about(Kind::EventsStore, channel, finding(FindingCode::PackingBehind, Severity::Warning, summary, advice)))
+}
+
+fn of_unconfirmed_compaction(topic: &str, policy: &str) -> Finding {
+    let summary = format!("Topic {topic} keeps every value, because its `cleanup.policy` dates from version 0.4.0.");
+    let advice = format!(
+        "To keep only the last value of each key, set it again: `kafka-configs.sh --bootstrap-server HOST:PORT --alter \
+         --topic {topic} --add-config 'cleanup.policy=[{policy}]'`."
+    );
+
+    about(Kind::EventsStore, topic, finding(FindingCode::CompactionUnconfirmed, Severity::Warning, summary, &advice))
+}
+
 fn about(kind: Kind, channel: &str, found: Finding) -> Finding {
     Finding { subject: Some(channel.to_owned()), kind: Some(api_kind(kind)), ..found }
 }
@@ -220,6 +254,26 @@ mod tests {
         assert_eq!(found.len(), 1);
         assert!(found[0].summary.contains("message 7 of queue q for 2 minutes"));
         assert!(of_overdue(messages.iter(), &found).is_empty());
+    }
+
+    #[test]
+    fn a_job_on_packs_is_reported_if_it_has_a_problem_or_a_long_lag() {
+        let summary = |minutes: u64, problem: Option<&str>| {
+            let job = OverduePackJob {
+                job: "packing".to_owned(),
+                channel: "log".to_owned(),
+                lag: Duration::from_secs(minutes * 60),
+                problem: problem.map(str::to_owned),
+            };
+            of_pack_job(&job).map(|found| found.summary)
+        };
+
+        assert_eq!(summary(14, None), None);
+        assert_eq!(summary(15, None).unwrap(), "The packing of log is 15 minutes behind.");
+        assert_eq!(
+            summary(1, Some("no space")).unwrap(),
+            "The packing of log has been due for 1 minute and cannot go on: no space."
+        );
     }
 
     #[test]

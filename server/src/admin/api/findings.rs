@@ -97,7 +97,7 @@ pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames
 fn of_capacity(name: String, report: &NodeReport) -> Option<Finding> {
     let free_inodes = "Delete other programs' files from its file system (see `df -i`), or grow it.";
     let free_space = "Grow its disk, consume or purge the largest queues, or keep fewer stored events with `kubemq rules \
-                      set events_store NAME maxBytes=SIZE`.";
+                      set events_store NAME maxBytes=SIZE`, which measures them before compression.";
 
     let (severity, problem, advice) = match report.disk_free {
         _ if report.is_disk_full && report.lacks_inodes => {
@@ -107,7 +107,8 @@ fn of_capacity(name: String, report: &NodeReport) -> Option<Finding> {
         _ if report.is_index_full => (
             Severity::Error,
             "rejects sends: its index has reached the memory limit".to_owned(),
-            "Raise `limits.index`, consume or purge the longest queues, or shorten the retention of stored events.",
+            "Raise `limits.index`, or consume or purge the longest queues. Stored events fill it only while they are not \
+             packed: check `store.packAfter`.",
         ),
         _ if report.is_full_of_keys => (
             Severity::Error,

@@ -7,6 +7,7 @@ mod cluster;
 mod kafka_port;
 mod kafka_topics;
 mod management;
+mod packs;
 mod process;
 mod pubsub;
 mod queues;
@@ -34,6 +35,7 @@ pub(super) static AREAS: &[Area] = &[
     Area { title: "Queues", limits: queues::LIMITS },
     Area { title: "Streams", limits: streams::LIMITS },
     Area { title: "Stored events", limits: stored_events::LIMITS },
+    Area { title: "Packing and compaction", limits: packs::LIMITS },
     Area { title: "Events, commands and queries", limits: pubsub::LIMITS },
     Area { title: "Rules and schedules", limits: rules::LIMITS },
     Area { title: "Bindings and transforms", limits: bindings::LIMITS },

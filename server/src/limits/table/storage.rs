@@ -167,7 +167,7 @@ pub(super) static LIMITS: &[Limit] = &[
     },
     Limit {
         value: Fixed(Count(raft::options::MAX_COMPACTION_RANGES as u64)),
-        what: "referenced messages, or runs of them, that compaction copies in one pass",
+        what: "referenced messages, or runs of them, that the reclamation of disk space copies in one pass",
         reached: "the rest are copied shortly afterwards",
         metric: "kubemq_store_segments",
         test: "compaction_runs_in_rounds_until_disk_space_is_reclaimed",

@@ -1018,7 +1018,7 @@ export interface components {
             behindKey?: number;
             /**
              * Format: int64
-             * @description The size of the stored messages.
+             * @description The size of the stored messages before compression.
              */
             bytes: number;
             /**
@@ -1051,8 +1051,18 @@ export interface components {
              * @description Queue messages that wait for a consumer, or the number of stored events.
              */
             ready: number;
+            /**
+             * Format: int64
+             * @description Their size in the log of each node. Null from nodes of version 0.4.0, for which it equals `bytes`.
+             */
+            storedBytes?: number | null;
             /** @description Counters since the channel was created. */
             totals: components["schemas"]["ChannelTotals"];
+            /**
+             * Format: int64
+             * @description The size of those that are not compressed yet.
+             */
+            unpackedBytes?: number | null;
         };
         /** @description A client that consumes from a channel. */
         ChannelClient: {
@@ -1074,6 +1084,11 @@ export interface components {
             canWrite: boolean;
             /** @description The connected clients that consume from the channel. Empty unless the caller is an admin. */
             clients: components["schemas"]["ChannelClient"][];
+            /**
+             * @description For a compacted channel, what identifies the events of which the last one is kept: `key` for the keys of Kafka
+             *     records, or `tags.NAME`.
+             */
+            compactedBy?: string | null;
             /**
              * Format: int64
              * @description The sequence of the oldest message.
@@ -1120,6 +1135,11 @@ export interface components {
         };
         /** @description The counters of a channel. Those of events, commands and queries start over when a node restarts. */
         ChannelTotals: {
+            /**
+             * Format: int64
+             * @description Stored events that compaction removed.
+             */
+            compacted?: number;
             /**
              * Format: int64
              * @description Messages that were moved to a dead-letter queue.
@@ -1414,7 +1434,7 @@ export interface components {
          * @description The kinds of problem.
          * @enum {string}
          */
-        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups";
+        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "packing_behind" | "compaction_unconfirmed";
         /** @description What became of the messages of an import. After a dry run the counts are 0. */
         ImportResult: {
             /**
@@ -1553,7 +1573,7 @@ export interface components {
         KafkaOffset: {
             /**
              * Format: int64
-             * @description The number of stored records from that offset on.
+             * @description The number of stored records from that offset on. In a compacted topic, it includes the removed ones.
              */
             lag: number;
             /**
@@ -1825,7 +1845,7 @@ export interface components {
             behindKey?: number;
             /**
              * Format: int64
-             * @description The size of the stored messages.
+             * @description The size of the stored messages before compression.
              */
             bytes: number;
             /**
@@ -1868,6 +1888,11 @@ export interface components {
              * @description Messages sent so far. The difference between two responses gives a live rate.
              */
             sent: number;
+            /**
+             * Format: int64
+             * @description Their size in the log of each node. Null from nodes of version 0.4.0, for which it equals `bytes`.
+             */
+            storedBytes?: number | null;
         };
         /** @description One page of a list. */
         Page_AuditRecord: {
@@ -1955,7 +1980,7 @@ export interface components {
                 behindKey?: number;
                 /**
                  * Format: int64
-                 * @description The size of the stored messages.
+                 * @description The size of the stored messages before compression.
                  */
                 bytes: number;
                 /**
@@ -1988,8 +2013,18 @@ export interface components {
                  * @description Queue messages that wait for a consumer, or the number of stored events.
                  */
                 ready: number;
+                /**
+                 * Format: int64
+                 * @description Their size in the log of each node. Null from nodes of version 0.4.0, for which it equals `bytes`.
+                 */
+                storedBytes?: number | null;
                 /** @description Counters since the channel was created. */
                 totals: components["schemas"]["ChannelTotals"];
+                /**
+                 * Format: int64
+                 * @description The size of those that are not compressed yet.
+                 */
+                unpackedBytes?: number | null;
             }[];
             /** @description The names of the nodes that did not respond. Their part is not included. */
             missing: string[];
@@ -2497,7 +2532,7 @@ export interface components {
         TopicPartition: {
             /**
              * Format: int64
-             * @description The size of its records.
+             * @description The size of its records before compression.
              */
             bytes: number;
             /**

@@ -53,6 +53,9 @@ const FIELDS = [
     { name: "maxAge", kinds: STORED, hint: "A duration, such as `12h`." },
     { name: "onExpiry", kinds: QUEUES, choices: ["drop", "dead_letter"] },
   ]),
+  ...inGroup("Compaction", [
+    { name: "compactBy", kinds: ["events_store"], hint: "`tags.NAME` with the key whose last event is kept." },
+  ]),
   ...inGroup("Delayed messages", [
     { name: "deliverAt", kinds: QUEUES, hint: "`tags.NAME` with an RFC 3339 time." },
     { name: "delayKey", kinds: QUEUES, hint: "`tags.NAME` with the key for replacing and canceling." },

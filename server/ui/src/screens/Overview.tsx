@@ -92,6 +92,7 @@ function Activity({ overview: { totals, history, now, missing } }: { overview: O
     backlog: backlogOf(totals),
     missing: missing.join(),
   });
+  const storedBytes = totals.storedBytes ?? totals.bytes;
   return (
     <>
       <Stats
@@ -113,6 +114,7 @@ function Activity({ overview: { totals, history, now, missing } }: { overview: O
           },
           { label: "Consumers", value: count(totals.consumers) },
           { label: "Stored", value: bytes(totals.bytes), href: link(["channels"], { sort: "bytes" }) },
+          ...(storedBytes === totals.bytes ? [] : [{ label: "On disk", value: bytes(storedBytes) }]),
         ]}
       />
       <Traffic points={points} hasBacklog />

@@ -14,6 +14,7 @@ use kubemq_node::View;
 use kubemq_node::pubsub::Pattern;
 use kubemq_node::session::Gateway;
 use kubemq_node::session::lag::{Lag, lags, partition_lags};
+use kubemq_node::types::sizes::Sizes;
 use kubemq_node::types::traffic::{TrafficCounts, TrafficKind};
 
 pub use self::sums::Sums;
@@ -34,6 +35,10 @@ pub struct ChannelStats {
     pub dead_lettered: u64,
     /// Messages returned for redelivery.
     pub redelivered: u64,
+    /// Events that compaction has removed.
+    pub compacted: u64,
+    /// The size of the stored messages.
+    pub sizes: Sizes,
     /// Messages that are currently delayed.
     pub delayed: u64,
     /// Messages that are stored and not yet settled.
@@ -70,8 +75,8 @@ fn add_lags(all: &mut SubscriberLags, channel: &str, lags: Vec<Lag>) {
 /// Monotonic sums of the per-channel counters, which the state discards when a channel is removed.
 #[derive(Default)]
 pub struct ChannelSums {
-    queues: Sums<3>,
-    events_store: Sums<3>,
+    queues: Sums<4>,
+    events_store: Sums<4>,
 }
 
 /// The statistics of the replicated state and the dispatcher at one point in time.
@@ -137,14 +142,14 @@ fn read_channels(
     view: &View<'_>,
     kind: Kind,
     now: u64,
-    sums: &mut Sums<3>,
+    sums: &mut Sums<4>,
     all_lags: &mut SubscriberLags,
 ) -> BTreeMap<String, ChannelStats> {
     let others: Arc<str> = OTHER_LABEL.into();
     sums.update(view.state().channels(kind).enumerate().map(|(n, channel)| {
         let Totals { expired, dead_lettered, redelivered, .. } = *channel.totals();
         let label = if n < MAX_LABELED_CHANNELS { channel.name() } else { &others };
-        (Arc::clone(channel.name()), Arc::clone(label), [expired, dead_lettered, redelivered])
+        (Arc::clone(channel.name()), Arc::clone(label), [expired, dead_lettered, redelivered, channel.compacted()])
     }));
     let mut all = BTreeMap::<String, ChannelStats>::new();
     for (n, channel) in view.state().channels(kind).enumerate() {
@@ -156,6 +161,7 @@ fn read_channels(
         };
         stats.delayed += channel.totals().delayed;
         stats.waiting += channel.waiting();
+        stats.sizes.add(Sizes::of(channel));
         stats.backing_off += channel.backing_off(now);
         stats.paused += u64::from(view.is_paused(channel.id()));
         stats.ordered.extend(channel.has_ordered().then(|| channel.id()));
@@ -171,7 +177,7 @@ fn read_channels(
         }
     }
     for (name, stats) in &mut all {
-        [stats.expired, stats.dead_lettered, stats.redelivered] = sums.for_label(name);
+        [stats.expired, stats.dead_lettered, stats.redelivered, stats.compacted] = sums.for_label(name);
     }
     all
 }

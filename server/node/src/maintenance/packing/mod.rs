@@ -54,6 +54,8 @@ pub(crate) struct Packer {
     pack_after: Option<Duration>,
     retention: SharedRetention,
     writer: Mutex<Writer>,
+    /// [`MAX_COMPACTION_KEYS`], unless a test lowers it.
+    pub(crate) max_keys: usize,
 }
 
 /// What the jobs remember from one check to the next.
@@ -67,7 +69,7 @@ impl Packer {
     pub(crate) fn new(replica: Replica, pack_after: Option<Duration>, retention: SharedRetention) -> Self {
         let writer = Mutex::new(Writer::new(replica.clone()));
 
-        Self { replica, pack_after, retention, writer }
+        Self { replica, pack_after, retention, writer, max_keys: MAX_COMPACTION_KEYS }
     }
 
     /// Starts the thread. A thread cannot be aborted, so the first task stands in for it, and stops it when it is aborted.

@@ -4,14 +4,15 @@ use kubemq_broker::{Channel, Kind};
 
 use super::cluster::is_valid_in_kafka;
 use super::{KafkaSession, signed};
+use crate::types::sizes::Sizes;
 
 impl KafkaSession {
-    /// Returns the topics that the caller may see, by name, each with the sizes of its partitions on this node.
+    /// Returns the topics that the caller may see, by name, each with the stored sizes of its partitions on this node.
     #[must_use]
     pub fn partition_sizes(&self) -> Vec<(String, Vec<i64>)> {
         let mut topics: Vec<(String, Vec<i64>)> = self.read(|state| {
             let sizes = |topic: &Channel| -> Vec<i64> {
-                state.partitions(topic).map(|partition| signed(partition.bytes_from(0))).collect()
+                state.partitions(topic).map(|partition| signed(Sizes::of_partition(&partition).stored)).collect()
             };
             state.channels(Kind::EventsStore).map(|topic| (topic.name().to_string(), sizes(topic))).collect()
         });

@@ -1,14 +1,16 @@
 //! A topic's partitions and Kafka groups, for operators.
 
-use kubemq_broker::{Channel, Kind, Name, Partition, State, SubscriberKey};
+use kubemq_broker::{Channel, Kind, Name, Partition, State, SubscriberKey, TOPIC_PREFIX};
 
 use super::signed;
 use crate::coordinator::commits::groups_with_commits;
 use crate::maintenance::retention::TopicRetention;
 use crate::session::lag::MAX_REPORTED_SUBSCRIBERS;
 use crate::session::{Error, Gateway, Session, Unavailable};
+use crate::types::compaction::KeySource;
 use crate::types::kafka::config::TopicConfig;
 use crate::types::kafka::{GroupOverview, PartitionOverview, TopicOverview};
+use crate::types::sizes::Sizes;
 
 impl Session {
     /// Returns the partitions of a topic and its first [`MAX_REPORTED_SUBSCRIBERS`] Kafka groups, or `None` if it does
@@ -58,6 +60,40 @@ impl Gateway {
         }
     }
 
+    /// Returns by what a channel is compacted, if it is: `key` for the keys of Kafka records, or else `tags.NAME`.
+    #[must_use]
+    pub fn compacted_by(&self, topic: &str) -> Option<String> {
+        let config = TopicConfig::read(&self.replica().documents().borrow(), topic).0;
+        let compaction = self.0.kafka.retention.known(self.replica()).compaction(topic, &config)?;
+
+        Some(match compaction.key {
+            KeySource::Record => "key".to_owned(),
+            KeySource::Tag(name) => format!("tags.{name}"),
+        })
+    }
+
+    /// Returns a topic's `cleanup.policy` if that has it compacted.
+    #[must_use]
+    pub fn compacting_policy(&self, topic: &str) -> Option<String> {
+        let config = TopicConfig::read(&self.replica().documents().borrow(), topic).0;
+
+        config.cleanup_policy().filter(|_| config.is_compacted()).map(str::to_owned)
+    }
+
+    /// Returns the topics that version 0.4.0 stored with the policy `compact`, each with its whole policy. They keep
+    /// every value until that is set again.
+    #[must_use]
+    pub fn unconfirmed_compactions(&self) -> Vec<(String, String)> {
+        let documents = self.replica().documents().borrow().clone();
+        let unconfirmed = documents.list(TOPIC_PREFIX).filter_map(|(topic, _)| {
+            let (config, _) = TopicConfig::read(&documents, topic);
+            let policy = config.cleanup_policy().filter(|_| config.asks_for_compaction() && !config.is_compacted())?;
+            Some((topic.to_owned(), policy.to_owned()))
+        });
+
+        unconfirmed.collect()
+    }
+
     /// Returns the Kafka groups with members on a channel or on its topic, each with the number of its members.
     pub(in crate::session) fn kafka_member_counts(&self, channel: &str) -> Vec<(SubscriberKey, u64)> {
         self.replica().dispatcher().read(|state| {
@@ -81,6 +117,6 @@ fn extent(partition: &Partition<'_>) -> PartitionOverview {
     PartitionOverview {
         start_offset: signed(offsets.start),
         end_offset: signed(offsets.end),
-        bytes: partition.bytes_from(0),
+        bytes: Sizes::of_partition(partition).original,
     }
 }

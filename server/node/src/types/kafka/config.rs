@@ -251,6 +251,11 @@ impl TopicConfig {
         self.asks_for_compaction() && self.0.contains_key(COMPACTION_CONFIRMED)
     }
 
+    /// Returns the cleanup policy, if it is set.
+    pub(crate) fn cleanup_policy(&self) -> Option<&str> {
+        self.0.get(CLEANUP_POLICY).map(String::as_str)
+    }
+
     /// Returns the settings of compaction by this key.
     pub(crate) fn compaction(&self, key: KeySource) -> Compaction {
         let duration = |name| Duration::from_millis(self.number(name));

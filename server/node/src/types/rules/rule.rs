@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use kubemq_broker::{CLIENT_LEVEL, CONTROL_LEVEL, Kind, RULES_LEVEL};
+use kubemq_broker::{CLIENT_LEVEL, CONTROL_LEVEL, Kind, PACK_LEVEL, RULES_LEVEL};
 use kubemq_schema::spelling::did_you_mean;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -120,6 +120,9 @@ impl Rule {
     #[must_use]
     pub fn level(&self) -> u32 {
         let names = |setting: &str| self.spec.contains_key(setting) || self.without().any(|name| name == setting);
+        if names("compactBy") {
+            return PACK_LEVEL;
+        }
         if names("startPosition") || names("batchWait") {
             return CLIENT_LEVEL;
         }

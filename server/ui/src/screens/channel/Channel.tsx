@@ -64,6 +64,7 @@ export function ChannelScreen({ id }: { id: ChannelId }) {
         <>
           <Badge>{KINDS[id.kind].one}</Badge>
           {channel?.paused && <Badge tone="warning">paused</Badge>}
+          {channel?.compactedBy && <Badge tone="info">compacted by {channel.compactedBy}</Badge>}
         </>
       }
       actions={actions}
@@ -92,8 +93,10 @@ function statsOf(channel: ChannelDetails): Stat[] {
   const receivers = { label: `${capitalize(KINDS[channel.kind].receiver)}s`, value: count(channel.consumers) };
   const oldest = { label: "Oldest", value: <Age time={channel.oldestAt} bare /> };
   const size = { label: "Size", value: bytes(channel.bytes) };
-  if (channel.kind === "events_store")
-    return [{ label: "Events", value: count(channel.ready) }, oldest, receivers, size];
+  if (channel.kind === "events_store") {
+    const stored = { label: "On disk", value: bytes(channel.storedBytes ?? channel.bytes) };
+    return [{ label: "Events", value: count(channel.ready) }, oldest, receivers, size, stored];
+  }
   if (channel.kind !== "queues") {
     const { sent, delivered } = channel.totals;
     return [{ label: "Sent", value: count(sent) }, { label: "Delivered", value: count(delivered) }, receivers];

@@ -6,7 +6,7 @@ import { Card } from "../../components/Screen";
 import { Empty } from "../../components/States";
 import { Table } from "../../components/Table";
 import { Facts, Figure } from "../../components/Text";
-import { count } from "../../lib/format";
+import { bytes, count } from "../../lib/format";
 import { KINDS } from "../../lib/kinds";
 import { link, ruleLink } from "../../lib/router";
 import { RULE_KINDS } from "../../lib/rules";
@@ -60,6 +60,11 @@ export function Details({ channel }: { channel: ChannelDetails }) {
               ["Redelivered", isQueue && count(totals.redelivered)],
               ["Dead-lettered", isQueue && count(totals.deadLettered)],
               [isQueue ? "Expired" : "Removed by retention", KINDS[kind].isStored && count(totals.expired)],
+              [
+                "Removed by compaction",
+                Boolean(channel.compactedBy || totals.compacted) && count(totals.compacted ?? 0),
+              ],
+              ["Not compressed yet", kind === "events_store" && bytes(channel.unpackedBytes ?? channel.bytes)],
               ["Missed by slow subscribers", kind === "events" && count(totals.dropped)],
               ["Sequences", firstSequence != null && `${firstSequence} to ${lastSequence}`],
             ]}

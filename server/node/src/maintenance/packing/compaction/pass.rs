@@ -13,7 +13,7 @@ use kubemq_broker::{Channel, CleanPoint, Pack, PackOperation, Reference};
 use kubemq_runtime::sync::MutexGuard;
 
 use super::Compacted;
-use super::key_map::{KeyHash, KeyMap, MAX_COMPACTION_KEYS};
+use super::key_map::{KeyHash, KeyMap};
 use crate::maintenance::packing::Packer;
 use crate::maintenance::packing::cleanup::{MERGED_PACKS, is_small};
 use crate::maintenance::packing::due::Due;
@@ -90,7 +90,7 @@ impl<'a> Pass<'a> {
         let Some(last) = self.map_keys(&dirty).await? else { return Ok(()) };
         self.rewrite(last.summary.last_body).await?;
 
-        let is_complete = self.keys.len() < MAX_COMPACTION_KEYS;
+        let is_complete = self.keys.len() < self.packer.max_keys;
         let sequence = if is_complete { dirty.sequences.end } else { dirty.sequences.end.min(last.summary.end) };
         let point = CleanPoint { sequence, key_source: self.compacted.settings.key.id() };
         self.take_turn()
@@ -120,7 +120,7 @@ impl<'a> Pass<'a> {
     async fn map_keys(&mut self, dirty: &Dirty) -> Result<Option<Pack>, PackingError> {
         let mut last: Option<Pack> = None;
 
-        while self.keys.len() < MAX_COMPACTION_KEYS {
+        while self.keys.len() < self.packer.max_keys {
             let mut writer = self.take_turn().await?;
             let next = self.read(|topic| {
                 let is_done = |pack: &Pack| match last {

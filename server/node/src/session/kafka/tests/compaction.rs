@@ -256,3 +256,25 @@ async fn a_trimmed_tombstone_does_not_keep_a_pass_due() {
     assert_eq!(fixture.offsets(0).await, [1]);
     fixture.node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pass_ends_when_its_map_of_keys_is_full_and_the_next_goes_on() {
+    let fixture = Fixture::compacted(1, &[]).await;
+    let value = "x".repeat(600_000);
+    for key in ["a", "b", "c", "d"] {
+        fixture.put(0, key, Some(&value)).await;
+        fixture.put(0, key, Some(&value)).await;
+        fixture.pack().await;
+    }
+    let settings = fixture.node.gateway().0.kafka.retention.known(fixture.node.replica());
+    let mut packer = fixture.packer();
+    assert_eq!(packer.max_keys, crate::limits::packs::MAX_COMPACTION_KEYS);
+    packer.max_keys = 2;
+
+    packer.compact_once(&settings, &mut Progress::default()).await;
+    assert_eq!(fixture.offsets(0).await, [1, 3, 4, 5, 6, 7]);
+
+    fixture.compact().await;
+    assert_eq!(fixture.offsets(0).await, [1, 3, 5, 7]);
+    fixture.node.stop().await;
+}

@@ -3,6 +3,7 @@
 mod compaction;
 mod features;
 mod groups;
+mod pack_status;
 mod packs;
 mod records;
 mod retention;
