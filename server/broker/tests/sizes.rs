@@ -8,8 +8,9 @@ mod counting;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    BatchView, Dedup, Deferral, DeliveryOrder, EvictionCursor, KeyHash, Kind, MoveItem, MoveMode, Name, Operation,
-    PublishOptions, RULES_LEVEL, Run, Sequences, Start, State, SubscriberKey,
+    AddPack, BatchView, Dedup, Deferral, DeliveryOrder, EvictionCursor, KeyHash, Kind, MoveItem, MoveMode, Name,
+    NewPack, Operation, PACK_LEVEL, PackOperation, PackShare, PackSummary, PublishOptions, RULES_LEVEL, Reference, Run,
+    Sequences, Start, State, SubscriberKey,
 };
 
 const SECOND: u64 = 1_000_000_000;
@@ -136,6 +137,12 @@ fn memory_stays_within_its_budgets() {
     assert!(runs.real <= 28, "a run takes {} bytes including overhead", runs.real);
     assert_near("run", runs);
 
+    // The list of packs doubles when it is full, and its spare capacity is not accounted for.
+    let pack = packs(1, 1_024);
+    assert!(pack.real <= 100, "a pack takes {} bytes", pack.real);
+    assert_near("pack", pack);
+    assert_near("first pack of a channel", packs(2_000, 1));
+
     // The best case: a thousand messages form one run.
     let mut broker = Broker::new();
     let large = |broker: &mut Broker| (0..100).for_each(|_| broker.apply((0..1_000).map(|_| publish("q", 0))));
@@ -246,6 +253,44 @@ fn sends(count: u64, delay_ms: u64, options: impl Fn(KeyHash) -> PublishOptions)
     });
     assert!(delay_ms > 0 || broker.state.index_bytes() < count, "keys do not count toward the index's limit");
     size
+}
+
+/// Measures `count` packs in each of some channels. A pack replaces the runs of ten events.
+fn packs(channels: u64, count: u64) -> Size {
+    let mut broker = Broker::new();
+    broker.apply([Operation::Raise { level: PACK_LEVEL }]);
+    let names: Vec<Name> = (0..channels).map(|number| Name::new(&format!("channel-{number:08}")).unwrap()).collect();
+    names.iter().for_each(|name| broker.apply([Operation::Create { kind: Kind::EventsStore, channel: name.clone() }]));
+
+    measure(&mut broker, (channels * count) as usize, |broker| {
+        (0..count).for_each(|_| names.iter().for_each(|name| add_pack(broker, name)));
+    })
+}
+
+fn add_pack(broker: &mut Broker, name: &Name) {
+    let first_body = Reference::new(broker.state.entry() + 1, 1);
+    for _ in 0..10 {
+        let message = Bytes::from_static(&[0; 1_000]);
+        let channel = name.clone();
+        broker.apply([Operation::Publish {
+            kind: Kind::EventsStore,
+            channel,
+            delay_ms: 0,
+            expiration_ms: 0,
+            options: None,
+            message,
+        }]);
+    }
+
+    let channel = broker.state.topic(name.as_str()).unwrap();
+    let topic = channel.id();
+    let end = channel.next_sequence();
+    let last_body = Reference::new(broker.state.entry(), 1);
+    let pack = NewPack { parts: 1, summary: PackSummary { first: end - 10, end, last_body, ..PackSummary::default() } };
+    let add = AddPack { topic, first_body, pack, shares: vec![PackShare { channel: topic, end, stored: 900 }] };
+    broker.apply([PackOperation::Add(add).into(), PackOperation::Part("block".into()).into()]);
+
+    assert_eq!(broker.state.topic(name.as_str()).unwrap().unpacked_count(), 0);
 }
 
 /// Measures the failed delivery and the backoff of `count` messages.

@@ -4,9 +4,11 @@ use super::*;
 use crate::codec::DecodeError;
 use crate::groups::Group;
 use crate::levels::NEWEST_LEVEL;
-use crate::limits::ENTRY_BOUND;
+use crate::limits::{ENTRY_BOUND, MAX_PACK_PARTS};
 use crate::name::NameError;
 use crate::options::{Cause, Death, Dedup, DeliveryOrder, RecordOptions};
+use crate::pack::{CleanPoint, PackSummary, Size};
+use crate::reference::Reference;
 use crate::timer::Scheduled;
 
 fn name(text: &str) -> Name {
@@ -28,6 +30,16 @@ fn examples() -> Vec<Operation> {
     let arrivals =
         [None, Some(Arrival::default()), Some(Arrival::DeadLetter(Death { cause: Cause::Expired, attempts: 2 }))];
     let arriving = arrivals.map(|arrival| MoveItem { arrival, ..items[1] }).into();
+    let summary = PackSummary {
+        first: 2,
+        end: 9,
+        last_body: Reference::new(7, 4),
+        first_time: 10,
+        last_time: u64::MAX,
+        tombstone_time: 11,
+        bytes: u32::MAX,
+    };
+    let pack = NewPack { parts: MAX_PACK_PARTS, summary };
     vec![
         Operation::Publish {
             kind: Kind::Queue,
@@ -158,6 +170,31 @@ fn examples() -> Vec<Operation> {
         KafkaOperation::NewProducer { min: 1 << 50 }.into(),
         KafkaOperation::TrimAfterSplit { topic: ChannelId(5), upto: 9 }.into(),
         KafkaOperation::ForgetProducers { before: 7 }.into(),
+        PackOperation::Add(AddPack {
+            topic: ChannelId(5),
+            first_body: Reference::new(3, 1),
+            pack,
+            shares: vec![PackShare { channel: ChannelId(6), end: u64::MAX, stored: 70 }],
+        })
+        .into(),
+        PackOperation::Replace(ReplacePacks {
+            topic: ChannelId(5),
+            revision: Some(0),
+            replaced: vec![Reference::new(8, 2), Reference::new(ENTRY_BOUND - 1, u16::MAX)],
+            pack: Some(pack),
+            freed: vec![Freed { channel: ChannelId(6), sequences: 2..9, size: Size { count: 1, bytes: 2, stored: 3 } }],
+        })
+        .into(),
+        PackOperation::Replace(ReplacePacks {
+            topic: ChannelId(5),
+            revision: None,
+            replaced: vec![Reference::new(8, 2)],
+            pack: None,
+            freed: Vec::new(),
+        })
+        .into(),
+        PackOperation::SetCleanPoint { topic: ChannelId(5), point: CleanPoint { sequence: 9, key_source: u64::MAX } }
+            .into(),
         Operation::LimitChannels { channels: 1 << 40 },
         Operation::Put { name: name("a/b"), revision: None, value: Bytes::from_static(b"{}") },
         Operation::Put { name: name("a/b"), revision: Some(0), value: Bytes::new() },
@@ -177,6 +214,14 @@ fn operations_round_trip() {
         let bytes = operation.to_bytes();
         assert_eq!(Operation::decode(&bytes), Ok(operation));
     }
+}
+
+#[test]
+fn a_part_of_a_pack_is_its_header_and_its_content() {
+    let part = Operation::from(PackOperation::Part("block".into()));
+
+    assert_eq!(part.to_bytes(), [&PACK_PART_HEADER[..], b"block"].concat());
+    assert_eq!(Operation::decode(&part.to_bytes()), Ok(part));
 }
 
 #[test]

@@ -96,7 +96,7 @@ fn operations() -> Vec<Operation> {
     ]
 }
 
-fn apply(state: &mut State, operations: &[Bytes]) {
+pub(crate) fn apply(state: &mut State, operations: &[Bytes]) {
     let entry = state.entry() + 1;
     let time = state.time().saturating_add(SECOND);
     let batch = BatchView { origin: entry, epoch: 1, number: 1, first_part: 1, operations };
@@ -105,7 +105,7 @@ fn apply(state: &mut State, operations: &[Bytes]) {
 }
 
 /// Corrupts the input by changing, inserting, truncating or repeating a few bytes.
-fn corrupt(random: &mut Random, bytes: &[u8]) -> Bytes {
+pub(crate) fn corrupt(random: &mut Random, bytes: &[u8]) -> Bytes {
     let mut corrupted = bytes.to_vec();
     for _ in 0..=random.below(3) {
         if corrupted.is_empty() {
@@ -134,7 +134,7 @@ fn random_bytes_as_operations() {
         for _ in 0..20 {
             let bytes: Bytes = if random.once_in(4) {
                 // A valid code and version, followed by random bytes.
-                let mut bytes = BytesMut::from(&[1 + random.below(24) as u8, 1 + u8::from(random.once_in(4))][..]);
+                let mut bytes = BytesMut::from(&[1 + random.below(39) as u8, 1 + u8::from(random.once_in(4))][..]);
                 (0..random.below(40)).for_each(|_| bytes.put_u8(random.next() as u8));
                 bytes.freeze()
             } else {
@@ -221,7 +221,7 @@ fn rich_state() -> State {
     state
 }
 
-fn snapshot_bytes(state: &State) -> Vec<u8> {
+pub(crate) fn snapshot_bytes(state: &State) -> Vec<u8> {
     state.snapshot().chunks().all().unwrap().into_iter().flatten().collect()
 }
 
@@ -368,7 +368,7 @@ fn an_oversized_record_is_corruption() {
 }
 
 /// Recomputes a snapshot's checksum with an independent implementation, so that corrupt bytes pass the checksum test.
-fn with_valid_checksum(bytes: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn with_valid_checksum(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut sum: u64 = 0x9e37_79b9_7f4a_7c15;
     let mut word = |word: u64| {
         let mixed = (sum ^ word).wrapping_mul(0xff51_afd7_ed55_8ccd);

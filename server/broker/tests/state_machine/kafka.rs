@@ -21,7 +21,7 @@ fn raised() -> Broker {
 }
 
 /// Replaces the state with its snapshot, which must be equal.
-fn restart(broker: &mut Broker) {
+pub(crate) fn restart(broker: &mut Broker) {
     let restored = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
     assert_eq!((restored.digest(), restored.index_bytes()), (broker.state.digest(), broker.state.index_bytes()));
     assert_eq!(restored.kafka_offset_bytes(), broker.state.kafka_offset_bytes());
@@ -38,7 +38,12 @@ fn id_of(broker: &Broker, topic: &str) -> Option<ChannelId> {
     broker.state.channel(Kind::EventsStore, topic).map(Channel::id)
 }
 
-fn set_topic(broker: &mut Broker, topic: &str, partitions: Option<u16>, document: Option<&'static str>) -> Outcome {
+pub(crate) fn set_topic(
+    broker: &mut Broker,
+    topic: &str,
+    partitions: Option<u16>,
+    document: Option<&'static str>,
+) -> Outcome {
     let revision = broker.state.documents().revision(&format!("topics/{topic}"));
     let document = document.map(|content| (revision, Bytes::from(content)));
     let followers = partitions.unwrap_or(0);
@@ -54,7 +59,12 @@ fn batch(topic: ChannelId, partition: u16, count: u16, id: Option<BatchId>) -> V
 }
 
 /// Appends to the topic `t`. Returns the first sequence, and whether the batch was stored now.
-fn append(broker: &mut Broker, partition: u16, count: u16, id: Option<BatchId>) -> Result<(u64, bool), OperationError> {
+pub(crate) fn append(
+    broker: &mut Broker,
+    partition: u16,
+    count: u16,
+    id: Option<BatchId>,
+) -> Result<(u64, bool), OperationError> {
     let (outcomes, _) = broker.apply_all(&batch(id_of(broker, "t").unwrap_or_default(), partition, count, id));
     assert_eq!(outcomes.len(), 1 + usize::from(count));
     match outcomes[0] {

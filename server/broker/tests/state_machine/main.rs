@@ -12,5 +12,6 @@ mod keys;
 mod management;
 mod model;
 mod operations;
+mod packs;
 mod random_operations;
 mod resume;
