@@ -5,10 +5,11 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    Append, Arrival, BatchCodec, BatchId, BatchView, CLIENT_LEVEL, CONTROL_LEVEL, Cause, ChannelId, Death, Dedup,
-    Deferral, DeliveryOrder, DropReason, Group, KafkaOperation, KeyHash, Kind, Limits, MoveItem, MoveMode, Name,
-    Operation, PublishOptions, RecordOptions, Scheduled, Sequences, SetCursor, SetTopic, Start, StartRequest, State,
-    Stored, SubscriberKey, TimerRef,
+    AddPack, Append, Arrival, BatchCodec, BatchId, BatchView, CLIENT_LEVEL, CONTROL_LEVEL, Cause, Channel, ChannelId,
+    CleanPoint, Death, Dedup, Deferral, DeliveryOrder, DropReason, Freed, Group, KafkaOperation, KeyHash, Kind, Limits,
+    MoveItem, MoveMode, Name, NewPack, Operation, PackOperation, PackShare, PackSummary, PublishOptions, RecordOptions,
+    Reference, ReplacePacks, Scheduled, Sequences, SetCursor, SetTopic, Size, Start, StartRequest, State, Stored,
+    SubscriberKey, TimerRef,
 };
 use kubemq_raft::ClockOffset;
 use kubemq_raft::batch::{Envelope, Header, Origin};
@@ -53,7 +54,7 @@ pub(crate) fn operation(random: &Random) -> Operation {
     let id = ChannelId((1 + random.below(2)) << 16 | (1 + random.below(3)));
     let sequences = Sequences::range(random.below(20), random.below(40));
     let subscriber = SubscriberKey::client(&channel);
-    match random.below(25) {
+    match random.below(27) {
         0..4 => Operation::Publish {
             kind,
             channel,
@@ -109,6 +110,7 @@ pub(crate) fn operation(random: &Random) -> Operation {
             let request = StartRequest { start, is_sequence: random.below(4) > 0, is_forced: random.below(4) == 0 };
             Operation::ResumeCursor { channel, subscriber, request }
         }
+        24 | 25 => pack_operation(random, id, None).into(),
         23 => Operation::RecordStart { channel: id, subscriber, sequence: random.below(30) },
         _ => Operation::MoveCursor {
             channel: id,
@@ -124,7 +126,7 @@ pub(crate) fn operation(random: &Random) -> Operation {
 fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperation {
     let is_set = || random.below(2) == 0;
     let partition = random.below(2) as u16;
-    match random.below(8) {
+    match random.below(9) {
         0 | 1 => {
             let id =
                 is_set().then(|| BatchId { producer: random.below(3), epoch: 0, sequence: random.below(2) as u32 });
@@ -160,7 +162,37 @@ fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperat
             KafkaOperation::SetGroup { epoch: 0, name, group: is_set().then_some(group) }
         }
         6 => KafkaOperation::NewProducer { min: random.below(9) },
+        7 => KafkaOperation::TrimAfterSplit { topic, upto: random.below(30) },
         _ => KafkaOperation::ForgetProducers { before: random.below(9_000_000_000) },
+    }
+}
+
+/// Returns an operation on packs. Given the topic's channel, it is one that the state is likely to accept.
+fn pack_operation(random: &Random, topic: ChannelId, channel: Option<&Channel>) -> PackOperation {
+    let first = channel.map_or_else(|| random.below(9), Channel::first_unpacked);
+    let end = channel.map_or(first + random.below(9), Channel::next_sequence);
+    let last_pack = channel.and_then(|channel| channel.packs().back());
+    let last_body = Reference::new(end, 1);
+    let summary = PackSummary { first, end, last_body, tombstone_time: random.below(2), ..PackSummary::default() };
+    let size = Size { count: random.below(3), bytes: random.below(40), stored: random.below(9) };
+
+    match random.below(8) {
+        0 => PackOperation::Part("block".into()),
+        1 => PackOperation::SetCleanPoint { topic, point: CleanPoint { sequence: first, key_source: 1 } },
+        2 | 3 => PackOperation::Replace(ReplacePacks {
+            topic,
+            revision: (random.below(2) == 0).then_some(0),
+            replaced: vec![last_pack.map_or(last_body, |pack| pack.body)],
+            pack: (random.below(4) > 0)
+                .then_some(NewPack { parts: 3, summary: last_pack.map_or(summary, |pack| pack.summary) }),
+            freed: vec![Freed { channel: topic, sequences: 1..end, size }],
+        }),
+        _ => PackOperation::Add(AddPack {
+            topic,
+            first_body: last_body,
+            pack: NewPack { parts: 3, summary },
+            shares: vec![PackShare { channel: topic, end, stored: size.stored }],
+        }),
     }
 }
 
@@ -168,13 +200,18 @@ fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperat
 pub(crate) fn state(random: &Random) -> State {
     let mut state = State::new(Limits::default());
     for entry in 1..=1 + random.below(30) {
-        let operations: Vec<Bytes> = (0..1 + random.below(8)).flat_map(|_| with_followers(operation(random))).collect();
+        let mut operations: Vec<Operation> = (0..1 + random.below(8)).map(|_| operation(random)).collect();
+        if let Some(topic) = state.topic(NAMES[below(random, NAMES.len())]) {
+            operations.insert(0, pack_operation(random, topic.id(), Some(topic)).into());
+        }
+
+        let operations: Vec<Bytes> = operations.into_iter().flat_map(with_followers).collect();
         apply(&mut state, entry, entry * 500_000_000, entry, &operations);
     }
     state
 }
 
-/// Encodes an operation, together with the followers that a Kafka operation needs.
+/// Encodes an operation, together with the followers that it needs.
 fn with_followers(operation: Operation) -> Vec<Bytes> {
     let head = operation.to_bytes();
     let follower = match operation {
@@ -187,6 +224,7 @@ fn with_followers(operation: Operation) -> Vec<Bytes> {
             message: Bytes::from_static(b"record"),
         },
         Operation::Kafka(_) => Operation::Tick,
+        Operation::Pack(_) => PackOperation::Part("block".into()).into(),
         _ => return vec![head],
     };
     let followers = std::iter::repeat_n(follower.to_bytes(), Operation::followers(&head));
@@ -277,4 +315,19 @@ pub(crate) fn config(random: &Random) -> Vec<u8> {
     let line_count =
         (1..=line_count).rev().find(|line_count| !lines[line_count - 1].ends_with(':')).unwrap_or(lines.len());
     lines[..line_count].join("\n").into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_sample_states_have_packs() {
+        let random = Random::from_seed(1);
+        let has_packs = |state: State| state.channels(Kind::EventsStore).any(|channel| !channel.packs().is_empty());
+
+        let count = (0..100).filter(|_| has_packs(state(&random))).count();
+
+        assert!(count >= 15, "{count}");
+    }
 }
