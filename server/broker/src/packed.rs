@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use crate::pack::{CleanPoint, Pack};
-use crate::packed_sizes::{PackedSizes, SizeSpan};
+use crate::packed_sizes::{PackedSizes, SizeSpan, reserve_one};
 use crate::reference::Reference;
 
 /// See the module documentation.
@@ -38,6 +38,7 @@ impl Packed {
 
         if let Some(pack) = new {
             self.pack_bytes += u64::from(pack.stored_bytes);
+            reserve_one(&mut self.packs);
             self.packs.insert(index, pack);
         }
 

@@ -14,6 +14,13 @@ const MIN_SPAN_BYTES: u64 = 256 << 10;
 /// In a large channel, a span is full at this fraction of the channel's size.
 const SPANS_PER_CHANNEL: u64 = 128;
 
+/// Makes space for one more item. The index's limit counts only the items, so a full list grows by an eighth.
+pub(crate) fn reserve_one<T>(list: &mut VecDeque<T>) {
+    if list.len() == list.capacity() {
+        list.reserve_exact(1 + list.len() / 8);
+    }
+}
+
 /// Consecutive retained sequences; never none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SizeSpan {
@@ -74,7 +81,10 @@ impl PackedSizes {
                 last.sequences.end = new.sequences.end;
                 last.size = last.size + new.size;
             }
-            _ => self.spans.push_back(new),
+            _ => {
+                reserve_one(&mut self.spans);
+                self.spans.push_back(new);
+            }
         }
     }
 

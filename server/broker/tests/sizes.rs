@@ -137,9 +137,8 @@ fn memory_stays_within_its_budgets() {
     assert!(runs.real <= 28, "a run takes {} bytes including overhead", runs.real);
     assert_near("run", runs);
 
-    // The list of packs doubles when it is full, and its spare capacity is not accounted for.
-    let pack = packs(1, 1_024);
-    assert!(pack.real <= 100, "a pack takes {} bytes", pack.real);
+    let pack = packs(1, 1_025);
+    assert!(pack.real <= 84, "a pack takes {} bytes", pack.real);
     assert_near("pack", pack);
     assert_near("first pack of a channel", packs(2_000, 1));
 
