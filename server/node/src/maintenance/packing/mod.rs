@@ -167,12 +167,18 @@ impl Packer {
     }
 }
 
-/// Keeps retention from waiting for a thread that has ended.
+/// Keeps retention from waiting for a thread that has ended, and the status from looking healthy after a panic.
 struct StatusGuard<'a>(&'a Replica);
 
 impl Drop for StatusGuard<'_> {
     fn drop(&mut self) {
-        self.0.packing().set_packs_by_age(false);
+        let status = self.0.packing();
+        status.set_packs_by_age(false);
+
+        // The guard is dropped only by a panic, or when the node stops and nobody reads the status any more.
+        let problem = "its thread has stopped; see the log, and restart this node".to_owned();
+        status.mark_due(PackJob::Packing, ChannelId::default(), &"all channels".into(), self.0.time().0);
+        status.record_problem(PackJob::Packing, ChannelId::default(), problem);
     }
 }
 
