@@ -62,7 +62,8 @@ pub use limits::Limits;
 pub use name::{ChannelId, Kind, Name, NameError};
 pub use operation::{
     AddPack, Append, BatchCodec, BatchId, Deferral, DropReason, Freed, KafkaOperation, MoveItem, MoveMode, NewPack,
-    Operation, PACK_PART_HEADER, PackOperation, PackShare, ReplacePacks, SetCursor, SetTopic, Step, put_publish_header,
+    Operation, PACK_PART_HEADER, PackOperation, PackShare, ReplacePacks, SetCursor, SetTopic, SplitSpan, Step,
+    put_publish_header,
 };
 pub use options::{Arrival, Cause, Death, Dedup, DeliveryOrder, KeyHash, PublishOptions, RecordOptions};
 pub use origins::BatchView;

@@ -1,13 +1,15 @@
 //! Which packed sequences a channel still retains, and about how many events and bytes they hold.
 //!
-//! The sequences are divided into spans. The figures of a whole span are known, and those of a part are taken to be in
-//! proportion to its length. Counts are therefore exact unless compaction has left gaps. Every partition has its own
-//! spans, so their number grows only with the logarithm of its size.
+//! The sequences are divided into spans. The count of a whole span is exact. The figures of a part are taken to be in
+//! proportion to its length, which says little if compaction has left the span *sparse*. So no limit cuts a sparse span
+//! by that estimate, and the proposer of a trim first [splits](PackedSizes::split) it by counting its events.
+//!
+//! Every partition has its own spans, so their number grows only with the logarithm of its size.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use crate::pack::{PackedRange, Size, scale_up};
+use crate::pack::{PackedRange, Size, scale, scale_up};
 
 /// The original size at which a span is full.
 const MIN_SPAN_BYTES: u64 = 256 << 10;
@@ -31,6 +33,11 @@ pub(crate) struct SizeSpan {
 impl SizeSpan {
     pub(crate) fn len(&self) -> u64 {
         self.sequences.end - self.sequences.start
+    }
+
+    /// Returns whether some of its sequences have no event.
+    pub(crate) fn is_sparse(&self) -> bool {
+        self.size.count < self.len()
     }
 
     /// Returns the part of this span within `sequences`, unless that is empty. Adjacent parts add up to the whole.
@@ -62,6 +69,11 @@ impl PackedSizes {
     /// Returns the parts of the spans that lie within `sequences`.
     pub(crate) fn within(&self, sequences: Range<u64>) -> impl Iterator<Item = SizeSpan> + '_ {
         self.spans.range(self.overlapping(&sequences)).filter_map(move |span| span.part(&sequences))
+    }
+
+    /// Returns the whole spans that have some of `sequences`.
+    pub(crate) fn touching(&self, sequences: &Range<u64>) -> impl Iterator<Item = &SizeSpan> + use<'_> {
+        self.spans.range(self.overlapping(sequences))
     }
 
     fn overlapping(&self, sequences: &Range<u64>) -> Range<usize> {
@@ -134,6 +146,42 @@ impl PackedSizes {
         self.total = self.total.saturating_sub(size.saturating_sub(left));
     }
 
+    /// Divides the span that starts with `sequences`, which hold `count` events and `bytes`. It does nothing unless that
+    /// span is longer, and still has `held` events.
+    pub(crate) fn split(&mut self, sequences: &Range<u64>, held: u64, count: u64, bytes: u64) {
+        let index = self.overlapping(sequences).start;
+        let Some(span) = self.spans.get_mut(index) else { return };
+        let is_inside = sequences.start == span.sequences.start && sequences.end < span.sequences.end;
+        if !is_inside || sequences.is_empty() || span.size.count != held {
+            return;
+        }
+
+        let size = Size { count, bytes, stored: scale(span.size.stored, bytes, span.size.bytes) }.min(span.size);
+        span.sequences.start = sequences.end;
+        span.size = span.size.saturating_sub(size);
+
+        reserve_one(&mut self.spans);
+        self.spans.insert(index, SizeSpan { sequences: sequences.clone(), size });
+    }
+
+    /// Joins the spans around `sequences` that compaction has made small. The one at `boundary` stays apart from those
+    /// before it.
+    pub(crate) fn join_small(&mut self, sequences: &Range<u64>, boundary: Option<u64>) {
+        let indexes = self.overlapping(sequences);
+
+        for index in (indexes.start.max(1)..self.spans.len().min(indexes.end + 1)).rev() {
+            let span = self.spans[index].clone();
+            let before = &mut self.spans[index - 1];
+            let are_neighbors = before.sequences.end == span.sequences.start && boundary != Some(span.sequences.start);
+
+            if are_neighbors && (before.size + span.size).bytes < MIN_SPAN_BYTES {
+                before.sequences.end = span.sequences.end;
+                before.size = before.size + span.size;
+                self.spans.remove(index);
+            }
+        }
+    }
+
     /// Returns the first retained part of `sequences` that has about `max_count` events or `max_bytes` bytes.
     pub(crate) fn plan(&self, sequences: Range<u64>, max_count: u64, max_bytes: u64) -> Option<PackedRange> {
         let mut parts = self.within(sequences).peekable();
@@ -204,6 +252,30 @@ mod tests {
         sizes.shrink(&(1..21), size(8));
 
         assert_eq!(contents(&sizes), [(1..11, 3), (11..21, 0), (21..31, 10)]);
+    }
+
+    #[test]
+    fn a_span_is_split_only_as_its_proposer_saw_it() {
+        let mut sizes = dense();
+        sizes.shrink(&(11..21), size(6));
+
+        for (sequences, held) in [(11..15, 10), (12..15, 4), (11..21, 4), (11..11, 4)] {
+            sizes.split(&sequences, held, 3, 0);
+            assert_eq!(sizes.spans.len(), 3);
+        }
+        sizes.split(&(11..15), 4, 3, size(3).bytes);
+
+        assert_eq!(contents(&sizes), [(1..11, 10), (11..15, 3), (15..21, 1), (21..31, 10)]);
+    }
+
+    #[test]
+    fn emptied_spans_are_joined_except_at_the_boundary() {
+        let mut sizes = dense();
+        sizes.shrink(&(1..31), size(30));
+
+        sizes.join_small(&(11..21), Some(21));
+
+        assert_eq!(contents(&sizes), [(1..21, 0), (21..31, 0)]);
     }
 
     #[test]

@@ -8,8 +8,8 @@ use kubemq_broker::{
     AddPack, Append, Arrival, BatchCodec, BatchId, BatchView, CLIENT_LEVEL, CONTROL_LEVEL, Cause, Channel, ChannelId,
     CleanPoint, Death, Dedup, Deferral, DeliveryOrder, DropReason, Freed, Group, KafkaOperation, KeyHash, Kind, Limits,
     MoveItem, MoveMode, Name, NewPack, Operation, PackOperation, PackShare, PackSummary, PublishOptions, RecordOptions,
-    Reference, ReplacePacks, Scheduled, Sequences, SetCursor, SetTopic, Size, Start, StartRequest, State, Stored,
-    SubscriberKey, TimerRef,
+    Reference, ReplacePacks, Scheduled, Sequences, SetCursor, SetTopic, Size, SplitSpan, Start, StartRequest, State,
+    Stored, SubscriberKey, TimerRef,
 };
 use kubemq_raft::ClockOffset;
 use kubemq_raft::batch::{Envelope, Header, Origin};
@@ -176,8 +176,15 @@ fn pack_operation(random: &Random, topic: ChannelId, channel: Option<&Channel>) 
     let summary = PackSummary { first, end, last_body, tombstone_time: random.below(2), ..PackSummary::default() };
     let size = Size { count: random.below(3), bytes: random.below(40), stored: random.below(9) };
 
-    match random.below(8) {
+    match random.below(9) {
         0 => PackOperation::Part("block".into()),
+        8 => PackOperation::SplitSpan(SplitSpan {
+            channel: topic,
+            held: channel.map_or(0, |channel| channel.packed_size().count),
+            sequences: 1..random.below(end + 1),
+            count: size.count,
+            bytes: size.bytes,
+        }),
         1 => PackOperation::SetCleanPoint { topic, point: CleanPoint { sequence: first, key_source: 1 } },
         2 | 3 => PackOperation::Replace(ReplacePacks {
             topic,

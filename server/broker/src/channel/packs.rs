@@ -59,6 +59,24 @@ impl Channel {
         ranges
     }
 
+    /// Returns the sequences at which the spans among `sequences` end. A rewrite states what it frees in each span.
+    #[must_use]
+    pub fn span_ends(&self, sequences: &Range<u64>) -> Vec<u64> {
+        self.whole_spans(sequences).map(|span| span.sequences.end).collect()
+    }
+
+    /// If a trim up to the sequence before `at` would cut a span, returns the sequences and the count of that span.
+    #[must_use]
+    pub fn span_cut_by(&self, at: u64) -> Option<(Range<u64>, u64)> {
+        let span = self.whole_spans(&(at..at.saturating_add(1))).next()?;
+
+        (span.sequences.start < at).then(|| (span.sequences.clone(), span.size.count))
+    }
+
+    pub(super) fn whole_spans(&self, sequences: &Range<u64>) -> impl Iterator<Item = &SizeSpan> + use<'_> {
+        self.packed.as_ref().map(|packed| packed.sizes.touching(sequences)).into_iter().flatten()
+    }
+
     /// Returns the first packed events among `sequences`, up to about `max_count` of them or `max_bytes`.
     #[must_use]
     pub fn plan_packed(&self, sequences: Range<u64>, max_count: u64, max_bytes: u64) -> Option<PackedRange> {

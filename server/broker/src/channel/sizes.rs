@@ -37,16 +37,17 @@ impl Channel {
     }
 
     /// Returns the last sequence that must be removed, oldest first, so that at most `bytes` remain; 0 if none must.
+    /// It stops before a packed span that it would have to cut, because the sizes in there may differ widely.
     #[must_use]
     pub fn excess_over(&self, bytes: u64) -> u64 {
         self.last_to_remove(1, self.waiting_bytes().saturating_sub(bytes), Measure::Original)
     }
 
-    /// Like [`Channel::excess_over`], so that at most `count` messages remain.
+    /// Like [`Channel::excess_over`], so that at most `count` messages remain. It stops only before a span with gaps.
     #[must_use]
     pub fn excess_over_count(&self, count: u64) -> u64 {
         let mut excess = self.waiting().saturating_sub(count);
-        let packed_upto = self.last_packed_to_remove(1, &mut excess, |size| size.count);
+        let packed_upto = self.last_packed_to_remove(1, &mut excess, true, |size| size.count);
 
         for (first, end) in self.unsettled_ranges(1, self.next) {
             if (1..=end - first).contains(&excess) {
@@ -57,18 +58,21 @@ impl Channel {
         packed_upto
     }
 
-    /// Counts the messages after a sequence. Among compacted events, this is an estimate.
+    /// Counts the messages after a sequence. Among compacted events, this is an upper bound.
     #[must_use]
     pub fn waiting_after(&self, sequence: u64) -> u64 {
         let from = sequence.saturating_add(1).min(self.next);
         let unpacked: u64 = self.unsettled_ranges(from, self.next).map(|(first, end)| end - first).sum();
+        let spans = self.whole_spans(&(from..self.next));
+        let packed = spans.map(|span| span.size.count.min(span.sequences.end.saturating_sub(from)));
 
-        unpacked.saturating_add(self.packed_size_of(from..self.next).count)
+        packed.fold(unpacked, u64::saturating_add)
     }
 
     /// Returns the last sequence that must be removed, starting at `from`, to free `excess` bytes; 0 if none must.
     pub(crate) fn last_to_remove(&self, from: u64, mut excess: u64, measure: Measure) -> u64 {
-        let packed_upto = self.last_packed_to_remove(from, &mut excess, |size| measure.of(size));
+        let packed_upto =
+            self.last_packed_to_remove(from, &mut excess, measure == Measure::Stored, |size| measure.of(size));
 
         let packed = self.packed_size();
         let original = if packed.bytes == 0 { excess } else { scale(excess, packed.bytes, measure.of(packed)) };
@@ -77,7 +81,13 @@ impl Channel {
     }
 
     /// Like [`Channel::last_to_remove`] among the packed events, for any figure. Lowers `excess` by what they hold.
-    fn last_packed_to_remove(&self, from: u64, excess: &mut u64, figure: impl Fn(Size) -> u64) -> u64 {
+    fn last_packed_to_remove(
+        &self,
+        from: u64,
+        excess: &mut u64,
+        cuts_dense: bool,
+        figure: impl Fn(Size) -> u64,
+    ) -> u64 {
         let mut upto = 0;
 
         for span in self.packed_spans(from..self.next) {
@@ -86,6 +96,11 @@ impl Channel {
             }
 
             let held = figure(span.size);
+            if held > *excess && (span.is_sparse() || !cuts_dense) {
+                *excess = 0;
+                break;
+            }
+
             let length = if held > *excess { scale_up(span.len(), *excess, held) } else { span.len() };
             upto = span.sequences.start + length - 1;
             *excess = excess.saturating_sub(held);

@@ -57,8 +57,9 @@ pub(super) const ADD_PACK: u8 = 36;
 pub(super) const REPLACE_PACKS: u8 = 37;
 pub(super) const PACK_PART: u8 = 38;
 pub(super) const SET_CLEAN_POINT: u8 = 39;
+pub(super) const SPLIT_SPAN: u8 = 40;
 /// The highest code.
-pub(super) const LAST_CODE: u8 = SET_CLEAN_POINT;
+pub(super) const LAST_CODE: u8 = SPLIT_SPAN;
 
 /// Returns the latest format version of an operation.
 pub(super) fn latest_version(code: u8) -> u8 {

@@ -9,7 +9,7 @@ use super::codes::{
     END_DELAYS, FAIL_DELIVERY, FORGET_KEYS, LAST_CODE, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR,
     MOVE_CURSOR_VERSION, MOVE_VERSION, OPEN_CURSOR, PACK_PART, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE,
     RECORD_START, RELEASE, RELEASE_VERSION, REMOVE_STALE_CURSORS, REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR,
-    SET_CLEAN_POINT, SET_GROUP, SET_TOPIC, TRIM, TRIM_AFTER_SPLIT, latest_version,
+    SET_GROUP, SET_TOPIC, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
 };
 use super::{Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation, PackOperation};
 use crate::codec::{DecodeError, take_byte, take_bytes, take_number, take_number_u16, take_number_u32};
@@ -169,7 +169,7 @@ impl Operation {
                 _ => return Err(DecodeError::TooMany),
             },
             APPEND..=SET_GROUP | TRIM_AFTER_SPLIT => KafkaOperation::decode(code, version, &mut rest)?.into(),
-            ADD_PACK..=SET_CLEAN_POINT => PackOperation::decode(code, &mut rest)?.into(),
+            ADD_PACK..=SPLIT_SPAN => PackOperation::decode(code, &mut rest)?.into(),
             _ => Self::Tick,
         };
         if rest.is_empty() { Ok(operation) } else { Err(DecodeError::Trailing) }

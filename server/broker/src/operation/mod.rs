@@ -14,7 +14,7 @@ use bytes::Bytes;
 pub use self::chain::Step;
 pub use self::encode::put_publish_header;
 pub use self::kafka::{Append, BatchCodec, BatchId, KafkaOperation, SetCursor, SetTopic};
-pub use self::pack::{AddPack, Freed, NewPack, PACK_PART_HEADER, PackOperation, PackShare, ReplacePacks};
+pub use self::pack::{AddPack, Freed, NewPack, PACK_PART_HEADER, PackOperation, PackShare, ReplacePacks, SplitSpan};
 use crate::cursors::{Start, StartRequest, SubscriberKey};
 use crate::name::{ChannelId, Kind, Name};
 use crate::options::{Arrival, KeyHash, PublishOptions};

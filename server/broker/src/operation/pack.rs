@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::codes::{ADD_PACK, PACK_PART, REPLACE_PACKS, SET_CLEAN_POINT, VERSION};
+use super::codes::{ADD_PACK, PACK_PART, REPLACE_PACKS, SET_CLEAN_POINT, SPLIT_SPAN, VERSION};
 use crate::codec::{DecodeError, put_number, put_optional, take_number, take_number_u16, take_optional};
-use crate::limits::{MAX_PACK_PARTS, MAX_PARTITIONS, MAX_REPLACED_PACKS};
+use crate::limits::{MAX_PACK_PARTS, MAX_PARTITIONS, MAX_REPLACED_PACKS, MAX_SEQUENCE_RANGES};
 use crate::name::ChannelId;
 use crate::pack::{CleanPoint, PackSummary, Size};
 use crate::reference::Reference;
@@ -23,6 +23,8 @@ pub enum PackOperation {
     Replace(ReplacePacks),
     /// A part of the pack that the operation before it stores. Alone, it is rejected.
     Part(Bytes),
+    /// Prepares a trim that cuts through packed events.
+    SplitSpan(SplitSpan),
     /// Records how far a topic is compacted.
     SetCleanPoint {
         /// The topic's channel.
@@ -66,7 +68,8 @@ pub struct PackShare {
     pub stored: u64,
 }
 
-/// A rewrite of packs. It is rejected as a conflict unless they all still exist.
+/// A rewrite of packs. It is rejected as a conflict unless they all still exist, and the events that it removes are
+/// still retained.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplacePacks {
     /// The topic's channel.
@@ -77,7 +80,7 @@ pub struct ReplacePacks {
     pub replaced: Vec<Reference>,
     /// The pack that takes their position, unless none of their events is left.
     pub pack: Option<NewPack>,
-    /// What the rewrite frees in each channel.
+    /// What the rewrite frees in each [span](crate::Channel::span_ends) of each channel.
     pub freed: Vec<Freed>,
 }
 
@@ -86,10 +89,25 @@ pub struct ReplacePacks {
 pub struct Freed {
     /// The channel.
     pub channel: ChannelId,
-    /// The sequences that the replaced packs cover.
+    /// The sequences among which it is freed.
     pub sequences: Range<u64>,
     /// The events that compaction removed, and the compressed bytes that are saved.
     pub size: Size,
+}
+
+/// Says how many of the events of a span come before a sequence. It is ignored if the span has changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SplitSpan {
+    /// The channel.
+    pub channel: ChannelId,
+    /// The number of events in the whole span.
+    pub held: u64,
+    /// From the start of the span to that sequence.
+    pub sequences: Range<u64>,
+    /// The number of events among those sequences.
+    pub count: u64,
+    /// Their original size.
+    pub bytes: u64,
 }
 
 impl PackOperation {
@@ -98,7 +116,7 @@ impl PackOperation {
         match self {
             Self::Add(add) => add.pack.parts,
             Self::Replace(replace) => replace.pack.map_or(0, |pack| pack.parts),
-            Self::Part(_) | Self::SetCleanPoint { .. } => 0,
+            Self::Part(_) | Self::SplitSpan(_) | Self::SetCleanPoint { .. } => 0,
         }
     }
 
@@ -109,6 +127,10 @@ impl PackOperation {
             Self::Part(content) => {
                 out.put_slice(&PACK_PART_HEADER);
                 out.put_slice(content);
+            }
+            Self::SplitSpan(SplitSpan { channel, held, sequences, count, bytes }) => {
+                out.put_slice(&[SPLIT_SPAN, VERSION]);
+                put_numbers(out, [channel.0, *held, sequences.start, sequences.end, *count, *bytes]);
             }
             Self::SetCleanPoint { topic, point } => {
                 out.put_slice(&[SET_CLEAN_POINT, VERSION]);
@@ -123,6 +145,13 @@ impl PackOperation {
             ADD_PACK => Self::Add(take_add(from)?),
             REPLACE_PACKS => Self::Replace(take_replace(from)?),
             PACK_PART => Self::Part(std::mem::take(from)),
+            SPLIT_SPAN => Self::SplitSpan(SplitSpan {
+                channel: ChannelId(take_number(from)?),
+                held: take_number(from)?,
+                sequences: take_number(from)?..take_number(from)?,
+                count: take_number(from)?,
+                bytes: take_number(from)?,
+            }),
             SET_CLEAN_POINT => Self::SetCleanPoint {
                 topic: ChannelId(take_number(from)?),
                 point: CleanPoint { sequence: take_number(from)?, key_source: take_number(from)? },
@@ -219,6 +248,6 @@ fn take_replace(from: &mut Bytes) -> Result<ReplacePacks, DecodeError> {
         revision: take_optional(from, take_number)?,
         replaced: take_list(from, MAX_REPLACED_PACKS, take_reference)?,
         pack: take_optional(from, take_pack)?,
-        freed: take_list(from, usize::from(MAX_PARTITIONS) + 1, take_freed)?,
+        freed: take_list(from, MAX_SEQUENCE_RANGES, take_freed)?,
     })
 }

@@ -193,6 +193,8 @@ fn examples() -> Vec<Operation> {
             freed: Vec::new(),
         })
         .into(),
+        PackOperation::SplitSpan(SplitSpan { channel: ChannelId(5), held: 7, sequences: 3..9, count: 2, bytes: 80 })
+            .into(),
         PackOperation::SetCleanPoint { topic: ChannelId(5), point: CleanPoint { sequence: 9, key_source: u64::MAX } }
             .into(),
         Operation::LimitChannels { channels: 1 << 40 },

@@ -6,7 +6,7 @@
 //! The leader checks every ten seconds and proposes what to trim. It removes whole ranges, oldest first, and reads the
 //! log only to find the age of events.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -114,9 +114,35 @@ struct RetainedChannel {
     is_packed: bool,
     /// The last sequence that the count and size limits remove.
     upto: u64,
+    /// What those limits must remove beyond `upto`, among packed events that only their packs can locate.
+    rest: Option<PackedExcess>,
     /// What the topic's `retention.bytes` removes. Unlike `upto`, partitions do not follow it.
     excess: TopicExcess,
     age: Option<Duration>,
+    has_size_limit: bool,
+}
+
+struct PackedExcess {
+    count: u64,
+    bytes: u64,
+    /// How many events compaction had removed when this was calculated.
+    compacted: u64,
+}
+
+impl PackedExcess {
+    fn after(channel: &Channel, limits: RetentionLimits, upto: u64) -> Option<Self> {
+        if channel.packed_sequences().is_none() || upto >= channel.first_unpacked() {
+            return None;
+        }
+
+        let removed = channel.packed_size_of(1..upto + 1);
+        let excess = |held: u64, limit: Option<u64>| limit.map_or(0, |limit| held.saturating_sub(limit));
+        Some(Self {
+            count: excess(channel.waiting(), limits.events).saturating_sub(removed.count),
+            bytes: excess(channel.waiting_bytes(), limits.bytes).saturating_sub(removed.bytes),
+            compacted: channel.compacted(),
+        })
+    }
 }
 
 impl RetainedChannel {
@@ -126,14 +152,28 @@ impl RetainedChannel {
         let by_size = limits.bytes.map_or(0, |bytes| channel.excess_over(bytes));
         let excess = excess.unwrap_or_default();
         let is_packed = first < channel.first_unpacked();
+        let upto = by_number.max(by_size);
+        let rest = PackedExcess::after(channel, limits, upto);
 
-        Some(Self { id: channel.id(), first, is_packed, upto: by_number.max(by_size), excess, age: limits.age })
+        Some(Self {
+            id: channel.id(),
+            first,
+            is_packed,
+            upto,
+            rest,
+            excess,
+            age: limits.age,
+            has_size_limit: limits.bytes.is_some(),
+        })
     }
 
-    fn trim_after_split(&self) -> Option<Bytes> {
-        let upto = self.excess.after_split;
+    /// Returns the last sequence that the count and size limits remove. In doubt, it removes less.
+    async fn last_over_limits(&self, replica: &Replica) -> u64 {
+        let Some(PackedExcess { count, bytes, compacted }) = self.rest else { return self.upto };
+        let exact = Box::pin(replica.packs().last_to_remove(self.id, self.upto, count, bytes)).await;
 
-        (upto > 0).then(|| Operation::from(KafkaOperation::TrimAfterSplit { topic: self.id, upto }).to_bytes())
+        let compacted_now = replica.dispatcher().read(|state| state.channel_by_id(self.id).map(Channel::compacted));
+        exact.ok().filter(|_| compacted_now == Some(compacted)).unwrap_or(self.upto)
     }
 }
 
@@ -166,12 +206,13 @@ pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, 
             0
         });
         let mut upto = channel.excess.from_start.max(by_age);
+        let over_limits = channel.last_over_limits(replica).await;
         // If the index cannot be read, the topic keeps its events too, so that the next check finds them again.
-        if channel.upto >= channel.first
-            && let Ok(partitions) = follow_topic(replica, channel.id, channel.upto).await
+        if over_limits >= channel.first
+            && let Ok(partitions) = follow_topic(replica, channel.id, over_limits).await
         {
             trims.extend(partitions);
-            upto = upto.max(channel.upto);
+            upto = upto.max(over_limits);
         }
         trims.push((channel.id, upto));
     }
@@ -196,9 +237,7 @@ pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, 
         });
     });
 
-    let mut operations: Vec<Bytes> =
-        trims.into_iter().map(|(channel, upto)| Operation::Trim { channel, upto }.to_bytes()).collect();
-    operations.extend(retained.iter().filter_map(RetainedChannel::trim_after_split));
+    let mut operations = trim_operations(replica, trims, &retained).await;
     operations.extend(stale_offset_removals(replica, retention.offset_ttl()));
     operations.extend(producer_expiry(replica));
 
@@ -207,6 +246,30 @@ pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, 
     {
         tracing::debug!(%error, "could not trim channels; will retry");
     }
+}
+
+/// Returns the operations that trim each channel once. A channel whose packs cannot be read now is left for the next check.
+async fn trim_operations(replica: &Replica, trims: Vec<(ChannelId, u64)>, retained: &[RetainedChannel]) -> Vec<Bytes> {
+    let mut furthest = BTreeMap::new();
+    for (channel, upto) in trims {
+        furthest.entry(channel).and_modify(|known: &mut u64| *known = upto.max(*known)).or_insert(upto);
+    }
+
+    let from_start = furthest.into_iter().map(|(channel, upto)| (channel, upto, Operation::Trim { channel, upto }));
+    let after_split = retained.iter().filter(|it| it.excess.after_split > 0).map(|it| {
+        let upto = it.excess.after_split;
+        (it.id, upto, KafkaOperation::TrimAfterSplit { topic: it.id, upto }.into())
+    });
+    let all: Vec<(ChannelId, u64, Operation)> = from_start.chain(after_split).collect();
+
+    let sized: BTreeSet<ChannelId> = retained.iter().filter(|it| it.has_size_limit).map(|it| it.id).collect_tree();
+    let mut operations = Vec::new();
+    for (channel, upto, trim) in all {
+        if let Ok(preparation) = Box::pin(replica.packs().prepare_trim(channel, upto, sized.contains(&channel))).await {
+            operations.extend(preparation.into_iter().chain([trim]).map(|operation| operation.to_bytes()));
+        }
+    }
+    operations
 }
 
 fn retained_channels(
@@ -265,7 +328,7 @@ pub(crate) struct OldestEvents {
 
 impl OldestEvents {
     fn retain_only(&mut self, retained: &[RetainedChannel]) {
-        let ids: std::collections::BTreeSet<ChannelId> = retained.iter().map(|channel| channel.id).collect_tree();
+        let ids: BTreeSet<ChannelId> = retained.iter().map(|channel| channel.id).collect_tree();
         self.entries.retain(|id, _| ids.contains(id));
         self.packed_times.retain(|id, _| ids.contains(id));
     }

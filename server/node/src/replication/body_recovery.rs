@@ -23,6 +23,8 @@ pub(crate) enum Recovered {
 pub(crate) struct Body {
     pub(crate) channel: ChannelId,
     pub(crate) sequence: u64,
+    /// The number of its events.
+    pub(crate) count: u64,
     pub(crate) part: Reference,
 }
 
@@ -72,11 +74,11 @@ impl Replica {
             return Err(Unavailable::Unreadable(cause.to_string()));
         }
 
-        let Body { channel, sequence, part } = body;
+        let Body { channel, sequence, count, part } = body;
         let name = self.dispatcher().read(|state| state.channel_by_id(channel).map(|it| Arc::clone(it.name())));
         if let Some(name) = name {
             let location = MessageLocation { channel: &name, sequence, entry: part.entry(), part: part.part() };
-            self.corruption().record_skipped(&location, cause);
+            self.corruption().record_skipped_from(&location, count, cause);
         }
         Ok(())
     }

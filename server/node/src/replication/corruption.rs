@@ -99,6 +99,11 @@ impl CorruptionTracker {
 
     /// Counts and logs a skipped message, unless it was already reported.
     pub(crate) fn record_skipped(&self, location: &MessageLocation<'_>, cause: &Unreadable) {
+        self.record_skipped_from(location, 1, cause);
+    }
+
+    /// Like [`Self::record_skipped`], for a part that holds `count` events from this one on.
+    pub(crate) fn record_skipped_from(&self, location: &MessageLocation<'_>, count: u64, cause: &Unreadable) {
         let MessageLocation { channel, sequence, entry, part } = *location;
         let should_log = {
             let mut reported = self.reported.lock();
@@ -107,10 +112,10 @@ impl CorruptionTracker {
             }
             reported.len() < MAX_REPORTED && reported.insert((entry, part, sequence))
         };
-        self.skipped.fetch_add(1, Ordering::Relaxed);
+        self.skipped.fetch_add(count, Ordering::Relaxed);
         if should_log {
             let error = chain(cause);
-            tracing::error!(channel, sequence, entry, part, %error, "skipping a stored message that is corrupt on this node");
+            tracing::error!(channel, sequence, count, entry, part, %error, "skipping a stored message that is corrupt on this node");
         }
     }
 

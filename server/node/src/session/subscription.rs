@@ -379,7 +379,7 @@ pub struct StoredSubscription {
     connection: Connection,
     reading: Option<BoxFuture<'static, ReadOutcome>>,
     /// Packed events that are assigned to the member, but were more than the last read had estimated.
-    unread: Option<Assignment>,
+    unread: Option<Box<Assignment>>,
     /// Ends the subscription once the events before the unreadable one are delivered.
     read_error: Option<Unavailable>,
     /// How many events the next fetch gets at most.
@@ -511,7 +511,7 @@ impl StoredSubscription {
         self.reading = None;
 
         match outcome {
-            ReadOutcome::Buffered(unread) => self.unread = unread,
+            ReadOutcome::Buffered(unread) => self.unread = unread.map(Box::new),
             // A long read looks like a stalled connection. On a slow disk, only a smaller batch ever arrives.
             ReadOutcome::Revoked => self.batch_events = 1,
             ReadOutcome::Failed(error) => self.read_error = Some(error),

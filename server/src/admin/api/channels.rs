@@ -126,7 +126,12 @@ fn settings(call: &Call, kind: Kind, name: &str) -> Vec<ChannelSetting> {
         let mut of_topic = topic_settings(call.gateway.topic_retention(name));
         settings.retain(|setting| of_topic.iter().all(|other| other.name != setting.name));
         settings.append(&mut of_topic);
-        settings.extend(call.gateway.compacting_policy(name).map(|policy| topic_setting("cleanup.policy", policy)));
+
+        if let Some(policy) = call.gateway.compacting_policy(name) {
+            // The topic is compacted by the keys of its records, whatever a rule says.
+            settings.retain(|setting| setting.name != "compactBy");
+            settings.push(topic_setting("cleanup.policy", policy));
+        }
     }
     settings
 }

@@ -86,11 +86,12 @@ async fn without_peers_a_corrupt_directory_costs_nothing_and_a_corrupt_block_onl
 
     let block = block_with(&server, CORRUPTED_EVENT);
     let others: Vec<u64> = (1..=EVENTS).filter(|sequence| !block.text.contains(&label(CHANNEL, *sequence))).collect();
+    let lost = EVENTS - others.len() as u64;
     assert!(others.starts_with(&[1]) && others.ends_with(&[EVENTS]), "the block is in the middle");
     corrupt_block(&block);
     server.restart().await;
 
     assert_events(&server, CHANNEL, others).await;
-    assert!(server.metric(SKIPPED) >= 1.0);
+    assert_eq!(server.metric(SKIPPED), lost as f64);
     server.wait_for_log("skipping a stored message that is corrupt on this node").await;
 }

@@ -10,7 +10,7 @@ use crate::channel::Channel;
 use crate::effect::{OperationError, Outcome};
 use crate::levels::PACK_LEVEL;
 use crate::name::ChannelId;
-use crate::operation::{AddPack, NewPack, PACK_PART_HEADER, PackOperation, ReplacePacks};
+use crate::operation::{AddPack, NewPack, PACK_PART_HEADER, PackOperation, ReplacePacks, SplitSpan};
 use crate::pack::Pack;
 use crate::reference::Reference;
 use crate::topic::Layout;
@@ -51,6 +51,11 @@ impl State {
             PackOperation::Replace(replace) => {
                 let pack = replace.pack.map(|pack| stored_pack(at, pack, parts)).transpose()?;
                 self.replace_packs(replace, pack)?;
+            }
+            PackOperation::SplitSpan(SplitSpan { channel, held, sequences, count, bytes }) => {
+                if self.channel_by_id(*channel).is_some_and(|channel| channel.packed.is_some()) {
+                    self.update_channel(*channel, |it| it.packed_mut().sizes.split(sequences, *held, *count, *bytes));
+                }
             }
             PackOperation::SetCleanPoint { topic, point } => {
                 let is_packed = |topic: &&Channel| point.sequence <= topic.first_unpacked();
@@ -110,7 +115,12 @@ impl State {
             }
         }
         for freed in &replace.freed {
-            self.channel_of_topic(replace.topic, freed.channel)?;
+            let retained =
+                self.channel_of_topic(replace.topic, freed.channel)?.retained_packed(freed.sequences.clone());
+            // A trim in the meantime has already subtracted some of these events.
+            if freed.size.count > 0 && retained.first() != Some(&freed.sequences) {
+                return Err(OperationError::Conflict);
+            }
         }
 
         for freed in &replace.freed {
@@ -118,6 +128,12 @@ impl State {
                 let packed = channel.packed_mut();
                 packed.sizes.shrink(&freed.sequences, freed.size);
                 packed.compacted = packed.compacted.saturating_add(freed.size.count);
+            });
+        }
+        for freed in replace.freed.iter().filter(|freed| freed.size.count > 0) {
+            self.update_channel(freed.channel, |channel| {
+                let split = channel.split();
+                channel.packed_mut().sizes.join_small(&freed.sequences, split);
             });
         }
         self.update_channel(replace.topic, |topic| topic.packed_mut().splice(index, count, pack));

@@ -13,7 +13,7 @@ pub(super) enum PackingError {
     #[error("the disk is nearly full; free some space")]
     DiskFull,
     /// Dropping the event would make the loss final, although a repair of the disk or a backup may bring it back.
-    #[error("{0}; if that lasts, run `kubemq doctor`, or delete the channel's records up to there")]
+    #[error("{0}; if that lasts, run `kubemq doctor`, or let retention or DeleteRecords remove the unreadable event")]
     Unreadable(String),
     #[error(transparent)]
     Format(#[from] PackError),
@@ -22,6 +22,14 @@ pub(super) enum PackingError {
 }
 
 impl PackingError {
+    /// Names the event that could not be read.
+    pub(super) fn about(self, sequence: u64) -> Self {
+        match self {
+            Self::Unreadable(cause) if sequence > 0 => Self::Unreadable(format!("event {sequence}: {cause}")),
+            other => other,
+        }
+    }
+
     /// Returns whether the job only waits.
     pub(super) fn is_pause(&self) -> bool {
         matches!(self, Self::ReclaimPaused | Self::DiskFull)

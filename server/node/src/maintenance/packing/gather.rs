@@ -170,7 +170,8 @@ async fn fill(
         let own = events.split_off_mut(..usize::from(range.count)).unwrap_or_default();
         let RangeRead::Read(read) = read else {
             for event in own {
-                let part = read_exactly(replica, event.body).await?;
+                let part =
+                    read_exactly(replica, event.body).await.map_err(|error| error.about(event.topic_sequence))?;
                 set_body(event, part.time, &part.bytes)?;
             }
             continue;

@@ -1,11 +1,13 @@
 //! Rewrites neighboring packs of a topic as one, without the events that are no longer needed.
 
+use std::collections::BTreeMap;
+
 use kubemq_broker::limits::MAX_REPLACED_PACKS;
-use kubemq_broker::{Channel, ChannelId, Freed, Pack, PackOperation, Reference, ReplacePacks, Size};
+use kubemq_broker::{Channel, ChannelId, Freed, Pack, PackOperation, Reference, ReplacePacks, Size, State};
 
 use super::error::PackingError;
 use super::gather::read_exactly;
-use super::tally::Tally;
+use super::tally::{Share, Tally};
 use super::writer::{Writer, describe};
 use crate::packs::{DecodedPack, Directory, EncodedPack, MAX_PACK_BYTES, PackedEvent};
 use crate::replication::replica::Replica;
@@ -18,6 +20,14 @@ pub(super) struct LoadedPack {
     partition_ends: Vec<u64>,
     /// What the state counts for the pack.
     tally: Tally,
+    /// The events that compaction has removed from it, for each span of each channel.
+    removed: Vec<Removed>,
+}
+
+/// Events that compaction removes from the channel of a partition, or for `None` from that of the topic.
+struct Removed {
+    partition: Option<u16>,
+    share: Share,
 }
 
 impl LoadedPack {
@@ -42,17 +52,62 @@ impl LoadedPack {
 
         let mut events = decoded.into_events();
         events.retain(|event| event.topic_sequence > 0 || event.partition.is_some());
-        Ok(Self { pack, events, partition_ends, tally })
+        Ok(Self { pack, events, partition_ends, tally, removed: Vec::new() })
     }
 
     /// Returns a pack of which nothing is retained.
     pub(super) fn dead(pack: Pack, directory: &Directory) -> Self {
-        Self { pack, events: Vec::new(), partition_ends: directory.partition_ends.clone(), tally: Tally::default() }
+        Self {
+            pack,
+            events: Vec::new(),
+            partition_ends: directory.partition_ends.clone(),
+            tally: Tally::default(),
+            removed: Vec::new(),
+        }
+    }
+
+    /// Records that these events were taken out. The state keeps an exact count for each span of a channel, so they are
+    /// counted by span.
+    pub(super) fn record_removed(
+        &mut self,
+        replica: &Replica,
+        topic: ChannelId,
+        events: &[PackedEvent],
+    ) -> Result<(), PackingError> {
+        let mut by_channel: BTreeMap<Option<u16>, Vec<(u64, u64)>> = BTreeMap::new();
+        for event in events {
+            for partition in std::iter::once(None).chain(event.partition.map(Some)) {
+                let sized = event.sequence_in(partition).map(|sequence| (sequence, event.bytes.len() as u64));
+                by_channel.entry(partition).or_default().extend(sized);
+            }
+        }
+
+        for (partition, events) in by_channel.into_iter().filter(|(_, events)| !events.is_empty()) {
+            let range_of = |events: &[(u64, u64)]| events[0].0..events[events.len() - 1].0 + 1;
+            let ends = replica
+                .dispatcher()
+                .read(|state| Some(channel_of(state, topic, partition)?.span_ends(&range_of(&events))));
+            let ends = ends.ok_or(PackingError::Outdated)?;
+            let span_of = |sequence: u64| ends.partition_point(|end| *end <= sequence);
+
+            for events in events.chunk_by(|one, next| span_of(one.0) == span_of(next.0)) {
+                let size =
+                    Size { count: events.len() as u64, bytes: events.iter().map(|(_, bytes)| bytes).sum(), stored: 0 };
+                self.removed.push(Removed { partition, share: Share { sequences: range_of(events), size } });
+            }
+        }
+        Ok(())
     }
 
     fn weight(&self) -> u64 {
         self.events.iter().map(PackedEvent::weight).sum()
     }
+}
+
+fn channel_of(state: &State, topic: ChannelId, partition: Option<u16>) -> Option<&Channel> {
+    let topic = state.channel_by_id(topic)?;
+
+    partition.map_or(Some(topic), |number| Some(state.partition(topic, number)?.channel()))
 }
 
 /// Removes the sequences that the topic's channel and the partitions have trimmed. Returns `None` if the topic is gone.
@@ -88,6 +143,7 @@ pub(super) struct Rewrite {
     weight: u64,
     partition_ends: Vec<u64>,
     before: Tally,
+    removed: Vec<Removed>,
 }
 
 impl Rewrite {
@@ -100,6 +156,7 @@ impl Rewrite {
             weight: 0,
             partition_ends: Vec::new(),
             before: Tally::default(),
+            removed: Vec::new(),
         }
     }
 
@@ -125,6 +182,7 @@ impl Rewrite {
         self.events.append(&mut next.events);
         self.partition_ends = next.partition_ends;
         self.before.merge(next.tally);
+        self.removed.append(&mut next.removed);
     }
 
     /// Forgets the packs that were added, and returns the rewrite of those.
@@ -135,27 +193,46 @@ impl Rewrite {
     /// Replaces the packs, if there are any.
     pub(super) async fn commit(self, replica: &Replica, writer: &mut Writer) -> Result<(), PackingError> {
         let Some(last) = self.packs.last() else { return Ok(()) };
-        let encoded = (!self.events.is_empty()).then(|| EncodedPack::encode(&self.events, self.partition_ends));
+        let encoded = (!self.events.is_empty()).then(|| EncodedPack::encode(&self.events, self.partition_ends.clone()));
         let encoded = encoded.transpose()?;
 
-        let partitions = replica
-            .dispatcher()
-            .read(|state| state.channel_by_id(self.topic).map(Channel::partition_ids).map(<[_]>::to_vec));
-        let partitions = partitions.ok_or(PackingError::Outdated)?;
         let after = encoded.as_ref().map(|pack| Tally::of(&pack.decoded)).unwrap_or_default();
-        let freed = self.before.0.into_iter().filter_map(|(partition, before)| {
-            let channel = partition.map_or(Some(&self.topic), |number| partitions.get(usize::from(number)))?;
-            let size = before.size.saturating_sub(after.0.get(&partition).map_or(Size::default(), |after| after.size));
-            (size != Size::default()).then_some(Freed { channel: *channel, sequences: before.sequences, size })
-        });
+        let freed = replica.dispatcher().read(|state| self.freed(state, &after)).ok_or(PackingError::Outdated)?;
 
         let replace = ReplacePacks {
             topic: self.topic,
             revision: self.revision,
             replaced: self.packs.iter().map(|pack| pack.body).collect(),
             pack: encoded.as_ref().map(|pack| describe(pack, &self.events, last.summary)),
-            freed: freed.collect(),
+            freed,
         };
         writer.commit(PackOperation::Replace(replace), encoded).await
+    }
+
+    /// Returns what the rewrite frees, given what the new pack holds. The compressed bytes that it saves are attributed to
+    /// the removed events by their size, or else to all events.
+    fn freed(&self, state: &State, after: &Tally) -> Option<Vec<Freed>> {
+        let mut all = Vec::new();
+        let mut saved = BTreeMap::new();
+
+        for (partition, before) in &self.before.0 {
+            let size = before.size.saturating_sub(after.0.get(partition).map_or(Size::default(), |after| after.size));
+            if size.count == 0 && size.stored > 0 {
+                let channel = channel_of(state, self.topic, *partition)?.id();
+                all.push(Freed { channel, sequences: before.sequences.clone(), size });
+            }
+            saved.insert(*partition, size);
+        }
+
+        for Removed { partition, share } in &self.removed {
+            let saved = saved.get(partition)?;
+            let size = Size { stored: saved.stored * share.size.bytes / saved.bytes.max(1), ..share.size };
+            all.push(Freed {
+                channel: channel_of(state, self.topic, *partition)?.id(),
+                sequences: share.sequences.clone(),
+                size,
+            });
+        }
+        Some(all)
     }
 }

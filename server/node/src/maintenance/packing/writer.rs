@@ -11,7 +11,7 @@ use crate::catalog::Catalog;
 use crate::packs::{EncodedPack, MAX_PACK_BYTES, PackedEvent};
 use crate::replication::replica::Replica;
 
-/// On a nearly full disk, packs may take this fraction of a segment from the reserve until space is reclaimed.
+/// On a nearly full disk, new packs may take this fraction of a segment from the reserve until space is reclaimed.
 const FULL_DISK_SEGMENT_FRACTION: u64 = 4;
 
 /// See the module documentation.
@@ -54,10 +54,11 @@ impl Writer {
             return Err(PackingError::Outdated);
         }
 
+        let is_rewrite = matches!(operation, PackOperation::Replace(_));
         let mut operations: Vec<Bytes> = vec![Operation::from(operation).to_bytes()];
         let mut bytes = 0;
         if let Some(pack) = pack {
-            self.reserve_disk_space(pack.stored_bytes())?;
+            self.reserve_disk_space(pack.stored_bytes(), is_rewrite)?;
             bytes = pack.decoded.directory.blocks.iter().map(|block| block.bytes).sum();
             operations.extend(pack.parts);
         }
@@ -80,7 +81,7 @@ impl Writer {
     }
 
     /// A pack takes space at once, and frees more only when the segments of its events are reclaimed.
-    fn reserve_disk_space(&mut self, bytes: u64) -> Result<(), PackingError> {
+    fn reserve_disk_space(&mut self, bytes: u64, is_rewrite: bool) -> Result<(), PackingError> {
         let log = self.replica.log();
         if !self.replica.lacks_disk_space() {
             self.bytes_on_full_disk = 0;
@@ -91,7 +92,10 @@ impl Writer {
         if log_bytes < self.log_bytes {
             self.bytes_on_full_disk = 0;
         }
-        if bytes > MAX_PACK_BYTES || self.bytes_on_full_disk >= log.segment_bytes() / FULL_DISK_SEGMENT_FRACTION {
+        // A rewrite gets more, so that the packs that were just added can be compacted.
+        let max_bytes =
+            log.segment_bytes() / FULL_DISK_SEGMENT_FRACTION + if is_rewrite { 2 * MAX_PACK_BYTES } else { 0 };
+        if bytes > MAX_PACK_BYTES || self.bytes_on_full_disk >= max_bytes {
             return Err(PackingError::DiskFull);
         }
 

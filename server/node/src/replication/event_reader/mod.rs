@@ -221,7 +221,7 @@ impl EventReader<'_> {
             match replica.recover_body(part, is_referenced).await? {
                 Recovered::Read(read) => return Ok(decode(sequence, read.time, &read.bytes)),
                 Recovered::Failed(cause) => {
-                    return replica.skip_lost(Body { channel, sequence, part }, &cause).map(|()| skipped);
+                    return replica.skip_lost(Body { channel, sequence, count: 1, part }, &cause).map(|()| skipped);
                 }
                 Recovered::Unreferenced => {}
             }

@@ -5,6 +5,7 @@
 //! on every node, which is logged and counted.
 
 pub(crate) mod cache;
+mod measure;
 mod parts;
 mod search;
 

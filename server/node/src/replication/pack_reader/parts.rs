@@ -54,7 +54,10 @@ impl PackReader<'_> {
             failure.get_or_insert(cause);
         }
 
-        let body = Body { channel: at.topic, sequence: at.pack.summary.first, part: at.part(0) };
+        let sequences = at.pack.summary.first..at.pack.summary.end;
+        let count =
+            self.read(at.topic, |topic| topic.packed_size_of(sequences).count).map_or(1, |(_, count)| count.max(1));
+        let body = Body { channel: at.topic, sequence: at.pack.summary.first, count, part: at.part(0) };
         failure.map_or(Ok(()), |cause| self.0.skip_lost(body, &cause)).map(|()| Loaded::Lost)
     }
 
@@ -90,7 +93,7 @@ impl PackReader<'_> {
             Recovered::Failed(cause) => cause,
         };
 
-        let body = Body { channel: at.topic, sequence: info.topic_sequences.start, part };
+        let body = Body { channel: at.topic, sequence: info.topic_sequences.start, count: info.count, part };
         self.0.skip_lost(body, &cause).map(|()| Loaded::Lost)
     }
 

@@ -89,18 +89,24 @@ impl KafkaSession {
     /// If the partition does not exist, the offset is beyond its end, or the caller may not write to the topic.
     pub async fn delete_records(&self, from: &TopicPartition, before: i64) -> KafkaResult<i64> {
         self.writable(&from.topic).await?;
-        let (first, trims) = self.read(|state| -> KafkaResult<(u64, Vec<Operation>)> {
+        let (first, ends) = self.read(|state| -> KafkaResult<(u64, Vec<(ChannelId, u64)>)> {
             let partition = locate(state, from)?.partition;
             let offsets = partition.offsets();
             let before = if before == -1 { Some(offsets.end) } else { u64::try_from(before).ok() };
             let before = before.filter(|before| *before <= offsets.end);
             let before = before.ok_or_else(|| ErrorCode::OffsetOutOfRange.because("the offset is beyond the end"))?;
             // The record before an offset has that offset as its sequence.
-            let trims = partition.extents().filter(|_| before > offsets.start).map(|(channel, sequences)| {
-                Operation::Trim { channel: channel.id(), upto: before.min(sequences.end - 1) }
-            });
-            Ok((before.max(offsets.start), trims.collect::<Vec<Operation>>()))
+            let extents = partition.extents().filter(|_| before > offsets.start);
+            let ends = extents.map(|(channel, sequences)| (channel.id(), before.min(sequences.end - 1)));
+            Ok((before.max(offsets.start), ends.collect()))
         })?;
+
+        let mut trims = Vec::new();
+        for (channel, upto) in ends {
+            let preparation = Box::pin(self.replica().packs().prepare_trim(channel, upto, false)).await;
+            trims.extend(preparation.map_err(|error| super::storage_error(&error))?);
+            trims.push(Operation::Trim { channel, upto });
+        }
         if trims.is_empty() {
             return Ok(signed(first));
         }

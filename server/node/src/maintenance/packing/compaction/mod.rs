@@ -5,11 +5,13 @@ mod pass;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kubemq_broker::{Channel, ChannelId, Kind, State};
 
 use self::pass::{Dirty, Pass};
 use super::error::PackingError;
+use super::pacer::is_short_of_space;
 use super::{DEFAULT_PACK_AFTER, Packer, Progress, Topic};
 use crate::maintenance::shared_retention::MemberSettings;
 use crate::replication::entry_times::EntryTimes;
@@ -97,7 +99,12 @@ impl Packer {
         })?;
         let Some((first, bytes)) = figures else { return Ok(None) };
 
-        let time = self.time_ago(settings.delay(self.pack_after.unwrap_or(DEFAULT_PACK_AFTER), bytes));
+        let age = if is_short_of_space(&self.replica) {
+            Duration::ZERO
+        } else {
+            self.pack_after.unwrap_or(DEFAULT_PACK_AFTER)
+        };
+        let time = self.time_ago(settings.delay(age, bytes));
         let end = self.replica.index().search_by_time(*id, time, times).await?;
         let is_due = self.read_topic(*id, |topic| compacted.reaches_ratio(topic, end))?
             || (first < end

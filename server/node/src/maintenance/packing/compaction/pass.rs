@@ -84,9 +84,15 @@ impl<'a> Pass<'a> {
     /// Compacts the topic up to the end of the dirty events. Without any, it only removes expired tombstones.
     pub(super) async fn run(mut self, dirty: Option<Dirty>) -> Result<(), PackingError> {
         self.clean = self.read(|topic| self.compacted.first_dirty(topic))?;
-        let Some(dirty) = dirty else { return self.rewrite(Reference::default()).await };
+        let Some(mut dirty) = dirty else { return self.rewrite(Reference::default()).await };
 
-        self.pack(&dirty).await?;
+        match self.pack(&dirty).await {
+            // Packs of dirty events may free nothing. Compacting those that there are does, and the next pass goes on.
+            Err(PackingError::DiskFull) if self.read(Channel::first_unpacked)? > dirty.sequences.start => {
+                dirty.sequences.end = dirty.sequences.end.min(self.read(Channel::first_unpacked)?);
+            }
+            packed => packed?,
+        }
         let Some(last) = self.map_keys(&dirty).await? else { return Ok(()) };
         self.rewrite(last.summary.last_body).await?;
 
@@ -177,7 +183,7 @@ impl<'a> Pass<'a> {
             read_bytes += u64::from(pack.summary.bytes);
 
             let mut loaded = LoadedPack::load(&self.packer.replica, self.compacted.topic.id, pack).await?;
-            let has_changes = self.filter(&mut loaded.events)? || has_trimmed_tombstone(&loaded);
+            let has_changes = self.filter(&mut loaded)? || has_trimmed_tombstone(&loaded);
             let joins = has_changes || is_small(&pack);
             if !joins || !is_neighbor || !group.rewrite.has_space_for(&loaded) {
                 self.flush(&mut group, writer).await?;
@@ -217,13 +223,13 @@ impl<'a> Pass<'a> {
     }
 
     /// Removes the events that are not to be kept, and marks new tombstones. Returns whether that changed anything.
-    fn filter(&self, events: &mut Vec<PackedEvent>) -> Result<bool, PackingError> {
+    fn filter(&self, loaded: &mut LoadedPack) -> Result<bool, PackingError> {
         let layout = self.layout()?;
         let now = self.packer.replica.time().0.max(1);
         let expired_at = self.packer.time_ago(self.compacted.settings.tombstone_ttl);
         let mut has_changes = false;
 
-        events.retain_mut(|event| {
+        let removed = loaded.events.extract_if(.., |event| {
             let verdict = self.judge(event, &layout, expired_at);
             has_changes |= !matches!(verdict, Verdict::Keep);
             match verdict {
@@ -231,8 +237,11 @@ impl<'a> Pass<'a> {
                 Verdict::ClearExpiry => event.tombstone_time = 0,
                 Verdict::Keep | Verdict::Remove => {}
             }
-            !matches!(verdict, Verdict::Remove)
+            matches!(verdict, Verdict::Remove)
         });
+        let removed: Vec<PackedEvent> = removed.collect();
+
+        loaded.record_removed(&self.packer.replica, self.compacted.topic.id, &removed)?;
         Ok(has_changes)
     }
 

@@ -278,3 +278,57 @@ async fn a_pass_ends_when_its_map_of_keys_is_full_and_the_next_goes_on() {
     assert_eq!(fixture.offsets(0).await, [1, 3, 5, 7]);
     fixture.node.stop().await;
 }
+
+/// Compacts a channel whose 200 survivors lie at both ends of its sequences: 10 at the start, and the others at the end.
+async fn unevenly_compacted(partitions: i32) -> Fixture {
+    let fixture = Fixture::compacted(partitions, &[]).await;
+    let records = |keys: &mut dyn Iterator<Item = u64>| {
+        let record = |key: u64| Record { key: Some(format!("{key:04}").into()), ..record(&"v".repeat(300), 1) };
+        ProduceBatch { records: keys.map(record).collect(), ..batch(0, &[]) }
+    };
+
+    fixture.produce(records(&mut (0..10))).await.unwrap();
+    for _ in 0..4 {
+        fixture.produce(records(&mut (0..1_000).map(|number| 10 + number % 190))).await.unwrap();
+        fixture.pack().await;
+    }
+    fixture.compact().await;
+
+    assert_eq!((fixture.offsets(0).await.len(), fixture.topic(Channel::waiting)), (200, 200));
+    fixture
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_limit_on_a_compacted_channel_removes_exactly_its_excess() {
+    for partitions in [1, 2] {
+        let fixture = unevenly_compacted(partitions).await;
+        let each = fixture.topic(Channel::waiting_bytes) / 200;
+
+        for (limit, left) in [
+            (json!({"maxMessages": 195}), 195),
+            (json!({"maxMessages": 150}), 150),
+            (json!({"maxBytes": 99 * each}), 99),
+        ] {
+            fixture.node.replica().rules().set_file_rules(vec![rule("t", &limit)]);
+            assert_eq!(fixture.enforce_retention().await, left);
+            assert_eq!(fixture.offsets(0).await.len() as u64, left);
+        }
+        fixture.node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_count_stays_exact_and_the_lag_an_upper_bound_when_a_trim_ends_in_a_gap() {
+    let fixture = unevenly_compacted(1).await;
+    let offsets = fixture.offsets(0).await;
+    for sequence in (0..4_010).step_by(97) {
+        let behind = offsets.iter().filter(|offset| **offset >= sequence).count() as u64;
+        assert!((behind..=200).contains(&fixture.topic(|topic| topic.waiting_after(sequence as u64))), "{sequence}");
+    }
+
+    for (before, left) in [(7, 193), (3_500, 190), (3_910, 100)] {
+        fixture.kafka.delete_records(&at(0), before).await.unwrap();
+        assert_eq!((fixture.offsets(0).await.len(), fixture.topic(Channel::waiting)), (left, left as u64));
+    }
+    fixture.node.stop().await;
+}

@@ -335,3 +335,19 @@ async fn a_channel_with_a_short_retention_is_not_packed() {
     assert_eq!(fixture.topic(Channel::unpacked_count), 500);
     fixture.node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_size_limit_removes_only_its_excess_from_a_pack_with_uneven_events() {
+    let fixture = Fixture::new(1).await;
+    let large = "x".repeat(20_000);
+    fixture.produce(batch(0, &[large.as_str(); 40])).await.unwrap();
+    fixture.fill(0, 900).await;
+    fixture.pack().await;
+
+    let limit = fixture.topic(Channel::waiting_bytes) - 100_000;
+    fixture.node.replica().rules().set_file_rules(vec![rule("t", &serde_json::json!({"maxBytes": limit}))]);
+
+    assert_eq!(fixture.enforce_retention().await, 935);
+    assert_eq!(fixture.contents(0).await.len(), 935);
+    fixture.node.stop().await;
+}
