@@ -1,9 +1,9 @@
 //! Reclaims space while a snapshot is being received, for a disk that cannot hold both the old and the new messages.
 //!
-//! The snapshot is committed, so a body that it does not reference is consumed or deleted for good, whether or not the
-//! transfer completes. Only such bodies are removed. The node keeps its vote, its own snapshot and the entries after
-//! that, so it counts toward a quorum as before. The log's release mark keeps a restart from taking the removed bodies
-//! for corruption.
+//! The snapshot is committed, so a body that it does not reference is consumed, deleted or replaced by a committed
+//! copy, whether or not the transfer completes. Only such bodies are removed. The node keeps its vote, its own snapshot
+//! and the entries after that, so it counts toward a quorum as before. The log's release mark keeps a restart from
+//! taking the removed bodies for corruption.
 
 use std::collections::BTreeSet;
 
