@@ -3,6 +3,7 @@
 
 mod packs;
 mod sizes;
+mod transactions;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -233,7 +234,7 @@ impl Channel {
     /// The sequence below which the events of an events-store channel were trimmed.
     #[must_use]
     pub fn start(&self) -> u64 {
-        self.packed_sequences().map_or(self.settled.floor(), |packed| packed.start)
+        self.own_start().or_else(|| Some(self.packed_sequences()?.start)).unwrap_or(self.settled.floor())
     }
 
     /// The lowest sequence that is unsettled or packed. Compaction may have removed its event.
@@ -510,6 +511,7 @@ impl Channel {
             self.settle_packed(&(first..last.saturating_add(1)), removed);
         }
         self.settle_unpacked(first, last, removed);
+        self.advance_start(first, removed);
     }
 
     fn settle_unpacked(&mut self, first: u64, last: u64, removed: &mut Removed) {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::codec::DecodeError;
 use crate::cursors::SubscriberKey;
 use crate::name::{ChannelId, Kind};
-use crate::operation::DropReason;
+use crate::operation::{DropReason, ProducerEpoch};
 use crate::sequences::Sequences;
 
 /// Why an operation was rejected and changed nothing. The earlier steps of a rejected chain stay applied.
@@ -50,7 +50,7 @@ pub enum OperationError {
     /// The topic already has this many partitions, or more.
     #[error("the number of partitions can only grow")]
     PartitionCount,
-    /// The producer has stored a batch under a later epoch.
+    /// The producer has stored a batch under a later epoch, or its transactional id has another one.
     #[error("the producer epoch is outdated")]
     StaleProducerEpoch,
     /// The batch is neither the producer's next one nor one of its latest.
@@ -65,6 +65,21 @@ pub enum OperationError {
     /// The group has Kafka members on the topic.
     #[error("the group has Kafka members on this topic; stop them first")]
     HasKafkaMembers,
+    /// No transactional id has this producer id.
+    #[error("the transactional id is unknown or has expired; initialize the producer again")]
+    UnknownProducer,
+    /// The producer has no open transaction, or its last one ended in the other way.
+    #[error("the producer has no open transaction")]
+    NoTransaction,
+    /// A limit on transactions has been reached.
+    #[error("the transaction has too many batches, partitions or offsets, or too many transactions are open")]
+    TransactionLimit,
+    /// The request to end a transaction may have been meant for an earlier one.
+    #[error("the connection is older than the transaction; retry")]
+    OlderConnection,
+    /// An open transaction has sent an offset of the group.
+    #[error("an open Kafka transaction has sent an offset of this group; wait until it ends, or abort it")]
+    OffsetPending,
 }
 
 impl From<DecodeError> for OperationError {
@@ -173,6 +188,11 @@ pub enum Outcome {
         /// The new id.
         id: u64,
     },
+    /// A transactional id was initialized.
+    Initialized {
+        /// Its producer.
+        producer: ProducerEpoch,
+    },
     /// The operation was rejected and changed nothing.
     Rejected(OperationError),
 }
@@ -255,12 +275,12 @@ pub enum Effect {
         /// Its name.
         name: Arc<str>,
     },
-    /// Messages were stored. Emitted once per channel per call of `apply`.
+    /// Messages were stored, or their transaction has ended. Emitted once per channel per call of `apply`.
     Ready {
         /// The channel.
         channel: ChannelId,
     },
-    /// Messages were removed: acked, moved, dropped, purged or trimmed.
+    /// Messages were removed: acked, moved, dropped, purged, trimmed or aborted.
     Settled {
         /// The channel.
         channel: ChannelId,

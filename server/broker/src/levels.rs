@@ -13,5 +13,7 @@ pub const CONTROL_LEVEL: u32 = 5;
 pub const CLIENT_LEVEL: u32 = 6;
 /// The level that adds packs.
 pub const PACK_LEVEL: u32 = CLIENT_LEVEL;
+/// The level that adds Kafka's transactions.
+pub const TRANSACTION_LEVEL: u32 = CLIENT_LEVEL;
 /// The highest level whose operations this program can apply.
 pub const NEWEST_LEVEL: u32 = CLIENT_LEVEL;

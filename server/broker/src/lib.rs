@@ -10,11 +10,11 @@
 //! | Layer | Job |
 //! |---|---|
 //! | `state` | The [`State`], its operations, its snapshots and its memory |
-//! | `channel`, `timers`, `catalog`, `origins`, `keys`, `producers` | The parts of the state |
+//! | `channel`, `timers`, `catalog`, `origins`, `keys`, `producers`, `transactions` | The parts of the state |
 //! | `runs`, `packed`, `due_window`, `topic` | The index of a channel's messages; its packed prefix; the delayed messages that are due next; a channel as a Kafka topic |
 //! | `effect`, `copies`, `packed_sizes` | The results of applying an entry; the messages that were stored again; the sizes of packed events |
 //! | `operation` | The changes that entries contain, and their encoding |
-//! | `cursors`, `options`, `sequences`, `timer`, `groups`, `time_index`, `pack` | Values that operations and the state share |
+//! | `cursors`, `options`, `sequences`, `timer`, `groups`, `time_index`, `pack`, `pending_offsets` | Values that operations and the state share |
 //! | `codec` | The encoding of numbers and strings |
 //! | `name`, `reference`, `settled`, `failed_deliveries`, `start_history` | Names, locations in the log, and marks on sequences |
 //! | [`limits`], `levels` | Constants |
@@ -38,6 +38,7 @@ mod origins;
 mod pack;
 mod packed;
 mod packed_sizes;
+mod pending_offsets;
 mod producers;
 mod reference;
 mod runs;
@@ -49,6 +50,7 @@ mod time_index;
 mod timer;
 mod timers;
 mod topic;
+mod transactions;
 
 pub use catalog::{Document, Documents, TOPIC_PREFIX};
 pub use channel::{Channel, Location, Lookup, Measure, MessageRange, Totals};
@@ -57,13 +59,15 @@ pub use copies::MessageCopy;
 pub use cursors::{CursorInfo, Start, StartRequest, SubscriberKey};
 pub use effect::{Applied, BatchOutcome, BatchResponse, BlockKey, Effect, OperationError, Outcome};
 pub use groups::{Group, Groups};
-pub use levels::{CATALOG_LEVEL, CLIENT_LEVEL, CONTROL_LEVEL, FIRST_LEVEL, NEWEST_LEVEL, PACK_LEVEL, RULES_LEVEL};
+pub use levels::{
+    CATALOG_LEVEL, CLIENT_LEVEL, CONTROL_LEVEL, FIRST_LEVEL, NEWEST_LEVEL, PACK_LEVEL, RULES_LEVEL, TRANSACTION_LEVEL,
+};
 pub use limits::Limits;
 pub use name::{ChannelId, Kind, Name, NameError};
 pub use operation::{
     AddPack, Append, BatchCodec, BatchId, Deferral, DropReason, Freed, KafkaOperation, MoveItem, MoveMode, NewPack,
-    Operation, PACK_PART_HEADER, PackOperation, PackShare, ReplacePacks, SetCursor, SetTopic, SplitSpan, Step,
-    put_publish_header,
+    Operation, PACK_PART_HEADER, PackOperation, PackShare, ProducerEpoch, ReplacePacks, SetCursor, SetTopic, SplitSpan,
+    Step, TransactionOperation, put_publish_header,
 };
 pub use options::{Arrival, Cause, Death, Dedup, DeliveryOrder, KeyHash, PublishOptions, RecordOptions};
 pub use origins::BatchView;
@@ -84,3 +88,4 @@ pub use state::snapshot_reader::{SnapshotBlocks, WalkStep};
 pub use time_index::EventTimes;
 pub use timer::{Scheduled, TimerRef};
 pub use timers::{Delayed, DelayedPage, DelayedPosition, Due};
+pub use transactions::{Ending, OpenTransaction, TransactionalId, Transactions};

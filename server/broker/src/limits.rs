@@ -75,6 +75,25 @@ pub const MAX_PRODUCER_STATES: usize = 100_000;
 /// How many of a producer's latest batches in a partition are recognized when they are sent again.
 pub const PRODUCER_BATCHES_KEPT: usize = 5;
 
+/// Max number of transactional ids. Beyond it, the one that has been idle longest is forgotten.
+pub const MAX_TRANSACTIONAL_IDS: usize = 100_000;
+
+/// Max number of open transactions.
+pub const MAX_OPEN_TRANSACTIONS: usize = 10_000;
+
+/// Max number of partitions that open transactions have written to, added up over all of them. Their producer states
+/// are never evicted, so this leaves space for other producers.
+pub const MAX_OPEN_PARTITIONS: usize = MAX_PRODUCER_STATES / 2;
+
+/// Max number of sequence ranges of one transaction. A batch takes up to two, and none where it continues the last one.
+pub const MAX_TRANSACTION_RANGES: usize = 100_000;
+
+/// Max number of offsets of one transaction.
+pub const MAX_TRANSACTION_OFFSETS: usize = 10_000;
+
+/// How many of the topics of its last transaction a transactional id remembers.
+pub const MAX_PROTECTING_TOPICS: usize = 16;
+
 /// Max size of the metadata of a committed offset.
 pub const MAX_COMMIT_METADATA_BYTES: usize = 4 << 10;
 

@@ -61,7 +61,7 @@ impl ProducerState {
 #[derive(Clone, Debug, Default)]
 struct Table {
     states: BTreeMap<ProducerKey, ProducerState>,
-    /// The same keys by the time of their last batch.
+    /// The same keys by the time of their last batch, except those that are pinned.
     by_age: BTreeSet<(u64, ProducerKey)>,
 }
 
@@ -127,6 +127,25 @@ impl Producers {
 
         state.batches.push(batch);
         table.by_age.insert((batch.time, key));
+    }
+
+    /// Keeps a state from being evicted, while its producer has records of an open transaction in its partition.
+    pub(crate) fn pin(&mut self, key: ProducerKey) {
+        if let Some(last_used) = self.table.states.get(&key).map(ProducerState::last_used) {
+            Arc::make_mut(&mut self.table).by_age.remove(&(last_used, key));
+        }
+    }
+
+    /// Undoes [`Producers::pin`].
+    pub(crate) fn unpin(&mut self, key: ProducerKey) {
+        if let Some(last_used) = self.table.states.get(&key).map(ProducerState::last_used) {
+            Arc::make_mut(&mut self.table).by_age.insert((last_used, key));
+        }
+    }
+
+    /// Returns the number of pinned states.
+    pub(crate) fn pinned(&self) -> usize {
+        self.table.states.len() - self.table.by_age.len()
     }
 
     /// Returns when the state that has been unused for longest was last used.

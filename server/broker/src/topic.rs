@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use crate::name::ChannelId;
 use crate::operation::BatchCodec;
+use crate::pending_offsets::{Commit, PendingOffsets};
+use crate::reference::Reference;
 use crate::time_index::{Span, TimeIndex};
 
 /// Memory used per commit, including its share of the tree nodes but excluding its texts.
@@ -30,12 +32,11 @@ pub(crate) enum Layout {
     PartitionOf(ChannelId),
 }
 
-/// What a Kafka commit stores beside the group's cursor. It ends when anything else moves the cursor.
-#[derive(Clone, Debug)]
-pub(crate) struct Commit {
-    /// Unlike the cursor, it may be beyond the end of the channel.
-    pub(crate) offset: u64,
-    pub(crate) metadata: Box<str>,
+/// The first record that an open transaction has in a channel.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FirstRecord {
+    pub(crate) producer: u64,
+    pub(crate) body: Reference,
 }
 
 /// The last batch that a producer sent compressed.
@@ -52,6 +53,11 @@ pub(crate) struct TopicState {
     pub(crate) layout: Layout,
     pub(crate) times: TimeIndex,
     pub(crate) last_compressed: Option<CompressedBatch>,
+    /// The first record of each open transaction, by its sequence.
+    pub(crate) open: BTreeMap<u64, FirstRecord>,
+    /// The sequence below which events were trimmed. `None` until records are aborted.
+    pub(crate) start: Option<u64>,
+    pub(crate) pending: PendingOffsets,
     /// By group.
     commits: BTreeMap<Box<str>, Commit>,
     commit_bytes: u64,
@@ -77,9 +83,9 @@ impl TopicState {
         self.commits.remove(group).inspect(|commit| self.commit_bytes -= commit_bytes(group, commit))
     }
 
-    /// Estimates the memory of the commits with their cursors.
+    /// Estimates the memory of the commits with their cursors, including the pending ones.
     pub(crate) fn offset_bytes(&self) -> u64 {
-        self.commit_bytes + self.commits.len() as u64 * COMMIT_CURSOR_BYTES
+        self.commit_bytes + self.commits.len() as u64 * COMMIT_CURSOR_BYTES + self.pending.index_bytes()
     }
 
     /// Returns the memory used.
@@ -88,7 +94,9 @@ impl TopicState {
             Layout::Partitioned { partitions, .. } => size_of_val(partitions.as_slice()),
             Layout::Single | Layout::PartitionOf(_) => 0,
         };
-        (size_of::<Self>() + partitions + self.times.spans.len() * size_of::<Span>()) as u64 + self.commit_bytes
+        let lists = partitions + self.times.spans.len() * size_of::<Span>();
+
+        (size_of::<Self>() + lists) as u64 + self.commit_bytes + self.pending.index_bytes()
     }
 }
 

@@ -13,8 +13,6 @@ pub(crate) const UNSUPPORTED_VERSION: i16 = 35;
 pub(crate) const INVALID_REPLICATION_FACTOR: i16 = 38;
 pub(crate) const INVALID_REPLICA_ASSIGNMENT: i16 = 39;
 pub(crate) const INVALID_REQUEST: i16 = ErrorCode::InvalidRequest as i16;
-/// The error for transactions. Every client gives up at once on it, whereas librdkafka retries an unsupported version.
-pub(crate) const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
 pub(crate) const SECURITY_DISABLED: i16 = 54;
 pub(crate) const SASL_AUTHENTICATION_FAILED: i16 = 58;
 pub(crate) const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
@@ -22,10 +20,8 @@ pub(crate) const MEMBER_ID_REQUIRED: i16 = 79;
 pub(crate) const ELECTION_NOT_NEEDED: i16 = 84;
 pub(crate) const NO_REASSIGNMENT_IN_PROGRESS: i16 = 85;
 pub(crate) const INVALID_RECORD: i16 = ErrorCode::InvalidRecord as i16;
+pub(crate) const PRODUCER_FENCED: i16 = 90;
 pub(crate) const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
-
-pub(crate) const NO_TRANSACTIONS: &str =
-    "KubeMQ does not support Kafka transactions: remove transactional.id, and use processing.guarantee=at_least_once";
 
 /// Returns the error code of a result.
 pub(crate) fn code<T>(result: &KafkaResult<T>) -> i16 {

@@ -34,6 +34,8 @@ pub struct KafkaOptions {
     pub auto_create_topics: bool,
     /// The defaults of topics.
     pub topic_defaults: TopicDefaults,
+    /// The longest timeout that a producer may ask for its transactions.
+    pub max_transaction_timeout: Duration,
 }
 
 /// The state of the port.

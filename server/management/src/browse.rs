@@ -132,7 +132,7 @@ impl Browser {
         };
         let gateway = session.gateway();
         let slot = self.scanner.slot(gateway).await?;
-        let location = gateway.replica().index().message(channel, sequence).await?.ok_or_else(gone)?;
+        let location = gateway.replica().index().committed_message(channel, sequence).await?.ok_or_else(gone)?;
         let delivery = gateway.read_one(kind, &location).await?.ok_or_else(gone)?;
         let stored = StoredMessage::decode(gateway, kind, name, &delivery).ok_or_else(gone)?;
         drop(slot);

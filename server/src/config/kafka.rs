@@ -1,6 +1,7 @@
 //! The configuration of the Kafka port.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use kubemq_node::types::kafka::TopicDefaults;
 
@@ -24,6 +25,8 @@ pub struct KafkaListener {
     pub auto_create_topics: bool,
     /// The defaults of topics.
     pub topic_defaults: TopicDefaults,
+    /// The longest timeout that a producer may ask for its transactions.
+    pub max_transaction_timeout: Duration,
 }
 
 /// The addresses of one Kafka port.
@@ -66,6 +69,7 @@ pub(super) fn listener(
             partitions: u16::try_from(checked.number(&keys::KAFKA_DEFAULT_PARTITIONS)).unwrap_or(1),
             max_batch_bytes: checked.size(&keys::KAFKA_MAX_MESSAGE_BYTES),
         },
+        max_transaction_timeout: Duration::from_secs(checked.number(&keys::KAFKA_MAX_TRANSACTION_TIMEOUT)),
     })
 }
 

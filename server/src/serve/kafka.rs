@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kubemq_listener::bind::{BindError, listen};
 use kubemq_node::session::Gateway;
@@ -36,6 +37,7 @@ pub(super) struct KafkaPort {
     pub(super) addresses: KafkaAddresses,
     auto_create_topics: bool,
     topic_defaults: TopicDefaults,
+    max_transaction_timeout: Duration,
 }
 
 impl KafkaPort {
@@ -57,6 +59,7 @@ impl KafkaPort {
             addresses,
             auto_create_topics: kafka.auto_create_topics,
             topic_defaults: kafka.topic_defaults,
+            max_transaction_timeout: kafka.max_transaction_timeout,
         }))
     }
 
@@ -69,6 +72,7 @@ impl KafkaPort {
             advertised_port: self.addresses.port,
             auto_create_topics: self.auto_create_topics,
             topic_defaults: self.topic_defaults,
+            max_transaction_timeout: self.max_transaction_timeout,
         };
         let serving = kubemq_kafka::serve(self.socket, Arc::clone(admission), options);
         Some(admission.runtime.tasks.spawn("kafka", OnFailure::StopNode, serving))

@@ -5,7 +5,7 @@ use kubemq_node::membership::Profile;
 use crate::config::{self, Config};
 
 /// The keys, or prefixes of keys, whose values clients can observe. None of them is secret.
-const COMPARED: [&str; 23] = [
+const COMPARED: [&str; 24] = [
     "durability",
     "compatibility",
     "queue.",
@@ -22,6 +22,7 @@ const COMPARED: [&str; 23] = [
     "kafka.autoCreateTopics",
     "kafka.defaultPartitions",
     "kafka.maxMessageBytes",
+    "kafka.maxTransactionTimeout",
     "routing.enable",
     "routing.data",
     "api.admins",

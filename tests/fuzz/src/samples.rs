@@ -7,9 +7,9 @@ use bytes::Bytes;
 use kubemq_broker::{
     AddPack, Append, Arrival, BatchCodec, BatchId, BatchView, CLIENT_LEVEL, CONTROL_LEVEL, Cause, Channel, ChannelId,
     CleanPoint, Death, Dedup, Deferral, DeliveryOrder, DropReason, Freed, Group, KafkaOperation, KeyHash, Kind, Limits,
-    MoveItem, MoveMode, Name, NewPack, Operation, PackOperation, PackShare, PackSummary, PublishOptions, RecordOptions,
-    Reference, ReplacePacks, Scheduled, Sequences, SetCursor, SetTopic, Size, SplitSpan, Start, StartRequest, State,
-    Stored, SubscriberKey, TimerRef,
+    MoveItem, MoveMode, Name, NewPack, Operation, PackOperation, PackShare, PackSummary, ProducerEpoch, PublishOptions,
+    RecordOptions, Reference, ReplacePacks, Scheduled, Sequences, SetCursor, SetTopic, Size, SplitSpan, Start,
+    StartRequest, State, Stored, SubscriberKey, TimerRef, TransactionOperation,
 };
 use kubemq_raft::ClockOffset;
 use kubemq_raft::batch::{Envelope, Header, Origin};
@@ -123,10 +123,24 @@ pub(crate) fn operation(random: &Random) -> Operation {
     }
 }
 
+fn transaction_operation(random: &Random, producer: ProducerEpoch, name: Name) -> TransactionOperation {
+    let is_set = || random.below(2) == 0;
+
+    match random.below(9) {
+        0 | 1 => TransactionOperation::Init { name, timeout_ms: 9, min_id: 0, stated: is_set().then_some(producer) },
+        2..5 => TransactionOperation::Begin { producer, connection: 1 },
+        5 => TransactionOperation::End { producer, commits: is_set(), connection: 1, applied: 0 },
+        6 => TransactionOperation::Abort { producer: producer.id, first_entry: random.below(30), is_timeout: is_set() },
+        7 => TransactionOperation::ForgetIdle { before: random.u64() },
+        _ => TransactionOperation::ForgetAll,
+    }
+}
+
 fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperation {
     let is_set = || random.below(2) == 0;
     let partition = random.below(2) as u16;
-    match random.below(9) {
+    let producer = ProducerEpoch { id: random.below(3), epoch: 0 };
+    match random.below(12) {
         0 | 1 => {
             let id =
                 is_set().then(|| BatchId { producer: random.below(3), epoch: 0, sequence: random.below(2) as u32 });
@@ -137,6 +151,7 @@ fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperat
                 timestamp_ms: is_set().then(|| random.u64()),
                 id,
                 codec: BatchCodec::from_number(random.below(8) as u8),
+                is_transactional: is_set(),
             })
         }
         2 => KafkaOperation::SetTopic(SetTopic {
@@ -155,6 +170,7 @@ fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperat
                 group: name,
                 offset,
                 metadata: "m".into(),
+                producer: is_set().then_some(producer),
             })
         }
         5 => {
@@ -163,6 +179,7 @@ fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperat
         }
         6 => KafkaOperation::NewProducer { min: random.below(9) },
         7 => KafkaOperation::TrimAfterSplit { topic, upto: random.below(30) },
+        9..12 => KafkaOperation::Transaction(transaction_operation(random, producer, name)),
         _ => KafkaOperation::ForgetProducers { before: random.below(9_000_000_000) },
     }
 }

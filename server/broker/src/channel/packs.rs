@@ -143,6 +143,7 @@ impl Channel {
             dropped.append(&mut removed.dropped);
 
             let stored = crate::pack::scale(stored, removed.count, count);
+            let first = self.gap_before(first).unwrap_or(first);
             let span =
                 SizeSpan { sequences: first..end, size: Size { count: removed.count, bytes: removed.bytes, stored } };
             // Retention measures the events before the split apart from the others.
@@ -150,6 +151,15 @@ impl Channel {
             self.packed_mut().sizes.push(span, may_join);
         }
         dropped
+    }
+
+    /// Returns where the gap of aborted records before `first` starts, if packed events precede it. It joins the next
+    /// span, so that the number of spans does not grow with that of aborts.
+    fn gap_before(&self, first: u64) -> Option<u64> {
+        let gap = self.packed_sequences().filter(|_| self.has_aborts())?.end..=first;
+
+        // A gap at the split may have been trimmed, and the packs may still hold its events for the partitions.
+        self.split().is_none_or(|split| !gap.contains(&split)).then_some(*gap.start())
     }
 
     /// Stops retaining the packed events among `sequences`.

@@ -17,6 +17,10 @@ pub(super) const DROP_VERSION: u8 = 2;
 pub(super) const MOVE_CURSOR_VERSION: u8 = 2;
 /// The format version of an append with a codec, which needs level 6. Without one, version 1 is written.
 pub(super) const APPEND_VERSION: u8 = 2;
+/// The format version of an append that is part of a transaction, which needs level 6.
+pub(super) const TRANSACTIONAL_APPEND_VERSION: u8 = 3;
+/// The format version of a commit that is part of a transaction, which needs level 6.
+pub(super) const TRANSACTIONAL_CURSOR_VERSION: u8 = 2;
 
 pub(super) const PUBLISH: u8 = 1;
 pub(super) const ACK: u8 = 2;
@@ -58,8 +62,14 @@ pub(super) const REPLACE_PACKS: u8 = 37;
 pub(super) const PACK_PART: u8 = 38;
 pub(super) const SET_CLEAN_POINT: u8 = 39;
 pub(super) const SPLIT_SPAN: u8 = 40;
+pub(super) const INIT_TRANSACTIONS: u8 = 41;
+pub(super) const BEGIN_TRANSACTION: u8 = 42;
+pub(super) const END_TRANSACTION: u8 = 43;
+pub(super) const ABORT_TRANSACTION: u8 = 44;
+pub(super) const FORGET_IDLE_TRANSACTIONS: u8 = 45;
+pub(super) const FORGET_TRANSACTIONS: u8 = 46;
 /// The highest code.
-pub(super) const LAST_CODE: u8 = SPLIT_SPAN;
+pub(super) const LAST_CODE: u8 = FORGET_TRANSACTIONS;
 
 /// Returns the latest format version of an operation.
 pub(super) fn latest_version(code: u8) -> u8 {
@@ -69,7 +79,8 @@ pub(super) fn latest_version(code: u8) -> u8 {
         RELEASE => RELEASE_VERSION,
         DROP => DROP_VERSION,
         MOVE_CURSOR => MOVE_CURSOR_VERSION,
-        APPEND => APPEND_VERSION,
+        APPEND => TRANSACTIONAL_APPEND_VERSION,
+        SET_CURSOR => TRANSACTIONAL_CURSOR_VERSION,
         _ => VERSION,
     }
 }

@@ -4,8 +4,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::codes::{
     APPEND, APPEND_VERSION, FORGET_PRODUCERS, NEW_COORDINATOR, NEW_PRODUCER, SET_CURSOR, SET_GROUP, SET_TOPIC,
-    TRIM_AFTER_SPLIT, VERSION,
+    TRANSACTIONAL_APPEND_VERSION, TRANSACTIONAL_CURSOR_VERSION, TRIM_AFTER_SPLIT, VERSION,
 };
+use super::{ProducerEpoch, TransactionOperation};
 use crate::codec::{
     DecodeError, put_number, put_optional, put_slice, put_text, take_byte, take_bytes, take_number, take_number_u16,
     take_number_u32, take_optional, take_text,
@@ -13,6 +14,9 @@ use crate::codec::{
 use crate::groups::Group;
 use crate::limits::{MAX_APPEND_RECORDS, MAX_COMMIT_METADATA_BYTES, MAX_GROUP_MEMBERS, MAX_PARTITIONS};
 use crate::name::{ChannelId, Name};
+
+/// Stands for the codec of a transactional batch that was not compressed.
+const NO_CODEC: u8 = 0;
 
 /// See the module documentation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +60,8 @@ pub enum KafkaOperation {
         /// The new state, or `None` to delete it.
         group: Option<Group>,
     },
+    /// Begins or ends a transaction, or changes a transactional id.
+    Transaction(TransactionOperation),
 }
 
 /// What identifies a batch of an idempotent producer.
@@ -108,6 +114,8 @@ pub struct Append {
     pub id: Option<BatchId>,
     /// How the producer had compressed the batch. It must be `None` below level 6.
     pub codec: Option<BatchCodec>,
+    /// Whether the batch joins the open transaction of its producer. It must be false below level 6.
+    pub is_transactional: bool,
 }
 
 /// The creation or change of a topic.
@@ -142,6 +150,8 @@ pub struct SetCursor {
     pub offset: u64,
     /// The client's text.
     pub metadata: String,
+    /// The producer with whose open transaction the commit takes effect. It must be `None` below level 6.
+    pub producer: Option<ProducerEpoch>,
 }
 
 impl KafkaOperation {
@@ -155,14 +165,18 @@ impl KafkaOperation {
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        let version =
-            if matches!(self, Self::Append(Append { codec: Some(_), .. })) { APPEND_VERSION } else { VERSION };
+        let version = match self {
+            Self::Append(Append { is_transactional: true, .. }) => TRANSACTIONAL_APPEND_VERSION,
+            Self::Append(Append { codec: Some(_), .. }) => APPEND_VERSION,
+            Self::SetCursor(SetCursor { producer: Some(_), .. }) => TRANSACTIONAL_CURSOR_VERSION,
+            _ => VERSION,
+        };
         let mut put_head = |code: u8, numbers: &[u64]| {
             out.put_slice(&[code, version]);
             numbers.iter().for_each(|number| put_number(out, *number));
         };
         match self {
-            Self::Append(Append { topic, partition, count, timestamp_ms, id, codec }) => {
+            Self::Append(Append { topic, partition, count, timestamp_ms, id, codec, .. }) => {
                 put_head(APPEND, &[topic.0, (*partition).into(), (*count).into()]);
                 put_optional(out, *timestamp_ms, put_number);
                 put_optional(out, *id, |out, id| {
@@ -170,8 +184,8 @@ impl KafkaOperation {
                     put_number(out, id.epoch.into());
                     put_number(out, id.sequence.into());
                 });
-                if let Some(codec) = codec {
-                    out.put_u8(*codec as u8);
+                if version >= APPEND_VERSION {
+                    out.put_u8(codec.map_or(NO_CODEC, |codec| codec as u8));
                 }
             }
             Self::NewProducer { min } => put_head(NEW_PRODUCER, &[*min]),
@@ -187,10 +201,11 @@ impl KafkaOperation {
                     put_slice(out, content);
                 });
             }
-            Self::SetCursor(SetCursor { epoch, topic, partition, group, offset, metadata }) => {
+            Self::SetCursor(SetCursor { epoch, topic, partition, group, offset, metadata, producer }) => {
                 put_head(SET_CURSOR, &[*epoch, topic.0, (*partition).into(), *offset]);
                 put_text(out, group.as_str());
                 put_text(out, metadata);
+                producer.iter().for_each(|producer| ProducerEpoch::encode(out, *producer));
             }
             Self::NewCoordinator { epoch } => put_head(NEW_COORDINATOR, &[*epoch]),
             Self::SetGroup { epoch, name, group } => {
@@ -198,6 +213,7 @@ impl KafkaOperation {
                 put_text(out, name.as_str());
                 put_optional(out, group.as_ref(), put_group);
             }
+            Self::Transaction(operation) => operation.encode(out),
         }
     }
 
@@ -209,7 +225,7 @@ impl KafkaOperation {
             FORGET_PRODUCERS => Self::ForgetProducers { before: take_number(from)? },
             TRIM_AFTER_SPLIT => Self::TrimAfterSplit { topic: ChannelId(take_number(from)?), upto: take_number(from)? },
             SET_TOPIC => Self::SetTopic(take_topic(from)?),
-            SET_CURSOR => Self::SetCursor(take_cursor(from)?),
+            SET_CURSOR => Self::SetCursor(take_cursor(from, version)?),
             NEW_COORDINATOR => Self::NewCoordinator { epoch: take_number(from)? },
             SET_GROUP => Self::SetGroup {
                 epoch: take_number(from)?,
@@ -243,12 +259,17 @@ fn take_append(from: &mut Bytes, version: u8) -> Result<Append, DecodeError> {
         count: take_number_u16(from)?,
         timestamp_ms: take_optional(from, take_number)?,
         id: take_optional(from, take_id)?,
-        codec: match version {
-            ..APPEND_VERSION => None,
-            _ => Some(BatchCodec::from_number(take_byte(from)?).ok_or(DecodeError::Number)?),
-        },
+        codec: if version >= APPEND_VERSION { take_codec(from, version)? } else { None },
+        is_transactional: version == TRANSACTIONAL_APPEND_VERSION,
     };
     if usize::from(append.count) > MAX_APPEND_RECORDS { Err(DecodeError::TooMany) } else { Ok(append) }
+}
+
+fn take_codec(from: &mut Bytes, version: u8) -> Result<Option<BatchCodec>, DecodeError> {
+    match take_byte(from)? {
+        NO_CODEC if version == TRANSACTIONAL_APPEND_VERSION => Ok(None),
+        number => BatchCodec::from_number(number).map(Some).ok_or(DecodeError::Number),
+    }
 }
 
 fn take_topic(from: &mut Bytes) -> Result<SetTopic, DecodeError> {
@@ -264,7 +285,7 @@ fn take_topic(from: &mut Bytes) -> Result<SetTopic, DecodeError> {
     if change.partitions.is_some_and(|count| count > MAX_PARTITIONS) { Err(DecodeError::TooMany) } else { Ok(change) }
 }
 
-fn take_cursor(from: &mut Bytes) -> Result<SetCursor, DecodeError> {
+fn take_cursor(from: &mut Bytes, version: u8) -> Result<SetCursor, DecodeError> {
     let commit = SetCursor {
         epoch: take_number(from)?,
         topic: ChannelId(take_number(from)?),
@@ -272,6 +293,7 @@ fn take_cursor(from: &mut Bytes) -> Result<SetCursor, DecodeError> {
         offset: take_number(from)?,
         group: take_name(from)?,
         metadata: take_text(from)?,
+        producer: (version == TRANSACTIONAL_CURSOR_VERSION).then(|| ProducerEpoch::decode(from)).transpose()?,
     };
     if commit.metadata.len() > MAX_COMMIT_METADATA_BYTES { Err(DecodeError::TooMany) } else { Ok(commit) }
 }

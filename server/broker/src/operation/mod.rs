@@ -8,6 +8,7 @@ mod kafka;
 mod pack;
 #[cfg(test)]
 mod tests;
+mod transaction;
 
 use bytes::Bytes;
 
@@ -15,6 +16,7 @@ pub use self::chain::Step;
 pub use self::encode::put_publish_header;
 pub use self::kafka::{Append, BatchCodec, BatchId, KafkaOperation, SetCursor, SetTopic};
 pub use self::pack::{AddPack, Freed, NewPack, PACK_PART_HEADER, PackOperation, PackShare, ReplacePacks, SplitSpan};
+pub use self::transaction::{ProducerEpoch, TransactionOperation};
 use crate::cursors::{Start, StartRequest, SubscriberKey};
 use crate::name::{ChannelId, Kind, Name};
 use crate::options::{Arrival, KeyHash, PublishOptions};
@@ -337,6 +339,12 @@ pub enum Operation {
 impl From<PackOperation> for Operation {
     fn from(operation: PackOperation) -> Self {
         Self::Pack(Box::new(operation))
+    }
+}
+
+impl From<TransactionOperation> for Operation {
+    fn from(operation: TransactionOperation) -> Self {
+        KafkaOperation::Transaction(operation).into()
     }
 }
 

@@ -16,6 +16,7 @@ fn name(text: &str) -> Name {
 }
 
 fn examples() -> Vec<Operation> {
+    let producer = ProducerEpoch { id: 1 << 50, epoch: 32_766 };
     let sequences: Sequences = [1, 2, 3, 9, 40].into_iter().collect();
     let items = vec![
         MoveItem { sequence: 7, receive_count: 3, expires_at: 0, stored: None, arrival: None },
@@ -141,6 +142,7 @@ fn examples() -> Vec<Operation> {
             timestamp_ms: Some(u64::MAX),
             id: Some(BatchId { producer: 1 << 50, epoch: 3, sequence: 1 << 30 }),
             codec: Some(BatchCodec::Zstd),
+            is_transactional: false,
         })
         .into(),
         KafkaOperation::SetTopic(SetTopic {
@@ -158,6 +160,7 @@ fn examples() -> Vec<Operation> {
             group: name("g"),
             offset: 1 << 40,
             metadata: "é".to_owned(),
+            producer: Some(producer),
         })
         .into(),
         KafkaOperation::SetGroup {
@@ -170,6 +173,22 @@ fn examples() -> Vec<Operation> {
         KafkaOperation::NewProducer { min: 1 << 50 }.into(),
         KafkaOperation::TrimAfterSplit { topic: ChannelId(5), upto: 9 }.into(),
         KafkaOperation::ForgetProducers { before: 7 }.into(),
+        KafkaOperation::Append(Append {
+            topic: ChannelId(9),
+            partition: 0,
+            count: 1,
+            timestamp_ms: None,
+            id: Some(BatchId { producer: 1, epoch: 0, sequence: 0 }),
+            codec: None,
+            is_transactional: true,
+        })
+        .into(),
+        TransactionOperation::Init { name: name("x"), timeout_ms: u32::MAX, min_id: 5, stated: Some(producer) }.into(),
+        TransactionOperation::Begin { producer, connection: u64::MAX }.into(),
+        TransactionOperation::End { producer, commits: true, connection: 4, applied: 9 }.into(),
+        TransactionOperation::Abort { producer: 8, first_entry: 3, is_timeout: true }.into(),
+        TransactionOperation::ForgetIdle { before: 7 }.into(),
+        TransactionOperation::ForgetAll.into(),
         PackOperation::Add(AddPack {
             topic: ChannelId(5),
             first_body: Reference::new(3, 1),
@@ -243,7 +262,15 @@ fn a_cursor_move_without_a_generation_is_written_as_version_1() {
 
 #[test]
 fn an_append_without_a_codec_is_written_as_version_1() {
-    let append = Append { topic: ChannelId(7), partition: 2, count: 3, timestamp_ms: None, id: None, codec: None };
+    let append = Append {
+        topic: ChannelId(7),
+        partition: 2,
+        count: 3,
+        timestamp_ms: None,
+        id: None,
+        codec: None,
+        is_transactional: false,
+    };
     let bytes = Operation::from(KafkaOperation::Append(append)).to_bytes();
 
     assert_eq!(bytes[..], [26, 1, 7, 2, 3, 0, 0]);

@@ -2,6 +2,7 @@
 //! else.
 
 use super::State;
+use super::kafka::transactions::records as transactions;
 use super::packs;
 use super::records::Records;
 use super::snapshot::{outcome_as_numbers, totals_as_list};
@@ -48,6 +49,10 @@ pub(crate) fn digest(state: &State) -> u64 {
     add_records(&mut sum, Records::of_producers(state));
     for (name, group) in state.groups().iter() {
         add_records(&mut sum, Records::of_group(name, group));
+    }
+    add_records(&mut sum, transactions::of_endings(state.transactions()));
+    for id in state.transactions().iter() {
+        add_records(&mut sum, transactions::of_id(id));
     }
     sum.value()
 }
@@ -111,6 +116,7 @@ fn add_channel(sum: &mut Checksum, channel: &Channel) {
     }
     add_records(sum, Records::of_channel(channel));
     add_records(sum, packs::records::of_channel(channel));
+    add_records(sum, transactions::of_channel(channel));
     for (sequence, deliveries) in channel.failed_deliveries.iter() {
         sum.word(sequence);
         sum.word(u64::from(deliveries));

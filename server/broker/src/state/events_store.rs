@@ -49,12 +49,8 @@ impl State {
         start: Start,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        if self.has_kafka_members(name.as_str(), subscriber) {
-            return Err(OperationError::HasKafkaMembers);
-        }
-        let existing = self.channel(Kind::EventsStore, name.as_str());
-        let is_new = existing.and_then(|channel| channel.cursor(subscriber)).is_none();
-        if is_new && existing.is_some_and(Channel::is_at_cursor_limit) {
+        self.check_no_kafka_client(name.as_str(), subscriber)?;
+        if self.channel(Kind::EventsStore, name.as_str()).is_some_and(|channel| !channel.has_space_for(subscriber)) {
             return Err(OperationError::TooManyCursors);
         }
         let id = self.find_or_create(at, Kind::EventsStore, name, context)?;
@@ -82,7 +78,7 @@ impl State {
         if generation < channel.cursor_generation(subscriber) {
             return Ok(Outcome::Advanced { after: before.unwrap_or_default() });
         }
-        if before.is_none() && channel.is_at_cursor_limit() {
+        if !channel.has_space_for(subscriber) {
             return Err(OperationError::TooManyCursors);
         }
         // An older position that is committed late must not move the cursor backward.
@@ -107,9 +103,7 @@ impl State {
         self.documents.require(CATALOG_LEVEL)?;
         let channel = self.stored_events(id).filter(|channel| channel.cursor(subscriber).is_some());
         let channel = channel.ok_or(OperationError::Conflict)?;
-        if self.has_kafka_members(channel.name(), subscriber) {
-            return Err(OperationError::HasKafkaMembers);
-        }
+        self.check_no_kafka_client(channel.name(), subscriber)?;
 
         let keeps_history = self.documents.level() >= CLIENT_LEVEL;
         let cursor = to.map(|start| Cursor { after: channel.initial_cursor(start), last_used: context.time });
@@ -171,11 +165,16 @@ impl Channel {
     /// Returns the first event that a subscriber could miss if it lost its cursor, or `u64::MAX` if the channel is
     /// empty.
     fn first_retained(&self) -> u64 {
-        self.first_sequence().unwrap_or(u64::MAX)
+        self.first_sequence().map_or(u64::MAX, |_| self.start())
     }
 
-    pub(super) fn is_at_cursor_limit(&self) -> bool {
-        self.cursors.len() >= MAX_CURSORS_PER_CHANNEL
+    /// Returns whether a subscriber has a cursor or may get one. Space is reserved for the groups with pending offsets.
+    pub(super) fn has_space_for(&self, subscriber: &SubscriberKey) -> bool {
+        let reserved = self.topic.as_ref().map_or(0, |topic| topic.pending.group_count());
+
+        self.cursors.len() + reserved < MAX_CURSORS_PER_CHANNEL
+            || self.cursor(subscriber).is_some()
+            || (subscriber.is_group() && self.has_pending_offset(subscriber.name()))
     }
 
     /// Returns the initial cursor for a start position: the sequence just before the first event to deliver.
@@ -184,9 +183,9 @@ impl Channel {
         let first = self.start();
         let next = self.next_sequence();
         let begin = match start {
-            Start::New => next,
+            Start::New => self.stable_sequence(),
             Start::First => first,
-            Start::Last => self.last_sequence().unwrap_or(next),
+            Start::Last => self.last_stable_event().unwrap_or_else(|| self.stable_sequence()),
             Start::At(sequence) => sequence.clamp(first, next),
         };
         begin - 1

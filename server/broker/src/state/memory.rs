@@ -72,10 +72,14 @@ impl Default for EvictionCursor {
 }
 
 impl State {
-    /// Returns the memory used by the index: channels, runs, copies, delayed messages, bitmaps and expiry lists.
+    /// Returns the memory used by the index: channels, runs, copies, delayed messages, bitmaps, expiry lists and
+    /// transactions.
     #[must_use]
     pub fn index_bytes(&self) -> u64 {
-        self.channel_memory.total + self.timers.index_bytes() + self.expiries.index_bytes()
+        self.channel_memory.total
+            + self.timers.index_bytes()
+            + self.expiries.index_bytes()
+            + self.transactions().index_bytes()
     }
 
     /// Returns the part of the index's memory used by messages that were stored again or released after a delay. These

@@ -10,6 +10,7 @@ use bytes::{Buf, Bytes};
 use super::State;
 use super::expiries::{Expiries, Expiring, ExpiryKey};
 use super::kafka::records::{self as kafka, COMMITS, COUNTERS, MEMBER_PART, TOPIC};
+use super::kafka::transactions::records::{self as transactions, ENDINGS, OFFSETS, OWN_START, PENDING_OFFSETS};
 use super::memory::ChannelMemory;
 use super::packs::records::{self as packs, PACKED, PACKS};
 use super::snapshot::{
@@ -30,6 +31,7 @@ use crate::limits::{
     BITS_PER_BLOCK, COPIES_PER_BLOCK, Limits, MAX_CURSORS_PER_CHANNEL, RUNS_PER_BLOCK, TIMERS_PER_BLOCK,
 };
 use crate::name::{ChannelId, Kind, Name};
+use crate::operation::ProducerEpoch;
 use crate::options::Arrival;
 use crate::origins::Origin;
 use crate::reference::Reference;
@@ -99,6 +101,7 @@ struct PartialState {
     building: Option<PartialChannel>,
     origin: Option<PartialOrigin>,
     kafka: kafka::Reader,
+    transactions: transactions::Reader,
     /// The number of timers per channel, to be checked against the channels' own counters.
     delayed: BTreeMap<ChannelId, u64>,
     /// Timers of old snapshots, which stored them individually instead of in blocks.
@@ -168,6 +171,7 @@ impl SnapshotLoader {
                 building: None,
                 origin: None,
                 kafka: kafka::Reader::default(),
+                transactions: transactions::Reader::default(),
                 delayed: BTreeMap::new(),
                 timers: Vec::new(),
                 names: BTreeSet::new(),
@@ -234,25 +238,21 @@ fn read_header(header: &mut Bytes) -> Result<(u8, State), RestoreError> {
     Ok((version, state))
 }
 
+/// Returns whether a record continues the channel before it.
+fn belongs_to_channel(tag: u8) -> bool {
+    let is_common = matches!(tag, FULL | PARTIAL | CURSORS | GENERATIONS | START_HISTORIES | RUNS | COPIES);
+    let is_of_queue = matches!(tag, FAILED_DELIVERIES | BACKOFFS);
+    let is_of_topic = matches!(tag, TOPIC..=COMMITS | PACKED..=PACKS | OWN_START..=PENDING_OFFSETS);
+
+    is_common || is_of_queue || is_of_topic
+}
+
 impl PartialState {
     fn record(&mut self, tag: u8, record: &mut Bytes) -> Result<(), RestoreError> {
         if tag != RESULTS {
             self.finish_origin()?;
         }
-        if !matches!(
-                   tag,
-                   FULL | PARTIAL
-                       | CURSORS
-                       | GENERATIONS
-                       | START_HISTORIES
-                       | FAILED_DELIVERIES
-                       | BACKOFFS
-                       | RUNS
-                       | COPIES
-                       | TOPIC..=COMMITS
-        | PACKED..=PACKS
-               )
-        {
+        if !belongs_to_channel(tag) {
             self.finish_channel()?;
         }
         let unreadable = |_: Malformed| RestoreError::Record(tag);
@@ -300,6 +300,10 @@ impl PartialState {
             TOPIC..=COMMITS => kafka::read_of_channel(tag, record, self.channel()?).ok_or(RestoreError::Record(tag)),
             PACKED..=PACKS => packs::read(tag, record, self.channel()?).ok_or(RestoreError::Record(tag)),
             COUNTERS..=MEMBER_PART => self.kafka.read(tag, record, &mut self.state).ok_or(RestoreError::Record(tag)),
+            OWN_START..=PENDING_OFFSETS => {
+                transactions::read_of_channel(tag, record, self.channel()?).ok_or(RestoreError::Record(tag))
+            }
+            ENDINGS..=OFFSETS => self.transactions.read(tag, record, &mut self.state).ok_or(RestoreError::Record(tag)),
             other => Err(RestoreError::Record(other)),
         }
     }
@@ -443,6 +447,7 @@ impl PartialState {
         self.finish_channel()?;
         self.finish_timers()?;
         self.kafka.finish(&mut self.state).ok_or(RestoreError::Inconsistent("a Kafka topic or group is invalid"))?;
+        self.transactions.finish(&mut self.state).ok_or(RestoreError::Inconsistent("a transaction is invalid"))?;
         for channel in self.state.channels.values() {
             let delayed = self.delayed.get(&channel.id()).copied().unwrap_or_default();
             if channel.totals.delayed != delayed {
@@ -761,6 +766,11 @@ fn read_outcome(record: &mut Bytes) -> Option<Outcome> {
             16 => OperationError::Fenced,
             17 => OperationError::GroupLimit,
             18 => OperationError::HasKafkaMembers,
+            19 => OperationError::UnknownProducer,
+            20 => OperationError::NoTransaction,
+            21 => OperationError::TransactionLimit,
+            22 => OperationError::OlderConnection,
+            23 => OperationError::OffsetPending,
             _ => return None,
         }),
         12 => Outcome::Trimmed { count: first },
@@ -771,6 +781,7 @@ fn read_outcome(record: &mut Bytes) -> Option<Outcome> {
         17 => Outcome::Duplicate { time: first },
         18 => Outcome::AlreadyAppended { sequence: first, time: second },
         19 => Outcome::ProducerId { id: first },
+        20 => Outcome::Initialized { producer: ProducerEpoch { id: first, epoch: second.try_into().ok()? } },
         _ => return None,
     })
 }

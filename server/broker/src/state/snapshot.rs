@@ -5,7 +5,7 @@
 //! A record consists of its length, its tag and its content. The stream starts with a header and ends with a checksum
 //! of everything before it. Each channel is written as its header, its settled set, its cursors, its blocks of runs and
 //! its blocks of copies. The blocks of delayed messages follow, minute by minute, and then the expiry lists, the
-//! origins, the catalog, the keys, and Kafka's producers and groups.
+//! origins, the catalog, the keys, and Kafka's producers, groups and transactions.
 
 use std::collections::btree_map;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::State;
 use super::expiries::ExpiryKey;
+use super::kafka::transactions::records as transactions;
 use super::packs;
 use super::records::Records;
 use super::referenced::ReferenceWalk;
@@ -70,7 +71,8 @@ pub(crate) const GENERATIONS: u8 = 16;
 pub(crate) const BACKOFFS: u8 = 17;
 pub(crate) const DEDUP_KEYS: u8 = 18;
 pub(crate) const DELAYED_OPTIONS: u8 = 19;
-// The tags from 20 to 28 are in `kafka::records`, and those from 30 to 32 in `packs::records`.
+// The tags from 20 to 28 are in `kafka::records`, 30 to 32 in `packs::records`, and 33 to 39 in
+// `kafka::transactions::records`.
 pub(crate) const START_HISTORIES: u8 = 29;
 
 /// Max number of items in one record.
@@ -158,6 +160,8 @@ enum Stage {
     Producers,
     /// The Kafka groups whose names sort after this one.
     Groups(Arc<str>),
+    /// The transactional ids whose producer ids are above this one.
+    Transactions(u64),
     End,
     Done,
 }
@@ -265,6 +269,7 @@ impl SnapshotChunks {
                     self.start_histories(&channel);
                     self.records(Records::of_channel(&channel));
                     self.records(packs::records::of_channel(&channel));
+                    self.records(transactions::of_channel(&channel));
                     self.failed_deliveries(&channel);
                     Stage::Runs(channel, 0)
                 }
@@ -294,6 +299,16 @@ impl SnapshotChunks {
                 Some((name, group)) => {
                     self.records(Records::of_group(&name, &group));
                     Stage::Groups(name)
+                }
+                None => {
+                    self.records(transactions::of_endings(self.state.transactions()));
+                    Stage::Transactions(0)
+                }
+            },
+            Stage::Transactions(after) => match self.state.transactions().after(after) {
+                Some(id) => {
+                    self.records(transactions::of_id(&id));
+                    Stage::Transactions(id.producer.id)
                 }
                 None => Stage::End,
             },
@@ -663,6 +678,7 @@ pub(crate) fn outcome_as_numbers(outcome: Outcome) -> (u8, u64, u64) {
         Outcome::Duplicate { time } => (17, time, 0),
         Outcome::AlreadyAppended { sequence, time } => (18, sequence, time),
         Outcome::ProducerId { id } => (19, id, 0),
+        Outcome::Initialized { producer } => (20, producer.id, producer.epoch.into()),
     }
 }
 
@@ -686,6 +702,11 @@ fn error_number(error: OperationError) -> u64 {
         OperationError::Fenced => 16,
         OperationError::GroupLimit => 17,
         OperationError::HasKafkaMembers => 18,
+        OperationError::UnknownProducer => 19,
+        OperationError::NoTransaction => 20,
+        OperationError::TransactionLimit => 21,
+        OperationError::OlderConnection => 22,
+        OperationError::OffsetPending => 23,
     }
 }
 

@@ -28,13 +28,13 @@ pub(crate) fn restart(broker: &mut Broker) {
     broker.state = restored;
 }
 
-fn event(channel: &str, record: Option<RecordOptions>) -> Operation {
+pub(crate) fn event(channel: &str, record: Option<RecordOptions>) -> Operation {
     let options = record.map(|record| Box::new(PublishOptions { record: Some(record), ..PublishOptions::default() }));
     let channel = name(channel);
     Operation::Publish { kind: Kind::EventsStore, channel, delay_ms: 0, expiration_ms: 0, options, message: "e".into() }
 }
 
-fn id_of(broker: &Broker, topic: &str) -> Option<ChannelId> {
+pub(crate) fn id_of(broker: &Broker, topic: &str) -> Option<ChannelId> {
     broker.state.channel(Kind::EventsStore, topic).map(Channel::id)
 }
 
@@ -54,7 +54,15 @@ pub(crate) fn set_topic(
 }
 
 fn batch(topic: ChannelId, partition: u16, count: u16, id: Option<BatchId>) -> Vec<Operation> {
-    let append = KafkaOperation::Append(Append { topic, partition, count, timestamp_ms: Some(5), id, codec: None });
+    let append = KafkaOperation::Append(Append {
+        topic,
+        partition,
+        count,
+        timestamp_ms: Some(5),
+        id,
+        codec: None,
+        is_transactional: false,
+    });
     std::iter::once(append.into()).chain(vec![event("t", None); count.into()]).collect()
 }
 
@@ -79,28 +87,36 @@ fn id(producer: u64, epoch: u16, sequence: u32) -> Option<BatchId> {
     Some(BatchId { producer, epoch, sequence })
 }
 
-fn offsets(broker: &Broker) -> Vec<(u64, u64)> {
+pub(crate) fn offsets(broker: &Broker) -> Vec<(u64, u64)> {
     let partitions = broker.state.partitions(broker.state.topic("t").unwrap());
     partitions.map(|partition| (partition.offsets().start, partition.offsets().end)).collect()
 }
 
-fn commit(broker: &mut Broker, group: &str, partition: u16, offset: u64, metadata: &str) -> Outcome {
+pub(crate) fn commit(broker: &mut Broker, group: &str, partition: u16, offset: u64, metadata: &str) -> Outcome {
     let epoch = broker.state.groups().epoch();
     let topic = id_of(broker, "t").unwrap_or_default();
-    let commit = SetCursor { epoch, topic, partition, group: name(group), offset, metadata: metadata.to_owned() };
+    let commit = SetCursor {
+        epoch,
+        topic,
+        partition,
+        group: name(group),
+        offset,
+        metadata: metadata.to_owned(),
+        producer: None,
+    };
     broker.apply(KafkaOperation::SetCursor(commit).into())
 }
 
-fn committed(broker: &Broker, group: &str, partition: u16) -> Option<(u64, String)> {
+pub(crate) fn committed(broker: &Broker, group: &str, partition: u16) -> Option<(u64, String)> {
     let partition = broker.state.partition(broker.state.topic("t")?, partition)?;
     partition.committed(&key(group)).map(|(offset, metadata)| (offset, metadata.to_owned()))
 }
 
-fn key(group: &str) -> SubscriberKey {
+pub(crate) fn key(group: &str) -> SubscriberKey {
     SubscriberKey::group(&name(group))
 }
 
-fn set_group(group: &str, members: Option<Vec<Bytes>>) -> Operation {
+pub(crate) fn set_group(group: &str, members: Option<Vec<Bytes>>) -> Operation {
     let state = members.map(|members| Group { header: "h".into(), topics: vec!["t".to_owned()], members });
     KafkaOperation::SetGroup { epoch: 0, name: name(group), group: state }.into()
 }
@@ -330,7 +346,15 @@ fn the_writes_of_an_earlier_coordinator_are_rejected() {
     );
     restart(&mut broker);
     let topic = id_of(&broker, "t").unwrap();
-    let late = SetCursor { epoch: 0, topic, partition: 0, group: name("g"), offset: 0, metadata: String::new() };
+    let late = SetCursor {
+        epoch: 0,
+        topic,
+        partition: 0,
+        group: name("g"),
+        offset: 0,
+        metadata: String::new(),
+        producer: None,
+    };
     assert_eq!(broker.apply_all(&[KafkaOperation::SetCursor(late).into(), set_group("g", None)]).0, [fenced; 2]);
 }
 
@@ -456,7 +480,15 @@ fn random_step(broker: &mut Broker, random: &mut Random) -> String {
 /// Appends two records to the topic `t`.
 fn append_compressed(broker: &mut Broker, partition: u16, codec: BatchCodec) -> Outcome {
     let topic = id_of(broker, "t").unwrap();
-    let append = Append { topic, partition, count: 2, timestamp_ms: None, id: None, codec: Some(codec) };
+    let append = Append {
+        topic,
+        partition,
+        count: 2,
+        timestamp_ms: None,
+        id: None,
+        codec: Some(codec),
+        is_transactional: false,
+    };
 
     broker.apply_all(&[KafkaOperation::Append(append).into(), event("t", None), event("t", None)]).0[0]
 }

@@ -15,3 +15,4 @@ mod operations;
 mod packs;
 mod random_operations;
 mod resume;
+mod transactions;

@@ -13,7 +13,7 @@ pub(crate) use self::epoch::with_leader_epoch;
 pub(crate) use self::read::{Batch, BatchError, RecordBytes};
 pub use self::read::{MAX_BATCH_HEADERS, MAX_DECOMPRESSED_BYTES};
 pub use self::write::MAX_FETCHED_BATCH_BYTES;
-pub(crate) use self::write::{compressed, encode};
+pub(crate) use self::write::{abort_marker, compressed, encode};
 
 const MAGIC: u8 = 2;
 /// The positions of fields in a batch. The length and the checksum each cover everything after themselves.
@@ -22,6 +22,7 @@ const LEADER_EPOCH_AT: usize = 12;
 const MAGIC_AT: usize = 16;
 const CHECKSUM_AT: usize = 17;
 const ATTRIBUTES_AT: usize = 21;
+const PRODUCER_AT: usize = 43;
 const RECORDS_AT: usize = 61;
 
 /// The bits of a batch's attributes.

@@ -30,8 +30,6 @@ pub(crate) enum BatchError {
     Truncated,
     #[error("only record batches in format 2 are supported: use a client for Kafka 0.11 or later")]
     OldFormat,
-    #[error("{}", errors::NO_TRANSACTIONS)]
-    Transactional,
     #[error("the record batch is invalid: {0}")]
     Invalid(&'static str),
     #[error("the batch has more than {MAX_BATCH_RECORDS} records or {MAX_BATCH_HEADERS} headers: lower batch.size")]
@@ -47,7 +45,6 @@ impl BatchError {
         match self {
             Self::Checksum | Self::Truncated => errors::CORRUPT_MESSAGE,
             Self::OldFormat | Self::Invalid(_) => errors::INVALID_RECORD,
-            Self::Transactional => errors::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
             Self::TooManyItems | Self::TooLarge => errors::MESSAGE_TOO_LARGE,
         }
     }
@@ -67,6 +64,7 @@ impl From<DecompressError> for BatchError {
 #[derive(Clone, Debug)]
 pub(crate) struct Batch {
     pub(crate) producer: Option<ProducerSequence>,
+    pub(crate) is_transactional: bool,
     pub(crate) codec: Option<BatchCodec>,
     /// The records as they were sent.
     pub(crate) payload: Bytes,
@@ -101,9 +99,6 @@ impl Batch {
         if attributes & CONTROL_BIT != 0 {
             return Err(BatchError::Invalid("clients may not write control batches"));
         }
-        if attributes & TRANSACTIONAL_BIT != 0 {
-            return Err(BatchError::Transactional);
-        }
         if count <= 0 || last_offset_delta != count - 1 {
             return Err(BatchError::Invalid("its count of records is wrong"));
         }
@@ -115,6 +110,7 @@ impl Batch {
         }
         Ok(Self {
             producer: (producer.id >= 0).then_some(producer),
+            is_transactional: attributes & TRANSACTIONAL_BIT != 0,
             codec: codec(attributes)?,
             payload: bytes.slice(RECORDS_AT..),
             count: count as usize,

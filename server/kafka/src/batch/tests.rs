@@ -95,7 +95,6 @@ fn invalid_batches_get_kafkas_error_codes() {
         ("format 1", changed(MAGIC_AT, 1), 87),
         ("a control batch", changed(ATTRIBUTES_AT + 1, CONTROL_BIT as u8), 87),
         ("an unknown codec", changed(ATTRIBUTES_AT + 1, 5), 87),
-        ("a transaction", changed(ATTRIBUTES_AT + 1, TRANSACTIONAL_BIT as u8), 53),
         ("a wrong count", changed(RECORDS_AT - 1, 2), 87),
         ("a wrong record length", changed(RECORDS_AT, 2), 87),
         ("a producer without a sequence", changed(RECORDS_AT - 18, 0), 87),

@@ -5,7 +5,10 @@ use kubemq_broker::BatchCodec;
 use kubemq_node::types::kafka::Record;
 
 use super::compression::compress;
-use super::{ATTRIBUTES_AT, CHECKSUM_AT, LEADER_EPOCH_AT, LENGTH_AT, LOG_APPEND_TIME_BIT, MAGIC, RECORDS_AT};
+use super::{
+    ATTRIBUTES_AT, CHECKSUM_AT, CONTROL_BIT, LEADER_EPOCH_AT, LENGTH_AT, LOG_APPEND_TIME_BIT, MAGIC, PRODUCER_AT,
+    RECORDS_AT, TRANSACTIONAL_BIT,
+};
 use crate::protocol::codec::put_varint;
 
 /// The most that a record's length, attributes and deltas take.
@@ -34,6 +37,25 @@ pub(crate) fn encode(records: &[Record], next_offset: i64, is_log_append_time: b
     if records.is_empty() {
         put_batch(&mut buffer, &[], next_offset - 1..next_offset, attributes);
     }
+    buffer.freeze()
+}
+
+/// Encodes the marker that ends an aborted transaction, as the last offset before `next_offset`.
+///
+/// The consumer has got none of that transaction's records, so the marker only moves its position. KafkaJS does not
+/// move on after an empty batch.
+pub(crate) fn abort_marker(next_offset: i64) -> Bytes {
+    // The key is a version and the type, and the value a version and the coordinator's epoch.
+    let key = Some(Bytes::from_static(&[0; 4]));
+    let value = Some(Bytes::from_static(&[0; 6]));
+    let marker = Record { offset: next_offset - 1, key, value, ..Record::default() };
+
+    let mut buffer = BytesMut::new();
+    put_batch(&mut buffer, &[marker], next_offset - 1..next_offset, TRANSACTIONAL_BIT | CONTROL_BIT);
+
+    // A marker needs a producer id and an epoch. No producer has the id 0.
+    buffer[PRODUCER_AT..PRODUCER_AT + 8 + 2].fill(0);
+    seal(&mut buffer);
     buffer.freeze()
 }
 

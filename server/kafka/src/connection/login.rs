@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kubemq_node::session::{Caller, Gateway};
+use kubemq_node::session::{Caller, Gateway, KafkaConnection};
 use kubemq_node::types::kafka::Address;
 use kubemq_runtime::Instant;
 use kubemq_wire::auth::ConnectionInfo;
@@ -22,6 +22,7 @@ const MAX_SESSION_LIFETIME_MS: i64 = 365 * 24 * 3600 * 1000;
 pub(super) struct Login<'a> {
     port: &'a Port,
     gateway: Gateway,
+    connection: KafkaConnection,
     peer: ConnectionInfo,
     own_address: Address,
     is_java: bool,
@@ -54,7 +55,18 @@ impl<'a> Login<'a> {
             true => None,
             false => Some(port.admission.authenticate_connection(None, &peer).await.map_err(|_| End::Closed)?),
         };
-        Ok(Self { port, gateway, peer, own_address, is_java: false, caller, user: None, exchange: None, context: None })
+        Ok(Self {
+            port,
+            connection: gateway.kafka_connection(),
+            gateway,
+            peer,
+            own_address,
+            is_java: false,
+            caller,
+            user: None,
+            exchange: None,
+            context: None,
+        })
     }
 
     /// Records the client library, which ApiVersions names before any other request.
@@ -87,7 +99,7 @@ impl<'a> Login<'a> {
             Context {
                 port: self.port,
                 session,
-                kafka,
+                kafka: kafka.on_connection(self.connection.clone()),
                 client_id,
                 own_address: self.own_address.clone(),
                 is_java: self.is_java,

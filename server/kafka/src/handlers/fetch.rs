@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_broker::BatchCodec;
 use kubemq_node::session::KafkaSession;
-use kubemq_node::types::kafka::{self, KafkaResult, OffsetQuery};
+use kubemq_node::types::kafka::{self, Isolation, KafkaResult, OffsetQuery};
 
 use super::{Context, Response, partition};
 use crate::port::IDLE_TIMEOUT;
@@ -64,6 +64,7 @@ pub(super) async fn fetch(context: &Context<'_>, header: &Header, mut request: F
         max_wait: Duration::from_millis(unsigned(request.max_wait_ms)).min(IDLE_TIMEOUT),
         min_bytes: unsigned(request.min_bytes),
         max_bytes: unsigned(request.max_bytes),
+        isolation: isolation(request.isolation_level),
     };
     let fetched = session.fetch(&query).await;
 
@@ -91,6 +92,10 @@ pub(super) async fn fetch(context: &Context<'_>, header: &Header, mut request: F
     responses.extend(unresolved);
     let response = FetchResponse { responses, ..FetchResponse::default() };
     Some(Response { pieces: header.encode_response(&response), memory: fetched.memory })
+}
+
+fn isolation(level: i8) -> Isolation {
+    if level == 0 { Isolation::ReadUncommitted } else { Isolation::ReadCommitted }
 }
 
 /// Compresses the records of a response. `codecs` has one item for each of its partitions.
@@ -159,12 +164,13 @@ fn encode(wanted: &FetchPartition, result: KafkaResult<kafka::FetchedPartition>,
     let response = FetchedPartition { partition_index: wanted.partition, error_code, ..FetchedPartition::default() };
     let Ok(read) = result else { return response };
     let records = match read.next_offset > wanted.fetch_offset {
+        true if read.records.is_empty() && read.has_aborts => batch::abort_marker(read.next_offset),
         true => batch::encode(&read.records, read.next_offset, read.is_log_append_time),
         false => Bytes::new(),
     };
     FetchedPartition {
         high_watermark: read.high_watermark,
-        last_stable_offset: read.high_watermark,
+        last_stable_offset: read.last_stable_offset,
         log_start_offset: read.log_start_offset,
         records: batch::with_leader_epoch(records, epoch),
         ..response
@@ -190,7 +196,7 @@ pub(super) async fn list_offsets(session: &KafkaSession, mut request: ListOffset
         partitions.filter_map(|it| Some((partition(&topic.name, it.partition_index), query(it.timestamp)?)))
     });
     let queries: Vec<_> = queries.collect();
-    let mut results = session.list_offsets(&queries).await.into_iter();
+    let mut results = session.list_offsets(&queries, isolation(request.isolation_level)).await.into_iter();
 
     let epoch = session.leader_epoch();
     let topics = request.topics.into_iter().map(|topic| {

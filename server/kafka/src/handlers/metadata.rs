@@ -135,12 +135,11 @@ fn coordinator(context: &Context<'_>, key_type: i8) -> FindCoordinatorResponse {
     };
 
     match key_type {
-        GROUP_KEY => {
+        GROUP_KEY | TRANSACTION_KEY => {
             let leader = context.cluster().leader;
             let port = leader.address.port.into();
             FindCoordinatorResponse { node_id: leader.id, host: leader.address.host, port, ..Default::default() }
         }
-        TRANSACTION_KEY => failure(errors::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, errors::NO_TRANSACTIONS),
-        _ => failure(errors::INVALID_REQUEST, "KubeMQ has coordinators only for consumer groups"),
+        _ => failure(errors::INVALID_REQUEST, "KubeMQ has coordinators only for consumer groups and transactions"),
     }
 }

@@ -12,6 +12,7 @@ mod offsets;
 pub(crate) mod produce;
 mod spare_brokers;
 mod topics;
+mod transactions;
 mod unsupported;
 
 use std::collections::BTreeSet;
@@ -106,7 +107,13 @@ pub(crate) async fn handle(context: &Context<'_>, header: &Header, request: Requ
         Request::Fetch(request) => Box::pin(fetch::fetch(context, header, request)).await?,
         Request::ListOffsets(request) => respond!(fetch::list_offsets(kafka, request)),
         Request::OffsetForLeaderEpoch(request) => respond!(epochs::ends(kafka, request)),
-        Request::InitProducerId(request) => respond!(produce::init_producer_id(context, request)),
+        Request::InitProducerId(request) => respond!(transactions::init_producer_id(context, version, request)),
+        Request::AddPartitionsToTxn(request) => respond!(transactions::add_partitions(context, version, request)),
+        Request::AddOffsetsToTxn(request) => respond!(transactions::add_offsets(context, version, request)),
+        Request::TxnOffsetCommit(request) => respond!(transactions::commit_offsets(context, request)),
+        Request::EndTxn(request) => respond!(transactions::end(context, version, request)),
+        Request::ListTransactions(request) => respond!(transactions::list(kafka, request)),
+        Request::DescribeTransactions(request) => respond!(transactions::describe(kafka, request)),
         Request::Metadata(request) => {
             Response::new(header, &Box::pin(metadata::metadata(context, version, request)).await?)
         }

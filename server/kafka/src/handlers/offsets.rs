@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kubemq_node::session::KafkaSession;
-use kubemq_node::types::kafka::{CommittedOffset, ErrorCode, KafkaError, KafkaResult, Membership};
+use kubemq_node::types::kafka::{CommittedOffset, ErrorCode, KafkaError, KafkaResult, Membership, TopicPartition};
 
 use super::groups::identity;
 use super::{partition, remove_repeats};
@@ -32,7 +32,7 @@ pub(super) async fn commit(session: &KafkaSession, mut request: OffsetCommitRequ
 }
 
 /// Pairs the partitions of a topic with the next results.
-fn topic_errors(
+pub(super) fn topic_errors(
     name: String,
     partitions: impl Iterator<Item = i32>,
     results: &mut impl Iterator<Item = KafkaResult<()>>,
@@ -58,8 +58,12 @@ pub(super) async fn fetch(
     let no_leader = ErrorCode::CoordinatorLoadInProgress.number();
     let mut groups: Vec<CommittedGroup> = Vec::new();
     for group in request.groups {
-        let single =
-            OffsetFetchRequest { group_id: group.group_id.clone(), topics: group.topics, ..Default::default() };
+        let single = OffsetFetchRequest {
+            group_id: group.group_id.clone(),
+            topics: group.topics,
+            require_stable: request.require_stable,
+            groups: Vec::new(),
+        };
         // The request waits for a leader only once.
         let found = match groups.last().is_some_and(|last| last.error_code == no_leader) {
             true => OffsetFetchResponse { error_code: no_leader, ..Default::default() },
@@ -72,6 +76,46 @@ pub(super) async fn fetch(
 }
 
 async fn fetch_group(session: &KafkaSession, version: i16, request: OffsetFetchRequest) -> OffsetFetchResponse {
+    if !request.require_stable {
+        return fetch_committed(session, version, request).await;
+    }
+
+    let pending = match session.pending_partitions(&request.group_id).await.map_err(fetch_error) {
+        Ok(pending) => pending,
+        Err(error) => return OffsetFetchResponse { error_code: error.code.number(), ..Default::default() },
+    };
+
+    let wants_all = request.topics.is_none();
+    let mut response = fetch_committed(session, version, request).await;
+    if response.error_code == errors::NONE {
+        mark_unstable(&mut response.topics, pending, wants_all);
+    }
+    response
+}
+
+/// Replaces the offsets that an open transaction may still change with an error, which the consumer retries. With
+/// `adds_missing`, it also lists the partitions that have no other offset.
+fn mark_unstable(topics: &mut Vec<CommittedTopic>, mut pending: BTreeSet<TopicPartition>, adds_missing: bool) {
+    let error_code = ErrorCode::UnstableOffsetCommit.number();
+    let unstable = |partition_index| CommittedPartition { partition_index, error_code, ..Default::default() };
+
+    for CommittedTopic { name, partitions } in topics.iter_mut() {
+        for found in partitions {
+            if pending.remove(&partition(name, found.partition_index)) && found.error_code == errors::NONE {
+                *found = unstable(found.partition_index);
+            }
+        }
+    }
+
+    for at in pending.into_iter().filter(|_| adds_missing) {
+        match topics.iter_mut().find(|topic| topic.name == at.topic) {
+            Some(topic) => topic.partitions.push(unstable(at.partition)),
+            None => topics.push(CommittedTopic { name: at.topic, partitions: vec![unstable(at.partition)] }),
+        }
+    }
+}
+
+async fn fetch_committed(session: &KafkaSession, version: i16, request: OffsetFetchRequest) -> OffsetFetchResponse {
     let Some(mut topics) = request.topics else { return fetch_all(session, &request.group_id).await };
     let mut seen = BTreeSet::new();
     let mut wanted = Vec::new();

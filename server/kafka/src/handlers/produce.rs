@@ -1,4 +1,4 @@
-//! Produce and InitProducerId.
+//! Produce.
 
 use bytes::Bytes;
 use kubemq_broker::{BatchCodec, Kind};
@@ -12,9 +12,7 @@ use crate::batch::compression::{DecompressError, decompress};
 use crate::batch::{Batch, BatchError, MAX_DECOMPRESSED_BYTES, RecordBytes};
 use crate::errors;
 use crate::protocol::Header;
-use crate::protocol::messages::{
-    InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse, ProducedPartition, ProducedTopic,
-};
+use crate::protocol::messages::{ProduceRequest, ProduceResponse, ProducedPartition, ProducedTopic};
 
 /// The decoded batches of a request are submitted, and their memory is reused, once they have this size.
 const SUBMIT_BYTES: usize = 4 * 1024 * 1024;
@@ -41,9 +39,6 @@ pub(crate) async fn submit(
     memory: &mut Reservation,
 ) -> Producing {
     let request_error = match request.acks {
-        _ if is_transactional(request.transactional_id.as_deref()) => {
-            Some((errors::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, errors::NO_TRANSACTIONS))
-        }
         -1..=1 => None,
         _ => Some((errors::INVALID_REQUIRED_ACKS, "acks must be 0, 1 or all")),
     };
@@ -149,6 +144,7 @@ impl Decoder<'_> {
         Ok(ProduceBatch {
             to,
             producer: batch.producer,
+            is_transactional: batch.is_transactional,
             wire_bytes: bytes.len(),
             codec: batch.codec,
             records: records.decode(),
@@ -179,22 +175,5 @@ impl Decoder<'_> {
         let missing = (self.used + bytes).saturating_sub(self.reserved);
         self.memory.add(missing).await;
         self.reserved += missing;
-    }
-}
-
-/// Some clients send an empty id instead of none.
-fn is_transactional(id: Option<&str>) -> bool {
-    id.is_some_and(|id| !id.is_empty())
-}
-
-pub(super) async fn init_producer_id(context: &Context<'_>, request: InitProducerIdRequest) -> InitProducerIdResponse {
-    let failure = |error_code| InitProducerIdResponse { error_code, producer_epoch: -1, ..Default::default() };
-    if is_transactional(request.transactional_id.as_deref()) {
-        context.warn(errors::NO_TRANSACTIONS, None);
-        return failure(errors::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
-    }
-    match context.kafka.new_producer_id().await {
-        Ok(producer_id) => InitProducerIdResponse { producer_id, ..Default::default() },
-        Err(error) => failure(error.code.number()),
     }
 }

@@ -36,6 +36,10 @@ macro_rules! with_apis {
             DeleteRecords 21, 0..=2, 2, DeleteRecordsRequest DeleteRecordsResponse;
             InitProducerId 22, 0..=5, 2, InitProducerIdRequest InitProducerIdResponse;
             OffsetForLeaderEpoch 23, 2..=4, 4, OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse;
+            AddPartitionsToTxn 24, 0..=3, 3, AddPartitionsToTxnRequest AddPartitionsToTxnResponse;
+            AddOffsetsToTxn 25, 0..=3, 3, AddOffsetsToTxnRequest AddOffsetsToTxnResponse;
+            EndTxn 26, 0..=3, 3, EndTxnRequest EndTxnResponse;
+            TxnOffsetCommit 28, 0..=3, 3, TxnOffsetCommitRequest TxnOffsetCommitResponse;
             DescribeAcls 29, 0..=3, 2, DescribeAclsRequest DescribeAclsResponse;
             CreateAcls 30, 0..=3, 2, CreateAclsRequest CreateAclsResponse;
             DeleteAcls 31, 0..=3, 2, DeleteAclsRequest DeleteAclsResponse;
@@ -55,6 +59,8 @@ macro_rules! with_apis {
             DescribeClientQuotas 48, 0..=1, 1, DescribeClientQuotasRequest DescribeClientQuotasResponse;
             AlterClientQuotas 49, 0..=1, 1, AlterClientQuotasRequest AlterClientQuotasResponse;
             DescribeCluster 60, 0..=2, 0, DescribeClusterRequest DescribeClusterResponse;
+            DescribeTransactions 65, 0..=0, 0, DescribeTransactionsRequest DescribeTransactionsResponse;
+            ListTransactions 66, 0..=1, 0, ListTransactionsRequest ListTransactionsResponse;
             ConsumerGroupHeartbeat 68, 0..=1, 0, ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse;
         }
     };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use kubemq_broker::{CATALOG_LEVEL, Operation};
+use kubemq_broker::{CATALOG_LEVEL, Operation, TransactionOperation};
 use kubemq_node::catalog::{CLUSTER_ID, HOLD, put_operation};
 use kubemq_node::membership::{ClusterId, new_node_id};
 use kubemq_node::types::kafka::epochs::EPOCH_PREFIX;
@@ -52,8 +52,12 @@ impl Directory {
         let seconds = self.runtime.clock.wall().0 / 1_000_000_000;
         let put_epoch = put_operation(&format!("{EPOCH_PREFIX}{id}"), None, Some(&seconds));
 
-        let operations =
-            [Operation::Raise { level: CATALOG_LEVEL }].into_iter().chain(put_id).chain(put_epoch).chain(more);
+        // A producer that has outlived the old cluster must not commit a transaction whose later records were lost. A
+        // state from before transactions rejects this.
+        let forget = Operation::from(TransactionOperation::ForgetAll);
+
+        let first = [Operation::Raise { level: CATALOG_LEVEL }, forget];
+        let operations = first.into_iter().chain(put_id).chain(put_epoch).chain(more);
         let operations: Vec<Bytes> = operations.map(|operation| operation.to_bytes()).collect();
 
         id.write(&*self.disk, &self.data).await?;

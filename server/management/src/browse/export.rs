@@ -43,7 +43,7 @@ impl Browser {
         let selector = Selector::new(&browse.filter, browse.text.as_deref())?;
         let limit = browse.limit(MAX_EXPORTED_MESSAGES)?;
         let dispatcher = session.gateway().replica().dispatcher();
-        let end = end.or_else(|| dispatcher.read(|state| state.channel_by_id(channel).map(|it| it.next_sequence())));
+        let end = end.or_else(|| dispatcher.read(|state| state.channel_by_id(channel).map(|it| it.stable_sequence())));
         let end = end.ok_or_else(|| ManagementError::no_channel(kind, name))?;
         let mut read = 0;
         let select = |stored: StoredMessage| {

@@ -194,14 +194,14 @@ impl StoredEvents {
     }
 }
 
-/// Returns the id and the next sequence of a channel of stored events, if it exists.
+/// Returns the id and the stable sequence of a channel of stored events, if it exists.
 fn end_of(session: &Session, name: &str) -> Result<Option<(ChannelId, u64)>, ManagementError> {
     let id = match channel_id(session, Kind::EventsStore, name) {
         Err(ManagementError::NotFound(_)) => return Ok(None),
         id => id?,
     };
     let dispatcher = session.gateway().replica().dispatcher();
-    Ok(dispatcher.read(|state| state.channel_by_id(id).map(|channel| (id, channel.next_sequence()))))
+    Ok(dispatcher.read(|state| state.channel_by_id(id).map(|channel| (id, channel.stable_sequence()))))
 }
 
 #[cfg(test)]

@@ -308,13 +308,13 @@ async fn find(
         let channel = state.channel_by_id(id)?;
         let key = subscriber.key()?;
         let saved = Saved::read(state, channel, &key)?;
-        Some((state.has_kafka_members(name, &key), key, saved))
+        Some((state.check_no_kafka_client(name, &key), key, saved))
     });
 
     match found.ok_or_else(|| subscriber.not_found(name))? {
         // The state machine checks this too, but a dry run does not reach it.
-        (true, ..) => Err(CatalogError::Rejected(OperationError::HasKafkaMembers).into()),
-        (false, key, saved) => Ok((id, key, saved)),
+        (Err(error), ..) => Err(CatalogError::Rejected(error).into()),
+        (Ok(()), key, saved) => Ok((id, key, saved)),
     }
 }
 

@@ -127,6 +127,7 @@ impl PartitionedGroup {
             group: self.name.clone(),
             offset,
             metadata: String::new(),
+            producer: None,
         }))
     }
 

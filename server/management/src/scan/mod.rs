@@ -246,7 +246,7 @@ async fn candidates(
     let index = gateway.replica().index();
     match from {
         Position::Sequence(from) => {
-            let messages = index.messages(channel, from, reverse, BATCH_SIZE).await?;
+            let messages = index.committed_messages(channel, from, reverse, BATCH_SIZE).await?;
             let after = messages.last().map(|last| if reverse { last.sequence - 1 } else { last.sequence + 1 });
             let candidate =
                 |location: Reserved| Candidate { position: Position::Sequence(location.sequence), location, due: None };

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use kubemq_broker::{Kind, OperationError};
 use kubemq_node::catalog::CatalogError;
+use kubemq_node::node::Node;
 use kubemq_node::session::KafkaSession;
 use kubemq_node::types::kafka::*;
 use kubemq_runtime::Runtime;
 use kubemq_storage::fs::MemoryDisk;
 
 use super::tests::{options, start};
-use crate::backup::{Directory, restore, save};
+use crate::backup::{Directory, Summary, restore, save};
 use crate::browse::Browse;
 use crate::error::ManagementError;
 use crate::offsets::{self, ResetTo, SubscriberName};
@@ -86,20 +87,11 @@ async fn a_restored_node_has_the_topics_and_offsets_but_not_the_members() {
     let (node, _) = start(&MemoryDisk::default()).await;
     let kafka = node.session().kafka("test");
     let (id, membership) = fill(&kafka).await;
-    let (mut pieces, saving) = save(node.replica()).await.unwrap();
-    let mut backup = Vec::new();
-    while let Some(piece) = pieces.recv().await {
-        backup.extend(piece);
-    }
-    saving.await.unwrap().unwrap();
+    let (disk, summary) = restored_copy(&node).await;
     produce(&kafka, id, 2).await.unwrap();
     let lost_id = kafka.new_producer_id().await.unwrap();
     node.stop().await;
 
-    let disk = MemoryDisk::default();
-    let directory =
-        Directory { disk: Arc::new(disk.clone()), data: options().data, log: options().log, runtime: Runtime::real() };
-    let (summary, _) = restore(&mut &backup[..], &directory).await.unwrap();
     assert_eq!((summary.events_store.channels, summary.events_store.messages), (1, 2));
     let (node, _) = start(&disk).await;
     let kafka = node.session().kafka("test");
@@ -118,4 +110,56 @@ async fn a_restored_node_has_the_topics_and_offsets_but_not_the_members() {
     assert!(kafka.topic_config("t").await.unwrap().iter().any(|entry| entry.is_explicit));
     assert_eq!(crate::hold::end(&node.session()).await, Ok(true), "all of this happened on hold");
     node.stop().await;
+}
+
+/// Begins a transaction with two records in partition 1.
+async fn begin(kafka: &KafkaSession, name: &str) -> TransactionalProducer {
+    let stated = TransactionalProducer { name: name.to_owned(), id: -1, epoch: -1 };
+    let producer = kafka.init_transactions(&stated, 600_000, Duration::MAX).await.unwrap();
+    assert_eq!(kafka.add_partitions(&producer, &[at(1)]).await, [Ok(())]);
+
+    let batch = ProduceBatch {
+        to: at(1),
+        producer: Some(ProducerSequence { id: producer.id, epoch: producer.epoch, sequence: 0 }),
+        is_transactional: true,
+        records: vec![Record::default(); 2],
+        ..ProduceBatch::default()
+    };
+    kafka.produce(vec![batch]).await.await.remove(0).unwrap();
+    producer
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_aborts_the_transactions_that_were_open_in_the_backup() {
+    let (node, _) = start(&MemoryDisk::default()).await;
+    let kafka = node.session().kafka("test");
+    fill(&kafka).await;
+    let producer = begin(&kafka, "open").await;
+    kafka.end_transaction(&begin(&kafka, "committed").await, true).await.unwrap();
+    let (disk, _) = restored_copy(&node).await;
+    node.stop().await;
+
+    let (node, management) = start(&disk).await;
+    let ended = node.session().kafka("test").end_transaction(&producer, true).await;
+    let page = management.browser.search(&node.session(), Kind::EventsStore, "t", &Browse::default()).await.unwrap();
+
+    assert_eq!(ended.unwrap_err().code, ErrorCode::InvalidProducerIdMapping);
+    assert_eq!(page.items.len(), 4);
+    node.stop().await;
+}
+
+/// Takes a backup, and restores it to a new disk.
+async fn restored_copy(node: &Node) -> (MemoryDisk, Summary) {
+    let (mut pieces, saving) = save(node.replica()).await.unwrap();
+    let mut backup = Vec::new();
+    while let Some(piece) = pieces.recv().await {
+        backup.extend(piece);
+    }
+    saving.await.unwrap().unwrap();
+
+    let disk = MemoryDisk::default();
+    let directory =
+        Directory { disk: Arc::new(disk.clone()), data: options().data, log: options().log, runtime: Runtime::real() };
+    let (summary, _) = restore(&mut &backup[..], &directory).await.unwrap();
+    (disk, summary)
 }

@@ -13,7 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use kubemq_broker::{
-    ChannelId, Group, KafkaOperation, Name, Operation, OperationError, Outcome, SetCursor, State, Step, SubscriberKey,
+    ChannelId, Group, KafkaOperation, Name, Operation, OperationError, Outcome, ProducerEpoch, SetCursor, State, Step,
+    SubscriberKey,
 };
 use kubemq_runtime::Instant;
 
@@ -170,12 +171,14 @@ impl<'a> Driver<'a> {
                 self.perform_effects();
                 return self.respond_after_writes(responder, GroupResponse::Each(results));
             }
-            GroupRequest::Commit { membership, offsets } => match self.commit(&membership, offsets) {
-                Ok((operations, commit)) => {
-                    return self.write(operations, AfterWrite::RespondToCommit(responder, commit));
+            GroupRequest::Commit { membership, offsets, producer } => {
+                match self.commit(&membership, offsets, producer.map(|(id, epoch)| ProducerEpoch { id, epoch })) {
+                    Ok((operations, commit)) => {
+                        return self.write(operations, AfterWrite::RespondToCommit(responder, commit));
+                    }
+                    Err(error) => Err(error),
                 }
-                Err(error) => Err(error),
-            },
+            }
             GroupRequest::Describe(names) => {
                 Ok(GroupResponse::Groups(names.iter().filter_map(|name| self.coordinator.describe(name)).collect()))
             }
@@ -241,6 +244,7 @@ impl<'a> Driver<'a> {
         &mut self,
         membership: &Membership,
         offsets: Vec<OffsetToCommit>,
+        producer: Option<ProducerEpoch>,
     ) -> KafkaResult<(Vec<Bytes>, PendingCommit)> {
         let name = membership.group.as_str();
         let group = Name::new(name).map_err(|error| ErrorCode::InvalidGroupId.because(error.to_string()))?;
@@ -251,14 +255,15 @@ impl<'a> Driver<'a> {
         let (admitted, reservation) =
             self.replica.dispatcher().read(|state| self.budget.admit(state, groups, name, &offsets));
         if admitted.iter().any(Result::is_ok) {
-            self.coordinator.check_commit(self.now(), membership)?;
+            self.coordinator.check_commit(self.now(), membership, producer.is_some())?;
             // A group that the commit has created is stored first.
             self.perform_effects();
         }
         self.budget.reserve(&reservation);
 
         let offsets = offsets.into_iter().zip(&admitted).filter(|(_, result)| result.is_ok());
-        let operations: Vec<Bytes> = offsets.map(|(offset, _)| self.set_cursor(&group, offset).to_bytes()).collect();
+        let operations: Vec<Bytes> =
+            offsets.map(|(offset, _)| self.set_cursor(&group, offset, producer).to_bytes()).collect();
         Ok((operations, PendingCommit { group: name.to_owned(), admitted, reservation }))
     }
 
@@ -277,10 +282,11 @@ impl<'a> Driver<'a> {
         Ok(())
     }
 
-    fn set_cursor(&self, group: &Name, offset: OffsetToCommit) -> Operation {
+    fn set_cursor(&self, group: &Name, offset: OffsetToCommit, producer: Option<ProducerEpoch>) -> Operation {
         let OffsetToCommit { topic, partition, offset, metadata, audit } = offset;
         let topic = ChannelId(topic);
-        let commit = SetCursor { epoch: self.epoch, topic, partition, group: group.clone(), offset, metadata };
+        let commit =
+            SetCursor { epoch: self.epoch, topic, partition, group: group.clone(), offset, metadata, producer };
         let commit = Operation::from(KafkaOperation::SetCursor(commit));
 
         match Operation::decode(&audit) {
@@ -293,7 +299,7 @@ impl<'a> Driver<'a> {
         if self.coordinator.count() >= CROWDED_GROUPS { CROWDED_SWEEP_INTERVAL } else { SWEEP_INTERVAL }
     }
 
-    /// Deletes the groups that have no offsets and were not used since `time`.
+    /// Deletes the groups that have no offsets, not even pending ones, and were not used since `time`.
     fn sweep(&mut self, time: Instant) {
         let unused = self.coordinator.unused_since(time);
         if unused.is_empty() {
@@ -301,6 +307,11 @@ impl<'a> Driver<'a> {
         }
 
         let mut committed = self.replica.dispatcher().read(committed_topics);
+        self.replica.dispatcher().read(|state| {
+            for (_, _, group) in state.transactions().open().flat_map(|(_, open)| open.offsets()) {
+                committed.entry(group.to_owned()).or_default();
+            }
+        });
         for (_, then) in &self.writes {
             if let AfterWrite::RespondToCommit(_, commit) = then {
                 committed.entry(commit.group.clone()).or_default();

@@ -130,12 +130,21 @@ impl Group {
         if self.phase == GroupPhase::PreparingRebalance { Err(rebalancing()) } else { Ok(()) }
     }
 
-    pub(super) fn check_commit(&mut self, now: Instant, membership: &Membership) -> KafkaResult<()> {
-        if membership.generation >= 0 || self.has_members() {
+    pub(super) fn check_commit(
+        &mut self,
+        now: Instant,
+        membership: &Membership,
+        in_transaction: bool,
+    ) -> KafkaResult<()> {
+        // Older producers name no member, and rely on their epoch alone.
+        let needs_member = if in_transaction { !membership.member.member_id.is_empty() } else { self.has_members() };
+        if membership.generation >= 0 || needs_member {
             self.touch(now, membership)?;
         }
-        // While a rebalance is being prepared, members commit the partitions that they give up.
-        if self.phase == GroupPhase::CompletingRebalance {
+
+        // While a rebalance is being prepared, members commit the partitions that they give up. The next owner of a
+        // partition waits for a pending offset, so a transaction may send one at any time.
+        if self.phase == GroupPhase::CompletingRebalance && !in_transaction {
             return Err(rebalancing());
         }
         self.last_used = now;

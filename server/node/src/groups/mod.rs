@@ -132,15 +132,20 @@ impl Coordinator {
     }
 
     /// Checks that a client may commit offsets now. A commit from outside creates the group, as it does in Kafka.
-    pub(crate) fn check_commit(&mut self, now: Instant, membership: &Membership) -> KafkaResult<()> {
+    pub(crate) fn check_commit(
+        &mut self,
+        now: Instant,
+        membership: &Membership,
+        in_transaction: bool,
+    ) -> KafkaResult<()> {
         let name = &membership.group;
         match self.groups.get_mut(name) {
-            Some(entry) if entry.group.is_stored() => entry.group.check_commit(now, membership),
+            Some(entry) if entry.group.is_stored() => entry.group.check_commit(now, membership, in_transaction),
             None if membership.generation >= 0 => Err(group::illegal_generation()),
             _ => {
                 self.groups.entry(name.clone()).or_default();
                 self.update_known(now, name, |group, context| {
-                    group.check_commit(now, membership)?;
+                    group.check_commit(now, membership, in_transaction)?;
                     group.store_if_empty(context);
                     Ok(())
                 })

@@ -143,7 +143,7 @@ impl Fixture {
     }
 
     fn commit(&mut self, member_id: &str, generation: i32) -> Option<ErrorCode> {
-        self.coordinator.check_commit(self.now, &membership(member_id, generation)).err().map(|error| error.code)
+        self.coordinator.check_commit(self.now, &membership(member_id, generation), false).err().map(|error| error.code)
     }
 
     fn phase(&self) -> GroupPhase {

@@ -1,5 +1,6 @@
-//! A node's background work: it releases delayed messages, drops expired ones, commits offsets, enforces retention
-//! and the bounds of queues, packs and compacts stored events, scrubs its files, and repairs corruption from its peers.
+//! A node's background work: it releases delayed messages, drops expired ones, commits offsets, enforces retention,
+//! the bounds of queues and the timeouts of transactions, packs and compacts stored events, scrubs its files, and repairs
+//! corruption from its peers.
 
 pub(crate) mod channel_limit;
 pub(crate) mod drops;
@@ -17,3 +18,4 @@ pub(crate) mod shared_retention;
 mod shared_rules;
 pub(crate) mod timers;
 pub(crate) mod topic_retention;
+pub mod transactions;

@@ -5,10 +5,11 @@
 //! of rules and of the store measure the topic's channel, and the partitions follow it.
 //! [`State::topic_excess`] protects the records that partition 0 has only in the topic's channel.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{ChannelId, KafkaOperation, Kind, Operation, State};
+use kubemq_broker::{Channel, ChannelId, KafkaOperation, Kind, Operation, State};
 
 use crate::replication::replica::{Replica, Unavailable};
 
@@ -58,8 +59,11 @@ impl PartitionedTopic {
         for topic in state.channels(Kind::EventsStore).filter(|topic| topic.partition_count() > 1) {
             let is_trimmed = state.partition_channels(topic).any(|partition| partition.totals().expired > 0);
             if is_trimmed && topic.waiting() > 0 {
-                let extents = state.partitions(topic).filter_map(|partition| partition.extents().next());
-                let held = extents.filter(|(_, sequences)| !sequences.is_empty());
+                // An extent may have had nothing but aborted records.
+                let has_records = |(channel, sequences): &(&Channel, Range<u64>)| {
+                    channel.next_retained(sequences.start).is_some_and(|first| first < sequences.end)
+                };
+                let held = state.partitions(topic).filter_map(|partition| partition.extents().find(has_records));
                 let oldest = held.map(|(channel, sequences)| (channel.id(), sequences.start)).collect();
                 topics.push(Self { id: topic.id(), last: topic.next_sequence() - 1, oldest });
             }

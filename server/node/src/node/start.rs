@@ -40,6 +40,7 @@ use crate::maintenance::scrub::scrub_periodically;
 use crate::maintenance::scrub_progress::ScrubProgress;
 use crate::maintenance::shared_retention::SharedRetention;
 use crate::maintenance::timers::{release_when_due, wake_queues};
+use crate::maintenance::transactions::expire_transactions;
 use crate::membership::routes::Routes;
 use crate::membership::{Identity, Membership, Standing, level, new_node_id, profile};
 use crate::pubsub::PubSub;
@@ -323,6 +324,7 @@ impl OpenedNode {
             critical("wakeups", Box::pin(wake_queues(replica()))),
             critical("overflow", Box::pin(drop_overflow(replica()))),
             critical("keys", Box::pin(forget_expired_keys(replica()))),
+            critical("transactions", Box::pin(expire_transactions(replica()))),
             critical("expiry", Box::pin(drop_expired_messages(replica()))),
             critical("expiry-in-bounds", Box::pin(free_bounded_queues(replica()))),
             critical("drops", Box::pin(log_drops_periodically(replica()))),

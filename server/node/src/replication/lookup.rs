@@ -203,6 +203,40 @@ impl IndexLookup<'_> {
         Ok(packed.first().map(|found| location_of(id, found)))
     }
 
+    /// Like [`Self::messages`], but ends before the oldest open transaction.
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`] if an evicted index block cannot be loaded.
+    pub async fn committed_messages(
+        self,
+        channel: ChannelId,
+        from: u64,
+        reverse: bool,
+        max: usize,
+    ) -> Result<Vec<Reserved>, Unavailable> {
+        // Read it first. By the time of the lookup, whatever was aborted below it is gone.
+        let stable = self.stable_sequence(channel);
+        let from = if reverse { from.min(stable - 1) } else { from };
+
+        let mut messages = self.messages(channel, from, reverse, max).await?;
+        messages.retain(|message| message.sequence < stable);
+        Ok(messages)
+    }
+
+    /// Like [`Self::message`], but finds nothing from the oldest open transaction on.
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`] if an evicted index block or a pack cannot be loaded.
+    pub async fn committed_message(self, id: ChannelId, sequence: u64) -> Result<Option<Reserved>, Unavailable> {
+        if sequence < self.stable_sequence(id) { self.message(id, sequence).await } else { Ok(None) }
+    }
+
+    fn stable_sequence(self, channel: ChannelId) -> u64 {
+        self.0.dispatcher().read(|state| state.channel_by_id(channel).map_or(1, Channel::stable_sequence))
+    }
+
     /// Returns the unsettled message with this sequence.
     pub(crate) async fn unpacked_message(self, id: ChannelId, sequence: u64) -> Result<Option<Reserved>, Unavailable> {
         self.look_up(id, |channel| channel.locate(sequence).map(|at| Reserved::new(id, sequence, &at))).await

@@ -101,7 +101,8 @@ pub enum Error {
          set to NUMBER, or delete TOPIC as a whole"
     )]
     IsPartition,
-    /// A consumer group has either native or Kafka members on one channel.
+    /// A consumer group has either native or Kafka members on one channel. A transaction that has sent one of its
+    /// offsets counts as a member.
     #[error("the group has Kafka members on this channel; stop them, or use another group")]
     GroupHasKafkaMembers,
     /// The node has reached its limit of channels.
@@ -194,10 +195,16 @@ impl From<broker::OperationError> for Error {
             broker::OperationError::TooManyCursors => Self::TooManySubscriptions,
             broker::OperationError::QueueFull => Self::QueueFull,
             broker::OperationError::Exhausted | broker::OperationError::CatalogFull => Self::NoSpace,
-            broker::OperationError::HasKafkaMembers => Self::GroupHasKafkaMembers,
+            broker::OperationError::HasKafkaMembers | broker::OperationError::OffsetPending => {
+                Self::GroupHasKafkaMembers
+            }
             broker::OperationError::IsPartition => Self::IsPartition,
             broker::OperationError::Malformed
             | broker::OperationError::UnknownPartition
+            | broker::OperationError::UnknownProducer
+            | broker::OperationError::NoTransaction
+            | broker::OperationError::TransactionLimit
+            | broker::OperationError::OlderConnection
             | broker::OperationError::PartitionCount
             | broker::OperationError::StaleProducerEpoch
             | broker::OperationError::OutOfOrderSequence

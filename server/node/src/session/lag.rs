@@ -54,7 +54,7 @@ pub fn partition_lags(partition: &Partition<'_>) -> Vec<Lag> {
     let channel = partition.channel();
     let mut lags = lags(channel);
     for lag in lags.iter_mut().filter(|lag| lag.kind == "group" && channel.has_kafka_commit(&lag.name)) {
-        lag.lag = records_from(partition, lag.sequence);
+        lag.lag = partition.records_from(lag.sequence);
     }
     lags
 }
@@ -87,7 +87,7 @@ pub fn topic_lags(state: &State, channel: &Channel) -> Vec<Lag> {
 pub fn backlog(state: &State, channel: &Channel, group: Option<&SubscriberKey>) -> u64 {
     if let Some(group) = group.filter(|group| reads_by_partition(state, channel, group)) {
         let offset = |partition: &Partition<'_>| partition.channel().cursor(group).unwrap_or(0);
-        return state.partitions(channel).map(|partition| records_from(&partition, offset(&partition))).sum();
+        return state.partitions(channel).map(|partition| partition.records_from(offset(&partition))).sum();
     }
     let offset = group.and_then(|group| channel.cursor(group)).unwrap_or(0);
     channel.waiting_after(offset)
@@ -99,11 +99,6 @@ pub fn backlog(state: &State, channel: &Channel, group: Option<&SubscriberKey>) 
 pub fn reads_by_partition(state: &State, topic: &Channel, group: &SubscriberKey) -> bool {
     state.partition_channels(topic).any(|partition| partition.cursor(group).is_some())
         && (topic.cursor(group).is_none() || state.has_kafka_members(topic.name(), group))
-}
-
-fn records_from(partition: &Partition<'_>, offset: u64) -> u64 {
-    let offsets = partition.offsets();
-    offsets.end.saturating_sub(offset.max(offsets.start))
 }
 
 #[cfg(test)]

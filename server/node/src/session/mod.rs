@@ -99,7 +99,7 @@ pub use error::Error;
 pub use events::Subscription;
 pub use held::{Delivery, Destination, Held};
 pub use idempotency::IdempotencyKey;
-pub use kafka::{Fetched, KafkaSession, PendingProduce};
+pub use kafka::{Fetched, KafkaConnection, KafkaSession, PendingProduce};
 use notices::Notices;
 pub use prepare::PendingSend;
 pub use processing_timeout::TimeoutCounts;

@@ -109,4 +109,15 @@ keys! {
              message.max.bytes.",
         since: "0.5",
     }
+
+    KAFKA_MAX_TRANSACTION_TIMEOUT {
+        name: "kafka.maxTransactionTimeout",
+        aliases: &[],
+        env: &["KUBEMQ_KAFKA_MAX_TRANSACTION_TIMEOUT"],
+        kind: Kind::Number { min: 1, max: I32_MAX / 1_000, unit: "seconds" },
+        default: "900",
+        doc: "The longest transaction.timeout.ms that a producer may ask for. Readers wait behind an open transaction \
+             for up to that long. It is Kafka's transaction.max.timeout.ms.",
+        since: "0.5",
+    }
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::effect::{BlockKey, Effect, OperationError, Outcome};
 use crate::levels::CLIENT_LEVEL;
 use crate::name::{ChannelId, Kind};
-use crate::operation::{Append, Operation};
+use crate::operation::{Append, Operation, ProducerEpoch};
 use crate::options::RecordOptions;
 use crate::producers::{ProducerKey, StoredBatch};
 use crate::reference::Reference;
@@ -21,26 +21,29 @@ impl State {
         publishes: &[Bytes],
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        let Append { topic, partition, count, timestamp_ms, id, codec } = append;
-        if codec.is_some() {
+        let Append { topic, partition, count, timestamp_ms, id, codec, is_transactional } = append;
+        if codec.is_some() || is_transactional {
             self.documents.require(CLIENT_LEVEL)?;
         }
         let header_bytes = common_header(publishes).ok_or(OperationError::Malformed)?;
         let channel = self.partition_id(topic, partition)?;
-        let producer = id.map(|id| (ProducerKey { topic, partition, producer: id.producer }, id));
-        if let Some((key, id)) = producer
-            && let Some(first) = self.kafka.producers.check(key, id, count)?
-        {
+        if let Some(first) = self.check_producer(&append)? {
             return Ok(Outcome::AlreadyAppended { sequence: first.stored_as, time: first.time });
         }
+
+        let producer = id.map(|id| (ProducerKey { topic, partition, producer: id.producer }, id));
         let time = context.time;
         let first = Reference::new(at.entry(), at.part() + 1);
         let sizes = || publishes.iter().map(|publish| u32::try_from(publish.len() - header_bytes).unwrap_or(u32::MAX));
         self.update_channel(topic, |topic| topic.explicit = true);
-        if channel != topic {
-            self.store_events(topic, first, sizes(), context);
+        let mut sequence = 0;
+        for target in [topic].into_iter().chain(Some(channel).filter(|channel| *channel != topic)) {
+            sequence = self.store_events(target, first, sizes(), context);
+            if let Some((key, _)) = producer.filter(|_| is_transactional) {
+                self.add_records(key, target, first, sequence..sequence + u64::from(count));
+            }
         }
-        let sequence = self.store_events(channel, first, sizes(), context);
+
         self.index_times(channel, sequence, sizes().map(u64::from).sum(), EventTimes::of(timestamp_ms, time));
         if let Some(codec) = codec {
             let batch = CompressedBatch { codec, end: sequence + u64::from(count) };
@@ -49,8 +52,31 @@ impl State {
         if let Some((key, id)) = producer {
             let batch = StoredBatch { sequence: id.sequence, count, stored_as: sequence, time };
             self.kafka.producers.record(key, id.epoch, batch, self.documents.level() >= CLIENT_LEVEL);
+            if is_transactional {
+                self.kafka.producers.pin(key);
+            }
         }
         Ok(Outcome::Stored { sequence, time })
+    }
+
+    /// Checks a batch against the state of its producer. If it is a retry, returns the batch that was stored.
+    fn check_producer(&self, append: &Append) -> Result<Option<StoredBatch>, OperationError> {
+        let Some(id) = append.id else {
+            return if append.is_transactional { Err(OperationError::Malformed) } else { Ok(None) };
+        };
+        if append.is_transactional {
+            self.transactions().check(ProducerEpoch { id: id.producer, epoch: id.epoch })?;
+        } else if self.transactions().of_producer(id.producer).is_some() {
+            // Such a batch could raise the epoch in the partition, or escape a fence.
+            return Err(OperationError::NoTransaction);
+        }
+
+        let key = ProducerKey { topic: append.topic, partition: append.partition, producer: id.producer };
+        let stored = self.kafka.producers.check(key, id, append.count)?;
+        if stored.is_none() && append.is_transactional {
+            self.admit_records(key, id.epoch)?;
+        }
+        Ok(stored)
     }
 
     /// Indexes a native event that was just stored in channel `id`, if that channel serves as a topic.

@@ -10,9 +10,10 @@ use crate::levels::CLIENT_LEVEL;
 use crate::limits::{MAX_GROUPS, MAX_STORED_GROUPS};
 use crate::name::{ChannelId, Name};
 use crate::operation::SetCursor;
+use crate::pending_offsets::Commit;
 use crate::reference::Reference;
 use crate::state::{ApplyContext, State};
-use crate::topic::{Commit, new_offset_bytes};
+use crate::topic::new_offset_bytes;
 
 impl State {
     pub(super) fn set_cursor(
@@ -23,18 +24,38 @@ impl State {
     ) -> Result<Outcome, OperationError> {
         let id = self.partition_id(topic, partition)?;
         let channel = self.channel_by_id(id).ok_or(OperationError::UnknownPartition)?;
-        let subscriber = SubscriberKey::group(&group);
-        let has_cursor = channel.cursor(&subscriber).is_some();
-        if !has_cursor && channel.is_at_cursor_limit() {
+        if !channel.has_space_for(&SubscriberKey::group(&group)) {
             return Err(OperationError::TooManyCursors);
         }
-        let was_native = has_cursor && !channel.has_kafka_commit(group.as_str());
-        let consumed = if offset.cast_signed() < 0 { 0 } else { offset };
-        let cursor = Cursor { after: consumed.min(channel.next_sequence() - 1), last_used: context.time };
+
+        // The offset that was sent last wins.
+        if channel.has_pending_offset(group.as_str()) {
+            self.update_channel(id, |channel| channel.topic_mut().pending.clear(group.as_str()));
+        }
+
+        let after = self.store_commit(at, id, &group, Commit { offset, metadata: metadata.into() }, context);
+        Ok(Outcome::Advanced { after })
+    }
+
+    /// Sets a group's offset in a partition that has space for it. Returns the new cursor.
+    pub(super) fn store_commit(
+        &mut self,
+        at: Reference,
+        id: ChannelId,
+        group: &Name,
+        commit: Commit,
+        context: &mut ApplyContext,
+    ) -> u64 {
+        let subscriber = SubscriberKey::group(group);
+        let consumed = if commit.offset.cast_signed() < 0 { 0 } else { commit.offset };
         self.kafka.may_have_topics = true;
-        self.update_channel(id, |channel| {
+
+        let after = self.update_channel(id, |channel| {
+            let was_native = channel.cursor(&subscriber).is_some() && !channel.has_kafka_commit(group.as_str());
+            let cursor = Cursor { after: consumed.min(channel.next_sequence() - 1), last_used: context.time };
             channel.explicit = true;
             channel.last_activity = context.time;
+
             if was_native {
                 // The new generation ends native subscriptions, and voids their late commits.
                 channel.cursors.reset(subscriber.as_bytes(), Some(cursor), at.word());
@@ -42,10 +63,12 @@ impl State {
             } else {
                 channel.cursors.set(subscriber.as_bytes(), cursor);
             }
+
             channel.cursors.forget_history(&subscriber);
-            channel.topic_mut().set_commit(group.as_str(), Commit { offset, metadata: metadata.into() });
+            channel.topic_mut().set_commit(group.as_str(), commit);
+            cursor.after
         });
-        Ok(Outcome::Advanced { after: cursor.after })
+        after.unwrap_or_default()
     }
 
     pub(super) fn set_group(&mut self, name: &Name, group: Group, time: u64) -> Result<Outcome, OperationError> {
@@ -80,9 +103,15 @@ impl State {
         self.channel_memory.offsets
     }
 
-    /// Deletes a group with its commits. The cursors of a native group with the same name stay.
+    /// Deletes a group with its commits, pending ones included. The cursors of a native group with the same name stay.
     pub(super) fn delete_group(&mut self, at: Reference, name: &Name, context: &mut ApplyContext) -> Outcome {
         self.kafka.groups.remove(name.as_str());
+
+        let pending = self.channels.values().filter(|channel| channel.has_pending_offset(name.as_str()));
+        for id in pending.map(|channel| channel.id()).collect::<Vec<_>>() {
+            self.update_channel(id, |channel| channel.topic_mut().pending.clear(name.as_str()));
+        }
+
         let subscriber = SubscriberKey::group(name);
         let committed = self.channels.values().filter(|channel| channel.has_kafka_commit(name.as_str()));
         let ids: Vec<ChannelId> = committed.map(|channel| channel.id()).collect();
@@ -102,6 +131,21 @@ impl State {
     pub fn has_kafka_members(&self, channel: &str, subscriber: &SubscriberKey) -> bool {
         let group = self.kafka.groups.get(subscriber.name()).filter(|_| subscriber.is_group());
         group.is_some_and(|group| group.consumes(self.documents.topic_of(channel)))
+    }
+
+    /// Rejects a native subscriber or a reset while Kafka clients may still move the same offset.
+    pub fn check_no_kafka_client(&self, channel: &str, subscriber: &SubscriberKey) -> Result<(), OperationError> {
+        if self.has_kafka_members(channel, subscriber) {
+            return Err(OperationError::HasKafkaMembers);
+        }
+        if !subscriber.is_group() || self.transactions().open_count() == 0 {
+            return Ok(());
+        }
+
+        let mut partitions =
+            self.topic(self.documents.topic_of(channel)).into_iter().flat_map(|it| self.partitions(it));
+        let is_pending = partitions.any(|partition| partition.channel().has_pending_offset(subscriber.name()));
+        if is_pending { Err(OperationError::OffsetPending) } else { Ok(()) }
     }
 
     /// Marks the cursors of groups with Kafka members as used. Such a group commits only when it has made progress.

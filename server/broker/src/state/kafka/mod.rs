@@ -1,4 +1,4 @@
-//! Applies the [operations](KafkaOperation) behind Kafka's topics, producers and groups.
+//! Applies the [operations](KafkaOperation) behind Kafka's topics, producers, groups and transactions.
 
 mod append;
 mod commits;
@@ -6,6 +6,7 @@ pub(crate) mod partition;
 pub(crate) mod records;
 pub(crate) mod split;
 mod topics;
+pub(crate) mod transactions;
 
 use bytes::Bytes;
 
@@ -16,12 +17,14 @@ use crate::levels::CONTROL_LEVEL;
 use crate::operation::KafkaOperation;
 use crate::producers::Producers;
 use crate::reference::Reference;
+use crate::transactions::Transactions;
 
 /// The part of Kafka's state that belongs to no single channel.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KafkaState {
     pub(crate) producers: Producers,
     pub(crate) groups: Groups,
+    pub(crate) transactions: Transactions,
     /// False if no channel has a [`TopicState`](crate::topic::TopicState), which saves each native event a lookup.
     pub(crate) may_have_topics: bool,
 }
@@ -76,8 +79,12 @@ impl State {
             KafkaOperation::SetTopic(change) => self.set_topic(at, &change, followers, context),
             KafkaOperation::SetCursor(commit) => {
                 self.require_coordinator(commit.epoch)?;
-                self.set_cursor(at, commit, context)
+                match commit.producer {
+                    Some(producer) => self.add_offset(producer, commit),
+                    None => self.set_cursor(at, commit, context),
+                }
             }
+            KafkaOperation::Transaction(operation) => self.run_transaction(at, &operation, context),
             KafkaOperation::NewCoordinator { epoch } => {
                 self.require_coordinator(epoch.checked_sub(1).ok_or(OperationError::Fenced)?)?;
                 self.kafka.groups.epoch = epoch;

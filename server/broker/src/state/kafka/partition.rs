@@ -44,12 +44,41 @@ impl<'a> Partition<'a> {
         self.extents().next().map_or(end, |(_, sequences)| sequences.start - 1)..end
     }
 
-    /// Estimates the size of the records from an offset on, by the average size in each channel. An empty record counts
-    /// as one byte.
+    /// Returns the offset of the first record of the oldest open transaction, or else the one that the next record gets.
     #[must_use]
-    pub fn bytes_from(&self, offset: u64) -> u64 {
+    pub fn stable_offset(&self) -> u64 {
+        self.blocked_channel().unwrap_or(self.channel).stable_sequence() - 1
+    }
+
+    /// Returns the channel that has that record, if an open transaction has one.
+    #[must_use]
+    pub fn blocked_channel(&self) -> Option<&'a Channel> {
+        self.extents()
+            .find(|(channel, sequences)| channel.stable_sequence() < sequences.end)
+            .map(|(channel, _)| channel)
+    }
+
+    /// Counts the offsets from `offset` on, as a consumer's lag. Those of aborted records do not count.
+    #[must_use]
+    pub fn records_from(&self, offset: u64) -> u64 {
+        let records_in = |(channel, sequences): (&Channel, Range<u64>)| {
+            let after = offset.clamp(sequences.start - 1, sequences.end - 1);
+            if !channel.has_aborts() {
+                return sequences.end - 1 - after;
+            }
+            channel.waiting_after(after).saturating_sub(channel.waiting_after(sequences.end - 1))
+        };
+
+        self.extents().map(records_in).sum()
+    }
+
+    /// Estimates the size of the records with these offsets, by the average size in each channel. An empty or aborted
+    /// record counts as at least one byte.
+    #[must_use]
+    pub fn bytes_of(&self, offsets: &Range<u64>) -> u64 {
         let bytes_in = |(channel, sequences): (&Channel, Range<u64>)| {
-            let count = sequences.end.saturating_sub(sequences.start.max(offset.saturating_add(1)));
+            let end = sequences.end.min(offsets.end.saturating_add(1));
+            let count = end.saturating_sub(sequences.start.max(offsets.start.saturating_add(1)));
             let bytes = u128::from(channel.waiting_bytes()) * u128::from(count);
             u64::try_from(bytes.div_ceil(channel.waiting().max(1).into())).unwrap_or(u64::MAX).max(count)
         };

@@ -11,11 +11,12 @@ use crate::groups::Group;
 use crate::limits::{MAX_COMMIT_METADATA_BYTES, MAX_GROUP_RECORD_BYTES, MAX_PARTITIONS, MAX_STORED_MEMBER_BYTES};
 use crate::name::{ChannelId, Kind, Name};
 use crate::operation::BatchCodec;
+use crate::pending_offsets::Commit;
 use crate::producers::{ProducerKey, ProducerState, StoredBatch};
 use crate::state::State;
 use crate::state::records::{Records, put_numbers};
 use crate::time_index::{EventTimes, Span};
-use crate::topic::{Commit, CompressedBatch, Layout};
+use crate::topic::{CompressedBatch, Layout};
 
 /// The records that belong to a channel. They follow its cursors.
 pub(crate) const TOPIC: u8 = 20;

@@ -9,6 +9,7 @@ use crate::effect::{OperationError, Outcome};
 use crate::limits::MAX_TOPIC_DOCUMENTS;
 use crate::name::{ChannelId, Kind, Name};
 use crate::operation::{Operation, SetTopic};
+use crate::pending_offsets::PendingOffsets;
 use crate::reference::Reference;
 use crate::state::{ApplyContext, State};
 use crate::topic::Layout;
@@ -82,10 +83,11 @@ impl State {
     }
 
     /// Makes a new, empty channel the next partition of a topic. Partition 0 continues the topic's sequences, and takes
-    /// over the offsets that Kafka groups have committed.
+    /// over the offsets of Kafka groups, pending ones included.
     fn add_partition(&mut self, at: Reference, topic: ChannelId, partition: ChannelId) {
         self.kafka.may_have_topics = true;
         let mut moved = Vec::new();
+        let mut pending = PendingOffsets::default();
         let start = self.update_channel(topic, |topic| {
             let split = topic.next_sequence();
             if let Layout::Partitioned { partitions, .. } = &mut topic.topic_mut().layout {
@@ -93,6 +95,7 @@ impl State {
                 return 1;
             }
             topic.topic_mut().layout = Layout::Partitioned { split, partitions: vec![partition] };
+            pending = std::mem::take(&mut topic.topic_mut().pending);
             for group in topic.kafka_groups() {
                 let subscriber = SubscriberKey::group(&group);
                 let after = topic.cursor(&subscriber).unwrap_or_default();
@@ -105,6 +108,7 @@ impl State {
             channel.explicit = true;
             channel.start_at(start.unwrap_or(1));
             channel.topic_mut().layout = Layout::PartitionOf(topic);
+            channel.topic_mut().pending = pending;
             for (subscriber, after, commit) in moved {
                 channel.cursors.set(subscriber.as_bytes(), Cursor { after, last_used: channel.last_activity });
                 channel.topic_mut().set_commit(subscriber.name(), commit);

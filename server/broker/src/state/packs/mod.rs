@@ -79,6 +79,9 @@ impl State {
             if share.end > channel.next_sequence() || channel.copies.count() > 0 {
                 return Err(OperationError::Malformed);
             }
+            if share.end > channel.stable_sequence() {
+                return Err(OperationError::Conflict);
+            }
             has_events |= channel.first_unpacked() < share.end;
         }
         if !is_new || !has_events {

@@ -6,6 +6,7 @@ mod data;
 mod epochs;
 mod groups;
 mod topics;
+mod transactions;
 mod unsupported;
 
 pub(crate) use self::cluster::*;
@@ -14,6 +15,7 @@ pub(crate) use self::data::*;
 pub(crate) use self::epochs::*;
 pub(crate) use self::groups::*;
 pub(crate) use self::topics::*;
+pub(crate) use self::transactions::*;
 pub(crate) use self::unsupported::*;
 
 /// The value of an `authorized_operations` field that was not requested.

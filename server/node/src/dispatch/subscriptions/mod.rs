@@ -72,7 +72,7 @@ impl SubscriptionKey {
 
     /// Logs a warning if the channel no longer has the event `next`, which the subscriber needs. Returns whether it did.
     pub(crate) fn warn_if_removed(&self, channel: &Channel, next: u64) -> bool {
-        let first = channel.next_retained(next).unwrap_or_else(|| channel.start());
+        let first = channel.first_untrimmed(next);
         if next < first {
             tracing::warn!(
                 channel = &*self.channel,
@@ -436,7 +436,7 @@ impl Core {
             position.has_warned = key.warn_if_removed(channel, position.next);
         }
         let max_events = if active.members.len() > 1 {
-            let ready = channel.next_sequence().saturating_sub(position.next) + position.released.count();
+            let ready = channel.stable_sequence().saturating_sub(position.next) + position.released.count();
             ready.div_ceil(active.members.len() as u64).min(MAX_EVENTS_PER_TURN)
         } else {
             u64::MAX
@@ -536,7 +536,7 @@ impl Core {
         for active in subscriptions.values_mut() {
             let next =
                 active.position.as_ref().filter(|position| position.channel == id).map_or(1, |position| position.next);
-            let ready = channel.next_sequence().saturating_sub(next);
+            let ready = channel.stable_sequence().saturating_sub(next);
             active.wake(usize::try_from(ready).unwrap_or(usize::MAX));
         }
     }
@@ -674,7 +674,7 @@ impl Position {
     }
 
     fn has_more(&self, channel: &Channel) -> bool {
-        self.next < channel.next_sequence() || !self.released.is_empty()
+        self.next < channel.stable_sequence() || !self.released.is_empty()
     }
 
     /// Takes the next events for a member if they are packed: released events first, then new ones.
@@ -698,9 +698,10 @@ impl Position {
         let mut ranges = Vec::new();
         let mut events = want.events;
         let mut bytes = want.bytes;
+        let stable = channel.stable_sequence();
         while events > 0 && bytes > 0 {
             let released = self.released.pop_first();
-            let (from, end) = released.unwrap_or((self.next, u64::MAX));
+            let (from, end) = released.unwrap_or((self.next, stable));
             let range = match channel.next_range(from) {
                 Lookup::Found(range) if range.first_sequence < end => range,
                 Lookup::Evicted(block) => {
@@ -709,7 +710,11 @@ impl Position {
                 }
                 // The released events were trimmed in the meantime, or no events are left.
                 Lookup::Found(_) | Lookup::Missing if released.is_some() => continue,
-                Lookup::Found(_) | Lookup::Missing => break,
+                Lookup::Found(_) | Lookup::Missing => {
+                    // The offset passes the aborted events at the end.
+                    self.next = if channel.has_aborts() { self.next.max(stable) } else { self.next };
+                    break;
+                }
             };
             let bytes_per_event = (range.bytes / u64::from(range.count)).max(1);
             let count =

@@ -84,6 +84,10 @@ impl Packer {
         let applied = self.replica.dispatcher().read(State::entry);
         let index = self.replica.index();
         let end = index.search_unpacked_by_time(id, self.time_ago(age), times).await?;
+        let end = self
+            .replica
+            .dispatcher()
+            .read(|state| state.channel_by_id(id).map_or(end, |it| it.stable_sequence().min(end)));
 
         let pending = self.replica.dispatcher().read(|state| {
             let topic = state.channel_by_id(id)?;

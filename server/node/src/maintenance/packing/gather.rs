@@ -89,9 +89,11 @@ pub(super) async fn gather(replica: &Replica, due: &Due, max_bytes: u64) -> Resu
             [Cursor::new(topic, None)].into_iter().chain(partitions).collect::<Vec<_>>(),
             topic.split(),
             last_packed(topic),
+            // What an open transaction has written may still be aborted.
+            topic.first_open_body().map_or(due.before, |open| open.min(due.before)),
         ))
     });
-    let (mut cursors, split, packed_before) = found.ok_or(PackingError::Outdated)?;
+    let (mut cursors, split, packed_before, before) = found.ok_or(PackingError::Outdated)?;
     let partitions = cursors[1..].iter().map(|cursor| (cursor.channel, cursor.next)).collect();
     let mut gathered = Gathered { events: Vec::new(), topic_start: cursors[0].next, partitions, has_more: false };
 
@@ -109,7 +111,7 @@ pub(super) async fn gather(replica: &Replica, due: &Due, max_bytes: u64) -> Resu
     // Retention measures the events from before the topic grew apart from the others, so no pack has both.
     let is_unsplit = |event: &PackedEvent| split.is_some_and(|split| (1..split).contains(&event.topic_sequence));
     let mut bytes = 0;
-    while let Some(&Reverse((body, _))) = heads.peek().filter(|Reverse((body, _))| *body < due.before) {
+    while let Some(&Reverse((body, _))) = heads.peek().filter(|Reverse((body, _))| *body < before) {
         let mut event = PackedEvent { body, ..PackedEvent::default() };
         let mut event_bytes = 0;
         while let Some(&Reverse((_, index))) = heads.peek().filter(|Reverse((other, _))| *other == body) {

@@ -117,7 +117,13 @@ impl KafkaSession {
             self.audited(trims, event)
         };
         accepted(self.commit(vec![change], UNAVAILABLE).await?)?;
-        Ok(signed(first))
+
+        // The start does not move across aborted records, unless a record after them is removed.
+        let aborted_start = self.read(|state| {
+            let partition = locate(state, from).ok()?.partition;
+            partition.extents().any(|(channel, _)| channel.has_aborts()).then(|| partition.offsets().start)
+        });
+        Ok(signed(aborted_start.unwrap_or(first)))
     }
 
     /// Returns all keys of a topic's configuration, sorted. Those of retention show what is in force.

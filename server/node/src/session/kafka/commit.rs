@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_COMMIT_METADATA_BYTES;
-use kubemq_broker::{CLIENT_LEVEL, State, SubscriberKey};
+use kubemq_broker::{CLIENT_LEVEL, ProducerEpoch, State, SubscriberKey};
 
 use super::admin::event;
 use super::{KafkaSession, locate};
 use crate::coordinator::unavailable;
 use crate::types::access::Action;
 use crate::types::kafka::coordinator::{GroupRequest, GroupResponse, OffsetToCommit};
-use crate::types::kafka::{CommittedOffset, ErrorCode, KafkaResult, Membership, TopicPartition};
+use crate::types::kafka::{CommittedOffset, ErrorCode, KafkaResult, Membership, TopicPartition, TransactionalProducer};
 
 const UNAVAILABLE: ErrorCode = ErrorCode::CoordinatorNotAvailable;
 /// The max size of the metadata of all offsets in one commit, which is one message to the leader.
@@ -26,6 +26,8 @@ struct Committer {
     group: SubscriberKey,
     /// The coordinator rejects the commit if this claim is false.
     is_member: bool,
+    /// Whether the offsets stay pending, which takes memory even where they replace others.
+    in_transaction: bool,
     /// Whether the caller may add an offset from outside, once that has been checked.
     may_add: Option<KafkaResult<()>>,
     /// The partitions that the commit resets.
@@ -55,7 +57,7 @@ impl Committer {
         Ok(Change {
             topic: located.topic.id().0,
             partition: located.number,
-            grows_index: channel.kafka_offset_growth(group, &commit.metadata) > 0,
+            grows_index: self.in_transaction || channel.kafka_offset_growth(group, &commit.metadata) > 0,
             adds_from_outside: !channel.has_kafka_commit(group) && self.is_outside(state, &commit.at.topic),
             cursor_before: channel.cursor(&self.group),
         })
@@ -65,7 +67,29 @@ impl Committer {
 impl KafkaSession {
     /// Commits offsets. An error that concerns the group is the result of each.
     pub async fn commit_offsets(&self, membership: Membership, offsets: Vec<CommittedOffset>) -> Vec<KafkaResult<()>> {
-        let mut committer = match self.begin_commit(&membership, &offsets).await {
+        self.send_offsets(None, membership, offsets).await
+    }
+
+    /// Like [`Self::commit_offsets`], but the offsets take effect when the producer commits its open transaction.
+    pub async fn commit_in_transaction(
+        &self,
+        producer: &TransactionalProducer,
+        membership: Membership,
+        offsets: Vec<CommittedOffset>,
+    ) -> Vec<KafkaResult<()>> {
+        match self.admit_producer(producer).await {
+            Ok(producer) => self.send_offsets(Some(producer), membership, offsets).await,
+            Err(error) => vec![Err(error); offsets.len()],
+        }
+    }
+
+    async fn send_offsets(
+        &self,
+        producer: Option<ProducerEpoch>,
+        membership: Membership,
+        offsets: Vec<CommittedOffset>,
+    ) -> Vec<KafkaResult<()>> {
+        let mut committer = match self.begin_commit(&membership, &offsets, producer.is_some()).await {
             Ok(committer) => committer,
             Err(error) => return vec![Err(error); offsets.len()],
         };
@@ -79,7 +103,8 @@ impl KafkaSession {
             return results;
         }
 
-        let (committed, error) = match self.ask(GroupRequest::Commit { membership, offsets: valid }).await {
+        let producer = producer.map(|producer| (producer.id, producer.epoch));
+        let (committed, error) = match self.ask(GroupRequest::Commit { membership, offsets: valid, producer }).await {
             Ok(GroupResponse::Each(committed)) => (committed, unavailable()),
             Ok(_) => (Vec::new(), unavailable()),
             Err(error) => (Vec::new(), error),
@@ -94,11 +119,21 @@ impl KafkaSession {
     }
 
     /// Checks a commit as a whole, and lets this node catch up if its lag could change the result of an offset.
-    async fn begin_commit(&self, membership: &Membership, offsets: &[CommittedOffset]) -> KafkaResult<Committer> {
+    async fn begin_commit(
+        &self,
+        membership: &Membership,
+        offsets: &[CommittedOffset],
+        in_transaction: bool,
+    ) -> KafkaResult<Committer> {
         let group = SubscriberKey::group(&self.check_group(&membership.group)?);
         check_total_metadata(offsets)?;
-        let committer =
-            Committer { group, is_member: membership.generation >= 0, may_add: None, resets: BTreeSet::new() };
+        let committer = Committer {
+            group,
+            is_member: membership.generation >= 0,
+            in_transaction,
+            may_add: None,
+            resets: BTreeSet::new(),
+        };
 
         let needs_barrier = self.read(|state| {
             offsets.iter().any(|it| committer.is_outside(state, &it.at.topic) || locate(state, &it.at).is_err())

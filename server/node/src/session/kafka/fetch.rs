@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use kubemq_broker::{BatchCodec, ChannelId, Kind, State};
+use kubemq_broker::{BatchCodec, ChannelId, Kind, Partition, State};
 use kubemq_proto::kafka::decode_event;
 use kubemq_raft::ClockOffset;
 use kubemq_runtime::sync::Notify;
@@ -19,7 +19,7 @@ use crate::session::MemoryReservation;
 use crate::session::permit::Permit;
 use crate::types::access::Action;
 use crate::types::kafka::epochs::LeaderEpochs;
-use crate::types::kafka::{ErrorCode, FetchPartition, FetchRequest, FetchedPartition, KafkaResult, Record};
+use crate::types::kafka::{ErrorCode, FetchPartition, FetchRequest, FetchedPartition, Isolation, KafkaResult, Record};
 use crate::types::traffic::Side;
 
 /// The longest that a fetch waits, whatever the client asks for.
@@ -42,19 +42,27 @@ type Permits<'a> = BTreeMap<&'a str, KafkaResult<Permit>>;
 struct Available {
     /// The partition's first and next offsets.
     offsets: Range<u64>,
-    /// The channel that has the record at the requested offset, and its sequences from there on.
+    /// The partition's last stable offset.
+    stable: u64,
+    /// The channel that has the record at the requested offset, and its readable sequences from there on.
     channel: ChannelId,
     sequences: Range<u64>,
     /// An estimate of the size of the records.
     bytes: u64,
     /// The channel that gets the partition's next record.
     tail: ChannelId,
+    /// The channel whose next change may make more records readable.
+    watched: ChannelId,
+    /// Whether `channel` has had aborted records.
+    has_aborts: bool,
+    /// Whether `sequences` hold nothing else.
+    is_aborted: bool,
     /// The codec that producers have used from the requested offset on.
     codec: Option<BatchCodec>,
 }
 
 impl Available {
-    fn of(state: &State, wanted: &FetchPartition) -> KafkaResult<Self> {
+    fn of(state: &State, wanted: &FetchPartition, isolation: Isolation) -> KafkaResult<Self> {
         let Located { partition, .. } = locate(state, &wanted.from)?;
         let offsets = partition.offsets();
         let offset = u64::try_from(wanted.offset).ok().filter(|offset| (offsets.start..=offsets.end).contains(offset));
@@ -62,12 +70,36 @@ impl Available {
             ErrorCode::OffsetOutOfRange
                 .because(format!("the partition has offsets {} to {}", offsets.start, offsets.end))
         })?;
-        let tail = partition.channel().id();
+
+        let tail = partition.channel();
+        let readable = offset..readable_offsets(&partition, isolation).end.max(offset);
         let first = offset + 1;
         let extent = partition.extents().find(|(_, sequences)| sequences.contains(&first));
-        let (channel, end) = extent.map_or((tail, first), |(channel, sequences)| (channel.id(), sequences.end));
-        let codec = state.channel_by_id(channel).and_then(|channel| channel.codec_from(first));
-        Ok(Self { offsets, channel, sequences: first..end, bytes: partition.bytes_from(offset), tail, codec })
+        let channel = extent.as_ref().map_or(tail, |(channel, _)| channel);
+        let end = extent.map_or(first, |(_, sequences)| sequences.end).min(readable.end + 1);
+
+        let has_aborts = channel.has_aborts();
+        let blocked = partition.blocked_channel().filter(|_| isolation == Isolation::ReadCommitted);
+        Ok(Self {
+            offsets,
+            stable: partition.stable_offset(),
+            channel: channel.id(),
+            sequences: first..end,
+            bytes: partition.bytes_of(&readable),
+            tail: tail.id(),
+            watched: blocked.unwrap_or(tail).id(),
+            has_aborts,
+            is_aborted: has_aborts && first < end && channel.next_retained(first).is_none_or(|next| next >= end),
+            codec: channel.codec_from(first),
+        })
+    }
+}
+
+/// Returns the offsets of a partition that a consumer may read now.
+pub(super) fn readable_offsets(partition: &Partition<'_>, isolation: Isolation) -> Range<u64> {
+    match isolation {
+        Isolation::ReadUncommitted => partition.offsets(),
+        Isolation::ReadCommitted => partition.offsets().start..partition.stable_offset(),
     }
 }
 
@@ -186,14 +218,14 @@ impl KafkaSession {
             let epochs = LeaderEpochs::read(state.documents());
             let look = |wanted: &FetchPartition| match permits.get(wanted.from.topic.as_str()) {
                 Some(Err(denied)) => Err(denied.clone()),
-                _ => epochs.check(wanted.known_epoch).and_then(|()| Available::of(state, wanted)),
+                _ => epochs.check(wanted.known_epoch).and_then(|()| Available::of(state, wanted, request.isolation)),
             };
             let available: Vec<_> = request.partitions.iter().map(look).collect();
             let bytes = available.iter().flatten().fold(0, |sum: u64, available| sum.saturating_add(available.bytes));
             let waits = may_wait && bytes < request.min_bytes && available.iter().all(Result::is_ok);
             let signal = waits.then(Arc::<Notify>::default);
             if let Some(signal) = &signal {
-                available.iter().flatten().for_each(|available| waiting.watch(available.tail, signal));
+                available.iter().flatten().for_each(|available| waiting.watch(available.watched, signal));
             }
             (available, signal)
         })
@@ -212,7 +244,7 @@ impl KafkaSession {
         for (wanted, mut available) in request.partitions.iter().zip(available) {
             if let Ok(unsplit) = &available
                 && unsplit.channel != unsplit.tail
-                && let Some(later) = Box::pin(self.after_compacted_extent(wanted, unsplit)).await
+                && let Some(later) = Box::pin(self.after_compacted_extent(wanted, unsplit, request.isolation)).await
             {
                 available = later;
             }
@@ -232,8 +264,14 @@ impl KafkaSession {
         &self,
         wanted: &FetchPartition,
         unsplit: &Available,
+        isolation: Isolation,
     ) -> Option<KafkaResult<Available>> {
-        let Available { channel, sequences, .. } = unsplit;
+        let Available { channel, sequences, is_aborted, watched, tail, .. } = unsplit;
+        // A marker stands for aborted records, and nothing that follows an open transaction can be read yet.
+        if *is_aborted || watched != tail {
+            return None;
+        }
+
         let first = self.replica().index().messages(*channel, sequences.start, false, 1).await.ok()?.pop();
         if first.is_some_and(|first| first.sequence < sequences.end) {
             return None;
@@ -241,7 +279,9 @@ impl KafkaSession {
 
         let later = FetchPartition { offset: signed(sequences.end) - 1, ..wanted.clone() };
         // The records may be missing because they have just been trimmed.
-        Some(self.read(|state| Available::of(state, wanted).and_then(|_| Available::of(state, &later))))
+        Some(self.read(|state| {
+            Available::of(state, wanted, isolation).and_then(|_| Available::of(state, &later, isolation))
+        }))
     }
 
     async fn plan_partition(&self, available: Available, max_bytes: u64, space: &mut Space) -> KafkaResult<Planned> {
@@ -287,9 +327,14 @@ impl KafkaSession {
         let mut fetched = FetchedPartition {
             high_watermark: signed(available.offsets.end),
             log_start_offset: signed(available.offsets.start),
+            last_stable_offset: signed(available.stable),
             next_offset: wanted.offset,
+            has_aborts: available.has_aborts,
             ..FetchedPartition::default()
         };
+        if available.is_aborted {
+            return FetchedPartition { next_offset: signed(available.sequences.end - 1), ..fetched };
+        }
         if read.events.is_empty() || self.was_trimmed(available, read) {
             return fetched;
         }

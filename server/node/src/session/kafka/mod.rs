@@ -19,6 +19,8 @@ mod produce;
 mod search;
 #[cfg(test)]
 mod tests;
+mod transaction_list;
+mod transactions;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,6 +32,7 @@ use parking_lot::Mutex;
 pub use self::commit::MAX_TOTAL_METADATA_BYTES;
 pub use self::fetch::Fetched;
 pub use self::produce::{MAX_STORED_BATCH_BYTES, PendingProduce};
+pub use self::transactions::KafkaConnection;
 use super::{Error, Gateway, Session, Unavailable};
 use crate::maintenance::shared_retention::SharedRetention;
 use crate::replication::replica::Replica;
@@ -71,6 +74,7 @@ pub struct KafkaSession {
     client: Arc<str>,
     /// The outbox lane, which keeps the connection's batches in order.
     lane: u64,
+    connection: KafkaConnection,
     listener: Listener,
     defaults: TopicDefaults,
     /// Shows the client as a consumer of the topics of its last fetch.
@@ -86,6 +90,7 @@ impl Session {
             session: self.clone(),
             client: self.caller.identity.client().or(stated).unwrap_or(DEFAULT_CLIENT_ID).into(),
             lane: self.gateway.replica().outbox().lane(),
+            connection: self.gateway.kafka_connection(),
             listener: Listener::Main,
             defaults: TopicDefaults::default(),
             consuming: Arc::default(),
@@ -105,6 +110,12 @@ impl KafkaSession {
     #[must_use]
     pub fn on_port(self, listener: Listener, defaults: TopicDefaults) -> Self {
         Self { listener, defaults, ..self }
+    }
+
+    /// Continues a connection that was opened earlier than this session.
+    #[must_use]
+    pub fn on_connection(self, connection: KafkaConnection) -> Self {
+        Self { connection, ..self }
     }
 
     fn gateway(&self) -> &Gateway {

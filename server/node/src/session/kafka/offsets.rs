@@ -1,5 +1,7 @@
 //! Reading and deleting the offsets of groups.
 
+use std::collections::BTreeSet;
+
 use kubemq_broker::{Operation, OperationError, Outcome, Partition, SubscriberKey};
 
 use super::admin::event;
@@ -51,6 +53,32 @@ impl KafkaSession {
         offsets.retain(|offset| self.may_see(&offset.at.topic));
         offsets.sort_unstable_by(|one, other| one.at.cmp(&other.at));
         Ok(offsets)
+    }
+
+    /// Returns the partitions in which an open transaction has sent an offset of a group, as far as the caller may see
+    /// them. Read the offsets afterwards: one that is committed in between is then not missed.
+    ///
+    /// # Errors
+    ///
+    /// If the call is not allowed, or there is no leader.
+    pub async fn pending_partitions(&self, group: &str) -> KafkaResult<BTreeSet<TopicPartition>> {
+        self.barrier(UNAVAILABLE).await?;
+        self.check_group(group)?;
+
+        let mut pending = BTreeSet::new();
+        self.read(|state| {
+            let offsets = state.transactions().open().flat_map(|(_, open)| open.offsets());
+            for (topic, number, _) in offsets.filter(|(_, _, other)| *other == group) {
+                let Some(topic) = state.topic_by_id(topic) else { continue };
+                // An ordinary commit may have replaced it.
+                if state.partition(topic, number).is_some_and(|it| it.channel().has_pending_offset(group)) {
+                    pending.insert(TopicPartition { topic: topic.name().to_string(), partition: number.into() });
+                }
+            }
+        });
+
+        pending.retain(|at| self.may_see(&at.topic));
+        Ok(pending)
     }
 
     /// Deletes a group's offsets in topics that its members do not subscribe to.

@@ -56,11 +56,16 @@ impl KafkaSession {
         self.check_any_topic(Action::Write, ErrorCode::ClusterAuthorizationFailed)?;
 
         let code = ErrorCode::CoordinatorLoadInProgress;
-        let min = self.gateway().runtime().clock.wall().0 / 1_000;
+        let min = self.min_producer_id();
         match self.commit(vec![Operation::from(KafkaOperation::NewProducer { min }).to_bytes()], code).await? {
             Outcome::ProducerId { id } => Ok(signed(id)),
             _ => Err(code.because("no producer id was issued")),
         }
+    }
+
+    /// Returns the lowest producer id to issue. The clock keeps ids unique when a restore sets the state back.
+    pub(super) fn min_producer_id(&self) -> u64 {
+        self.gateway().runtime().clock.wall().0 / 1_000
     }
 
     /// Checks a batch before it is decompressed and decoded. The batches of a request share `barrier`, which starts as
@@ -94,8 +99,9 @@ impl KafkaSession {
     /// committed.
     pub async fn produce(&self, batches: Vec<ProduceBatch>) -> PendingProduce {
         let is_known = self.read(|state| batches.iter().all(|batch| locate(state, &batch.to).is_ok()));
-        // This node may not have applied the creation of a topic yet, or of its configuration.
-        let is_current = is_known && self.gateway().require_rules().is_ok();
+        let is_supported = self.supports_transactions() || batches.iter().all(|batch| !batch.is_transactional);
+        // This node may not have applied the creation of a topic yet, or of its configuration, or the latest level.
+        let is_current = is_known && is_supported && self.gateway().require_rules().is_ok();
         let barrier = if is_current { Ok(()) } else { self.barrier(ErrorCode::NotLeaderOrFollower).await };
         self.gateway().wait_for_capacity().await;
         let submit = |batch: ProduceBatch| {
@@ -123,8 +129,15 @@ impl KafkaSession {
         let is_log_append_time = config.is_log_append_time();
 
         let id = batch.producer.map(batch_id).transpose()?;
+        let is_transactional = batch.is_transactional;
+        if is_transactional {
+            let id = id.ok_or_else(|| ErrorCode::InvalidRecord.because("a transactional batch needs a producer id"))?;
+            self.require_transactions()?;
+            self.check_id(|state| state.transactions().of_producer(id.producer))?;
+        }
+
         let codec = batch.codec.filter(|_| self.replica().documents().borrow().level() >= CLIENT_LEVEL);
-        let head = Append { topic, partition, count: 0, timestamp_ms: None, id, codec };
+        let head = Append { topic, partition, count: 0, timestamp_ms: None, id, codec, is_transactional };
         let mut operations = Vec::with_capacity(batch.records.len() + batch.records.len().div_ceil(MAX_APPEND_RECORDS));
         let bytes = self.encode_records(batch, !is_log_append_time, &mut operations)?;
         parts::insert_heads(&mut operations, head, &batch.records, !is_log_append_time);

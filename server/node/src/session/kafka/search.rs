@@ -4,12 +4,12 @@ use std::ops::Range;
 
 use kubemq_broker::{Channel, ChannelId, EventTimes};
 
-use super::fetch::to_record;
+use super::fetch::{readable_offsets, to_record};
 use super::{KafkaSession, locate, signed, storage_error};
 use crate::session::Unavailable;
 use crate::session::subscription::FETCH_BYTES;
 use crate::types::access::Action;
-use crate::types::kafka::{ErrorCode, FoundOffset, KafkaResult, OffsetQuery, TopicPartition};
+use crate::types::kafka::{ErrorCode, FoundOffset, Isolation, KafkaResult, OffsetQuery, TopicPartition};
 
 /// How much a search reads in one partition. It then returns the offset that it has reached, so a consumer that starts
 /// there skips no match. Only events that the time index does not cover can make it read this much in vain.
@@ -25,23 +25,35 @@ struct Search {
 
 impl KafkaSession {
     /// Looks up offsets. The results reflect every write that was acknowledged before the call.
-    pub async fn list_offsets(&self, queries: &[(TopicPartition, OffsetQuery)]) -> Vec<KafkaResult<FoundOffset>> {
+    pub async fn list_offsets(
+        &self,
+        queries: &[(TopicPartition, OffsetQuery)],
+        isolation: Isolation,
+    ) -> Vec<KafkaResult<FoundOffset>> {
         let barrier = self.barrier(ErrorCode::NotLeaderOrFollower).await;
         let mut found = Vec::with_capacity(queries.len());
         for (at, query) in queries {
             found.push(match self.check_visible(&at.topic).and_then(|()| barrier.clone()) {
-                Ok(()) => self.find_offset(at, *query).await,
+                Ok(()) => self.find_offset(at, *query, isolation).await,
                 Err(error) => Err(error),
             });
         }
         found
     }
 
-    async fn find_offset(&self, at: &TopicPartition, query: OffsetQuery) -> KafkaResult<FoundOffset> {
+    async fn find_offset(
+        &self,
+        at: &TopicPartition,
+        query: OffsetQuery,
+        isolation: Isolation,
+    ) -> KafkaResult<FoundOffset> {
         let (offsets, extents) = self.read(|state| {
             locate(state, at).map(|located| {
-                let extents = located.partition.extents().map(|(channel, sequences)| (channel.id(), sequences));
-                (located.partition.offsets(), extents.collect::<Vec<_>>())
+                let offsets = readable_offsets(&located.partition, isolation);
+                let readable = |sequences: Range<u64>| sequences.start..sequences.end.min(offsets.end + 1);
+                let extents =
+                    located.partition.extents().map(|(channel, sequences)| (channel.id(), readable(sequences)));
+                (offsets.clone(), extents.filter(|(_, sequences)| !sequences.is_empty()).collect::<Vec<_>>())
             })
         })?;
         let timestamp = match query {

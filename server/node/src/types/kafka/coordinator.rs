@@ -23,6 +23,9 @@ pub(crate) enum GroupRequest {
     Commit {
         membership: Membership,
         offsets: Vec<OffsetToCommit>,
+        /// The id and the epoch of the producer whose transaction the commit joins. Needs protocol version 6.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        producer: Option<(u64, u16)>,
     },
     /// Describes these groups with their members, and leaves out those that do not exist.
     Describe(Vec<String>),

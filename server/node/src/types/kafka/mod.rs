@@ -13,6 +13,7 @@ mod port;
 mod records;
 pub(crate) mod rejection;
 mod topics;
+mod transactions;
 
 pub use kubemq_proto::kafka::{Header, Record};
 
@@ -29,3 +30,4 @@ pub use self::topics::{
     Address, Broker, Cluster, ConfigChange, ConfigEntry, ConfigType, GroupOverview, NewTopic, PartitionOverview, Topic,
     TopicOverview, TopicPartition,
 };
+pub use self::transactions::{Isolation, TransactionDescription, TransactionPhase, TransactionalProducer};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kubemq_broker::BatchCodec;
 
-use super::{Record, TopicPartition};
+use super::{Isolation, Record, TopicPartition};
 
 /// The records of one partition in a produce request. If they fit into one log entry, they get consecutive
 /// offsets or none is stored.
@@ -14,6 +14,8 @@ pub struct ProduceBatch {
     pub to: TopicPartition,
     /// `None` unless the producer is idempotent.
     pub producer: Option<ProducerSequence>,
+    /// Whether it joins the open transaction of its producer.
+    pub is_transactional: bool,
     /// The size of the batch as the client sent it, which `max.message.bytes` limits.
     pub wire_bytes: usize,
     /// How the client had compressed it.
@@ -55,6 +57,8 @@ pub struct FetchRequest {
     pub min_bytes: u64,
     /// The max size of all records. The first record may exceed it.
     pub max_bytes: u64,
+    /// Whether it reads the records of open transactions.
+    pub isolation: Isolation,
 }
 
 /// One partition of a fetch.
@@ -73,15 +77,20 @@ pub struct FetchPartition {
 /// What a fetch read from one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FetchedPartition {
-    /// The partition's next offset, which is also its last stable offset.
+    /// The partition's next offset.
     pub high_watermark: i64,
+    /// The offset of the first record of the oldest open transaction, or else the next offset.
+    pub last_stable_offset: i64,
     /// The partition's first offset.
     pub log_start_offset: i64,
-    /// The records, by ascending offset. There is a gap where no node can read an event.
+    /// The records, by ascending offset. There is a gap where records were aborted or compacted, or where no node can
+    /// read one.
     pub records: Vec<Record>,
     /// The offset at which the consumer continues. If it is beyond the requested offset, the response needs a batch
     /// whose last offset is just before it, even without records.
     pub next_offset: i64,
+    /// Whether a gap may be that of an aborted transaction, so that the consumer can be expected to know abort markers.
+    pub has_aborts: bool,
     /// Whether the topic has `message.timestamp.type=LogAppendTime`.
     pub is_log_append_time: bool,
     /// The codec with which the records may be compressed.
@@ -93,7 +102,7 @@ pub struct FetchedPartition {
 pub enum OffsetQuery {
     /// The first offset.
     Earliest,
-    /// The next offset.
+    /// The next offset, or the last stable one for a consumer that reads only committed records.
     Latest,
     /// That of the first record with this timestamp or a later one.
     Time(i64),

@@ -13,7 +13,11 @@ pub(crate) fn rejected(error: OperationError) -> KafkaError {
         OperationError::PartitionCount => ErrorCode::InvalidPartitions,
         OperationError::Fenced => ErrorCode::CoordinatorNotAvailable,
         OperationError::GroupLimit | OperationError::TooManyCursors => ErrorCode::GroupMaxSizeReached,
-        OperationError::HasKafkaMembers => ErrorCode::GroupSubscribedToTopic,
+        OperationError::HasKafkaMembers | OperationError::OffsetPending => ErrorCode::GroupSubscribedToTopic,
+        OperationError::UnknownProducer => ErrorCode::InvalidProducerIdMapping,
+        OperationError::NoTransaction => ErrorCode::InvalidTxnState,
+        OperationError::TransactionLimit => ErrorCode::PolicyViolation,
+        OperationError::OlderConnection => ErrorCode::CoordinatorLoadInProgress,
         OperationError::Exhausted => ErrorCode::KafkaStorageError,
         OperationError::Conflict => ErrorCode::RequestTimedOut,
         OperationError::Name | OperationError::IsPartition => {

@@ -255,8 +255,15 @@ impl KafkaClient {
             let (epoch, topic) =
                 replica.dispatcher().read(|state| Some((state.groups().epoch(), state.topic(TOPIC)?.id())))?;
             let group = Name::new(WORKERS).ok()?;
-            let commit =
-                SetCursor { epoch, topic, partition: partition as u16, group, offset, metadata: "0".to_owned() };
+            let commit = SetCursor {
+                epoch,
+                topic,
+                partition: partition as u16,
+                group,
+                offset,
+                metadata: "0".to_owned(),
+                producer: None,
+            };
             replica.submit(vec![Operation::from(KafkaOperation::SetCursor(commit)).to_bytes()]).await.ok()
         });
         submit.await?.map(drop)

@@ -176,7 +176,13 @@ impl KafkaClient {
 async fn fetch(kafka: KafkaSession, (partition, offset): Position) -> KafkaResult<FetchedPartition> {
     let max_bytes = 64 << 10;
     let partitions = vec![FetchPartition { from: at(partition), offset, max_bytes, known_epoch: Some(0) }];
-    let request = FetchRequest { partitions, max_wait: Duration::from_millis(50), min_bytes: 1, max_bytes };
+    let request = FetchRequest {
+        partitions,
+        max_wait: Duration::from_millis(50),
+        min_bytes: 1,
+        max_bytes,
+        ..FetchRequest::default()
+    };
     kafka.fetch(&request).await.partitions.collect::<Vec<_>>().remove(0)
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use kubemq_broker::BatchCodec;
 use kubemq_node::session::{KafkaSession, Message};
-use kubemq_node::types::kafka::{ErrorCode, OffsetQuery, ProduceBatch, ProducerSequence, Record};
+use kubemq_node::types::kafka::{ErrorCode, Isolation, OffsetQuery, ProduceBatch, ProducerSequence, Record};
 
 use super::{CALL_TIMEOUT, CLIENT, KafkaClient, PARTITIONS, Position, TOPIC, at, is_retriable};
 use crate::run::PlantedBug;
@@ -52,6 +52,7 @@ impl KafkaClient {
         ProduceBatch {
             to: at(partition),
             producer,
+            is_transactional: false,
             wire_bytes: 0,
             // The codec changes from batch to batch, and some batches have none.
             codec: BatchCodec::from_number((sequence % 5) as u8),
@@ -104,7 +105,7 @@ impl KafkaClient {
             return;
         }
         let latest = |kafka: KafkaSession| async move {
-            kafka.list_offsets(&[(at(partition), OffsetQuery::Latest)]).await.remove(0)
+            kafka.list_offsets(&[(at(partition), OffsetQuery::Latest)], Isolation::default()).await.remove(0)
         };
         match self.call(latest).await {
             Some(Ok(found)) if found.offset < end => {

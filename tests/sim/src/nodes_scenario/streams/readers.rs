@@ -7,7 +7,9 @@ use std::time::Duration;
 use kubemq_broker::{Name, State, SubscriberKey};
 use kubemq_node::session::{DeliveredEvent, Position, Subscriber};
 use kubemq_node::types::connection::Connection;
-use kubemq_node::types::kafka::{ErrorCode, FetchPartition, FetchRequest, FetchedPartition, KafkaResult, OffsetQuery};
+use kubemq_node::types::kafka::{
+    ErrorCode, FetchPartition, FetchRequest, FetchedPartition, Isolation, KafkaResult, OffsetQuery,
+};
 
 use super::super::Running;
 use super::super::clients::CLIENT;
@@ -43,7 +45,13 @@ impl StreamClient {
         max_bytes: u64,
     ) -> Option<KafkaResult<FetchedPartition>> {
         let partitions = vec![FetchPartition { from: self.at(partition), offset, max_bytes, known_epoch: None }];
-        let request = FetchRequest { partitions, max_wait: Duration::from_millis(100), min_bytes: 1, max_bytes };
+        let request = FetchRequest {
+            partitions,
+            max_wait: Duration::from_millis(100),
+            min_bytes: 1,
+            max_bytes,
+            ..FetchRequest::default()
+        };
         let fetching = self.client.scenario.cluster.call(node, CALL_TIMEOUT, |running| async move {
             let min_entry = read_state(&running, State::entry);
             let kafka = running.node.session().kafka(CLIENT);
@@ -70,7 +78,7 @@ impl StreamClient {
     pub(super) async fn first_offset(&self, partition: usize) -> Result<i64, String> {
         let found = self.until_done(|kafka| {
             let query = [(self.at(partition), OffsetQuery::Earliest)];
-            async move { kafka.list_offsets(&query).await.remove(0) }
+            async move { kafka.list_offsets(&query, Isolation::default()).await.remove(0) }
         });
         let offset = found.await.map_err(|error| format!("the first offset was not found: {error}"))?.offset;
 

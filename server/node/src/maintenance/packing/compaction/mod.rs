@@ -106,6 +106,7 @@ impl Packer {
         };
         let time = self.time_ago(settings.delay(age, bytes));
         let end = self.replica.index().search_by_time(*id, time, times).await?;
+        let end = end.min(self.read_topic(*id, Channel::stable_sequence)?);
         let is_due = self.read_topic(*id, |topic| compacted.reaches_ratio(topic, end))?
             || (first < end
                 && overdue_time > 0

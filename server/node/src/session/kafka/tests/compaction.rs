@@ -15,11 +15,11 @@ type Keyed = (i64, String, Option<String>);
 
 impl Fixture {
     /// Starts a node that compacts nothing by itself within a test, because the events are too young for it.
-    async fn compacted(partitions: i32, config: &[(&str, &str)]) -> Self {
+    pub(super) async fn compacted(partitions: i32, config: &[(&str, &str)]) -> Self {
         Self::with(options(), partitions, &[&COMPACT, config].concat()).await
     }
 
-    async fn compact(&self) {
+    pub(super) async fn compact(&self) {
         let replica = self.node.replica();
         let settings = self.node.gateway().0.kafka.retention.known(replica);
         // A pass covers only the events before its start.

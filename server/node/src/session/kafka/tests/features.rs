@@ -152,7 +152,10 @@ async fn the_policy_decides_by_the_name_of_the_topic() {
         [None, Some(ErrorCode::UnknownTopicOrPartition)]
     );
     assert_eq!((nobody.all_topics().await, writer.all_topics().await.unwrap().len()), (Ok(vec![]), 1));
-    assert_eq!(code(nobody.list_offsets(&[(at(0), OffsetQuery::Latest)]).await.remove(0)), denied);
+    assert_eq!(
+        code(nobody.list_offsets(&[(at(0), OffsetQuery::Latest)], Isolation::default()).await.remove(0)),
+        denied
+    );
     assert_eq!(code(nobody.topic_config("t").await), denied);
     assert_eq!(code(reader.produce(vec![batch(0, &["a"])]).await.await.remove(0)), denied);
     assert_eq!(

@@ -9,6 +9,7 @@ mod records;
 mod retention;
 mod tenants;
 mod topics;
+mod transactions;
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -63,7 +64,13 @@ fn fetch_request(from: &[(i32, i64)], max_wait: Duration) -> FetchRequest {
         max_bytes: 1 << 20,
         known_epoch: None,
     };
-    FetchRequest { partitions: from.iter().map(partition).collect(), max_wait, min_bytes: 1, max_bytes: 1 << 20 }
+    FetchRequest {
+        partitions: from.iter().map(partition).collect(),
+        max_wait,
+        min_bytes: 1,
+        max_bytes: 1 << 20,
+        ..FetchRequest::default()
+    }
 }
 
 fn values(fetched: &FetchedPartition) -> Vec<String> {
@@ -129,7 +136,7 @@ impl Fixture {
     }
 
     async fn find(&self, partition: i32, query: OffsetQuery) -> FoundOffset {
-        self.kafka.list_offsets(&[(at(partition), query)]).await.remove(0).unwrap()
+        self.kafka.list_offsets(&[(at(partition), query)], Isolation::default()).await.remove(0).unwrap()
     }
 
     /// Returns all values that a partition holds.

@@ -13,7 +13,7 @@ const TOPIC_DENIED: Option<ErrorCode> = Some(ErrorCode::TopicAuthorizationFailed
 const GROUP_DENIED: Option<ErrorCode> = Some(ErrorCode::GroupAuthorizationFailed);
 
 /// Returns a client with one permission, `Read` or `Write`, on the topics that match.
-fn client(fixture: &Fixture, permission: &str, topics: &str) -> KafkaSession {
+pub(super) fn client(fixture: &Fixture, permission: &str, topics: &str) -> KafkaSession {
     let records = json!([{"ClientID": "app", "Channel": topics, "EventsStore": true, permission: true}]);
     let access = Access::with_policy(Policy::parse(&records.to_string(), Matching::Whole).unwrap());
 
@@ -100,8 +100,8 @@ async fn producer_ids_searches_and_groups_without_topics_need_a_permission() {
     assert_eq!(code(writer.new_producer_id().await), None);
 
     let search = [(at(0), OffsetQuery::Time(1))];
-    assert_eq!(code(writer.list_offsets(&search).await.remove(0)), TOPIC_DENIED);
-    assert_eq!(code(reader.list_offsets(&search).await.remove(0)), None);
+    assert_eq!(code(writer.list_offsets(&search, Isolation::default()).await.remove(0)), TOPIC_DENIED);
+    assert_eq!(code(reader.list_offsets(&search, Isolation::default()).await.remove(0)), None);
 
     let join = || JoinRequest { topics: Vec::new(), requires_member_id: true, ..join_request("workers") };
     assert_eq!(code(writer.join_group(join()).await), GROUP_DENIED);

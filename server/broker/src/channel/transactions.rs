@@ -1,0 +1,90 @@
+//! What transactions mean for the readers of a channel.
+//!
+//! Readers stop at the *stable sequence*, which is the first record of the oldest open transaction. An abort settles
+//! its records, so no lookup finds them any more. The gap that this leaves must not count as trimmed: a consumer whose
+//! offset is in it has missed nothing. So from its first abort on, a channel keeps its start apart from its first event.
+
+use std::ops::Range;
+
+use super::{Channel, Removed};
+use crate::reference::Reference;
+use crate::topic::FirstRecord;
+
+impl Channel {
+    /// Returns the sequence below which no event belongs to an open transaction. It never decreases.
+    #[must_use]
+    pub fn stable_sequence(&self) -> u64 {
+        self.oldest_open().map_or(self.next, |(sequence, _)| sequence.max(self.start()))
+    }
+
+    /// Returns where in the log the first record of the oldest open transaction is.
+    #[must_use]
+    pub fn first_open_body(&self) -> Option<Reference> {
+        self.oldest_open().map(|(_, first)| first.body)
+    }
+
+    /// Returns the producer id of the transaction behind which readers wait.
+    #[must_use]
+    pub fn blocking_producer(&self) -> Option<u64> {
+        self.oldest_open().filter(|_| self.stable_sequence() < self.next).map(|(_, first)| first.producer)
+    }
+
+    /// Returns the last sequence before the stable one that is unsettled or packed.
+    #[must_use]
+    pub fn last_stable_event(&self) -> Option<u64> {
+        self.previous_unsettled(self.stable_sequence() - 1).or_else(|| Some(self.packed_sequences()?.end - 1))
+    }
+
+    /// Returns whether records were ever aborted in this channel, so that it may have gaps where nothing was trimmed.
+    #[must_use]
+    pub fn has_aborts(&self) -> bool {
+        self.own_start().is_some()
+    }
+
+    /// Returns the first sequence from `from` on that retention has not removed.
+    #[must_use]
+    pub fn first_untrimmed(&self, from: u64) -> u64 {
+        match self.own_start() {
+            Some(start) => start.max(from),
+            None => self.next_retained(from).unwrap_or_else(|| self.start().max(from)),
+        }
+    }
+
+    /// Returns whether an open transaction has sent an offset for this group.
+    #[must_use]
+    pub fn has_pending_offset(&self, group: &str) -> bool {
+        self.topic.as_ref().is_some_and(|topic| topic.pending.contains(group))
+    }
+
+    /// Returns the groups for which [`Channel::has_pending_offset`] holds, by name.
+    pub fn pending_groups(&self) -> impl Iterator<Item = &str> {
+        self.topic.iter().flat_map(|topic| topic.pending.groups())
+    }
+
+    pub(super) fn own_start(&self) -> Option<u64> {
+        self.topic.as_ref()?.start
+    }
+
+    fn oldest_open(&self) -> Option<(u64, FirstRecord)> {
+        self.topic.as_ref()?.open.first_key_value().map(|(sequence, first)| (*sequence, *first))
+    }
+
+    /// Removes the records of an aborted transaction.
+    pub(crate) fn abort(&mut self, ranges: &[Range<u64>], removed: &mut Removed) {
+        let start = self.start();
+        self.topic_mut().start = Some(start);
+
+        for range in ranges {
+            self.settle_unpacked(range.start, range.end - 1, removed);
+        }
+    }
+
+    /// Moves the start behind the events that a trim from sequence `first` on has removed, but not across a gap after them.
+    pub(super) fn advance_start(&mut self, first: u64, removed: &Removed) {
+        let start = self.topic.as_mut().and_then(|topic| topic.start.as_mut()).filter(|start| first <= **start);
+
+        if let Some((start, (_, last))) = start.zip(removed.sequences.ranges().last()) {
+            *start = (*start).max(last + 1);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The operations behind Kafka's transactions, with their encoding. All of them need level 6.
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+
+use super::codes::{
+    ABORT_TRANSACTION, BEGIN_TRANSACTION, END_TRANSACTION, FORGET_IDLE_TRANSACTIONS, FORGET_TRANSACTIONS,
+    INIT_TRANSACTIONS, VERSION,
+};
+use crate::codec::{
+    DecodeError, put_number, put_optional, put_text, take_bytes, take_number, take_number_u16, take_number_u32,
+    take_optional,
+};
+use crate::name::Name;
+
+/// One incarnation of a transactional producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProducerEpoch {
+    /// The producer id.
+    pub id: u64,
+    /// The producer epoch.
+    pub epoch: u16,
+}
+
+/// See the module documentation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TransactionOperation {
+    /// Aborts the open transaction of a transactional id, and fences its producer with a new epoch.
+    Init {
+        /// The transactional id.
+        name: Name,
+        /// How long each transaction may stay open, in milliseconds.
+        timeout_ms: u32,
+        /// The lowest producer id to issue, as in [`KafkaOperation::NewProducer`](super::KafkaOperation::NewProducer).
+        min_id: u64,
+        /// What a running producer has had so far. It is fenced if another one has initialized since.
+        stated: Option<ProducerEpoch>,
+    },
+    /// Opens a transaction, unless one is open.
+    Begin {
+        /// The producer.
+        producer: ProducerEpoch,
+        /// Identifies the client's connection.
+        connection: u64,
+    },
+    /// Commits or aborts the open transaction.
+    ///
+    /// The request may have been delayed until the next transaction has begun. So it is accepted only from the
+    /// connection that began the transaction, or from one that is known to be newer than the transaction.
+    End {
+        /// The producer.
+        producer: ProducerEpoch,
+        /// Whether the transaction is committed.
+        commits: bool,
+        /// Identifies the client's connection.
+        connection: u64,
+        /// A log entry that was applied before the client sent the request.
+        applied: u64,
+    },
+    /// Aborts a transaction and fences its producer. It is rejected as a conflict unless that transaction is open.
+    Abort {
+        /// The producer id.
+        producer: u64,
+        /// The log entry at which the transaction began.
+        first_entry: u64,
+        /// Whether its deadline has passed. Otherwise an operator aborts it.
+        is_timeout: bool,
+    },
+    /// Removes transactional ids without an open transaction.
+    ForgetIdle {
+        /// Ids that were used at or after this time (in nanoseconds) are kept.
+        before: u64,
+    },
+    /// Aborts all transactions and removes all transactional ids.
+    ForgetAll,
+}
+
+impl ProducerEpoch {
+    pub(crate) fn encode(out: &mut BytesMut, producer: Self) {
+        put_number(out, producer.id);
+        put_number(out, producer.epoch.into());
+    }
+
+    pub(crate) fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
+        Ok(Self { id: take_number(from)?, epoch: take_number_u16(from)? })
+    }
+}
+
+impl TransactionOperation {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        let mut put_head = |code: u8, numbers: &[u64]| {
+            out.put_slice(&[code, VERSION]);
+            numbers.iter().for_each(|number| put_number(out, *number));
+        };
+
+        match self {
+            Self::Init { name, timeout_ms, min_id, stated } => {
+                put_head(INIT_TRANSACTIONS, &[(*timeout_ms).into(), *min_id]);
+                put_text(out, name.as_str());
+                put_optional(out, *stated, ProducerEpoch::encode);
+            }
+            Self::Begin { producer, connection } => {
+                put_head(BEGIN_TRANSACTION, &[*connection]);
+                ProducerEpoch::encode(out, *producer);
+            }
+            Self::End { producer, commits, connection, applied } => {
+                put_head(END_TRANSACTION, &[(*commits).into(), *connection, *applied]);
+                ProducerEpoch::encode(out, *producer);
+            }
+            Self::Abort { producer, first_entry, is_timeout } => {
+                put_head(ABORT_TRANSACTION, &[*producer, *first_entry, (*is_timeout).into()]);
+            }
+            Self::ForgetIdle { before } => put_head(FORGET_IDLE_TRANSACTIONS, &[*before]),
+            Self::ForgetAll => put_head(FORGET_TRANSACTIONS, &[]),
+        }
+    }
+
+    /// Decodes what follows the code and the version.
+    pub(super) fn decode(code: u8, from: &mut Bytes) -> Result<Self, DecodeError> {
+        Ok(match code {
+            INIT_TRANSACTIONS => Self::Init {
+                timeout_ms: take_number_u32(from)?,
+                min_id: take_number(from)?,
+                name: Name::from_bytes(take_bytes(from)?)?,
+                stated: take_optional(from, ProducerEpoch::decode)?,
+            },
+            BEGIN_TRANSACTION => Self::Begin { connection: take_number(from)?, producer: ProducerEpoch::decode(from)? },
+            END_TRANSACTION => Self::End {
+                commits: take_flag(from)?,
+                connection: take_number(from)?,
+                applied: take_number(from)?,
+                producer: ProducerEpoch::decode(from)?,
+            },
+            ABORT_TRANSACTION => Self::Abort {
+                producer: take_number(from)?,
+                first_entry: take_number(from)?,
+                is_timeout: take_flag(from)?,
+            },
+            FORGET_IDLE_TRANSACTIONS => Self::ForgetIdle { before: take_number(from)? },
+            FORGET_TRANSACTIONS => Self::ForgetAll,
+            other => return Err(DecodeError::UnknownCode(other)),
+        })
+    }
+}
+
+fn take_flag(from: &mut Bytes) -> Result<bool, DecodeError> {
+    match take_number(from)? {
+        0 => Ok(false),
+        1 => Ok(true),
+        _ => Err(DecodeError::Number),
+    }
+}

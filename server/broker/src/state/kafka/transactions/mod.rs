@@ -1,0 +1,222 @@
+//! Applies the [operations](TransactionOperation) that begin and end transactions, and fence their producers.
+
+pub(crate) mod records;
+mod writes;
+
+use crate::channel::Removed;
+use crate::effect::{OperationError, Outcome};
+use crate::levels::TRANSACTION_LEVEL;
+use crate::limits::{MAX_OPEN_TRANSACTIONS, MAX_TRANSACTIONAL_IDS};
+use crate::name::{ChannelId, Name};
+use crate::operation::{ProducerEpoch, TransactionOperation};
+use crate::producers::ProducerKey;
+use crate::reference::Reference;
+use crate::state::{ApplyContext, State};
+use crate::transactions::{Ending, OpenTransaction, TransactionalId, Transactions, Written};
+
+/// The last epoch that a producer gets. Kafka's epochs are signed, and one more is needed to fence it after a timeout.
+const LAST_EPOCH: u16 = i16::MAX as u16 - 1;
+
+/// The fields of a [`TransactionOperation::Init`] apart from the name.
+#[derive(Clone, Copy)]
+struct Init {
+    timeout_ms: u32,
+    min_id: u64,
+    stated: Option<ProducerEpoch>,
+}
+
+impl State {
+    /// Returns Kafka's transactional ids.
+    #[must_use]
+    pub fn transactions(&self) -> &Transactions {
+        &self.kafka.transactions
+    }
+
+    pub(super) fn run_transaction(
+        &mut self,
+        at: Reference,
+        operation: &TransactionOperation,
+        context: &mut ApplyContext,
+    ) -> Result<Outcome, OperationError> {
+        self.documents.require(TRANSACTION_LEVEL)?;
+
+        match *operation {
+            TransactionOperation::Init { ref name, timeout_ms, min_id, stated } => {
+                let producer = self.init_transactions(at, name, Init { timeout_ms, min_id, stated }, context)?;
+                return Ok(Outcome::Initialized { producer });
+            }
+            TransactionOperation::Begin { producer, connection } => {
+                self.begin_transaction(producer, OpenTransaction::new(at.entry(), context.time, connection))?;
+            }
+            TransactionOperation::End { producer, commits, connection, applied } => {
+                let ending = if commits { Ending::Committed } else { Ending::Aborted };
+                self.check_end(producer, ending, connection, applied)?;
+                self.end_transaction(at, producer.id, ending, context);
+            }
+            TransactionOperation::Abort { producer, first_entry, is_timeout } => {
+                let open = self.transactions().of_producer(producer).and_then(|id| id.open.as_ref());
+                open.filter(|open| open.first_entry == first_entry).ok_or(OperationError::Conflict)?;
+
+                let ending = if is_timeout { Ending::TimedOut } else { Ending::ByOperator };
+                self.end_transaction(at, producer, ending, context);
+                self.kafka.transactions.update(producer, |id| {
+                    id.previous = Some(id.producer);
+                    id.producer.epoch += 1;
+                });
+            }
+            TransactionOperation::ForgetIdle { before } => self.forget_idle_ids(before),
+            TransactionOperation::ForgetAll => {
+                let producers: Vec<u64> = self.transactions().iter().map(|id| id.producer.id).collect();
+                for producer in producers {
+                    self.end_transaction(at, producer, Ending::ByOperator, context);
+                    self.kafka.transactions.remove(producer);
+                }
+            }
+        }
+        Ok(Outcome::Recorded)
+    }
+
+    fn init_transactions(
+        &mut self,
+        at: Reference,
+        name: &Name,
+        Init { timeout_ms, min_id, stated }: Init,
+        context: &mut ApplyContext,
+    ) -> Result<ProducerEpoch, OperationError> {
+        let existing = self.transactions().get(name.as_str());
+        let current = existing.map(|id| id.producer);
+
+        if let Some(id) = existing.filter(|id| stated.is_some_and(|stated| stated != id.producer)) {
+            if stated != id.previous {
+                return Err(OperationError::StaleProducerEpoch);
+            }
+            // The producer repeats its request, or has timed out. It may have begun a transaction since.
+            if id.producer.epoch <= LAST_EPOCH {
+                return Ok(id.producer);
+            }
+        }
+
+        let producer = match current.filter(|current| current.epoch < LAST_EPOCH) {
+            Some(current) => ProducerEpoch { epoch: current.epoch + 1, ..current },
+            None => ProducerEpoch { id: self.unused_producer_id(min_id)?, epoch: 0 },
+        };
+
+        let mut topics = Vec::new();
+        if let Some(current) = current {
+            self.end_transaction(at, current.id, Ending::Fenced, context);
+            topics = self.kafka.transactions.remove(current.id).map(|id| id.topics).unwrap_or_default();
+        } else if self.transactions().count() >= MAX_TRANSACTIONAL_IDS {
+            self.forget_longest_idle();
+        }
+
+        let id = TransactionalId::new(name, producer);
+        let id = TransactionalId { previous: stated, timeout_ms, last_used: context.time, topics, ..id };
+        self.kafka.transactions.insert(id);
+        Ok(producer)
+    }
+
+    fn unused_producer_id(&mut self, min: u64) -> Result<u64, OperationError> {
+        // At the maximum, the same id would be issued again.
+        if self.kafka.producers.last_id == u64::MAX {
+            return Err(OperationError::Exhausted);
+        }
+
+        Ok(self.kafka.producers.new_id(min))
+    }
+
+    fn begin_transaction(&mut self, producer: ProducerEpoch, open: OpenTransaction) -> Result<(), OperationError> {
+        if self.transactions().check(producer)?.open.is_some() {
+            return Ok(());
+        }
+        if producer.epoch > LAST_EPOCH {
+            return Err(OperationError::StaleProducerEpoch);
+        }
+        if self.transactions().open_count() >= MAX_OPEN_TRANSACTIONS {
+            return Err(OperationError::TransactionLimit);
+        }
+
+        self.kafka.transactions.update(producer.id, |id| id.open = Some(open));
+        Ok(())
+    }
+
+    /// Checks a producer's request to end its transaction. It may repeat the last one.
+    fn check_end(
+        &self,
+        producer: ProducerEpoch,
+        ending: Ending,
+        connection: u64,
+        applied: u64,
+    ) -> Result<(), OperationError> {
+        let id = self.transactions().check(producer)?;
+
+        match &id.open {
+            Some(open) if open.connection == connection || open.first_entry <= applied => Ok(()),
+            Some(_) => Err(OperationError::OlderConnection),
+            None if id.last_ending == Some(ending) => Ok(()),
+            None => Err(OperationError::NoTransaction),
+        }
+    }
+
+    /// Ends a producer's transaction, if it has an open one. This cannot fail.
+    fn end_transaction(&mut self, at: Reference, producer: u64, ending: Ending, context: &mut ApplyContext) {
+        let open = self.kafka.transactions.update(producer, |id| {
+            let open = id.open.take()?;
+            id.last_used = context.time;
+            id.last_ending = Some(ending);
+            Some(open)
+        });
+        let Some(open) = open.flatten() else { return };
+
+        let count = &mut self.kafka.transactions.endings[ending as usize];
+        *count = count.saturating_add(1);
+
+        let commits = ending == Ending::Committed;
+        for (channel, written) in open.written() {
+            self.end_records(*channel, written, commits, context);
+        }
+        for (topic, partition) in open.partitions() {
+            self.kafka.producers.unpin(ProducerKey { topic, partition, producer });
+        }
+
+        for (topic, partition, group) in open.offsets() {
+            let Ok(id) = self.partition_id(topic, partition) else { continue };
+            if !commits {
+                self.update_channel(id, |channel| channel.topic_mut().pending.discard(group, producer));
+                continue;
+            }
+
+            let commit = self.update_channel(id, |channel| channel.topic_mut().pending.take(group, producer));
+            if let Some((group, commit)) = Name::new(group).ok().zip(commit.flatten()) {
+                self.store_commit(at, id, &group, commit, context);
+            }
+        }
+    }
+
+    /// Lets readers pass a transaction's records in one channel, unless that was deleted.
+    fn end_records(&mut self, id: ChannelId, written: &Written, commits: bool, context: &mut ApplyContext) {
+        let mut removed = Removed::default();
+        let found = self.update_channel(id, |channel| {
+            if !commits {
+                channel.abort(&written.ranges, &mut removed);
+            }
+            channel.topic_mut().open.remove(&written.ranges[0].start);
+        });
+
+        if found.is_some() {
+            context.report_removed(id, removed);
+            context.mark_ready(id);
+        }
+    }
+
+    fn forget_idle_ids(&mut self, before: u64) {
+        while self.transactions().longest_idle().is_some_and(|id| id.last_used < before) {
+            self.forget_longest_idle();
+        }
+    }
+
+    fn forget_longest_idle(&mut self) {
+        if let Some(producer) = self.transactions().longest_idle().map(|id| id.producer.id) {
+            self.kafka.transactions.remove(producer);
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The messages of transactions.
+
+use super::TopicErrors;
+use crate::protocol::codec::{DecodeError, Field, Reader, Writer, structures};
+
+structures! {
+    AddPartitionsToTxnRequest {
+        v3_and_below_transactional_id: String,
+        v3_and_below_producer_id: i64,
+        v3_and_below_producer_epoch: i16,
+        v3_and_below_topics: Vec<AddedTopic>,
+    }
+    AddedTopic { name: String, partitions: Vec<i32> }
+    AddPartitionsToTxnResponse { throttle_time_ms: i32, results_by_topic_v3_and_below: Vec<AddedTopicResult> }
+    AddedTopicResult { name: String, results_by_partition: Vec<AddedPartitionResult> }
+    AddedPartitionResult { partition_index: i32, partition_error_code: i16 }
+
+    AddOffsetsToTxnRequest { transactional_id: String, producer_id: i64, producer_epoch: i16, group_id: String }
+    AddOffsetsToTxnResponse { throttle_time_ms: i32, error_code: i16 }
+
+    EndTxnRequest { transactional_id: String, producer_id: i64, producer_epoch: i16, committed: bool }
+    EndTxnResponse { throttle_time_ms: i32, error_code: i16 }
+
+    TxnOffsetCommitRequest {
+        transactional_id: String,
+        group_id: String,
+        producer_id: i64,
+        producer_epoch: i16,
+        generation_id: i32 [3..] = -1,
+        member_id: String [3..],
+        group_instance_id: Option<String> [3..],
+        topics: Vec<TxnCommitTopic>,
+    }
+    TxnCommitTopic { name: String, partitions: Vec<TxnCommitPartition> }
+    TxnCommitPartition {
+        partition_index: i32,
+        committed_offset: i64,
+        committed_leader_epoch: i32 [2..] = -1,
+        committed_metadata: Option<String>,
+    }
+    TxnOffsetCommitResponse { throttle_time_ms: i32, topics: Vec<TopicErrors> }
+
+    DescribeTransactionsRequest { transactional_ids: Vec<String> }
+    DescribeTransactionsResponse { throttle_time_ms: i32, transaction_states: Vec<DescribedTransaction> }
+    DescribedTransaction {
+        error_code: i16,
+        transactional_id: String,
+        transaction_state: String,
+        transaction_timeout_ms: i32,
+        transaction_start_time_ms: i64,
+        producer_id: i64,
+        producer_epoch: i16,
+        topics: Vec<TransactionTopic>,
+    }
+    TransactionTopic { topic: String, partitions: Vec<i32> }
+
+    ListTransactionsRequest {
+        state_filters: Vec<String>,
+        producer_id_filters: Vec<i64>,
+        duration_filter: i64 [1..] = -1,
+    }
+    ListTransactionsResponse {
+        throttle_time_ms: i32,
+        error_code: i16,
+        unknown_state_filters: Vec<String>,
+        transaction_states: Vec<ListedTransaction>,
+    }
+    ListedTransaction { transactional_id: String, producer_id: i64, transaction_state: String }
+}

@@ -1,0 +1,228 @@
+//! Beginning and ending transactions. The state machine decides every outcome, so any node serves these calls.
+//!
+//! The policy has no rules for transactional ids. An id belongs to the callers that may write to the topics of its last
+//! transaction.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use kubemq_broker::limits::MAX_NAME_BYTES;
+use kubemq_broker::{
+    Name, Operation, OperationError, Outcome, ProducerEpoch, State, TRANSACTION_LEVEL, TransactionOperation,
+    TransactionalId,
+};
+
+use super::{KafkaSession, accepted, locate, rejected, signed};
+use crate::session::Gateway;
+use crate::types::access::Action;
+use crate::types::kafka::{ErrorCode, KafkaResult, TopicPartition, TransactionalProducer};
+
+/// Clients retry it after they have looked for the coordinator again.
+const UNAVAILABLE: ErrorCode = ErrorCode::CoordinatorNotAvailable;
+/// Every client gives up at once on it, whereas librdkafka retries an unsupported version.
+const DENIED: ErrorCode = ErrorCode::TransactionalIdAuthorizationFailed;
+
+/// Tells the requests of one connection from those of an older one, which the network may have delayed.
+#[derive(Clone)]
+pub struct KafkaConnection(Arc<ConnectionState>);
+
+struct ConnectionState {
+    /// Drawn when the connection first needs it.
+    id: OnceLock<u64>,
+    /// A log entry that was applied before the client sent its next request.
+    applied: AtomicU64,
+}
+
+impl Gateway {
+    /// Registers a Kafka connection. Call it before the connection's first response is sent.
+    #[must_use]
+    pub fn kafka_connection(&self) -> KafkaConnection {
+        let applied = self.replica().dispatcher().read(State::entry).into();
+
+        KafkaConnection(Arc::new(ConnectionState { id: OnceLock::new(), applied }))
+    }
+}
+
+impl KafkaSession {
+    /// Aborts the open transaction of a transactional id, fences its producer, and returns the new one.
+    ///
+    /// # Errors
+    ///
+    /// If the timeout is not positive or exceeds `max_timeout`, another producer has fenced the stated one, the call is
+    /// not allowed, or there is no leader.
+    pub async fn init_transactions(
+        &self,
+        stated: &TransactionalProducer,
+        timeout_ms: i32,
+        max_timeout: Duration,
+    ) -> KafkaResult<TransactionalProducer> {
+        let name = Name::new(&stated.name).map_err(|_| {
+            ErrorCode::InvalidRequest.because(format!("a transactional id has 1 to {MAX_NAME_BYTES} bytes"))
+        })?;
+        let timeout_ms =
+            u32::try_from(timeout_ms).ok().filter(|it| (1..=max_timeout.as_millis()).contains(&(*it).into()));
+        let timeout_ms = timeout_ms.ok_or_else(|| {
+            ErrorCode::InvalidTransactionTimeout.because(format!(
+                "transaction.timeout.ms must be from 1 to {}; lower it, or raise the broker's kafka.maxTransactionTimeout",
+                max_timeout.as_millis()
+            ))
+        })?;
+        self.admit_id(&stated.name).await?;
+
+        // A node with a full index still fences producers, because that ends their transactions.
+        if let Some(error) = self.gateway().full_index_error()
+            && self.read(|state| state.transactions().get(&stated.name).is_none())
+        {
+            return Err(UNAVAILABLE.because(error.to_string()));
+        }
+
+        let min_id = self.min_producer_id();
+        let init = TransactionOperation::Init { name, timeout_ms, min_id, stated: epoch_of(stated) };
+        match accepted(self.run(init).await?)? {
+            Outcome::Initialized { producer } => Ok(producer_of(&stated.name, producer)),
+            _ => Err(UNAVAILABLE.because("no producer id was issued")),
+        }
+    }
+
+    /// Begins a transaction, unless one is open. If one partition cannot be written, the others fail too.
+    pub async fn add_partitions(
+        &self,
+        producer: &TransactionalProducer,
+        partitions: &[TopicPartition],
+    ) -> Vec<KafkaResult<()>> {
+        let is_known = self.read(|state| partitions.iter().all(|at| locate(state, at).is_ok()));
+        if !is_known && let Err(error) = self.barrier(UNAVAILABLE).await {
+            return vec![Err(error); partitions.len()];
+        }
+
+        let check = |at: &TopicPartition| {
+            self.check(&at.topic, Action::Write)?;
+            self.read(|state| locate(state, at).map(drop))
+        };
+        let results: Vec<KafkaResult<()>> = partitions.iter().map(check).collect();
+
+        let common = match results.iter().all(Result::is_ok) {
+            true => self.begin_transaction(producer).await,
+            false => Err(ErrorCode::OperationNotAttempted.because("another partition was rejected")),
+        };
+        results.into_iter().map(|result| result.and_then(|()| common.clone())).collect()
+    }
+
+    /// Begins a transaction that is to commit offsets of a group, unless one is open.
+    ///
+    /// # Errors
+    ///
+    /// If the producer is fenced, too many transactions are open, the call is not allowed, or there is no leader.
+    pub async fn add_group(&self, producer: &TransactionalProducer, group: &str) -> KafkaResult<()> {
+        self.check_group(group)?;
+        self.begin_transaction(producer).await
+    }
+
+    /// Commits or aborts the open transaction. Repeating the last outcome succeeds.
+    ///
+    /// # Errors
+    ///
+    /// If the producer is fenced or has no open transaction, or the call is not allowed. After a retriable error, the
+    /// outcome is unknown.
+    pub async fn end_transaction(&self, producer: &TransactionalProducer, commits: bool) -> KafkaResult<()> {
+        let applied = self.connection.0.applied.load(Ordering::Relaxed);
+        let producer = self.admit_producer(producer).await?;
+
+        let end = TransactionOperation::End { producer, commits, connection: self.connection_id(), applied };
+        let outcome = self.run(end).await?;
+
+        // A live client retries, and that request is newer than the transaction.
+        if outcome == Outcome::Rejected(OperationError::OlderConnection) {
+            self.barrier(UNAVAILABLE).await?;
+            self.connection.0.applied.store(self.read(State::entry), Ordering::Relaxed);
+        }
+        accepted(outcome).map(drop)
+    }
+
+    async fn begin_transaction(&self, producer: &TransactionalProducer) -> KafkaResult<()> {
+        let producer = self.admit_producer(producer).await?;
+
+        // Clients call this for each further partition, and a read is much cheaper than a write.
+        let is_open = |state: &State| {
+            state.transactions().of_producer(producer.id).is_some_and(|id| id.producer == producer && id.open.is_some())
+        };
+        if self.read(is_open) {
+            self.barrier(UNAVAILABLE).await?;
+            if self.read(is_open) {
+                return Ok(());
+            }
+        }
+
+        let begin = TransactionOperation::Begin { producer, connection: self.connection_id() };
+        accepted(self.run(begin).await?).map(drop)
+    }
+
+    async fn run(&self, operation: TransactionOperation) -> KafkaResult<Outcome> {
+        self.commit(vec![Operation::from(operation).to_bytes()], UNAVAILABLE).await
+    }
+
+    fn connection_id(&self) -> u64 {
+        *self.connection.0.id.get_or_init(|| self.gateway().runtime().random.u64())
+    }
+
+    /// Checks that the caller may act as a producer. Whether that is fenced is left to the state machine.
+    pub(super) async fn admit_producer(&self, stated: &TransactionalProducer) -> KafkaResult<ProducerEpoch> {
+        self.admit_id(&stated.name).await?;
+
+        let unknown = || rejected(OperationError::UnknownProducer);
+        let producer = epoch_of(stated).ok_or_else(unknown)?;
+        let is_foreign =
+            self.read(|state| state.transactions().of_producer(producer.id).is_some_and(|id| *id.name != *stated.name));
+        if is_foreign { Err(unknown()) } else { Ok(producer) }
+    }
+
+    /// Checks that transactions are supported, and that the caller may use an id.
+    async fn admit_id(&self, name: &str) -> KafkaResult<()> {
+        self.check_any_topic(Action::Write, DENIED)?;
+        if self.session.caller.access.is_limited() || !self.supports_transactions() {
+            self.barrier(UNAVAILABLE).await?;
+        }
+
+        // A new cluster raises its level in a moment, and its clients must not give up.
+        self.require_support(UNAVAILABLE)?;
+        self.require_transactions()?;
+        self.check_id(|state| state.transactions().get(name))
+    }
+
+    pub(super) fn supports_transactions(&self) -> bool {
+        self.replica().documents().borrow().level() >= TRANSACTION_LEVEL
+    }
+
+    /// Fails while a member could not apply the operations of transactions.
+    pub(super) fn require_transactions(&self) -> KafkaResult<()> {
+        match self.supports_transactions() {
+            true => Ok(()),
+            false => Err(DENIED.because("Kafka transactions need version 0.5.0 on every node; finish the upgrade")),
+        }
+    }
+
+    /// Checks that the caller may write to the topics that protect an id, if that exists.
+    pub(super) fn check_id(&self, find: impl FnOnce(&State) -> Option<&TransactionalId>) -> KafkaResult<()> {
+        if !self.session.caller.access.is_limited() {
+            return Ok(());
+        }
+
+        let topics = self.read(|state| find(state).map(|id| protecting_topics(state, id)).unwrap_or_default());
+        let checked = topics.iter().try_for_each(|topic| self.check(topic, Action::Write));
+        checked.map_err(|_| DENIED.because("the transactional id is used on topics that the caller may not write to"))
+    }
+}
+
+/// Returns the names of the topics on which the users of an id need `Write`.
+pub(super) fn protecting_topics(state: &State, id: &TransactionalId) -> Vec<Arc<str>> {
+    id.topics.iter().filter_map(|topic| state.channel_by_id(*topic)).map(|topic| Arc::clone(topic.name())).collect()
+}
+
+pub(super) fn producer_of(name: &str, producer: ProducerEpoch) -> TransactionalProducer {
+    TransactionalProducer { name: name.to_owned(), id: signed(producer.id), epoch: producer.epoch.cast_signed() }
+}
+
+fn epoch_of(producer: &TransactionalProducer) -> Option<ProducerEpoch> {
+    Some(ProducerEpoch { id: producer.id.try_into().ok()?, epoch: producer.epoch.try_into().ok()? })
+}
