@@ -294,6 +294,11 @@ kafka:
   # KUBEMQ_KAFKA_MAX_MESSAGE_BYTES. Since 0.5.
   maxMessageBytes: 1048588
 
+  # The longest transaction.timeout.ms that a producer may ask for. Readers wait behind an open transaction for up
+  # to that long. It is Kafka's transaction.max.timeout.ms. Values: 1 to 2147483 seconds. Environment:
+  # KUBEMQ_KAFKA_MAX_TRANSACTION_TIMEOUT. Since 0.5.
+  maxTransactionTimeout: 900
+
 security:
 
   # A PEM file with the server certificate, followed by any intermediate certificates. When it and its key are

@@ -8,9 +8,11 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, shell, wait_until};
 
 use super::connection::Connection;
+use super::transactions::{LONG_TIMEOUT_MS, Producer};
 use super::{address, with_kafka};
 
 const MIB: u64 = 1 << 20;
+const KAFKA_STORAGE_ERROR: i16 = 56;
 
 #[tokio::test]
 #[ignore = "needs to mount a file system: tests/run all"]
@@ -42,4 +44,25 @@ async fn new_consumers_read_a_full_disk_and_the_advice_frees_it() {
     let output = shell::run(&server, &command.split(' ').collect::<Vec<_>>(), "").await;
     assert!(output.status.success(), "{output:?}");
     wait_until("an event that is accepted", WAIT_TIMEOUT, async || store().await.then_some(())).await;
+}
+
+#[tokio::test]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn transactions_end_and_producers_are_fenced_on_a_full_disk() {
+    let disk = SmallDisk::new(64 * MIB).unwrap();
+    let options = Options { data: Some(disk.path().join("data")), errors_expected: true, ..Options::default() };
+    let server = Server::start_with(with_kafka(options, &["store.segmentSize=1MiB"])).await;
+    let mut kafka = Connection::open(&address(&server)).await;
+    kafka.create("t", 1).await;
+    Producer::init(&address(&server), "fenced", LONG_TIMEOUT_MS).await.send("t", 0, &["aborted"]).await;
+    let mut producer = Producer::init(&address(&server), "committed", LONG_TIMEOUT_MS).await;
+    producer.send("t", 0, &["kept"]).await;
+
+    let client = Client::connect(&server.grpc()).await;
+    while client.store_event(stored("history", vec![7; 200_000])).await.sent {}
+
+    assert_eq!(producer.try_send("t", 0, &["rejected"]).await, Err(KAFKA_STORAGE_ERROR));
+    assert_eq!(producer.end(true).await, 0);
+    Producer::init(&address(&server), "fenced", LONG_TIMEOUT_MS).await;
+    assert_eq!(kafka.read_committed("t", 0).await, ["kept"]);
 }

@@ -19,6 +19,7 @@ mod scenarios;
 mod security;
 mod settings;
 mod stalled;
+mod transactions;
 mod whole_groups;
 
 use kubemq_tests::cluster::Cluster;

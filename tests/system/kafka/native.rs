@@ -118,22 +118,6 @@ async fn settings_reach_the_clients_and_the_ready_line() {
 }
 
 #[tokio::test]
-async fn transactions_are_rejected_with_a_reason() {
-    let server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 1).await;
-    let found = kafka.call(3, &FindCoordinatorRequest::default().with_key(text("tx")).with_key_type(1)).await;
-    assert_eq!(found.error_code, 53);
-    assert!(found.error_message.unwrap().contains("does not support Kafka transactions"));
-    let init = InitProducerIdRequest::default().with_transactional_id(Some(text("tx")));
-    assert_eq!(kafka.call(4, &init).await.error_code, 53);
-    let produce = produce_request("orders", 0, batch_of(&["x"])).with_transactional_id(Some(text("tx")));
-    assert_eq!(produced(&kafka.call(9, &produce).await), Err(53));
-    let is_logged = async || server.log().contains("does not support Kafka transactions").then_some(());
-    wait_until("the warning", WAIT_TIMEOUT, is_logged).await;
-}
-
-#[tokio::test]
 async fn a_rejected_configuration_of_a_new_topic_is_logged_with_its_consequence() {
     let server = start(&[]).await;
     let mut kafka = Connection::open(&address(&server)).await;

@@ -91,6 +91,7 @@ fn broker_config(context: &Context<'_>, name: &str) -> KafkaResult<Vec<ConfigEnt
         entry("message.max.bytes", ConfigType::Int, &context.port.options.topic_defaults.max_batch_bytes),
         entry("num.partitions", ConfigType::Int, &context.port.options.topic_defaults.partitions),
         entry("socket.request.max.bytes", ConfigType::Int, &MAX_REQUEST_BYTES),
+        entry("transaction.max.timeout.ms", ConfigType::Int, &context.port.options.max_transaction_timeout.as_millis()),
     ])
 }
 

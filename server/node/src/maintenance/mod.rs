@@ -18,4 +18,4 @@ pub(crate) mod shared_retention;
 mod shared_rules;
 pub(crate) mod timers;
 pub(crate) mod topic_retention;
-pub mod transactions;
+pub(crate) mod transactions;

@@ -10,6 +10,11 @@ use crate::types::log_limiter::LogLimiter;
 
 /// How long a transactional id is kept after its last transaction.
 pub const TRANSACTIONAL_ID_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The percentage of the index's memory that transactional ids may use. Some frameworks take a new id for each
+/// transaction, and those ids must not stop all sends.
+pub const TRANSACTIONAL_IDS_INDEX_PERCENT: u64 = 25;
+/// The memory of an id with a name of the max length.
+const ID_BYTES: u64 = 640;
 /// How often the leader checks the deadlines.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,9 +34,7 @@ pub(crate) async fn expire_transactions(replica: Replica) {
 
 /// Ends what has expired by `now`, in nanoseconds.
 pub(crate) async fn expire(replica: &Replica, now: u64, warnings: &LogLimiter) -> Result<(), Unavailable> {
-    let before = now.saturating_sub(u64::try_from(TRANSACTIONAL_ID_TTL.as_nanos()).unwrap_or(u64::MAX));
-    let has_expired_id = |state: &State| state.transactions().longest_idle().is_some_and(|id| id.last_used < before);
-    if replica.dispatcher().read(has_expired_id) {
+    if let Some(before) = forget_before(replica, now) {
         replica.propose(vec![Operation::from(TransactionOperation::ForgetIdle { before }).to_bytes()]).await?;
     }
 
@@ -51,6 +54,26 @@ pub(crate) async fn expire(replica: &Replica, now: u64, warnings: &LogLimiter) -
         }
     }
     Ok(())
+}
+
+/// Returns the time before which idle ids are to be forgotten, if any are: they have expired, or there are too many.
+fn forget_before(replica: &Replica, now: u64) -> Option<u64> {
+    let max_ids = replica.index_memory().max_bytes() / 100 * TRANSACTIONAL_IDS_INDEX_PERCENT / ID_BYTES;
+    let max_ids = usize::try_from(max_ids).unwrap_or(usize::MAX);
+    let expired = now.saturating_sub(u64::try_from(TRANSACTIONAL_ID_TTL.as_nanos()).unwrap_or(u64::MAX));
+
+    let (oldest, crowded) = replica.dispatcher().read(|state| {
+        let transactions = state.transactions();
+        let is_crowded = transactions.count() - transactions.open_count() > max_ids;
+        Some((transactions.longest_idle()?.last_used, is_crowded.then(|| transactions.clone())))
+    })?;
+    let Some(crowded) = crowded else { return Some(expired).filter(|expired| oldest < *expired) };
+
+    // Making space for some more keeps this search rare.
+    let mut uses: Vec<u64> = crowded.iter().filter(|id| id.open.is_none()).map(|id| id.last_used).collect();
+    let excess = uses.len() - (max_ids - max_ids / 8);
+    let (_, last_forgotten, _) = uses.select_nth_unstable(excess - 1);
+    Some(expired.max(*last_forgotten + 1))
 }
 
 /// Returns the transactional id of each overdue transaction, with the operation that aborts it.

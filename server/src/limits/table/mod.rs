@@ -6,6 +6,7 @@ mod cluster;
 #[cfg(feature = "kafka-listener")]
 mod kafka_port;
 mod kafka_topics;
+mod kafka_transactions;
 mod management;
 mod packs;
 mod process;
@@ -40,6 +41,7 @@ pub(super) static AREAS: &[Area] = &[
     Area { title: "Rules and schedules", limits: rules::LIMITS },
     Area { title: "Bindings and transforms", limits: bindings::LIMITS },
     Area { title: "Kafka topics, producers and groups", limits: kafka_topics::LIMITS },
+    Area { title: "Kafka transactions", limits: kafka_transactions::LIMITS },
     #[cfg(feature = "kafka-listener")]
     Area { title: "The Kafka port", limits: kafka_port::LIMITS },
     Area { title: "The write path", limits: write_path::LIMITS },

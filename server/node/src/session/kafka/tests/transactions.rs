@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::tenants::client;
 use super::*;
-use crate::maintenance::transactions::{TRANSACTIONAL_ID_TTL, expire};
+use crate::maintenance::transactions::{TRANSACTIONAL_ID_TTL, TRANSACTIONAL_IDS_INDEX_PERCENT, expire};
 use crate::node::tests::until;
 use crate::session::lag::topic_lags;
 use crate::session::subscription::StoredSubscription;
@@ -273,6 +273,37 @@ async fn an_overdue_transaction_is_aborted_and_an_idle_id_is_forgotten() {
     fixture.expire_after(TRANSACTIONAL_ID_TTL).await;
     assert_eq!(code(producer.try_send(batch(0, &["y"])).await), Some(ErrorCode::InvalidProducerIdMapping));
     assert!(fixture.kafka.list_transactions().await.unwrap().is_empty());
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn throwaway_ids_do_not_fill_the_index_and_a_full_index_lets_transactions_end() {
+    const INDEX_BYTES: u64 = 256 << 10;
+    let fixture = Fixture::with(Options { index_bytes: INDEX_BYTES, ..options() }, 1, &[]).await;
+    let kafka = &fixture.kafka;
+    let mut committing = Producer::init(kafka, "committing").await;
+    committing.send(0, &["kept"]).await;
+    Producer::init(kafka, "fenced").await.send(0, &["aborted"]).await;
+
+    for number in 0..200 {
+        Producer::init(kafka, &format!("{number:0256}")).await;
+    }
+    fixture.expire_after(Duration::ZERO).await;
+    let ids = kafka.list_transactions().await.unwrap();
+    assert!((ids.len() as u64 - 2) * 640 <= INDEX_BYTES * TRANSACTIONAL_IDS_INDEX_PERCENT / 100, "{}", ids.len());
+    assert!(ids.iter().any(|id| id.producer.name.ends_with("199")), "the newest stay");
+
+    let mut channels = 0..2_000;
+    while fixture.store(event(&format!("filler{}", channels.next().unwrap()), "e", &[])).await.is_ok() {}
+    assert_eq!(code(committing.try_send(batch(0, &["rejected"])).await), Some(ErrorCode::KafkaStorageError));
+    assert_eq!(
+        code(kafka.init_transactions(&named("new"), 1, TIMEOUT).await),
+        Some(ErrorCode::CoordinatorNotAvailable)
+    );
+
+    committing.end(true).await;
+    Producer::init(kafka, "fenced").await;
+    assert_eq!(fixture.contents(0).await, ["kept"]);
     fixture.node.stop().await;
 }
 
