@@ -217,6 +217,12 @@ groups:
         annotations:
           summary: A consumer group is falling behind
           description: "The lag of a group in {{ $labels.channel }} keeps growing."
+      - alert: KubeMQTransactionOpen
+        expr: max by (namespace, job) (kubemq_transaction_oldest_age_seconds{job=~".+"}) > 600
+        labels: {severity: warning}
+        annotations:
+          summary: A Kafka transaction has been open for 10 minutes
+          description: "Readers cannot pass it. `kubemq transactions list` names it."
       - alert: KubeMQJobWaiting
         expr: max by (namespace, job, type, channel) (kubemq_condition{job=~".+", code="job_waiting"}) == 1
         for: 5m

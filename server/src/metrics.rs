@@ -18,6 +18,7 @@ mod pubsub;
 mod schedules;
 mod spans;
 mod traffic;
+mod transactions;
 mod viewer;
 
 use std::sync::Arc;
@@ -139,6 +140,7 @@ impl Metrics {
                 families.extend(buffers::families(&sources.buffers()));
                 families.extend(health::families(sources.gateway.replica()));
                 families.push(packing::lag_family(&sources.gateway.pack_backlogs()));
+                families.extend(sources.transactions());
                 families.extend(sources.histograms());
                 families.extend(schedules::families(&sources.schedules));
                 families.extend(spans::families(&sources.spans));
@@ -156,6 +158,13 @@ impl Metrics {
 impl MetricSources {
     fn buffers(&self) -> Vec<Buffer> {
         buffers::usage(&self.gateway, &self.raft, &self.log, &self.ingest, &self.lines)
+    }
+
+    fn transactions(&self) -> [MetricFamily; 4] {
+        let replica = self.gateway.replica();
+        let now = replica.time().0;
+
+        replica.dispatcher().read(|state| transactions::families(state.transactions(), now))
     }
 
     fn histograms(&self) -> [MetricFamily; 2] {

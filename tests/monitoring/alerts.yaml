@@ -337,6 +337,7 @@ tests:
       - {series: 'kubemq_condition{job="k", channel="x", code="consumers_stuck"}', values: 1x70}
       - {series: 'kubemq_condition{job="k", channel="x", code="group_behind"}', values: 1x70}
       - {series: 'kubemq_condition{job="k", channel="x", code="job_waiting"}', values: 1x70}
+      - {series: 'kubemq_transaction_oldest_age_seconds{job="k"}', values: 0+60x70}
       - {series: 'kubemq_condition{job="k", channel="x", code="packing_behind"}', values: 1x70}
       - {series: 'kubemq_queue_paused{job="k", channel="x"}', values: 1x70}
       - {series: 'kubemq_schedule_waiting{job="k", schedule="x"}', values: 1x70}
@@ -351,6 +352,7 @@ tests:
           - {value: 1, labels: '{alertname="KubeMQSendsRejected", job="k", channel="x"}'}
           - {value: 1, labels: '{alertname="KubeMQConsumersStuck", job="k", channel="x"}'}
           - {value: 1, labels: '{alertname="KubeMQGroupBehind", job="k", channel="x"}'}
+          - {value: 1, labels: '{alertname="KubeMQTransactionOpen", job="k"}'}
           - {value: 1, labels: '{alertname="KubeMQJobWaiting", job="k", channel="x"}'}
           - {value: 1, labels: '{alertname="KubeMQPackingBehind", job="k", channel="x"}'}
           - {value: 1, labels: '{alertname="KubeMQQueuePaused", job="k", channel="x"}'}

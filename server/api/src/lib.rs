@@ -18,6 +18,7 @@ mod schedules;
 mod session;
 mod subscribers;
 mod topics;
+mod transactions;
 mod transfer;
 mod transform;
 
@@ -35,5 +36,6 @@ pub use schedules::*;
 pub use session::*;
 pub use subscribers::*;
 pub use topics::*;
+pub use transactions::*;
 pub use transfer::*;
 pub use transform::*;

@@ -148,6 +148,9 @@ pub struct BrowsePage {
     pub items: Vec<Message>,
     /// The number of messages that were looked at.
     pub scanned: u64,
+    /// The number of events that no page has yet, because they are in or behind an open Kafka transaction.
+    #[serde(default)]
+    pub withheld: u64,
     /// The `cursor` that continues the search, or null at the end of the channel.
     pub next: Option<String>,
     /// Whether the node had no leader and responded from its own state, which may be outdated.

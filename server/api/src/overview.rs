@@ -146,6 +146,8 @@ pub enum FindingCode {
     PackingBehind,
     /// A topic that version 0.4.0 stored with `cleanup.policy=compact` keeps every value. The subject is the channel.
     CompactionUnconfirmed,
+    /// A Kafka transaction has been open for 30 seconds, and readers cannot pass it. The subject is the topic.
+    TransactionBlocking,
 }
 
 /// How urgent a problem is.

@@ -24,6 +24,9 @@ pub struct TopicPartition {
     pub start_offset: i64,
     /// The offset that the next record gets.
     pub end_offset: i64,
+    /// The number of its records, without aborted ones. In a compacted topic, it may include removed ones.
+    #[serde(default)]
+    pub records: u64,
     /// The size of its records before compression.
     pub bytes: u64,
 }
@@ -74,6 +77,7 @@ pub struct KafkaOffset {
     pub partition: i32,
     /// The offset of the next record that the group consumes.
     pub offset: i64,
-    /// The number of stored records from that offset on. In a compacted topic, it includes the removed ones.
+    /// The number of stored records from that offset on, without aborted ones. In a compacted topic, it may include
+    /// removed ones.
     pub lag: u64,
 }

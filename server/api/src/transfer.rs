@@ -85,6 +85,10 @@ pub struct ExportPage {
     pub scanned: u64,
     /// How many of those could not be read, because they are corrupt or were removed at that moment.
     pub unreadable: u64,
+    /// On the first page, the number of events that the export leaves out because they are in or behind an open Kafka
+    /// transaction.
+    #[serde(default)]
+    pub withheld: u64,
     /// The `cursor` that continues the export, or null at its end.
     pub next: Option<String>,
     /// Whether the node had no leader and responded from its own state, which may be outdated.

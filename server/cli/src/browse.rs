@@ -96,6 +96,7 @@ impl Browse {
     async fn search(&self, path: &str, broker: &Management) -> Result<CommandOutcome, Failure> {
         let mut request = self.position.apply(self.selection.search()?);
         let (mut rows, mut found, mut scanned, mut is_stale) = (Vec::new(), 0, 0, false);
+        let mut withheld = 0;
         let mut progress = Progress::default();
         loop {
             request.limit = Some((self.messages - found).min(MAX_PAGE_MESSAGES));
@@ -106,6 +107,7 @@ impl Browse {
                 Format::Table => rows.extend(page.items.iter().map(row)),
             }
             (found, scanned, is_stale) = (found + page.items.len(), scanned + page.scanned, is_stale || page.stale);
+            withheld = page.withheld.max(withheld);
             (request.from, request.cursor) = (None, page.next);
             if request.cursor.is_none() || found >= self.messages {
                 break;
@@ -113,6 +115,7 @@ impl Browse {
             progress.show(format_args!("searched {scanned} messages, found {found}"));
         }
         management::warn_if_incomplete(is_stale, &[]);
+        warn_if_withheld(withheld);
         if broker.output() == Format::Table {
             let (searched, time) =
                 (units::count(scanned, "message"), if self.position.delayed { "DUE" } else { "TIME" });
@@ -126,6 +129,16 @@ impl Browse {
             output::note(format_args!("found {found} in {searched}{rest}"));
         }
         Ok(if found == 0 { CommandOutcome::NothingReceived } else { CommandOutcome::Done })
+    }
+}
+
+/// Warns that a search has not reached the last events of its channel.
+pub(crate) fn warn_if_withheld(count: u64) {
+    if count > 0 {
+        let events = units::count(count, "event");
+        output::note(format_args!(
+            "warning: left out {events} in or behind an open transaction; see `kubemq transactions list`"
+        ));
     }
 }
 

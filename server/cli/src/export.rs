@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use kubemq_api::{BrowseState, Channel, ChannelKind, ExportPage};
 
-use crate::browse::Position;
+use crate::browse::{Position, warn_if_withheld};
 use crate::flags::integer;
 use crate::management::{self, Management, Method, encode};
 use crate::output::{self, CommandOutcome, Failure, Progress, units};
@@ -48,6 +48,7 @@ impl Export {
         let max = self.messages.unwrap_or(u64::MAX);
         let mut exported = 0;
         let mut unreadable = 0;
+        let mut withheld = 0;
         let mut is_stale = false;
         let mut progress = Progress::default();
 
@@ -62,6 +63,7 @@ impl Export {
             }
             exported += page.items.len() as u64;
             unreadable += page.unreadable;
+            withheld += page.withheld;
             is_stale |= page.stale;
             request.cursor = page.next;
             if request.cursor.is_none() || exported >= max {
@@ -74,6 +76,7 @@ impl Export {
         file.filter(|_| exported > 0).map(ExportFile::finish).transpose()?;
 
         management::warn_if_incomplete(is_stale, &[]);
+        warn_if_withheld(withheld);
         if unreadable > 0 {
             let messages = units::count(unreadable, "message");
             output::note(format_args!("warning: could not read {messages}: corrupt, or removed at that moment"));

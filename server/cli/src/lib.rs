@@ -9,7 +9,7 @@
 //! | [`queues`], [`events_store`], [`events`], [`requests`], [`schedules`] | The commands that send and receive |
 //! | `causes`, `export`, `import` | Counting dead letters by cause; writing messages to a file and reading them from one |
 //! | `attach`, `browse`, `event_flags` | Subcommands and flags that they share |
-//! | [`jobs`], [`rules`], [`subscribers`], [`audit`], [`top`], [`contexts`], [`ping`] | The other commands |
+//! | [`jobs`], [`rules`], [`subscribers`], [`transactions`], [`audit`], [`top`], [`contexts`], [`ping`] | The other commands |
 //! | [`channels`], `selection` | Listing channels and selecting messages, which other commands use too |
 //! | [`definitions`] | What the commands for rules, schedules and bindings share |
 //! | `session`, `reconnect`, `body`, `duplicates` | A connected command, the bodies that it sends, and their fate |
@@ -48,6 +48,7 @@ mod selection;
 mod session;
 pub mod subscribers;
 pub mod top;
+pub mod transactions;
 
 pub use body::{parse_tag, read_body};
 pub use client::management;

@@ -27,6 +27,7 @@ use crate::audit::{self, AuditEvent, AuditRecord};
 use crate::error::ManagementError;
 use crate::scan::{Position, Scan, ScanPage, Scanner, Selector, Start, StoredMessage};
 use crate::state::{catch_up, channel_id};
+use crate::transactions::withheld_events;
 
 /// The max number of matches of one call.
 pub const MAX_MATCHES: usize = 100;
@@ -124,12 +125,7 @@ impl Browser {
         sequence: u64,
     ) -> Result<BrowsedMessage, ManagementError> {
         let (channel, _) = readable(session, kind, name).await?;
-        let gone = || {
-            let channel = format!("{}/{name}", kind.name());
-            ManagementError::NotFound(format!(
-                "{channel} has no message {sequence}; it may have been consumed or moved"
-            ))
-        };
+        let gone = || missing_message(session, kind, name, sequence);
         let gateway = session.gateway();
         let slot = self.scanner.slot(gateway).await?;
         let location = gateway.replica().index().committed_message(channel, sequence).await?.ok_or_else(gone)?;
@@ -189,6 +185,33 @@ impl Browser {
         }
         is_new
     }
+}
+
+/// Counts the events of a channel that a search does not reach, because they are in or behind an open transaction. It is
+/// 0 unless the caller may see the channel.
+#[must_use]
+pub fn withheld(session: &Session, kind: Kind, name: &str) -> u64 {
+    let dispatcher = session.gateway().replica().dispatcher();
+    let count = dispatcher.read(|state| state.channel(kind, name).map_or(0, withheld_events));
+
+    if session.may_see(kind, name) { count } else { 0 }
+}
+
+/// Returns the error for a message that could not be read.
+fn missing_message(session: &Session, kind: Kind, name: &str, sequence: u64) -> ManagementError {
+    let path = format!("{}/{name}", kind.name());
+
+    session.gateway().replica().dispatcher().read(|state| match state.channel(kind, name) {
+        Some(channel) if sequence >= channel.stable_sequence() && channel.is_unsettled(sequence) => {
+            ManagementError::Conflict(format!(
+                "message {sequence} of {path} is in or behind an open transaction; see `kubemq transactions list`"
+            ))
+        }
+        Some(channel) if channel.has_aborts() => ManagementError::NotFound(format!(
+            "{path} has no message {sequence}; it may have been removed, or its transaction aborted"
+        )),
+        _ => ManagementError::NotFound(format!("{path} has no message {sequence}; it may have been consumed or moved")),
+    })
 }
 
 fn contains(record: &AuditRecord, lowercase: &str) -> bool {

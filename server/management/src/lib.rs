@@ -13,7 +13,9 @@
 //! | [`backup`], [`jobs`] | Backups and recovery; redriving, moving or deleting the matching messages of a queue |
 //! | [`rules`], [`schedules`] | Channel rules; messages that are sent at set times |
 //! | [`definitions`] | What rules, schedules and bindings share: files, the API, shadowing and comparison |
-//! | [`browse`], [`inventory`], [`offsets`], [`pauses`] | Reading messages; the cluster's channels and clients; resetting offsets; pausing queues |
+//! | [`browse`] | Reading messages |
+//! | [`transactions`] | Open Kafka transactions, and the readers that wait behind them |
+//! | [`inventory`], [`offsets`], [`pauses`] | The cluster's channels and clients; resetting offsets; pausing queues |
 //! | [`correct`], [`import`], [`hold`] | Replacing a dead letter with a corrected message; sending exported messages; starting and ending the hold |
 //! | [`audit`], [`scan`] | Writing audit records; bounded searches in this node's log |
 //! | [`state`] | Reads this node's copy of the replicated state |
@@ -36,6 +38,7 @@ pub mod scan;
 pub mod schedules;
 mod start;
 pub mod state;
+pub mod transactions;
 
 pub use error::ManagementError;
 pub use start::{Management, Options};

@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use kubemq_cli::client;
-use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
+use kubemq_cli::output::{self, CommandOutcome, Failure, Format, units};
 use kubemq_runtime::{OnFailure, Runtime, chain};
 use kubemq_storage::fs::{Disk, RealDisk};
 use kubemq_storage::log::{self, Salvage};
@@ -78,8 +78,8 @@ enum DoctorCommand {
 Writes one line of JSON for each queue message and stored event: its channel,
 kind, sequence, times in Unix nanoseconds, metadata, tags, and base64 body. The
 line for an unreadable message, or for a block of compressed events, gives the
-reason. Warnings about data that may be wrong go to standard error. The command
-changes nothing.
+reason. The records of open Kafka transactions are left out. Warnings about data
+that may be wrong go to standard error. The command changes nothing.
 
 Exit codes: 0 everything was exported, 1 the files could not be read, 2 usage
 error, 70 some data is missing or may be wrong.")]
@@ -167,6 +167,10 @@ async fn export_messages(runtime: &Runtime, data: PathBuf, channels: Vec<String>
             .await?;
         for warning in recovered.warnings() {
             output::note(format_args!("{warning}"));
+        }
+        let uncommitted = recovered.uncommitted_records(wanted);
+        if uncommitted > 0 {
+            output::note(format_args!("left out {} of open transactions", units::count(uncommitted, "record")));
         }
         output::note(format_args!("{written} messages written, {unreadable} unreadable"));
         Ok(unreadable == 0 && recovered.warnings().is_empty())
@@ -260,6 +264,10 @@ impl Diagnosis {
                     output::line(format_args!(
                         "Contents        {channels} {kind} with {messages} messages{unreadable}"
                     ))?;
+                }
+                if report.uncommitted_records > 0 {
+                    let records = units::count(report.uncommitted_records, "record");
+                    output::line(format_args!("Uncommitted     {records} of open transactions"))?;
                 }
                 for warning in &report.doubts {
                     output::line(format_args!("  warning: {warning}"))?;

@@ -23,6 +23,7 @@ use clap::Parser as _;
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_cli::{
     audit, channels, contexts, events, events_store, jobs, ping, queues, requests, rules, schedules, subscribers, top,
+    transactions,
 };
 
 /// A message broker with durable queues, events, commands and queries in one binary
@@ -72,6 +73,8 @@ enum Command {
     Rules(rules::Rules),
     #[command(visible_alias = "subscriber")]
     Subscribers(subscribers::Subscribers),
+    #[command(visible_alias = "transaction")]
+    Transactions(transactions::Transactions),
     #[command(visible_alias = "job")]
     Jobs(jobs::Jobs),
     #[command(visible_alias = "schedule")]
@@ -128,6 +131,7 @@ impl Cli {
             Command::Channels(channels) => channels.run(),
             Command::Rules(rules) => rules.run(),
             Command::Subscribers(subscribers) => subscribers.run(),
+            Command::Transactions(transactions) => transactions.run(),
             Command::Jobs(jobs) => jobs.run(),
             Command::Schedules(schedules) => schedules.run(),
             Command::Top(top) => top.run(),
@@ -224,6 +228,7 @@ mod tests {
             "kubemq queues mv a b --limit 5 --detach",
             "kubemq subscribers reset a --group g --to first",
             "kubemq rules set queues a.* orderBy=tags.k backoff.first=1s --dry-run",
+            "kubemq transactions abort --yes -- -a/b",
             "kubemq jobs --output json",
             "kubemq schedules set a @daily q x --zone UTC --kind events_store --dry-run",
             "kubemq queues cancel q key",

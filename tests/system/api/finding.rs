@@ -61,11 +61,11 @@ async fn below_protocol_5_a_job_selects_what_an_older_leader_would() {
 }
 
 /// The response of a live tail.
-struct Tail(Box<dyn AsyncBufRead + Unpin>);
+pub(crate) struct Tail(Box<dyn AsyncBufRead + Unpin>);
 
 impl Tail {
     /// Returns once the tail is watching.
-    async fn open(server: &Server, channel: &str, request: &Value) -> Self {
+    pub(crate) async fn open(server: &Server, channel: &str, request: &Value) -> Self {
         let path = format!("/api/v1/channels/{channel}/tail");
         let headers = [("Content-Type", "application/json")];
         let socket = Rest::new(server.http()).begin("POST", &path, &headers, &request.to_string()).await;
@@ -86,7 +86,7 @@ impl Tail {
     }
 
     /// Returns the channels and bodies of the next events.
-    async fn take(&mut self, count: usize) -> Vec<String> {
+    pub(crate) async fn take(&mut self, count: usize) -> Vec<String> {
         let mut events = Vec::new();
         let reading = async {
             while events.len() < count {

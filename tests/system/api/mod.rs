@@ -6,7 +6,7 @@ mod browse;
 mod channels;
 mod conditions;
 mod do_it_now;
-mod finding;
+pub(crate) mod finding;
 mod jobs;
 mod one_view;
 mod rules;

@@ -20,6 +20,7 @@ mod security;
 mod settings;
 mod stalled;
 mod transactions;
+mod transactions_operators;
 mod whole_groups;
 
 use kubemq_tests::cluster::Cluster;

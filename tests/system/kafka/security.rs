@@ -24,7 +24,7 @@ const TOKEN_KEY: &str = "a-secret-of-more-than-thirty-two-characters";
 const CLOCK_SKEW_SECONDS: i64 = 60;
 
 /// Returns a token that the server accepts for about `seconds`.
-fn token(client: &str, seconds: i64) -> String {
+pub(super) fn token(client: &str, seconds: i64) -> String {
     let claims = json!({"ClientID": client, "exp": wall() / 1_000_000_000 + seconds - CLOCK_SKEW_SECONDS});
     let signed = [json!({"alg": "HS256"}), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
     let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, TOKEN_KEY.as_bytes());
@@ -39,6 +39,11 @@ fn with_tokens() -> Options {
 fn with_tokens_and(settings: &[&str]) -> Options {
     let policy = r#"[{"ClientID": "writer", "Channel": "orders", "EventsStore": true, "Read": true, "Write": true},
                      {"ClientID": "reader", "Channel": "orders", "EventsStore": true, "Read": true}]"#;
+    with_policy(policy, settings)
+}
+
+/// Returns the options of a server that requires tokens, and has a policy.
+pub(super) fn with_policy(policy: &str, settings: &[&str]) -> Options {
     let environment = [
         ("AUTHENTICATION_ENABLE", "true".to_owned()),
         ("AUTHENTICATION_JWT_CONFIG_KEY", TOKEN_KEY.to_owned()),
@@ -50,7 +55,7 @@ fn with_tokens_and(settings: &[&str]) -> Options {
     with_kafka(Options { environment, ..Options::default() }, settings)
 }
 
-fn plain(user: &str, token: &str) -> (&'static str, String) {
+pub(super) fn plain(user: &str, token: &str) -> (&'static str, String) {
     ("PLAIN", format!("\0{user}\0{token}"))
 }
 
@@ -63,7 +68,7 @@ async fn log_in(kafka: &mut Connection, (mechanism, message): (&str, String)) ->
     kafka.call(2, &SaslAuthenticateRequest::default().with_auth_bytes(message.into())).await
 }
 
-async fn logged_in(server: &Server, credentials: (&str, String)) -> Connection {
+pub(super) async fn logged_in(server: &Server, credentials: (&str, String)) -> Connection {
     let mut kafka = Connection::open(&address(server)).await;
     let response = log_in(&mut kafka, credentials).await;
     assert_eq!(response.error_code, 0, "{response:?}");

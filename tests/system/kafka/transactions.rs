@@ -47,7 +47,10 @@ fn init_request(name: &str, timeout_ms: i32) -> InitProducerIdRequest {
 
 impl Producer {
     pub(super) async fn init(address: &str, name: &str, timeout_ms: i32) -> Self {
-        let mut kafka = Connection::open(address).await;
+        Self::init_on(Connection::open(address).await, name, timeout_ms).await
+    }
+
+    pub(super) async fn init_on(mut kafka: Connection, name: &str, timeout_ms: i32) -> Self {
         let response = wait_until("a producer id", WAIT_TIMEOUT, async || {
             Some(kafka.call(4, &init_request(name, timeout_ms)).await).filter(|it| !is_retriable(it.error_code))
         })

@@ -21,10 +21,15 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, wait_until};
 
 /// Metrics that a short single-node test cannot change, so only their presence is checked.
-const UNCHANGED_METRICS: [&str; 45] = [
+const UNCHANGED_METRICS: [&str; 49] = [
     // Tested in `api/conditions.rs`.
     "kubemq_condition",
     "kubemq_events_compacted_total",
+    // Tested in `kafka/transactions_operators.rs`.
+    "kubemq_transactions_open",
+    "kubemq_transaction_oldest_age_seconds",
+    "kubemq_transactions_total",
+    "kubemq_transactional_ids",
     // Tested in `settings/store.rs`.
     "kubemq_events_original_bytes",
     "kubemq_events_stored_bytes",

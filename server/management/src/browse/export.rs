@@ -7,6 +7,7 @@ use super::{Browse, Browser, readable};
 use crate::audit::AuditEvent;
 use crate::error::ManagementError;
 use crate::scan::{Position, Scan, ScanPage, Selector, StoredMessage};
+use crate::transactions::withheld_events;
 
 /// The max number of messages in one page.
 pub const MAX_EXPORTED_MESSAGES: usize = 1000;
@@ -22,6 +23,8 @@ pub struct ExportPage {
     pub end: u64,
     /// The number of messages that were looked at and could not be read.
     pub unreadable: u64,
+    /// On the first page, the number of events from `end` on, which are in or behind an open transaction.
+    pub withheld: u64,
 }
 
 impl Browser {
@@ -43,8 +46,10 @@ impl Browser {
         let selector = Selector::new(&browse.filter, browse.text.as_deref())?;
         let limit = browse.limit(MAX_EXPORTED_MESSAGES)?;
         let dispatcher = session.gateway().replica().dispatcher();
-        let end = end.or_else(|| dispatcher.read(|state| state.channel_by_id(channel).map(|it| it.stable_sequence())));
-        let end = end.ok_or_else(|| ManagementError::no_channel(kind, name))?;
+        let bounds = end.map(|end| (end, 0)).or_else(|| {
+            dispatcher.read(|state| state.channel_by_id(channel).map(|it| (it.stable_sequence(), withheld_events(it))))
+        });
+        let (end, withheld) = bounds.ok_or_else(|| ManagementError::no_channel(kind, name))?;
         let mut read = 0;
         let select = |stored: StoredMessage| {
             read += 1;
@@ -57,6 +62,6 @@ impl Browser {
         }
         let is_past_end = |next: &Position| !browse.reverse && matches!(next, Position::Sequence(it) if *it >= end);
         let next = page.next.filter(|next| !is_past_end(next));
-        Ok(ExportPage { end, unreadable: page.scanned - read, page: ScanPage { next, is_stale, ..page } })
+        Ok(ExportPage { end, withheld, unreadable: page.scanned - read, page: ScanPage { next, is_stale, ..page } })
     }
 }

@@ -4,9 +4,10 @@
 //! events it is a subscriber without a group, which discards what it cannot show, so that its buffer never fills.
 
 use std::future::poll_fn;
+use std::ops::Range;
 use std::time::Duration;
 
-use kubemq_broker::{ChannelId, Kind};
+use kubemq_broker::{Channel, ChannelId, Kind};
 use kubemq_node::session::{Encoded, Session, Subscriber, Subscription, validate};
 use kubemq_node::types::access::Action;
 use tokio::sync::OwnedSemaphorePermit;
@@ -184,14 +185,26 @@ impl StoredEvents {
             Err(ManagementError::Busy(_)) => return Ok(TailBatch::default()),
             page => page?,
         };
-        let lag = match page.next {
-            Some(Position::Sequence(next)) => end.saturating_sub(next),
-            _ => 0,
+        let next = match page.next {
+            Some(Position::Sequence(next)) => next.min(end),
+            _ => end,
         };
+        let lag = count_events(session, channel, next..end);
         let skipped = if lag > MAX_TAIL_LAG { lag } else { 0 };
-        self.next_sequence = end - lag + skipped;
+        self.next_sequence = if skipped > 0 { end } else { next };
         Ok(TailBatch { events: page.items, skipped })
     }
+}
+
+/// Counts the events with these sequences. Aborted transactions leave gaps among them.
+fn count_events(session: &Session, channel: ChannelId, sequences: Range<u64>) -> u64 {
+    if sequences.is_empty() {
+        return 0;
+    }
+
+    let count =
+        |it: &Channel| it.waiting_after(sequences.start - 1).saturating_sub(it.waiting_after(sequences.end - 1));
+    session.gateway().replica().dispatcher().read(|state| state.channel_by_id(channel).map_or(0, count))
 }
 
 /// Returns the id and the stable sequence of a channel of stored events, if it exists.

@@ -71,12 +71,14 @@ pub enum ResetTo {
 }
 
 impl SubscriberName {
-    fn key(&self) -> Option<SubscriberKey> {
+    pub(crate) fn key(&self) -> Option<SubscriberKey> {
         let name = Name::new(&self.name).ok()?;
         Some(if self.is_group { SubscriberKey::group(&name) } else { SubscriberKey::client(&name) })
     }
 
-    fn type_name(&self) -> &'static str {
+    /// Returns `group` or `client`.
+    #[must_use]
+    pub fn type_name(&self) -> &'static str {
         if self.is_group { "group" } else { "client" }
     }
 

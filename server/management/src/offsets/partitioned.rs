@@ -43,6 +43,10 @@ struct Position {
     saved: Option<u64>,
     /// The saved cursor, or the one that a reset will save.
     cursor: Option<u64>,
+    /// The number of records after `cursor`.
+    lag: Option<u64>,
+    /// The first record of the oldest open transaction, or else the end.
+    stable: u64,
 }
 
 impl PartitionedGroup {
@@ -68,7 +72,7 @@ impl PartitionedGroup {
 
     /// Returns the progress over all partitions in which the group has an offset.
     pub(super) fn offset(&self) -> Offset {
-        let lags = || self.positions.iter().filter_map(Position::lag);
+        let lags = || self.positions.iter().filter_map(|position| position.lag);
         let lag: u64 = lags().sum();
 
         Offset { sequence: self.last_sequence.saturating_sub(lag), lag, partitions: Some(lags().count() as u64) }
@@ -79,7 +83,7 @@ impl PartitionedGroup {
         for position in &mut self.positions {
             let next = match to {
                 ResetTo::First => position.first(),
-                ResetTo::End => position.end(),
+                ResetTo::End => position.stable,
                 ResetTo::Time(time) => position.first_from(session, time).await?,
                 ResetTo::Sequence(_) => {
                     let reason = "each partition has its own sequences; use `first`, `last` or a time, \
@@ -89,6 +93,9 @@ impl PartitionedGroup {
             };
 
             position.cursor = Some(next - 1);
+            position.lag = session.gateway().replica().dispatcher().read(|state| {
+                position.count_lag(&state.partition(state.topic_by_id(self.topic)?, position.partition)?)
+            });
         }
 
         Ok(())
@@ -145,7 +152,9 @@ impl Position {
         let extents = partition.extents().map(|(holder, sequences)| (holder.id(), sequences));
         let extents = extents.filter(|(holder, _)| is_kafka || *holder == channel).collect();
 
-        Self { partition: number, channel, extents, saved, cursor: saved }
+        let stable = if is_kafka { partition.stable_offset() + 1 } else { partition.channel().stable_sequence() };
+        let position = Self { partition: number, channel, extents, saved, cursor: saved, lag: None, stable };
+        Self { lag: position.count_lag(partition), ..position }
     }
 
     fn first(&self) -> u64 {
@@ -156,8 +165,8 @@ impl Position {
         self.extents.last().map_or(1, |(_, sequences)| sequences.end)
     }
 
-    fn lag(&self) -> Option<u64> {
-        self.cursor.map(|cursor| self.end().saturating_sub(self.first().max(cursor + 1)))
+    fn count_lag(&self, partition: &Partition<'_>) -> Option<u64> {
+        self.cursor.map(|cursor| partition.records_from(cursor.max(self.first() - 1)))
     }
 
     /// Returns the sequence of the first record that was stored at or after a time, or else the end.

@@ -1,11 +1,12 @@
-//! The channels that a binding reads and fills, and how much waits in each.
+//! The channels that a binding reads and fills, how much waits in each, and whether a transaction blocks one.
 
 use kubemq_api::{Binding, BindingChannel, BindingChannelRole, BindingChannels};
 use kubemq_broker::Kind;
 use kubemq_connectors::binding::{SourceType, TargetType};
-use kubemq_connectors::engine::default_client_id;
+use kubemq_connectors::engine::{DROPPED_EVENT, Phase, default_client_id};
 use kubemq_management::offsets::{self, SubscriberName};
 use kubemq_management::state::catch_up;
+use kubemq_management::transactions;
 use kubemq_node::types::names::return_queue;
 use serde_json::{Value, json};
 
@@ -13,8 +14,10 @@ use super::bindings::{BindingPath, local};
 use super::definitions::Resource as _;
 use super::extract::{Json, Path, api_kind, broker_kind};
 use super::routes::{Routes, routes};
+use super::transactions::{BEHIND_TRANSACTION, describe_blocker};
 use super::{Call, Problem};
 use crate::admin::access;
+use crate::bindings::LocalBindings;
 
 pub(super) fn routes() -> Routes {
     routes! {
@@ -61,6 +64,37 @@ async fn list_binding_channels(
     let redriven = queue(&call, BindingChannelRole::Redriven, return_queue(&name));
     items.extend((redriven.messages > Some(0)).then_some(redriven));
     Ok(Json(BindingChannels { items, stale }))
+}
+
+/// Marks the rows of the running bindings that wait behind a transaction. The engine cannot tell that from a channel
+/// without new events.
+pub(super) fn mark_blocked(call: &Call, local: &LocalBindings, rows: &mut [Value]) {
+    let source_type = SourceType::Channel(Kind::EventsStore).about().name;
+
+    for row in rows.iter_mut().filter(|row| row["state"] == Phase::Running.name() && row["source_type"] == source_type)
+    {
+        // The loss of an event is the more urgent news.
+        if row["error"].as_str().is_some_and(|error| error.starts_with(DROPPED_EVENT)) {
+            continue;
+        }
+
+        let binding = row["binding"].as_str().unwrap_or_default();
+        let config = &row["source_config"];
+        let blocker_of = |properties: &Value| {
+            let source =
+                Endpoint { role: BindingChannelRole::Source, kind: Kind::EventsStore, properties: properties.clone() };
+            let blocker = transactions::blocker_of(&call.session, source.text("channel"), &source.subscriber(binding));
+            blocker.filter(|_| local.engine().is_local_address(source.text("address")))
+        };
+
+        let sources = config.as_array().map_or(std::slice::from_ref(config), Vec::as_slice);
+        if let Some(blocker) = sources.iter().find_map(blocker_of) {
+            row["ready"] = false.into();
+            row["state"] = Phase::Waiting.name().into();
+            row["error"] =
+                format!("in {}, {BEHIND_TRANSACTION} {}", blocker.channel, describe_blocker(&blocker)).into();
+        }
+    }
 }
 
 fn endpoints(binding: &kubemq_connectors::Binding) -> Vec<Endpoint> {

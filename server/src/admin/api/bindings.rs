@@ -17,6 +17,7 @@ use kubemq_management::state::{catch_up, require_level};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::binding_channels::mark_blocked;
 use super::definitions::{self, Resource};
 use super::extract::{Json, Path, Query};
 use super::page::Pager;
@@ -74,7 +75,10 @@ async fn list_bindings(call: Call, Query(query): Query<PageQuery>) -> Result<Jso
 async fn list_binding_rows(call: Call) -> Result<Json<BindingRows>, Problem> {
     let local = local(&call)?;
     let report = local.report_of_all(call.shared.handles.members.get()).await;
-    Ok(Json(local.visible_rows(report, &access::viewer(&call.shared, &call.parts))))
+
+    let mut rows = local.visible_rows(report, &access::viewer(&call.shared, &call.parts));
+    mark_blocked(&call, local, &mut rows.list);
+    Ok(Json(rows))
 }
 
 /// Returns a binding.
@@ -237,7 +241,8 @@ pub(super) async fn visible(call: &Call) -> Result<Page<Binding>, Problem> {
     let members = call.shared.handles.members.get();
     let (is_current, report) = tokio::join!(catch_up(&call.gateway), Box::pin(local.report_of_all(members)));
     let viewer = access::viewer(&call.shared, &call.parts);
-    let report = local.redact_report(report, &viewer);
+    let mut report = local.redact_report(report, &viewer);
+    mark_blocked(call, local, &mut report.list);
 
     let mut items = local.summarize(&report);
     items.retain(|binding| local.is_visible(&binding.name, &viewer));

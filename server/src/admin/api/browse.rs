@@ -40,10 +40,12 @@ async fn browse_messages(
     Json(request): Json<Browse>,
 ) -> Result<Json<BrowsePage>, Problem> {
     let browse = search(request)?;
-    let page = call.management.browser.search(&call.session, broker_kind(path.kind), &path.name, &browse).await?;
+    let kind = broker_kind(path.kind);
+    let page = call.management.browser.search(&call.session, kind, &path.name, &browse).await?;
     Ok(Json(BrowsePage {
         items: page.items.into_iter().map(|found| describe(&call, found)).collect(),
         scanned: page.scanned,
+        withheld: browse::withheld(&call.session, kind, &path.name),
         next: page.next.map(|position| position.to_string()),
         stale: page.is_stale,
     }))

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_api::{Finding, FindingCode, Severity};
-use kubemq_broker::Kind;
+use kubemq_broker::{Channel, Kind, State};
 use kubemq_management::inventory::{ChannelFigures, Reports};
 use kubemq_management::jobs::{self, JobState};
+use kubemq_management::transactions::withheld_from_group;
 use kubemq_node::session::Session;
-use kubemq_node::session::lag::topic_lags;
+use kubemq_node::session::lag::{Lag, topic_lags};
 use kubemq_node::types::report::{Incident, OverdueMessage, OverduePackJob};
 use kubemq_runtime::Instant;
 use parking_lot::Mutex;
@@ -145,11 +146,20 @@ impl Trends {
 fn group_lags(session: &Session, channels: &[Arc<str>]) -> Vec<(Group, u64)> {
     let dispatcher = session.gateway().replica().dispatcher();
     let of_channel = |name: &Arc<str>| {
-        let all = dispatcher.read(|state| state.channel(Kind::EventsStore, name).map(|it| topic_lags(state, it)));
-        let groups = all.unwrap_or_default().into_iter().filter(|it| it.kind == "group" && it.lag >= MIN_LAG);
-        groups.map(|it| ((Arc::clone(name), it.name), it.lag)).collect::<Vec<_>>()
+        let groups =
+            dispatcher.read(|state| state.channel(Kind::EventsStore, name).map(|it| lagging_groups(state, it)));
+        groups.unwrap_or_default().into_iter().map(|it| ((Arc::clone(name), it.name), it.lag)).collect::<Vec<_>>()
     };
     channels.iter().flat_map(of_channel).take(MAX_WATCHED).collect()
+}
+
+/// Returns the groups that could read [`MIN_LAG`] events now. More subscribers would not help one that waits behind a
+/// transaction.
+fn lagging_groups(state: &State, channel: &Channel) -> Vec<Lag> {
+    let mut groups = topic_lags(state, channel);
+    groups.retain(|it| it.kind == "group" && it.lag >= MIN_LAG);
+    groups.retain(|it| it.lag >= MIN_LAG + withheld_from_group(state, channel, &it.name));
+    groups
 }
 
 /// Reports each channel once for its rejections and once for its losses, whichever nodes saw them.

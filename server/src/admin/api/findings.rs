@@ -19,10 +19,11 @@ use super::Call;
 use super::call::NodeNames;
 use super::channel_list::ChannelsView;
 use super::cluster::HEALTHY;
+use super::transactions::{BEHIND_TRANSACTION, BLOCKER_ADVICE};
 use crate::config::reload::reload_errors;
 
 /// The max number of channels or bindings that are named for one kind of problem.
-const MAX_SUBJECTS: usize = 5;
+pub(super) const MAX_SUBJECTS: usize = 5;
 /// How long messages may wait without a consumer before that is reported.
 const MAX_UNATTENDED_AGE: Duration = Duration::from_secs(60);
 /// Less free disk space than this is reported, for a node that does not say whether its disk is low.
@@ -256,6 +257,9 @@ fn of_binding(name: &str, status: &BindingStatus) -> Option<Finding> {
             "It is lost. Set `on_error: dead_letter` to keep such events.",
         ),
         "running" | "paused" | "idle" => return None,
+        "waiting" if error.contains(BEHIND_TRANSACTION) => {
+            (FindingCode::BindingWaiting, format!("Binding {name} is not moving messages: {error}."), BLOCKER_ADVICE)
+        }
         "failing" => (
             FindingCode::BindingWaiting,
             format!("Binding {name} is failing: {error}."),

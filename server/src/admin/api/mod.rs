@@ -42,6 +42,7 @@ mod tail;
 mod tests;
 pub(super) mod time;
 mod topics;
+mod transactions;
 pub(crate) mod transfer;
 
 use std::time::Duration;
@@ -88,6 +89,7 @@ fn described_routes() -> Routes {
         .merge(subscribers::routes())
         .merge(tail::routes())
         .merge(topics::routes())
+        .merge(transactions::routes())
         .merge(transfer::routes())
 }
 

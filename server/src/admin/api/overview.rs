@@ -8,7 +8,7 @@ use super::channel_list::ChannelsView;
 use super::extract::Json;
 use super::findings::{self, Suspects};
 use super::routes::{Routes, routes};
-use super::{Call, cluster, time};
+use super::{Call, cluster, time, transactions};
 
 pub(super) fn routes() -> Routes {
     routes! {
@@ -46,6 +46,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
     problems.extend(findings::of_files(&call, &names));
     problems.extend(findings::of_schedules(&call));
     problems.extend(findings::of_kafka_groups(call.gateway.coordinator().usage()));
+    problems.extend(transactions::findings(&call, &mut suspects.omitted));
     problems.extend(bindings);
     problems.extend(suspects.findings(&view, call.now()).await);
     problems.extend(call.shared.conditions.visible(|kind, name| call.session.may_see(kind, name)));

@@ -108,11 +108,12 @@ impl Port {
     async fn assert_allows(&self, has: &[&str], address: &str, headers: &[(&str, &str)]) {
         for operation in operations() {
             let status = self.call(&operation, address, headers).await;
-            // A job that does not exist has no queue whose permissions could be checked.
-            let is_unknown_job = operation.path.contains("/jobs/") && status == StatusCode::NOT_FOUND;
+            // A job or a transaction that does not exist has no channel whose permissions could be checked.
+            let is_unknown = ["/jobs/", "/transactions/"].iter().any(|list| operation.path.contains(list))
+                && status == StatusCode::NOT_FOUND;
             let is_allowed = operation.needs.iter().all(|need| has.contains(&need.as_str()));
             assert!(
-                is_unknown_job || (status != StatusCode::FORBIDDEN) == is_allowed,
+                is_unknown || (status != StatusCode::FORBIDDEN) == is_allowed,
                 "{has:?}: {status} for {operation:?}"
             );
             assert_ne!(status, StatusCode::UNAUTHORIZED, "{has:?}: {operation:?}");

@@ -28,22 +28,35 @@ async fn get_partitions(call: Call, Path(path): Path<ChannelPath>) -> Result<Jso
     }
     let overview = call.session.topic_overview(&path.name).await?;
     let overview = overview.ok_or_else(|| Problem::not_found("there is no such channel"))?;
+
+    let records_from = |partition: i32, offset: i64| count_records(&call, &path.name, partition, offset).unwrap_or(0);
     let partitions = (0..).zip(overview.partitions).map(|(partition, extent)| TopicPartition {
         partition,
         start_offset: extent.start_offset,
         end_offset: extent.end_offset,
+        records: records_from(partition, 0),
         bytes: extent.bytes,
     });
-    let partitions: Vec<_> = partitions.collect();
-    let groups = overview.groups.into_iter().map(|group| describe_group(group, &path.name, &partitions)).collect();
-    Ok(Json(Topic { partitions, groups }))
+    let groups = overview.groups.into_iter().map(|group| describe_group(group, &path.name, records_from));
+    Ok(Json(Topic { partitions: partitions.collect(), groups: groups.collect() }))
 }
 
-fn describe_group(GroupOverview { group, offsets }: GroupOverview, topic: &str, all: &[TopicPartition]) -> KafkaGroup {
-    let offsets = all.iter().zip(offsets).filter_map(|(partition, offset)| {
+/// Counts the records of a partition from an offset on. Aborted ones have offsets too, and do not count.
+fn count_records(call: &Call, topic: &str, partition: i32, offset: i64) -> Option<u64> {
+    call.gateway.replica().dispatcher().read(|state| {
+        let partition = state.partition(state.topic(topic)?, partition.try_into().ok()?)?;
+        Some(partition.records_from(offset.try_into().ok()?))
+    })
+}
+
+fn describe_group(
+    GroupOverview { group, offsets }: GroupOverview,
+    topic: &str,
+    records_from: impl Fn(i32, i64) -> u64,
+) -> KafkaGroup {
+    let offsets = (0..).zip(offsets).filter_map(|(partition, offset)| {
         let offset = offset?;
-        let lag = u64::try_from(partition.end_offset - offset.max(partition.start_offset)).unwrap_or(0);
-        Some(KafkaOffset { partition: partition.partition, offset, lag })
+        Some(KafkaOffset { partition, offset, lag: records_from(partition, offset) })
     });
     let offsets: Vec<_> = offsets.collect();
     let members = group.members.into_iter().map(|member| KafkaMember {

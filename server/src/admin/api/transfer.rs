@@ -81,6 +81,7 @@ async fn export_messages(
             items: export.page.items.into_iter().map(line).collect(),
             scanned: export.page.scanned,
             unreadable: export.unreadable,
+            withheld: export.withheld,
             next: export.page.next.map(|position| format!("{position}.{}", export.end)),
             stale: export.page.is_stale,
         }

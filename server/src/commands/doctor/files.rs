@@ -54,6 +54,8 @@ pub(super) struct FilesReport {
     pub(super) index: String,
     /// Message counts by channel kind.
     pub(super) holds: Vec<KindTotals>,
+    /// The number of records of open Kafka transactions, which `holds` leaves out.
+    pub(super) uncommitted_records: u64,
     /// Warnings about recovered data that may be wrong.
     pub(super) doubts: Vec<String>,
 }
@@ -227,6 +229,7 @@ async fn examine(
             .await;
         counted.unwrap_or_else(|never| match never {});
         report.holds = [Kind::Queue, Kind::EventsStore].map(|kind| KindTotals::new(&counts, kind)).to_vec();
+        report.uncommitted_records = recovered.uncommitted_records(|_| true);
         report.doubts = recovered.warnings().to_vec();
     }
     Ok(report)

@@ -6,6 +6,7 @@
 
 mod packed;
 mod released;
+mod uncommitted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -23,6 +24,7 @@ use kubemq_storage::snapshot::{SnapshotFile, Snapshots};
 use kubemq_storage::{Entry, EntryKind, Error};
 
 pub(in crate::commands) use self::released::removals_of_released;
+use self::uncommitted::UncommittedRecords;
 
 /// The max number of warnings reported.
 const MAX_WARNINGS: usize = 1_000;
@@ -68,6 +70,7 @@ pub(super) struct Content {
 pub(super) struct RecoveredState {
     salvage: Salvage,
     state: State,
+    uncommitted: UncommittedRecords,
     /// The clock offset at the end of the log, which converts times to those shown to clients.
     offset: ClockOffset,
     warnings: Vec<String>,
@@ -110,7 +113,9 @@ impl RecoveredState {
         if let Some(last) = salvage.last_index().filter(|last| *last >= next) {
             replay.record_gap(next, last);
         }
-        Ok(Self { salvage, state: replay.state, offset: replay.offset, warnings: replay.warnings })
+
+        let uncommitted = UncommittedRecords::of(&replay.state);
+        Ok(Self { salvage, uncommitted, state: replay.state, offset: replay.offset, warnings: replay.warnings })
     }
 
     /// Returns the warnings about data that may be wrong.
@@ -118,7 +123,13 @@ impl RecoveredState {
         &self.warnings
     }
 
-    /// Visits every stored message in order of channel and sequence, queues first. Delayed messages come last.
+    /// Counts the records of open transactions in the channels that `is_wanted` accepts.
+    pub(super) fn uncommitted_records(&self, is_wanted: impl Fn(&str) -> bool) -> u64 {
+        self.uncommitted.count(&self.state, is_wanted)
+    }
+
+    /// Visits every stored message in order of channel and sequence, queues first. Delayed messages come last. The
+    /// records of open transactions are left out.
     ///
     /// # Errors
     ///
@@ -131,7 +142,7 @@ impl RecoveredState {
             let mut channels: Vec<&Channel> = self.state.channels(kind).collect();
             channels.sort_unstable_by_key(|channel| channel.name());
             for channel in channels {
-                visit_channel(&mut self.salvage, channel, self.offset, &mut visit).await?;
+                visit_channel(&mut self.salvage, channel, &self.uncommitted, self.offset, &mut visit).await?;
             }
         }
 
@@ -152,6 +163,7 @@ impl RecoveredState {
 async fn visit_channel<E>(
     salvage: &mut Salvage,
     channel: &Channel,
+    uncommitted: &UncommittedRecords,
     offset: ClockOffset,
     visit: &mut impl FnMut(RecoveredMessage<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
@@ -173,7 +185,7 @@ async fn visit_channel<E>(
     while let Some(sequence) = channel.next_unsettled(from) {
         from = sequence + 1;
         let Some(location) = channel.locate(sequence).found() else { continue };
-        if salvage.is_released(location.entry, location.part) {
+        if salvage.is_released(location.entry, location.part) || uncommitted.contains(channel.id(), sequence) {
             continue;
         }
 

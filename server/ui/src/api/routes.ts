@@ -64,6 +64,10 @@ export const api = {
     put<T.ResetResult>(subscriberPath(channel, subscriber), { to, dryRun }),
   deleteSubscriber: (channel: T.ChannelId, subscriber: T.Subscriber) => remove(subscriberPath(channel, subscriber)),
 
+  transactions: (topic: string) => list<T.Transaction>("transactions", { topic }),
+  abortTransaction: ({ transactionalId, firstEntry }: T.Transaction) =>
+    post<T.Transaction>("transactions/abort", { transactionalId, firstEntry }),
+
   jobs: () => list<T.Job>("jobs"),
   job: (id: string) => get<T.Job>(`jobs/${encode(id)}`),
   previewJob: (job: T.NewJob) => post<T.JobPreview>("jobs", job, { dryRun: true }),

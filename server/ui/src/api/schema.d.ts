@@ -779,6 +779,40 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/transactions": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the open transactions of Kafka producers, the oldest first. */
+        get: operations["list_transactions"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/transactions/abort": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Aborts an open transaction: its records and offsets are discarded, and its producer cannot commit it. */
+        post: operations["abort_transaction"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
 }
 export type webhooks = Record<string, never>;
 export interface components {
@@ -972,6 +1006,11 @@ export interface components {
             scanned: number;
             /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
             stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of events that no page has yet, because they are in or behind an open Kafka transaction.
+             */
+            withheld?: number;
         };
         /** @description A position in a channel. */
         BrowseStart: number | string;
@@ -1328,6 +1367,12 @@ export interface components {
              * @description How many of those could not be read, because they are corrupt or were removed at that moment.
              */
             unreadable: number;
+            /**
+             * Format: int64
+             * @description On the first page, the number of events that the export leaves out because they are in or behind an open Kafka
+             *     transaction.
+             */
+            withheld?: number;
         };
         /** @description A whole message, which is one line of an exported file. Empty fields are left out. */
         ExportedMessage: {
@@ -1434,7 +1479,7 @@ export interface components {
          * @description The kinds of problem.
          * @enum {string}
          */
-        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "packing_behind" | "compaction_unconfirmed";
+        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "packing_behind" | "compaction_unconfirmed" | "transaction_blocking";
         /** @description What became of the messages of an import. After a dry run the counts are 0. */
         ImportResult: {
             /**
@@ -1573,7 +1618,8 @@ export interface components {
         KafkaOffset: {
             /**
              * Format: int64
-             * @description The number of stored records from that offset on. In a compacted topic, it includes the removed ones.
+             * @description The number of stored records from that offset on, without aborted ones. In a compacted topic, it may include
+             *     removed ones.
              */
             lag: number;
             /**
@@ -2252,6 +2298,53 @@ export interface components {
              */
             total?: number | null;
         };
+        /** @description One page of a list. */
+        Page_Transaction: {
+            /** @description The items of this page. */
+            items: {
+                /**
+                 * Format: int64
+                 * @description How long it has been open, in milliseconds.
+                 */
+                ageMs: number;
+                /** @description When it began, in RFC 3339. */
+                beganAt: string;
+                /** @description Whether the caller may abort it. */
+                canAbort: boolean;
+                /**
+                 * Format: int64
+                 * @description The log entry at which it began. It tells this transaction from the others of the same id.
+                 */
+                firstEntry: number;
+                /** @description Up to 100 groups whose offsets it would commit, by name. */
+                groups: string[];
+                /**
+                 * Format: int64
+                 * @description The number of records that it has written.
+                 */
+                records: number;
+                /**
+                 * Format: int32
+                 * @description The age at which the broker aborts it, in milliseconds.
+                 */
+                timeoutMs: number;
+                /** @description The topics to which it has written, by name. */
+                topics: components["schemas"]["TransactionTopic"][];
+                /** @description The `transactional.id` of its producer. */
+                transactionalId: string;
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
         /** @description The body of every error response, as in RFC 9457. */
         Problem: {
             /** @description What happened and what to do. */
@@ -2547,9 +2640,69 @@ export interface components {
             partition: number;
             /**
              * Format: int64
+             * @description The number of its records, without aborted ones. In a compacted topic, it may include removed ones.
+             */
+            records?: number;
+            /**
+             * Format: int64
              * @description The offset of its oldest record.
              */
             startOffset: number;
+        };
+        /** @description An open transaction. Topics that the caller may not see are left out, with their records and groups. */
+        Transaction: {
+            /**
+             * Format: int64
+             * @description How long it has been open, in milliseconds.
+             */
+            ageMs: number;
+            /** @description When it began, in RFC 3339. */
+            beganAt: string;
+            /** @description Whether the caller may abort it. */
+            canAbort: boolean;
+            /**
+             * Format: int64
+             * @description The log entry at which it began. It tells this transaction from the others of the same id.
+             */
+            firstEntry: number;
+            /** @description Up to 100 groups whose offsets it would commit, by name. */
+            groups: string[];
+            /**
+             * Format: int64
+             * @description The number of records that it has written.
+             */
+            records: number;
+            /**
+             * Format: int32
+             * @description The age at which the broker aborts it, in milliseconds.
+             */
+            timeoutMs: number;
+            /** @description The topics to which it has written, by name. */
+            topics: components["schemas"]["TransactionTopic"][];
+            /** @description The `transactional.id` of its producer. */
+            transactionalId: string;
+        };
+        /** @description Names the transaction to abort. */
+        TransactionAbort: {
+            /**
+             * Format: int64
+             * @description The `firstEntry` that the transaction must have. With it, a later transaction of the same id is not aborted: 409.
+             */
+            firstEntry?: number | null;
+            /** @description The `transactional.id` of its producer. */
+            transactionalId: string;
+        };
+        /** @description What a transaction has written to one topic. */
+        TransactionTopic: {
+            /** @description The name of the topic. */
+            name: string;
+            /** @description The partitions, in ascending order. */
+            partitions: number[];
+            /**
+             * Format: int64
+             * @description The number of records.
+             */
+            records: number;
         };
         /** @description A message before or after a transform. */
         TransformMessage: {
@@ -4742,6 +4895,83 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["SessionInfo"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_transactions: {
+        parameters: {
+            query?: {
+                /** @description Only transactions that have records or offsets in this topic. */
+                topic?: string;
+                /** @description The max number of items: 100 by default, at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Transaction"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    abort_transaction: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "transactionalId": "billing-1"
+                 *     }
+                 */
+                "application/json": components["schemas"]["TransactionAbort"];
+            };
+        };
+        responses: {
+            /** @description The transaction as it was. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Transaction"];
                 };
             };
             /** @description The request failed. */

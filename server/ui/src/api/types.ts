@@ -50,6 +50,7 @@ export type SentMessage = Schemas["SentMessage"];
 export type SessionInfo = Schemas["SessionInfo"];
 export type Setting = Schemas["Setting"];
 export type Subscriber = Schemas["Subscriber"];
+export type Transaction = Schemas["Transaction"];
 export type TransformMessage = Schemas["TransformMessage"];
 export type TransformResult = Schemas["TransformResult"];
 export type Topic = Schemas["Topic"];

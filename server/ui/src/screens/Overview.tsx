@@ -45,6 +45,8 @@ function remedyOf({ code, subject, kind }: Finding): [title: string, href: strin
   if (code === "schedule_warning" || code === "schedule_waiting")
     return [subject ? "Open schedule" : "Open schedules", within("schedules")];
   if (code === "job_waiting") return ["Open jobs", link(["jobs"])];
+  if (code === "transaction_blocking" && kind && subject)
+    return ["Open transactions", channelLink({ kind, name: subject }, { tab: "partitions" })];
   if (kind && subject) return [kind === "queues" ? "Open queue" : "Open channel", channelLink({ kind, name: subject })];
   if (kind) return ["Open channels", link(["channels"], { kind })];
   if (code === "sends_rejected") return ["Open channels", link(["channels"])];

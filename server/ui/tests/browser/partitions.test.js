@@ -93,6 +93,30 @@ test("a group is reset in all partitions at once", async (t) => {
   await link(page, "in 2 partitions").waitFor();
 });
 
+test("an open transaction is listed with its topic, and can be aborted", async (t) => {
+  const id = string("team/app 1");
+  const producer = (await call(22, 0, id, int(4, 600_000))).subarray(6, 16);
+  await call(25, 0, id, producer, string("audit"));
+  await call(
+    28,
+    0,
+    id,
+    string("audit"),
+    producer,
+    array([string("orders"), array([int(4, 0), int(8, 1), string("")])]),
+  );
+
+  const page = await open(t, `${broker.nodes[0].url}#/channels/events_store/orders?tab=partitions`);
+  await see(rows(page, "Open transactions").first(), "audit");
+  await inspect(page, "transactions");
+
+  await button(page, "Abort team/app 1").click();
+  const dialog = page.getByRole("dialog");
+  await dialog.getByRole("textbox").fill("team/app 1");
+  await button(dialog, "Abort").click();
+  await page.getByRole("table", { name: "Open transactions" }).waitFor({ state: "detached" });
+});
+
 test("deleting a topic warns about its consumers", async (t) => {
   broker.nodes[0].connect("reader", "events_store", "receive", "orders", "--start-first");
   const page = await open(t, `${broker.nodes[0].url}#/channels/events_store/orders`);

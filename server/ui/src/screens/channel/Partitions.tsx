@@ -8,6 +8,7 @@ import { Table } from "../../components/Table";
 import { Badge, Figure } from "../../components/Text";
 import { bytes, plural } from "../../lib/format";
 import { channelLink, useRoute } from "../../lib/router";
+import { Transactions } from "./Transactions";
 
 /** The channel as Kafka clients see it. Choosing a group adds its members, and its offset in each partition. */
 export function Partitions({ channel }: { channel: ChannelId }) {
@@ -28,6 +29,7 @@ export function Partitions({ channel }: { channel: ChannelId }) {
         const group = topic.groups.find(({ name }) => name === query.get("group")) ?? topic.groups[0];
         return (
           <>
+            <Transactions topic={channel.name} />
             <Groups channel={channel} topic={topic} />
             {group && group.members.length > 0 && <Members group={group} />}
             <Extents channel={channel} topic={topic} group={group} />
@@ -41,7 +43,7 @@ export function Partitions({ channel }: { channel: ChannelId }) {
 /** Counts the partitions that have records but no offset of the group. Its lag leaves them out. */
 function countUncommitted({ partitions }: Topic, { offsets }: KafkaGroup): number {
   const committed = new Set(offsets.map(({ partition }) => partition));
-  return partitions.filter((it) => it.endOffset > it.startOffset && !committed.has(it.partition)).length;
+  return partitions.filter((it) => it.records && !committed.has(it.partition)).length;
 }
 
 function Groups({ channel, topic }: { channel: ChannelId; topic: Topic }) {
@@ -119,7 +121,7 @@ function Extents({ channel, topic, group }: { channel: ChannelId; topic: Topic; 
         rowKey={({ partition }) => partition}
         columns={[
           { title: "Partition", type: "name", cell: ({ partition }) => nameOf(partition) },
-          { title: "Records", type: "number", cell: (it) => <Figure value={it.endOffset - it.startOffset} /> },
+          { title: "Records", type: "number", cell: (it) => <Figure value={it.records} /> },
           { title: "Size", type: "number", minor: true, cell: (it) => bytes(it.bytes) },
           { title: "First offset", type: "number", minor: true, cell: ({ startOffset }) => startOffset },
           { title: "Next offset", type: "number", cell: ({ endOffset }) => endOffset },

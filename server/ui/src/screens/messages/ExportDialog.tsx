@@ -29,7 +29,7 @@ export function ExportDialog({
   async function save() {
     const max = Number(limit) || Number.POSITIVE_INFINITY;
     const parts: Blob[] = [];
-    const total = { messages: 0, bytes: 0, unreadable: 0, isStale: false };
+    const total = { messages: 0, bytes: 0, unreadable: 0, withheld: 0, isStale: false };
     let cursor: string | null | undefined;
     do {
       const request = { ...search, cursor, limit: Math.min(max - total.messages, MAX_PAGE_MESSAGES) };
@@ -39,6 +39,7 @@ export function ExportDialog({
       total.messages += page.items.length;
       total.bytes += part.size;
       total.unreadable += page.unreadable;
+      total.withheld += page.withheld ?? 0;
       total.isStale ||= page.stale;
       if (total.bytes > MAX_FILE_BYTES) {
         const advice = `Narrow the search, or use \`kubemq ${channel.kind} export\``;
@@ -49,8 +50,10 @@ export function ExportDialog({
     } while (cursor && total.messages < max);
     download(parts, `${channel.name.replace(/[^\p{L}\p{N}._-]+/gu, "-")}.jsonl`);
     const unreadable = total.unreadable > 0 ? ` ${plural(total.unreadable, "message")} could not be read.` : "";
+    const withheld =
+      total.withheld > 0 ? ` An open transaction holds back ${plural(total.withheld, "more event")}.` : "";
     const stale = total.isStale ? " The node had no leader, so the file may be outdated." : "";
-    toast(`Exported ${plural(total.messages, "message")}.${unreadable}${stale}`);
+    toast(`Exported ${plural(total.messages, "message")}.${unreadable}${withheld}${stale}`);
   }
   return (
     <FormDialog title="Export messages" submitLabel="Export" onSubmit={save} onClose={onClose}>

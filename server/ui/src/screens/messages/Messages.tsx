@@ -3,7 +3,7 @@ import { useState } from "preact/hooks";
 import { api } from "../../api/routes";
 import type { Browse, ChannelDetails, Filter, JobAction, Message, NewJob } from "../../api/types";
 import { Button } from "../../components/Button";
-import { Empty, ErrorNotice, Failure, Loading, Staleness } from "../../components/States";
+import { Empty, ErrorNotice, Failure, Loading, Notice, Staleness } from "../../components/States";
 import { parseFilter, parsePosition } from "../../lib/filter";
 import { count, plural } from "../../lib/format";
 import { setParameters, useRoute } from "../../lib/router";
@@ -93,6 +93,9 @@ function Browser({ channel, changes = 0, filter }: Props & { filter: Filter }) {
       {transfer === "export" && <ExportDialog channel={channel} search={request} onClose={endTransfer} />}
       {transfer === "import" && <ImportDialog channel={channel} onImported={refresh} onClose={endTransfer} />}
       <Staleness stale={search.stale && !channel.stale} />
+      {!!search.withheld && (
+        <Notice tone="info">Not shown: {plural(search.withheld, "event")} in or behind an open transaction.</Notice>
+      )}
       {channel.deadLetters && !isDelayed && (
         <Causes call={api.causes(channel, { filter, text })} version={changes + refreshes} filter={filter} />
       )}

@@ -1,0 +1,144 @@
+//! Which transactions hold readers back, and which readers and events wait behind them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kubemq_broker::{Channel, ChannelId, Kind, Name, OpenTransaction, Partition, State, SubscriberKey};
+use kubemq_node::session::Session;
+use kubemq_node::session::lag::reads_by_partition;
+use kubemq_proto::subscribe::ONE_OFF_CLIENT_PREFIX;
+
+use super::{TransactionKey, age_of, open_keys};
+use crate::offsets::SubscriberName;
+
+/// A transaction is reported as holding readers back once it has been open for this long.
+pub const MIN_BLOCKING_AGE: Duration = Duration::from_secs(30);
+
+/// A transaction that has been open for [`MIN_BLOCKING_AGE`], and is the oldest in a topic or in one of its partitions.
+#[derive(Clone, Debug)]
+pub struct Blocker {
+    /// The topic, or the partition's channel if a subscriber reads that.
+    pub channel: Arc<str>,
+    /// The transactional id, if the caller may see it.
+    pub id: Option<Arc<str>>,
+    /// How long it has been open.
+    pub age: Duration,
+    /// How long it may stay open.
+    pub timeout: Duration,
+    producer: u64,
+}
+
+impl Blocker {
+    fn new(session: &Session, key: TransactionKey, channel: Arc<str>) -> Option<Self> {
+        let is_visible = key.visible_topics(session).is_some();
+        let now = session.gateway().replica().time().0;
+
+        key.read(session, |_, id, open| Self {
+            channel,
+            id: is_visible.then(|| Arc::clone(&id.name)),
+            age: age_of(open, now),
+            timeout: Duration::from_millis(id.timeout_ms.into()),
+            producer: key.producer,
+        })
+    }
+}
+
+/// Returns the blockers of the topics that the caller may see, the oldest first.
+#[must_use]
+pub fn blockers(session: &Session) -> Vec<Blocker> {
+    let mut all = Vec::new();
+    for key in open_keys(session, MIN_BLOCKING_AGE) {
+        let topics = key.read(session, |state, _, open| blocked_topics(state, key.producer, open)).unwrap_or_default();
+        let visible = topics.into_iter().filter(|topic| session.may_see(Kind::EventsStore, topic));
+        all.extend(visible.filter_map(|topic| Blocker::new(session, key, topic)));
+    }
+    all
+}
+
+fn blocked_topics(state: &State, producer: u64, open: &OpenTransaction) -> BTreeSet<Arc<str>> {
+    let blocked = |(topic, number): (ChannelId, u16)| {
+        let topic = state.topic_by_id(topic)?;
+        let channel = state.partition(topic, number)?.blocked_channel()?;
+        (channel.blocking_producer() == Some(producer)).then(|| Arc::clone(topic.name()))
+    };
+
+    open.partitions().filter_map(blocked).collect()
+}
+
+/// Returns the blocker behind which a native subscriber waits, if the caller may see the channel.
+#[must_use]
+pub fn blocker_of(session: &Session, name: &str, subscriber: &SubscriberName) -> Option<Blocker> {
+    let subscriber = subscriber.key().filter(|_| session.may_see(Kind::EventsStore, name))?;
+    let key = session.gateway().replica().dispatcher().read(|state| {
+        let channel = state.channel(Kind::EventsStore, name)?;
+        let producer = channel.blocking_producer()?;
+        let offset = channel.cursor(&subscriber)?;
+        TransactionKey::of(state.transactions().of_producer(producer)?).filter(|_| is_waiting(channel, offset))
+    })?;
+
+    Blocker::new(session, key, name.into()).filter(|blocker| blocker.age >= MIN_BLOCKING_AGE)
+}
+
+/// Returns the subscribers and groups that have read a topic or a partition up to its blocker. The broker does not know
+/// the position of a Kafka consumer without a group.
+#[must_use]
+pub fn waiting_readers(session: &Session, blocker: &Blocker) -> BTreeSet<SubscriberName> {
+    let is_blocked = |channel: &&Channel| channel.blocking_producer() == Some(blocker.producer);
+
+    session.gateway().replica().dispatcher().read(|state| {
+        let mut readers = BTreeSet::<(bool, &str)>::new();
+        let Some(topic) = state.topic(&blocker.channel) else { return BTreeSet::new() };
+        if is_blocked(&topic) {
+            readers.extend(waiting_cursors(topic, topic));
+        }
+
+        let groups = state.groups().iter().filter(|(_, group)| group.consumes(topic.name()));
+        let groups: Vec<&str> = groups.map(|(name, _)| name).collect();
+        for partition in state.partitions(topic) {
+            let Some(blocked) = partition.blocked_channel().filter(is_blocked) else { continue };
+            readers.extend(waiting_cursors(partition.channel(), blocked));
+
+            // A group that has received nothing has committed nothing.
+            let uncommitted = groups.iter().filter(|group| !partition.channel().has_kafka_commit(group));
+            readers.extend(uncommitted.map(|group| (true, *group)));
+        }
+
+        readers.into_iter().map(|(is_group, name)| SubscriberName { is_group, name: name.to_owned() }).collect()
+    })
+}
+
+/// Returns whether each is a group, and its name, for the cursors of `channel` that have reached the oldest open
+/// transaction in `blocked`.
+fn waiting_cursors<'a>(channel: &'a Channel, blocked: &'a Channel) -> impl Iterator<Item = (bool, &'a str)> {
+    let cursors = channel.cursor_infos().filter(|cursor| !cursor.name.starts_with(ONE_OFF_CLIENT_PREFIX));
+
+    cursors.filter(|cursor| is_waiting(blocked, cursor.after)).map(|cursor| (cursor.is_group, cursor.name))
+}
+
+/// A consumer with `read_uncommitted` may be past the transaction.
+fn is_waiting(channel: &Channel, offset: u64) -> bool {
+    offset < channel.stable_sequence() && channel.last_stable_event() <= Some(offset)
+}
+
+/// Counts the events of a channel from the first record of its oldest open transaction on.
+#[must_use]
+pub fn withheld_events(channel: &Channel) -> u64 {
+    channel.blocking_producer().map_or(0, |_| channel.waiting_after(channel.stable_sequence() - 1))
+}
+
+/// Returns the part of a group's lag in a channel that it cannot read until a transaction ends.
+#[must_use]
+pub fn withheld_from_group(state: &State, channel: &Channel, group: &str) -> u64 {
+    let Ok(group) = Name::new(group).map(|name| SubscriberKey::group(&name)) else { return 0 };
+
+    if !reads_by_partition(state, channel, &group) {
+        let is_before = channel.cursor(&group).is_some_and(|offset| offset < channel.stable_sequence());
+        return if is_before { withheld_events(channel) } else { 0 };
+    }
+
+    let is_before = |partition: &Partition<'_>| {
+        partition.channel().cursor(&group).is_some_and(|offset| offset <= partition.stable_offset())
+    };
+    state.partitions(channel).filter(is_before).map(|partition| partition.records_from(partition.stable_offset())).sum()
+}
