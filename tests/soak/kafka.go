@@ -15,7 +15,6 @@ import (
 )
 
 const (
-	topicName      = "orders"
 	partitionCount = 24
 	recordBytes    = 2000
 	// Records a second.
@@ -26,28 +25,19 @@ const (
 
 // topic has a client of franz-go for each application. The library finds the nodes and reconnects by itself.
 type topic struct {
-	cluster    harness.Cluster
+	cluster harness.Cluster
+	name    string
+	// These apply to all its clients.
+	options    []kgo.Opt
 	partitions []*ledger.Channel
 }
 
 // addKafka adds a partitioned topic with an idempotent producer, a group of two, and consumers that start from offset 0.
 func addKafka(s *soak) {
-	t := &topic{cluster: s.cluster}
-	harness.Wait(func() error { return t.create(topicName, partitionCount, nil) })
-
-	var group []*ledger.Reader
-	for number := range partitionCount {
-		partition := s.newChannel(fmt.Sprintf("%s~%d", topicName, number), recordBytes)
-		t.partitions = append(t.partitions, partition)
-		group = append(group, partition.NewGroup())
-		s.drained = append(s.drained, group[number].Drained)
-	}
-	s.retained = append(s.retained, t.partitions...)
+	t := s.newTopic("orders", partitionCount, recordBytes)
 
 	s.senders.add("Kafka producer", t.produce)
-	for _, name := range []string{"Kafka group member 1", "Kafka group member 2"} {
-		s.consumers.add(name, func(c session) error { return t.consumeInGroup(c, group) })
-	}
+	t.addGroup(s, "Kafka group member 1", "Kafka group member 2")
 
 	s.consumers.add("Kafka replays", func(c session) error {
 		count, err := t.replay(c)
@@ -57,12 +47,41 @@ func addKafka(s *soak) {
 		c.sleep(min(replayInterval+time.Duration(count)*time.Millisecond, maxReplayInterval))
 		return err
 	})
+}
 
-	s.replays = append(s.replays, replay{"the Kafka topic", func(*harness.Node) (int, error) {
+// newTopic creates a topic whose records are all retained, and replayed after each round.
+func (s *soak) newTopic(name string, partitions, bodyBytes int, options ...kgo.Opt) *topic {
+	t := &topic{cluster: s.cluster, name: name, options: options}
+	harness.Wait(func() error { return t.create(name, int32(partitions), nil) })
+
+	for number := range partitions {
+		channel := name
+		if partitions > 1 {
+			channel = fmt.Sprintf("%s~%d", name, number)
+		}
+		t.partitions = append(t.partitions, s.newChannel(channel, bodyBytes))
+	}
+	s.retained = append(s.retained, t.partitions...)
+
+	s.replays = append(s.replays, replay{"the topic " + name, func(*harness.Node) (int, error) {
 		ctx, cancel := harness.Context()
 		defer cancel()
 		return t.replay(ctx)
 	}})
+	return t
+}
+
+func (t *topic) addGroup(s *soak, members ...string) {
+	var readers []*ledger.Reader
+	for _, partition := range t.partitions {
+		reader := partition.NewGroup()
+		readers = append(readers, reader)
+		s.drained = append(s.drained, reader.Drained)
+	}
+
+	for _, member := range members {
+		s.consumers.add(member, func(c session) error { return t.consumeInGroup(c, readers) })
+	}
 }
 
 func (t *topic) connect(options ...kgo.Opt) *kgo.Client {
@@ -80,7 +99,7 @@ func (t *topic) connect(options ...kgo.Opt) *kgo.Client {
 		kgo.MetadataMinAge(time.Second),
 		kgo.FetchMaxWait(time.Second),
 	)
-	return harness.Must(kgo.NewClient(options...))
+	return harness.Must(kgo.NewClient(append(options, t.options...)...))
 }
 
 func (t *topic) create(name string, partitions int32, config map[string]string) error {
@@ -113,14 +132,14 @@ func (t *topic) produce(c session) error {
 	defer client.Close()
 
 	return c.sendInTurns(t.partitions, recordRate, func(index int, body []byte) error {
-		return client.ProduceSync(c, &kgo.Record{Topic: topicName, Partition: int32(index), Value: body}).FirstErr()
+		return client.ProduceSync(c, &kgo.Record{Topic: t.name, Partition: int32(index), Value: body}).FirstErr()
 	})
 }
 
 // consumeInGroup commits only what it has handled.
 func (t *topic) consumeInGroup(c session, readers []*ledger.Reader) error {
 	client := t.connect(
-		kgo.ConsumeTopics(topicName), kgo.ConsumerGroup("billing"), kgo.DisableAutoCommit(),
+		kgo.ConsumeTopics(t.name), kgo.ConsumerGroup(t.name+"-readers"), kgo.DisableAutoCommit(),
 		kgo.SessionTimeout(10*time.Second), kgo.HeartbeatInterval(time.Second), kgo.RebalanceTimeout(10*time.Second),
 	)
 	defer client.Close()
@@ -150,7 +169,7 @@ func (t *topic) replay(ctx context.Context) (int, error) {
 		sent = append(sent, partition.Sent())
 	}
 
-	client := t.connect(kgo.ConsumeTopics(topicName))
+	client := t.connect(kgo.ConsumeTopics(t.name))
 	defer client.Close()
 
 	total := 0

@@ -32,7 +32,7 @@ var settings = []string{
 }
 
 // Each workload registers its applications and checks with the soak.
-var workloads = []func(*soak){addEvents, addQueues, addKafka, addCompaction}
+var workloads = []func(*soak){addEvents, addQueues, addKafka, addCompaction, addTransactions}
 
 type soak struct {
 	cluster harness.Cluster

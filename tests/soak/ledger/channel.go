@@ -18,16 +18,25 @@ const (
 	acknowledged
 	// The message was sent after a backup that has been restored since.
 	rolledBack
+	// The message's transaction is open or was aborted.
+	uncommitted
 )
 
 type message struct {
 	outcome outcome
 	// Zero until the message is received.
 	sequence uint64
+	// Nil unless it was sent in one.
+	transaction *Transaction
+}
+
+// isStored reports whether every consumer must get the message.
+func (m *message) isStored() bool {
+	return m.outcome == acknowledged || m.outcome == unknown && m.transaction != nil && m.transaction.isSeen.Load()
 }
 
 // Channel is the history of a queue, an events store channel or a partition. It has one sender, which sends one message
-// at a time and never repeats one. Messages are numbered from 0, and the broker's sequences start at 1.
+// or transaction at a time and never repeats one. Messages are numbered from 0, and the broker's sequences start at 1.
 type Channel struct {
 	Name string
 
@@ -37,6 +46,8 @@ type Channel struct {
 	messages  []message
 	numberAt  map[uint64]int
 	onRestore []func()
+	// Aborted transactions leave gaps in the sequences.
+	hasGaps bool
 }
 
 // NewChannel returns an empty history. A body has at least 8 bytes.
@@ -108,10 +119,16 @@ func (c *Channel) identify(sequence uint64, body []byte) (int, error) {
 		return 0, c.errorf("sequence %d has a body that was never sent", sequence)
 	case message.outcome == rolledBack:
 		return 0, c.errorf("message %d was sent after the restored backup", number)
+	case message.outcome == uncommitted:
+		return 0, c.errorf("sequence %d has message %d, whose transaction was not committed", sequence, number)
 	case message.sequence != 0 && message.sequence != sequence:
 		return 0, c.errorf("message %d is stored twice, at sequences %d and %d", number, message.sequence, sequence)
 	case isTaken && earlier != number:
 		return 0, c.errorf("sequence %d changed from message %d to message %d", sequence, earlier, number)
+	}
+
+	if message.transaction != nil {
+		message.transaction.isSeen.Store(true)
 	}
 
 	message.sequence = sequence
@@ -138,7 +155,7 @@ func (c *Channel) BeginBackup() *Backup {
 	defer c.lock.Unlock()
 
 	included := len(c.messages)
-	if included > 0 && c.messages[included-1].outcome == unknown {
+	for included > 0 && c.messages[included-1].outcome != acknowledged {
 		included--
 	}
 	return &Backup{channel: c, included: included}
@@ -159,13 +176,16 @@ func (b *Backup) Restore() {
 		message := &c.messages[number]
 		if number >= b.excluded {
 			message.outcome = rolledBack
-		} else if number >= b.included {
+		} else if number >= b.included && message.outcome == acknowledged {
 			message.outcome = unknown
 		}
 
 		if message.outcome != acknowledged {
 			delete(c.numberAt, message.sequence)
 			message.sequence = 0
+			if message.transaction != nil {
+				message.transaction.isSeen.Store(false)
+			}
 		}
 	}
 

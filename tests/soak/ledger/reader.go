@@ -49,7 +49,8 @@ func (r *Reader) Receive(sequence uint64, body []byte) error {
 	c.lock.Lock()
 	defer c.lock.Unlock()
 
-	if !r.mayRepeat && sequence != r.sequence+1 {
+	isNext := sequence == r.sequence+1 || c.hasGaps && sequence > r.sequence
+	if !r.mayRepeat && !isNext {
 		return c.errorf("sequence %d followed sequence %d", sequence, r.sequence)
 	}
 
@@ -85,7 +86,7 @@ func (r *Reader) Drained() error {
 
 func (r *Reader) firstMissing(end int) (int, bool) {
 	for number := r.next; number < end; number++ {
-		if r.channel.messages[number].outcome == acknowledged {
+		if r.channel.messages[number].isStored() {
 			return number, true
 		}
 	}
