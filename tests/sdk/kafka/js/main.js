@@ -39,7 +39,8 @@ async function consume(expected) {
 }
 
 async function printRecords(count) {
-  const consumer = kafka.consumer({ groupId: topic, maxWaitTimeInMs: 100 });
+  const readUncommitted = process.env.KAFKA_ISOLATION === "read_uncommitted";
+  const consumer = kafka.consumer({ groupId: topic, maxWaitTimeInMs: 100, readUncommitted });
   const lines = [];
   await consumer.connect();
   await consumer.subscribe({ topic });

@@ -71,7 +71,8 @@ def by_key(records):
 
 
 def print_records(count):
-    consumer = Consumer({**CONFIG, "group.id": TOPIC})
+    isolation = os.environ.get("KAFKA_ISOLATION", "read_committed")
+    consumer = Consumer({**CONFIG, "group.id": TOPIC, "isolation.level": isolation})
     consumer.subscribe([TOPIC])
     for message in consumer.consume(count, 90):
         assert not message.error(), message.error()

@@ -46,7 +46,9 @@ def consume(expected):
 
 
 def print_records(count):
-    consumer = KafkaConsumer(TOPIC, **CONFIG, group_id=TOPIC, consumer_timeout_ms=90_000)
+    # Release 2.0.2 does not have this setting.
+    isolation = {"isolation_level": os.environ["KAFKA_ISOLATION"]} if "KAFKA_ISOLATION" in os.environ else {}
+    consumer = KafkaConsumer(TOPIC, **CONFIG, **isolation, group_id=TOPIC, consumer_timeout_ms=90_000)
     for record in itertools.islice(consumer, count):
         print(record.offset, record.value.decode())
     consumer.close()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -51,7 +52,13 @@ func consume(expected []string) {
 }
 
 func printRecords(count int) {
-	client := connect(kgo.ConsumerGroup(Topic), kgo.ConsumeTopics(Topic))
+	isolation := kgo.ReadUncommitted()
+	if ReadsCommitted {
+		isolation = kgo.ReadCommitted()
+	}
+
+	client := connect(kgo.ConsumerGroup(Topic), kgo.ConsumeTopics(Topic), kgo.FetchIsolationLevel(isolation),
+		kgo.FetchMaxWait(500*time.Millisecond))
 	defer client.Close()
 	for count > 0 {
 		fetches := client.PollFetches(ctx)

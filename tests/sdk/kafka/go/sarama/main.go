@@ -36,6 +36,9 @@ func (r run) config() *sarama.Config {
 	config.Producer.Return.Successes = true
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
 	config.Consumer.MaxWaitTime = 100 * time.Millisecond
+	if ReadsCommitted {
+		config.Consumer.IsolationLevel = sarama.ReadCommitted
+	}
 	return config
 }
 

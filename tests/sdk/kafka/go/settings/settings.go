@@ -18,6 +18,8 @@ var (
 	Topic    = os.Args[2]
 	User     = os.Getenv("KAFKA_USER")
 	Password = os.Getenv("KAFKA_PASSWORD")
+
+	ReadsCommitted = os.Getenv("KAFKA_ISOLATION") == "read_committed"
 )
 
 // RecordsToPrint returns 0 unless the runner is only to print records.
