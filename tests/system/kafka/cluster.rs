@@ -2,12 +2,12 @@
 
 use std::io::ErrorKind;
 
-use kafka_protocol::messages::{FetchRequest, JoinGroupRequest, MetadataRequest};
+use kafka_protocol::messages::{ApiVersionsRequest, FetchRequest, JoinGroupRequest, MetadataRequest};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::wait_until;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::connection::{Connection, connect_socket};
+use super::connection::{Connection, connect_socket, text};
 use super::raw::*;
 use super::{KafkaCluster, scenarios};
 
@@ -108,4 +108,26 @@ async fn a_node_without_a_majority_closes_its_connections_and_serves_again_later
     assert_eq!(socket.read_u8().await.unwrap_err().kind(), ErrorKind::ConnectionReset, "clients retry after a reset");
     cluster.nodes[1].restart().await;
     wait_until("the node to serve", WAIT_TIMEOUT, async || brokers(&addresses[0]).await).await;
+}
+
+#[tokio::test]
+async fn only_the_producers_and_consumers_of_librdkafka_still_see_a_dead_broker() {
+    let KafkaCluster { cluster, addresses, .. } = &mut KafkaCluster::start(&[]).await;
+    let leader = cluster.leader().await;
+    let survivor = &addresses[(leader + 1) % 3];
+    let has_brokers = async |count: usize| brokers(survivor).await.filter(|(all, _)| all.len() == count);
+    wait_until("three brokers", WAIT_TIMEOUT, async || has_brokers(3).await).await;
+    Connection::open(survivor).await.create("orders", 1).await;
+
+    cluster.nodes[leader].kill();
+    wait_until("two brokers", WAIT_TIMEOUT, async || has_brokers(2).await).await;
+
+    let for_tools = MetadataRequest::default().with_topics(Some(Vec::new()));
+    for (software, expected) in [("librdkafka", 3), ("confluent-kafka-python", 3), ("kgo", 2)] {
+        let mut kafka = Connection::open(survivor).await;
+        kafka.call(3, &ApiVersionsRequest::default().with_client_software_name(text(software))).await;
+
+        assert_eq!(kafka.call(12, &metadata_request("orders")).await.brokers.len(), expected, "{software}");
+        assert_eq!(kafka.call(12, &for_tools).await.brokers.len(), 2, "{software}");
+    }
 }

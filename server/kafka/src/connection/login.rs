@@ -10,7 +10,7 @@ use kubemq_wire::auth::ConnectionInfo;
 use super::end::End;
 use super::sasl::Mechanism;
 use crate::errors;
-use crate::handlers::Context;
+use crate::handlers::{Context, Library};
 use crate::port::Port;
 use crate::protocol::Header;
 use crate::protocol::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
@@ -25,7 +25,7 @@ pub(super) struct Login<'a> {
     connection: KafkaConnection,
     peer: ConnectionInfo,
     own_address: Address,
-    is_java: bool,
+    library: Library,
     /// `None` until the client has authenticated.
     caller: Option<Caller>,
     /// The user of SASL PLAIN, which replaces the client id of the requests.
@@ -61,7 +61,7 @@ impl<'a> Login<'a> {
             gateway,
             peer,
             own_address,
-            is_java: false,
+            library: Library::default(),
             caller,
             user: None,
             exchange: None,
@@ -71,7 +71,7 @@ impl<'a> Login<'a> {
 
     /// Records the client library, which ApiVersions names before any other request.
     pub(super) fn set_software(&mut self, name: &str) {
-        self.is_java = name == "apache-kafka-java";
+        self.library = Library::named(name);
     }
 
     pub(super) fn is_authenticated(&self) -> bool {
@@ -102,7 +102,7 @@ impl<'a> Login<'a> {
                 kafka: kafka.on_connection(self.connection.clone()),
                 client_id,
                 own_address: self.own_address.clone(),
-                is_java: self.is_java,
+                library: self.library,
                 compressor: Arc::default(),
             }
         }))

@@ -2,7 +2,7 @@
 
 use kubemq_node::types::kafka::{Cluster, KafkaResult, Topic};
 
-use super::{Context, remove_repeats, spare_brokers};
+use super::{Context, extra_brokers, remove_repeats};
 use crate::errors;
 use crate::protocol::messages::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse, MetadataBroker, MetadataPartition, MetadataRequest,
@@ -24,7 +24,9 @@ pub(super) async fn metadata(
 ) -> Option<MetadataResponse> {
     let may_create = request.allow_auto_topic_creation && context.port.options.auto_create_topics;
     // Version 0 has no null, and asks for all topics with an empty list.
-    let found = match request.topics.filter(|topics| version > 0 || !topics.is_empty()) {
+    let named = request.topics.filter(|topics| version > 0 || !topics.is_empty());
+    let are_named = named.is_some();
+    let found = match named {
         Some(topics) => look_up(context, topics, may_create).await,
         None => {
             let all = context.kafka.all_topics().await.ok()?;
@@ -33,7 +35,7 @@ pub(super) async fn metadata(
     };
 
     let cluster = context.cluster();
-    let spares = spare_brokers::list(context, &cluster, found.len());
+    let extra = extra_brokers::list(context, &cluster, found.len(), are_named);
     let leader_epoch = context.kafka.leader_epoch();
     let topics = found.into_iter().map(|(requested, found)| match found {
         Ok(topic) => describe(topic, &cluster, leader_epoch),
@@ -46,7 +48,7 @@ pub(super) async fn metadata(
         },
     });
     let topics = topics.collect();
-    let brokers = cluster.brokers.into_iter().chain(spares).map(|broker| MetadataBroker {
+    let brokers = cluster.brokers.into_iter().chain(extra).map(|broker| MetadataBroker {
         node_id: broker.id,
         host: broker.address.host,
         port: broker.address.port.into(),
@@ -93,14 +95,15 @@ fn describe(topic: Topic, cluster: &Cluster, leader_epoch: i32) -> MetadataTopic
     let leader_id = cluster.leader.id;
     let followers = cluster.brokers.iter().map(|broker| broker.id).filter(|id| *id != leader_id);
     let reachable: Vec<i32> = [leader_id].into_iter().chain(followers).collect();
-    let replicas: Vec<i32> = reachable.iter().chain(&cluster.offline).copied().collect();
+    let offline: Vec<i32> = cluster.offline.iter().map(|broker| broker.id).collect();
+    let replicas: Vec<i32> = reachable.iter().chain(&offline).copied().collect();
     let partitions = (0..topic.partitions).map(|partition_index| MetadataPartition {
         partition_index,
         leader_id,
         leader_epoch,
         replica_nodes: replicas.clone(),
         isr_nodes: reachable.clone(),
-        offline_replicas: cluster.offline.clone(),
+        offline_replicas: offline.clone(),
         ..MetadataPartition::default()
     });
     MetadataTopic {

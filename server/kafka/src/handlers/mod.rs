@@ -5,12 +5,12 @@
 mod cluster;
 mod configs;
 mod epochs;
+mod extra_brokers;
 mod fetch;
 mod groups;
 mod metadata;
 mod offsets;
 pub(crate) mod produce;
-mod spare_brokers;
 mod topics;
 mod transactions;
 mod unsupported;
@@ -23,6 +23,7 @@ use kubemq_node::session::{KafkaSession, MemoryReservation, Session};
 use kubemq_node::types::kafka::{Address, Cluster, TopicPartition};
 use parking_lot::Mutex;
 
+pub(crate) use self::extra_brokers::Library;
 use crate::batch::Compressor;
 use crate::port::Port;
 use crate::protocol::codec::Field;
@@ -39,8 +40,7 @@ pub(crate) struct Context<'a> {
     pub(crate) client_id: String,
     /// The address of this node, for this client.
     pub(crate) own_address: Address,
-    /// Whether the client is Apache Kafka's for Java.
-    pub(crate) is_java: bool,
+    pub(crate) library: Library,
     pub(crate) compressor: Arc<Mutex<Compressor>>,
 }
 

@@ -27,7 +27,9 @@ impl Sizes {
         let mut sizes = Self::default();
 
         for (channel, sequences) in partition.extents() {
-            let count = sequences.end.saturating_sub(sequences.start.max(channel.first_unpacked()));
+            // Aborted records leave gaps.
+            let first = sequences.start.max(channel.first_unpacked()).min(sequences.end);
+            let count = channel.waiting_after(first - 1).saturating_sub(channel.waiting_after(sequences.end - 1));
             let scaled = u128::from(channel.unpacked_bytes()) * u128::from(count);
             let unpacked = scaled.div_ceil(channel.unpacked_count().max(1).into());
             let unpacked = u64::try_from(unpacked).unwrap_or(u64::MAX).max(count);

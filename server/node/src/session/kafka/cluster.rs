@@ -57,7 +57,6 @@ impl KafkaSession {
         let brokers = (1..).zip(distinct).map(|(id, address)| Broker { id, address });
         let (brokers, offline): (Vec<Broker>, Vec<Broker>) =
             brokers.partition(|broker| addresses.values().any(|it| *it == broker.address));
-        let offline = offline.iter().map(|broker| broker.id).collect();
         let for_sends = |leader| replica.health().member_for_sends(leader, addresses.keys().copied());
         let of_leader = replica.raft().status().leader.map(for_sends).and_then(|node| addresses.get(&node));
         let leader = brokers.iter().find(|broker| Some(&broker.address) == of_leader).or(brokers.first());

@@ -29,8 +29,8 @@ pub struct Cluster {
     pub id: String,
     /// The brokers that are reachable, by id. There is at least one.
     pub brokers: Vec<Broker>,
-    /// The ids of the other brokers.
-    pub offline: Vec<i32>,
+    /// The other brokers.
+    pub offline: Vec<Broker>,
     /// The controller, the coordinator of all groups and the leader of all partitions. It is one of `brokers`.
     pub leader: Broker,
 }
