@@ -9,6 +9,7 @@ use crate::compliance::binding::{self, Store};
 use crate::compliance::faults::{self, Case};
 use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, message, request};
 use crate::servers::mysql::Mysql;
+use crate::servers::uses_current_release;
 
 fn properties(port: u16) -> Properties {
     vec![("connection", Mysql::address(port))]
@@ -267,6 +268,33 @@ async fn restricted_user_logs_in_without_tls_and_set_up_faults_cost_no_message()
         let set_fault = async |is_on| drop(run(&*admin, "exec", if is_on { break_it } else { repair }).await);
         faults::waits(&MYSQL, &login("a password of more than 20 bytes"), case, set_fault).await;
     }
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn first_login_without_tls_succeeds_or_says_what_to_change() {
+    let server = Mysql::start().await;
+    let admin = connected(&MYSQL, &properties(server.process.port)).await;
+    let tcp = format!("tcp(127.0.0.1:{})", server.process.port);
+    let socket = format!("unix({})", server.socket().display());
+    let log_in = async |connection: String| {
+        compliance::connect(&MYSQL, &vec![("connection", connection)]).await.unwrap().probe().await
+    };
+
+    let plugins: &[&str] =
+        if uses_current_release() { &["caching_sha2_password", "sha256_password"] } else { &["mysql_native_password"] };
+    for plugin in plugins {
+        let method = if uses_current_release() { format!("with {plugin}") } else { String::new() };
+        run(&*admin, "exec", &format!("create user {plugin} identified {method} by 'secret'")).await;
+        log_in(format!("{plugin}:secret@{tcp}/?tls=false")).await.expect(plugin);
+    }
+
+    run(&*admin, "exec", "create user app@localhost identified by 'secret'").await;
+    // MariaDB accepts the correct password.
+    let password = if uses_current_release() { "secret" } else { "wrong" };
+    let failure = log_in(format!("app:{password}@{socket}/?tls=false")).await.unwrap_err();
+    assert!(failure.fault() == Fault::Setup && failure.to_string().contains("only over TLS"), "{failure}");
+    log_in(format!("app:secret@{socket}/")).await.unwrap();
 }
 
 #[tokio::test]

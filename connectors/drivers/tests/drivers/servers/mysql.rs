@@ -1,6 +1,6 @@
 //! MariaDB, or MySQL itself.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
@@ -8,13 +8,15 @@ use tempfile::TempDir;
 use super::certificates::Certificates;
 use super::{Process, debian, folder, free_port, installed, run, unprivileged, uses_current_release};
 
+const SOCKET: &str = "socket";
+
 /// A server that requires a password and offers TLS on the same port.
 pub struct Mysql {
     /// The server process.
     pub process: Process,
     /// The server's TLS certificates.
     pub certificates: Certificates,
-    _folder: TempDir,
+    folder: TempDir,
 }
 
 impl Mysql {
@@ -26,7 +28,7 @@ impl Mysql {
         let folder = folder();
         let port = free_port();
         let certificates = Certificates::new(folder.path());
-        let socket = folder.path().join("socket");
+        let socket = folder.path().join(SOCKET);
         let common = initialize(folder.path());
         let init_file = folder.path().join("first.sql");
         let password = Self::PASSWORD;
@@ -48,7 +50,12 @@ impl Mysql {
             command
         })
         .await;
-        Self { process, certificates, _folder: folder }
+        Self { process, certificates, folder }
+    }
+
+    /// Returns the path of the server's Unix socket.
+    pub fn socket(&self) -> PathBuf {
+        self.folder.path().join(SOCKET)
     }
 
     /// Returns the connection string for the given port.

@@ -7,6 +7,7 @@ use crate::targets::sql::cause::Cause;
 
 /// The error with which an upsert stops at a row that has another key.
 pub(super) const SUBQUERY_HAS_SEVERAL_ROWS: u16 = 1242;
+pub(super) const ACCESS_DENIED: u16 = 1045;
 pub(super) const UNKNOWN_VARIABLE: u16 = 1193;
 const FIELD_HAS_NO_DEFAULT: u16 = 1364;
 
@@ -30,7 +31,7 @@ fn cause(number: u16, code: &str) -> Cause {
         // A shutdown, a read-only server, or a member that has lost its group.
         | 1047 | 1053 | 1077 | 1290 | 1792 | 1836 | 1874 | 1927 | 3032 | 3100 | 3169 => Cause::Outage,
         // A wrong or expired password, a locked account, a host that is not allowed, or a login without TLS.
-        1045 | 1130 | 1251 | 1698 | 1820 | 1862 | 3118 | 3159 | 3955 | 4151 => Cause::Login,
+        ACCESS_DENIED | 1130 | 1251 | 1698 | 1820 | 1862 | 3118 | 3159 | 3955 | 4151 => Cause::Login,
         // A lock wait or a statement that timed out or was canceled.
         1205 | 1317 | 1969 | 3024 => Cause::TimedOut,
         1044 | 1142 | 1143 | 1227 | 1345 | 1370 => Cause::Denied,

@@ -1,12 +1,12 @@
 //! Logs in to MySQL or MariaDB, and sets up the session.
 
 use kubemq_connectors::Values;
-use sqlx::mysql::{MySqlConnectOptions, MySqlConnection};
+use sqlx::mysql::{MySqlConnectOptions, MySqlConnection, MySqlSslMode};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _};
 
+use super::errors;
 use super::options::Options;
-use super::{errors, first_login};
-use crate::targets::sql::driver::PasswordSource;
+use crate::targets::sql::driver::{PasswordSource, describe_error};
 use crate::targets::sql::{STATEMENT, table};
 
 /// Without a strict mode, the server stores the closest value that fits, with only a warning.
@@ -16,7 +16,6 @@ pub(super) struct Login {
     pub(super) options: MySqlConnectOptions,
     /// The system variables of a session, with their values as SQL. A later one overrides an earlier one.
     variables: Vec<(String, String)>,
-    password: String,
     passwords: Option<PasswordSource>,
 }
 
@@ -29,27 +28,29 @@ impl Login {
         variables.extend(options.variables);
         // Otherwise a confirmed write would be rolled back with its connection.
         variables.push(("autocommit".to_owned(), "1".to_owned()));
-        Self { options: options.driver, variables, password: options.password, passwords }
+        Self { options: options.driver, variables, passwords }
     }
 
     pub(super) async fn connect(&self) -> Result<MySqlConnection, sqlx::Error> {
         if let Some(passwords) = &self.passwords {
             return MySqlConnection::connect_with(&self.options.clone().password(&passwords().await?)).await;
         }
-        if let Some(connection) = self.try_connect().await? {
-            return Ok(connection);
-        }
-        if self.options.get_socket().is_none() {
-            Box::pin(first_login::fill_cache(&self.options, &self.password)).await?;
-        }
-        self.try_connect().await?.ok_or_else(first_login::unsupported)
+
+        MySqlConnection::connect_with(&self.options).await.map_err(|error| self.explain(error))
     }
 
-    /// Returns `None` if the server wants the password encrypted, which the driver reports as a configuration error.
-    async fn try_connect(&self) -> Result<Option<MySqlConnection>, sqlx::Error> {
-        match MySqlConnection::connect_with(&self.options).await {
-            Err(sqlx::Error::Configuration(_)) => Ok(None),
-            result => result.map(Some),
+    /// On a Unix socket, the server takes the driver's request for its RSA key as the password, and denies access.
+    fn explain(&self, error: sqlx::Error) -> sqlx::Error {
+        let is_plain_socket =
+            self.options.get_socket().is_some() && matches!(self.options.get_ssl_mode(), MySqlSslMode::Disabled);
+
+        match error.as_database_error() {
+            Some(denial) if is_plain_socket && errors::number(denial) == errors::ACCESS_DENIED => {
+                let advice = "if the password is correct, this user can log in through a Unix socket only over TLS: \
+                              remove `tls=false` from `connection`";
+                sqlx::Error::Configuration(format!("{}; {advice}", describe_error(&error)).into())
+            }
+            _ => error,
         }
     }
 

@@ -2,10 +2,8 @@
 
 mod connection;
 mod errors;
-mod first_login;
 mod login;
 mod options;
-mod rsa;
 mod schema;
 mod values;
 

@@ -3,7 +3,6 @@
 use std::str::FromStr;
 
 use kubemq_connectors::{Failure, Values};
-use percent_encoding::percent_decode_str;
 use sqlx::ConnectOptions as _;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
@@ -15,8 +14,6 @@ const OTHER_DRIVERS: [&str; 7] =
 
 pub(super) struct Options {
     pub(super) driver: MySqlConnectOptions,
-    /// A copy of the password, which the driver does not give back.
-    pub(super) password: String,
     /// The system variables to set in each session, with their values as SQL.
     pub(super) variables: Vec<(String, String)>,
 }
@@ -77,15 +74,7 @@ pub(super) fn read(values: &Values) -> Result<Options, Failure> {
         .pipes_as_concat(false)
         .no_engine_substitution(false)
         .disable_statement_logging();
-    Ok(Options { driver, password: password(&text[..query]), variables })
-}
-
-/// Returns the password in an address of either format.
-fn password(address: &str) -> String {
-    let url = address.strip_prefix("mysql://");
-    let login = url.unwrap_or(address).rsplit_once('@').map_or("", |(login, _)| login);
-    let password = login.split_once(':').map_or("", |(_, password)| password);
-    if url.is_some() { percent_decode_str(password).decode_utf8_lossy().into_owned() } else { password.to_owned() }
+    Ok(Options { driver, variables })
 }
 
 /// As in KubeMQ's driver, a parameter that is not the driver's own sets a system variable.
@@ -161,7 +150,6 @@ mod tests {
             let options = read(text).unwrap();
             assert_eq!((options.get_host(), options.get_port(), options.get_username()), ("h", 3307, "u"));
             assert_eq!(options.get_database(), Some("d"));
-            assert_eq!(password(text), "p@/w");
             assert_eq!(options.to_url_lossy().password(), Some("p%40%2Fw"));
             assert!(matches!(options.get_ssl_mode(), MySqlSslMode::Disabled));
         }
