@@ -45,7 +45,7 @@ pub mod mqtt;
 pub mod nats;
 #[cfg(feature = "http")]
 pub mod openfaas;
-#[cfg(any(feature = "couchbase", feature = "gcp", feature = "rethinkdb"))]
+#[cfg(any(feature = "couchbase", feature = "gcp", feature = "rethinkdb", feature = "sql"))]
 mod pool;
 #[cfg(feature = "amqp")]
 pub mod rabbitmq;

@@ -1,4 +1,4 @@
-//! A bounded pool of connections.
+//! Opens, pings and closes the connections of a bounded pool.
 //!
 //! The driver's own pool pings each returned connection, which costs as much as a short statement, and it reports a
 //! failure to connect as a timeout without its cause.
@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kubemq_connectors::{Failure, Values};
-use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::SemaphorePermit;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::driver::{Database, cause, describe_error};
 use super::session::{Session, no_response};
+use crate::targets::pool;
 
 /// How long a connection is assumed to be alive without a ping.
 const PING_AFTER_IDLE: Duration = Duration::from_secs(1);
@@ -29,9 +29,7 @@ const MAX_EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(super) struct Pool {
     pub(super) database: Box<dyn Database>,
-    permits: Semaphore,
-    /// The unused connections, the most recently used last.
-    idle: Arc<Mutex<Vec<Session>>>,
+    sessions: Arc<pool::Pool<Session>>,
     lifetime: Duration,
     timeout: Duration,
     /// Closes expired connections until the pool is dropped.
@@ -47,17 +45,16 @@ pub(super) struct Lease<'a> {
 impl Pool {
     /// Creates a pool, which connects on the first request.
     pub(super) fn new(database: Box<dyn Database>, values: &Values) -> Self {
-        let idle = Arc::default();
+        let sessions = Arc::new(pool::Pool::with_limit(values.count("max_open_connections"), MAX_IDLE));
         let lifetime = values.seconds("connection_max_lifetime_seconds");
         let mut expiry = JoinSet::new();
-        expiry.spawn(close_expired(Arc::clone(&idle), lifetime));
-        let permits = Semaphore::new(values.count("max_open_connections"));
-        Self { database, permits, idle, lifetime, timeout: values.seconds("timeout_seconds"), _expiry: expiry }
+        expiry.spawn(close_expired(Arc::clone(&sessions), lifetime));
+        Self { database, sessions, lifetime, timeout: values.seconds("timeout_seconds"), _expiry: expiry }
     }
 
     /// Waits for a connection. Requests take turns in the order in which they arrive.
     pub(super) async fn lease(&self) -> Result<Lease<'_>, Failure> {
-        let Ok(Ok(permit)) = tokio::time::timeout(self.timeout, self.permits.acquire()).await else {
+        let Ok(permit) = self.sessions.permit(self.timeout).await else {
             return Err(Failure::unavailable(format_args!(
                 "all connections to the database at {} were busy for {} s; raise `max_open_connections`",
                 self.database.address(),
@@ -91,10 +88,10 @@ impl Pool {
 
     async fn take_idle(&self, timeout: Duration) -> Option<Session> {
         loop {
-            let mut session = self.idle.lock().pop()?;
+            let (mut session, used_at) = self.sessions.pop()?;
             if session.opened_at.elapsed() >= self.lifetime {
                 close(vec![session]).await;
-            } else if session.used_at.elapsed() < PING_AFTER_IDLE
+            } else if used_at.elapsed() < PING_AFTER_IDLE
                 || matches!(tokio::time::timeout(timeout, session.connection.ping()).await, Ok(Ok(())))
             {
                 return Some(session);
@@ -105,9 +102,8 @@ impl Pool {
     }
 
     /// Returns a connection that has no transaction open and no setting changed.
-    pub(super) fn release(&self, mut lease: Lease<'_>) {
-        lease.session.used_at = Instant::now();
-        self.idle.lock().push(lease.session);
+    pub(super) fn release(&self, lease: Lease<'_>) {
+        self.sessions.put(lease.session);
     }
 
     /// Closes a connection that works but must not be reused.
@@ -117,22 +113,18 @@ impl Pool {
 
     /// Drops the unused connections. If one is broken or leads to a standby, the others probably are too.
     pub(super) fn discard_idle(&self) {
-        self.idle.lock().clear();
+        self.sessions.clear();
     }
 
     pub(super) async fn close(&self) {
-        let idle = std::mem::take(&mut *self.idle.lock());
-        close(idle).await;
+        close(self.sessions.take_expired(|_| false)).await;
     }
 }
 
-async fn close_expired(idle: Arc<Mutex<Vec<Session>>>, lifetime: Duration) {
+async fn close_expired(sessions: Arc<pool::Pool<Session>>, lifetime: Duration) {
     loop {
         tokio::time::sleep((lifetime / 4).min(MAX_EXPIRY_INTERVAL)).await;
-        let has_expired =
-            |session: &mut Session| session.opened_at.elapsed() >= lifetime || session.used_at.elapsed() >= MAX_IDLE;
-        let expired: Vec<Session> = idle.lock().extract_if(.., has_expired).collect();
-        close(expired).await;
+        close(sessions.take_expired(|session| session.opened_at.elapsed() < lifetime)).await;
     }
 }
 

@@ -82,7 +82,6 @@ impl StatementError {
 pub(super) struct Session {
     pub(super) connection: Box<dyn Connection>,
     pub(super) opened_at: Instant,
-    pub(super) used_at: Instant,
     timeout: Duration,
     descriptions: BTreeMap<Arc<Placeholders>, Prepared>,
     schema: Option<Arc<TableSchema>>,
@@ -94,14 +93,11 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(connection: Box<dyn Connection>, timeout: Duration) -> Self {
-        let now = Instant::now();
-        let descriptions = BTreeMap::new();
         Self {
             connection,
-            opened_at: now,
-            used_at: now,
+            opened_at: Instant::now(),
             timeout,
-            descriptions,
+            descriptions: BTreeMap::new(),
             schema: None,
             ignored_fields: BTreeSet::new(),
             described_at: None,
