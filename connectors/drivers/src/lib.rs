@@ -17,7 +17,7 @@
 //! | `messaging`, `oauth` | What the kinds for other message brokers share; OAuth 2.0 access tokens |
 //! | `chosen_by` | Whether the binding or the message names a destination |
 //! | `http` | The HTTP client |
-//! | `system_roots` | The system's CA certificates |
+//! | `fields`, `system_roots` | Lists of fields that include groups; the system's CA certificates |
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -31,6 +31,7 @@ mod chosen_by;
 mod clients;
 #[cfg(feature = "cloud")]
 mod cloud;
+mod fields;
 #[cfg(feature = "filesystem")]
 mod folder;
 #[cfg(feature = "stomp")]

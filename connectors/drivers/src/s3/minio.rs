@@ -5,13 +5,15 @@ use kubemq_connectors::{Failure, Field, Values};
 use super::S3;
 use crate::cloud::aws::Credentials;
 
-pub(crate) const ENDPOINT: Field =
+const ENDPOINT: Field =
     Field::text("endpoint", "the service's address, as HOST:PORT").required().example("localhost:9000");
-pub(crate) const USE_SSL: Field = Field::flag("use_ssl", "whether to use TLS").default("true");
-pub(crate) const KEY: Field = Field::text("access_key_id", "the access key id").required().example("minio");
-pub(crate) const SECRET: Field =
+const USE_SSL: Field = Field::flag("use_ssl", "whether to use TLS").default("true");
+const KEY: Field = Field::text("access_key_id", "the access key id").required().example("minio");
+const SECRET: Field =
     Field::text("secret_access_key", "the secret access key").required().secret().example("minio-secret");
-pub(crate) const REGION: Field = Field::text("region", "the region that requests are signed for").default("us-east-1");
+const REGION: Field = Field::text("region", "the region that requests are signed for").default("us-east-1");
+
+pub(crate) const FIELDS: &[Field] = &[ENDPOINT, USE_SSL, KEY, SECRET, REGION];
 
 /// Creates a client from the settings, where the service is a URL or `HOST:PORT`.
 pub(crate) fn client(values: &Values) -> Result<S3, Failure> {

@@ -9,13 +9,14 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_connectors::{Failure, Values};
+use kubemq_connectors::{Failure, Field, Values};
 use percent_encoding::percent_decode_str;
 use reqwest::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName, HeaderValue, LOCATION};
 use reqwest::{Client, Method, StatusCode, Url};
 
 use self::attributes::Attributes;
 use self::errors::{element, error_message};
+use crate::cloud::aws::credentials;
 use crate::cloud::cause::{Cause, Scope};
 use crate::cloud::uploads::Uploads;
 use crate::cloud::{self, aws, xml};
@@ -24,6 +25,22 @@ use crate::http::{self, Reply, percent_encode, percent_encode_path};
 /// Maximum size of a response other than an object. It allows for a listing of a thousand keys of a thousand characters
 /// each.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
+
+/// Returns the settings that [`S3::amazon`] reads, with this description of the region.
+pub(crate) const fn amazon_fields(region: &'static str) -> [Field; 9] {
+    [
+        credentials::KEY,
+        credentials::SECRET,
+        Field { about: region, ..aws::REGION },
+        credentials::TOKEN,
+        credentials::PROFILE,
+        credentials::ROLE,
+        credentials::EXTERNAL_ID,
+        credentials::STS_ENDPOINT,
+        Field::text("endpoint", "the full URL of an S3-compatible service to use instead of Amazon's")
+            .example("http://localhost:8333"),
+    ]
+}
 
 /// An S3 service and the credentials for it.
 pub(crate) struct S3 {

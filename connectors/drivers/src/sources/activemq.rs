@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::chosen_by::ChosenBy;
 use crate::clients::stomp::{self, BODY_TYPE_TAG, Frame, StompClient};
+use crate::fields::field_list;
 use crate::messaging::feed::{self, Feed};
 use crate::messaging::{DYNAMIC_MAPPING, MAX_INFLIGHT, tags, tls};
 
@@ -35,7 +36,7 @@ pub const KIND: SourceKind = SourceKind {
     open: |settings| async move { Ok(Box::new(ActiveMqSource::open(&settings).await?) as Box<dyn Source>) }.boxed(),
 };
 
-const FIELDS: &[Field] = &[
+const FIELDS: &[Field] = &field_list![
     stomp::HOST,
     Field::text("destination", "the destination to consume, as /queue/NAME or /topic/NAME")
         .required()
@@ -59,10 +60,7 @@ const FIELDS: &[Field] = &[
     MAX_INFLIGHT,
     stomp::USERNAME,
     stomp::PASSWORD,
-    tls::CA_CERT,
-    tls::CLIENT_CERTIFICATE,
-    tls::CLIENT_KEY,
-    tls::INSECURE,
+    ..tls::FIELDS,
 ];
 
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(10);

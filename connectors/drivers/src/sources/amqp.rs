@@ -8,6 +8,7 @@ use serde_json::json;
 use crate::clients::amqp::consumer::QueueSource;
 use crate::clients::amqp::message::{self, AmqpMessage};
 use crate::clients::amqp::{self, Endpoint, TAG_PREFIX};
+use crate::fields::field_list;
 use crate::messaging::{MAX_INFLIGHT, tls};
 
 /// The `messaging.amqp` source.
@@ -15,7 +16,7 @@ pub const KIND: SourceKind = SourceKind {
     about: KindInfo {
         name: "messaging.amqp",
         about: "Consumes messages from a broker over AMQP 1.0.",
-        fields: &[
+        fields: &field_list![
             amqp::URL,
             amqp::USERNAME,
             amqp::PASSWORD,
@@ -23,10 +24,7 @@ pub const KIND: SourceKind = SourceKind {
             amqp::ADDRESS_TYPE,
             amqp::VIRTUAL_HOST,
             MAX_INFLIGHT,
-            tls::CA_CERT,
-            tls::CLIENT_CERTIFICATE,
-            tls::CLIENT_KEY,
-            tls::INSECURE,
+            ..tls::FIELDS,
         ],
         tested_with: amqp::ARTEMIS,
         notes: "A message is accepted once the target has confirmed it. Messages that were in flight when a \

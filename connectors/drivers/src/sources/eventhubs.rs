@@ -27,6 +27,7 @@ use crate::clients::amqp::management::Management;
 use crate::clients::amqp::message;
 use crate::clients::amqp::namespace::{self, EVENT_HUBS};
 use crate::cloud;
+use crate::fields::field_list;
 use crate::messaging::checkpoint::Checkpoint;
 use crate::messaging::feed::{self, Feed};
 use crate::messaging::tls;
@@ -36,11 +37,8 @@ pub const KIND: SourceKind = SourceKind {
     about: KindInfo {
         name: "azure.eventhubs",
         about: "Consumes events from Azure Event Hubs.",
-        fields: &[
-            namespace::CONNECTION_STRING,
-            namespace::END_POINT,
-            namespace::KEY_NAME,
-            namespace::KEY,
+        fields: &field_list![
+            ..namespace::ACCESS,
             EVENT_HUBS.entity,
             Field::list("partition_id", "the partitions to read; defaults to all, including those added later"),
             Field::text("consumer_group", "the consumer group").default("$Default"),

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::clients::mqtt;
 use crate::clients::mqtt::connection::{Client, ConnectionEvent, Events, MqttMessage, Receipt};
 use crate::clients::mqtt::properties;
+use crate::fields::field_list;
 use crate::messaging::checkpoint::Checkpoint;
 use crate::messaging::feed::{self, Feed};
 use crate::messaging::{DISCONNECT_TIMEOUT, DYNAMIC_MAPPING, MAX_INFLIGHT, tls};
@@ -38,7 +39,7 @@ pub const KIND: SourceKind = SourceKind {
     open: |settings| async move { Ok(Box::new(MqttSource::open(&settings).await?) as Box<dyn Source>) }.boxed(),
 };
 
-const FIELDS: &[Field] = &[
+const FIELDS: &[Field] = &field_list![
     mqtt::HOST,
     Field::text("topic", "the topic filter; `+` matches one level and `#` matches the rest")
         .required()
@@ -50,10 +51,7 @@ const FIELDS: &[Field] = &[
     mqtt::PASSWORD,
     mqtt::CLIENT_ID,
     mqtt::VERSION,
-    tls::CA_CERT,
-    tls::CLIENT_CERTIFICATE,
-    tls::CLIENT_KEY,
-    tls::INSECURE,
+    ..tls::FIELDS,
 ];
 
 const RETAINED_TAG: &str = "mqtt.retained";

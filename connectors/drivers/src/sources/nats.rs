@@ -15,8 +15,9 @@ use crate::clients::nats;
 use crate::clients::nats::NatsConnection;
 use crate::clients::nats::jetstream::{self, StreamFinder};
 use crate::clients::nats::subscription::{ACK_WAIT, Lease, Subscription};
+use crate::fields::field_list;
 use crate::messaging::feed::{self, Feed};
-use crate::messaging::{DISCONNECT_TIMEOUT, DYNAMIC_MAPPING, MAX_INFLIGHT, REDELIVERY_DELAY, fingerprint, tags, tls};
+use crate::messaging::{DISCONNECT_TIMEOUT, DYNAMIC_MAPPING, MAX_INFLIGHT, REDELIVERY_DELAY, fingerprint, tags};
 
 /// The `messaging.nats` source.
 pub const KIND: SourceKind = SourceKind {
@@ -39,7 +40,7 @@ pub const KIND: SourceKind = SourceKind {
     open: |settings| async move { Ok(Box::new(NatsSource::open(&settings).await?) as Box<dyn Source>) }.boxed(),
 };
 
-const FIELDS: &[Field] = &[
+const FIELDS: &[Field] = &field_list![
     nats::URL,
     Field::text("subject", "the subject; `*` matches one token and `>` matches the rest")
         .required()
@@ -54,15 +55,7 @@ const FIELDS: &[Field] = &[
     Field::choice("deliver", &["new", "all"], "where a new JetStream consumer starts").default("new"),
     Field::text("group", "the queue group to join if no stream stores the subject"),
     MAX_INFLIGHT,
-    nats::USERNAME,
-    nats::PASSWORD,
-    nats::TOKEN,
-    nats::TLS,
-    tls::CA_CERT,
-    tls::CLIENT_CERTIFICATE,
-    tls::CLIENT_KEY,
-    tls::INSECURE,
-    nats::TIMEOUT,
+    ..nats::OPTIONS,
 ];
 
 /// The timeout for requests to the server.

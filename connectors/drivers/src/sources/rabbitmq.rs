@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use crate::chosen_by::ChosenBy;
 use crate::clients::rabbitmq;
 use crate::clients::rabbitmq::properties::{self, STREAM_OFFSET};
+use crate::fields::field_list;
 use crate::messaging::checkpoint::Checkpoint;
 use crate::messaging::feed::{self, Feed};
 use crate::messaging::{DYNAMIC_MAPPING, MAX_INFLIGHT, REDELIVERY_DELAY, tls};
@@ -38,7 +39,7 @@ pub const KIND: SourceKind = SourceKind {
     open: |settings| async move { Ok(Box::new(RabbitMqSource::open(&settings).await?) as Box<dyn Source>) }.boxed(),
 };
 
-const FIELDS: &[Field] = &[
+const FIELDS: &[Field] = &field_list![
     rabbitmq::URL,
     Field::text("queue", "the queue, which must already exist").required().example("orders"),
     DYNAMIC_MAPPING,
@@ -53,10 +54,7 @@ const FIELDS: &[Field] = &[
     Field::choice("stream_start", &["next", "first"], "where to start in a stream queue if no offset is saved")
         .default("next"),
     MAX_INFLIGHT,
-    tls::CA_CERT,
-    tls::CLIENT_CERTIFICATE,
-    tls::CLIENT_KEY,
-    tls::INSECURE,
+    ..tls::FIELDS,
 ];
 
 /// How often the offset in a stream queue is saved while messages arrive.

@@ -11,10 +11,10 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::file;
-use crate::cloud::aws::credentials;
 use crate::cloud::cause::Scope;
 use crate::cloud::source_failure;
-use crate::s3::{Bucket, S3, minio};
+use crate::fields::field_list;
+use crate::s3::{Bucket, S3, amazon_fields, minio};
 
 /// Maximum number of objects that are remembered because they cannot be deleted. Further ones are ingested again.
 const MAX_REMEMBERED_OBJECTS: usize = 100_000;
@@ -33,25 +33,23 @@ const MAX_OBJECT_BYTES: Field =
         .default("67108864");
 const TIMEOUT: Field = Field::number("timeout_seconds", 1, 3600, "request timeout in seconds").default("60");
 
+/// The settings that both kinds have, after those of the connection.
+const SCAN_FIELDS: &[Field] = &[
+    Field::text("bucket_name", "the bucket").required().example("incoming"),
+    FOLDERS,
+    file::BUCKET_TYPE_FIELD,
+    INTERVAL,
+    CONCURRENCY,
+    MAX_OBJECT_BYTES,
+    TIMEOUT,
+];
+
 /// The source for MinIO and other S3-compatible services.
 pub const MINIO: SourceKind = SourceKind {
     about: KindInfo {
         name: "storage.minio",
         about: "Ingests the objects that appear in a bucket of MinIO or another S3-compatible service.",
-        fields: &[
-            minio::ENDPOINT,
-            minio::USE_SSL,
-            minio::KEY,
-            minio::SECRET,
-            minio::REGION,
-            Field::text("bucket_name", "the bucket").required().example("incoming"),
-            FOLDERS,
-            file::BUCKET_TYPE_FIELD,
-            INTERVAL,
-            CONCURRENCY,
-            MAX_OBJECT_BYTES,
-            TIMEOUT,
-        ],
+        fields: &field_list![..minio::FIELDS, ..SCAN_FIELDS],
         tested_with: "SeaweedFS 4.48",
         notes: NOTES,
         example: "endpoint: localhost:9000\n\
@@ -77,25 +75,7 @@ pub const AWS: SourceKind = SourceKind {
     about: KindInfo {
         name: "aws.s3",
         about: "Ingests the objects that appear in an Amazon S3 bucket.",
-        fields: &[
-            credentials::KEY,
-            credentials::SECRET,
-            Field::text("region", "the bucket's region").required().example("eu-west-1"),
-            credentials::TOKEN,
-            credentials::PROFILE,
-            credentials::ROLE,
-            credentials::EXTERNAL_ID,
-            credentials::STS_ENDPOINT,
-            Field::text("endpoint", "the full URL of an S3-compatible service to use instead of Amazon's")
-                .example("http://localhost:8333"),
-            Field::text("bucket_name", "the bucket").required().example("incoming"),
-            FOLDERS,
-            file::BUCKET_TYPE_FIELD,
-            INTERVAL,
-            CONCURRENCY,
-            MAX_OBJECT_BYTES,
-            TIMEOUT,
-        ],
+        fields: &field_list![..&amazon_fields("the bucket's region"), ..SCAN_FIELDS],
         tested_with: "SeaweedFS 4.48",
         notes: NOTES,
         example: "aws_key: AKIAEXAMPLE\naws_secret_key: secret\nregion: eu-west-1\nbucket_name: incoming",

@@ -8,6 +8,7 @@ use crate::clients::amqp::consumer::QueueSource;
 use crate::clients::amqp::message::{self, AmqpMessage};
 use crate::clients::amqp::namespace::{self, SERVICE_BUS};
 use crate::cloud::lease;
+use crate::fields::field_list;
 use crate::messaging::MAX_INFLIGHT;
 use crate::messaging::tls;
 
@@ -16,11 +17,8 @@ pub const KIND: SourceKind = SourceKind {
     about: KindInfo {
         name: "azure.servicebus",
         about: "Consumes messages from a queue or subscription of Azure Service Bus.",
-        fields: &[
-            namespace::CONNECTION_STRING,
-            namespace::END_POINT,
-            namespace::KEY_NAME,
-            namespace::KEY,
+        fields: &field_list![
+            ..namespace::ACCESS,
             SERVICE_BUS.entity,
             Field::text("subscription", "for a topic: the subscription"),
             MAX_INFLIGHT,

@@ -14,6 +14,7 @@ use crate::cloud::aws::attributes::TAG_PREFIX;
 use crate::cloud::aws::{self, Client, SQS, credentials, text};
 use crate::cloud::cause::Scope;
 use crate::cloud::lease::{self, LeaseSource, LeasedQueue};
+use crate::fields::field_list;
 use crate::messaging::tags;
 
 /// The `aws.sqs` source.
@@ -21,15 +22,9 @@ pub const KIND: SourceKind = SourceKind {
     about: KindInfo {
         name: "aws.sqs",
         about: "Consumes messages from an Amazon SQS queue.",
-        fields: &[
+        fields: &field_list![
             aws::REGION,
-            credentials::KEY,
-            credentials::SECRET,
-            credentials::TOKEN,
-            credentials::PROFILE,
-            credentials::ROLE,
-            credentials::EXTERNAL_ID,
-            credentials::STS_ENDPOINT,
+            ..credentials::FIELDS,
             aws::ENDPOINT,
             Field::text("queue", "the URL of the queue").required(),
             lease::BODY_FORMAT,

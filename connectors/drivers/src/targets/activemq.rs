@@ -13,6 +13,7 @@ use tokio::sync::{Mutex, mpsc};
 
 use crate::chosen_by::ChosenBy;
 use crate::clients::stomp::{self, BODY_TYPE_TAG, Frame, StompClient};
+use crate::fields::field_list;
 use crate::messaging::{CONFIRM_TIMEOUT_FIELD, body, tags, tls};
 
 /// The `messaging.activemq` target.
@@ -37,7 +38,7 @@ pub const KIND: TargetKind = TargetKind {
     connect: |settings| async move { Ok(Box::new(ActiveMq::connect(settings).await?) as Box<dyn Target>) }.boxed(),
 };
 
-const FIELDS: &[Field] = &[
+const FIELDS: &[Field] = &field_list![
     stomp::HOST,
     Field::text(
         "destination",
@@ -50,10 +51,7 @@ const FIELDS: &[Field] = &[
     body::MODE,
     stomp::USERNAME,
     stomp::PASSWORD,
-    tls::CA_CERT,
-    tls::CLIENT_CERTIFICATE,
-    tls::CLIENT_KEY,
-    tls::INSECURE,
+    ..tls::FIELDS,
     CONFIRM_TIMEOUT_FIELD,
 ];
 

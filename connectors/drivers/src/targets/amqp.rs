@@ -12,6 +12,7 @@ use crate::chosen_by::ChosenBy;
 use crate::clients::amqp::message::{self, AmqpMessage};
 use crate::clients::amqp::publisher::Publisher;
 use crate::clients::amqp::{self, Endpoint, TAG_PREFIX};
+use crate::fields::field_list;
 use crate::messaging::{CONFIRM_TIMEOUT_FIELD, body, tls};
 
 /// The `messaging.amqp` target.
@@ -19,7 +20,7 @@ pub const KIND: TargetKind = TargetKind {
     about: KindInfo {
         name: "messaging.amqp",
         about: "Sends messages to a broker over AMQP 1.0.",
-        fields: &[
+        fields: &field_list![
             amqp::URL,
             amqp::USERNAME,
             amqp::PASSWORD,
@@ -32,10 +33,7 @@ pub const KIND: TargetKind = TargetKind {
             amqp::VIRTUAL_HOST,
             Field::flag("durable", "with `address`: whether messages survive a restart of the server").default("true"),
             body::MODE,
-            tls::CA_CERT,
-            tls::CLIENT_CERTIFICATE,
-            tls::CLIENT_KEY,
-            tls::INSECURE,
+            ..tls::FIELDS,
             CONFIRM_TIMEOUT_FIELD,
         ],
         tested_with: amqp::ARTEMIS,

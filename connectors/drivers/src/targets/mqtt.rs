@@ -14,6 +14,7 @@ use tokio::sync::Mutex;
 use crate::chosen_by::ChosenBy;
 use crate::clients::mqtt::publisher::{Outcome, Publication, Publisher};
 use crate::clients::mqtt::{self, properties};
+use crate::fields::field_list;
 use crate::messaging::destination::reject_injected_dollar;
 use crate::messaging::{CONFIRM_TIMEOUT_FIELD, body, tls};
 
@@ -36,7 +37,7 @@ pub const KIND: TargetKind = TargetKind {
     connect: |settings| async move { Ok(Box::new(Mqtt::connect(settings).await?) as Box<dyn Target>) }.boxed(),
 };
 
-const FIELDS: &[Field] = &[
+const FIELDS: &[Field] = &field_list![
     mqtt::HOST,
     Field::text(
         "topic",
@@ -60,10 +61,7 @@ const FIELDS: &[Field] = &[
     mqtt::PASSWORD,
     mqtt::CLIENT_ID,
     mqtt::VERSION,
-    tls::CA_CERT,
-    tls::CLIENT_CERTIFICATE,
-    tls::CLIENT_KEY,
-    tls::INSECURE,
+    ..tls::FIELDS,
     CONFIRM_TIMEOUT_FIELD,
 ];
 

@@ -20,8 +20,9 @@ use crate::chosen_by::ChosenBy;
 use crate::clients::nats;
 use crate::clients::nats::NatsConnection;
 use crate::clients::nats::jetstream::{self, StreamFinder};
+use crate::fields::field_list;
 use crate::messaging::destination::reject_injected_dollar;
-use crate::messaging::{CONFIRM_TIMEOUT_FIELD, body, tags, tls};
+use crate::messaging::{CONFIRM_TIMEOUT_FIELD, body, tags};
 
 /// The `messaging.nats` target.
 pub const KIND: TargetKind = TargetKind {
@@ -46,7 +47,7 @@ pub const KIND: TargetKind = TargetKind {
     connect: |settings| async move { Ok(Box::new(Nats::connect(&settings).await?) as Box<dyn Target>) }.boxed(),
 };
 
-const FIELDS: &[Field] = &[
+const FIELDS: &[Field] = &field_list![
     nats::URL,
     Field::text(
         "subject",
@@ -57,15 +58,7 @@ const FIELDS: &[Field] = &[
     Field::text("deduplicate_by", "the id by which a stream detects duplicate messages, such as {message_id}"),
     jetstream::FIELD,
     body::MODE,
-    nats::USERNAME,
-    nats::PASSWORD,
-    nats::TOKEN,
-    nats::TLS,
-    tls::CA_CERT,
-    tls::CLIENT_CERTIFICATE,
-    tls::CLIENT_KEY,
-    tls::INSECURE,
-    nats::TIMEOUT,
+    ..nats::OPTIONS,
     CONFIRM_TIMEOUT_FIELD,
 ];
 

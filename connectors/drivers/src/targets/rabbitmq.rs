@@ -17,6 +17,7 @@ use crate::chosen_by::ChosenBy;
 use crate::clients::rabbitmq;
 use crate::clients::rabbitmq::properties;
 use crate::clients::rabbitmq::publisher::{Publication, Publisher};
+use crate::fields::field_list;
 use crate::messaging::{CONFIRM_TIMEOUT_FIELD, body, tls};
 
 /// The `messaging.rabbitmq` target.
@@ -40,7 +41,7 @@ pub const KIND: TargetKind = TargetKind {
     connect: |settings| async move { Ok(Box::new(RabbitMq::connect(settings).await?) as Box<dyn Target>) }.boxed(),
 };
 
-const FIELDS: &[Field] = &[
+const FIELDS: &[Field] = &field_list![
     rabbitmq::URL,
     Field::text(
         "exchange",
@@ -55,10 +56,7 @@ const FIELDS: &[Field] = &[
         .default("true"),
     MANDATORY,
     body::MODE,
-    tls::CA_CERT,
-    tls::CLIENT_CERTIFICATE,
-    tls::CLIENT_KEY,
-    tls::INSECURE,
+    ..tls::FIELDS,
     CONFIRM_TIMEOUT_FIELD,
 ];
 

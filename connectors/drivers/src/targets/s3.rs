@@ -12,10 +12,10 @@ use kubemq_connectors::{
 };
 use serde_json::{Value, json};
 
-use crate::cloud::aws::credentials;
 use crate::cloud::cause::Scope;
+use crate::fields::field_list;
 use crate::s3::attributes::{self, Attributes};
-use crate::s3::{Bucket, S3, minio};
+use crate::s3::{Bucket, S3, amazon_fields, minio};
 use crate::targets::lines::{self, Collector};
 
 /// Maximum number of objects in one listing.
@@ -35,30 +35,28 @@ const TIMEOUT: Field = Field::number("timeout_seconds", 1, 3600, "request timeou
 const MAX_OBJECT_BYTES: Field =
     Field::number("max_object_bytes", 1, 104_857_600, "maximum size of an object that is read").default("104857600");
 
+/// The settings that both kinds have, after those of the connection.
+const OBJECT_FIELDS: &[Field] = &[
+    BUCKET,
+    KEY,
+    lines::FORMAT,
+    lines::COMPRESSION,
+    lines::MAX_BYTES,
+    lines::MAX_AGE,
+    attributes::CONTENT_TYPE,
+    attributes::STORAGE_CLASS,
+    attributes::ENCRYPTION,
+    attributes::KMS_KEY,
+    TIMEOUT,
+    MAX_OBJECT_BYTES,
+];
+
 /// The target for MinIO and other S3-compatible services.
 pub const MINIO: TargetKind = TargetKind {
     about: KindInfo {
         name: "storage.minio",
         about: "Stores objects in MinIO or another S3-compatible service.",
-        fields: &[
-            minio::ENDPOINT,
-            minio::USE_SSL,
-            minio::KEY,
-            minio::SECRET,
-            minio::REGION,
-            BUCKET,
-            KEY,
-            lines::FORMAT,
-            lines::COMPRESSION,
-            lines::MAX_BYTES,
-            lines::MAX_AGE,
-            attributes::CONTENT_TYPE,
-            attributes::STORAGE_CLASS,
-            attributes::ENCRYPTION,
-            attributes::KMS_KEY,
-            TIMEOUT,
-            MAX_OBJECT_BYTES,
-        ],
+        fields: &field_list![..minio::FIELDS, ..OBJECT_FIELDS],
         tested_with: "SeaweedFS 4.48",
         notes: NOTES,
         example: "endpoint: localhost:9000\n\
@@ -85,30 +83,7 @@ pub const AWS: TargetKind = TargetKind {
     about: KindInfo {
         name: "aws.s3",
         about: "Stores objects in Amazon S3.",
-        fields: &[
-            credentials::KEY,
-            credentials::SECRET,
-            Field::text("region", "the region of the buckets").required().example("eu-west-1"),
-            credentials::TOKEN,
-            credentials::PROFILE,
-            credentials::ROLE,
-            credentials::EXTERNAL_ID,
-            credentials::STS_ENDPOINT,
-            Field::text("endpoint", "the full URL of an S3-compatible service to use instead of Amazon's")
-                .example("http://localhost:8333"),
-            BUCKET,
-            KEY,
-            lines::FORMAT,
-            lines::COMPRESSION,
-            lines::MAX_BYTES,
-            lines::MAX_AGE,
-            attributes::CONTENT_TYPE,
-            attributes::STORAGE_CLASS,
-            attributes::ENCRYPTION,
-            attributes::KMS_KEY,
-            TIMEOUT,
-            MAX_OBJECT_BYTES,
-        ],
+        fields: &field_list![..&amazon_fields("the region of the buckets"), ..OBJECT_FIELDS],
         ignored: &["downloader", "uploader"],
         tested_with: "SeaweedFS 4.48",
         notes: NOTES,

@@ -11,21 +11,24 @@ use crate::cloud::azure::claims::{Claims, Secret};
 use crate::cloud::context;
 use crate::messaging::tls;
 
-pub(crate) const CONNECTION_STRING: Field = Field::text(
+const CONNECTION_STRING: Field = Field::text(
     "connection_string",
     "the connection string from the Azure portal, instead of `end_point` and the access key with its name",
 )
 .secret();
-pub(crate) const END_POINT: Field =
+const END_POINT: Field =
     Field::text("end_point", "the namespace, as sb://NAME.servicebus.windows.net; amqp://HOST:PORT has no TLS");
-pub(crate) const KEY_NAME: Field = Field::text("shared_access_key_name", "the name of the shared access policy");
-pub(crate) const KEY: Field =
+const KEY_NAME: Field = Field::text("shared_access_key_name", "the name of the shared access policy");
+const KEY: Field =
     Field::text("shared_access_key", "its key; if unset, the identity of the pod or machine is used").secret();
 pub(crate) const TOKEN_LIFETIME: Field =
     Field::seconds("token_lifetime_seconds", 4, 86_400, "how long a token that is signed with the key lasts")
         .default("3600");
 pub(crate) const SASL_PLAIN: Field =
     Field::flag("sasl_plain", "whether to log in with the key itself, for a server that takes no tokens");
+
+/// The settings that name the namespace and its access key.
+pub(crate) const ACCESS: &[Field] = &[CONNECTION_STRING, END_POINT, KEY_NAME, KEY];
 
 /// How the host names of namespaces end.
 const DOMAINS: &[&str] = &[".servicebus.windows.net", ".servicebus.chinacloudapi.cn", ".servicebus.usgovcloudapi.net"];

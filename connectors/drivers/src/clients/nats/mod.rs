@@ -14,17 +14,19 @@ use kubemq_connectors::{Failure, Field, Settings};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::fields::field_list;
 use crate::messaging::tls;
 
 pub(crate) const URL: Field =
     Field::text("url", "comma-separated server URLs").required().secret().example("nats://localhost:4222");
-pub(crate) const USERNAME: Field = Field::text("username", "the user name");
-pub(crate) const PASSWORD: Field = Field::text("password", "the password").secret();
-pub(crate) const TOKEN: Field =
-    Field::text("token", "an authentication token, instead of a user name and password").secret();
-pub(crate) const TLS: Field = Field::flag("tls", "whether to use TLS; a `tls://` URL or a certificate also enables it");
-pub(crate) const TIMEOUT: Field =
-    Field::seconds("timeout", 0, 86_400, "connect timeout in seconds; 0 means 2").default("10");
+const USERNAME: Field = Field::text("username", "the user name");
+const PASSWORD: Field = Field::text("password", "the password").secret();
+const TOKEN: Field = Field::text("token", "an authentication token, instead of a user name and password").secret();
+const TLS: Field = Field::flag("tls", "whether to use TLS; a `tls://` URL or a certificate also enables it");
+const TIMEOUT: Field = Field::seconds("timeout", 0, 86_400, "connect timeout in seconds; 0 means 2").default("10");
+
+/// The settings of a connection, other than its URL.
+pub(crate) const OPTIONS: &[Field] = &field_list![USERNAME, PASSWORD, TOKEN, TLS, ..tls::FIELDS, TIMEOUT];
 
 /// Detects a server that disappeared without closing the connection.
 const PING_INTERVAL: Duration = Duration::from_secs(20);

@@ -31,6 +31,9 @@ pub(crate) const STS_ENDPOINT: Field = Field::text(
     "the URL of STS for `role_arn`; defaults to `AWS_ENDPOINT_URL`, and then to Amazon's in the region",
 );
 
+/// The settings that choose the credentials.
+pub(crate) const FIELDS: &[Field] = &[KEY, SECRET, TOKEN, PROFILE, ROLE, EXTERNAL_ID, STS_ENDPOINT];
+
 /// How long before they expire credentials are replaced.
 const REFRESH_MARGIN: Duration = Duration::from_secs(300);
 /// How often credentials without an expiration are read again, in case their file was rewritten.

@@ -8,6 +8,7 @@ use reqwest::{Client, Method, Url};
 
 use crate::cloud::aws::{Credentials, Signer, credentials, partition};
 use crate::cloud::operations::operation;
+use crate::fields::field_list;
 use crate::targets::{elasticsearch, keys, tombstone};
 use crate::{cloud, http};
 
@@ -16,15 +17,9 @@ pub const KIND: TargetKind = TargetKind {
     about: KindInfo {
         name: "aws.elasticsearch",
         about: "Sends signed requests to Amazon OpenSearch Service.",
-        fields: &[
+        fields: &field_list![
             REGION,
-            credentials::KEY,
-            credentials::SECRET,
-            credentials::TOKEN,
-            credentials::PROFILE,
-            credentials::ROLE,
-            credentials::EXTERNAL_ID,
-            credentials::STS_ENDPOINT,
+            ..credentials::FIELDS,
             SERVICE.default("es"),
             Field::list("urls", "the URLs of the domains; by default, a request may name any domain in AWS"),
             Field::text("index", "the index for every message; it needs `urls`, `region` and `key`"),

@@ -28,16 +28,11 @@ use crate::cloud::aws::{self, Client, Protocol, credentials};
 use crate::cloud::batch::{self, Batches, Results};
 use crate::cloud::cause::Scope;
 use crate::cloud::operations::{self, Call, NEXT_TOKEN, Service};
+use crate::fields::field_list;
 
-const FIELDS: &[Field] = &[
+const FIELDS: &[Field] = &field_list![
     aws::REGION,
-    credentials::KEY,
-    credentials::SECRET,
-    credentials::TOKEN,
-    credentials::PROFILE,
-    credentials::ROLE,
-    credentials::EXTERNAL_ID,
-    credentials::STS_ENDPOINT,
+    ..credentials::FIELDS,
     aws::ENDPOINT,
     operations::METHOD,
     operations::METADATA,

@@ -16,6 +16,7 @@ use crate::cloud::aws::attributes::{self, DEDUPLICATION_ID, GROUP_ID, SEND_TAGS}
 use crate::cloud::aws::{self, Client, SQS, credentials};
 use crate::cloud::cause::Scope;
 use crate::cloud::{self, batch};
+use crate::fields::field_list;
 use crate::messaging::body::{self, Form};
 
 /// The `aws.sqs` target.
@@ -23,15 +24,9 @@ pub const KIND: TargetKind = TargetKind {
     about: KindInfo {
         name: "aws.sqs",
         about: "Sends messages to Amazon SQS queues.",
-        fields: &[
+        fields: &field_list![
             aws::REGION,
-            credentials::KEY,
-            credentials::SECRET,
-            credentials::TOKEN,
-            credentials::PROFILE,
-            credentials::ROLE,
-            credentials::EXTERNAL_ID,
-            credentials::STS_ENDPOINT,
+            ..credentials::FIELDS,
             aws::ENDPOINT,
             Field::text("queue", "the URL of the queue for all messages; if unset, each request names its queue")
                 .aliases(&["default_queue"]),

@@ -6,6 +6,7 @@ use kubemq_connectors::{Failure, Field, KindInfo, Operation, Target, TargetKind,
 use super::entity::{self, METHOD, PARTITION_KEY, PROPERTIES};
 use crate::clients::amqp::namespace::{self, EVENT_HUBS};
 use crate::cloud;
+use crate::fields::field_list;
 use crate::messaging::body;
 use crate::messaging::tls;
 
@@ -14,11 +15,8 @@ pub const KIND: TargetKind = TargetKind {
     about: KindInfo {
         name: "azure.eventhubs",
         about: "Sends events to Azure Event Hubs.",
-        fields: &[
-            namespace::CONNECTION_STRING,
-            namespace::END_POINT,
-            namespace::KEY_NAME,
-            namespace::KEY,
+        fields: &field_list![
+            ..namespace::ACCESS,
             EVENT_HUBS.entity,
             PARTITION_KEY,
             Field::text("partition_id", "instead of a key: the partition for all events"),

@@ -6,6 +6,7 @@ use kubemq_connectors::{Field, KindInfo, Operation, TargetKind};
 use super::entity::{self, METHOD, PARTITION_KEY, PROPERTIES};
 use crate::clients::amqp::namespace::{self, SERVICE_BUS};
 use crate::cloud;
+use crate::fields::field_list;
 use crate::messaging::body;
 use crate::messaging::tls;
 
@@ -14,11 +15,8 @@ pub const KIND: TargetKind = TargetKind {
     about: KindInfo {
         name: "azure.servicebus",
         about: "Sends messages to a queue or topic of Azure Service Bus.",
-        fields: &[
-            namespace::CONNECTION_STRING,
-            namespace::END_POINT,
-            namespace::KEY_NAME,
-            namespace::KEY,
+        fields: &field_list![
+            ..namespace::ACCESS,
             SERVICE_BUS.entity,
             LABEL,
             CONTENT_TYPE,

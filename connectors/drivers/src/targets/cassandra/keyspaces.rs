@@ -15,6 +15,7 @@ use super::{
     tls,
 };
 use crate::cloud::aws::{Credentials, Signer, credentials};
+use crate::fields::field_list;
 use crate::messaging::stream;
 use crate::targets::keys;
 
@@ -23,7 +24,7 @@ pub const KEYSPACES: TargetKind = TargetKind {
     about: KindInfo {
         name: "aws.keyspaces",
         about: "Runs CQL, and reads and writes keys, in Amazon Keyspaces.",
-        fields: &[
+        fields: &field_list![
             Field { about: "the service's endpoint, such as `cassandra.eu-west-1.amazonaws.com`", ..HOSTS },
             PORT.default("9142"),
             Field::text(
@@ -32,13 +33,7 @@ pub const KEYSPACES: TargetKind = TargetKind {
             ),
             PASSWORD,
             Field::text("region", "the region for a signed login; defaults to the one in `hosts`"),
-            credentials::KEY,
-            credentials::SECRET,
-            credentials::TOKEN,
-            credentials::PROFILE,
-            credentials::ROLE,
-            credentials::EXTERNAL_ID,
-            credentials::STS_ENDPOINT,
+            ..credentials::FIELDS,
             Field::choice(
                 "consistency",
                 &["LocalOne", "LocalQuorum", "One"],

@@ -26,6 +26,7 @@ use self::protocol::{Command, opcode};
 use self::topology::Url;
 use super::keys::{self, Action, KeyMapping};
 use super::pool;
+use crate::fields::field_list;
 use crate::messaging::tls;
 
 /// The `stores.couchbase` target.
@@ -33,7 +34,7 @@ pub const KIND: TargetKind = TargetKind {
     about: KindInfo {
         name: "stores.couchbase",
         about: "Reads and writes documents in Couchbase Server.",
-        fields: &[
+        fields: &field_list![
             Field::text(
                 "url",
                 "nodes, as `couchbase://HOST,HOST` or with `couchbases://`; options: `network`, `kv_timeout`",
@@ -53,10 +54,7 @@ pub const KIND: TargetKind = TargetKind {
             keys::TTL,
             Field::choice("value_type", &["bytes", "string", "json"], "what SDKs read a written document as")
                 .default("bytes"),
-            tls::CA_CERT,
-            tls::CLIENT_CERTIFICATE,
-            tls::CLIENT_KEY,
-            tls::INSECURE,
+            ..tls::FIELDS,
             Field::number("timeout_seconds", 1, 120, "timeout for a request to one node, and for durability")
                 .default("10"),
         ],

@@ -19,6 +19,7 @@ use serde_json::value::RawValue;
 
 use self::client::{Client, only};
 use self::protocol::{Command, Value};
+use crate::fields::field_list;
 use crate::messaging::tls;
 use crate::targets::keys::{self, Action, KeyMapping};
 
@@ -27,7 +28,7 @@ pub const KIND: TargetKind = TargetKind {
     about: KindInfo {
         name: "cache.hazelcast",
         about: "Reads and writes the keys of maps, and reads lists, in Hazelcast 4 or later.",
-        fields: &[
+        fields: &field_list![
             Field::list("address", "members, as `HOST:PORT`; the first one that responds forwards all requests")
                 .required(),
             Field::text("cluster_name", "the cluster's name; defaults to `username`, as in KubeMQ, and then to `dev`"),
@@ -46,10 +47,7 @@ pub const KIND: TargetKind = TargetKind {
             .default("bytes"),
             Field::flag("ssl", "whether to use TLS; `ca_cert`, a client certificate or `insecure` also enables it")
                 .aliases(&["tls"]),
-            tls::CA_CERT,
-            tls::CLIENT_CERTIFICATE,
-            tls::CLIENT_KEY,
-            tls::INSECURE,
+            ..tls::FIELDS,
             Field::number("timeout_seconds", 1, 120, "timeout for a request, and for connecting to one member")
                 .default("10"),
         ],

@@ -20,6 +20,7 @@ use self::client::{Client, Path};
 use crate::chosen_by::ChosenBy;
 use crate::cloud;
 use crate::cloud::operations::{operation, required};
+use crate::fields::field_list;
 use crate::messaging::tls;
 use crate::targets::lines::{self, Collector};
 
@@ -28,7 +29,7 @@ pub const KIND: TargetKind = TargetKind {
     about: KindInfo {
         name: "storage.hdfs",
         about: "Stores files in HDFS, through WebHDFS.",
-        fields: &[
+        fields: &field_list![
             Field::list(
                 "address",
                 "the NameNodes, of which the active one is used, as URLs such as `http://name-node:9870`. In \
@@ -47,10 +48,7 @@ pub const KIND: TargetKind = TargetKind {
             lines::COMPRESSION,
             lines::MAX_BYTES,
             lines::MAX_AGE,
-            tls::CA_CERT,
-            tls::CLIENT_CERTIFICATE,
-            tls::CLIENT_KEY,
-            tls::INSECURE,
+            ..tls::FIELDS,
             cloud::TIMEOUT,
         ],
         tested_with: "Hadoop 3.4 with one NameNode, without TLS or tokens",

@@ -21,6 +21,7 @@ use super::with_timeout;
 use crate::cloud;
 use crate::cloud::cause::Scope;
 use crate::cloud::operations::{self, Call, Service, operation, required};
+use crate::fields::field_list;
 use crate::messaging::{stream, tls};
 
 /// The `stores.rethinkdb` target.
@@ -28,17 +29,14 @@ pub const KIND: TargetKind = TargetKind {
     about: KindInfo {
         name: "stores.rethinkdb",
         about: "Reads and writes documents in RethinkDB 2.3 or later.",
-        fields: &[
+        fields: &field_list![
             Field::list("host", "servers, as `HOST:PORT`; the first one that responds forwards all requests")
                 .required(),
             Field::text("username", "the user").default("admin"),
             Field::text("password", "that user's password").secret(),
             Field::text("auth_key", "the password's former name, which is used if `password` is unset").secret(),
             Field::flag("ssl", "whether to use TLS; `ca_cert` also enables it").aliases(&["tls"]),
-            tls::CA_CERT,
-            tls::CLIENT_CERTIFICATE,
-            tls::CLIENT_KEY,
-            tls::INSECURE,
+            ..tls::FIELDS,
             operations::METHOD,
             operations::METADATA,
             cloud::TIMEOUT,

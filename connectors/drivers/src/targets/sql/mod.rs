@@ -33,23 +33,16 @@ pub use self::postgres::{COCKROACHDB, CRATE, POSTGRES};
 pub(crate) use self::postgres::{postgres_failure, postgres_servers};
 #[cfg(feature = "aws")]
 pub use self::rds::{RDS_MYSQL, RDS_POSTGRES};
+use crate::fields::field_list;
 
 /// Returns the fields of a kind. Only `connection` differs between kinds.
 const fn fields(connection: Field) -> [Field; 11] {
-    [
-        connection,
-        STATEMENT,
-        table::TABLE,
-        table::COLUMNS,
-        table::KEY,
-        table::ON_CONFLICT,
-        crate::targets::tombstone::DELETE,
-        CA,
-        MAX_CONNECTIONS,
-        LIFETIME,
-        TIMEOUT,
-    ]
+    field_list![connection, ..MESSAGE_FIELDS, CA, MAX_CONNECTIONS, LIFETIME, TIMEOUT]
 }
+
+/// The settings that turn a message into SQL.
+const MESSAGE_FIELDS: &[Field] =
+    &[STATEMENT, table::TABLE, table::COLUMNS, table::KEY, table::ON_CONFLICT, crate::targets::tombstone::DELETE];
 
 const STATEMENT: Field = Field::text(
     "statement",

@@ -4,10 +4,9 @@ use futures_util::FutureExt as _;
 use kubemq_connectors::{Failure, Field, KindInfo, TargetKind, Values};
 
 use super::driver::PasswordSource;
-use super::{
-    LIFETIME, MAX_CONNECTIONS, MYSQL, NOTES, OPERATIONS, POSTGRES, STATEMENT, TIMEOUT, mysql, postgres, table,
-};
+use super::{LIFETIME, MAX_CONNECTIONS, MESSAGE_FIELDS, MYSQL, NOTES, OPERATIONS, POSTGRES, TIMEOUT, mysql, postgres};
 use crate::cloud::aws::{self, Credentials, Signer, credentials};
+use crate::fields::field_list;
 use crate::http::percent_encode;
 use crate::messaging::stream;
 
@@ -60,26 +59,15 @@ const CA: Field = Field::text(
 );
 
 const fn fields(default_port: &'static str) -> [Field; 22] {
-    [
+    field_list![
         aws::REGION,
-        credentials::KEY,
-        credentials::SECRET,
-        credentials::TOKEN,
-        credentials::PROFILE,
-        credentials::ROLE,
-        credentials::EXTERNAL_ID,
-        credentials::STS_ENDPOINT,
+        ..credentials::FIELDS,
         Field::text("end_point", "the database's host name, optionally with its port").required(),
         Field::number("db_port", 1, 65_535, "its port").default(default_port),
         Field::text("db_user", "the user, who must be set up for IAM authentication").required(),
         Field::text("db_name", "the database").required(),
         CA,
-        STATEMENT,
-        table::TABLE,
-        table::COLUMNS,
-        table::KEY,
-        table::ON_CONFLICT,
-        crate::targets::tombstone::DELETE,
+        ..MESSAGE_FIELDS,
         MAX_CONNECTIONS,
         LIFETIME,
         TIMEOUT,
