@@ -3,11 +3,10 @@
 //! references are rejected, because they could export any variable or file of the server.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use kubemq_schema::reference::{self, LITERAL_PREFIX};
-use kubemq_schema::{Entry, Field, Kind, Tree, file};
+use kubemq_schema::{Field, Kind, Tree, file};
 
 use crate::{secret, transform};
 
@@ -32,39 +31,16 @@ impl<'a> Secrets<'a> {
 
     /// Returns a field's value as text, like [`kubemq_schema::Resolver::resolve`]. An error follows the field's name.
     pub(super) fn resolve(&self, field: &Field, tree: &Tree) -> Result<String, String> {
-        match (tree, field.kind) {
-            (Tree::Value(text), Kind::List) if !text.starts_with(LITERAL_PREFIX) => {
-                self.tree(field, &Tree::List(text.split(',').map(|item| Tree::Value(item.trim().into())).collect()))
-            }
-            (Tree::Value(text), Kind::Map) => {
-                match serde_json::from_str::<BTreeMap<_, _>>(text.strip_prefix(LITERAL_PREFIX).unwrap_or(text)) {
-                    Ok(pairs) => {
-                        let entry = |(name, text)| Entry { name, line: 0, tree: Tree::Value(text) };
-                        self.tree(field, &Tree::Section(pairs.into_iter().map(entry).collect()))
-                    }
-                    Err(_) => self.tree(field, tree),
-                }
-            }
-            _ => self.tree(field, tree),
-        }
-    }
+        let parts = match (tree, field.kind) {
+            (Tree::Value(text), Kind::List) if !text.starts_with(LITERAL_PREFIX) => Some(Tree::from_list(text)),
+            (Tree::Value(text), Kind::Map) => Tree::from_map(text.strip_prefix(LITERAL_PREFIX).unwrap_or(text)),
+            _ => None,
+        };
 
-    fn tree(&self, field: &Field, tree: &Tree) -> Result<String, String> {
-        match tree {
-            Tree::Null => Ok(String::new()),
-            Tree::Value(text) => self.text(field, text),
-            Tree::List(items) => {
-                Ok(items.iter().map(|item| self.tree(field, item)).collect::<Result<Vec<_>, _>>()?.join(","))
-            }
-            Tree::Section(entries) => {
-                let mut pairs = serde_json::Map::new();
-                for Entry { name, tree, .. } in entries {
-                    let field = if secret::looks_secret(name) { field.secret() } else { *field };
-                    pairs.insert(name.clone(), self.tree(&field, tree)?.into());
-                }
-                Ok(serde_json::Value::Object(pairs).to_string())
-            }
-        }
+        parts.as_ref().unwrap_or(tree).flatten(|keys, text| {
+            let field = if keys.iter().any(|key| secret::looks_secret(key)) { field.secret() } else { *field };
+            self.text(&field, text)
+        })
     }
 
     fn text(&self, field: &Field, text: &str) -> Result<String, String> {

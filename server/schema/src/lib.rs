@@ -16,4 +16,4 @@ mod tree;
 pub use field::Field;
 pub use kind::{AUTO, InvalidValue, Kind, Value};
 pub use reference::Resolver;
-pub use tree::{Entry, Tree};
+pub use tree::{Entry, RepeatedKey, Tree};

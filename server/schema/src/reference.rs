@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::{Entry, Field, Kind, Tree, file};
+use crate::{Field, Kind, RepeatedKey, Tree, file};
 
 /// The prefix that turns off all references in a value.
 pub const LITERAL_PREFIX: &str = "literal:";
@@ -42,15 +42,8 @@ pub enum ReferenceError {
     )]
     Malformed,
     /// A section has the same key twice.
-    #[error("has the key `{name}` twice, in lines {first} and {second}")]
-    Repeated {
-        /// The key.
-        name: String,
-        /// The line of its first occurrence.
-        first: usize,
-        /// The line of its second occurrence.
-        second: usize,
-    },
+    #[error(transparent)]
+    Repeated(#[from] RepeatedKey),
 }
 
 /// Resolves the references in the values of one file.
@@ -82,41 +75,16 @@ impl Resolver {
     ///
     /// The first reference that cannot be resolved.
     pub fn resolve(&self, field: &Field, tree: &Tree) -> Result<String, ReferenceError> {
-        match (tree, field.kind) {
-            // Lists and maps that are written as one string may have a reference in any of their parts.
+        // Lists and maps that are written as one string may have a reference in any of their parts.
+        let parts = match (tree, field.kind) {
             (Tree::Value(text), Kind::List) if text.split(',').skip(1).any(|item| has_prefix(item.trim())) => {
-                let items = text.split(',').map(|item| Tree::Value(item.trim().to_owned()));
-                self.tree(field, &Tree::List(items.collect()))
+                Some(Tree::from_list(text))
             }
-            (Tree::Value(text), Kind::Map) if field.secret => match serde_json::from_str::<BTreeMap<_, _>>(text) {
-                Ok(pairs) => {
-                    let entry = |(name, text)| Entry { name, line: 0, tree: Tree::Value(text) };
-                    self.tree(field, &Tree::Section(pairs.into_iter().map(entry).collect()))
-                }
-                Err(_) => self.tree(field, tree),
-            },
-            _ => self.tree(field, tree),
-        }
-    }
+            (Tree::Value(text), Kind::Map) if field.secret => Tree::from_map(text),
+            _ => None,
+        };
 
-    fn tree(&self, field: &Field, tree: &Tree) -> Result<String, ReferenceError> {
-        match tree {
-            Tree::Null => Ok(String::new()),
-            Tree::Value(text) => self.text(field, text),
-            Tree::List(items) => {
-                Ok(items.iter().map(|item| self.tree(field, item)).collect::<Result<Vec<_>, _>>()?.join(","))
-            }
-            Tree::Section(entries) => {
-                let (mut pairs, mut lines) = (serde_json::Map::new(), BTreeMap::new());
-                for Entry { name, line, tree } in entries {
-                    if let Some(first) = lines.insert(name, *line) {
-                        return Err(ReferenceError::Repeated { name: name.clone(), first, second: *line });
-                    }
-                    pairs.insert(name.clone(), self.tree(field, tree)?.into());
-                }
-                Ok(serde_json::Value::Object(pairs).to_string())
-            }
-        }
+        parts.as_ref().unwrap_or(tree).flatten(|_, text| self.text(field, text))
     }
 
     fn text(&self, field: &Field, text: &str) -> Result<String, ReferenceError> {
