@@ -1,7 +1,7 @@
 //! Adds queue messages that are still encoded to a batch, without decoding them.
 //!
-//! This is a shortcut for the usual message: it is valid, and no rule, route or trace concerns it. Any other message is
-//! decoded and takes the path of [`Producer::enqueue_routed`], which has all errors and their order.
+//! This is a shortcut for the usual message: it is valid, no route or trace concerns it, and no rule reads its tags. Any
+//! other message is decoded and takes the path of [`Producer::enqueue_routed`], which has all errors and their order.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use kubemq_proto::view::MessageView;
 use prost::Message as _;
 
 use super::Producer;
-use crate::session::arrival::PublishPlan;
-use crate::session::{Enqueue, validate};
+use crate::session::arrival::{PublishPlan, limits_under};
+use crate::session::{Enqueue, Message, validate};
 use crate::types::codec::QueueRecord;
 
 impl Producer<'_> {
@@ -36,39 +36,70 @@ impl Producer<'_> {
         let may_be_traced = sent.has_tags() && gateway.tracer().is_some();
         let is_usual = !self.is_route(sent.channel)
             && !may_be_traced
-            && validate::encoded_queue_message(sent, limits).is_ok()
             && gateway.require_rules().is_ok()
-            && self.settings(Kind::Queue, sent.channel).is_none()
             && gateway.no_space_error().is_none();
         if !is_usual {
             return false;
         }
-        let id = id::or_nuid(sent.id.to_owned(), &session.runtime().random);
+
+        // All that the rules read of a message whose tags do not matter.
+        let identified = Message { id: sent.id.to_owned(), ..Message::default() };
         let mut stored = sent.clone();
+        let Some(plan) = self.plan_encoded(&mut stored, &identified) else { return false };
+        let id = id::or_nuid(identified.id, &session.runtime().random);
         stored.id = &id;
         if validate::storable_message(sent.channel, stored.encoded_len(None) + sent.ignored_bytes(), limits).is_err() {
             return false;
         }
+
+        stored.prepare(limits);
+        let bytes = stored.encoded_len(None);
+        if plan.max_bytes.is_some_and(|max| bytes as u64 > max) {
+            return false;
+        }
         let Ok(name) = Name::from_bytes(request.slice_ref(sent.channel.as_bytes())) else { return false };
-        let policy = sent.policy.unwrap_or_default();
+
         // Last, because it logs a denial and records the client's activity.
-        if let Err(error) = session.may_send_to(sent.client, sent.channel, policy.max_receive_queue) {
+        let dead_letter_queue = sent.policy.unwrap_or_default().max_receive_queue;
+        if let Err(error) = session.may_send_to(sent.client, sent.channel, dead_letter_queue) {
             self.add(decode(sent, request), Err(error), None);
             return true;
         }
 
-        stored.prepare(limits);
-        let bytes = stored.encoded_len(None);
+        self.batch.sent.add(gateway.traffic(), Kind::Queue, sent.channel, sent.client, bytes);
+        let operation = self.buffer.encode_publish(Kind::Queue, &name, &plan, bytes, |out| stored.encode(None, out));
+        self.accept(id, operation, Kind::Queue, plan.expiration);
+        true
+    }
+
+    /// Like [`Producer::plan_enqueue`]. Returns `None` if the message is rejected, or a rule reads its tags.
+    #[inline]
+    fn plan_encoded(&mut self, message: &mut MessageView<'_>, identified: &Message) -> Option<PublishPlan> {
+        let session = self.session;
+        let policy = message.policy.unwrap_or_default();
         let seconds = |seconds: i32| Duration::from_secs(seconds.unsigned_abs().into());
         let plan = PublishPlan {
             delay: seconds(policy.delay_seconds),
             expiration: seconds(policy.expiration_seconds),
             ..PublishPlan::default()
         };
-        self.batch.sent.add(gateway.traffic(), Kind::Queue, sent.channel, sent.client, bytes);
-        let operation = self.buffer.encode_publish(Kind::Queue, &name, &plan, bytes, |out| stored.encode(None, out));
-        self.accept(id, operation, Kind::Queue, plan.expiration);
-        true
+
+        let call_key = self.call_key();
+        let Some(settings) = self.settings(Kind::Queue, message.channel) else {
+            return validate::encoded_queue_message(message, session.limits()).is_ok().then_some(plan);
+        };
+        if message.has_tags() && settings.reads_tags_on_arrival() {
+            return None;
+        }
+
+        let limits = limits_under(settings, session.limits());
+        validate::encoded_queue_message(message, limits.as_ref().unwrap_or(session.limits())).ok()?;
+        if let Some(limits) = limits
+            && policy.max_receive_count == 0
+        {
+            message.policy.get_or_insert_default().max_receive_count = limits.max_receive_count;
+        }
+        session.gateway.apply_rules(settings, Kind::Queue, identified, call_key, plan).ok()
     }
 }
 

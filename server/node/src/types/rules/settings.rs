@@ -187,6 +187,15 @@ impl Settings {
         self.dedup_window.unwrap_or(DEFAULT_DEDUP_WINDOW)
     }
 
+    /// Returns whether the tags of a queue message can change how it is stored.
+    #[must_use]
+    pub fn reads_tags_on_arrival(&self) -> bool {
+        matches!(self.dedup_by, Some(DedupSource::Tag(_)))
+            || self.order.is_some()
+            || self.deliver_at.is_some()
+            || self.delay_key.is_some()
+    }
+
     /// Returns the queue that expired messages are moved to, or `None` if they are dropped.
     #[must_use]
     pub fn expiry_queue(&self) -> Option<&Arc<str>> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kubemq_broker::{Operation, Outcome};
 use kubemq_runtime::Random;
 use kubemq_storage::fs::MemoryDisk;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
 use crate::node::Node;
@@ -21,6 +21,24 @@ use crate::types::traffic::Side;
 const MAX_MESSAGE_BYTES: usize = 2048;
 const TRACE_PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
+/// The rules of the queues `ruled.0`, `ruled.1` and so on. The first [`RULES_WITHOUT_TAGS`] read no tag.
+fn rules() -> [Value; 10] {
+    [
+        json!({"maxReceiveCount": 5, "deadLetterQueue": "dead"}),
+        json!({"maxReceiveCount": 2000, "maxDelay": "1m"}),
+        json!({"maxMessages": 5, "maxBytes": 980, "maxAge": "5s"}),
+        json!({"maxBytes": 980, "overflow": "drop_oldest"}),
+        json!({"dedupBy": "message_id"}),
+        json!({"maxMessages": 5, "dedupBy": "tags.key"}),
+        json!({"priorityBy": "tags.priority"}),
+        json!({"orderBy": "tags.key"}),
+        json!({"delayKey": "tags.key"}),
+        json!({"deliverAt": "tags.other"}),
+    ]
+}
+
+const RULES_WITHOUT_TAGS: usize = 5;
+
 /// Returns the first value, or in one of `chances` cases any.
 fn mostly<T: Copy>(random: &Random, chances: u64, values: &[T]) -> T {
     values[if random.below(chances) == 0 { random.below(values.len() as u64) as usize } else { 0 }]
@@ -30,14 +48,15 @@ fn random_record(random: &Random) -> QueueRecord {
     let text = |chances, texts: &[&str]| mostly(random, chances, texts).to_owned();
     let number = |limit: u32| mostly(random, 4, &[0, 1, 1, 7, limit, limit + 1]);
     let long_name = "n".repeat(1000);
-    let queues = ["q", "r", "denied", "ruled", "q;r", "", "a b", "a.*", "a..b", "a.", "é", &long_name];
+    let queues = ["q", "r", "denied", "q;r", "", "a b", "a.*", "a..b", "a.", "é", &long_name];
+    let ruled_queue = format!("ruled.{}", random.below(rules().len() as u64));
     // The sizes around the limit show whether both paths count the same bytes.
     let body_bytes = mostly(random, 2, &[10, 0, 930 + random.below(100) as usize]);
     let tags = ["key", "priority", "other"].map(|name| (name.to_owned(), text(2, &["1", "", "x"])));
     let message = Message {
         id: text(3, &["id", ""]),
         client: text(8, &["c", "", "other"]),
-        channel: text(2, &queues),
+        channel: if random.below(3) == 0 { ruled_queue } else { text(2, &queues) },
         metadata: text(2, &["", "m"]),
         body: vec![7; body_bytes].into(),
         tags: tags.into_iter().filter(|_| random.below(2) == 0).collect(),
@@ -45,8 +64,8 @@ fn random_record(random: &Random) -> QueueRecord {
     let year = 366 * 24 * 3600;
     let policy = Policy {
         expiration_seconds: number(year),
-        delay_seconds: number(year),
-        max_receive_count: number(1024),
+        delay_seconds: number(mostly(random, 2, &[year, 60])),
+        max_receive_count: number(mostly(random, 2, &[1024, 2000])),
         dead_letter_queue: text(3, &["", "r", "r", "denied", "a..b", "a b"]),
     };
     let policy = (random.below(3) > 0).then_some(policy);
@@ -118,9 +137,10 @@ async fn node_with_rules_and_routes() -> Node {
     options.queue.max_message_bytes = MAX_MESSAGE_BYTES;
     let node = start_with(options, &MemoryDisk::default()).await;
     node.ready().await;
-    let settings = json!({"maxMessages": 5, "dedupBy": "tags.key", "priorityBy": "tags.priority"});
-    let rule = Rule::new("queues", "ruled", settings.as_object().unwrap().clone()).unwrap();
-    node.replica().rules().set_file_rules(vec![rule]);
+    let rule = |(index, settings): (usize, Value)| {
+        Rule::new("queues", &format!("ruled.{index}"), settings.as_object().unwrap().clone()).unwrap()
+    };
+    node.replica().rules().set_file_rules(rules().into_iter().enumerate().map(rule).collect());
     // Rules and routes need the protocol level, which the node raises after its start.
     let message = Message { client: "c".into(), channel: "q".into(), body: "x".into(), ..Message::default() };
     while !node.replica().rules().are_supported() {
@@ -132,7 +152,7 @@ async fn node_with_rules_and_routes() -> Node {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_encoded_message_has_the_effects_of_a_decoded_one() {
     let node = node_with_rules_and_routes().await;
-    let policy = r#"[{"ClientID": "c", "Channel": "q|r|ruled|a.*", "Queues": true, "Write": true}]"#;
+    let policy = r#"[{"ClientID": "c", "Channel": "q|r|ruled.*|a.*", "Queues": true, "Write": true}]"#;
     let access = Access::with_policy(access::Policy::parse(policy, Matching::Whole).unwrap());
     let callers = [
         Caller::default(),
@@ -168,8 +188,27 @@ async fn an_encoded_message_has_the_effects_of_a_decoded_one() {
         Error::Delay,
         Error::ReceiveCount,
         Error::MessageTooLarge,
+        Error::LargerThanQueue(980),
     ] {
         assert!(errors.contains(&error), "no message had the error {error:?}");
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_is_decoded_only_for_a_rule_that_reads_its_tags() {
+    let node = node_with_rules_and_routes().await;
+    let session = node.session();
+    let stays_encoded = |index: usize, tags: BTreeMap<String, String>| {
+        let channel = format!("ruled.{index}");
+        let message = Message { client: "c".into(), channel, body: "x".into(), tags, ..Message::default() };
+        let bytes = Bytes::from(QueueRecord::from(Enqueue::from(message)).encode_to_vec());
+        Producer::new(&session).try_shortcut(&MessageView::parse(&bytes).unwrap(), &bytes)
+    };
+
+    for (index, rule) in rules().iter().enumerate() {
+        assert!(stays_encoded(index, [].into()), "{rule}");
+        assert_eq!(stays_encoded(index, [("a".into(), "b".into())].into()), index < RULES_WITHOUT_TAGS, "{rule}");
     }
     node.stop().await;
 }
