@@ -10,6 +10,7 @@ mod kafka;
 mod kafka_connect;
 mod postgres;
 mod sources;
+mod strict;
 mod transform;
 
 use std::path::Path;
@@ -92,6 +93,7 @@ pub(crate) enum RowName {
     Sqs,
     Pubsub,
     Http,
+    Strict,
     Transform,
     Idle,
 }
@@ -150,6 +152,7 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
     }
     text.push_str(&Box::pin(clouds::rows(plan, clouds, runtime)).await?);
     text.push_str(&plan.row(RowName::Http, async || sources::from_http(plan, runtime).await).await?);
+    text.push_str(&Box::pin(strict::rows(plan, runtime)).await?);
     text.push_str(&Box::pin(transform::rows(plan, runtime)).await?);
     if plan.includes(RowName::Idle) {
         text.push_str(&idle(plan, runtime).await?);
@@ -457,8 +460,8 @@ async fn idle(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<String> {
     runtime.clock.sleep(Duration::from_secs(2)).await;
     let (memory_with_bindings, cpu_percent_with_bindings) = cost().await?;
     Ok(format!(
-        "| {IDLE_BINDINGS} idle bindings | {memory_with_bindings:.1} MiB, {cpu_percent_with_bindings:.1} % of a core \
-         | {memory:.1} MiB, {cpu_percent:.1} % | |\n"
+        "| {IDLE_BINDINGS} idle bindings: memory | {memory_with_bindings:.1} MiB | {memory:.1} MiB | |\n\
+         | the same: share of a core | {cpu_percent_with_bindings:.1} % | {cpu_percent:.1} % | |\n"
     ))
 }
 

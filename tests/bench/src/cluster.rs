@@ -20,21 +20,24 @@ use tempfile::TempDir;
 use crate::machine::conditions;
 use crate::process::{Launched, Server, server_command};
 use crate::table::{Plan, median};
-use crate::workload::{NO_GOAL, Workload, workload};
+use crate::workload::{Workload, workload};
 
 /// How long idle nodes get to settle, and how long they are then measured.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 const IDLE_DURATION: Duration = Duration::from_secs(10);
 
-const PUBLISH: Workload = workload("upstream stream, 1024 in flight", Mode::Upstream, 1024, NO_GOAL);
-const END_TO_END: Workload = workload("publish + get + ack, 1024 in flight", Mode::EndToEnd, 1024, NO_GOAL);
+const PUBLISH: Workload = workload("upstream stream, 1024 in flight", Mode::Upstream, 1024);
+const END_TO_END: Workload = workload("publish + get + ack, 1024 in flight", Mode::EndToEnd, 1024);
 const WORKLOADS: [Workload; 5] = [
-    workload("one synchronous sender", Mode::Upstream, 1, NO_GOAL),
+    workload("one synchronous sender", Mode::Upstream, 1),
     PUBLISH,
     END_TO_END,
-    Workload { body: 128, ..workload("events 1→1, 4096 in flight, 128 B", Mode::Events, 4096, NO_GOAL) },
-    Workload { body: 256, ..workload("commands, sequential, 256 B", Mode::Commands, 1, NO_GOAL) },
+    Workload { body: 128, ..workload("events 1→1, 4096 in flight, 128 B", Mode::Events, 4096) },
+    Workload { body: 256, ..workload("commands, sequential, 256 B", Mode::Commands, 1) },
 ];
+
+/// The ways that the messages take.
+const PATHS: [&str; 4] = ["one node", "through the leader", "through a follower", "from one follower to the other"];
 
 /// Three nodes, and the time until they stored their first message.
 pub(crate) struct Cluster {
@@ -95,14 +98,11 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
     for (name, value) in conditions(plan.directory, plan.broker) {
         text.push_str(&format!("- {name}: {value}\n"));
     }
-    text.push_str(
-        "\n| Workload | One node | Through the leader | Through a follower | From one follower to the other |\n",
-    );
-    text.push_str("|---|---|---|---|---|\n");
+    text.push_str("\n| Workload | Path | Messages/s | ÷ one node | p50 |\n|---|---|--:|--:|--:|\n");
     let mut first_message_times = Vec::new();
     for workload in WORKLOADS.iter().filter(|workload| workload.name.contains(plan.only)) {
         output::note(format_args!("{}", workload.name));
-        let mut reports: [Vec<Report>; 4] = Default::default();
+        let mut reports: [Vec<Report>; PATHS.len()] = Default::default();
         for _ in 0..rounds {
             let one = Server::broker(plan.broker, plan.directory, "group", &runtime.clock)?;
             reports[0].push(workload.run(&workload.load(&one, times)?, runtime, |_| {}).await?);
@@ -121,15 +121,7 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
                 reports.push(workload.run(load, runtime, |_| {}).await?);
             }
         }
-        let rate = |reports: &[Report]| median(reports.iter().map(|report| report.rate));
-        let cells = reports.each_ref().map(|column| {
-            if column.is_empty() {
-                return "–".to_owned();
-            }
-            let p50 = time(median(column.iter().map(|report| report.latency.p50_us)));
-            format!("{}/s = {:.2} ×, p50 {p50}", grouped_rate(rate(column)), rate(column) / rate(&reports[0]))
-        });
-        text.push_str(&format!("| {} | {} |\n", workload.name, cells.join(" | ")));
+        text.push_str(&lines(workload.name, &reports));
     }
     if !first_message_times.is_empty() {
         let first = median(first_message_times.into_iter());
@@ -145,6 +137,19 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
         text.push_str(&scale::run(plan, runtime).await?);
     }
     Ok(text)
+}
+
+/// Returns a workload's line for each of the [`PATHS`] that it was measured on.
+fn lines(workload: &str, reports: &[Vec<Report>; PATHS.len()]) -> String {
+    let median_rate = |reports: &[Report]| median(reports.iter().map(|report| report.rate));
+    let one_node = median_rate(&reports[0]);
+
+    let line = |(path, reports): (&&str, &Vec<Report>)| {
+        let rate = median_rate(reports);
+        let p50 = time(median(reports.iter().map(|report| report.latency.p50_us)));
+        format!("| {workload} | {path} | {} | {:.2} | {p50} |\n", grouped_rate(rate), rate / one_node)
+    };
+    PATHS.iter().zip(reports).filter(|(_, reports)| !reports.is_empty()).map(line).collect()
 }
 
 /// Measures the highest memory and CPU use among idle nodes.

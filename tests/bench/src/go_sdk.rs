@@ -69,6 +69,7 @@ fn sample(line: &str, client: Usage, server: Usage) -> anyhow::Result<Sample> {
         rate: messages / number("seconds")?,
         p50_us: number("p50_us")?,
         p99_us: number("p99_us")?,
+        p999_us: number("p999_us")?,
         client_us: 1e6 * client.cpu.as_secs_f64() / messages,
         server_us: 1e6 * server.cpu.as_secs_f64() / messages,
         ..NO_SAMPLE

@@ -40,6 +40,8 @@ pub(crate) struct Figures {
     pub(crate) single_p50_us: f64,
     /// The 99th percentile of that latency.
     pub(crate) single_p99_us: f64,
+    /// The 99.9th percentile of that latency.
+    pub(crate) single_p999_us: f64,
 }
 
 impl fmt::Display for Figures {
@@ -47,12 +49,13 @@ impl fmt::Display for Figures {
         write!(
             f,
             "groups of {GROUP_MESSAGES} × {MESSAGE_BYTES} B: {}/s, {:.3} bytes written per byte, {:.2} groups per \
-             fdatasync; one append at a time: p50 {}, p99 {}",
+             fdatasync; one append at a time: p50 {}, p99 {}, p99.9 {}",
             grouped_rate(self.messages_per_second),
             self.amplification,
             self.groups_per_sync,
             time(self.single_p50_us),
-            time(self.single_p99_us)
+            time(self.single_p99_us),
+            time(self.single_p999_us)
         )
     }
 }
@@ -82,6 +85,7 @@ pub(crate) async fn groups(directory: &Path, runtime: &Runtime, duration: Durati
             / float(stats_after.fdatasyncs - stats_before.fdatasyncs),
         single_p50_us: float(singles.latencies.value_at_quantile(0.5)) / 1000.0,
         single_p99_us: float(singles.latencies.value_at_quantile(0.99)) / 1000.0,
+        single_p999_us: float(singles.latencies.value_at_quantile(0.999)) / 1000.0,
     })
 }
 

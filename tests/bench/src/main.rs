@@ -257,13 +257,14 @@ async fn sync_floor(directory: &Path, size: usize, times: Times, runtime: &Runti
 
 async fn floors(directory: &Path, rounds: usize, times: Times, runtime: &Runtime) -> anyhow::Result<()> {
     sync_floor(directory, disk::SMALL_APPEND_BYTES, times, runtime).await?;
+    output::line(format_args!("\n{}", table::floor_head().trim_end()))?;
     for workload in WORKLOADS {
         let mut samples = Vec::new();
         for _ in 0..rounds {
             let server = process::Server::floor(&runtime.clock)?;
             samples.push(workload.measure(&server, directory, times, runtime).await?);
         }
-        output::line(format_args!("{}: {}", workload.name, table::figures(&table::medians(&samples))))?;
+        output::line(table::floor_line(workload.name, &table::medians(&samples)).trim_end())?;
     }
     Ok(())
 }

@@ -20,15 +20,15 @@ use tempfile::TempDir;
 use crate::machine::conditions;
 use crate::process::Server;
 use crate::table::Plan;
-use crate::workload::{NO_GOAL, Workload, workload};
+use crate::workload::{Workload, workload};
 
 /// The hot paths.
 const WORKLOADS: [Workload; 5] = [
-    workload("one synchronous sender", Mode::Upstream, 1, NO_GOAL),
-    workload("upstream stream, 1024 in flight", Mode::Upstream, 1024, NO_GOAL),
-    workload("publish + get + ack, 1024 in flight", Mode::EndToEnd, 1024, NO_GOAL),
-    workload("unary send, 64 in flight", Mode::Unary, 64, NO_GOAL),
-    Workload { body: 128, ..workload("events 1→1, 4096 in flight, 128 B", Mode::Events, 4096, NO_GOAL) },
+    workload("one synchronous sender", Mode::Upstream, 1),
+    workload("upstream stream, 1024 in flight", Mode::Upstream, 1024),
+    workload("publish + get + ack, 1024 in flight", Mode::EndToEnd, 1024),
+    workload("unary send, 64 in flight", Mode::Unary, 64),
+    Workload { body: 128, ..workload("events 1→1, 4096 in flight, 128 B", Mode::Events, 4096) },
 ];
 
 /// The system calls that are counted individually, in addition to the total.

@@ -14,6 +14,8 @@ use crate::peers;
 use crate::table::{Plan, median};
 
 const QUEUE: &str = "orders";
+/// The tag of each message, as a rule names it.
+const TAG: &str = "tags.t";
 const BODY: Bytes = Bytes::from_static(&[b'x'; 1024]);
 /// The publishing streams and the size of their requests: 1024 messages in flight.
 const STREAMS: u64 = 8;
@@ -27,8 +29,9 @@ const POLL_WAIT_MS: i32 = 20;
 /// One row: a load, and the rule under which it is compared with no rule.
 struct Row {
     name: &'static str,
-    /// The rule's pattern, and the setting that names the tag.
-    rule: (&'static str, &'static str),
+    pattern: &'static str,
+    /// The rule's settings, with their values.
+    settings: &'static [(&'static str, &'static str)],
     /// The number of different values of the tag.
     values: u64,
     has_consumers: bool,
@@ -36,15 +39,22 @@ struct Row {
     blocked: u64,
 }
 
-const PUBLISH: Row = Row { name: "", rule: (QUEUE, ""), values: u64::MAX, has_consumers: false, blocked: 0 };
-const BY_KEY: Row = Row { rule: (QUEUE, "orderBy"), values: 1000, has_consumers: true, ..PUBLISH };
+const PUBLISH: Row =
+    Row { name: "", pattern: QUEUE, settings: &[("dedupBy", TAG)], values: u64::MAX, has_consumers: false, blocked: 0 };
+const BY_KEY: Row = Row { settings: &[("orderBy", TAG)], values: 1000, has_consumers: true, ..PUBLISH };
+const BY_PRIORITY: &[(&str, &str)] = &[("priorityBy", TAG)];
 
-const ROWS: [Row; 5] = [
-    Row { name: "publish, with a rule for other channels", rule: ("other.*", "dedupBy"), ..PUBLISH },
-    Row { name: "publish with de-duplication", rule: (QUEUE, "dedupBy"), ..PUBLISH },
+const ROWS: [Row; 6] = [
+    Row { name: "publish, with a rule for other channels", pattern: "other.*", ..PUBLISH },
+    Row { name: "publish with de-duplication", ..PUBLISH },
+    Row {
+        name: "publish + get + ack, with a receive limit and a dead-letter queue",
+        settings: &[("maxReceiveCount", "5"), ("deadLetterQueue", "dead")],
+        ..BY_KEY
+    },
     Row { name: "publish + get + ack, in order by 1,000 keys", ..BY_KEY },
     Row { name: "the same behind a blocked key with 1,000,000 messages", blocked: 1_000_000, ..BY_KEY },
-    Row { name: "publish + get + ack, ten priorities", rule: (QUEUE, "priorityBy"), values: 10, ..BY_KEY },
+    Row { name: "publish + get + ack, ten priorities", settings: BY_PRIORITY, values: 10, ..BY_KEY },
 ];
 
 /// Runs the benchmarks and returns their section of the results.
@@ -67,7 +77,7 @@ pub(crate) async fn run(plan: &Plan<'_>) -> String {
         let (with, without) = (median(with.into_iter()), median(without.into_iter()));
         let rates = format!("{}/s | {}/s | {:.2}", grouped_rate(with), grouped_rate(without), with / without);
         text.push_str(&format!("| {} | {rates} |\n", row.name));
-        if row.rule.1 == "priorityBy" {
+        if row.settings == BY_PRIORITY {
             let rates = match peers::quorum_queue_rate(plan) {
                 Ok(rate) => format!("{}/s | {}/s | {:.2}", grouped_rate(with), grouped_rate(rate), with / rate),
                 Err(error) => format!("| {error:#} |"),
@@ -80,8 +90,12 @@ pub(crate) async fn run(plan: &Plan<'_>) -> String {
 
 /// Returns the messages per second on a new broker.
 async fn measure(plan: &Plan<'_>, row: &Row, has_rule: bool) -> f64 {
-    let (pattern, setting) = row.rule;
-    let rules = json!([{"kind": "queues", "pattern": pattern, setting: "tags.t"}]).to_string();
+    let mut rule = json!({"kind": "queues", "pattern": row.pattern});
+    for (name, value) in row.settings {
+        rule[name] = json!(value);
+    }
+    let rules = json!([rule]).to_string();
+
     let environment = has_rule.then(|| ("KUBEMQ_CHANNELS".to_owned(), rules)).into_iter().collect();
     let server =
         Server::start_with(Options { program: Some(plan.broker.to_owned()), environment, ..Options::default() }).await;

@@ -1,4 +1,4 @@
-//! The single-node results table: goals, measurements, and the floors of the same run.
+//! The single-node results: the broker's figures, and the floors of the same run.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use kubemq_cli::output;
 use kubemq_load::process::{cpu_time, private_bytes, resident_bytes};
-use kubemq_load::{Mode, grouped_rate, time};
+use kubemq_load::{grouped_rate, time};
 use kubemq_runtime::{Clock, Runtime};
 
 use crate::disk;
@@ -15,7 +15,7 @@ use crate::go_sdk;
 use crate::log;
 use crate::machine::conditions;
 use crate::process::Server;
-use crate::workload::{Goal, NO_GOAL, Sample, Times, WORKLOADS, Workload, workload};
+use crate::workload::{NO_SAMPLE, Sample, Times, WORKLOADS};
 
 /// How long an idle broker is measured, after it has settled.
 const IDLE_DURATION: Duration = Duration::from_secs(10);
@@ -36,41 +36,43 @@ pub(crate) struct Plan<'a> {
     pub(crate) only: &'a str,
 }
 
-/// A line of the table.
-pub(crate) struct Row {
-    workload: String,
-    goal: String,
-    measured: String,
-    floor: String,
-    met: Option<bool>,
+/// The figures of a workload.
+struct Row {
+    workload: &'static str,
+    floor: Sample,
+    broker: Sample,
 }
+
+/// The name and the value of a figure that has no floor.
+type Figure = (&'static str, String);
 
 /// Measures everything and returns the text of the results.
 pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<String> {
     let conditions = conditions(plan.directory, plan.broker);
     let sync = sync_latency(plan, &runtime.clock).await?;
     let cached = disk::page_cache(plan.directory, &runtime.clock).await?;
-    let mut rows = Vec::new();
+
+    let mut figures = Vec::new();
     // Measure the log first, because the disk is slow for a while after the gigabytes written by the brokers are
     // deleted.
     if "log alone".contains(plan.only) {
-        rows.extend(log_rows(plan, runtime).await?);
+        figures.extend(log_figures(plan, runtime).await?);
     }
-    let mut previous = None;
+
+    let mut rows = Vec::new();
     for workload in WORKLOADS.iter().filter(|workload| workload.name.contains(plan.only)) {
         output::note(format_args!("{}", workload.name));
         let run = async |server: &Server| workload.measure(server, plan.directory, plan.times, runtime).await;
-        let (floor, broker) = measure(run, plan, runtime).await?;
-        rows.push(row(workload, &Measured { floor, broker, previous, sync_us: sync.p50_us }));
-        previous = Some(broker);
+        rows.push(measure(workload.name, run, plan, runtime).await?);
     }
     if go_sdk::NAME.contains(plan.only) {
         rows.push(go_sdk_row(plan, runtime).await?);
     }
     if "program".contains(plan.only) {
-        rows.extend(program_rows(plan, &runtime.clock).await?);
+        figures.extend(program_figures(plan, &runtime.clock).await?);
     }
-    Ok(render(&conditions, &sync, cached, plan, &rows))
+
+    Ok(introduction(&conditions, &sync, cached, plan) + &tables(&rows, &figures))
 }
 
 /// The fdatasync latency of a 4 KiB append on this machine.
@@ -97,10 +99,11 @@ async fn sync_latency(plan: &Plan<'_>, clock: &Clock) -> anyhow::Result<SyncLate
 
 /// Measures the floor and the broker alternately, each time in a new process, and returns the medians.
 async fn measure(
+    workload: &'static str,
     run: impl AsyncFn(&Server) -> anyhow::Result<Sample>,
     plan: &Plan<'_>,
     runtime: &Runtime,
-) -> anyhow::Result<(Sample, Sample)> {
+) -> anyhow::Result<Row> {
     let (mut floors, mut brokers) = (Vec::new(), Vec::new());
     for _ in 0..plan.rounds {
         let server = Server::floor(&runtime.clock)?;
@@ -109,7 +112,7 @@ async fn measure(
         let server = Server::broker(plan.broker, plan.directory, "group", &runtime.clock)?;
         brokers.push(run(&server).await?);
     }
-    Ok((medians(&floors), medians(&brokers)))
+    Ok(Row { workload, floor: medians(&floors), broker: medians(&brokers) })
 }
 
 /// Returns the median of each figure separately.
@@ -119,6 +122,7 @@ pub(crate) fn medians(samples: &[Sample]) -> Sample {
         rate: of(|sample| sample.rate),
         p50_us: of(|sample| sample.p50_us),
         p99_us: of(|sample| sample.p99_us),
+        p999_us: of(|sample| sample.p999_us),
         client_us: of(|sample| sample.client_us),
         server_us: of(|sample| sample.server_us),
         amplification: of(|sample| sample.amplification),
@@ -133,126 +137,93 @@ pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// The measurements behind a row.
-struct Measured {
-    floor: Sample,
-    broker: Sample,
-    /// The broker's sample in the previous row.
-    previous: Option<Sample>,
-    /// The median fdatasync latency.
-    sync_us: f64,
+/// The names of the columns that [`cells`] fills.
+const COLUMNS: &str = "Messages/s | p50 | p99 | p99.9 | Server CPU, µs | Client CPU, µs";
+
+/// Formats a figure, or a dash if it was not measured or does not apply.
+fn cell(figure: f64, format: impl Fn(f64) -> String) -> String {
+    if figure.is_finite() && figure > 0.0 { format(figure) } else { "–".to_owned() }
 }
 
-fn row(workload: &Workload, measured: &Measured) -> Row {
-    let Measured { floor, broker, .. } = measured;
-    let goal_checks = goal_checks(&workload.goal, measured);
-    let texts: Vec<&str> = goal_checks.iter().map(|(text, _)| text.as_str()).collect();
-    Row {
-        workload: workload.name.to_owned(),
-        goal: if texts.is_empty() { "–".to_owned() } else { texts.join(", ") },
-        measured: format!("{} = {:.2} × floor", figures(broker), broker.rate / floor.rate),
-        floor: figures(floor),
-        met: (!goal_checks.is_empty()).then(|| goal_checks.iter().all(|(_, met)| *met)),
-    }
+fn decimal(figure: f64, places: usize) -> String {
+    cell(figure, |figure| format!("{figure:.places$}"))
 }
 
-/// Returns each part of the goal as text, and whether it is met.
-fn goal_checks(goal: &Goal, measured: &Measured) -> Vec<(String, bool)> {
-    let Measured { floor, broker, previous, sync_us } = measured;
-    let mut goal_checks = Vec::new();
-    if let Some(min) = goal.rate {
-        goal_checks.push((format!("≥ {}/s", grouped_rate(min)), broker.rate >= min));
-    }
-    if let Some(ratio) = goal.of_floor {
-        let min = ratio * floor.rate;
-        goal_checks.push((format!("≥ {ratio} × floor = {}", grouped_rate(min)), broker.rate >= min));
-    }
-    if let Some(bound) = goal.p50_us {
-        goal_checks.push((format!("p50 ≤ {}", time(bound)), broker.p50_us <= bound));
-    }
-    if let Some(more) = goal.over_floors_us {
-        let bound = sync_us + floor.p50_us + more;
-        let text = format!("p50 ≤ {} ({sync_us:.0} + {:.0} + {more:.0} µs)", time(bound), floor.p50_us);
-        goal_checks.push((text, broker.p50_us <= bound));
-    }
-    if let Some(bound) = goal.p99_us {
-        goal_checks.push((format!("p99 ≤ {}", time(bound)), broker.p99_us <= bound));
-    }
-    if let Some(min) = goal.per_sync {
-        goal_checks.push((format!("≥ {min:.0} messages per fdatasync"), broker.rate / broker.syncs >= min));
-    }
-    if let Some(((ratio, tolerance), previous)) = goal.of_previous_row.zip(*previous) {
-        let min = ratio * previous.rate;
-        goal_checks.push((format!("≥ {ratio} × the previous row = {}", grouped_rate(min)), broker.rate >= min));
-        let text =
-            format!("fdatasync per second within {:.0} % of that row's {:.0}", 100.0 * tolerance, previous.syncs);
-        goal_checks.push((text, (broker.syncs / previous.syncs - 1.0).abs() <= tolerance));
-    }
-    goal_checks
+/// Returns the figures that the broker and the floor both have.
+fn cells(sample: &Sample) -> String {
+    let latencies = [sample.p50_us, sample.p99_us, sample.p999_us].map(|latency| cell(latency, time)).join(" | ");
+    let cpu_times = [sample.server_us, sample.client_us].map(|micros| decimal(micros, 1)).join(" | ");
+    format!("{} | {latencies} | {cpu_times}", cell(sample.rate, grouped_rate))
 }
 
-/// Formats a sample as text.
-pub(crate) fn figures(sample: &Sample) -> String {
-    let mut text = format!(
-        "{}/s, p50 {}, p99 {}, server {:.1} µs and client {:.1} µs of CPU per message",
-        grouped_rate(sample.rate),
-        time(sample.p50_us),
-        time(sample.p99_us),
-        sample.server_us,
-        sample.client_us
-    );
-    if sample.amplification > 0.0 {
-        write!(text, ", {:.2} bytes written per byte", sample.amplification).ok();
-    }
-    if sample.syncs > 0.0 {
-        write!(text, ", {:.0} messages per fdatasync", sample.rate / sample.syncs).ok();
-    }
+/// Returns the head of a table with these columns. All but the first are figures.
+fn head(columns: &str) -> String {
+    format!("| {columns} |\n|---|{}\n", "--:|".repeat(columns.matches('|').count()))
+}
+
+/// Returns the head of the table of floors.
+pub(crate) fn floor_head() -> String {
+    head(&format!("Floor | {COLUMNS}"))
+}
+
+/// Returns a line of the table of floors.
+pub(crate) fn floor_line(workload: &str, floor: &Sample) -> String {
+    format!("| {workload} | {} |\n", cells(floor))
+}
+
+fn broker_line(Row { workload, floor, broker }: &Row) -> String {
+    let ratio = decimal(broker.rate / floor.rate, 2);
+    let amplification = decimal(broker.amplification, 2);
+    let per_sync = decimal(broker.rate / broker.syncs, 0);
+    format!("| {workload} | {ratio} | {} | {amplification} | {per_sync} |\n", cells(broker))
+}
+
+/// Returns the tables of the broker, of the floor, and of the other figures.
+fn tables(rows: &[Row], figures: &[Figure]) -> String {
+    let mut text = head(&format!("Broker | ÷ floor | {COLUMNS} | Bytes written per byte | Messages per fdatasync"));
+    text.extend(rows.iter().map(broker_line));
+
+    text.push('\n');
+    text.push_str(&floor_head());
+    text.extend(rows.iter().map(|row| floor_line(row.workload, &row.floor)));
+
+    text.push('\n');
+    text.push_str(&head("Figure | Result"));
+    text.extend(figures.iter().map(|(name, value)| format!("| {name} | {value} |\n")));
     text
 }
 
-/// Without Go, the row says that it was not measured.
+/// Without Go, the row has no figures.
 async fn go_sdk_row(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<Row> {
     output::note(format_args!("{}", go_sdk::NAME));
     let program = match go_sdk::Program::build() {
         Ok(program) => program,
         Err(error) => {
             output::note(format_args!("{error:#}"));
-            let measured = "not measured: its load generator could not be built".to_owned();
-            let workload = go_sdk::NAME.to_owned();
-            return Ok(Row { workload, goal: "–".to_owned(), measured, floor: "–".to_owned(), met: None });
+            return Ok(Row { workload: go_sdk::NAME, floor: NO_SAMPLE, broker: NO_SAMPLE });
         }
     };
-    let (floor, broker) = measure(async |server: &Server| program.measure(server, plan.times), plan, runtime).await?;
-    let measured = Measured { floor, broker, previous: None, sync_us: f64::NAN };
-    Ok(row(&workload(go_sdk::NAME, Mode::EndToEnd, 1024, NO_GOAL), &measured))
+
+    measure(go_sdk::NAME, async |server: &Server| program.measure(server, plan.times), plan, runtime).await
 }
 
-async fn log_rows(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<Vec<Row>> {
+async fn log_figures(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<Vec<Figure>> {
     let mut runs = Vec::new();
     for _ in 0..plan.rounds {
         runs.push(log::groups(plan.directory, runtime, plan.times.duration).await?);
     }
+
     let of = |pick: fn(&log::Figures) -> f64| median(runs.iter().map(pick));
-    let (rate, amplification) = (of(|run| run.messages_per_second), of(|run| run.amplification));
-    let (p50, p99) = (of(|run| run.single_p50_us), of(|run| run.single_p99_us));
-    let group = Row {
-        workload: "log alone, 64 × 1 KiB per group".to_owned(),
-        goal: "≥ 200,000/s, ≤ 1.1 bytes written per byte".to_owned(),
-        measured: format!("{}/s, {amplification:.3} bytes written per byte", grouped_rate(rate)),
-        floor: "–".to_owned(),
-        met: Some(rate >= 200_000.0 && amplification <= 1.1),
-    };
-    let single = Row {
-        workload: "log alone, one 1 KiB append at a time".to_owned(),
-        goal: "–".to_owned(),
-        measured: format!("p50 {}, p99 {}", time(p50), time(p99)),
-        floor: "–".to_owned(),
-        met: None,
-    };
-    Ok(vec![group, single])
+    Ok(vec![
+        ("log alone, 64 × 1 KiB per group: messages/s", grouped_rate(of(|run| run.messages_per_second))),
+        ("the same: bytes written per byte", decimal(of(|run| run.amplification), 3)),
+        ("log alone, one 1 KiB append at a time: p50", time(of(|run| run.single_p50_us))),
+        ("the same: p99", time(of(|run| run.single_p99_us))),
+        ("the same: p99.9", time(of(|run| run.single_p999_us))),
+    ])
 }
 
-async fn program_rows(plan: &Plan<'_>, clock: &Clock) -> anyhow::Result<Vec<Row>> {
+async fn program_figures(plan: &Plan<'_>, clock: &Clock) -> anyhow::Result<Vec<Figure>> {
     let mut starts = Vec::new();
     for _ in 0..STARTS {
         starts.push(Server::broker(plan.broker, plan.directory, "group", clock)?.start_up.as_secs_f64() * 1e3);
@@ -267,20 +238,13 @@ async fn program_rows(plan: &Plan<'_>, clock: &Clock) -> anyhow::Result<Vec<Row>
     let cpu_percent = 100.0 * used.as_secs_f64() / IDLE_DURATION.as_secs_f64();
     let resident = mebibytes(resident_bytes(process).context("the broker has exited")?);
     let private = mebibytes(private_bytes(process).context("the broker has exited")?);
-    let memory = format!("{resident:.1} MiB, of which {private:.1} MiB are private");
-    let megabytes = file_megabytes(plan.broker)?;
-    let plain = |workload: &str, goal: &str, measured: String, met| Row {
-        workload: workload.to_owned(),
-        goal: goal.to_owned(),
-        measured,
-        floor: "–".to_owned(),
-        met: Some(met),
-    };
+
     Ok(vec![
-        plain("start to ready, empty directory", "≤ 24 ms", format!("{start:.1} ms"), start <= 24.0),
-        plain("idle: resident memory", "≤ 15 MiB", memory, resident <= 15.0),
-        plain("idle: CPU", "≤ 0.1 % of a core", format!("{cpu_percent:.2} %"), cpu_percent <= 0.1),
-        plain("stripped binary size", "≤ 20 MB", format!("{megabytes:.1} MB"), megabytes <= 20.0),
+        ("start to ready, empty directory", format!("{start:.1} ms")),
+        ("idle: resident memory", format!("{resident:.1} MiB")),
+        ("idle: private memory", format!("{private:.1} MiB")),
+        ("idle: CPU", format!("{cpu_percent:.2} % of a core")),
+        ("stripped binary size", format!("{:.1} MB", file_megabytes(plan.broker)?)),
     ])
 }
 
@@ -299,12 +263,11 @@ fn micros(nanos: u64) -> f64 {
     nanos as f64 / 1000.0
 }
 
-fn render(
+fn introduction(
     conditions: &[(&str, String)],
     sync: &SyncLatency,
     [new, overwrite]: [f64; 2],
     plan: &Plan<'_>,
-    rows: &[Row],
 ) -> String {
     let mut text = String::from("# Single-node performance\n\n");
     text.push_str(
@@ -316,7 +279,7 @@ fn render(
         text,
         "The floor is a bare tonic server (axum for REST) with the same API and client that stores nothing. Figures \
          are medians of {} runs, alternating between floor and broker. Each run measures {} s after a {} s warm-up, \
-         in a new process and directory.\n",
+         in a new process and directory. CPU times are per message.\n",
         plan.rounds,
         times.duration.as_secs_f64(),
         times.warm_up.as_secs_f64()
@@ -340,15 +303,6 @@ fn render(
         overwrite / 1e6
     )
     .ok();
-    text.push_str("| Workload | Goal | Result | Goal met | Floor |\n|---|---|---|---|---|\n");
-    for Row { workload, goal, measured, floor, met } in rows {
-        let mark = match met {
-            Some(true) => "yes",
-            Some(false) => "**no**",
-            None => "",
-        };
-        writeln!(text, "| {workload} | {goal} | {measured} | {mark} | {floor} |").ok();
-    }
     text
 }
 
@@ -357,41 +311,29 @@ mod tests {
     use super::*;
 
     fn sample(rate: f64, p50_us: f64, p99_us: f64) -> Sample {
-        let (client_us, server_us, amplification, flushes) = (0.0, 0.0, 0.0, 0.0);
-        Sample { rate, p50_us, p99_us, client_us, server_us, amplification, syncs: 10.0, flushes }
-    }
-
-    fn met(goal: Goal, broker: Sample) -> Option<bool> {
-        let (floor, previous) = (sample(1000.0, 50.0, 100.0), Some(sample(100.0, 0.0, 0.0)));
-        let workload = crate::workload::workload("", kubemq_load::Mode::Upstream, 1, goal);
-        row(&workload, &Measured { floor, broker, previous, sync_us: 100.0 }).met
+        Sample { rate, p50_us, p99_us, ..NO_SAMPLE }
     }
 
     #[test]
-    fn every_part_of_a_goal_must_be_met() {
-        let goal = Goal { over_floors_us: Some(40.0), ..NO_GOAL };
-        assert_eq!(met(goal, sample(1.0, 190.0, 0.0)), Some(true));
-        assert_eq!(met(goal, sample(1.0, 191.0, 0.0)), Some(false));
-        let goal = Goal { p50_us: Some(180.0), ..goal };
-        assert_eq!(met(goal, sample(1.0, 190.0, 0.0)), Some(false));
-        let goal = Goal { of_floor: Some(0.2), p99_us: Some(1700.0), ..NO_GOAL };
-        assert_eq!(met(goal, sample(200.0, 0.0, 1700.0)), Some(true));
-        assert_eq!(met(goal, sample(199.0, 0.0, 1700.0)), Some(false));
-        assert_eq!(met(goal, sample(200.0, 0.0, 1701.0)), Some(false));
-        let goal = Goal { rate: Some(210.0), ..goal };
-        assert_eq!(met(goal, sample(200.0, 0.0, 1700.0)), Some(false));
-        assert_eq!(met(NO_GOAL, sample(1.0, 0.0, 0.0)), None);
+    fn each_figure_has_a_column_and_a_missing_one_is_a_dash() {
+        let broker =
+            Sample { p999_us: 2500.0, server_us: 2.75, amplification: 1.5, syncs: 50.0, ..sample(2000.0, 0.0, 900.0) };
+        let row = Row { workload: "send", floor: sample(8000.0, 60.0, 100.0), broker };
+        let text = tables(&[row], &[("start", "5 ms".to_owned())]);
+
+        assert!(text.contains("| send | 0.25 | 2,000 | – | 900 µs | 2.50 ms | 2.8 | – | 1.50 | 40 |\n"), "{text}");
+        for table in text.split("\n\n") {
+            let columns: Vec<usize> = table.lines().map(|line| line.matches('|').count()).collect();
+            assert_eq!(columns, [columns[0]; 3], "{table}");
+        }
     }
 
     #[test]
-    fn sync_goals_check_batch_size_and_the_previous_row() {
-        let goal = Goal { per_sync: Some(20.0), ..NO_GOAL };
-        assert_eq!(met(goal, sample(200.0, 0.0, 0.0)), Some(true));
-        assert_eq!(met(goal, sample(199.0, 0.0, 0.0)), Some(false));
-        let goal = Goal { of_previous_row: Some((0.8, 0.2)), ..NO_GOAL };
-        assert_eq!(met(goal, sample(80.0, 0.0, 0.0)), Some(true));
-        assert_eq!(met(goal, sample(79.0, 0.0, 0.0)), Some(false));
-        assert_eq!(met(goal, Sample { syncs: 12.1, ..sample(80.0, 0.0, 0.0) }), Some(false));
+    fn the_published_tables_have_the_generated_heads() {
+        let published = crate::results::section("# Single-node performance").unwrap();
+        for head in tables(&[], &[]).split("\n\n") {
+            assert!(published.contains(head), "{head}");
+        }
     }
 
     #[test]

@@ -36,133 +36,45 @@ pub(crate) struct Workload {
     pub(crate) body: u32,
     /// Whether messages are sent with `POST /queue/send`, with one connection per message in flight.
     pub(crate) over_rest: bool,
-    /// The performance goal.
-    pub(crate) goal: Goal,
 }
 
-/// A performance goal. Every field that is set must be met. Ratios refer to the floor of the same run.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Goal {
-    /// Minimum messages per second.
-    pub(crate) rate: Option<f64>,
-    /// Minimum rate, as a fraction of the floor's rate.
-    pub(crate) of_floor: Option<f64>,
-    /// Maximum median latency.
-    pub(crate) p50_us: Option<f64>,
-    /// Maximum 99th percentile latency.
-    pub(crate) p99_us: Option<f64>,
-    /// Maximum microseconds by which the median latency may exceed one fdatasync plus the floor's round trip.
-    pub(crate) over_floors_us: Option<f64>,
-    /// Minimum messages per fdatasync of the broker's log.
-    pub(crate) per_sync: Option<f64>,
-    /// Minimum rate as a fraction of the previous row's, and the maximum relative difference from that row's fdatasync
-    /// rate.
-    pub(crate) of_previous_row: Option<(f64, f64)>,
-}
-
-/// No goal: the result is only shown.
-pub(crate) const NO_GOAL: Goal = Goal {
-    rate: None,
-    of_floor: None,
-    p50_us: None,
-    p99_us: None,
-    over_floors_us: None,
-    per_sync: None,
-    of_previous_row: None,
-};
-
-/// The workloads that have goals, and some that show how the engine scales.
+/// The workloads of the single-node table.
 pub(crate) const WORKLOADS: [Workload; 18] = [
-    workload(
-        "one synchronous sender",
-        Mode::Upstream,
-        1,
-        Goal { p50_us: Some(180.0), over_floors_us: Some(40.0), ..NO_GOAL },
-    ),
-    workload(
-        "upstream stream, 64 in flight",
-        Mode::Upstream,
-        64,
-        Goal { rate: Some(80_000.0), of_floor: Some(0.2), p99_us: Some(1700.0), ..NO_GOAL },
-    ),
-    workload(
-        "upstream stream, 1024 in flight",
-        Mode::Upstream,
-        1024,
-        Goal { rate: Some(250_000.0), of_floor: Some(0.3), ..NO_GOAL },
-    ),
-    Workload {
-        channels: 10_000,
-        ..workload(
-            "upstream stream, 1024, 10,000 channels",
-            Mode::Upstream,
-            1024,
-            Goal { of_previous_row: Some((0.8, 0.2)), ..NO_GOAL },
-        )
-    },
-    Workload {
-        channels: 16,
-        ..workload(
-            "upstream stream, 1024, 16 channels",
-            Mode::Upstream,
-            1024,
-            Goal { rate: Some(250_000.0), ..NO_GOAL },
-        )
-    },
+    workload("one synchronous sender", Mode::Upstream, 1),
+    workload("upstream stream, 64 in flight", Mode::Upstream, 64),
+    workload("upstream stream, 1024 in flight", Mode::Upstream, 1024),
+    Workload { channels: 10_000, ..workload("upstream stream, 1024, 10,000 channels", Mode::Upstream, 1024) },
+    Workload { channels: 16, ..workload("upstream stream, 1024, 16 channels", Mode::Upstream, 1024) },
     // About half of the in-flight messages are in transit at any time, so this row shows the log at saturation.
-    workload("upstream stream, 4096 in flight", Mode::Upstream, 4096, Goal { per_sync: Some(500.0), ..NO_GOAL }),
-    workload("publish + get + ack, 64 in flight", Mode::EndToEnd, 64, Goal { rate: Some(60_000.0), ..NO_GOAL }),
-    workload(
-        "publish + get + ack, 1024 in flight",
-        Mode::EndToEnd,
-        1024,
-        Goal { rate: Some(120_000.0), of_floor: Some(0.3), ..NO_GOAL },
-    ),
+    workload("upstream stream, 4096 in flight", Mode::Upstream, 4096),
+    workload("publish + get + ack, 64 in flight", Mode::EndToEnd, 64),
+    workload("publish + get + ack, 1024 in flight", Mode::EndToEnd, 1024),
     Workload {
         channels: 16,
         connections: 4,
-        ..workload(
-            "publish + get + ack, 64, 16 channels, 4 connections",
-            Mode::EndToEnd,
-            64,
-            Goal { rate: Some(60_000.0), ..NO_GOAL },
-        )
+        ..workload("publish + get + ack, 64, 16 channels, 4 connections", Mode::EndToEnd, 64)
     },
     Workload {
         channels: 16,
         connections: 4,
-        ..workload(
-            "publish + get + ack, 1024, 16 channels, 4 connections",
-            Mode::EndToEnd,
-            1024,
-            Goal { rate: Some(120_000.0), ..NO_GOAL },
-        )
+        ..workload("publish + get + ack, 1024, 16 channels, 4 connections", Mode::EndToEnd, 1024)
     },
-    workload("unary send, 64 in flight", Mode::Unary, 64, floor_ratio(0.65)),
-    Workload { over_rest: true, ..workload("REST send, 64 connections", Mode::Unary, 64, floor_ratio(0.65)) },
-    workload(
-        "events-store publish, 1024 in flight",
-        Mode::EventsStore,
-        1024,
-        Goal { rate: Some(200_000.0), ..NO_GOAL },
-    ),
-    workload("events-store replay", Mode::Replay, 1, floor_ratio(0.65)),
-    Workload { body: 128, ..workload("events 1→1, 4096 in flight, 128 B", Mode::Events, 4096, floor_ratio(0.6)) },
+    workload("unary send, 64 in flight", Mode::Unary, 64),
+    Workload { over_rest: true, ..workload("REST send, 64 connections", Mode::Unary, 64) },
+    workload("events-store publish, 1024 in flight", Mode::EventsStore, 1024),
+    workload("events-store replay", Mode::Replay, 1),
+    Workload { body: 128, ..workload("events 1→1, 4096 in flight, 128 B", Mode::Events, 4096) },
     Workload {
         body: 128,
         receivers: 8,
-        ..workload("events 1→8, deliveries, 8192 in flight, 128 B", Mode::Events, 8192, floor_ratio(0.6))
+        ..workload("events 1→8, deliveries, 8192 in flight, 128 B", Mode::Events, 8192)
     },
-    Workload { body: 256, ..workload("commands, 150 concurrent, 256 B", Mode::Commands, 150, floor_ratio(0.95)) },
-    Workload { body: 256, ..workload("commands, sequential, 256 B", Mode::Commands, 1, floor_ratio(0.85)) },
+    Workload { body: 256, ..workload("commands, 150 concurrent, 256 B", Mode::Commands, 150) },
+    Workload { body: 256, ..workload("commands, sequential, 256 B", Mode::Commands, 1) },
 ];
 
-const fn floor_ratio(of_floor: f64) -> Goal {
-    Goal { of_floor: Some(of_floor), ..NO_GOAL }
-}
-
 /// Returns a workload with one channel and one connection.
-pub(crate) const fn workload(name: &'static str, mode: Mode, in_flight: u64, goal: Goal) -> Workload {
+pub(crate) const fn workload(name: &'static str, mode: Mode, in_flight: u64) -> Workload {
     Workload {
         name,
         mode,
@@ -173,7 +85,6 @@ pub(crate) const fn workload(name: &'static str, mode: Mode, in_flight: u64, goa
         receivers: 1,
         body: DEFAULT_BODY_BYTES,
         over_rest: false,
-        goal,
     }
 }
 
@@ -191,6 +102,7 @@ pub(crate) struct Sample {
     pub(crate) rate: f64,
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
+    pub(crate) p999_us: f64,
     /// The client's CPU time per message, in microseconds.
     pub(crate) client_us: f64,
     /// The server's CPU time per message, in microseconds.
@@ -208,6 +120,7 @@ pub(crate) const NO_SAMPLE: Sample = Sample {
     rate: f64::NAN,
     p50_us: f64::NAN,
     p99_us: f64::NAN,
+    p999_us: f64::NAN,
     client_us: f64::NAN,
     server_us: f64::NAN,
     amplification: f64::NAN,
@@ -309,6 +222,7 @@ impl Workload {
             rate: report.rate,
             p50_us: report.latency.p50_us,
             p99_us: report.latency.p99_us,
+            p999_us: report.latency.p999_us,
             client_us: 1e6 * per_message(report.client_cpu_seconds),
             server_us: 1e6 * per_message(report.broker_cpu_seconds),
             amplification: per_message(written) / f64::from(self.body),
@@ -327,6 +241,7 @@ impl Workload {
             rate: messages / counted.took.as_secs_f64(),
             p50_us: micros(0.5),
             p99_us: micros(0.99),
+            p999_us: micros(0.999),
             client_us: 1e6 * counted.client.cpu.as_secs_f64() / messages,
             server_us: 1e6 * counted.server.cpu.as_secs_f64() / messages,
             amplification: written / messages / f64::from(self.body),

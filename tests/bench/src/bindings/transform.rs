@@ -7,18 +7,17 @@ use super::{BODY_BYTES, Plan, Row, RowName, binding, drain_bodies, rate_row};
 const TRANSFORM: &str = r#"    transform: 'select(.body.total > 100) | .body |= {id, total} | .tags.region = "eu"'"#;
 
 pub(super) async fn rows(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<String> {
-    // In order, each message waits for its own commit.
-    let in_order = async || measure(plan, "strict", plan.systems.messages / 10, runtime).await;
-    let unordered = async || measure(plan, "none", plan.systems.messages, runtime).await;
+    let in_order = async || measure(plan, "strict", runtime).await;
+    let unordered = async || measure(plan, "none", runtime).await;
     Ok(plan.row(RowName::Transform, in_order).await? + &plan.row(RowName::Transform, unordered).await?)
 }
 
-async fn measure(plan: &Plan<'_>, order: &str, messages: usize, runtime: &Runtime) -> anyhow::Result<Row> {
+async fn measure(plan: &Plan<'_>, order: &str, runtime: &Runtime) -> anyhow::Result<Row> {
     let body = order_body();
     let rate = async |transform: &str| {
         let options = format!("    order: {order}\n{transform}\n");
         let binding = binding("work", "queue", "kubemq.queue", &[("channel", "done")], &options);
-        drain_bodies(plan, &binding, &body, messages, runtime).await
+        drain_bodies(plan, &binding, &body, plan.systems.messages, runtime).await
     };
     let with = rate(TRANSFORM).await?;
     let without = rate("").await?;

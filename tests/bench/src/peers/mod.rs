@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::machine::conditions;
 use crate::process::Server;
 use crate::table::{Plan, medians};
-use crate::workload::{NO_GOAL, Sample, Workload, workload};
+use crate::workload::{Sample, Workload, workload};
 
 /// The page that shows the results, and the chart next to it.
 const PAGE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/manual/performance.md");
@@ -220,12 +220,7 @@ async fn measure_own(flushes: bool, rows: &[Row], plan: &Plan<'_>, runtime: &Run
         let load = |mode| {
             // Use several connections where the consumers on a single one would block each other.
             let connections = if row.channels > 1 { 4 } else { 1 };
-            Workload {
-                channels: row.channels,
-                connections,
-                rate: row.rate,
-                ..workload(row.name, mode, row.in_flight, NO_GOAL)
-            }
+            Workload { channels: row.channels, connections, rate: row.rate, ..workload(row.name, mode, row.in_flight) }
         };
         let server = &nodes[leader];
         let measured = match row.work {

@@ -129,6 +129,7 @@ func main() {
 		"seconds":  seconds,
 		"p50_us":   latencies[len(latencies)/2].Microseconds(),
 		"p99_us":   latencies[len(latencies)*99/100].Microseconds(),
+		"p999_us":  latencies[len(latencies)*999/1000].Microseconds(),
 	}))
 	// The caller reads this process's CPU time, and then closes its input.
 	_, err := io.Copy(io.Discard, os.Stdin)
