@@ -47,6 +47,28 @@ pub struct Delivery {
     pub priority: u8,
 }
 
+/// The outcome of [`Broker::store_in_order`].
+#[derive(Debug)]
+pub struct StoredPrefix {
+    /// How many of the first messages are stored.
+    pub count: usize,
+    /// Why the next one is not, unless it was not tried. If the broker is unavailable, a longer prefix may be stored.
+    pub failure: Option<Failure>,
+}
+
+impl StoredPrefix {
+    /// Sends only the first message.
+    pub(crate) async fn send_first(
+        broker: &(impl Broker + ?Sized),
+        pattern: Pattern,
+        messages: Vec<(Message, Policy)>,
+    ) -> Self {
+        let Some((message, policy)) = messages.into_iter().next() else { return Self { count: 0, failure: None } };
+        let failure = broker.send(pattern, message, &policy).await.err();
+        Self { count: usize::from(failure.is_none()), failure }
+    }
+}
+
 /// What has happened in a local queue that concerns a consumer's prefetched messages.
 #[derive(Debug, Default)]
 pub struct QueueChanges {
@@ -235,6 +257,12 @@ pub trait Broker: Send + Sync + 'static {
             results.push(self.send(Pattern::Queue, message, &policy).await);
         }
         results
+    }
+
+    /// Stores a prefix of queue messages or stored events that name no client: none is stored unless all before it are.
+    /// The first one is always tried.
+    async fn store_in_order(&self, pattern: Pattern, messages: Vec<(Message, Policy)>) -> StoredPrefix {
+        StoredPrefix::send_first(self, pattern, messages).await
     }
 
     /// Stores a dead letter. The local broker applies no rule to it, and keeps `policy` for when it is redriven. For

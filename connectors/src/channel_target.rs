@@ -1,7 +1,10 @@
 //! A broker channel as a target. It receives items from external systems and messages from other channels.
 
+mod strict;
+
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,12 +16,15 @@ use crate::request::PARTITION_TAG;
 use crate::source::{IDEMPOTENCY_KEY_TAG, POLICY_TAG_PREFIX};
 use crate::target::{DEFAULT_MAX_DURATION, InputFormat};
 use crate::template::Template;
-use crate::{Batching, Failure, Field, Message, Progress, Request, Response, Target, Values, path};
+use crate::{BatchOutcome, Batching, Failure, Field, Message, Progress, Request, Response, Target, Values, path};
 
 /// The key under which a query response's metadata is stored in the metadata of a [`Response`].
 pub(crate) const RESPONSE_METADATA_KEY: &str = "metadata";
 /// The key in the metadata of a [`Response`] that is set if every channel already had the message.
 pub const DUPLICATE_KEY: &str = "duplicate";
+
+/// The batches for another broker are small enough for a slow link.
+const REMOTE_BATCHING: Batching = Batching { max_bytes: 256 << 10, ..Batching::WAITING };
 
 /// The binding `properties` that control what a message keeps when it moves between channels.
 pub(crate) const FIELDS: &[Field] = &[
@@ -51,6 +57,8 @@ pub(crate) struct Channel {
     is_local: bool,
     /// Whether a placeholder must not select the channel that the message came from.
     excludes_source: bool,
+    /// How many messages of a strict batch the broker gets in one call. It follows how many the broker takes.
+    max_run: AtomicUsize,
 }
 
 impl Channel {
@@ -78,6 +86,7 @@ impl Channel {
             keeps_client_id: false,
             is_local: false,
             excludes_source: false,
+            max_run: AtomicUsize::new(usize::MAX),
         })
     }
 
@@ -96,10 +105,15 @@ impl Channel {
         Self { excludes_source, ..self }
     }
 
-    /// Returns the name of the one queue that takes batches, if there is one.
-    fn batched_queue(&self) -> Option<&Template> {
-        let takes_batches = self.is_local && self.pattern == Pattern::Queue && !self.keeps_client_id;
+    /// Returns the name of the one channel that stores the messages, if they can share a call.
+    fn batched_channel(&self) -> Option<&Template> {
+        let takes_batches = self.pattern.is_stored() && !self.keeps_client_id;
         self.names.first().filter(|_| takes_batches && self.names.len() == 1)
+    }
+
+    /// Returns the name of the one queue that takes unordered batches, if there is one.
+    fn batched_queue(&self) -> Option<&Template> {
+        self.batched_channel().filter(|_| self.is_local && self.pattern == Pattern::Queue)
     }
 
     /// Returns whether a message would loop if it were sent to its channel, and so must be dropped.
@@ -299,6 +313,21 @@ impl Target for Channel {
         match self.pattern {
             Pattern::Commands | Pattern::Queries => self.call(request).boxed(),
             _ => self.send(request, progress).boxed(),
+        }
+    }
+
+    fn strict_batching(&self) -> Batching {
+        match self.batched_channel() {
+            Some(_) if self.is_local => Batching::WAITING,
+            Some(_) => REMOTE_BATCHING,
+            None => Batching::NONE,
+        }
+    }
+
+    async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
+        match self.batched_channel() {
+            Some(name) => self.send_in_order(name, requests).await,
+            None => BatchOutcome::one_by_one(self, requests).await,
         }
     }
 

@@ -218,6 +218,12 @@ pub trait Target: Send + Sync + 'static {
         BatchOutcome::one_by_one(self, requests).await
     }
 
+    /// Returns how many requests [`execute_batch`](Target::execute_batch) should get from a binding in strict order, if
+    /// other bindings are faster without such batches. This never changes, and wins over the other kinds of batching.
+    fn strict_batching(&self) -> Batching {
+        Batching::NONE
+    }
+
     /// Returns how many requests [`execute_unordered`](Target::execute_unordered) should get. This never changes. It is
     /// for a target that cannot keep a request from overtaking a failed one, and so has no [`batching`](Self::batching).
     fn unordered_batching(&self) -> Batching {

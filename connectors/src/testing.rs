@@ -10,7 +10,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use kubemq_connectors::broker::{
     Broker, Delivery, IncomingMessage, LocalBroker, Pattern, Policy, PubSubSubscriber, QueueRule, ReplyTo, RpcResponse,
-    StoredConsumer, Subscription, TokenRequirements, Verifier,
+    StoredConsumer, StoredPrefix, Subscription, TokenRequirements, Verifier,
 };
 use kubemq_connectors::saved_value::{Content, SavedValue, ValueKey};
 use kubemq_connectors::{Failure, Message};
@@ -34,6 +34,10 @@ struct MemoryState {
     pending_requests: BTreeMap<String, oneshot::Sender<RpcResponse>>,
     /// Whether sends are rejected.
     is_full: bool,
+    /// The failure of each send of a body.
+    rejections: BTreeMap<Bytes, Failure>,
+    /// The number of messages in each call of `store_in_order`.
+    ordered_calls: Vec<usize>,
     /// Every save of a value with its key, in order.
     saves: Vec<([String; 3], Content)>,
     /// The rule of all queues.
@@ -48,6 +52,16 @@ impl MemoryBroker {
     /// Makes the broker reject sends, or accept them again.
     pub(crate) fn set_full(&self, is_full: bool) {
         self.state().is_full = is_full;
+    }
+
+    /// Makes the broker reject a body, except as a dead letter.
+    pub(crate) fn reject(&self, body: &'static str, failure: Failure) {
+        self.state().rejections.insert(body.into(), failure);
+    }
+
+    /// Returns the number of messages in each call of `store_in_order`.
+    pub(crate) fn ordered_calls(&self) -> Vec<usize> {
+        self.state().ordered_calls.clone()
     }
 
     /// Gives all queues this rule.
@@ -142,12 +156,29 @@ impl Broker for MemoryBroker {
         if self.state().is_full {
             return Err(Failure::unavailable("no space"));
         }
+        if let Some(failure) = self.state().rejections.get(&message.body)
+            && !message.channel.ends_with(".dead-letters")
+        {
+            return Err(failure.clone());
+        }
         if pattern != Pattern::Events {
             self.store(message, policy);
             return Ok(());
         }
         self.deliver(pattern, &IncomingMessage { message, reply_to: None });
         Ok(())
+    }
+
+    async fn store_in_order(&self, pattern: Pattern, messages: Vec<(Message, Policy)>) -> StoredPrefix {
+        self.state().ordered_calls.push(messages.len());
+        let mut count = 0;
+        for (message, policy) in messages {
+            if let Err(failure) = self.send(pattern, message, &policy).await {
+                return StoredPrefix { count, failure: Some(failure) };
+            }
+            count += 1;
+        }
+        StoredPrefix { count, failure: None }
     }
 
     async fn request(&self, pattern: Pattern, message: Message, timeout: Duration) -> Result<RpcResponse, Failure> {

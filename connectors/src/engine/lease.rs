@@ -125,6 +125,10 @@ impl Target for FencedTarget {
         self.lease.guard(self.target.execute_batch(requests)).await.unwrap_or_else(BatchOutcome::failed)
     }
 
+    fn strict_batching(&self) -> Batching {
+        self.target.strict_batching()
+    }
+
     fn unordered_batching(&self) -> Batching {
         self.target.unordered_batching()
     }

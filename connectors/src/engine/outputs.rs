@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::job::{Job, Payload};
-use super::scheduler::confirmed_first;
+use super::scheduler::{Batches, confirmed_first};
 use super::turns::{self, Turn};
 use crate::middleware::Chain;
 use crate::source::IDEMPOTENCY_KEY_TAG;
@@ -79,7 +79,7 @@ fn requests(
 /// One attempt at a scheduler's messages.
 pub(super) struct Attempt<'a, P> {
     chain: &'a Chain,
-    batching: Batching,
+    batches: Batches,
     /// Whether there are several messages, which succeed or fail independently.
     is_unordered: bool,
     jobs: &'a mut Vec<Job<P>>,
@@ -110,11 +110,11 @@ struct Output {
 }
 
 impl<'a, P: Payload> Attempt<'a, P> {
-    pub(super) fn new(chain: &'a Chain, batching: Batching, jobs: &'a mut Vec<Job<P>>, turn: Option<Turn>) -> Self {
+    pub(super) fn new(chain: &'a Chain, batches: Batches, jobs: &'a mut Vec<Job<P>>, turn: Option<Turn>) -> Self {
         Self {
             chain,
-            batching,
-            is_unordered: jobs.len() > 1 && chain.has_unordered_batches(),
+            batches,
+            is_unordered: jobs.len() > 1 && batches.are_unordered,
             tallies: Vec::with_capacity(jobs.len()),
             pending: VecDeque::with_capacity(jobs.len()),
             jobs,
@@ -193,7 +193,7 @@ impl<'a, P: Payload> Attempt<'a, P> {
                 }
             }
             self.tallies.push(tally);
-            let is_full = self.pending.len() >= self.batching.max_messages || bytes >= self.batching.max_bytes;
+            let is_full = self.pending.len() >= self.batches.size.max_messages || bytes >= self.batches.size.max_bytes;
             if is_full || self.reservation.is_some() {
                 break;
             }
@@ -205,7 +205,7 @@ impl<'a, P: Payload> Attempt<'a, P> {
     /// halving down to one output.
     async fn send(&mut self) -> BatchOutcome {
         let is_alone = self.jobs.len() == 1;
-        let mut max_outputs = self.batching.max_messages;
+        let mut max_outputs = self.batches.size.max_messages;
         while !self.pending.is_empty() {
             let count = self.fitting(max_outputs);
             let is_single = is_alone && count == 1;
@@ -250,7 +250,7 @@ impl<'a, P: Payload> Attempt<'a, P> {
         let mut bytes = 0;
         let fits = |output: &&Output| {
             bytes += output.request.message.body.len();
-            bytes <= self.batching.max_bytes
+            bytes <= self.batches.size.max_bytes
         };
         self.pending.iter().take(max_outputs).take_while(fits).count().max(1)
     }
@@ -270,7 +270,7 @@ impl<'a, P: Payload> Attempt<'a, P> {
     /// Sends the next outputs in one call. The outcome has only the failure.
     async fn send_batch(&mut self, count: usize) -> BatchOutcome {
         let requests = self.pending.iter().take(count).map(|output| output.request.clone()).collect();
-        if !self.chain.has_unordered_batches() {
+        if !self.batches.are_unordered {
             let mut outcome = self.chain.execute_batch(requests).await;
             for response in std::mem::take(&mut outcome.confirmed).into_iter().take(count) {
                 let Some(Output { job, index, .. }) = self.pending.pop_front() else { break };

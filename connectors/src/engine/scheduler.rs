@@ -50,6 +50,14 @@ pub(super) struct Schedule {
     pub(super) calls_in_order: bool,
 }
 
+/// The batches that the target gets from a source.
+#[derive(Clone, Copy)]
+pub(super) struct Batches {
+    pub(super) size: Batching,
+    /// Whether their messages succeed or fail independently.
+    pub(super) are_unordered: bool,
+}
+
 /// The end of a message's attempts.
 pub(super) enum Verdict {
     Confirmed(Response),
@@ -65,7 +73,7 @@ pub(super) struct Scheduler<P> {
     state: Arc<State>,
     concurrency: usize,
     resumes_in_order: bool,
-    batching: Batching,
+    batches: Batches,
     transform: Option<Arc<Transform>>,
     /// For the attempts with a transform, if they must call the target in order.
     turns: Option<Turns>,
@@ -104,7 +112,7 @@ impl<P: Payload> Scheduler<P> {
             state: Arc::clone(state),
             concurrency: schedule.concurrency,
             resumes_in_order: schedule.resumes_in_order,
-            batching: schedule.batching,
+            batches: Batches { size: schedule.batching, are_unordered: chain.has_unordered_batches(&schedule.order) },
             transform: schedule.transform,
             turns: schedule.calls_in_order.then(Turns::default),
             backlog: Backlog::new(schedule.order, schedule.batching),
@@ -172,14 +180,14 @@ impl<P: Payload> Scheduler<P> {
     fn attempt(&mut self, mut jobs: Vec<Job<P>>) -> BoxFuture<'static, Attempt<P>> {
         let chain = Arc::clone(&self.chain);
         let number = self.next_request;
-        let Some(transform) = self.transform.clone() else { return attempt(chain, number, jobs).boxed() };
+        let batches = self.batches;
+        let Some(transform) = self.transform.clone() else { return attempt(chain, batches, number, jobs).boxed() };
         let binding = Arc::clone(&self.binding);
-        let batching = self.batching;
         let turn = OptionFuture::from(self.turns.as_mut().map(Turns::next));
         Box::pin(async move {
             let turn = turn.await;
             let (outcome, is_accepted) =
-                outputs::Attempt::new(&chain, batching, &mut jobs, turn).run(&binding, &transform).await;
+                outputs::Attempt::new(&chain, batches, &mut jobs, turn).run(&binding, &transform).await;
             Attempt { number, jobs, outcome, is_accepted }
         })
     }
@@ -484,7 +492,7 @@ impl<P: Payload> Scheduler<P> {
     }
 }
 
-async fn attempt<P: Payload>(chain: Arc<Chain>, number: u64, mut jobs: Vec<Job<P>>) -> Attempt<P> {
+async fn attempt<P: Payload>(chain: Arc<Chain>, batches: Batches, number: u64, mut jobs: Vec<Job<P>>) -> Attempt<P> {
     let outcome = if let [job] = jobs.as_mut_slice() {
         match job.payload.request() {
             Ok(request) => chain.resume(request, &mut job.progress).await.into(),
@@ -493,7 +501,7 @@ async fn attempt<P: Payload>(chain: Arc<Chain>, number: u64, mut jobs: Vec<Job<P
     } else {
         let requests: Result<Vec<_>, _> = jobs.iter().map(|job| job.payload.request()).collect();
         match requests {
-            Ok(requests) if chain.has_unordered_batches() => {
+            Ok(requests) if batches.are_unordered => {
                 confirmed_first(&mut jobs, chain.execute_unordered(requests).await)
             }
             Ok(requests) => chain.execute_batch(requests).await,

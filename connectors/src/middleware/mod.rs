@@ -118,14 +118,23 @@ impl Chain {
 
     /// Returns the batches to form. A rate limit spaces messages evenly, so it rules out those that only save time.
     pub(crate) fn batching(&self, order: &Order) -> Batching {
-        let is_unordered = *order == Order::Unordered && self.has_unordered_batches();
-        let batching = if is_unordered { self.target.unordered_batching() } else { self.target.batching() };
+        let batching = if self.has_strict_batches(order) {
+            self.target.strict_batching()
+        } else if *order == Order::Unordered && self.has_unordered_batches(order) {
+            self.target.unordered_batching()
+        } else {
+            self.target.batching()
+        };
         if self.rate.is_limited() && batching.max_age.is_zero() { Batching::NONE } else { batching }
     }
 
-    /// Returns whether batches go to [`execute_unordered`](Self::execute_unordered).
-    pub(crate) fn has_unordered_batches(&self) -> bool {
-        self.target.unordered_batching() != Batching::NONE
+    /// Returns whether the batches of a source with this order go to [`execute_unordered`](Self::execute_unordered).
+    pub(crate) fn has_unordered_batches(&self, order: &Order) -> bool {
+        self.target.unordered_batching() != Batching::NONE && !self.has_strict_batches(order)
+    }
+
+    fn has_strict_batches(&self, order: &Order) -> bool {
+        *order == Order::Strict && self.target.strict_batching() != Batching::NONE
     }
 
     /// Executes several requests in one call of the target.

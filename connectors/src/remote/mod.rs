@@ -3,6 +3,7 @@
 //! It uses KubeMQ's public API, so the remote broker may be any implementation. A broken connection is reopened by the
 //! next call. Open streams end, and the binding restarts.
 
+mod in_order;
 mod offset;
 mod queue;
 mod stored;
@@ -15,16 +16,19 @@ use kubemq_proto::kubemq::kubemq_client::KubemqClient;
 use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::{EventsStoreType, SubscribeType};
 use kubemq_proto::kubemq::{self as wire, Event, EventReceive, QueueMessage, QueueMessagePolicy, Subscribe};
-use kubemq_runtime::{Runtime, chain};
+use kubemq_runtime::{Instant, Runtime, chain};
+use parking_lot::Mutex;
+use tonic::client::Grpc;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Status, Streaming};
 
+pub use self::in_order::{ENQUEUE_IN_ORDER, STORE_EVENTS_IN_ORDER};
 use crate::broker::{
     Broker, IncomingMessage, LocalBroker, Pattern, Policy, PubSubSubscriber, ReplyTo, RpcResponse, Start,
-    StoredConsumer, Subscription,
+    StoredConsumer, StoredPrefix, Subscription,
 };
 use crate::{Failure, Message, Values};
 
@@ -36,11 +40,16 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The keepalive ping interval on an idle connection, and the timeout for the ping's response.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-type GrpcClient = KubemqClient<InterceptedService<Channel, Token>>;
+type Transport = InterceptedService<Channel, Token>;
+type GrpcClient = KubemqClient<Transport>;
 
 /// A client of a remote broker.
 pub struct Remote {
     client: GrpcClient,
+    /// The same connection, for the methods that the generated client does not have.
+    grpc: Grpc<Transport>,
+    /// When the last of their calls failed.
+    batch_failed_at: Mutex<Option<Instant>>,
     address: String,
     name: String,
     binding: Arc<str>,
@@ -65,10 +74,12 @@ impl Remote {
         let token = values.optional("auth_token").map(str::parse).transpose();
         let token = token
             .map_err(|_| Failure::permanent("`auth_token` contains characters that cannot be sent in a header"))?;
-        let channel = endpoint(values)?.connect_lazy();
-        let client = KubemqClient::with_interceptor(channel, Token(token));
+        let transport = InterceptedService::new(endpoint(values)?.connect_lazy(), Token(token));
+        let client = KubemqClient::new(transport.clone());
         Ok(Self {
             client: client.max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES),
+            grpc: Grpc::new(transport),
+            batch_failed_at: Mutex::default(),
             address: values.text("address").to_owned(),
             name: name.to_owned(),
             binding,
@@ -88,6 +99,14 @@ impl Remote {
             Ok(Err(status)) => Err(classify_status(&status)),
             Err(_) => Err(Failure::unavailable("the remote broker did not respond in time")),
         }
+    }
+
+    /// Converts a message to send. It is from this client unless it names another.
+    fn queue_message(&self, message: Message, policy: &Policy) -> QueueMessage {
+        let Message { id, channel, client, metadata, body, tags, .. } = message;
+        let client_id = if client.is_empty() { self.name.clone() } else { client };
+        let policy = (*policy != Policy::default()).then(|| to_wire(policy));
+        QueueMessage { message_id: id, client_id, channel, metadata, body, tags, policy, ..QueueMessage::default() }
     }
 
     fn subscribe_to(&self, kind: SubscribeType, subscription: &Subscription) -> Subscribe {
@@ -141,30 +160,23 @@ fn endpoint(values: &Values) -> Result<Endpoint, Failure> {
 #[async_trait]
 impl Broker for Remote {
     async fn send(&self, pattern: Pattern, message: Message, policy: &Policy) -> Result<(), Failure> {
-        let Message { id, channel, client, metadata, body, tags, .. } = message;
-        let client_id = if client.is_empty() { self.name.clone() } else { client };
+        let message = self.queue_message(message, policy);
         let mut client = self.client.clone();
         let error = if pattern == Pattern::Queue {
-            let policy = (*policy != Policy::default()).then(|| to_wire(policy));
-            let message = QueueMessage {
-                message_id: id,
-                client_id,
-                channel,
-                metadata,
-                body,
-                tags,
-                policy,
-                ..QueueMessage::default()
-            };
             let result = self.call(Duration::ZERO, client.send_queue_message(message)).await?;
             if result.is_error { Some(result.error) } else { None }
         } else {
             let store = pattern == Pattern::EventsStore;
-            let event = Event { event_id: id, client_id, channel, metadata, body, store, tags };
+            let QueueMessage { message_id, client_id, channel, metadata, body, tags, .. } = message;
+            let event = Event { event_id: message_id, client_id, channel, metadata, body, store, tags };
             let result = self.call(Duration::ZERO, client.send_event(event)).await?;
             if result.sent { None } else { Some(result.error) }
         };
         error.map_or(Ok(()), |error| Err(classify_error(&error)))
+    }
+
+    async fn store_in_order(&self, pattern: Pattern, messages: Vec<(Message, Policy)>) -> StoredPrefix {
+        self.send_prefix(pattern, messages).await
     }
 
     async fn request(&self, pattern: Pattern, message: Message, timeout: Duration) -> Result<RpcResponse, Failure> {

@@ -13,6 +13,7 @@ mod prefetched;
 mod saved_state;
 mod single_node;
 mod starts;
+mod strict;
 mod transform;
 
 use kubemq_tests::api::Api;

@@ -23,7 +23,7 @@ async fn a_binding_on_a_follower_obeys_purges_removals_and_priorities() {
     api.ok("PUT", "/rules/queues/q", &json!({"spec": {"priorityBy": "tags.p"}})).await;
     api.ok("PUT", "/rules/queues/out", &json!({"spec": {"maxMessages": 1}})).await;
     let mut source = endpoint("queue", "q");
-    source["properties"]["batch_size"] = 8.into();
+    source["properties"]["batch_size"] = 4.into();
     bind(&api, "b", json!({"source": source, "target": endpoint("queue", "out")})).await;
 
     let leader = cluster.leader().await;

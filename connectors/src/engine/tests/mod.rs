@@ -5,6 +5,7 @@ mod lookahead;
 mod outages;
 mod queue_rules;
 mod redriven;
+mod strict;
 mod transform;
 mod unordered;
 
@@ -107,6 +108,34 @@ fn section(pairs: &[(&str, &str)]) -> Tree {
     Tree::Section(pairs.iter().map(entry).collect())
 }
 
+/// Returns the worker of a binding that reads channel `in`.
+fn worker(memory: &MemoryBroker, kind: &str, settings: &[(&str, &str)]) -> Arc<Worker> {
+    let part = |name: &str, tree| Entry { name: name.to_owned(), line: 1, tree };
+    let endpoint = |kind: &str, properties| {
+        Tree::Section(vec![part("kind", Tree::Value(kind.to_owned())), part("properties", properties)])
+    };
+    let Tree::Section(mut entries) = section(settings) else { unreachable!() };
+    entries.push(part("name", Tree::Value("b".to_owned())));
+    entries.push(part("source", endpoint(kind, section(&[("channel", "in")]))));
+    entries.push(part("target", endpoint("echo", section(&[]))));
+    let resolver = ValueResolver::new(BTreeMap::new(), PathBuf::new());
+    let binding = config::read(&Tree::List(vec![Tree::Section(entries)]), &ECHO_ONLY, &resolver).unwrap().remove(0);
+    Worker::new(binding, Arc::new(memory.clone()))
+}
+
+/// Forwards a worker's source to `target` instead of its own.
+fn spawn_forwarding(
+    worker: &Arc<Worker>,
+    target: Arc<dyn Target>,
+    stop: &CancellationToken,
+) -> JoinHandle<Result<(), Failure>> {
+    let binding = &worker.binding;
+    let chain = Arc::new(Chain::new(&binding.name, &binding.properties, Arc::clone(&worker.metrics), target));
+    let worker = Arc::clone(worker);
+    let stop = stop.clone();
+    tokio::spawn(async move { worker.forward(0, &chain, &stop).await })
+}
+
 struct Harness {
     memory: MemoryBroker,
     target: Arc<ScriptedTarget>,
@@ -139,17 +168,7 @@ impl Harness {
         script: ResponseScript,
         batching: Batching,
     ) -> Self {
-        let part = |name: &str, tree| Entry { name: name.to_owned(), line: 1, tree };
-        let endpoint = |kind: &str, properties| {
-            Tree::Section(vec![part("kind", Tree::Value(kind.to_owned())), part("properties", properties)])
-        };
-        let Tree::Section(mut entries) = section(settings) else { unreachable!() };
-        entries.push(part("name", Tree::Value("b".to_owned())));
-        entries.push(part("source", endpoint(kind, section(&[("channel", "in")]))));
-        entries.push(part("target", endpoint("echo", section(&[]))));
-        let resolver = ValueResolver::new(BTreeMap::new(), PathBuf::new());
-        let binding = config::read(&Tree::List(vec![Tree::Section(entries)]), &ECHO_ONLY, &resolver).unwrap().remove(0);
-        let worker = Worker::new(binding, Arc::new(memory.clone()));
+        let worker = worker(&memory, kind, settings);
         let target = Arc::new(ScriptedTarget {
             script,
             latency,
@@ -161,15 +180,8 @@ impl Harness {
             done: Mutex::default(),
         });
         let stop = CancellationToken::new();
-        let binding = Arc::clone(&worker.binding);
-        let metrics = Arc::clone(&worker.metrics);
-        let chain = Chain::new(&binding.name, &binding.properties, metrics, Arc::clone(&target) as Arc<dyn Target>);
-        let forwarding = {
-            let worker = Arc::clone(&worker);
-            let stop = stop.clone();
-            async move { worker.forward(0, &Arc::new(chain), &stop).await }
-        };
-        Self { memory, target, worker, stop, task: tokio::spawn(forwarding) }
+        let task = spawn_forwarding(&worker, Arc::clone(&target) as Arc<dyn Target>, &stop);
+        Self { memory, target, worker, stop, task }
     }
 
     fn done(&self) -> Vec<String> {

@@ -69,11 +69,36 @@ impl Api<'_> {
         }
         let published = self.0.send_all_routed(batch.messages.into_iter().map(Enqueue::from)).await;
         published.iter().try_for_each(require_leader)?;
-        let have_errors = published.iter().any(|published| published.result.is_err());
-        Ok(Ok(Sent::new(published, |published| {
-            let results = published.into_iter().map(send_result).collect();
-            QueueMessagesBatchResponse { batch_id: batch.batch_id, results, have_errors }
-        })))
+        Ok(Ok(Sent::new(published, |published| batch_response(batch.batch_id, published))))
+    }
+
+    /// Stores a prefix of a batch as messages of this kind, for a bridge in strict order. The response has the results
+    /// of [`Session::store_in_order`]. A routed message is the only one of its call.
+    ///
+    /// # Errors
+    ///
+    /// As [`Api::send`].
+    pub async fn store_in_order(
+        self,
+        kind: Kind,
+        batch: QueueMessagesBatchRequest,
+    ) -> Result<QueueMessagesBatchResponse, Unavailable> {
+        let session = self.0;
+        let mut messages: Vec<Enqueue> = batch.messages.into_iter().map(Enqueue::from).collect();
+        let is_routed = messages.first().is_some_and(|first| session.routing().is_route(&first.message.channel));
+
+        let published = if !is_routed {
+            session.store_in_order(kind, messages).await
+        } else if kind == Kind::Queue {
+            session.send_all_routed([messages.swap_remove(0)]).await
+        } else {
+            let event = messages.swap_remove(0).message;
+            let id = event.id.clone();
+            vec![session.route_event(kind, event).await.unwrap_or_else(|error| Published { id, result: Err(error) })]
+        };
+
+        published.iter().try_for_each(require_leader)?;
+        Ok(batch_response(batch.batch_id, published))
     }
 
     /// Receives or peeks. An invalid request is reported in the response. Also returns the memory reservation, to be
@@ -178,6 +203,12 @@ pub(super) fn require_leader(published: &Published) -> Result<(), Unavailable> {
         Err(Error::Unavailable(unavailable)) => Err(unavailable.clone()),
         _ => Ok(()),
     }
+}
+
+fn batch_response(batch_id: String, published: Vec<Published>) -> QueueMessagesBatchResponse {
+    let have_errors = published.iter().any(|published| published.result.is_err());
+    let results = published.into_iter().map(send_result).collect();
+    QueueMessagesBatchResponse { batch_id, results, have_errors }
 }
 
 pub(super) fn send_result(Published { id, result }: Published) -> SendQueueMessageResult {

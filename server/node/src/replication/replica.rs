@@ -359,6 +359,11 @@ impl Replica {
         self.0.outbox.submit(operations, COMMON, LeaderScope::Any)
     }
 
+    /// Like [`Replica::submit`], but in one batch whatever their size, so that nothing is applied between them.
+    pub(crate) fn submit_together(&self, operations: Vec<Bytes>) -> Submitted {
+        self.0.outbox.submit_together(operations)
+    }
+
     /// Submits operations that are based on this node's view as the leader. They fail instead of being queued for
     /// another leader.
     pub fn propose(&self, operations: Vec<Bytes>) -> Submitted {

@@ -2,6 +2,7 @@
 
 mod encoded;
 pub(crate) mod fan_out;
+mod in_order;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use self::fan_out::FanOut;
 use super::arrival::{PublishPlan, limits_under, millis};
 use super::notices::Rejected;
 use super::traces::ActiveSpan;
-use super::{Enqueue, Error, Gateway, IdempotencyKey, Message, Session, Unavailable, validate};
+use super::{Enqueue, Error, Gateway, IdempotencyKey, Message, Session, Submitted, Unavailable, validate};
 use crate::pubsub::Publisher;
 use crate::types::codec::{EventRecord, QueueRecord};
 use crate::types::rules::Settings;
@@ -78,6 +79,8 @@ pub struct Producer<'a> {
     routed_index: Option<usize>,
     /// The memory that the copies of routed messages use until the batch is submitted.
     copy_memory: Vec<OwnedSemaphorePermit>,
+    /// The size of the largest queue message so far, if none may overtake a rejected one.
+    largest_in_order: Option<u64>,
 }
 
 /// The results of messages that are submitted together.
@@ -117,6 +120,7 @@ impl<'a> Producer<'a> {
             generated_id: None,
             routed_index: None,
             copy_memory: Vec::new(),
+            largest_in_order: None,
         }
     }
 
@@ -156,7 +160,7 @@ impl<'a> Producer<'a> {
         if message.message.id.is_empty() {
             message.message.id = self.generated_id.clone().unwrap_or_else(|| id::nuid(&session.runtime().random));
         }
-        let plan = match plan {
+        let mut plan = match plan {
             Ok(plan) => plan,
             Err(error) => {
                 let Message { channel, client, id, .. } = &message.message;
@@ -187,6 +191,7 @@ impl<'a> Producer<'a> {
             session.gateway.0.notices.rejected_send(Kind::Queue, &rejected, &error);
             return Err((record.message_id, error));
         }
+        self.keep_behind_larger(&mut plan, bytes as u64);
         self.batch.sent.add(session.gateway.traffic(), Kind::Queue, name.as_str(), &record.client_id, bytes);
         let operation = self.buffer.encode_publish(Kind::Queue, &name, &plan, bytes, |out| record.encode_raw(out));
         self.accept(record.message_id, operation, Kind::Queue, plan.expiration);
@@ -340,18 +345,23 @@ impl<'a> Producer<'a> {
     /// Submits the batch of a unary call, and returns its results.
     pub(super) async fn commit(mut self) -> Vec<Published> {
         let gateway = &self.session.gateway;
+        let outcomes = self.submit(|operations| gateway.replica().submit(operations)).await;
+        self.batch.finish(gateway, outcomes)
+    }
+
+    /// Passes the operations to `submit` once the outbox has capacity and a leader, and returns their outcomes.
+    async fn submit(&mut self, submit: impl FnOnce(Vec<Bytes>) -> Submitted) -> Result<Vec<Outcome>, Unavailable> {
         if self.operations.is_empty() {
-            return self.batch.finish(gateway, Ok(Vec::new()));
+            return Ok(Vec::new());
         }
+
+        let gateway = &self.session.gateway;
         gateway.wait_for_capacity().await;
         // Wait for a leader before submitting, so that a caller that cancels meanwhile has sent nothing.
-        let available = gateway.replica().leadership().available().await;
-        let (operations, batch) = self.take_batch();
-        let outcomes = match available {
-            Ok(()) => gateway.replica().submit(operations).await,
-            Err(unavailable) => Err(unavailable),
-        };
-        batch.finish(gateway, outcomes)
+        gateway.replica().leadership().available().await?;
+
+        self.copy_memory.clear();
+        submit(std::mem::take(&mut self.operations)).await
     }
 
     /// Returns the operations to submit and their pending results, and starts a new batch.

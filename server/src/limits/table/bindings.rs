@@ -88,7 +88,7 @@ pub(super) static LIMITS: &[Limit] = &[
     },
     Limit {
         value: Fixed(Count(kubemq_connectors::Batching::WAITING.max_messages as u64)),
-        what: "messages that a binding sends to a database or cache in one batch",
+        what: "messages that a binding sends to a database, cache or channel in one batch",
         reached: "further messages go into the next batch",
         metric: "kubemq_queue_inflight",
         test: "waiting_messages_form_batches_and_a_lone_one_is_not_delayed",

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use futures_util::future::poll_fn;
 use kubemq_connectors::broker::{
     Broker, FencedBroker, IncomingMessage, LocalBroker, Pattern, Policy, PortSettings, PubSubSubscriber, ReplyTo,
-    RpcResponse, Start, StoredConsumer, Subscription, TokenRequirements, Verifier,
+    RpcResponse, Start, StoredConsumer, StoredPrefix, Subscription, TokenRequirements, Verifier,
 };
 use kubemq_connectors::dead_letter::DeadLetter;
 use kubemq_connectors::saved_value::{SavedValue, ValueKey};
@@ -223,6 +223,18 @@ impl Broker for Client {
             messages.into_iter().map(|(message, policy)| queue_message(self.outgoing(message), &policy)).collect();
         let all = self.session.send_all(messages).await;
         all.into_iter().map(|published| published.result.map(drop).map_err(classify_stored)).collect()
+    }
+
+    async fn store_in_order(&self, pattern: Pattern, messages: Vec<(Message, Policy)>) -> StoredPrefix {
+        if let Err(failure) = self.check_in_service() {
+            return StoredPrefix { count: 0, failure: Some(failure) };
+        }
+
+        let messages: Vec<Enqueue> =
+            messages.into_iter().map(|(message, policy)| queue_message(self.outgoing(message), &policy)).collect();
+        let mut results = self.session.store_in_order(pattern, messages).await;
+        let error = results.pop_if(|last| last.result.is_err()).and_then(|last| last.result.err());
+        StoredPrefix { count: results.len(), failure: error.map(classify_stored) }
     }
 
     async fn send_dead_letter(&self, dead_letter: DeadLetter, policy: &Policy) -> Result<(), Failure> {

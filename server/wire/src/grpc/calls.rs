@@ -22,6 +22,7 @@ use super::UnwrittenResponses;
 use super::framed::FramedResponses;
 use super::incoming::{KeptMemory, MessageReader, Rules, UploadTurns};
 use super::outgoing::{PendingAck, SendingBody};
+use super::queues::InOrder;
 use super::subscription::WriteTrackingBody;
 use crate::admission::elements::RepeatedFields;
 use crate::admission::{Admission, IncomingCall, MAX_CONTROL_REQUEST_BYTES};
@@ -63,6 +64,7 @@ impl Calls {
     async fn run(self, request: Request<Body>) -> Result<Response<Body>, Rejection> {
         let Self { admission, routes, max_message_bytes, turns } = self;
         let (mut parts, body) = request.into_parts();
+        InOrder::route(&mut parts);
         let path = parts.uri.path();
         let method = path.strip_prefix(SERVICE_PATH);
         let is_public = PUBLIC_PATHS.iter().any(|open| path == *open || open.ends_with('/') && path.starts_with(open));

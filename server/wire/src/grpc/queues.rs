@@ -1,11 +1,15 @@
 //! The unary queue calls.
 
+use kubemq_connectors::Pattern;
+use kubemq_connectors::remote::{ENQUEUE_IN_ORDER, STORE_EVENTS_IN_ORDER};
 use kubemq_node::session::{ResponseLimit, Session};
 use kubemq_proto::kubemq::{
     AckAllQueueMessagesRequest, AckAllQueueMessagesResponse, QueueMessage, QueueMessagesBatchRequest,
     QueueMessagesBatchResponse, ReceiveQueueMessagesRequest, ReceiveQueueMessagesResponse, SendQueueMessageResult,
 };
 use kubemq_proto::strings::Rejection;
+use tonic::codegen::http::Uri;
+use tonic::codegen::http::request::Parts;
 use tonic::{Request, Response};
 
 use super::outgoing::PendingAck;
@@ -26,6 +30,25 @@ const LIBRARIES: [(&str, Option<&str>); 6] = [
     ("grpc-dotnet", None),
 ];
 
+/// Marks a batch that a bridge sends in strict order, with the pattern of its messages.
+#[derive(Clone, Copy)]
+pub(super) struct InOrder(Pattern);
+
+impl InOrder {
+    /// Turns a call of a method for such batches into a marked `SendQueueMessagesBatch`, whose messages, limits and
+    /// metrics it shares. KubeMQ's service definition does not have these methods.
+    pub(super) fn route(call: &mut Parts) {
+        let pattern = match call.uri.path() {
+            ENQUEUE_IN_ORDER => Pattern::Queue,
+            STORE_EVENTS_IN_ORDER => Pattern::EventsStore,
+            _ => return,
+        };
+
+        call.uri = Uri::from_static("/kubemq.kubemq/SendQueueMessagesBatch");
+        call.extensions.insert(Self(pattern));
+    }
+}
+
 pub(crate) async fn send(mut request: Request<QueueMessage>) -> RpcResult<SendQueueMessageResult> {
     let result = session(&mut request)?.kubemq().send_detailed(request.into_inner()).await;
     result.map(duplicates::respond).map_err(unavailable)
@@ -34,7 +57,13 @@ pub(crate) async fn send(mut request: Request<QueueMessage>) -> RpcResult<SendQu
 pub(crate) async fn send_batch(
     mut request: Request<QueueMessagesBatchRequest>,
 ) -> RpcResult<QueueMessagesBatchResponse> {
-    let result = session(&mut request)?.kubemq().send_batch_detailed(request.into_inner()).await;
+    let session = session(&mut request)?;
+    if let Some(InOrder(pattern)) = request.extensions_mut().remove() {
+        let result = Box::pin(session.kubemq().store_in_order(pattern, request.into_inner())).await;
+        return result.map(Response::new).map_err(unavailable);
+    }
+
+    let result = session.kubemq().send_batch_detailed(request.into_inner()).await;
     Ok(duplicates::respond(result.map_err(unavailable)??))
 }
 

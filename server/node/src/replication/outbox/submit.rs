@@ -34,14 +34,23 @@ impl Outbox {
         Submitted { chunks, outcomes: Vec::new() }
     }
 
+    /// Queues `operations` for one batch. The caller keeps them near the limits of a batch.
+    pub(crate) fn submit_together(self: &Arc<Self>, operations: Vec<Bytes>) -> Submitted {
+        self.submit_chunk(operations, LeaderScope::Any)
+    }
+
     /// Returns a future that completes when everything submitted earlier in the common lane is applied.
     pub(crate) fn applied(self: &Arc<Self>) -> Submitted {
+        self.submit_chunk(Vec::new(), LeaderScope::Current)
+    }
+
+    fn submit_chunk(self: &Arc<Self>, operations: Vec<Bytes>, scope: LeaderScope) -> Submitted {
         let mut chunks = SubmissionChunks::default();
         let (responder, receiver) = oneshot::channel();
         chunks.push(receiver);
-        let marker =
-            Submission { operations: Vec::new(), bytes: 0, responder, scope: LeaderScope::Current, deadline: None };
-        self.enqueue(marker, COMMON);
+
+        let bytes = operations.iter().map(Bytes::len).sum();
+        self.enqueue(Submission { operations, bytes, responder, scope, deadline: None }, COMMON);
         Submitted { chunks, outcomes: Vec::new() }
     }
 
