@@ -249,12 +249,12 @@ pub trait Broker: Send + Sync + 'static {
     /// [`Failure`] if the message was not sent. If the broker is unavailable, the outcome is unknown.
     async fn send(&self, pattern: Pattern, message: Message, policy: &Policy) -> Result<(), Failure>;
 
-    /// Sends queue messages that name no client, each with its policy, and returns the result of each as
-    /// [`send`](Broker::send) would. The local broker stores them in order, with one commit.
-    async fn enqueue_all(&self, messages: Vec<(Message, Policy)>) -> Vec<Result<(), Failure>> {
+    /// Sends queue messages or stored events that name no client, each with its policy, and returns the result of each
+    /// as [`send`](Broker::send) would. The local broker stores them in order, with one commit.
+    async fn store_all(&self, pattern: Pattern, messages: Vec<(Message, Policy)>) -> Vec<Result<(), Failure>> {
         let mut results = Vec::with_capacity(messages.len());
         for (message, policy) in messages {
-            results.push(self.send(Pattern::Queue, message, &policy).await);
+            results.push(self.send(pattern, message, &policy).await);
         }
         results
     }

@@ -95,7 +95,7 @@ impl Channel {
         Self { path_broker, keeps_client_id, ..self }
     }
 
-    /// Marks the channel as one of the local broker, which stores a batch of queue messages with one commit.
+    /// Marks the channel as one of the local broker, which stores a batch of messages with one commit.
     pub(crate) fn in_local_broker(self) -> Self {
         Self { is_local: true, ..self }
     }
@@ -109,11 +109,6 @@ impl Channel {
     fn batched_channel(&self) -> Option<&Template> {
         let takes_batches = self.pattern.is_stored() && !self.keeps_client_id;
         self.names.first().filter(|_| takes_batches && self.names.len() == 1)
-    }
-
-    /// Returns the name of the one queue that takes unordered batches, if there is one.
-    fn batched_queue(&self) -> Option<&Template> {
-        self.batched_channel().filter(|_| self.is_local && self.pattern == Pattern::Queue)
     }
 
     /// Returns whether a message would loop if it were sent to its channel, and so must be dropped.
@@ -228,8 +223,8 @@ impl Channel {
         Ok(response)
     }
 
-    /// Sends messages to a queue of the local broker with one commit.
-    async fn enqueue_all(&self, name: &Template, requests: &[Request]) -> Vec<Result<Response, Failure>> {
+    /// Sends messages to a channel of the local broker with one commit.
+    async fn store_all(&self, name: &Template, requests: &[Request]) -> Vec<Result<Response, Failure>> {
         let mut messages = Vec::with_capacity(requests.len());
         let mut sent = Vec::with_capacity(requests.len());
         let prepare = |(index, request): (usize, &Request)| {
@@ -243,7 +238,7 @@ impl Channel {
             Ok(response)
         };
         let mut results: Vec<Result<Response, Failure>> = requests.iter().enumerate().map(prepare).collect();
-        let mut stored = self.broker.enqueue_all(messages).await.into_iter();
+        let mut stored = self.broker.store_all(self.pattern, messages).await.into_iter();
         for (index, is_fixed) in sent {
             let unconfirmed = || Err(Failure::unavailable("the broker did not confirm the message"));
             if let Err(failure) = stored.next().unwrap_or_else(unconfirmed) {
@@ -332,16 +327,16 @@ impl Target for Channel {
     }
 
     fn unordered_batching(&self) -> Batching {
-        if self.batched_queue().is_some() { Batching::WAITING } else { Batching::NONE }
+        if self.is_local && self.batched_channel().is_some() { Batching::WAITING } else { Batching::NONE }
     }
 
     async fn execute_unordered(&self, requests: &[Request]) -> Vec<Result<Response, Failure>> {
-        match self.batched_queue() {
+        match self.batched_channel() {
             // An idempotency key belongs to a call, so such requests cannot share one.
             Some(_) if requests.iter().any(|request| request.metadata.contains_key(IDEMPOTENCY_KEY_TAG)) => {
                 join_all(requests.iter().map(|request| self.execute(request.clone()))).await
             }
-            Some(name) => self.enqueue_all(name, requests).await,
+            Some(name) => self.store_all(name, requests).await,
             None => vec![Err(Failure::permanent("this channel takes no batches")); requests.len()],
         }
     }

@@ -46,16 +46,22 @@ async fn a_backlog_takes_few_commits_and_a_rejected_message_fails_alone() {
     let api = Api::of(&here);
     let source = Client::connect(&here.grpc()).await;
 
-    for (name, pattern, server) in
-        [("a", "queue", &here), ("b", "events-store", &here), ("c", "queue", &there), ("d", "events-store", &there)]
-    {
+    let rows = [
+        ("a", "queue", &here, "strict"),
+        ("b", "events-store", &here, "strict"),
+        ("c", "queue", &there, "strict"),
+        ("d", "events-store", &there, "strict"),
+        ("e", "events-store", &here, "none"),
+    ];
+    for (name, pattern, server, order) in rows {
         // The transform empties one message, which the target then rejects.
         source.fill(name, numbers(COUNT)).await;
         let transform = r#"if .body == 600 then .body = "" end"#;
         let out = format!("{name}.out");
         let target = remote(pattern, &out, &server.grpc());
         let entries_before = server.metric("kubemq_log_entries_total");
-        bind(&api, name, json!({"source": endpoint("queue", name), "target": target, "transform": transform})).await;
+        let spec = json!({"source": endpoint("queue", name), "target": target, "transform": transform, "order": order});
+        bind(&api, name, spec).await;
         wait_for_bodies(&api, &format!("{name}.dead-letters"), &["600"]).await;
         wait_for_bodies(&api, name, &[]).await;
         let entries = server.metric("kubemq_log_entries_total") - entries_before;
@@ -70,6 +76,9 @@ async fn a_backlog_takes_few_commits_and_a_rejected_message_fails_alone() {
             while received.len() < COUNT - 1 {
                 received.push(String::from_utf8(events.next().await.body.into()).unwrap());
             }
+        }
+        if order == "none" {
+            received.sort_by_key(|body| body.parse::<usize>().unwrap());
         }
         let mut expected = numbers(COUNT);
         expected.remove(600);

@@ -158,6 +158,10 @@ impl Client {
         session::Message { id, client, channel, metadata, body, tags }
     }
 
+    fn outgoing_all(&self, messages: Vec<(Message, Policy)>) -> Vec<Enqueue> {
+        messages.into_iter().map(|(message, policy)| queue_message(self.outgoing(message), &policy)).collect()
+    }
+
     fn subscriber(&self, Subscription { channel, group, .. }: &Subscription) -> Subscriber {
         Subscriber { client: self.name.clone(), channel: channel.clone(), group: group.clone() }
     }
@@ -214,14 +218,16 @@ impl Broker for Client {
         published.result.map(|receipt| receipt.is_duplicate).map_err(classify_stored)
     }
 
-    async fn enqueue_all(&self, messages: Vec<(Message, Policy)>) -> Vec<Result<(), Failure>> {
+    async fn store_all(&self, pattern: Pattern, messages: Vec<(Message, Policy)>) -> Vec<Result<(), Failure>> {
         if let Err(failure) = self.check_in_service() {
             return vec![Err(failure); messages.len()];
         }
 
-        let messages: Vec<Enqueue> =
-            messages.into_iter().map(|(message, policy)| queue_message(self.outgoing(message), &policy)).collect();
-        let all = self.session.send_all(messages).await;
+        let messages = self.outgoing_all(messages);
+        let all = match pattern {
+            Pattern::Queue => self.session.send_all(messages).await,
+            _ => self.session.store_events(messages.into_iter().map(|event| event.message).collect()).await,
+        };
         all.into_iter().map(|published| published.result.map(drop).map_err(classify_stored)).collect()
     }
 
@@ -230,9 +236,7 @@ impl Broker for Client {
             return StoredPrefix { count: 0, failure: Some(failure) };
         }
 
-        let messages: Vec<Enqueue> =
-            messages.into_iter().map(|(message, policy)| queue_message(self.outgoing(message), &policy)).collect();
-        let mut results = self.session.store_in_order(pattern, messages).await;
+        let mut results = self.session.store_in_order(pattern, self.outgoing_all(messages)).await;
         let error = results.pop_if(|last| last.result.is_err()).and_then(|last| last.result.err());
         StoredPrefix { count: results.len(), failure: error.map(classify_stored) }
     }
