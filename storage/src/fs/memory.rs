@@ -43,6 +43,8 @@ pub struct Counters {
     pub writes: u64,
     /// Bytes that those calls wrote.
     pub bytes_written: u64,
+    /// Calls of [`File::zero_fill`].
+    pub zero_fills: u64,
     /// Calls of [`File::sync_data`].
     pub syncs: u64,
     /// Calls of [`Disk::sync_dir`].
@@ -557,7 +559,9 @@ impl File for MemoryFile {
 
     async fn zero_fill(&self, _: Range<u64>) -> Result<(), Error> {
         // Nothing to do: unwritten bytes already read as zeros, and every sync is equally fast.
-        self.disk.0.lock().check("write", &self.path)
+        let mut state = self.disk.0.lock();
+        state.counters.zero_fills += 1;
+        state.check("write", &self.path)
     }
 
     async fn set_len(&self, len: u64) -> Result<(), Error> {

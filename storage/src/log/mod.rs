@@ -31,6 +31,7 @@ pub(crate) mod files;
 mod frame;
 mod group;
 mod hard_state;
+mod next_segment;
 pub(crate) mod page_cache;
 mod part_table;
 mod position;

@@ -29,6 +29,7 @@ mod reads;
 mod real;
 mod segments;
 mod writes;
+mod zero_fill;
 
 /// A single-threaded executor. When all tasks are waiting, time jumps to the next timer.
 #[derive(Clone, Default)]

@@ -13,13 +13,13 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_runtime::sync::oneshot;
 use kubemq_runtime::{Instant, OnFailure};
 
-use super::file_manager::{FileJob, SpareSegment};
+use super::file_manager::SpareSegment;
 use super::frame::{Frame, GROUP_HEADER_BYTES, Kind};
 use super::group::{GroupBuilder, GroupFrame, Item, mark};
 use super::hard_state::HardState;
+use super::next_segment::NextSegment;
 use super::position::Sampler;
 use super::queue::Command;
 use super::recovery::{ActiveSegment, SYNC_FAILURE_FILE, SyncFailureMarker, apply_frame};
@@ -35,7 +35,7 @@ const IDLE_MARK_DELAY: Duration = Duration::from_millis(100);
 /// While groups average at most this size, the space ahead of them is filled with zeros first. The first sync of space
 /// that was only preallocated also updates file system metadata, which takes longer than writing a small group.
 const SMALL_GROUP_BYTES: u64 = 24 << 10;
-/// Bytes that are zero-filled at a time.
+/// Bytes of the active segment that are zero-filled at a time, where [`NextSegment`] has not done that.
 pub(super) const ZERO_FILL_BYTES: u64 = 128 << 10;
 
 /// Zeros to pad a write to the end of a page.
@@ -48,7 +48,7 @@ pub(crate) struct LogWriter {
     sequence: u64,
     active: Option<ActiveSegment>,
     newest: u64,
-    spare: Option<oneshot::Receiver<Result<SpareSegment, Error>>>,
+    next: Option<NextSegment>,
     items: VecDeque<Item>,
     /// The moving average of the group size.
     average_group_bytes: u64,
@@ -86,7 +86,7 @@ impl LogWriter {
             sequence,
             active,
             newest,
-            spare: None,
+            next: None,
             items,
             average_group_bytes: 0,
             unmarked_since,
@@ -98,7 +98,7 @@ impl LogWriter {
     /// Serves the queue until all handles to the log are dropped, the log is closed, or the disk fails.
     pub(crate) async fn run(mut self) {
         let _guard = ShutdownGuard(Arc::clone(&self.shared));
-        self.request_spare();
+        self.next = Some(NextSegment::request(&self.shared));
         let mut commands = Vec::new();
         loop {
             match self.wait(&mut commands).await {
@@ -250,10 +250,19 @@ impl LogWriter {
             let range = active.offset.saturating_sub(group.bytes)..active.offset;
             self.shared.record_write(active.number, range);
         }
-        let Some(close) = group.close else { return Ok(false) };
+        let Some(close) = group.close else { return self.prepare_next_segment().map(|()| false) };
         self.reject_all(&Error::Closed);
         close(Ok(()));
         Ok(true)
+    }
+
+    fn prepare_next_segment(&mut self) -> Result<(), Error> {
+        match (&self.active, &mut self.next) {
+            (Some(active), Some(next)) if self.average_group_bytes <= SMALL_GROUP_BYTES => {
+                next.keep_pace(&self.shared, active.offset)
+            }
+            _ => Ok(()),
+        }
     }
 
     fn first_size(&self) -> Option<u64> {
@@ -332,14 +341,14 @@ impl LogWriter {
             offset = 0;
         }
         group.bytes = group.buffers.iter().map(|piece| piece.len() as u64).sum();
-        if active.reused {
+        let end = offset + group.bytes;
+        if active.reused || end < active.prefilled {
             // Pad to a whole page, so that the kernel does not have to read the page's old content.
-            let end = offset + group.bytes;
             group.buffers.push(Bytes::from_static(&ZERO_PAGE).slice(..to_page_end(end)));
         }
         self.average_group_bytes = (7 * self.average_group_bytes + group.bytes) / 8;
         if self.average_group_bytes <= SMALL_GROUP_BYTES {
-            active.zero_fill_after(offset + group.bytes).await?;
+            active.zero_fill_after(end).await?;
         }
         active.file.write_at(offset, &group.buffers).await?;
         let end = active.offset + GROUP_HEADER_BYTES as u64 + group.length;
@@ -456,7 +465,7 @@ impl LogWriter {
     /// Seals the active segment by writing its footer.
     async fn seal(&mut self) -> Result<(), Error> {
         let Some(active) = self.active.take() else { return Ok(()) };
-        let ActiveSegment { number, file, offset, sampler, path, len, reused, zero_filled } = active;
+        let ActiveSegment { number, file, offset, sampler, path, len, reused, prefilled, zero_filled } = active;
         let Sampler { samples, range, truncated_from, parts, rows, .. } = sampler;
         let footer = Footer { range, truncated_from, parts, samples, state: self.state.clone(), ..Footer::default() };
         let mut group = footer.to_group(number, &rows);
@@ -464,8 +473,17 @@ impl LogWriter {
 
         // Keep the position for the sync failure marker, in case the disk fails here.
         let sampler = Sampler::default();
-        self.active =
-            Some(ActiveSegment { number, file: Arc::clone(&file), path, offset, len, reused, zero_filled, sampler });
+        self.active = Some(ActiveSegment {
+            number,
+            file: Arc::clone(&file),
+            path,
+            offset,
+            len,
+            reused,
+            prefilled,
+            zero_filled,
+            sampler,
+        });
         file.write_at(offset, &group.buffers).await?;
         let trailer = segment::trailer(number, offset);
         file.write_at(segment::trailer_at(file.len().await?, end), &[trailer]).await?;
@@ -489,9 +507,8 @@ impl LogWriter {
 
     /// Switches to the next, preallocated segment.
     async fn activate(&mut self) -> Result<(), Error> {
-        let Some(spare) = self.spare.take() else { return Err(Error::Closed) };
-        self.shared.file_jobs.push(FileJob::PreallocateNow);
-        let SpareSegment { number, file, path, len, reused } = spare.await.unwrap_or(Err(Error::Closed))?;
+        let Some(next) = self.next.take() else { return Err(Error::Closed) };
+        let (SpareSegment { number, file, path, len, reused }, prefilled) = next.take(&self.shared).await?;
         let sampler = Sampler::default();
         self.active = Some(ActiveSegment {
             number,
@@ -500,17 +517,12 @@ impl LogWriter {
             offset: SEGMENT_HEADER_BYTES as u64,
             len,
             reused,
-            zero_filled: 0,
+            prefilled,
+            zero_filled: prefilled,
             sampler,
         });
-        self.request_spare();
+        self.next = Some(NextSegment::request(&self.shared));
         Ok(())
-    }
-
-    fn request_spare(&mut self) {
-        let (reply, spare) = oneshot::channel();
-        self.shared.file_jobs.push(FileJob::Preallocate { reply });
-        self.spare = Some(spare);
     }
 
     /// Fails all queued and future commands with `error`.
