@@ -275,6 +275,9 @@ pub enum Rejection {
     /// A consumer group has either native or Kafka members on one channel.
     #[error("the group has Kafka members on this channel; stop them, or use another group")]
     GroupHasKafkaMembers,
+    /// A Kafka producer is about to move the group's offset.
+    #[error("an open Kafka transaction has sent an offset of this group; wait until it ends, or abort it")]
+    OffsetPending,
     /// An operator reset or deleted the offset of a subscriber to stored events.
     #[error("the subscriber's offset was reset; subscribe again to continue at the new offset")]
     OffsetReset,

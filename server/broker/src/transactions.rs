@@ -10,11 +10,12 @@ use std::sync::Arc;
 use crate::effect::OperationError;
 use crate::name::{ChannelId, Name};
 use crate::operation::ProducerEpoch;
+use crate::options::KeyHash;
 use crate::reference::Reference;
 use crate::timer::after;
 
 /// Memory used by an id apart from its name and its topics: the struct and its slots in three trees.
-const ID_BYTES: u64 = 360;
+const ID_BYTES: u64 = 376;
 /// Memory used per channel or partition of a transaction, including what the channel keeps about it.
 const CHANNEL_BYTES: u64 = 160;
 /// Memory used per offset of a transaction, with a group name of typical length.
@@ -146,8 +147,12 @@ pub struct TransactionalId {
     pub last_used: u64,
     /// How its last transaction ended, unless a producer has initialized it since.
     pub last_ending: Option<Ending>,
+    /// The hash of the client id that initialized it last.
+    pub client: KeyHash,
     /// The first topics of the last transaction that had records. They protect the id from other tenants.
     pub topics: Vec<ChannelId>,
+    /// The same for offsets.
+    pub offset_topics: Vec<ChannelId>,
     /// Its open transaction.
     pub open: Option<OpenTransaction>,
 }
@@ -161,7 +166,9 @@ impl TransactionalId {
             timeout_ms: 0,
             last_used: 0,
             last_ending: None,
+            client: KeyHash::default(),
             topics: Vec::new(),
+            offset_topics: Vec::new(),
             open: None,
         }
     }
@@ -173,7 +180,7 @@ impl TransactionalId {
     }
 
     fn index_bytes(&self) -> u64 {
-        let lists = self.name.len() + size_of_val(self.topics.as_slice());
+        let lists = self.name.len() + (self.topics.len() + self.offset_topics.len()) * size_of::<ChannelId>();
 
         ID_BYTES + lists as u64 + self.open.as_ref().map_or(0, OpenTransaction::index_bytes)
     }

@@ -127,7 +127,13 @@ fn transaction_operation(random: &Random, producer: ProducerEpoch, name: Name) -
     let is_set = || random.below(2) == 0;
 
     match random.below(9) {
-        0 | 1 => TransactionOperation::Init { name, timeout_ms: 9, min_id: 0, stated: is_set().then_some(producer) },
+        0 | 1 => TransactionOperation::Init {
+            name,
+            client: KeyHash([1, 2]),
+            timeout_ms: 9,
+            min_id: 0,
+            stated: is_set().then_some(producer),
+        },
         2..5 => TransactionOperation::Begin { producer, connection: 1 },
         5 => TransactionOperation::End { producer, commits: is_set(), connection: 1, applied: 0 },
         6 => TransactionOperation::Abort { producer: producer.id, first_entry: random.below(30), is_timeout: is_set() },

@@ -183,7 +183,14 @@ fn examples() -> Vec<Operation> {
             is_transactional: true,
         })
         .into(),
-        TransactionOperation::Init { name: name("x"), timeout_ms: u32::MAX, min_id: 5, stated: Some(producer) }.into(),
+        TransactionOperation::Init {
+            name: name("x"),
+            client: KeyHash([1, 2]),
+            timeout_ms: u32::MAX,
+            min_id: 5,
+            stated: Some(producer),
+        }
+        .into(),
         TransactionOperation::Begin { producer, connection: u64::MAX }.into(),
         TransactionOperation::End { producer, commits: true, connection: 4, applied: 9 }.into(),
         TransactionOperation::Abort { producer: 8, first_entry: 3, is_timeout: true }.into(),

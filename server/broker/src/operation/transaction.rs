@@ -11,6 +11,7 @@ use crate::codec::{
     take_optional,
 };
 use crate::name::Name;
+use crate::options::KeyHash;
 
 /// One incarnation of a transactional producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub enum TransactionOperation {
     Init {
         /// The transactional id.
         name: Name,
+        /// The hash of the client id by which the policy knows the caller.
+        client: KeyHash,
         /// How long each transaction may stay open, in milliseconds.
         timeout_ms: u32,
         /// The lowest producer id to issue, as in [`KafkaOperation::NewProducer`](super::KafkaOperation::NewProducer).
@@ -93,9 +96,10 @@ impl TransactionOperation {
         };
 
         match self {
-            Self::Init { name, timeout_ms, min_id, stated } => {
+            Self::Init { name, client, timeout_ms, min_id, stated } => {
                 put_head(INIT_TRANSACTIONS, &[(*timeout_ms).into(), *min_id]);
                 put_text(out, name.as_str());
+                client.encode(out);
                 put_optional(out, *stated, ProducerEpoch::encode);
             }
             Self::Begin { producer, connection } => {
@@ -121,6 +125,7 @@ impl TransactionOperation {
                 timeout_ms: take_number_u32(from)?,
                 min_id: take_number(from)?,
                 name: Name::from_bytes(take_bytes(from)?)?,
+                client: KeyHash::decode(from)?,
                 stated: take_optional(from, ProducerEpoch::decode)?,
             },
             BEGIN_TRANSACTION => Self::Begin { connection: take_number(from)?, producer: ProducerEpoch::decode(from)? },

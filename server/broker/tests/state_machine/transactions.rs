@@ -7,8 +7,8 @@ use kubemq_broker::limits::{
     MAX_TRANSACTION_OFFSETS, MAX_TRANSACTION_RANGES, MAX_TRANSACTIONAL_IDS,
 };
 use kubemq_broker::{
-    Append, BatchId, CONTROL_LEVEL, Channel, ChannelId, Effect, Ending, KafkaOperation, Operation, OperationError,
-    Outcome, ProducerEpoch, SetCursor, Start, State, TRANSACTION_LEVEL, TransactionOperation,
+    Append, BatchId, CONTROL_LEVEL, Channel, ChannelId, Effect, Ending, KafkaOperation, KeyHash, Operation,
+    OperationError, Outcome, ProducerEpoch, SetCursor, Start, State, TRANSACTION_LEVEL, TransactionOperation,
 };
 
 use crate::common::Random;
@@ -34,7 +34,7 @@ fn topic(broker: &Broker) -> &Channel {
 }
 
 fn init_operation(id: &str, stated: Option<ProducerEpoch>) -> Operation {
-    TransactionOperation::Init { name: name(id), timeout_ms: 5_000, min_id: 0, stated }.into()
+    TransactionOperation::Init { name: name(id), client: KeyHash([7, 8]), timeout_ms: 5_000, min_id: 0, stated }.into()
 }
 
 fn init(broker: &mut Broker, id: &str, stated: Option<ProducerEpoch>) -> Result<ProducerEpoch, OperationError> {

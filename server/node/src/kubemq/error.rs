@@ -36,6 +36,7 @@ impl From<Error> for Rejection {
             Error::CredentialsExpired => Self::AuthenticationFailed("token is expired".to_owned()),
             Error::AlreadySubscribed => Self::StoreClientRegistered,
             Error::GroupHasKafkaMembers => Self::GroupHasKafkaMembers,
+            Error::OffsetPending => Self::OffsetPending,
             Error::TooManyChannels => Self::TooManyChannels,
             Error::TooManySubscriptions => Self::TooManySubscriptions,
             Error::TooManyRequests => Self::TooManyRequests,

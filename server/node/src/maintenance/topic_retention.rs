@@ -59,9 +59,11 @@ impl PartitionedTopic {
         for topic in state.channels(Kind::EventsStore).filter(|topic| topic.partition_count() > 1) {
             let is_trimmed = state.partition_channels(topic).any(|partition| partition.totals().expired > 0);
             if is_trimmed && topic.waiting() > 0 {
-                // An extent may have had nothing but aborted records.
+                // A partition may have had nothing but aborted records. In the topic's own channel, they still mark
+                // where partition 0 starts.
                 let has_records = |(channel, sequences): &(&Channel, Range<u64>)| {
-                    channel.next_retained(sequences.start).is_some_and(|first| first < sequences.end)
+                    channel.id() == topic.id()
+                        || channel.next_retained(sequences.start).is_some_and(|first| first < sequences.end)
                 };
                 let held = state.partitions(topic).filter_map(|partition| partition.extents().find(has_records));
                 let oldest = held.map(|(channel, sequences)| (channel.id(), sequences.start)).collect();

@@ -13,7 +13,7 @@ pub const TRANSACTIONAL_ID_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The percentage of the index's memory that transactional ids may use. Some frameworks take a new id for each
 /// transaction, and those ids must not stop all sends.
 pub const TRANSACTIONAL_IDS_INDEX_PERCENT: u64 = 25;
-/// The memory of an id with a name of the max length.
+/// The memory of an id with a long name and one topic.
 const ID_BYTES: u64 = 640;
 /// How often the leader checks the deadlines.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -101,10 +101,12 @@ pub enum Error {
          set to NUMBER, or delete TOPIC as a whole"
     )]
     IsPartition,
-    /// A consumer group has either native or Kafka members on one channel. A transaction that has sent one of its
-    /// offsets counts as a member.
+    /// A consumer group has either native or Kafka members on one channel.
     #[error("the group has Kafka members on this channel; stop them, or use another group")]
     GroupHasKafkaMembers,
+    /// A Kafka producer is about to move the group's offset.
+    #[error("an open Kafka transaction has sent an offset of this group; wait until it ends, or abort it")]
+    OffsetPending,
     /// The node has reached its limit of channels.
     #[error("the node has reached its limit of channels")]
     TooManyChannels,
@@ -195,9 +197,8 @@ impl From<broker::OperationError> for Error {
             broker::OperationError::TooManyCursors => Self::TooManySubscriptions,
             broker::OperationError::QueueFull => Self::QueueFull,
             broker::OperationError::Exhausted | broker::OperationError::CatalogFull => Self::NoSpace,
-            broker::OperationError::HasKafkaMembers | broker::OperationError::OffsetPending => {
-                Self::GroupHasKafkaMembers
-            }
+            broker::OperationError::HasKafkaMembers => Self::GroupHasKafkaMembers,
+            broker::OperationError::OffsetPending => Self::OffsetPending,
             broker::OperationError::IsPartition => Self::IsPartition,
             broker::OperationError::Malformed
             | broker::OperationError::UnknownPartition

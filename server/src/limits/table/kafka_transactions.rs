@@ -6,7 +6,7 @@ use kubemq_node::limits as node;
 use crate::config::keys;
 use crate::limits::Limit;
 use crate::limits::LimitValue::{Configured, Fixed};
-use crate::quantity::Quantity::{Count, Time};
+use crate::quantity::Quantity::{Bytes, Count, Time};
 
 pub(super) static LIMITS: &[Limit] = &[
     Limit {
@@ -15,6 +15,13 @@ pub(super) static LIMITS: &[Limit] = &[
         reached: "the producer fails at its start with INVALID_TRANSACTION_TIMEOUT",
         metric: "none: the client gets a response",
         test: "a_transaction_is_aborted_after_its_timeout_which_the_broker_limits",
+    },
+    Limit {
+        value: Fixed(Bytes(broker::MAX_NAME_BYTES as u64)),
+        what: "length of a transactional id",
+        reached: "the producer fails at its start with TRANSACTIONAL_ID_AUTHORIZATION_FAILED, and the node logs why",
+        metric: "none: the client gets a response",
+        test: "bad_requests_get_kafkas_errors_and_begin_nothing",
     },
     Limit {
         value: Fixed(Count(broker::MAX_TRANSACTIONAL_IDS as u64)),
@@ -67,7 +74,7 @@ pub(super) static LIMITS: &[Limit] = &[
     },
     Limit {
         value: Fixed(Count(broker::MAX_PROTECTING_TOPICS as u64)),
-        what: "topics of its last transaction on which the user of a transactional id needs Write",
+        what: "topics of its last transaction on which another client needs rights to take over a transactional id",
         reached: "further topics do not protect the id",
         metric: "none: nothing accumulates",
         test: "an_id_remembers_the_first_topics_of_its_last_transaction_with_records",

@@ -29,6 +29,7 @@ pub(super) fn classify(error: Error) -> Failure {
         | Error::ShuttingDown
         | Error::TooManyRequests
         | Error::GroupHasKafkaMembers
+        | Error::OffsetPending
         | Error::TooManyChannels => Failure::unavailable(error_text(error)),
         _ => Failure::permanent(error_text(error)),
     }

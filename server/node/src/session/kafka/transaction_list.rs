@@ -2,8 +2,9 @@
 
 use kubemq_broker::{Ending, Kind, State, TransactionalId};
 
-use super::transactions::{producer_of, protecting_topics};
+use super::transactions::{needed_rights, producer_of};
 use super::{KafkaSession, timestamp_of};
+use crate::session::arrival::key_hash;
 use crate::types::access::Action;
 use crate::types::kafka::{ErrorCode, KafkaResult, TopicPartition, TransactionDescription, TransactionPhase};
 
@@ -25,9 +26,11 @@ impl KafkaSession {
         }
 
         let access = &self.session.caller.access;
+        let client = key_hash(&self.client);
         let may_use = |id: &&TransactionalId| {
-            let topics = if access.is_limited() { self.read(|state| protecting_topics(state, id)) } else { Vec::new() };
-            topics.iter().all(|topic| access.allows(&self.client, Kind::EventsStore, topic, Action::Write))
+            let needed =
+                if access.is_limited() { self.read(|state| needed_rights(state, id, client)) } else { Vec::new() };
+            needed.iter().all(|(topic, action)| access.allows(&self.client, Kind::EventsStore, topic, *action))
         };
 
         // The copy shares the table, and keeps the lock free meanwhile.

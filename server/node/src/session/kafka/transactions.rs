@@ -1,7 +1,7 @@
 //! Beginning and ending transactions. The state machine decides every outcome, so any node serves these calls.
 //!
-//! The policy has no rules for transactional ids. An id belongs to the callers that may write to the topics of its last
-//! transaction.
+//! The policy has no rules for transactional ids. An id belongs to the client that initialized it last, and to any other
+//! that could have made its last transaction.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use kubemq_broker::limits::MAX_NAME_BYTES;
 use kubemq_broker::{
-    Name, Operation, OperationError, Outcome, ProducerEpoch, State, TRANSACTION_LEVEL, TransactionOperation,
+    KeyHash, Name, Operation, OperationError, Outcome, ProducerEpoch, State, TRANSACTION_LEVEL, TransactionOperation,
     TransactionalId,
 };
 
 use super::{KafkaSession, accepted, locate, rejected, signed};
 use crate::session::Gateway;
+use crate::session::arrival::key_hash;
 use crate::types::access::Action;
 use crate::types::kafka::{ErrorCode, KafkaResult, TopicPartition, TransactionalProducer};
 
@@ -57,9 +58,8 @@ impl KafkaSession {
         timeout_ms: i32,
         max_timeout: Duration,
     ) -> KafkaResult<TransactionalProducer> {
-        let name = Name::new(&stated.name).map_err(|_| {
-            ErrorCode::InvalidRequest.because(format!("a transactional id has 1 to {MAX_NAME_BYTES} bytes"))
-        })?;
+        let name = Name::new(&stated.name)
+            .map_err(|_| DENIED.because(format!("a transactional id has 1 to {MAX_NAME_BYTES} bytes")))?;
         let timeout_ms =
             u32::try_from(timeout_ms).ok().filter(|it| (1..=max_timeout.as_millis()).contains(&(*it).into()));
         let timeout_ms = timeout_ms.ok_or_else(|| {
@@ -78,7 +78,13 @@ impl KafkaSession {
         }
 
         let min_id = self.min_producer_id();
-        let init = TransactionOperation::Init { name, timeout_ms, min_id, stated: epoch_of(stated) };
+        let init = TransactionOperation::Init {
+            name,
+            client: key_hash(&self.client),
+            timeout_ms,
+            min_id,
+            stated: epoch_of(stated),
+        };
         match accepted(self.run(init).await?)? {
             Outcome::Initialized { producer } => Ok(producer_of(&stated.name, producer)),
             _ => Err(UNAVAILABLE.because("no producer id was issued")),
@@ -202,21 +208,31 @@ impl KafkaSession {
         }
     }
 
-    /// Checks that the caller may write to the topics that protect an id, if that exists.
+    /// Checks that the caller may use an id, if that exists.
     pub(super) fn check_id(&self, find: impl FnOnce(&State) -> Option<&TransactionalId>) -> KafkaResult<()> {
         if !self.session.caller.access.is_limited() {
             return Ok(());
         }
 
-        let topics = self.read(|state| find(state).map(|id| protecting_topics(state, id)).unwrap_or_default());
-        let checked = topics.iter().try_for_each(|topic| self.check(topic, Action::Write));
-        checked.map_err(|_| DENIED.because("the transactional id is used on topics that the caller may not write to"))
+        let client = key_hash(&self.client);
+        let needed = self.read(|state| find(state).map(|id| needed_rights(state, id, client)).unwrap_or_default());
+        needed.iter().try_for_each(|(topic, action)| self.check(topic, *action)).map_err(|_| {
+            DENIED.because(
+                "another client has used the transactional id on topics that this one may not use; take another id",
+            )
+        })
     }
 }
 
-/// Returns the names of the topics on which the users of an id need `Write`.
-pub(super) fn protecting_topics(state: &State, id: &TransactionalId) -> Vec<Arc<str>> {
-    id.topics.iter().filter_map(|topic| state.channel_by_id(*topic)).map(|topic| Arc::clone(topic.name())).collect()
+/// Returns what the policy must allow a client, given by its hash, before it may use an id.
+pub(super) fn needed_rights(state: &State, id: &TransactionalId, client: KeyHash) -> Vec<(Arc<str>, Action)> {
+    if id.client == client {
+        return Vec::new();
+    }
+
+    let written = id.topics.iter().map(|topic| (topic, Action::Write));
+    let all = written.chain(id.offset_topics.iter().map(|topic| (topic, Action::Read)));
+    all.filter_map(|(topic, action)| Some((Arc::clone(state.channel_by_id(*topic)?.name()), action))).collect()
 }
 
 pub(super) fn producer_of(name: &str, producer: ProducerEpoch) -> TransactionalProducer {

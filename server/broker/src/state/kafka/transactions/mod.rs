@@ -9,6 +9,7 @@ use crate::levels::TRANSACTION_LEVEL;
 use crate::limits::{MAX_OPEN_TRANSACTIONS, MAX_TRANSACTIONAL_IDS};
 use crate::name::{ChannelId, Name};
 use crate::operation::{ProducerEpoch, TransactionOperation};
+use crate::options::KeyHash;
 use crate::producers::ProducerKey;
 use crate::reference::Reference;
 use crate::state::{ApplyContext, State};
@@ -20,6 +21,7 @@ const LAST_EPOCH: u16 = i16::MAX as u16 - 1;
 /// The fields of a [`TransactionOperation::Init`] apart from the name.
 #[derive(Clone, Copy)]
 struct Init {
+    client: KeyHash,
     timeout_ms: u32,
     min_id: u64,
     stated: Option<ProducerEpoch>,
@@ -41,8 +43,9 @@ impl State {
         self.documents.require(TRANSACTION_LEVEL)?;
 
         match *operation {
-            TransactionOperation::Init { ref name, timeout_ms, min_id, stated } => {
-                let producer = self.init_transactions(at, name, Init { timeout_ms, min_id, stated }, context)?;
+            TransactionOperation::Init { ref name, client, timeout_ms, min_id, stated } => {
+                let producer =
+                    self.init_transactions(at, name, Init { client, timeout_ms, min_id, stated }, context)?;
                 return Ok(Outcome::Initialized { producer });
             }
             TransactionOperation::Begin { producer, connection } => {
@@ -80,7 +83,7 @@ impl State {
         &mut self,
         at: Reference,
         name: &Name,
-        Init { timeout_ms, min_id, stated }: Init,
+        Init { client, timeout_ms, min_id, stated }: Init,
         context: &mut ApplyContext,
     ) -> Result<ProducerEpoch, OperationError> {
         let existing = self.transactions().get(name.as_str());
@@ -101,17 +104,23 @@ impl State {
             None => ProducerEpoch { id: self.unused_producer_id(min_id)?, epoch: 0 },
         };
 
-        let mut topics = Vec::new();
-        if let Some(current) = current {
+        let earlier = current.and_then(|current| {
             self.end_transaction(at, current.id, Ending::Fenced, context);
-            topics = self.kafka.transactions.remove(current.id).map(|id| id.topics).unwrap_or_default();
-        } else if self.transactions().count() >= MAX_TRANSACTIONAL_IDS {
+            self.kafka.transactions.remove(current.id)
+        });
+        if self.transactions().count() >= MAX_TRANSACTIONAL_IDS {
             self.forget_longest_idle();
         }
 
-        let id = TransactionalId::new(name, producer);
-        let id = TransactionalId { previous: stated, timeout_ms, last_used: context.time, topics, ..id };
-        self.kafka.transactions.insert(id);
+        self.kafka.transactions.insert(TransactionalId {
+            producer,
+            previous: stated,
+            client,
+            timeout_ms,
+            last_used: context.time,
+            last_ending: None,
+            ..earlier.unwrap_or_else(|| TransactionalId::new(name, producer))
+        });
         Ok(producer)
     }
 

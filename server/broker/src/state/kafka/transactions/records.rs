@@ -11,6 +11,7 @@ use crate::codec::{
 use crate::limits::{MAX_COMMIT_METADATA_BYTES, MAX_PROTECTING_TOPICS};
 use crate::name::{ChannelId, Name};
 use crate::operation::ProducerEpoch;
+use crate::options::KeyHash;
 use crate::pending_offsets::Commit;
 use crate::producers::ProducerKey;
 use crate::reference::Reference;
@@ -65,7 +66,11 @@ pub(crate) fn of_id(id: &TransactionalId) -> Records {
     put_numbers(out, [id.timeout_ms.into(), id.last_used]);
     put_optional(out, id.last_ending.map(|ending| ending as u64), put_number);
     put_optional(out, id.open.as_ref(), |out, it| put_numbers(out, [it.first_entry, it.began_at, it.connection]));
-    put_numbers(out, id.topics.iter().map(|topic| topic.0));
+    id.client.encode(out);
+    for topics in [&id.topics, &id.offset_topics] {
+        put_number(out, topics.len() as u64);
+        put_numbers(out, topics.iter().map(|topic| topic.0));
+    }
 
     let Some(open) = &id.open else { return records };
     for (topic, partition) in open.partitions() {
@@ -194,10 +199,16 @@ fn read_id(record: &mut Bytes) -> Option<TransactionalId> {
         id.open = Some(OpenTransaction::new(first_entry, take_number(record).ok()?, take_number(record).ok()?));
     }
 
-    while !record.is_empty() && id.topics.len() < MAX_PROTECTING_TOPICS {
-        id.topics.push(ChannelId(take_number(record).ok()?));
-    }
+    id.client = KeyHash::decode(record).ok()?;
+    id.topics = read_topics(record)?;
+    id.offset_topics = read_topics(record)?;
     Some(id)
+}
+
+fn read_topics(record: &mut Bytes) -> Option<Vec<ChannelId>> {
+    let count = take_number(record).ok().filter(|count| *count <= MAX_PROTECTING_TOPICS as u64)?;
+
+    (0..count).map(|_| take_number(record).ok().map(ChannelId)).collect()
 }
 
 fn read_item(tag: u8, record: &mut Bytes, open: &mut OpenTransaction) -> Option<()> {

@@ -40,13 +40,7 @@ impl State {
         let first_sequence = sequences.start;
         let is_first = self.kafka.transactions.update(key.producer, |id| {
             let Some(open) = &mut id.open else { return false };
-            if open.partitions.is_empty() {
-                id.topics.clear();
-            }
-            if id.topics.len() < MAX_PROTECTING_TOPICS && !id.topics.contains(&key.topic) {
-                id.topics.push(key.topic);
-            }
-
+            remember(&mut id.topics, key.topic, open.partitions.is_empty());
             open.partitions.insert((key.topic, key.partition));
             open.add_range(channel, first, sequences)
         });
@@ -79,7 +73,11 @@ impl State {
         }
 
         self.kafka.may_have_topics = true;
-        self.kafka.transactions.update(producer.id, |id| id.open.as_mut().map(|open| open.offsets.insert(key)));
+        self.kafka.transactions.update(producer.id, |id| {
+            let Some(open) = &mut id.open else { return };
+            remember(&mut id.offset_topics, topic, open.offsets.is_empty());
+            open.offsets.insert(key);
+        });
         self.update_channel(id, |channel| {
             channel.explicit = true;
             channel.topic_mut().pending.set(group.as_str(), producer.id, Commit { offset, metadata: metadata.into() });
@@ -89,5 +87,15 @@ impl State {
 
     fn open_transaction(&self, producer: ProducerEpoch) -> Result<&OpenTransaction, OperationError> {
         self.transactions().check(producer)?.open.as_ref().ok_or(OperationError::NoTransaction)
+    }
+}
+
+/// Adds a topic to those that protect an id. The first of a transaction replaces those of the one before.
+fn remember(topics: &mut Vec<ChannelId>, topic: ChannelId, is_first: bool) {
+    if is_first {
+        topics.clear();
+    }
+    if topics.len() < MAX_PROTECTING_TOPICS && !topics.contains(&topic) {
+        topics.push(topic);
     }
 }

@@ -14,10 +14,14 @@ const GROUP_DENIED: Option<ErrorCode> = Some(ErrorCode::GroupAuthorizationFailed
 
 /// Returns a client with one permission, `Read` or `Write`, on the topics that match.
 pub(super) fn client(fixture: &Fixture, permission: &str, topics: &str) -> KafkaSession {
-    let records = json!([{"ClientID": "app", "Channel": topics, "EventsStore": true, permission: true}]);
+    named_client(fixture, "app", permission, topics)
+}
+
+pub(super) fn named_client(fixture: &Fixture, name: &str, permission: &str, topics: &str) -> KafkaSession {
+    let records = json!([{"ClientID": name, "Channel": topics, "EventsStore": true, permission: true}]);
     let access = Access::with_policy(Policy::parse(&records.to_string(), Matching::Whole).unwrap());
 
-    fixture.node.gateway().session(Caller { identity: Identity::of("app"), access, ..Caller::default() }).kafka("")
+    fixture.node.gateway().session(Caller { identity: Identity::of(name), access, ..Caller::default() }).kafka("")
 }
 
 /// Commits offset 2 in partition 0, and returns the error.

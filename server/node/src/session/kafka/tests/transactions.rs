@@ -3,10 +3,11 @@
 use std::task::Context;
 
 use futures_util::task::noop_waker_ref;
+use kubemq_broker::limits::MAX_NAME_BYTES;
 use kubemq_broker::{CONTROL_LEVEL, Channel, SubscriberKey};
 use serde_json::json;
 
-use super::tenants::client;
+use super::tenants::{client, named_client};
 use super::*;
 use crate::maintenance::transactions::{TRANSACTIONAL_ID_TTL, TRANSACTIONAL_IDS_INDEX_PERCENT, expire};
 use crate::node::tests::until;
@@ -232,7 +233,7 @@ async fn an_offset_is_pending_until_the_commit_and_only_a_current_member_may_sen
     fixture.leave(member).await;
     producer.send_offset(&outside("g"), 4).await.unwrap();
     let native = fixture.node.session().subscribe_stored(&subscriber("t", "g"), Position::First).await;
-    assert_eq!(native.err(), Some(Error::GroupHasKafkaMembers));
+    assert_eq!(native.err(), Some(Error::OffsetPending));
     assert_eq!(
         code(fixture.kafka.delete_offsets("g", &[at(0)]).await.unwrap().remove(0)),
         Some(ErrorCode::GroupSubscribedToTopic)
@@ -317,12 +318,9 @@ async fn bad_requests_get_kafkas_errors_and_begin_nothing() {
         let init = kafka.init_transactions(&named("a"), timeout_ms, TIMEOUT).await;
         assert_eq!(code(init), Some(ErrorCode::InvalidTransactionTimeout));
     }
-    assert_eq!(
-        code(kafka.init_transactions(&named(&"a".repeat(257)), 1, TIMEOUT).await),
-        Some(ErrorCode::InvalidRequest)
-    );
+    assert_eq!(code(kafka.init_transactions(&named(&"a".repeat(MAX_NAME_BYTES + 1)), 1, TIMEOUT).await), DENIED);
 
-    let producer = Producer::init(kafka, &"a".repeat(256)).await.identity;
+    let producer = Producer::init(kafka, &"a".repeat(MAX_NAME_BYTES)).await.identity;
     let results: Vec<_> = kafka.add_partitions(&producer, &[at(0), at(1)]).await.into_iter().map(code).collect();
     assert_eq!(results, [ErrorCode::OperationNotAttempted, ErrorCode::UnknownTopicOrPartition].map(Some));
 
@@ -340,7 +338,7 @@ async fn bad_requests_get_kafkas_errors_and_begin_nothing() {
 async fn an_id_belongs_to_the_callers_that_may_write_to_its_topics() {
     let fixture = Fixture::new(1).await;
     fixture.create("u", 1, &[]).await.unwrap();
-    let stranger = client(&fixture, "Write", "u");
+    let stranger = named_client(&fixture, "stranger", "Write", "u");
     let mut owner = Producer::init(&client(&fixture, "Write", "t"), "a").await;
     owner.send(0, &["x"]).await;
 
@@ -358,6 +356,14 @@ async fn an_id_belongs_to_the_callers_that_may_write_to_its_topics() {
     assert_eq!(code(stranger.describe_transactions(&["a".to_owned()]).await.remove(0)), DENIED);
     assert!(stranger.list_transactions().await.unwrap().is_empty());
     assert_eq!(owner.kafka.list_transactions().await.unwrap().len(), 1);
+
+    // The policy now allows the application only another topic.
+    Producer::init(&client(&fixture, "Write", "u"), "a").await;
+    Producer::init(&named_client(&fixture, "successor", "Write", "t"), "a").await;
+
+    let offsets_only = Producer::init(&fixture.kafka, "offsets").await;
+    offsets_only.send_offset(&outside("g"), 1).await.unwrap();
+    assert_eq!(code(stranger.init_transactions(&named("offsets"), 1, TIMEOUT).await), DENIED);
     fixture.node.stop().await;
 }
 
@@ -457,5 +463,28 @@ async fn retention_and_deletion_remove_open_records_and_spare_a_consumer_before_
 
     assert_eq!(fixture.enforce_retention().await, 0, "the topic's channel follows partitions that have only gaps");
     assert_eq!(fixture.fetch_committed(0, 2).await.next_offset, 3);
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partition_0_keeps_a_gap_from_before_the_topic_grew() {
+    let fixture = Fixture::new(1).await;
+    let mut producer = Producer::init(&fixture.kafka, "a").await;
+    fixture.produce(batch(0, &["deleted"])).await.unwrap();
+    producer.send(0, &["aborted"]).await;
+    producer.end(false).await;
+
+    fixture.kafka.create_partitions("t", 2, false).await.unwrap();
+    fixture.produce(batch(1, &["deleted"])).await.unwrap();
+    fixture.produce(batch(0, &["kept"])).await.unwrap();
+    for partition in [0, 1] {
+        fixture.kafka.delete_records(&at(partition), 1).await.unwrap();
+    }
+    fixture.enforce_retention().await;
+
+    assert_eq!(
+        (fixture.find_committed(OffsetQuery::Earliest).await, fixture.contents(0).await),
+        (1, vec!["kept".into()])
+    );
     fixture.node.stop().await;
 }
