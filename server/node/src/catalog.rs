@@ -27,7 +27,6 @@ use serde::de::DeserializeOwned;
 
 use crate::cluster::requests::AwaitEntry;
 use crate::replication::replica::{Replica, Unavailable};
-use crate::types::collect::CollectTree as _;
 
 /// The document that holds the cluster's id.
 pub const CLUSTER_ID: &str = "cluster/id";
@@ -192,7 +191,7 @@ impl Catalog {
     /// Returns what the current members have published under `kind`, by node id.
     #[must_use]
     pub fn of_members<T: DeserializeOwned>(&self, kind: &str) -> BTreeMap<u64, T> {
-        self.0.raft().status().members().filter_map(|(id, _)| Some((id, self.of_member(id, kind)?))).collect_tree()
+        self.0.raft().status().members().filter_map(|(id, _)| Some((id, self.of_member(id, kind)?))).collect()
     }
 
     /// Keeps `value` published as this node's document of this `kind`, for as long as the future is polled. If the

@@ -42,8 +42,6 @@ pub(crate) use self::outgoing::Outgoing;
 use self::request::{Broadcast, Request, RequestError, Transport as _};
 use self::requests::{Flush, ReadPart};
 
-use crate::types::collect::CollectTree as _;
-
 /// How long a node may take to send its handshake on a link, once the transport has connected.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum and maximum backoff before a link is reopened.
@@ -216,7 +214,7 @@ impl Links {
     /// Sends a request to every other member of the cluster.
     pub(crate) fn broadcast<R: Request<Transport = Link> + Clone>(&self, request: &R) -> Broadcast<R> {
         let mut nodes: BTreeMap<u64, Option<Link>> =
-            others(&self.0.raft.status()).into_keys().map(|node| (node, None)).collect_tree();
+            others(&self.0.raft.status()).into_keys().map(|node| (node, None)).collect();
         nodes.extend(self.0.open.borrow().iter().map(|(node, link)| (*node, Some(link.clone()))));
         Broadcast::send(nodes, request)
     }
@@ -441,7 +439,7 @@ async fn receive_loop(
 
 fn others(status: &Status) -> BTreeMap<u64, Arc<str>> {
     let members = status.members().filter(|(id, _)| *id != status.node);
-    members.map(|(id, member)| (id, member.address.as_str().into())).collect_tree()
+    members.map(|(id, member)| (id, member.address.as_str().into())).collect()
 }
 
 #[cfg(test)]

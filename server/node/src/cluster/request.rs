@@ -15,8 +15,6 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, Stream};
 use kubemq_runtime::Clock;
 
-use crate::types::collect::CollectTree as _;
-
 /// A connection to one node that carries requests.
 pub trait Transport {
     /// The wire form of any request.
@@ -131,10 +129,8 @@ impl<R: Request + Clone> Broadcast<R> {
         // A call that is not done after the timeout is reported below.
         clock.timeout(timeout, join_all(calls.iter_mut().map(|(_, call)| call))).await.ok();
         let unconnected = |node| (node, RequestError::Failed("there is no connection to the node".into()));
-        let mut responses = Responses {
-            received: BTreeMap::new(),
-            missing: self.unconnected.into_iter().map(unconnected).collect_tree(),
-        };
+        let mut responses =
+            Responses { received: BTreeMap::new(), missing: self.unconnected.into_iter().map(unconnected).collect() };
         for (node, mut call) in calls {
             match Pin::new(&mut call).take_output().unwrap_or(Err(RequestError::TimedOut)) {
                 Ok(response) => drop(responses.received.insert(node, response)),

@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kubemq_broker::{Channel, Kind, State};
 
-use crate::types::collect::CollectTree as _;
-
 /// Returns the topics in which a group has a Kafka commit.
 pub(crate) fn topics_with_commits<'a>(state: &'a State, group: &'a str) -> impl Iterator<Item = &'a Channel> {
     let has_commit = move |topic: &&'a Channel| state.partitions(topic).any(|it| it.channel().has_kafka_commit(group));
@@ -15,7 +13,7 @@ pub(crate) fn topics_with_commits<'a>(state: &'a State, group: &'a str) -> impl 
 /// Returns the groups that have a Kafka commit in a topic.
 pub(crate) fn groups_with_commits(state: &State, topic: &Channel) -> BTreeSet<String> {
     let groups = state.partitions(topic).flat_map(|partition| partition.channel().kafka_groups());
-    groups.map(|group| group.as_str().to_owned()).collect_tree()
+    groups.map(|group| group.as_str().to_owned()).collect()
 }
 
 /// Returns the topics in which each group has a Kafka commit.

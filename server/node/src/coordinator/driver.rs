@@ -25,7 +25,6 @@ use crate::catalog::Catalog;
 use crate::groups::{Applicant, Coordinator, Effect, StoredGroup, Ticket};
 use crate::replication::outbox::Submitted;
 use crate::replication::replica::{Replica, Unavailable};
-use crate::types::collect::CollectTree as _;
 use crate::types::kafka::coordinator::{Client, GroupHeader, GroupRequest, GroupResponse, OffsetToCommit};
 use crate::types::kafka::rejection::accepted;
 use crate::types::kafka::{ErrorCode, JoinRequest, KafkaResult, Membership};
@@ -270,7 +269,7 @@ impl<'a> Driver<'a> {
     /// Checks the topics of a commit. Those that the group's Kafka members subscribe to were checked when they joined.
     fn check_no_native_members(&self, group: &Name, offsets: &[OffsetToCommit]) -> KafkaResult<()> {
         let key = SubscriberKey::group(group);
-        let ids: BTreeSet<u64> = offsets.iter().map(|offset| offset.topic).collect_tree();
+        let ids: BTreeSet<u64> = offsets.iter().map(|offset| offset.topic).collect();
         let unchecked: Vec<String> = self.replica.dispatcher().read(|state| {
             let topics = ids.iter().filter_map(|id| state.channel_by_id(ChannelId(*id)));
             topics.filter(|it| !state.has_kafka_members(it.name(), &key)).map(|it| it.name().to_string()).collect()
@@ -357,7 +356,7 @@ impl<'a> Driver<'a> {
 
     fn encode(&self, StoredGroup { header, members }: StoredGroup) -> Group {
         let header = GroupHeader { cluster_id: self.cluster_id.clone(), ..header };
-        let topics: BTreeSet<&String> = members.iter().flat_map(|member| &member.topics).collect_tree();
+        let topics: BTreeSet<&String> = members.iter().flat_map(|member| &member.topics).collect();
         Group {
             header: serde_json::to_vec(&header).unwrap_or_default().into(),
             topics: topics.into_iter().cloned().collect(),

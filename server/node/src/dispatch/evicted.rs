@@ -7,8 +7,6 @@ use kubemq_broker::{BlockKey, Channel, ChannelId};
 use kubemq_runtime::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
-use crate::types::collect::CollectTree as _;
-
 /// How many blocks ahead of a consumer are prefetched.
 const PREFETCH_BLOCKS: usize = 8;
 
@@ -73,7 +71,7 @@ impl BlockRequests {
             BlockKey::Runs { channel, .. } => Some(*channel),
             BlockKey::Timers { .. } => None,
         });
-        self.loading = channels.collect_tree();
+        self.loading = channels.collect();
         requested
     }
 }

@@ -55,7 +55,6 @@ use self::signals::SignalsByName;
 use self::subscriptions::SubscriptionTable;
 use self::wakeups::Wakeups;
 
-use crate::types::collect::CollectTree as _;
 pub(crate) use polls::{Poll, PollRequest};
 pub(crate) use subscriptions::{FetchLimit, Leave, Member, ReceivedEvents, Span, StoredEvent, SubscriptionKey};
 pub use view::View;
@@ -262,12 +261,12 @@ impl Core {
     /// become ready again, except those that were being settled. Those stay in flight and are returned.
     fn claim_all(&mut self, gateway: u64, held: Vec<(ChannelId, Vec<u64>)>) -> Vec<(ChannelId, Sequences)> {
         let claimed: BTreeMap<ChannelId, BTreeSet<u64>> =
-            held.iter().map(|(id, sequences)| (*id, sequences.iter().copied().collect_tree())).collect_tree();
+            held.iter().map(|(id, sequences)| (*id, sequences.iter().copied().collect())).collect();
         let is_free = |id: &ChannelId, sequence: &u64| !claimed.get(id).is_some_and(|all| all.contains(sequence));
         let free = self.dispatch.channels.iter().map(|(id, channel)| {
             (*id, channel.in_flight.at(gateway).filter(|sequence| is_free(id, sequence)).collect::<Vec<u64>>())
         });
-        let free: BTreeMap<ChannelId, Vec<u64>> = free.filter(|(_, sequences)| !sequences.is_empty()).collect_tree();
+        let free: BTreeMap<ChannelId, Vec<u64>> = free.filter(|(_, sequences)| !sequences.is_empty()).collect();
         for (id, sequences) in held {
             self.claim(gateway, id, sequences);
         }
@@ -290,7 +289,7 @@ impl Core {
             .dispatch
             .in_flight
             .with_count(self.dispatch.channels.values().map(|channel| channel.in_flight.len()).sum());
-        let ids: BTreeSet<ChannelId> = self.dispatch.channels.keys().copied().collect_tree();
+        let ids: BTreeSet<ChannelId> = self.dispatch.channels.keys().copied().collect();
         for channel in ids {
             self.serve(channel);
         }
@@ -546,7 +545,7 @@ impl Core {
     /// Returns the sequences of a channel that are in flight, being settled or unreadable here.
     fn exempt_from_purge(&self, id: ChannelId) -> BTreeSet<u64> {
         let Some(dispatch) = self.dispatch.channels.get(&id) else { return BTreeSet::new() };
-        dispatch.in_flight.iter().chain(dispatch.corrupt.iter().copied()).collect_tree()
+        dispatch.in_flight.iter().chain(dispatch.corrupt.iter().copied()).collect()
     }
 }
 
@@ -581,8 +580,7 @@ impl DispatchState {
         self.drops.set_leader(false);
         self.channels.values_mut().for_each(|channel| (channel.lists, channel.is_interrupted) = (None, false));
         // Wake them in arrival order.
-        let waiting: BTreeMap<u64, &Arc<Notify>> =
-            self.polls.iter().map(|(id, poll)| (*id, &poll.notify)).collect_tree();
+        let waiting: BTreeMap<u64, &Arc<Notify>> = self.polls.iter().map(|(id, poll)| (*id, &poll.notify)).collect();
         for notify in waiting.into_values() {
             notify.notify_one();
         }

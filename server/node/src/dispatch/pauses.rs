@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use kubemq_broker::{ChannelId, Documents};
 
 use super::Core;
-use crate::types::collect::CollectTree as _;
 
 /// The prefix of the documents that exist while a queue is paused. The name continues with the id of the queue.
 pub const PAUSE_PREFIX: &str = "queue-pauses/";
@@ -45,7 +44,7 @@ impl Core {
             return;
         }
         pauses.documents = documents.clone();
-        let before = std::mem::replace(&mut pauses.queues, paused_queues(documents).collect_tree());
+        let before = std::mem::replace(&mut pauses.queues, paused_queues(documents).collect());
         pauses.any.store(!pauses.queues.is_empty(), Ordering::Relaxed);
         let resumed: Vec<ChannelId> = before.difference(&pauses.queues).copied().collect();
         for queue in resumed {

@@ -8,7 +8,6 @@ use kubemq_runtime::Instant;
 
 use super::member::{Member, member_bytes};
 use super::{Context, Effect, StoredGroup};
-use crate::types::collect::CollectTree as _;
 use crate::types::kafka::coordinator::GroupHeader;
 use crate::types::kafka::{
     ErrorCode, GroupDescription, GroupPhase, KafkaError, KafkaResult, MemberDescription, MemberIdentity, Membership,
@@ -57,7 +56,7 @@ impl Group {
     pub(super) fn load(now: Instant, StoredGroup { header, members }: StoredGroup) -> Self {
         let phase = if members.is_empty() { GroupPhase::Empty } else { GroupPhase::Stable };
         let members = members.into_iter().map(|member| (member.identity.member_id.clone(), Member::load(now, member)));
-        Self { phase, header, members: members.collect_tree(), is_stored: true, last_used: now, ..Self::default() }
+        Self { phase, header, members: members.collect(), is_stored: true, last_used: now, ..Self::default() }
     }
 
     pub(super) fn is_stored(&self) -> bool {
@@ -258,7 +257,7 @@ impl Group {
             metadata: member.metadata(&self.header.protocol).filter(|_| is_stable).cloned().unwrap_or_default(),
             assignment: if is_stable { member.stored.assignment.clone() } else { Bytes::new() },
         };
-        let topics: BTreeSet<&String> = self.members.values().flat_map(|member| &member.stored.topics).collect_tree();
+        let topics: BTreeSet<&String> = self.members.values().flat_map(|member| &member.stored.topics).collect();
         GroupDescription {
             name: name.to_owned(),
             phase: self.phase,

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use super::group::{Group, rebalancing};
 use super::member::member_bytes;
 use super::{Context, MAX_MEMBER_BYTES, Ticket};
-use crate::types::collect::CollectTree as _;
 use crate::types::kafka::coordinator::GroupResponse;
 use crate::types::kafka::{Assignment, ErrorCode, GroupPhase, KafkaError, KafkaResult, SyncRequest, Synced};
 
@@ -38,7 +37,7 @@ impl Group {
 
     fn assign(&mut self, assignments: Vec<Assignment>, context: &mut Context<'_>) {
         let assignments: BTreeMap<String, Bytes> =
-            assignments.into_iter().map(|Assignment { member_id, assignment }| (member_id, assignment)).collect_tree();
+            assignments.into_iter().map(|Assignment { member_id, assignment }| (member_id, assignment)).collect();
         let max_bytes = self.bytes() + context.free_bytes;
         for (id, member) in &mut self.members {
             member.stored.assignment = assignments.get(id).cloned().unwrap_or_default();

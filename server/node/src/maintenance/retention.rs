@@ -19,7 +19,6 @@ use super::topic_retention::{PartitionedTopic, follow_topic, producer_expiry};
 use crate::catalog::Catalog;
 use crate::replication::entry_times::EntryTimes;
 use crate::replication::replica::{Replica, Unavailable};
-use crate::types::collect::CollectTree as _;
 use crate::types::kafka::config::TopicConfig;
 use crate::types::wildcard;
 
@@ -262,7 +261,7 @@ async fn trim_operations(replica: &Replica, trims: Vec<(ChannelId, u64)>, retain
     });
     let all: Vec<(ChannelId, u64, Operation)> = from_start.chain(after_split).collect();
 
-    let sized: BTreeSet<ChannelId> = retained.iter().filter(|it| it.has_size_limit).map(|it| it.id).collect_tree();
+    let sized: BTreeSet<ChannelId> = retained.iter().filter(|it| it.has_size_limit).map(|it| it.id).collect();
     let mut operations = Vec::new();
     for (channel, upto, trim) in all {
         if let Ok(preparation) = Box::pin(replica.packs().prepare_trim(channel, upto, sized.contains(&channel))).await {
@@ -328,7 +327,7 @@ pub(crate) struct OldestEvents {
 
 impl OldestEvents {
     fn retain_only(&mut self, retained: &[RetainedChannel]) {
-        let ids: BTreeSet<ChannelId> = retained.iter().map(|channel| channel.id).collect_tree();
+        let ids: BTreeSet<ChannelId> = retained.iter().map(|channel| channel.id).collect();
         self.entries.retain(|id, _| ids.contains(id));
         self.packed_times.retain(|id, _| ids.contains(id));
     }

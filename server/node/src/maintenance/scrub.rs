@@ -16,7 +16,6 @@ use parking_lot::Mutex;
 
 use super::scrub_progress::ScrubProgress;
 use crate::replication::replica::Replica;
-use crate::types::collect::CollectTree as _;
 
 /// The delay before the first pass after start-up, unless the configured interval is shorter.
 const INITIAL_DELAY: Duration = Duration::from_secs(300);
@@ -160,7 +159,7 @@ async fn throttle(replica: &Replica, log: &Log, delay: Duration) {
 }
 
 async fn report(replica: &Replica, corruptions: Vec<ScrubCorruption>) {
-    let lost: BTreeSet<(u64, Option<u16>)> = corruptions.iter().filter_map(|corruption| corruption.lost).collect_tree();
+    let lost: BTreeSet<(u64, Option<u16>)> = corruptions.iter().filter_map(|corruption| corruption.lost).collect();
     let referenced = replica.raft().fold_referenced_parts(
         BTreeSet::new(),
         move |referenced, PartRange { entry, first, count, .. }| {

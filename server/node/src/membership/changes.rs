@@ -7,7 +7,6 @@ use futures_util::future::{BoxFuture, join_all};
 use kubemq_raft::{Member, PeerError, Status};
 
 use super::{Incompatible, JoinRequest, Membership, Report, Stage};
-use crate::types::collect::CollectTree as _;
 
 /// How long an operator's change waits for the previous one to finish.
 const CHANGE_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -135,7 +134,7 @@ impl Membership {
     /// [`ChangeError`] if the removal is unsafe.
     pub async fn voters_without(&self, leaving: u64) -> Result<BTreeSet<u64>, ChangeError> {
         let status = self.status();
-        let voters: BTreeSet<u64> = status.voters.keys().copied().filter(|id| *id != leaving).collect_tree();
+        let voters: BTreeSet<u64> = status.voters.keys().copied().filter(|id| *id != leaving).collect();
         if voters.is_empty() {
             return Err(ChangeError::LastVoter);
         }
@@ -205,8 +204,8 @@ impl Membership {
             "adding a node to the cluster"
         );
         raft.add_learner(node, member, true).await?;
-        let before: BTreeSet<u64> = raft.status().voters.into_keys().collect_tree();
-        let mut voters: BTreeSet<u64> = before.difference(&replaced).copied().collect_tree();
+        let before: BTreeSet<u64> = raft.status().voters.into_keys().collect();
+        let mut voters: BTreeSet<u64> = before.difference(&replaced).copied().collect();
         if is_replica {
             voters.remove(&node);
         } else {
@@ -216,7 +215,7 @@ impl Membership {
             // A voter that becomes a replica stays in the cluster as a learner.
             raft.change_voters(voters, is_replica).await?;
         }
-        let stale: BTreeSet<u64> = raft.status().learners.into_keys().filter(|id| replaced.contains(id)).collect_tree();
+        let stale: BTreeSet<u64> = raft.status().learners.into_keys().filter(|id| replaced.contains(id)).collect();
         if stale.is_empty() { Ok(()) } else { Ok(raft.remove_learners(stale).await?) }
     }
 

@@ -11,7 +11,6 @@ use kubemq_raft::{Member, Mismatch};
 use super::no_leader::no_leader;
 use super::survey::Survey;
 use super::{ClusterId, Contents, Report, Stage, Topology};
-use crate::types::collect::CollectTree as _;
 
 /// Why a node cannot continue on its data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -203,7 +202,7 @@ impl Situation<'_> {
         }
         let all = voters.iter().map(|(_, address, report)| (report.node, *address)).chain([(self.own.node, address)]);
         let members: BTreeMap<u64, Member> =
-            all.map(|(id, address)| (id, Member { address: address.into() })).collect_tree();
+            all.map(|(id, address)| (id, Member { address: address.into() })).collect();
         let has_every_node = self.topology.others().all(|(_, address)| survey.at(address).is_some());
         if members.len() <= voters.len() || !has_every_node {
             return Decision::Wait("two names refer to the same node".to_owned());

@@ -36,7 +36,6 @@ use self::routes::Routes;
 pub use self::survey::Survey;
 use crate::catalog::Catalog;
 use crate::replication::replica::Replica;
-use crate::types::collect::CollectTree as _;
 
 /// The max number of unlisted nodes that a node remembers for having called it.
 const MAX_CALLERS: usize = 8;
@@ -226,7 +225,7 @@ impl Membership {
             Some(profile) => Some(profile.name),
             None => self.0.topology.name_at(address).map(str::to_owned),
         };
-        status.members().filter_map(|(id, member)| Some((id, name(id, &member.address)?))).collect_tree()
+        status.members().filter_map(|(id, member)| Some((id, name(id, &member.address)?))).collect()
     }
 
     /// Returns the settings in which the members differ.

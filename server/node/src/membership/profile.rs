@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::Catalog;
 use crate::replication::replica::Replica;
-use crate::types::collect::CollectTree as _;
 
 /// The kind of member document that holds a [`Profile`].
 pub(super) const DOCUMENT: &str = "profile";
@@ -45,8 +44,7 @@ pub(super) fn differences(catalog: &Catalog) -> Vec<Difference> {
             by_setting.entry(setting).or_default().insert(name.clone(), value);
         }
     }
-    let differing =
-        by_setting.into_iter().filter(|(_, values)| values.values().collect_tree::<BTreeSet<_>>().len() > 1);
+    let differing = by_setting.into_iter().filter(|(_, values)| values.values().collect::<BTreeSet<_>>().len() > 1);
     differing.map(|(setting, values)| Difference { setting, values }).collect()
 }
 
@@ -59,7 +57,7 @@ pub(crate) async fn publish_and_compare(replica: Replica, own: Profile) {
         replica.leadership().wait_until_serving().await;
         loop {
             let profiles = catalog.of_members::<Profile>(DOCUMENT);
-            replica.links().set_published_names(profiles.into_iter().map(|(id, it)| (id, it.name)).collect_tree());
+            replica.links().set_published_names(profiles.into_iter().map(|(id, it)| (id, it.name)).collect());
 
             // The published profile may still be that of this node's previous start.
             if catalog.of_member::<Profile>(replica.node(), DOCUMENT).is_some_and(|published| published == own) {

@@ -17,7 +17,6 @@ use kubemq_storage::{Error, LogId};
 use parking_lot::Mutex;
 
 use super::{Identity, Stage, Standing, Topology};
-use crate::types::collect::CollectTree as _;
 
 /// Lists the addresses that must not be dialed, one per line.
 const OLD_ADDRESSES_FILE: &str = "OLD_ADDRESSES";
@@ -49,8 +48,7 @@ impl Routes {
         topology: &Topology,
         standing: watch::Receiver<Standing>,
     ) -> Result<Self, Error> {
-        let old =
-            identity.read(OLD_ADDRESSES_FILE).await?.unwrap_or_default().lines().map(str::to_owned).collect_tree();
+        let old = identity.read(OLD_ADDRESSES_FILE).await?.unwrap_or_default().lines().map(str::to_owned).collect();
         let routes =
             Self { transport, identity, standing, table: Arc::new(Mutex::new(Table { old, ..Table::default() })) };
         topology.nodes.values().for_each(|address| routes.allow(address));

@@ -14,7 +14,6 @@ use kubemq_storage::LogId;
 
 pub use super::survey::Survey;
 use super::{Discovery, Identity, Report, Topology};
-use crate::types::collect::CollectTree as _;
 
 /// How long to wait before probing the other nodes again.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,7 +36,7 @@ pub struct Startup<'a> {
 
 impl Startup<'_> {
     fn listed(&self) -> BTreeSet<String> {
-        self.topology.others().map(|(_, address)| address.to_owned()).collect_tree()
+        self.topology.others().map(|(_, address)| address.to_owned()).collect()
     }
 
     /// Returns whether a node may belong to this node's own cluster.
@@ -81,7 +80,7 @@ pub fn compare_logs<'a>(own: &'a LogEnd, startup: Startup<'a>) -> BoxFuture<'a, 
         let has_moved = own.voters.get(&own.node).is_some_and(|stored| stored.address != startup.topology.address());
         let listed = startup.listed();
         let addresses: BTreeSet<String> =
-            others().map(|(_, member)| member.address.clone()).chain(startup.listed()).collect_tree();
+            others().map(|(_, member)| member.address.clone()).chain(startup.listed()).collect();
         let mut last_logged = None;
         loop {
             let may_dial = |address: &str| !has_moved || listed.contains(address);

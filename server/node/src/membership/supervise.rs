@@ -14,7 +14,6 @@ use super::startup::{MIN_LEADER_TENURE, RETRY_INTERVAL};
 use super::survey::Survey;
 use super::{Contents, JoinRequest, Membership, Report, Stage, Standing, Verdict};
 use crate::catalog::Catalog;
-use crate::types::collect::CollectTree as _;
 
 /// How long a member may hear nothing from a leader before it asks its peers. Also how often it checks that.
 const LEADER_SILENCE: Duration = Duration::from_secs(1);
@@ -83,7 +82,7 @@ impl Membership {
         let topology = &self.0.topology;
         let stored = status.members().map(|(_, member)| member.address.as_str());
         let listed = topology.others().map(|(_, address)| address);
-        let mut addresses: BTreeSet<String> = stored.chain(listed).map(str::to_owned).collect_tree();
+        let mut addresses: BTreeSet<String> = stored.chain(listed).map(str::to_owned).collect();
         if situation.prefers_to_join() {
             addresses.extend(self.0.callers.lock().iter().cloned());
         }
@@ -171,7 +170,7 @@ impl<'a> Supervisor<'a> {
                 );
                 self.warn_about_copy();
                 let old = situation.own.members.iter().map(|(_, address)| address.clone());
-                routes.set_old(old.filter(|address| topology.name_at(address).is_none()).collect_tree());
+                routes.set_old(old.filter(|address| topology.name_at(address).is_none()).collect());
             }
         }
         let started = self.clock.now();
@@ -377,7 +376,7 @@ impl<'a> Supervisor<'a> {
         }
         let raft = self.membership.0.replica.raft();
         let others = status.voters.keys().copied().filter(|id| *id != status.node);
-        let silent: BTreeSet<u64> = others.filter(|id| !raft.responded_within(*id, VOTER_SILENCE)).collect_tree();
+        let silent: BTreeSet<u64> = others.filter(|id| !raft.responded_within(*id, VOTER_SILENCE)).collect();
         if !silent.is_subset(&self.silent_voters) {
             let names = self.membership.names();
             let name = |id: &u64| names.get(id).or(status.member(*id).map(|member| &member.address)).cloned();

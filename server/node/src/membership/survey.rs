@@ -6,7 +6,6 @@ use futures_util::future::join_all;
 use kubemq_raft::PeerError;
 
 use super::{Discovery, Report};
-use crate::types::collect::CollectTree as _;
 
 /// The outcome of each probe, by address.
 #[derive(Clone, Debug, Default)]
@@ -24,7 +23,7 @@ impl Survey {
         let mut survey = Self::default();
         survey.probe(discovery, addresses, &may_dial).await;
         let relevant = survey.reports().filter(|(_, report)| is_relevant(report));
-        let leaders = relevant.map(|(_, report)| report.leader.clone()).collect_tree();
+        let leaders = relevant.map(|(_, report)| report.leader.clone()).collect();
         survey.probe(discovery, leaders, &may_dial).await;
         survey
     }

@@ -23,7 +23,6 @@ use self::lost::LostBlocks;
 use crate::dispatch::Eviction;
 use crate::replication::index_feed::{IndexFeed, on_disk};
 use crate::replication::replica::Replica;
-use crate::types::collect::CollectTree as _;
 
 /// How often to check whether blocks must be evicted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -206,15 +205,14 @@ impl IndexMemory {
                     Err(error) => {
                         let number = missing.len();
                         tracing::error!(missing = number, error = %chain(&*error), "index blocks cannot be found; will retry");
-                        let evicted = |state: &State| {
-                            missing.iter().copied().filter(|block| state.is_evicted(*block)).collect_tree()
-                        };
+                        let evicted =
+                            |state: &State| missing.iter().copied().filter(|block| state.is_evicted(*block)).collect();
                         lost.add(&replica.dispatcher().read(evicted), clock.now());
                         clock.sleep(RETRY_BACKOFF).await;
                     }
                 }
             }
-            let channels = missing.iter().copied().filter_map(channel_of).collect_tree::<BTreeSet<_>>();
+            let channels = missing.iter().copied().filter_map(channel_of).collect::<BTreeSet<_>>();
             index_blocks.wake_waiters(channels);
         }
     }

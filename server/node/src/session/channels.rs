@@ -13,7 +13,6 @@ use super::receive::RESPONSE_OVERHEAD_BYTES;
 use super::{AuditEvent, Error, Session, Unavailable, validate};
 use crate::pubsub::{ChannelCounters, OTHERS, Pattern, PubSub};
 use crate::types::access::Action;
-use crate::types::collect::CollectTree as _;
 use crate::types::names::is_return_queue;
 use crate::types::sizes::Sizes;
 
@@ -222,7 +221,7 @@ impl Session {
 
     /// Returns the counters of pub/sub channels, summed over all nodes. Wildcard patterns are left out.
     async fn pubsub_counters(&self, pattern: Pattern) -> BTreeMap<Box<str>, ChannelCounters> {
-        let mut counters = self.gateway.pubsub().channel_counters(pattern).into_iter().collect_tree();
+        let mut counters = self.gateway.pubsub().channel_counters(pattern).into_iter().collect();
         self.gateway.pubsub().add_remote_counters(self.gateway.replica().links(), pattern, &mut counters).await;
         counters.retain(|name, _| validate::channel_name(name).is_ok() && &**name != OTHERS);
         counters

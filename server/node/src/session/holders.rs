@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 
 use super::{Gateway, Holder, Session};
 use crate::cluster::requests::ReadHolders;
-use crate::types::collect::CollectTree as _;
 
 /// How long the other nodes may take to respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,7 +62,7 @@ impl HolderRegistration {
 
     /// Replaces the times at which the held messages are tried again.
     pub(super) fn set_retries(&self, retries: impl Iterator<Item = (u64, Instant)>) {
-        let retries: BTreeMap<u64, Instant> = retries.collect_tree();
+        let retries: BTreeMap<u64, Instant> = retries.collect();
         if let Some(hold) = self.holders.0.lock().holds.get_mut(&self.number) {
             hold.retries = retries;
         }
@@ -120,10 +119,10 @@ impl Gateway {
     /// Like [`Self::holders`], from what this node knows.
     pub(crate) fn local_holders(&self, queue: ChannelId, sequences: &[u64]) -> BTreeMap<u64, Option<Holder>> {
         let replica = self.replica();
-        let in_flight: BTreeSet<u64> = replica.dispatcher().view(|view| {
-            sequences.iter().copied().filter(|sequence| view.is_in_flight(queue, *sequence)).collect_tree()
-        });
-        let mut all: BTreeMap<u64, Option<Holder>> = in_flight.iter().map(|sequence| (*sequence, None)).collect_tree();
+        let in_flight: BTreeSet<u64> = replica
+            .dispatcher()
+            .view(|view| sequences.iter().copied().filter(|sequence| view.is_in_flight(queue, *sequence)).collect());
+        let mut all: BTreeMap<u64, Option<Holder>> = in_flight.iter().map(|sequence| (*sequence, None)).collect();
         let name = replica.dispatcher().read(|state| state.channel_by_id(queue).map(|it| Arc::clone(it.name())));
         let Some(name) = name.filter(|_| !all.is_empty()) else { return all };
         let now = self.runtime().clock.now();

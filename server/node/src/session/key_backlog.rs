@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 
 use super::Gateway;
 use crate::dispatch::queue::MAX_SKIPPED_PER_TURN;
-use crate::types::collect::CollectTree as _;
 
 /// How long a count is reused if its queue is too long for one turn under the lock.
 const COUNT_TTL: Duration = Duration::from_secs(5);
@@ -81,7 +80,7 @@ impl Gateway {
                 self.scan_keys(queue, visit).await;
             }
             let with_heads = keyed.into_iter().filter_map(|(sequence, key)| Some((sequence, *heads.get(&key)?)));
-            with_heads.filter(|(sequence, head)| head < sequence).collect_tree()
+            with_heads.filter(|(sequence, head)| head < sequence).collect()
         }
         .boxed()
     }

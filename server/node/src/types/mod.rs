@@ -5,7 +5,6 @@ pub mod certificates;
 pub(crate) mod channel_counters;
 pub(crate) mod clients;
 pub mod codec;
-pub(crate) mod collect;
 pub(crate) mod compaction;
 pub mod connection;
 pub mod fence;

@@ -33,7 +33,6 @@ pub use self::silence::MAX_SILENT_CHECKS;
 pub(crate) use self::spans::Span;
 use self::spans::Spans;
 use super::{Core, evicted};
-use crate::types::collect::CollectTree as _;
 use crate::types::connection::Connection;
 use crate::types::fence::Fence;
 
@@ -574,7 +573,7 @@ impl ActiveSubscription {
             position.released.append(&mut position.claimed);
         }
 
-        let waiting: BTreeSet<u64> = self.waiting.iter().map(|(id, _)| *id).collect_tree();
+        let waiting: BTreeSet<u64> = self.waiting.iter().map(|(id, _)| *id).collect();
         for (id, member) in &self.members {
             member.check_silence();
             let arrived = member.arrivals.delivered();

@@ -16,7 +16,6 @@ use super::writer::Writer;
 use super::{Packer, Topic};
 use crate::packs::{BlockInfo, Directory, MAX_PACK_BYTES};
 use crate::replication::pack_reader::{Loaded, TopicPack};
-use crate::types::collect::CollectTree as _;
 use crate::types::packing::PackJob;
 
 /// How many small neighbors are merged.
@@ -65,7 +64,7 @@ impl Packer {
         });
 
         let unfinished = topics.iter().filter_map(|(topic, packs)| Some((topic.id, packs.get(PACKS_PER_CHECK - 1)?)));
-        *cursors = unfinished.map(|(topic, last)| (topic, last.summary.last_body)).collect_tree();
+        *cursors = unfinished.map(|(topic, last)| (topic, last.summary.last_body)).collect();
 
         let mut failed = Vec::new();
         for (topic, packs) in topics {

@@ -12,7 +12,6 @@ use super::pacer::{is_short_of_index, is_short_of_space};
 use super::{Packer, Topic};
 use crate::maintenance::shared_retention::MemberSettings;
 use crate::replication::entry_times::EntryTimes;
-use crate::types::collect::CollectTree as _;
 use crate::types::kafka::config::TopicConfig;
 use crate::types::packing::PackJob;
 
@@ -69,7 +68,7 @@ impl Packer {
             }
         }
 
-        let ids: BTreeSet<ChannelId> = all.iter().map(|due| due.topic.id).chain(failed).collect_tree();
+        let ids: BTreeSet<ChannelId> = all.iter().map(|due| due.topic.id).chain(failed).collect();
         status.retain(PackJob::Packing, |topic| ids.contains(&topic));
         all
     }

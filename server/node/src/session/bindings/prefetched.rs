@@ -12,7 +12,6 @@ use kubemq_broker::{CONTROL_LEVEL, Channel, ChannelId, Kind, Operation};
 
 use crate::dispatch::queue::MAX_SKIPPED_PER_TURN;
 use crate::session::{Gateway, Held};
-use crate::types::collect::CollectTree as _;
 
 /// What a binding last saw of its queue.
 #[derive(Default)]
@@ -48,7 +47,7 @@ impl QueueWatch {
         }
 
         let removed: BTreeSet<u64> =
-            held.iter().flat_map(Held::unsettled).filter(|sequence| !queue.is_unsettled(*sequence)).collect_tree();
+            held.iter().flat_map(Held::unsettled).filter(|sequence| !queue.is_unsettled(*sequence)).collect();
         self.unprocessed = removed.is_empty().then_some(unprocessed);
         removed
     }

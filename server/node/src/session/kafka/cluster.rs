@@ -10,7 +10,6 @@ use super::{KafkaSession, accepted, unknown_partition};
 use crate::catalog::{CLUSTER_ID, Catalog};
 use crate::session::{Gateway, validate};
 use crate::types::access::Action;
-use crate::types::collect::CollectTree as _;
 use crate::types::kafka::epochs::LeaderEpochs;
 use crate::types::kafka::{Address, Broker, Cluster, ErrorCode, KafkaResult, Listener, Topic};
 
@@ -52,7 +51,7 @@ impl KafkaSession {
         }
         let own = addresses.entry(replica.node()).or_insert_with(|| own.clone()).clone();
         // Unreachable nodes keep their numbers, so that the ids of the others do not change.
-        let distinct: BTreeSet<Address> = addresses.values().cloned().collect_tree();
+        let distinct: BTreeSet<Address> = addresses.values().cloned().collect();
         addresses.retain(|node, _| *node == replica.node() || replica.links().is_open(*node));
         let brokers = (1..).zip(distinct).map(|(id, address)| Broker { id, address });
         let (brokers, offline): (Vec<Broker>, Vec<Broker>) =

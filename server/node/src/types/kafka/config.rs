@@ -8,7 +8,6 @@ use kubemq_broker::{BatchCodec, Documents, TOPIC_PREFIX};
 use serde::{Deserialize, Serialize};
 
 use super::{ConfigChange, ConfigEntry, ConfigType, ErrorCode, KafkaError, KafkaResult};
-use crate::types::collect::CollectTree as _;
 use crate::types::compaction::{Compaction, KeySource};
 
 /// Kafka's default of `max.message.bytes`.
@@ -181,12 +180,12 @@ impl TopicConfig {
             ConfigChange::Set(value) => value.trim().to_owned(),
             _ if !matches!(values, Values::List(_)) => return Err(invalid(format!("{name} is not a list"))),
             ConfigChange::Append(list) => {
-                let known: BTreeSet<&str> = items(current).collect_tree();
+                let known: BTreeSet<&str> = items(current).collect();
                 let added = items(list).filter(|item| !known.contains(item));
                 items(current).chain(added).collect::<Vec<_>>().join(",")
             }
             ConfigChange::Subtract(list) => {
-                let removed: BTreeSet<&str> = items(list).collect_tree();
+                let removed: BTreeSet<&str> = items(list).collect();
                 let kept = items(current).filter(|item| !removed.contains(item));
                 kept.collect::<Vec<_>>().join(",")
             }
@@ -212,7 +211,7 @@ impl TopicConfig {
     pub(crate) fn explicit(&self) -> BTreeMap<&str, &str> {
         let known = self.0.iter().filter(|(name, _)| *name != COMPACTION_CONFIRMED);
 
-        known.map(|(name, value)| (name.as_str(), value.as_str())).collect_tree()
+        known.map(|(name, value)| (name.as_str(), value.as_str())).collect()
     }
 
     /// Returns all keys, with their defaults where they are not set.

@@ -13,7 +13,6 @@ use kubemq_schema::quantities;
 use serde_json::Value;
 
 use super::rule::{check_pattern, precedence};
-use crate::types::collect::CollectTree as _;
 use crate::types::filter::Filter;
 use crate::types::wildcard;
 
@@ -385,7 +384,7 @@ fn filters(value: &Value) -> Result<Vec<(String, Arc<Filter>)>, String> {
         if let Some(field) = ["origin", "reason", "cause"].into_iter().find(|field| conditions.contains_key(*field)) {
             return Err(format!("{group}: only dead letters have `{field}`: use `tags.NAME`, `id` or `metadata`"));
         }
-        let conditions: BTreeMap<String, Value> = conditions.clone().into_iter().collect_tree();
+        let conditions: BTreeMap<String, Value> = conditions.clone().into_iter().collect();
         let filter = Filter::try_from(conditions).map_err(|error| format!("{group}: {error}"))?;
         filters.push((group.clone(), Arc::new(filter)));
     }

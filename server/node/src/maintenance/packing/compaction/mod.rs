@@ -15,7 +15,6 @@ use super::pacer::is_short_of_space;
 use super::{DEFAULT_PACK_AFTER, Packer, Progress, Topic};
 use crate::maintenance::shared_retention::MemberSettings;
 use crate::replication::entry_times::EntryTimes;
-use crate::types::collect::CollectTree as _;
 use crate::types::compaction::Compaction;
 use crate::types::kafka::config::TopicConfig;
 use crate::types::packing::PackJob;
@@ -70,7 +69,7 @@ impl Packer {
                 due.push((compacted, dirty.transpose()));
             }
         }
-        let ids: BTreeSet<ChannelId> = due.iter().map(|(compacted, _)| compacted.topic.id).collect_tree();
+        let ids: BTreeSet<ChannelId> = due.iter().map(|(compacted, _)| compacted.topic.id).collect();
         status.retain(PackJob::Compaction, |topic| ids.contains(&topic));
 
         for (compacted, dirty) in due {
