@@ -1,9 +1,9 @@
 //! Guarantee: a binding in strict order writes to a channel in batches, and no message overtakes one that is rejected.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes};
+use futures_util::{StreamExt as _, stream};
 use kubemq_proto::kubemq::QueueMessage;
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, message};
@@ -161,19 +161,21 @@ struct OtherBroker {
     unknown_calls: usize,
 }
 
-async fn serve_other_broker(listener: TcpListener, state: Arc<Mutex<OtherBroker>>) {
-    while let Ok((stream, _)) = listener.accept().await {
-        let mut connection = h2::server::handshake(stream).await.unwrap();
-        while let Some(Ok((request, responder))) = connection.accept().await {
-            tokio::spawn(respond(request, responder, Arc::clone(&state)));
-        }
+async fn serve_other_broker(listener: TcpListener, state: &Mutex<OtherBroker>) {
+    while let Ok((socket, _)) = listener.accept().await {
+        let mut connection = h2::server::handshake(socket).await.unwrap();
+        let calls = stream::poll_fn(|cx| connection.poll_accept(cx).map(|call| call?.ok()));
+        // The binding may cancel a call.
+        calls
+            .for_each_concurrent(None, async |(request, responder)| drop(respond(request, responder, state).await))
+            .await;
     }
 }
 
 async fn respond(
     request: Request<h2::RecvStream>,
     mut responder: h2::server::SendResponse<Bytes>,
-    state: Arc<Mutex<OtherBroker>>,
+    state: &Mutex<OtherBroker>,
 ) -> Result<(), h2::Error> {
     let (head, mut body) = request.into_parts();
     let mut bytes = Vec::new();
@@ -204,16 +206,22 @@ async fn respond(
 async fn a_broker_that_promises_no_prefix_gets_single_messages() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = remote("queue", "out", &listener.local_addr().unwrap().to_string());
-    let other = Arc::new(Mutex::new(OtherBroker::default()));
-    tokio::spawn(serve_other_broker(listener, Arc::clone(&other)));
+    let other = Mutex::new(OtherBroker::default());
 
     let server = Server::start().await;
     let api = Api::of(&server);
     Client::connect(&server.grpc()).await.fill("in", numbers(100)).await;
-    bind(&api, "copy", json!({"source": endpoint("queue", "in"), "target": target})).await;
-    wait_for_bodies(&api, "in", &[]).await;
+    let forward = async {
+        bind(&api, "copy", json!({"source": endpoint("queue", "in"), "target": target})).await;
+        wait_for_bodies(&api, "in", &[]).await;
+    };
+    tokio::select! {
+        biased;
+        () = forward => {}
+        () = serve_other_broker(listener, &other) => panic!("the other broker stopped"),
+    }
 
-    let other = other.lock();
+    let other = other.into_inner();
     assert_eq!(other.bodies, numbers(100));
     assert!((1..10).contains(&other.unknown_calls), "{} calls of unknown methods", other.unknown_calls);
 }
