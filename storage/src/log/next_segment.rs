@@ -18,12 +18,14 @@ use crate::Error;
 /// Bytes that are zero-filled and synced at a time. A switch of segments waits for at most one such step.
 pub(super) const STEP_BYTES: u64 = 1 << 20;
 
+/// The offset up to which a step has filled the file, or `None` if it lacked a thread or disk space.
+type StepResult = Result<Option<u64>, Error>;
+
 pub(super) struct NextSegment {
     request: oneshot::Receiver<Result<SpareSegment, Error>>,
     /// The response to the request, once it has been received.
     spare: Option<Result<SpareSegment, Error>>,
-    /// The step in progress. It returns the offset up to which the file is filled.
-    step: Option<Task<Result<u64, Error>>>,
+    step: Option<Task<StepResult>>,
     /// The file is zero-filled and synced up to this offset.
     filled: u64,
     /// Set if a step lacked a thread or disk space. The writer then fills the rest itself.
@@ -43,7 +45,7 @@ impl NextSegment {
         let len = shared.options.segment_bytes;
         if let Some(step) = &mut self.step {
             let Some(result) = step.now_or_never() else { return Ok(()) };
-            self.end_step(result.ok())?;
+            self.end_step(result.unwrap_or(Ok(None)))?;
         }
 
         let range = self.filled..self.filled + STEP_BYTES;
@@ -59,21 +61,22 @@ impl NextSegment {
             let file = Arc::clone(file);
             self.step = Some(shared.tasks.spawn_thread("log-zero-fill", OnFailure::Log, async move {
                 let end = range.end;
-                file.zero_fill(range).await?;
-                file.sync_data().await.map(|()| end)
+                match file.zero_fill(range).await {
+                    Ok(()) => file.sync_data().await.map(|()| Some(end)),
+                    // A copy-on-write file system can lack the space, and the active segment may still have some.
+                    Err(error) if error.is_disk_full() => Ok(None),
+                    Err(error) => Err(error),
+                }
             }));
         }
         Ok(())
     }
 
-    /// Records the result of a step, which has none if its thread could not start.
-    fn end_step(&mut self, result: Option<Result<u64, Error>>) -> Result<(), Error> {
+    fn end_step(&mut self, result: StepResult) -> Result<(), Error> {
         self.step = None;
-        match result {
-            Some(Ok(filled)) => self.filled = filled,
-            Some(Err(error)) if !error.is_disk_full() => return Err(error),
-            // A copy-on-write file system can lack the space, and the active segment may still have some.
-            _ => self.has_given_up = true,
+        match result? {
+            Some(filled) => self.filled = filled,
+            None => self.has_given_up = true,
         }
         Ok(())
     }
@@ -83,7 +86,7 @@ impl NextSegment {
         // Its zeros would overwrite the first groups.
         if let Some(step) = &mut self.step {
             let result = step.await;
-            self.end_step(result.ok())?;
+            self.end_step(result.unwrap_or(Ok(None)))?;
         }
 
         let spare = match self.spare {

@@ -112,10 +112,11 @@ fn a_slow_step_delays_only_the_switch_and_overwrites_nothing() {
 #[test]
 fn a_failed_step_stops_the_log_and_loses_nothing() {
     // The first sync of a segment is that of its preallocation.
-    for (operation, skipped) in [(Operation::Write, 0), (Operation::Sync, 1)] {
+    for (operation, skipped, error) in
+        [(Operation::Write, 0, ErrorKind::Other), (Operation::Sync, 1, ErrorKind::StorageFull)]
+    {
         let disk = MemoryDisk::new();
-        let (executor, log) =
-            with_fault(Arc::new(disk.clone()), dir(), operation, skipped, Fault::Fail(ErrorKind::Other));
+        let (executor, log) = with_fault(Arc::new(disk.clone()), dir(), operation, skipped, Fault::Fail(error));
         executor.run(append_until(&log, SMALL_BYTES, 1, SEGMENT_BYTES * 3 / 4)).unwrap_err();
 
         let acknowledged = log.state().synced_index;
