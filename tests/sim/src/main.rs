@@ -18,7 +18,7 @@ const USAGE: &str = "usage:
   kubemq-sim run --seed N [--seconds 60] [--scene SCENE] [--plant BUG] [--trace FILE]
   kubemq-sim fixed [--seconds 30] [--scene SCENE] [--jobs CORES] [--failures 1]
   kubemq-sim sweep [--minutes 3] [--from N] [--count N] [--seconds 30] [--scene SCENE] [--jobs 1] [--failures 1]
-SCENE is nodes, raft, operators, management, rules, kafka, bindings or streams";
+SCENE is nodes, raft, operators, management, rules, kafka, bindings, streams or transactions";
 
 /// Seeds that are a multiple of this run twice and must produce the same trace.
 const REPLAY_CHECK_EVERY: u64 = 16;
@@ -188,6 +188,7 @@ fn sweep(arguments: &Arguments) -> anyhow::Result<bool> {
     let seeds = (from..end).take_while(|_| arguments.count.is_some() || start.elapsed() < limit).map(|seed| {
         let scenario = arguments.scenario.unwrap_or(match seed % 4 {
             3 if seed % 16 == 15 => Scenario::Bindings,
+            3 if seed % 16 == 11 => Scenario::Transactions,
             // Raft alone is faster, and its state machine reveals more.
             3 => Scenario::Raft,
             1 if seed % 8 == 5 => Scenario::Management,

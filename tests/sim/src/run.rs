@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::excuses::Excuses;
 use crate::faults::FaultPlan;
-use crate::nodes_scenario::{bindings, kafka, management, operators, rules, streams};
+use crate::nodes_scenario::{bindings, kafka, management, operators, rules, streams, transactions};
 use crate::world::Failure;
 
 /// A bug that is planted on purpose, to check that the simulation detects it.
@@ -39,6 +39,18 @@ pub enum PlantedBug {
     UnnumberedRetry,
     /// An old commit of a Kafka group is applied after later ones.
     UnfencedCommit,
+    /// The abort of a Kafka transaction commits it.
+    VisibleAbort,
+    /// The commit of a Kafka transaction is acknowledged, but aborts it.
+    DroppedCommit,
+    /// The first records of a Kafka transaction are aborted, and the rest goes on.
+    SplitTransaction,
+    /// The offset that a Kafka transaction sends takes effect at once.
+    EarlyGroupOffset,
+    /// A Kafka consumer gets its group's offset while a transaction has a newer one pending.
+    IgnoredPendingOffset,
+    /// A delayed Kafka request counts as one of a new connection, so that an EndTxn can end the next transaction.
+    UnguardedEnd,
     /// A binding ignores the end of its node's lease.
     NoFence,
     /// One of the [bugs](rules::planted_bugs) that the workloads of the `rules` scenario plant.
@@ -64,6 +76,12 @@ impl PlantedBug {
             Self::SkippedTick,
             Self::UnnumberedRetry,
             Self::UnfencedCommit,
+            Self::VisibleAbort,
+            Self::DroppedCommit,
+            Self::SplitTransaction,
+            Self::EarlyGroupOffset,
+            Self::IgnoredPendingOffset,
+            Self::UnguardedEnd,
             Self::NoFence,
         ];
         let named = rules::planted_bugs().map(|(name, _)| Self::Named(name));
@@ -88,6 +106,12 @@ impl fmt::Display for PlantedBug {
             Self::SkippedTick => "skipped-tick",
             Self::UnnumberedRetry => "unnumbered-retry",
             Self::UnfencedCommit => "unfenced-commit",
+            Self::VisibleAbort => "visible-abort",
+            Self::DroppedCommit => "dropped-commit",
+            Self::SplitTransaction => "split-transaction",
+            Self::EarlyGroupOffset => "early-group-offset",
+            Self::IgnoredPendingOffset => "ignored-pending-offset",
+            Self::UnguardedEnd => "unguarded-end",
             Self::NoFence => "no-fence",
             Self::Named(name) => name,
         })
@@ -114,6 +138,8 @@ pub enum Scenario {
     Bindings,
     /// Whole nodes that pack, compact and trim topics while clients read them.
     Streams,
+    /// Whole nodes, with Kafka transactions whose requests are delayed and repeated.
+    Transactions,
 }
 
 impl Scenario {
@@ -129,6 +155,7 @@ impl Scenario {
             Self::Kafka,
             Self::Bindings,
             Self::Streams,
+            Self::Transactions,
         ]
         .into_iter()
         .find(|scenario| scenario.to_string() == name)
@@ -146,6 +173,7 @@ impl fmt::Display for Scenario {
             Self::Kafka => "kafka",
             Self::Bindings => "bindings",
             Self::Streams => "streams",
+            Self::Transactions => "transactions",
         })
     }
 }
@@ -182,7 +210,7 @@ impl RunConfig {
             Scenario::Operators => operators::fault_plan(self.seed, self.seconds),
             Scenario::Management | Scenario::Kafka => management::fault_plan(self.seed, self.seconds),
             Scenario::Rules => rules::fault_plan(self.seed, self.seconds),
-            Scenario::Streams => streams::fault_plan(self.seed, self.seconds),
+            Scenario::Streams | Scenario::Transactions => streams::fault_plan(self.seed, self.seconds),
             Scenario::Bindings => bindings::fault_plan(self.seed, self.seconds),
         })
     }
@@ -234,6 +262,7 @@ pub fn run(config: &RunConfig) -> RunReport {
         Scenario::Kafka => kafka::run(config),
         Scenario::Bindings => bindings::run(config),
         Scenario::Streams => streams::run(config),
+        Scenario::Transactions => transactions::run(config),
     };
     // With tracing on, the nodes also log, and each log line reads the system clock.
     if let Err(reason) = crate::tripwire::check()

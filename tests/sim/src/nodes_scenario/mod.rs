@@ -28,6 +28,7 @@ mod scripted;
 #[cfg(test)]
 mod slow;
 pub mod streams;
+pub mod transactions;
 #[cfg(test)]
 mod transfers;
 

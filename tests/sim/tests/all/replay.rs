@@ -55,10 +55,14 @@ fn operators_replay() {
 fn first_failure(planted_bug: PlantedBug, scenario: Scenario, seeds: u64, seconds: u64) -> Option<(u64, String)> {
     (1..=seeds).find_map(|seed| {
         let config = RunConfig { planted_bug, ..RunConfig::new(scenario, seed, seconds) };
-        #[expect(clippy::disallowed_methods, reason = "the test itself is not simulated")]
-        let report = std::thread::spawn(move || run(&config)).join().unwrap();
-        report.failure.map(|failure| (seed, failure.reason))
+        failure_of(config).map(|reason| (seed, reason))
     })
+}
+
+fn failure_of(config: RunConfig) -> Option<String> {
+    #[expect(clippy::disallowed_methods, reason = "the test itself is not simulated")]
+    let report = std::thread::spawn(move || run(&config)).join().unwrap();
+    report.failure.map(|failure| failure.reason)
 }
 
 #[test]
@@ -151,6 +155,41 @@ fn a_binding_without_its_fence_is_detected() {
 #[test]
 fn streams_replay() {
     assert_eq!(hash_in_subprocess(Scenario::Streams, 21), hash(Scenario::Streams, 21));
+}
+
+#[test]
+fn transactions_replay() {
+    assert_eq!(hash_in_subprocess(Scenario::Transactions, 21), hash(Scenario::Transactions, 21));
+}
+
+#[test]
+fn aborted_reads_lost_writes_and_torn_transactions_are_detected() {
+    for (planted_bug, words) in [
+        (PlantedBug::VisibleAbort, "aborted read"),
+        (PlantedBug::DroppedCommit, "lost write"),
+        (PlantedBug::SplitTransaction, "torn transaction"),
+        (PlantedBug::EarlyGroupOffset, "torn transaction: the offset"),
+    ] {
+        assert!(transactions_fail_with(planted_bug, &[words], 4), "{planted_bug}");
+    }
+}
+
+#[test]
+fn a_delayed_request_that_ends_the_next_transaction_is_detected() {
+    assert!(transactions_fail_with(PlantedBug::UnguardedEnd, &["aborted read", "lost write", "torn transaction"], 4));
+}
+
+#[test]
+fn a_consumer_that_ignores_a_pending_offset_is_detected() {
+    assert!(transactions_fail_with(PlantedBug::IgnoredPendingOffset, &["the output has 2 copies"], 10));
+}
+
+/// Returns whether some seed fails with one of these words. A bug can have several symptoms, so others do not end the search.
+fn transactions_fail_with(planted_bug: PlantedBug, words: &[&str], seconds: u64) -> bool {
+    (1..=30).any(|seed| {
+        let config = RunConfig { planted_bug, ..RunConfig::new(Scenario::Transactions, seed, seconds) };
+        failure_of(config).is_some_and(|reason| words.iter().any(|word| reason.contains(word)))
+    })
 }
 
 #[test]

@@ -68,6 +68,26 @@ pub(super) fn is_retriable(error: &KafkaError) -> bool {
         || [LeaderNotAvailable, NotLeaderOrFollower, RequestTimedOut, KafkaStorageError].contains(&error.code)
 }
 
+impl Client {
+    /// Repeats a call at any nodes, each time on a new connection, until it has a response that a client would not
+    /// retry.
+    pub(super) async fn until_done<T, F>(&self, call: impl Fn(KafkaSession) -> F) -> KafkaResult<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = KafkaResult<T>> + Send + 'static,
+    {
+        let cluster = &self.scenario.cluster;
+
+        loop {
+            let calling = cluster.call(self.node(), CALL_TIMEOUT, |it| call(it.node.session().kafka(CLIENT)));
+            match calling.await {
+                Some(response) if !response.as_ref().is_err_and(is_retriable) => return response,
+                _ => self.sleep_up_to(100).await,
+            }
+        }
+    }
+}
+
 impl KafkaClient {
     fn fail(&self, reason: String) {
         self.client.scenario.cluster.world().fail(reason);

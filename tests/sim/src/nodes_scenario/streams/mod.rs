@@ -13,16 +13,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use kubemq_node::session::KafkaSession;
-use kubemq_node::types::kafka::{KafkaResult, TopicPartition};
+use kubemq_node::types::kafka::TopicPartition;
 use kubemq_node::types::rules::Rule;
 use kubemq_runtime::{OnFailure, Random};
 use parking_lot::Mutex;
 use serde_json::json;
 
 use self::model::{Cleanup, KEY_TAG, Model};
-use super::clients::{CLIENT, Client};
-use super::kafka::is_retriable;
+use super::clients::Client;
 use super::{NODES, Nodes, Scenario, Sizes};
 use crate::cluster::{CONVERGENCE_TIMEOUT, Cluster};
 use crate::faults::{FaultKind, FaultPlan, end_faults, inject_faults};
@@ -97,23 +95,6 @@ impl StreamClient {
 
     fn check(&self, result: Result<(), String>) {
         self.client.scenario.check(result.map_err(|reason| format!("{}: {reason}", self.stream.name)));
-    }
-
-    /// Repeats a call at any nodes until it has a response that a client would not retry.
-    async fn until_done<T, F>(&self, call: impl Fn(KafkaSession) -> F) -> KafkaResult<T>
-    where
-        T: Send + 'static,
-        F: Future<Output = KafkaResult<T>> + Send + 'static,
-    {
-        let cluster = &self.client.scenario.cluster;
-
-        loop {
-            let calling = cluster.call(self.client.node(), CALL_TIMEOUT, |it| call(it.node.session().kafka(CLIENT)));
-            match calling.await {
-                Some(response) if !response.as_ref().is_err_and(is_retriable) => return response,
-                _ => self.client.sleep_up_to(100).await,
-            }
-        }
     }
 }
 

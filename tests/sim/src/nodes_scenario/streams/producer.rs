@@ -27,7 +27,7 @@ impl StreamClient {
         }
 
         let topic = NewTopic { name: self.stream.name.to_owned(), partitions: 1, config };
-        let created = self.until_done(|kafka| {
+        let created = self.client.until_done(|kafka| {
             let topic = topic.clone();
             async move { kafka.create_topic(&topic, false).await }
         });
@@ -36,7 +36,7 @@ impl StreamClient {
 
     /// Produces until the time is up, and then ends each partition with a value.
     pub(super) async fn produce(self) -> Result<(), String> {
-        let id = self.until_done(|kafka| async move { kafka.new_producer_id().await }).await;
+        let id = self.client.until_done(|kafka| async move { kafka.new_producer_id().await }).await;
         let id = id.map_err(|error| format!("a request for a producer id failed: {error}"))?;
         let rng = &self.client.rng;
 
@@ -90,7 +90,7 @@ impl StreamClient {
             ..ProduceBatch::default()
         };
 
-        let appended = self.until_done(|kafka| {
+        let appended = self.client.until_done(|kafka| {
             let batch = batch.clone();
             async move { kafka.produce(vec![batch]).await.await.remove(0) }
         });
@@ -102,8 +102,9 @@ impl StreamClient {
 
     async fn grow_to(&self, partitions: usize) -> Result<(), String> {
         let name = self.stream.name;
-        let grown =
-            self.until_done(|kafka| async move { kafka.create_partitions(name, partitions as i32, false).await });
+        let grown = self
+            .client
+            .until_done(|kafka| async move { kafka.create_partitions(name, partitions as i32, false).await });
 
         // After an unknown outcome, the next attempt is rejected.
         if let Some(error) = grown.await.err().filter(|error| error.code != ErrorCode::InvalidPartitions) {
@@ -119,7 +120,7 @@ impl StreamClient {
         let before = if deletes_all { end } else { end / (2 + self.client.rng.below(4) as i64) };
         self.stream.model.lock().deleting(partition, before);
 
-        let deleted = self.until_done(|kafka| {
+        let deleted = self.client.until_done(|kafka| {
             let from = self.at(partition);
             async move { kafka.delete_records(&from, before).await }
         });

@@ -76,7 +76,7 @@ impl StreamClient {
 
     /// Returns a partition's first offset.
     pub(super) async fn first_offset(&self, partition: usize) -> Result<i64, String> {
-        let found = self.until_done(|kafka| {
+        let found = self.client.until_done(|kafka| {
             let query = [(self.at(partition), OffsetQuery::Earliest)];
             async move { kafka.list_offsets(&query, Isolation::default()).await.remove(0) }
         });
