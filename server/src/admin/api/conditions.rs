@@ -240,6 +240,10 @@ fn about(kind: Kind, channel: &str, found: Finding) -> Finding {
 
 #[cfg(test)]
 mod tests {
+    use kubemq_node::node::Formation;
+    use kubemq_node::session::{Position, Subscriber};
+    use kubemq_node::types::kafka::*;
+
     use super::*;
 
     fn at(seconds: u64) -> Instant {
@@ -284,6 +288,41 @@ mod tests {
             summary(1, Some("no space")).unwrap(),
             "The packing of log has been due for 1 minute and cannot go on: no space."
         );
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_group_is_not_behind_by_the_events_that_a_transaction_holds_back() {
+        let (node, _) = crate::admin::tests::start(Formation::Standalone).await;
+        node.ready().await;
+        let session = node.session();
+        let kafka = session.kafka("test");
+        let to = TopicPartition { topic: "t".to_owned(), partition: 1 };
+        let batch =
+            |count| ProduceBatch { to: to.clone(), records: vec![Record::default(); count], ..Default::default() };
+        let lagging = || Vec::from_iter(group_lags(&session, &["t".into()]).into_iter().map(|((_, group), _)| group));
+
+        kafka.create_topic(&NewTopic { name: "t".to_owned(), partitions: 2, config: Vec::new() }, false).await.unwrap();
+        kafka.produce(vec![batch(100)]).await.await.remove(0).unwrap();
+        let stated = TransactionalProducer { name: "id".to_owned(), id: -1, epoch: -1 };
+        let producer = kafka.init_transactions(&stated, 600_000, Duration::MAX).await.unwrap();
+        kafka.add_partitions(&producer, std::slice::from_ref(&to)).await.remove(0).unwrap();
+        let sequence = ProducerSequence { id: producer.id, epoch: producer.epoch, sequence: 0 };
+        let open = ProduceBatch { producer: Some(sequence), is_transactional: true, ..batch(200) };
+        kafka.produce(vec![open]).await.await.remove(0).unwrap();
+
+        for (group, offset) in [("slow", 0), ("uncommitted", 150), ("waiting", 100)] {
+            let outsider = Membership { group: group.to_owned(), generation: -1, member: MemberIdentity::default() };
+            let offsets = vec![CommittedOffset { at: to.clone(), offset, metadata: String::new() }];
+            assert_eq!(kafka.commit_offsets(outsider, offsets).await, [Ok(())]);
+        }
+        let native = Subscriber { client: "c".into(), channel: "t".into(), group: "native".into() };
+        let subscription = session.subscribe_stored(&native, Position::New).await.unwrap();
+        drop(subscription);
+        assert_eq!(lagging(), ["slow", "uncommitted"]);
+
+        kafka.end_transaction(&producer, true).await.unwrap();
+        assert_eq!(lagging(), ["native", "slow", "uncommitted", "waiting"]);
+        node.stop().await;
     }
 
     #[test]
