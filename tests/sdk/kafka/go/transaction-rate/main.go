@@ -20,6 +20,7 @@ const (
 	partitions            = 3
 	recordsPerTransaction = 10
 	recordBytes           = 1024
+	retryBackoff          = 10 * time.Millisecond
 )
 
 var ctx = context.Background()
@@ -33,8 +34,10 @@ func main() {
 		kgo.ProducerBatchCompression(kgo.NoCompression()),
 		// Each transaction is sent at once, in one batch for each partition.
 		kgo.ManualFlushing(),
-		// Apache Kafka may not serve a new topic at once.
-		kgo.MetadataMinAge(100*time.Millisecond),
+		// Apache Kafka rejects requests while it completes the previous transaction. The defaults would measure the backoff.
+		kgo.RetryBackoffFn(func(int) time.Duration { return retryBackoff }),
+		kgo.ConcurrentTransactionsBackoff(retryBackoff),
+		kgo.MetadataMinAge(retryBackoff),
 	))
 	Must(kadm.NewClient(client).CreateTopic(ctx, partitions, -1, nil, Topic))
 
