@@ -107,7 +107,7 @@ impl TransactionKey {
 }
 
 /// Returns the open transactions that the caller may see, as of the last applied entry. With `topic`, returns those that
-/// have records or offsets in it.
+/// have records or offsets in it. A partition's name stands for its topic.
 ///
 /// # Errors
 ///
@@ -217,7 +217,7 @@ fn name_of(state: &State, topic: ChannelId) -> Option<Arc<str>> {
 }
 
 fn uses_topic(state: &State, open: &OpenTransaction, name: &str) -> bool {
-    state.topic(name).is_some_and(|topic| {
+    state.topic(state.documents().topic_of(name)).is_some_and(|topic| {
         open.partitions().any(|(id, _)| id == topic.id()) || open.offsets().any(|(id, ..)| id == topic.id())
     })
 }

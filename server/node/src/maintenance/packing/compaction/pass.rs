@@ -43,7 +43,7 @@ pub(super) struct Dirty {
 struct Layout {
     /// The first sequence of the topic's channel that a partition channel indexes too.
     split: u64,
-    /// The last sequence of each partition.
+    /// The sequence of the last committed event of each partition.
     last: Vec<u64>,
 }
 
@@ -278,7 +278,10 @@ impl<'a> Pass<'a> {
     fn layout(&self) -> Result<Layout, PackingError> {
         let layout = self.packer.replica.dispatcher().read(|state| {
             let topic = state.channel_by_id(self.compacted.topic.id)?;
-            let last = state.partitions(topic).map(|partition| partition.offsets().end).collect();
+            let last = state
+                .partitions(topic)
+                .map(|it| it.channel().last_stable_event().unwrap_or(it.stable_offset()))
+                .collect();
             Some(Layout { split: topic.split().unwrap_or(u64::MAX), last })
         });
 

@@ -488,3 +488,21 @@ async fn partition_0_keeps_a_gap_from_before_the_topic_grew() {
     );
     fixture.node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compaction_keeps_a_tombstone_that_only_aborted_records_follow() {
+    let fixture = Fixture::compacted(1, &[("delete.retention.ms", "0")]).await;
+    let mut producer = Producer::init(&fixture.kafka, "a").await;
+    let tombstone =
+        || ProduceBatch { records: vec![Record { key: Some("k".into()), ..Record::default() }], ..batch(0, &[]) };
+    fixture.produce(tombstone()).await.unwrap();
+    producer.try_send(tombstone()).await.unwrap();
+    producer.end(false).await;
+
+    for _ in 0..3 {
+        fixture.compact().await;
+    }
+
+    assert_eq!(fixture.browse_committed(false).await, [1], "the start position `last` needs it");
+    fixture.node.stop().await;
+}
