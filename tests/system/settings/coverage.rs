@@ -38,6 +38,7 @@ const TESTED_ELSEWHERE: &[(&str, &str)] = &[
     ("kafka.externalAdvertisedPort", "each_kafka_port_advertises_its_own_addresses"),
     ("kafka.externalPort", "each_kafka_port_advertises_its_own_addresses"),
     ("kafka.maxMessageBytes", "topics_get_the_configured_partitions_and_batch_size"),
+    ("kafka.maxTransactionTimeout", "a_transaction_is_aborted_after_its_timeout_which_the_broker_limits"),
     ("limits.answers", "stalled_consumers_stay_within_the_limit_and_starve_no_others"),
     ("limits.index", "sends_are_rejected_at_the_limit_until_settlements_free_memory"),
     ("limits.ingest", "uploads_on_every_port_wait_for_one_budget"),

@@ -338,23 +338,23 @@ async fn bad_requests_get_kafkas_errors_and_begin_nothing() {
 async fn an_id_belongs_to_the_callers_that_may_write_to_its_topics() {
     let fixture = Fixture::new(1).await;
     fixture.create("u", 1, &[]).await.unwrap();
-    let stranger = named_client(&fixture, "stranger", "Write", "u");
+    let other_tenant = named_client(&fixture, "other_tenant", "Write", "u");
     let mut owner = Producer::init(&client(&fixture, "Write", "t"), "a").await;
     owner.send(0, &["x"]).await;
 
     assert_eq!(code(client(&fixture, "Read", "t").init_transactions(&named("b"), 1, TIMEOUT).await), DENIED);
     assert_eq!(code(owner.send_offset(&outside("g"), 1).await), Some(ErrorCode::TopicAuthorizationFailed));
-    assert_eq!(code(stranger.end_transaction(&owner.identity, false).await), DENIED);
+    assert_eq!(code(other_tenant.end_transaction(&owner.identity, false).await), DENIED);
 
     let producer = Some(ProducerSequence { id: owner.identity.id, epoch: 0, sequence: 0 });
     let to = TopicPartition { topic: "u".to_owned(), partition: 0 };
     let foreign = ProduceBatch { to, producer, is_transactional: true, ..batch(0, &["y"]) };
-    assert_eq!(code(stranger.produce(vec![foreign]).await.await.remove(0)), DENIED);
+    assert_eq!(code(other_tenant.produce(vec![foreign]).await.await.remove(0)), DENIED);
 
     owner.end(true).await;
-    assert_eq!(code(stranger.init_transactions(&named("a"), 1, TIMEOUT).await), DENIED);
-    assert_eq!(code(stranger.describe_transactions(&["a".to_owned()]).await.remove(0)), DENIED);
-    assert!(stranger.list_transactions().await.unwrap().is_empty());
+    assert_eq!(code(other_tenant.init_transactions(&named("a"), 1, TIMEOUT).await), DENIED);
+    assert_eq!(code(other_tenant.describe_transactions(&["a".to_owned()]).await.remove(0)), DENIED);
+    assert!(other_tenant.list_transactions().await.unwrap().is_empty());
     assert_eq!(owner.kafka.list_transactions().await.unwrap().len(), 1);
 
     // The policy now allows the application only another topic.
@@ -363,7 +363,7 @@ async fn an_id_belongs_to_the_callers_that_may_write_to_its_topics() {
 
     let offsets_only = Producer::init(&fixture.kafka, "offsets").await;
     offsets_only.send_offset(&outside("g"), 1).await.unwrap();
-    assert_eq!(code(stranger.init_transactions(&named("offsets"), 1, TIMEOUT).await), DENIED);
+    assert_eq!(code(other_tenant.init_transactions(&named("offsets"), 1, TIMEOUT).await), DENIED);
     fixture.node.stop().await;
 }
 
