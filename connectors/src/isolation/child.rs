@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::link::Link;
 use super::sink::linked_sink;
 use super::wire::{Body, Endpoint, Reply, unexpected_call};
-use crate::{Failure, KindInfo, LocalChannels, OnError, Registry, Request, Settings, Siblings, Source, Target, Values};
+use crate::{Failure, KindInfo, LocalChannels, OnError, Registry, Settings, Siblings, Source, Target, Values};
 
 /// How long a source may take to save its progress and disconnect after the broker has gone.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -97,9 +97,9 @@ impl Driver {
             }
             (Body::ConnectTarget(endpoint), _) => self.connect_target(endpoint).await.into(),
             (Body::Execute(request), Some(target)) => target.execute(request.into()).await.into(),
+            (Body::ExecuteBatch(batch), Some(target)) => target.execute_batch(&batch.into_vec()).await.into(),
             (Body::ExecuteUnordered(batch), Some(target)) => {
-                let requests: Vec<Request> = batch.requests.into_iter().map(Into::into).collect();
-                target.execute_unordered(&requests).await.into_iter().collect()
+                target.execute_unordered(&batch.into_vec()).await.into_iter().collect()
             }
             (Body::Probe(()), Some(target)) => target.probe().await.into(),
             _ => unexpected_call(),

@@ -47,7 +47,16 @@ pub fn open(
     Box::pin(async move { Ok(Box::new(SourceProxy::open(kind, &settings, rules).await?) as Box<dyn Source>) })
 }
 
-/// Connects a target of the named kind in a child process. The target must take raw messages, and no ordered batches.
+/// The batches that a target in a child process takes.
+#[derive(Clone, Copy, Debug)]
+pub struct Batches {
+    /// Its [`Target::strict_batching`].
+    pub strict: Batching,
+    /// Its [`Target::unordered_batching`].
+    pub unordered: Batching,
+}
+
+/// Connects a target of the named kind in a child process. The target must take raw messages, and no other batches.
 ///
 /// # Errors
 ///
@@ -55,7 +64,7 @@ pub fn open(
 pub fn connect(
     kind: &'static str,
     settings: Settings,
-    unordered: Batching,
+    batches: Batches,
 ) -> BoxFuture<'static, Result<Box<dyn Target>, Failure>> {
-    Box::pin(async move { Ok(Box::new(TargetProxy::connect(kind, settings, unordered).await?) as Box<dyn Target>) })
+    Box::pin(async move { Ok(Box::new(TargetProxy::connect(kind, settings, batches).await?) as Box<dyn Target>) })
 }

@@ -8,10 +8,13 @@ use futures_util::FutureExt as _;
 use futures_util::future::ready;
 use tokio_util::sync::CancellationToken;
 
+use super::Batches;
 use super::process::Process;
 use super::sink::SinkServer;
-use super::wire::{Body, Reply, Requests, unexpected_call};
-use crate::{Batching, Failure, InputFormat, ItemRules, Request, Response, Settings, Sink, Source, Target};
+use super::wire::{Body, Reply, unexpected_call};
+use crate::{
+    BatchOutcome, Batching, Failure, InputFormat, ItemRules, Request, Response, Settings, Sink, Source, Target,
+};
 
 /// A source in a child process. After a crash `run` fails, and the engine opens a new source.
 pub(super) struct SourceProxy {
@@ -54,14 +57,14 @@ impl Source for SourceProxy {
 pub(super) struct TargetProxy {
     kind: &'static str,
     settings: Settings,
-    unordered: Batching,
+    batches: Batches,
     process: tokio::sync::Mutex<Process>,
 }
 
 impl TargetProxy {
-    pub(super) async fn connect(kind: &'static str, settings: Settings, unordered: Batching) -> Result<Self, Failure> {
+    pub(super) async fn connect(kind: &'static str, settings: Settings, batches: Batches) -> Result<Self, Failure> {
         let process = Self::start(kind, &settings).await?.into();
-        Ok(Self { kind, settings, unordered, process })
+        Ok(Self { kind, settings, batches, process })
     }
 
     async fn start(kind: &'static str, settings: &Settings) -> Result<Process, Failure> {
@@ -90,13 +93,20 @@ impl Target for TargetProxy {
         self.call(Body::Execute(request.into())).await?.into_single()
     }
 
+    fn strict_batching(&self) -> Batching {
+        self.batches.strict
+    }
+
+    async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
+        self.call(Body::ExecuteBatch(requests.into())).await.map_or_else(BatchOutcome::failed, Into::into)
+    }
+
     fn unordered_batching(&self) -> Batching {
-        self.unordered
+        self.batches.unordered
     }
 
     async fn execute_unordered(&self, requests: &[Request]) -> Vec<Result<Response, Failure>> {
-        let batch = Requests { requests: requests.iter().cloned().map(Into::into).collect() };
-        match self.call(Body::ExecuteUnordered(batch)).await {
+        match self.call(Body::ExecuteUnordered(requests.into())).await {
             Ok(reply) => reply.into_results().collect(),
             Err(failure) => vec![Err(failure); requests.len()],
         }

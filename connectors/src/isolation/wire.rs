@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::FailureClass;
+use crate::{BatchOutcome, FailureClass};
 
 /// A call, or something about the call with this id.
 #[derive(prost::Message)]
 pub(super) struct Frame {
     #[prost(uint64, tag = 1)]
     pub(super) id: u64,
-    #[prost(oneof = "Body", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
+    #[prost(oneof = "Body", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
     pub(super) body: Option<Body>,
 }
 
@@ -58,6 +58,9 @@ pub(super) enum Body {
     /// Withdraws a pipeline's items. It has no reply.
     #[prost(uint64, tag = 16)]
     ClosePipeline(u64),
+    /// The reply has the outcomes up to the first failure.
+    #[prost(message, tag = 17)]
+    ExecuteBatch(Requests),
 }
 
 #[derive(prost::Message)]
@@ -114,7 +117,19 @@ impl From<Item> for crate::Item {
 #[derive(prost::Message)]
 pub(super) struct Requests {
     #[prost(message, repeated, tag = 1)]
-    pub(super) requests: Vec<Request>,
+    requests: Vec<Request>,
+}
+
+impl Requests {
+    pub(super) fn into_vec(self) -> Vec<crate::Request> {
+        self.requests.into_iter().map(Into::into).collect()
+    }
+}
+
+impl From<&[crate::Request]> for Requests {
+    fn from(requests: &[crate::Request]) -> Self {
+        Self { requests: requests.iter().cloned().map(Into::into).collect() }
+    }
 }
 
 /// A request and the message that carried it.
@@ -206,6 +221,9 @@ impl From<Request> for crate::Request {
 pub(super) struct Reply {
     #[prost(message, repeated, tag = 1)]
     outcomes: Vec<Outcome>,
+    /// Whether the failure of a batch belongs to its first unconfirmed request.
+    #[prost(bool, tag = 2)]
+    blames_first: bool,
 }
 
 impl Reply {
@@ -232,7 +250,26 @@ impl FromIterator<Result<crate::Response, crate::Failure>> for Reply {
             Ok(crate::Response { metadata, data }) => Outcome { metadata, data, failure: None },
             Err(failure) => Outcome { failure: Some(failure.into()), ..Outcome::default() },
         };
-        Self { outcomes: results.into_iter().map(outcome).collect() }
+        Self { outcomes: results.into_iter().map(outcome).collect(), blames_first: false }
+    }
+}
+
+impl From<BatchOutcome> for Reply {
+    fn from(BatchOutcome { confirmed, failure, blames_first }: BatchOutcome) -> Self {
+        Self { blames_first, ..confirmed.into_iter().map(Ok).chain(failure.map(Err)).collect() }
+    }
+}
+
+impl From<Reply> for BatchOutcome {
+    fn from(reply: Reply) -> Self {
+        let mut outcome = Self { blames_first: reply.blames_first, ..Self::default() };
+        for result in reply.into_results() {
+            match result {
+                Ok(response) => outcome.confirmed.push(response),
+                Err(failure) => return Self { failure: Some(failure), ..outcome },
+            }
+        }
+        outcome
     }
 }
 
@@ -331,6 +368,19 @@ mod tests {
             Err(crate::Failure::unavailable("d").with_retry_after(Duration::from_secs(3))),
         ];
         assert_eq!(round_trip(Reply::from_iter(results.clone())).into_results().collect::<Vec<_>>(), results);
+    }
+
+    #[test]
+    fn outcomes_of_batches_arrive_unchanged() {
+        let failure = crate::Failure::permanent("no");
+        for rest in
+            [BatchOutcome::default(), BatchOutcome::failed(failure.clone()), BatchOutcome::first_failed(failure)]
+        {
+            let sent =
+                BatchOutcome { confirmed: vec![crate::Response::with_data("a"), crate::Response::done()], ..rest };
+            let expected = format!("{sent:?}");
+            assert_eq!(format!("{:?}", BatchOutcome::from(round_trip(Reply::from(sent)))), expected);
+        }
     }
 
     #[test]

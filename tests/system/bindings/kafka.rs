@@ -1,21 +1,24 @@
-//! Guarantees: messages do not loop, even through another kind of broker; and a crash of the Kafka driver loses no
-//! message and leaves the broker running.
+//! Guarantees: messages do not loop, even through another kind of broker; no record of a strict batch overtakes a rejected
+//! one; and a crash of the Kafka driver loses no message and leaves the broker running.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 use std::time::Duration;
 
 use crate::servers::kafka::Kafka;
 use futures_util::future::join;
+use kubemq_proto::kubemq::QueueMessage;
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, message};
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::Options;
 use kubemq_tests::{Client, Server, sleep, wait_until};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
+
+use super::{endpoint, wait_for_bodies};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -71,6 +74,76 @@ async fn message_returning_from_kafka_does_not_loop() {
     kafka.write("orders", "none", "a:b\tkey\tfrom there");
     wait_for_counts([3, 2]).await;
     client.assert_empty("orders").await;
+}
+
+/// The records of a topic, as the numbers in their bodies, by partition and offset.
+type Stored = BTreeMap<(String, u64), usize>;
+
+/// Receives the records that a binding copies into `queue`, until there are `count` different numbers.
+async fn read_back(client: &Client, queue: &str, count: usize, stored: &mut Stored) {
+    wait_until(&format!("{count} records in {queue}"), TIMEOUT, async || {
+        for message in client.receive(queue, 1000, 1).await.messages {
+            let position = (message.tags["kafka.partition"].clone(), message.tags["kafka.offset"].parse().unwrap());
+            stored.insert(position, String::from_utf8_lossy(&message.body).parse().unwrap());
+        }
+        (stored.values().collect::<BTreeSet<_>>().len() >= count).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a real server: tests/services"]
+async fn no_record_of_a_strict_batch_overtakes_a_rejected_one() {
+    const COUNT: usize = 900;
+    const REJECTED: usize = 333;
+    let kafka = Kafka::start().await;
+    let brokers = format!("127.0.0.1:{}", kafka.process.port);
+    let server = Server::start_with(Options { errors_expected: true, ..Options::default() }).await;
+    let api = Api::of(&server);
+    let client = Client::connect(&server.grpc()).await;
+
+    for (topic, key_run) in [("keyless", None), ("keyed", Some(40))] {
+        let numbered = |number: usize| {
+            let key = key_run.map(|run| ("kafka.key".to_owned(), (number / run % 5).to_string()));
+            // Kafka rejects a whole record batch if one timestamp is far in the future.
+            let timestamp = (number == REJECTED).then(|| ("kafka.timestamp_ms".to_owned(), "9000000000000".to_owned()));
+            QueueMessage { tags: key.into_iter().chain(timestamp).collect(), ..message(topic, number.to_string()) }
+        };
+        client.fill_with((0..COUNT).map(numbered)).await;
+
+        let back = format!("{topic}.back");
+        let from = json!({"brokers": brokers, "topics": topic, "consumer_group": topic, "initial_offset": "oldest"});
+        let spec =
+            json!({"source": {"kind": "messaging.kafka", "properties": from}, "target": endpoint("queue", &back)});
+        api.ok("PUT", &format!("/bindings/{topic}-back"), &json!({"spec": spec})).await;
+        let bind = async |on_error: &str| {
+            let target = json!({"kind": "messaging.kafka", "properties": {"brokers": brokers, "topic": topic}});
+            let spec = json!({"source": endpoint("queue", topic), "target": target, "on_error": on_error});
+            api.ok("PUT", &format!("/bindings/{topic}"), &json!({"spec": spec})).await;
+        };
+
+        let mut stored = Stored::new();
+        bind("block").await;
+        read_back(&client, &back, REJECTED, &mut stored).await;
+        api.get_when(&format!("/bindings/{topic}"), |binding| binding["status"]["state"] == "waiting").await;
+        assert_eq!(stored.values().max(), Some(&(REJECTED - 1)), "{topic}");
+
+        bind("dead_letter").await;
+        wait_for_bodies(&api, &format!("{topic}.dead-letters"), &[&REJECTED.to_string()]).await;
+        read_back(&client, &back, COUNT - 1, &mut stored).await;
+        assert_eq!(stored.len(), COUNT - 1, "{topic}: a record was stored twice");
+
+        let records: Vec<(&String, usize)> =
+            stored.iter().map(|((partition, _), number)| (partition, *number)).collect();
+        assert!(records.is_sorted(), "{topic}: a partition is out of order");
+        let followers = records.windows(2).filter(|pair| pair[0].1 + 1 == pair[1].1).count();
+        assert!(followers > COUNT / 2, "{topic}: only {followers} records share a partition with the previous one");
+        if let Some(run) = key_run {
+            let placements: BTreeSet<_> =
+                records.iter().map(|(partition, number)| (number / run % 5, partition)).collect();
+            assert_eq!(placements.len(), 5, "a key is in several partitions");
+        }
+    }
 }
 
 /// Returns the ids of a server's child processes.

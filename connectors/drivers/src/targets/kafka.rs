@@ -1,21 +1,24 @@
 //! Produces records to Kafka topics.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
+use kubemq_connectors::target::valid_prefix;
 use kubemq_connectors::template::Template;
 use kubemq_connectors::{
-    Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind,
-    isolation,
+    BatchOutcome, Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target,
+    TargetKind, isolation,
 };
 use serde_json::Value;
 use tokio::sync::Mutex;
 
 use crate::chosen_by::ChosenBy;
 use crate::clients::kafka;
+use crate::clients::kafka::ordered::{OrderedProducer, Stopped};
 use crate::clients::kafka::own_cluster;
-use crate::clients::kafka::producer::{Position, Producer};
+use crate::clients::kafka::producer::{Mode, Position, Producer};
 use crate::clients::kafka::record::{self, Header, Record};
 use crate::cloud::aws::credentials;
 use crate::messaging::body::{self, Form};
@@ -47,7 +50,8 @@ pub const KIND: TargetKind = TargetKind {
 
 async fn connect(settings: Settings) -> Result<Box<dyn Target>, Failure> {
     if isolation::is_required() {
-        return isolation::connect(kafka::KIND_NAME, settings, BATCHING).await;
+        let batches = isolation::Batches { strict: strict_batching(&settings), unordered: UNORDERED_BATCHING };
+        return isolation::connect(kafka::KIND_NAME, settings, batches).await;
     }
     Ok(Box::new(Kafka::connect(&settings).await?))
 }
@@ -102,11 +106,24 @@ const REQUEST: &[Field] = &[
 ];
 
 /// Small, because the records of all batches in flight wait in the library, where their timeout is already running.
-const BATCHING: Batching = Batching { max_messages: 64, max_bytes: 64 << 10, ..Batching::WAITING };
+const UNORDERED_BATCHING: Batching = Batching { max_messages: 64, max_bytes: 64 << 10, ..Batching::WAITING };
+
+/// A run is one record batch, so this stays well below a topic's usual limit of 1 MB.
+const STRICT_BATCHING: Batching = Batching { max_bytes: 512 << 10, ..Batching::WAITING };
+
+/// After this long, a strict batch starts no further request, so that its first records are confirmed.
+const STRICT_BATCH_DURATION: Duration = Duration::from_millis(500);
+
+/// Without idempotence, Kafka would store the records behind a rejected request.
+fn strict_batching(settings: &Settings) -> Batching {
+    if settings.values.flag("idempotent") { STRICT_BATCHING } else { Batching::NONE }
+}
 
 struct Kafka {
     settings: Settings,
     producer: Mutex<Arc<Producer>>,
+    /// For strict batches. A batch takes it out, and puts it back only if it succeeds.
+    ordered: Mutex<Option<OrderedProducer>>,
     chosen_by: ChosenBy,
     topic: Template,
     /// The channels that the messages come from, if Kafka is this broker.
@@ -119,7 +136,7 @@ impl Kafka {
         let values = &settings.values;
         let topic = Template::parse(values.text("topic"))?;
         let key = values.optional("key").map(Template::parse).transpose()?;
-        let producer = Producer::connect(settings).await?;
+        let producer = Producer::connect(settings, Mode::Independent).await?;
         let own_channels =
             own_cluster::shared_channels(&settings.local_channels, producer.cluster_id().await?.as_deref());
         own_cluster::check_target(&own_channels, values.text("topic"))?;
@@ -127,6 +144,7 @@ impl Kafka {
         Ok(Self {
             settings: settings.clone(),
             producer,
+            ordered: Mutex::default(),
             chosen_by: ChosenBy::of(values, &["topic"]),
             topic,
             own_channels,
@@ -137,9 +155,43 @@ impl Kafka {
     async fn producer(&self) -> Result<Arc<Producer>, Failure> {
         let mut producer = self.producer.lock().await;
         if !producer.is_usable() {
-            *producer = Arc::new(Box::pin(Producer::connect(&self.settings)).await?);
+            *producer = Arc::new(Box::pin(Producer::connect(&self.settings, Mode::Independent)).await?);
         }
         Ok(Arc::clone(&producer))
+    }
+
+    /// Produces runs of records for a while, and adds the positions of the stored ones to `stored`.
+    async fn send_runs(&self, records: &[(String, Record)], stored: &mut Vec<Position>) -> Result<(), Stopped> {
+        let mut slot = self.ordered.lock().await;
+        let mut producer = match slot.take().filter(OrderedProducer::is_usable) {
+            Some(producer) => producer,
+            None => {
+                Box::pin(OrderedProducer::connect(&self.settings, self.chosen_by)).await.map_err(Stopped::Outage)?
+            }
+        };
+
+        let started = Instant::now();
+        loop {
+            producer.send_run(&records[stored.len()..], stored).await?;
+            if stored.len() == records.len() || started.elapsed() >= STRICT_BATCH_DURATION {
+                *slot = Some(producer);
+                return Ok(());
+            }
+        }
+    }
+
+    /// Produces the records behind those in `stored` for a while, one at a time.
+    async fn send_singly(&self, records: &[(String, Record)], stored: &mut Vec<Position>) -> Result<(), Failure> {
+        let producer = self.producer().await?;
+
+        let started = Instant::now();
+        for (topic, record) in &records[stored.len()..] {
+            stored.push(producer.send(topic, record, self.chosen_by).await?);
+            if started.elapsed() >= STRICT_BATCH_DURATION {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the topic and the record for a request.
@@ -204,8 +256,29 @@ impl Target for Kafka {
         self.producer().await?.send(&topic, &record, self.chosen_by).await.map(response)
     }
 
+    fn strict_batching(&self) -> Batching {
+        strict_batching(&self.settings)
+    }
+
+    async fn execute_batch(&self, requests: &[Request]) -> BatchOutcome {
+        let records = match valid_prefix(requests, |request| self.prepare(request.clone())) {
+            Ok(records) => records,
+            Err(failure) => return BatchOutcome::first_failed(failure),
+        };
+
+        let mut stored = Vec::with_capacity(records.len());
+        let rest = match self.send_runs(&records, &mut stored).await {
+            Ok(()) => BatchOutcome::default(),
+            Err(Stopped::Outage(failure)) => BatchOutcome::failed(failure),
+            Err(Stopped::Rejected) => {
+                self.send_singly(&records, &mut stored).await.err().map(BatchOutcome::first_failed).unwrap_or_default()
+            }
+        };
+        BatchOutcome { confirmed: stored.into_iter().map(response).collect(), ..rest }
+    }
+
     fn unordered_batching(&self) -> Batching {
-        BATCHING
+        UNORDERED_BATCHING
     }
 
     async fn execute_unordered(&self, requests: &[Request]) -> Vec<Result<Response, Failure>> {

@@ -10,6 +10,7 @@ mod context;
 mod errors;
 mod gate;
 pub(crate) mod offsets;
+pub(crate) mod ordered;
 pub(crate) mod own_cluster;
 pub(crate) mod partition;
 pub(crate) mod producer;

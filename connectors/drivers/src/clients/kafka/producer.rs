@@ -40,6 +40,16 @@ pub(crate) struct Position {
     pub(crate) offset: i64,
 }
 
+/// What becomes of the records behind one that fails.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// They are still sent.
+    Independent,
+    /// None is stored in the same partition. The producer must be dropped after any failure, because it retries without
+    /// a timeout: the library would let each record expire by itself, and send the next one.
+    Gapless,
+}
+
 pub(super) type Report = Result<Position, Code>;
 
 struct Reports;
@@ -79,7 +89,7 @@ pub(crate) struct Producer {
 
 impl Producer {
     /// Creates a producer, and returns once a broker has responded.
-    pub(crate) async fn connect(settings: &Settings) -> Result<Self, Failure> {
+    pub(crate) async fn connect(settings: &Settings, mode: Mode) -> Result<Self, Failure> {
         let values = &settings.values;
         let timeout = values.seconds(CONFIRM_TIMEOUT_FIELD.name);
         let (mut config, gate) = config::client(settings).await?;
@@ -99,6 +109,10 @@ impl Producer {
             .set("topic.metadata.propagation.max.ms", (timeout / 2).min(REQUEST_TIMEOUT).as_millis().to_string())
             // The topic's own limit decides.
             .set("message.max.bytes", "1000000000");
+        if mode == Mode::Gapless {
+            config.set("enable.gapless.guarantee", "true").set("message.timeout.ms", "0");
+        }
+
         let context = Context::new(settings, gate, Reports).await?;
         let client = blocking(move || {
             let client: Client = Arc::new(config.create_with_context(context).map_err(errors::of_creation)?);
@@ -106,6 +120,7 @@ impl Producer {
             Ok(client)
         });
         let client = client.await?;
+
         let (rounds, arrivals) = mpsc::channel();
         let producer = Self {
             client: Some(Arc::clone(&client)),
@@ -149,12 +164,30 @@ impl Producer {
         blocking(move || client.client().fetch_metadata(None, timeout).map(drop).map_err(Failure::unavailable)).await
     }
 
-    /// Produces a record, and returns once all in-sync replicas have it.
-    pub(crate) async fn send(&self, topic: &str, record: &Record, chosen_by: ChosenBy) -> Result<Position, Failure> {
-        let client = self.client()?;
+    /// Asks Kafka whether a topic has exactly one partition.
+    pub(super) async fn has_one_partition(&self, topic: &str) -> Result<bool, Failure> {
+        let client = Arc::clone(self.client()?);
+        let topic = topic.to_owned();
+        let timeout = self.timeout.min(REQUEST_TIMEOUT);
+
+        blocking(move || {
+            let metadata = client.client().fetch_metadata(Some(&topic), timeout).map_err(Failure::unavailable)?;
+            Ok(matches!(metadata.topics(), [found] if found.partitions().len() == 1))
+        })
+        .await
+    }
+
+    pub(super) fn count_topic(&self, topic: &str, chosen_by: ChosenBy) {
         if chosen_by == ChosenBy::Message {
             self.topics.lock().insert(topic.to_owned());
         }
+    }
+
+    /// Produces a record, and returns once all in-sync replicas have it.
+    pub(crate) async fn send(&self, topic: &str, record: &Record, chosen_by: ChosenBy) -> Result<Position, Failure> {
+        let client = self.client()?;
+        self.count_topic(topic, chosen_by);
+
         let mut report = {
             let _shared = self.batching.read().await;
             self.produce(topic, record).await
@@ -178,29 +211,59 @@ impl Producer {
             self.topics.lock().extend(records.iter().map(|(topic, _)| topic.clone()));
         }
         let _shared = self.batching.read().await;
-        let pending = self.submit(records.iter().map(|(topic, record)| (topic.as_str(), record)));
+        let pending = self.submit(records.iter().map(|(topic, record)| (topic.as_str(), record)), None);
         let deadline = self.deadline();
         let mut outcomes = Vec::with_capacity(records.len());
         // The last report usually comes last, so waiting for it first saves a wake-up for each of the others.
-        for (index, report) in pending.into_iter().enumerate().rev() {
-            let report = report_by(deadline, report).await;
+        for (index, mut report) in pending.into_iter().enumerate().rev() {
+            let report = report_by(deadline, &mut report).await;
             outcomes.push(report.map_err(|code| failure(client, code, &records[index].0, chosen_by)));
         }
         outcomes.reverse();
         Ok(outcomes)
     }
 
+    /// Produces records of one topic with a [gapless](Mode::Gapless) producer. Adds the positions of the stored ones to
+    /// `stored`, up to the first that fails.
+    pub(super) async fn send_prefix(
+        &self,
+        records: &[(String, Record)],
+        partition: Option<i32>,
+        stored: &mut Vec<Position>,
+    ) -> Result<(), Code> {
+        let mut pending = self.submit(records.iter().map(|(topic, record)| (topic.as_str(), record)), partition);
+        // A record is not sent once its receiver is dropped. The last must go first, or a cancellation could leave a gap.
+        pending.reverse();
+
+        let deadline = Instant::now() + self.timeout;
+        while let Some(report) = pending.last_mut() {
+            stored.push(report_by(deadline, report).await?);
+            pending.pop();
+        }
+        Ok(())
+    }
+
+    /// Returns the outage for records of a gapless producer that Kafka has not confirmed in time.
+    pub(super) fn timeout_failure(&self, topic: &str) -> Failure {
+        let explained = self.client().map(|client| failure(client, Code::MessageTimedOut, topic, ChosenBy::Binding));
+        explained.unwrap_or_else(|closed| closed)
+    }
+
     async fn produce(&self, topic: &str, record: &Record) -> Report {
-        let report = self.submit([(topic, record)].into_iter()).pop().ok_or(Code::Fail)?;
-        report_by(self.deadline(), report).await
+        let mut report = self.submit([(topic, record)].into_iter(), None).pop().ok_or(Code::Fail)?;
+        report_by(self.deadline(), &mut report).await
     }
 
     /// Adds records to the next round of their topics, and returns the receivers of their reports.
-    fn submit<'a>(&self, records: impl Iterator<Item = (&'a str, &'a Record)>) -> Vec<oneshot::Receiver<Report>> {
+    fn submit<'a>(
+        &self,
+        records: impl Iterator<Item = (&'a str, &'a Record)>,
+        partition: Option<i32>,
+    ) -> Vec<oneshot::Receiver<Report>> {
         let expires_at = std::time::Instant::now() + self.timeout;
         let hold = |(topic, record): (&str, &Record)| {
             let (report, receiver) = oneshot::channel();
-            (Held { topic: topic.to_owned(), record: record.clone(), report, expires_at }, receiver)
+            (Held { topic: topic.to_owned(), partition, record: record.clone(), report, expires_at }, receiver)
         };
         let (held, reports) = records.map(hold).unzip();
         // If the thread is gone, the receivers say so.
@@ -222,21 +285,21 @@ fn failure(client: &Client, code: Code, topic: &str, chosen_by: ChosenBy) -> Fai
     }
 }
 
-async fn report_by(deadline: Instant, report: oneshot::Receiver<Report>) -> Report {
+async fn report_by(deadline: Instant, report: &mut oneshot::Receiver<Report>) -> Report {
     match tokio::time::timeout_at(deadline, report).await {
         Ok(Ok(report)) => report,
         _ => Err(Code::MessageTimedOut),
     }
 }
 
-fn enqueue(client: &Client, Held { topic, record, report, .. }: Held, guard: TopicGuard) {
+fn enqueue(client: &Client, Held { topic, partition, record, report, .. }: Held, guard: TopicGuard) {
     let headers = (!record.headers.is_empty()).then(|| {
         let headers = record.headers.iter().map(|(key, value)| Header { key, value: value.as_deref() });
         headers.fold(OwnedHeaders::new_with_capacity(record.headers.len()), OwnedHeaders::insert)
     });
     let record = BaseRecord::<[u8], [u8], _> {
         topic: &topic,
-        partition: None,
+        partition,
         payload: record.value.as_deref(),
         key: record.key.as_deref(),
         timestamp: Some(record.timestamp).filter(|time| *time > 0),

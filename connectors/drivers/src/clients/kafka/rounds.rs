@@ -24,6 +24,8 @@ const RECORD_OVERHEAD_BYTES: usize = 100;
 /// A record that the library does not have yet.
 pub(super) struct Held {
     pub(super) topic: String,
+    /// `None` leaves the choice to the library.
+    pub(super) partition: Option<i32>,
     pub(super) record: Record,
     pub(super) report: oneshot::Sender<Report>,
     /// When it fails without having been sent.
@@ -108,7 +110,8 @@ mod tests {
     fn hold(rounds: &mut Rounds, topic: &str, offset: i64, bytes: usize) -> oneshot::Receiver<Report> {
         let (report, receiver) = oneshot::channel();
         let record = Record { offset, value: Some(vec![0; bytes].into()), ..Record::default() };
-        rounds.held.push(Held { topic: topic.to_owned(), record, report, expires_at: Instant::now() + TIMEOUT });
+        let expires_at = Instant::now() + TIMEOUT;
+        rounds.held.push(Held { topic: topic.to_owned(), partition: None, record, report, expires_at });
         receiver
     }
 
