@@ -86,6 +86,7 @@ pub(crate) enum RowName {
     PostgresTable,
     ToKafka,
     ToKafkaBatches,
+    ToKafkaStrict,
     FromKafka,
     KafkaToFiles,
     KafkaConnect,

@@ -11,7 +11,7 @@ mod cluster;
 mod disk;
 mod floor;
 mod flushes;
-mod go_sdk;
+mod go_clients;
 mod log;
 mod machine;
 mod peers;

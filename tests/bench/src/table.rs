@@ -11,7 +11,7 @@ use kubemq_load::{grouped_rate, time};
 use kubemq_runtime::{Clock, Runtime};
 
 use crate::disk;
-use crate::go_sdk;
+use crate::go_clients;
 use crate::log;
 use crate::machine::conditions;
 use crate::process::Server;
@@ -25,6 +25,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// The number of starts that are timed.
 const STARTS: usize = 7;
+
+const GO_SDK_ROW: &str = "publish + get + ack, 1024 in flight, Go SDK";
 
 /// What to measure.
 pub(crate) struct Plan<'a> {
@@ -65,7 +67,7 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
         let run = async |server: &Server| workload.measure(server, plan.directory, plan.times, runtime).await;
         rows.push(measure(workload.name, run, plan, runtime).await?);
     }
-    if go_sdk::NAME.contains(plan.only) {
+    if GO_SDK_ROW.contains(plan.only) {
         rows.push(go_sdk_row(plan, runtime).await?);
     }
     if "program".contains(plan.only) {
@@ -195,16 +197,16 @@ fn tables(rows: &[Row], figures: &[Figure]) -> String {
 
 /// Without Go, the row has no figures.
 async fn go_sdk_row(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<Row> {
-    output::note(format_args!("{}", go_sdk::NAME));
-    let program = match go_sdk::Program::build() {
+    output::note(format_args!("{}", GO_SDK_ROW));
+    let program = match go_clients::Program::build() {
         Ok(program) => program,
         Err(error) => {
             output::note(format_args!("{error:#}"));
-            return Ok(Row { workload: go_sdk::NAME, floor: NO_SAMPLE, broker: NO_SAMPLE });
+            return Ok(Row { workload: GO_SDK_ROW, floor: NO_SAMPLE, broker: NO_SAMPLE });
         }
     };
 
-    measure(go_sdk::NAME, async |server: &Server| program.measure(server, plan.times), plan, runtime).await
+    measure(GO_SDK_ROW, async |server: &Server| program.measure(server, plan.times), plan, runtime).await
 }
 
 async fn log_figures(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<Vec<Figure>> {

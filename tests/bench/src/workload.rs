@@ -109,7 +109,7 @@ pub(crate) struct Sample {
     pub(crate) server_us: f64,
     /// Bytes that the server wrote to disk per byte of message body.
     pub(crate) amplification: f64,
-    /// Syncs of the broker's log per second. NaN for other servers.
+    /// Syncs of the broker's log per second. NaN for other servers and light loads.
     pub(crate) syncs: f64,
     /// Disk flushes per second, across all processes.
     pub(crate) flushes: f64,
@@ -143,10 +143,10 @@ struct Counts {
 }
 
 impl CounterSamples {
-    fn record(&mut self, progress: &Progress, server: &Server, directory: &Path) {
+    fn record(&mut self, progress: &Progress, syncs: Option<f64>, directory: &Path) {
         #[expect(clippy::cast_precision_loss, reason = "a disk has completed far fewer than 2^52 flushes")]
         let flushes = flushes::completed(directory).map(|count| count as f64);
-        let counts = Counts { at: progress.elapsed, syncs: server.metric("kubemq_log_fdatasync_total").ok(), flushes };
+        let counts = Counts { at: progress.elapsed, syncs, flushes };
         // The last warm-up report marks the end of the warm-up.
         if progress.warming_up { self.first = Some(counts) } else { self.last = Some(counts) }
     }
@@ -213,7 +213,10 @@ impl Workload {
             return self.measure_rest(server, times, runtime).await;
         }
         let mut counted = CounterSamples::default();
-        let on_progress = |progress: &Progress| counted.record(progress, server, directory);
+        // A scrape stops this client for milliseconds, which would be the tail of a light load's latency.
+        let is_light = self.rate.is_some() || self.in_flight == 1;
+        let syncs = || if is_light { None } else { server.metric("kubemq_log_fdatasync_total").ok() };
+        let on_progress = |progress: &Progress| counted.record(progress, syncs(), directory);
         let report = self.run(&self.load(server, times)?, runtime, on_progress).await?;
         let per_message = |used: Option<f64>| used.unwrap_or(f64::NAN) / (report.rate * report.seconds);
         #[expect(clippy::cast_precision_loss, reason = "bytes of a run are far below 2^52")]

@@ -21,6 +21,8 @@ pub(crate) enum Work {
     Publish,
     /// Publish, receive and acknowledge concurrently; a message is done when its consumer has received it.
     EndToEnd,
+    /// The same with the broker's usual Go client, on one node and one channel.
+    GoClients,
     /// Fill a queue, then receive and acknowledge one message at a time.
     Worker,
 }
@@ -47,8 +49,9 @@ impl FromStr for Workload {
         let work = match work {
             "publish" => Work::Publish,
             "end-to-end" => Work::EndToEnd,
+            "go-clients" => Work::GoClients,
             "worker" => Work::Worker,
-            _ => bail!("the work must be publish, end-to-end or worker"),
+            _ => bail!("the work must be publish, end-to-end, go-clients or worker"),
         };
         let count = |text: &str| text.parse::<std::num::NonZeroU16>().map(u16::from);
         Ok(Self { work, in_flight: count(in_flight)?, channels: count(channels)?, rate: rate.map(count).transpose()? })

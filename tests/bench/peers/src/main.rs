@@ -9,6 +9,7 @@
 
 #[path = "../../src/flushes.rs"]
 mod flushes;
+mod go_clients;
 mod kafka;
 mod load;
 mod meter;
@@ -46,7 +47,8 @@ const KAFKA_RESUME_TIME: Duration = Duration::from_secs(2);
 struct Arguments {
     /// The broker to measure
     system: System,
-    /// The workloads, each as WORK:IN_FLIGHT:CHANNELS, or with @RATE added; the work is publish, end-to-end or worker
+    /// The workloads, each as WORK:IN_FLIGHT:CHANNELS, or with @RATE added; the work is publish, end-to-end, go-clients
+    /// or worker
     #[arg(required = true)]
     workloads: Vec<Workload>,
     /// Flush to disk before each acknowledgement, instead of using the broker's default
@@ -70,6 +72,9 @@ struct Arguments {
     /// Directory where `install` put the servers
     #[arg(long)]
     servers: PathBuf,
+    /// The program that is built from tests/bench/go
+    #[arg(long)]
+    go_clients: Option<PathBuf>,
 }
 
 impl Arguments {
@@ -91,7 +96,7 @@ enum System {
     Kafka,
 }
 
-/// The result of one measurement.
+/// The result of one measurement. A cost that is not measured is NaN, which JSON shows as null.
 #[derive(Serialize)]
 struct Sample {
     /// Messages per second.
@@ -189,6 +194,10 @@ fn warm_up_java(arguments: &Arguments, nodes: &[Server]) -> anyhow::Result<()> {
 /// Runs one load on an executor of its own, so that its connections and consumers end with it.
 fn measure(arguments: &Arguments, nodes: &[Server], load: &Load<'_>, warm_up: Duration) -> anyhow::Result<Sample> {
     let address = nodes[0].address();
+    if load.workload.work == Work::GoClients {
+        return go_clients::measure(&address, load, warm_up);
+    }
+
     let running = async {
         match arguments.system {
             System::Nats => nats::run(&address, load).await,

@@ -1,17 +1,12 @@
 //! Benchmarks of sources: from Kafka and from HTTP into a queue.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::process::Command;
 
-use anyhow::Context as _;
-use futures_util::FutureExt as _;
-use kubemq_connectors::{Response, Sink};
-use kubemq_drivers::REGISTRY;
-use kubemq_runtime::sync::watch;
 use kubemq_runtime::{Clock, Runtime};
 use kubemq_tests::process::free_port;
 
-use super::{BODY_BYTES, BindingsBroker, Plan, Row, connect, direct_rate, rate_row, settings};
+use super::{BODY_BYTES, BindingsBroker, Plan, Row, connect, direct_rate, kafka, rate_row};
+use crate::process::{Server, server_command};
 use crate::rest;
 
 /// The number of HTTP connections, each with one request in flight.
@@ -42,18 +37,28 @@ pub(super) async fn filled_topic(
     Ok((topic, bindings))
 }
 
-/// Fills a topic and measures how fast a binding copies it into a queue.
+/// Fills a topic, and compares a binding that copies it into a queue with producing such records to the Kafka port.
 pub(super) async fn from_kafka(plan: &Plan<'_>, brokers: &str, runtime: &Runtime) -> anyhow::Result<Row> {
     let (messages, clock) = (plan.systems.messages, &runtime.clock);
-    let (topic, bindings) = filled_topic(brokers, &"x".repeat(BODY_BYTES), messages, clock).await?;
+    let (_, bindings) = filled_topic(brokers, &"x".repeat(BODY_BYTES), messages, clock).await?;
     let broker = BindingsBroker::start(plan, clock)?;
     broker.bind(&bindings)?;
     let with = broker.forwarding_rate(messages, clock).await?;
-    let group = format!("{topic}_alone");
-    let properties =
-        [("brokers", brokers), ("topics", &topic), ("consumer_group", &group), ("initial_offset", "oldest")];
-    let without = direct_read_rate(&properties, messages, clock).await?;
-    Ok(rate_row("`messaging.kafka` → queue", with, without))
+    drop(broker);
+
+    let without = kafka_port_rate(plan, clock).await?;
+    Ok(rate_row("`messaging.kafka` → queue; without: producing the same records to our Kafka port", with, without))
+}
+
+async fn kafka_port_rate(plan: &Plan<'_>, clock: &Clock) -> anyhow::Result<f64> {
+    let (_reserved_port, port) = free_port();
+    let data = tempfile::tempdir_in(plan.directory)?;
+    let mut command = server_command(Command::new(plan.broker), &data.path().join("data"));
+    command.env("KUBEMQ_KAFKA_ENABLE", "true").env("KUBEMQ_KAFKA_PORT", port.to_string());
+    let _server = Server::start(command, Some(data), clock)?;
+
+    let brokers = format!("127.0.0.1:{port}");
+    kafka::direct_batch_rate(&[("brokers", &brokers), ("topic", "in")], plan.systems.messages, clock).await
 }
 
 /// Compares archiving a topic in files of JSON lines with copying it into a queue, both with default settings.
@@ -75,32 +80,6 @@ pub(super) async fn to_files(plan: &Plan<'_>, brokers: &str, runtime: &Runtime) 
     let with = rate_into(&files).await?;
     let without = rate_into(QUEUE_TARGET).await?;
     Ok(rate_row("`messaging.kafka` → `storage.filesystem`, `jsonl`; without: → queue", with, without))
-}
-
-/// Returns the records per second that this program reads directly with the same driver, measured from the first record
-/// to the last.
-async fn direct_read_rate(properties: &[(&str, &str)], messages: usize, clock: &Clock) -> anyhow::Result<f64> {
-    let found = REGISTRY.sources.built.iter().find(|kind| kind.about.name == "messaging.kafka");
-    let kind = found.context("messaging.kafka is not built in")?;
-    let mut source = (kind.open)(settings(kind.about.fields, properties)?).await?;
-    let (received, begin) = (AtomicUsize::new(0), Arc::new(std::sync::OnceLock::new()));
-    let (done, mut all) = watch::channel(false);
-    let sink = Sink::new({
-        let (begin, clock) = (Arc::clone(&begin), clock.clone());
-        move |_| {
-            begin.get_or_init(|| clock.now());
-            if received.fetch_add(1, Ordering::Relaxed) + 1 == messages {
-                done.send(true);
-            }
-            async { Ok(Response::done()) }.boxed()
-        }
-    });
-    tokio::select! {
-        ended = source.run(sink, Default::default()) => ended?,
-        all = all.wait_for(|all| *all) => drop(all?),
-    }
-    let begin = begin.get().context("no record was received")?;
-    Ok(messages as f64 / clock.now().since(*begin).as_secs_f64())
 }
 
 /// Posts bodies to a binding, and posts the same bodies as messages to the broker's REST interface.

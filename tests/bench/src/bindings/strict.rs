@@ -27,17 +27,20 @@ pub(super) async fn rows(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<S
 }
 
 async fn measure(plan: &Plan<'_>, destination: &Destination, runtime: &Runtime) -> anyhow::Result<Row> {
-    let rate = async |order: &str| {
+    let rate = async |options: &str| {
         let start_remote = || Server::broker(plan.broker, plan.directory, "group", &runtime.clock);
         let remote = destination.is_remote.then(start_remote).transpose()?;
         let address = remote.iter().map(|remote| ("address", remote.address.as_str()));
         let properties: Vec<_> = address.chain([("channel", "done")]).collect();
 
-        let options = format!("    order: {order}\n");
-        drain_rate(plan, destination.kind, &properties, &options, plan.systems.messages, runtime).await
+        drain_rate(plan, destination.kind, &properties, options, plan.systems.messages, runtime).await
     };
+    compare(destination.name, rate).await
+}
 
-    let strict = rate("strict").await?;
-    let unordered = rate("none").await?;
-    Ok(rate_row(&format!("queue → {}, `order: strict`; without: `order: none`", destination.name), strict, unordered))
+/// Returns the row for a target. `rate` measures a binding with the given options.
+pub(super) async fn compare(target: &str, rate: impl AsyncFn(&str) -> anyhow::Result<f64>) -> anyhow::Result<Row> {
+    let strict = rate("    order: strict\n").await?;
+    let unordered = rate("    order: none\n").await?;
+    Ok(rate_row(&format!("queue → {target}, `order: strict`; without: `order: none`"), strict, unordered))
 }

@@ -29,8 +29,15 @@ impl Installed {
         self.0.join("build/release/kubemq-peers")
     }
 
-    /// Starts `kubemq-peers` for `rows`, which all have the same number of nodes.
-    pub(super) fn start(&self, system: &str, flushes: bool, rows: &[Row], plan: &Plan<'_>) -> anyhow::Result<Peer> {
+    /// Starts `kubemq-peers` for `rows`, which all have the same number of nodes. `go` is the program with the Go clients.
+    pub(super) fn start(
+        &self,
+        system: &str,
+        flushes: bool,
+        rows: &[Row],
+        go: Option<&Path>,
+        plan: &Plan<'_>,
+    ) -> anyhow::Result<Peer> {
         if let Ok(reason) = std::fs::read_to_string(self.0.join(system).join("missing")) {
             bail!("unavailable: {}", reason.trim());
         }
@@ -41,6 +48,9 @@ impl Installed {
         command.args(["--seconds", &plan.times.duration.as_secs().to_string()]);
         command.args(["--warm-up", &plan.times.warm_up.as_secs().to_string()]);
         command.arg("--directory").arg(plan.directory).arg("--servers").arg(&self.0);
+        if let Some(go) = go {
+            command.arg("--go-clients").arg(go);
+        }
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.spawn().map(Peer).context("could not start kubemq-peers")
     }
@@ -106,6 +116,7 @@ fn argument(row: &Row) -> String {
     let work = match row.work {
         Work::Publish => "publish",
         Work::EndToEnd => "end-to-end",
+        Work::GoClients => "go-clients",
         Work::Worker => "worker",
     };
     let rate = row.rate.map_or_else(String::new, |rate| format!("@{rate}"));
@@ -119,13 +130,14 @@ fn outcome(line: &str) -> anyhow::Result<Outcome> {
         return Ok(Err(error.to_owned()));
     }
     let number = |name: &str| line[name].as_f64().with_context(|| format!("kubemq-peers printed no {name}"));
+    let cost = |name: &str| number(name).unwrap_or(f64::NAN);
     Ok(Ok(Sample {
         rate: number("rate")?,
         p50_us: number("p50_us")?,
         p99_us: number("p99_us")?,
-        client_us: number("client_us")?,
-        server_us: number("server_us")?,
-        flushes: number("flushes")?,
+        client_us: cost("client_us"),
+        server_us: cost("server_us"),
+        flushes: cost("flushes"),
         ..NO_SAMPLE
     }))
 }

@@ -14,6 +14,7 @@ use kubemq_load::Mode;
 use kubemq_runtime::Runtime;
 
 use crate::cluster::Cluster;
+use crate::go_clients;
 use crate::machine::conditions;
 use crate::process::Server;
 use crate::table::{Plan, medians};
@@ -29,6 +30,8 @@ enum Work {
     Publish,
     /// Publish, receive and acknowledge at the same time.
     EndToEnd,
+    /// The same with each broker's usual Go client.
+    GoClients,
     /// Receive and acknowledge one message at a time from a filled queue.
     Worker,
 }
@@ -56,12 +59,13 @@ const PUBLISH: Row = row("Publish, 1024 in flight", Work::Publish, 1024);
 const FIXED_RATE: Row = Row { name: "Publish, 1,000 a second", rate: Some(1000), ..PUBLISH };
 
 /// The rows in the order in which they run. Those that leave a large backlog come last.
-const ROWS: [Row; 10] = [
+const ROWS: [Row; 11] = [
     ONE_SENDER,
     FIXED_RATE,
     row("One worker, one message at a time", Work::Worker, 1024),
     END_TO_END,
     Row { name: "Publish + receive + ack, 16 channels", channels: 16, ..END_TO_END },
+    row("Publish + receive + ack, 1024 in flight, Go clients", Work::GoClients, 1024),
     PUBLISH,
     Row { nodes: 3, ..ONE_SENDER },
     Row { nodes: 3, ..FIXED_RATE },
@@ -146,15 +150,16 @@ impl Setup {
     async fn run_round(
         &mut self,
         installed: &external::Installed,
+        go: &go_clients::Program,
         plan: &Plan<'_>,
         runtime: &Runtime,
     ) -> anyhow::Result<Vec<Outcome>> {
         let Some(system) = self.broker.system else {
-            return measure_own(self.broker.flushes, &self.rows, plan, runtime).await;
+            return measure_own(self.broker.flushes, &self.rows, go, plan, runtime).await;
         };
         let mut peer = match self.peer.take() {
             Some(peer) => peer,
-            None => installed.start(system, self.broker.flushes, &self.rows, plan)?,
+            None => installed.start(system, self.broker.flushes, &self.rows, Some(&go.path()), plan)?,
         };
         // After a failure, the next round starts a new one.
         let outcomes = peer.run_round()?;
@@ -166,6 +171,7 @@ impl Setup {
 /// Measures every broker and prints the tables. With `write`, also puts them and the chart into the manual.
 pub(crate) async fn run(plan: &Plan<'_>, write: bool, runtime: &Runtime) -> anyhow::Result<()> {
     let installed = external::Installed::find()?;
+    let go = go_clients::Program::build()?;
     let mut conditions = conditions(plan.directory, plan.broker);
     conditions.extend(installed.versions());
     let rows: Vec<Row> = ROWS.into_iter().filter(|row| report::title(*row).contains(plan.only)).collect();
@@ -178,7 +184,7 @@ pub(crate) async fn run(plan: &Plan<'_>, write: bool, runtime: &Runtime) -> anyh
         for same_nodes in &mut setups {
             for setup in &mut *same_nodes {
                 output::note(format_args!("round {round}: {}", report::setup(setup.broker, setup.rows[0].nodes)));
-                let measured = Box::pin(setup.run_round(&installed, plan, runtime)).await;
+                let measured = Box::pin(setup.run_round(&installed, &go, plan, runtime)).await;
                 let measured = measured.unwrap_or_else(|error| vec![Err(format!("{error:#}")); setup.rows.len()]);
                 outcomes.extend(setup.rows.iter().zip(measured).map(|(row, outcome)| (*row, setup.broker, outcome)));
             }
@@ -201,12 +207,18 @@ pub(crate) async fn run(plan: &Plan<'_>, write: bool, runtime: &Runtime) -> anyh
 /// Returns the rate at which a RabbitMQ quorum queue publishes, delivers and acknowledges with 1024 messages in flight.
 pub(crate) fn quorum_queue_rate(plan: &Plan<'_>) -> anyhow::Result<f64> {
     let rows = vec![END_TO_END; plan.rounds];
-    let outcomes = external::Installed::find()?.start("rabbitmq", true, &rows, plan)?.run_round()?;
+    let outcomes = external::Installed::find()?.start("rabbitmq", true, &rows, None, plan)?.run_round()?;
     Ok(medians(&outcomes.into_iter().collect::<Result<Vec<_>, _>>().map_err(anyhow::Error::msg)?).rate)
 }
 
 /// Starts this broker and runs `rows`, which all have the same number of nodes.
-async fn measure_own(flushes: bool, rows: &[Row], plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<Vec<Outcome>> {
+async fn measure_own(
+    flushes: bool,
+    rows: &[Row],
+    go: &go_clients::Program,
+    plan: &Plan<'_>,
+    runtime: &Runtime,
+) -> anyhow::Result<Vec<Outcome>> {
     let durability = if flushes { "group" } else { "interval" };
     let (nodes, leader) = if rows[0].nodes == 1 {
         (vec![Server::broker(plan.broker, plan.directory, durability, &runtime.clock)?], 0)
@@ -226,6 +238,7 @@ async fn measure_own(flushes: bool, rows: &[Row], plan: &Plan<'_>, runtime: &Run
         let measured = match row.work {
             Work::Publish => load(Mode::Upstream).measure(server, plan.directory, plan.times, runtime).await,
             Work::EndToEnd => load(Mode::EndToEnd).measure(server, plan.directory, plan.times, runtime).await,
+            Work::GoClients => go.measure(server, plan.times),
             Work::Worker => worker::measure(server, plan.times, &runtime.clock).await,
         };
         outcomes.push(measured.map_err(|error| format!("{error:#}")));

@@ -1,5 +1,5 @@
-//! The end-to-end load with the unmodified Go SDK. Unlike `kubemq bench`, it encodes every message, adds a tag and a
-//! policy, and keeps HTTP/2's default frame size.
+//! The end-to-end load with each broker's usual Go client, which for this broker is the unmodified Go SDK. Unlike
+//! `kubemq bench`, the SDK encodes every message, adds a tag and a policy, and keeps HTTP/2's default frame size.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
@@ -14,10 +14,7 @@ use crate::floor::KEPT_PREFIX;
 use crate::process::Server;
 use crate::workload::{NO_SAMPLE, Sample, Times};
 
-/// The name in the table.
-pub(crate) const NAME: &str = "publish + get + ack, 1024 in flight, Go SDK";
-
-const MODULE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../sdk/go1");
+const MODULE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/go");
 
 /// The compiled load generator.
 pub(crate) struct Program(TempDir);
@@ -26,20 +23,21 @@ impl Program {
     pub(crate) fn build() -> anyhow::Result<Self> {
         let program = Self(TempDir::new().context("could not create a directory")?);
         let mut command = Command::new("go");
-        command.current_dir(MODULE_PATH).args(["build", "-o"]).arg(program.path()).arg("./load");
+        command.current_dir(MODULE_PATH).args(["build", "-o"]).arg(program.path());
         let output = command.output().context("could not start go")?;
         ensure!(output.status.success(), "go build failed: {}", String::from_utf8_lossy(&output.stderr).trim());
         Ok(program)
     }
 
-    fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         self.0.path().join("load")
     }
 
+    /// Measures this broker or the floor server.
     pub(crate) fn measure(&self, server: &Server, times: Times) -> anyhow::Result<Sample> {
         let (_, port) = server.address.rsplit_once(':').context("the server's address has no port")?;
         let mut command = Command::new(self.path());
-        command.args(["-port", port, "-queue", &format!("{KEPT_PREFIX}.go")]);
+        command.args(["-address", &format!("127.0.0.1:{port}"), "-queue", &format!("{KEPT_PREFIX}.go")]);
         command.args(["-warm-up", &format!("{}ms", times.warm_up.as_millis())]);
         command.args(["-duration", &format!("{}ms", times.duration.as_millis())]);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("could not start it")?;
