@@ -323,6 +323,18 @@ fn classify_status(status: &Status) -> Failure {
     }
 }
 
+/// The starts of further error messages after which a retry cannot succeed. The API has no code for them.
+const PERMANENT_ERRORS: &[&str] = &[
+    "nats: maximum payload exceeded",
+    "message is larger than the ",
+    "invalid tag ",
+    "the channel is a partition ",
+    "no valid ",
+    "a route may have at most ",
+    "the routing table uses ",
+    "the additional copies of a routed message ",
+];
+
 /// Classifies a broker's error message.
 fn classify_error(error: &str) -> Failure {
     let number = error.strip_prefix("Error ").and_then(|text| text.split(':').next()?.trim().parse::<u16>().ok());
@@ -333,6 +345,7 @@ fn classify_error(error: &str) -> Failure {
         // A command or query timed out.
         Some(301) => Failure::reported(error),
         Some(412..=424) => Failure::denied(error),
+        None if PERMANENT_ERRORS.iter().any(|start| error.starts_with(start)) => Failure::permanent(error),
         None if error.contains("invalid") && !error.contains("connection") => Failure::permanent(error),
         _ => Failure::unavailable(error),
     }
@@ -354,6 +367,8 @@ impl Interceptor for Token {
 
 #[cfg(test)]
 mod tests {
+    use kubemq_proto::strings::Rejection;
+
     use super::*;
     use crate::FailureClass;
 
@@ -366,5 +381,15 @@ mod tests {
         assert_eq!(class("Error 409: server is in shutdown mode"), FailureClass::Unavailable);
         assert_eq!(class("stan: invalid connection"), FailureClass::Unavailable);
         assert_eq!(class("transport error"), FailureClass::Unavailable);
+    }
+
+    #[test]
+    fn a_message_that_can_never_be_stored_is_no_outage() {
+        let class = |rejection: Rejection| classify_error(&rejection.to_string()).class();
+        let tag = Rejection::InvalidTag("invalid tag connection".to_owned());
+        for rejection in [Rejection::PayloadTooLarge, Rejection::LargerThanQueue(9), Rejection::IsPartition, tag] {
+            assert_eq!(class(rejection.clone()), FailureClass::Permanent, "{rejection}");
+        }
+        assert_eq!(class(Rejection::QueueFull), FailureClass::Unavailable);
     }
 }

@@ -111,6 +111,27 @@ async fn small_messages_wait_behind_a_large_one_that_a_queue_has_no_space_for() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_exceeds_the_whole_queue_becomes_a_dead_letter() {
+    let here = Server::start().await;
+    let there = Server::start().await;
+    let api = Api::of(&here);
+    let source = Client::connect(&here.grpc()).await;
+
+    for (name, server) in [("local", &here), ("bridge", &there)] {
+        let out = format!("{name}.out");
+        let target_api = Api::of(server);
+        target_api.ok("PUT", &format!("/rules/queues/{out}"), &json!({"spec": {"maxBytes": 10_000}})).await;
+        let padded = |(body, bytes)| QueueMessage { metadata: "x".repeat(bytes), ..message(name, body) };
+        source.fill_with([("a", 0), ("b", 11_000), ("c", 0)].map(padded)).await;
+
+        let spec = json!({"source": endpoint("queue", name), "target": remote("queue", &out, &server.grpc())});
+        api.ok("PUT", &format!("/bindings/{name}"), &json!({"spec": spec})).await;
+        wait_for_bodies(&target_api, &out, &["a", "c"]).await;
+        wait_for_bodies(&api, &format!("{name}.dead-letters"), &["b"]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_message_is_skipped_when_the_leader_changes_or_dies() {
     const COUNT: usize = 6000;
     let mut cluster = Cluster::start().await;
