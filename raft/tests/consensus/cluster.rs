@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::harness::{self, Cluster, Recorder, TEST_TIMEOUT};
@@ -57,8 +58,10 @@ async fn a_group_elects_replicates_and_reads() {
 async fn a_stuck_snapshot_does_not_block_the_disk_space_check() {
     let runtime = Runtime::real();
     let memory = MemoryDisk::new();
+    static IS_STUCK: AtomicBool = AtomicBool::new(false);
     let disk = FaultyDisk::new(Arc::new(memory.clone()), runtime.clock.clone(), |call| {
         let is_snapshot = call.operation == Operation::Write && call.path.starts_with("/data/snapshots");
+        IS_STUCK.fetch_or(is_snapshot, Ordering::Relaxed);
         if is_snapshot { Fault::Delay(Duration::from_secs(3600)) } else { Fault::None }
     });
     let disk: Arc<dyn Disk> = Arc::new(disk);
@@ -80,10 +83,16 @@ async fn a_stuck_snapshot_does_not_block_the_disk_space_check() {
         }
     };
     until("an applied entry", &|| node.status().applied.is_some()).await;
-    let writing = runtime.clock.timeout(Duration::from_millis(100), node.snapshot()).await;
-    assert!(writing.is_err(), "the snapshot is still being written");
+
+    tokio::select! {
+        written = node.snapshot() => panic!("the snapshot has ended: {written:?}"),
+        () = until("the snapshot's first write", &|| IS_STUCK.load(Ordering::Relaxed)) => {}
+    }
     assert!(!log.is_nearly_full());
-    memory.set_capacity(1);
+
+    // Less than the reserve of four segments stays free. On an overfull disk, a late write would stop the log.
+    let used = u64::MAX - memory.free_space("/data".as_ref()).await.unwrap();
+    memory.set_capacity(used + 100 * 1024);
     until("the disk space check", &|| log.is_nearly_full()).await;
 }
 
