@@ -34,7 +34,7 @@ func addEvents(s *soak) {
 		addSubscriber(s, "subscriber", own[0], 0)
 	}
 	addSubscriber(s, "slow subscriber", channels[1], time.Second)
-	addResumingSubscriber(s, channels[2])
+	s.resumed = channels[2]
 
 	turn := 0
 	s.consumers.add("event replays", func(c session) error {
@@ -90,7 +90,8 @@ func addSubscriber(s *soak, name string, channel *ledger.Channel, handlingTime t
 
 // addResumingSubscriber adds a slow subscriber that reconnects as the newer SDKs do: under the same client id, at the
 // sequence after its last handled event. Its saved offset is far ahead of that.
-func addResumingSubscriber(s *soak, channel *ledger.Channel) {
+func addResumingSubscriber(s *soak) {
+	channel := s.resumed
 	reader := channel.NewSubscriber()
 	s.drained = append(s.drained, reader.Drained)
 	var clientID string

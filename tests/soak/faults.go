@@ -85,12 +85,19 @@ func replaceNode(s *soak) {
 	s.cluster.Start()
 }
 
-// restoreBackup follows the runbook, which includes restarting the clients.
 func restoreBackup(s *soak) {
-	file := filepath.Join(harness.Directory, "backup")
-	backups := s.saveBackup(file)
+	backups := s.saveBackup()
 	s.waitForProgress()
 
+	s.restore(backups)
+}
+
+func backupFile() string {
+	return filepath.Join(harness.Directory, "backup")
+}
+
+// restore follows the runbook, which includes restarting the clients.
+func (s *soak) restore(backups []*ledger.Backup) {
 	harness.Note("restoring the backup")
 	s.senders.stop()
 	s.consumers.stop()
@@ -99,10 +106,10 @@ func restoreBackup(s *soak) {
 	}
 
 	first := s.cluster[0]
-	if memory := first.Restore(file); memory > first.MemoryLimit {
+	if memory := first.Restore(backupFile()); memory > first.MemoryLimit {
 		harness.Fail("the restore took %d MiB, more than a node's memory limit", memory/harness.MiB)
 	}
-	harness.Check(os.Remove(file))
+	harness.Check(os.Remove(backupFile()))
 
 	s.cluster.Start()
 	for _, notify := range s.beforeRollback {
@@ -116,14 +123,14 @@ func restoreBackup(s *soak) {
 	s.startApplications()
 }
 
-func (s *soak) saveBackup(file string) (backups []*ledger.Backup) {
+func (s *soak) saveBackup() (backups []*ledger.Backup) {
 	node := s.cluster[s.random.IntN(len(s.cluster))]
 	harness.Note("saving a backup from %s", node.Name)
 	for _, channel := range s.channels {
 		backups = append(backups, channel.BeginBackup())
 	}
 
-	harness.Wait(func() error { return node.Command("backup", "save", file) })
+	harness.Wait(func() error { return node.Command("backup", "save", backupFile()) })
 
 	for _, backup := range backups {
 		backup.End()

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"runtime"
 	"strings"
 	"time"
@@ -25,14 +26,18 @@ const (
 var settings = []string{
 	"store.segmentSize=1MiB", "store.snapshotIdle=3",
 	"limits.tailCache=1MiB", "limits.index=4MiB", "limits.ingest=32MiB", "limits.answers=32MiB",
-	// Stored events are packed and compacted all through the run.
-	"store.packAfter=2s",
 	// Memory must not depend on the machine's cores.
 	"workerThreads=2",
 }
 
+// Stored events are packed and compacted all through the run. The previous release does not know this setting.
+var currentSettings = append([]string{"store.packAfter=2s"}, settings...)
+
 // Each workload registers its applications and checks with the soak.
-var workloads = []func(*soak){addEvents, addQueues, addKafka, addCompaction, addTransactions}
+var workloads = []func(*soak){addEvents, addQueues, addKafka}
+
+// These need features that the previous release lacks, so they start after an upgrade.
+var currentWorkloads = []func(*soak){addResumingSubscriber, addCompaction, addTransactions}
 
 type soak struct {
 	cluster harness.Cluster
@@ -45,6 +50,8 @@ type soak struct {
 	channels []*ledger.Channel
 	// The channels whose messages stay stored after they were consumed.
 	retained []*ledger.Channel
+	// The channel of the subscriber that resumes before its saved offset.
+	resumed *ledger.Channel
 	// Once the senders have stopped, each returns an error until its consumers have everything.
 	drained []func() error
 	// These are called before each fault.
@@ -64,6 +71,7 @@ type replay struct {
 
 func main() {
 	program := flag.String("program", "", "the absolute path of kubemq")
+	previous := flag.String("previous", "", "the path of the previous release, from which the nodes first upgrade")
 	minutes := flag.Int("minutes", 3, "about how long to run, from 1 to 120")
 	seed := flag.Uint64("seed", 1, "chooses the order of the faults and their nodes")
 	memory := flag.Int64("memory", 256, "each node's memory limit in MiB")
@@ -81,6 +89,13 @@ func main() {
 	harness.Note("soak --minutes %d --seed %d", *minutes, *seed)
 
 	s := newSoak(*seed, *memory*harness.MiB, *postgres)
+	if *previous == "" {
+		s.start(workloads)
+	} else {
+		s.upgradeFrom(harness.Must(filepath.Abs(*previous)), *program)
+	}
+	s.start(currentWorkloads)
+
 	rounds := max(2, *minutes/minutesPerRound)
 
 	// Costs fail the run only at its end, so that it shows how they grow.
@@ -105,7 +120,7 @@ func main() {
 func newSoak(seed uint64, memoryLimit int64, postgres string) *soak {
 	var nodes []*harness.Node
 	for _, name := range []string{"a", "b", "c"} {
-		nodes = append(nodes, harness.NewNode(name, memoryLimit, settings...))
+		nodes = append(nodes, harness.NewNode(name, memoryLimit, currentSettings...))
 	}
 
 	s := &soak{cluster: harness.Join(nodes...), random: rand.New(rand.NewPCG(seed, 0))}
@@ -114,12 +129,15 @@ func newSoak(seed uint64, memoryLimit int64, postgres string) *soak {
 	} else {
 		addPostgres(s, postgres)
 	}
+	return s
+}
 
+// start starts the nodes that are not running, and registers workloads.
+func (s *soak) start(workloads []func(*soak)) {
 	s.cluster.Start()
 	for _, add := range workloads {
 		add(s)
 	}
-	return s
 }
 
 func (s *soak) newChannel(name string, bodyBytes int) *ledger.Channel {
@@ -173,6 +191,11 @@ func (s *soak) checkDeliveries() {
 		notify()
 	}
 
+	checkReplays(s)
+}
+
+// checkReplays reads all retained messages from each node.
+func checkReplays(s *soak) {
 	for _, node := range s.cluster {
 		for _, replay := range s.replays {
 			harness.Wait(func() error {

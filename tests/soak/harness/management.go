@@ -69,7 +69,7 @@ func (n *Node) Expect(metric string, expected int64) error {
 
 // Command runs a command of the command line against this node.
 func (n *Node) Command(arguments ...string) error {
-	_, err := runCommand(append(arguments, "--address", Address(n.GRPCPort), "--management", Address(n.httpPort))...)
+	_, err := n.runCommand(append(arguments, "--address", Address(n.GRPCPort), "--management", Address(n.httpPort))...)
 	return err
 }
 
@@ -82,5 +82,5 @@ func (n *Node) Restore(backup string) int64 {
 	}
 	Check(os.WriteFile(n.Data+".toml", config, 0o600))
 
-	return Must(runCommand("backup", "restore", backup, "--data", n.Data, "--config", n.Data+".toml"))
+	return Must(n.runCommand("backup", "restore", backup, "--data", n.Data, "--config", n.Data+".toml"))
 }

@@ -27,6 +27,8 @@ type Node struct {
 	Peers Cluster
 	// Bindings is the path of its bindings file, if it has one.
 	Bindings string
+	// Program is the absolute path of the kubemq that it runs from its next start, and that its commands use.
+	Program string
 
 	httpPort       int
 	peerPort       int
@@ -52,6 +54,7 @@ func NewNode(name string, memoryLimit int64, settings ...string) *Node {
 		httpPort:    reservePort(),
 		peerPort:    reservePort(),
 		settings:    settings,
+		Program:     options.Program,
 		MemoryLimit: memoryLimit,
 	}
 
@@ -112,7 +115,7 @@ func (n *Node) Start() {
 	log := Must(os.OpenFile(n.Data+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600))
 	defer log.Close()
 
-	command := newCommand(context.Background(), n.arguments())
+	command := n.newCommand(context.Background(), n.arguments())
 	command.Stdout = log
 	command.Stderr = log
 

@@ -28,7 +28,7 @@ const (
 
 // Options apply to the whole run.
 type Options struct {
-	// Program is the absolute path of kubemq.
+	// Program is the absolute path of the kubemq that new nodes run.
 	Program string
 	// Directory gets a new subdirectory for the data and the logs. If it is empty, the system's temporary one does.
 	Directory string
@@ -159,12 +159,12 @@ func Context() (context.Context, context.CancelFunc) {
 }
 
 // runCommand runs kubemq to its end, and returns its peak resident memory.
-func runCommand(arguments ...string) (int64, error) {
+func (n *Node) runCommand(arguments ...string) (int64, error) {
 	ctx, cancel := Context()
 	defer cancel()
 
 	var output strings.Builder
-	command := newCommand(ctx, arguments)
+	command := n.newCommand(ctx, arguments)
 	command.Stdout = &output
 	command.Stderr = &output
 	Check(command.Start())
@@ -188,8 +188,8 @@ func runCommand(arguments ...string) (int64, error) {
 	}
 }
 
-func newCommand(ctx context.Context, arguments []string) *exec.Cmd {
-	command := exec.CommandContext(ctx, options.Program, arguments...)
+func (n *Node) newCommand(ctx context.Context, arguments []string) *exec.Cmd {
+	command := exec.CommandContext(ctx, n.Program, arguments...)
 	command.Dir = Directory
 	// The user's variables and contexts would configure the broker, or direct a command to another one.
 	command.Env = []string{"HOME=" + Directory}
