@@ -108,6 +108,7 @@ async fn redrive(plan: &Plan<'_>, options: &Options) -> anyhow::Result<String> {
         anyhow::ensure!(job["finishedAt"].is_null(), "the job ended before the leader was killed");
         cluster.nodes[leader].kill();
         cluster.nodes[leader].launch();
+        cluster.nodes[leader].wait_ready().await;
         leader = cluster.leader().await;
     }
     let api = Api::of(&cluster.nodes[leader]);

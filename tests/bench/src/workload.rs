@@ -221,11 +221,13 @@ impl Workload {
         let per_message = |used: Option<f64>| used.unwrap_or(f64::NAN) / (report.rate * report.seconds);
         #[expect(clippy::cast_precision_loss, reason = "bytes of a run are far below 2^52")]
         let written = report.broker_written_bytes.map(|bytes| bytes as f64);
+        // A replayed event has no send time.
+        let latency = |micros: f64| if self.mode == Mode::Replay { f64::NAN } else { micros };
         Ok(Sample {
             rate: report.rate,
-            p50_us: report.latency.p50_us,
-            p99_us: report.latency.p99_us,
-            p999_us: report.latency.p999_us,
+            p50_us: latency(report.latency.p50_us),
+            p99_us: latency(report.latency.p99_us),
+            p999_us: latency(report.latency.p999_us),
             client_us: 1e6 * per_message(report.client_cpu_seconds),
             server_us: 1e6 * per_message(report.broker_cpu_seconds),
             amplification: per_message(written) / f64::from(self.body),
