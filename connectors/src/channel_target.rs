@@ -157,6 +157,12 @@ impl Channel {
                 "the output would return to its source `{channel}` without end; give it another `channel`"
             )));
         }
+        if !self.is_local && adds_destinations(name, &source, &channel)? {
+            return Err(Failure::permanent(format_args!(
+                "the message puts `;` into the channel name `{channel}`, which another broker may read as a list of \
+                 channels; remove it with a `transform`"
+            )));
+        }
         // In a topic, this tag would win over the key, and spread one key over several partitions.
         if source.has_stale_partition {
             source.tags.remove(PARTITION_TAG);
@@ -358,6 +364,17 @@ pub(crate) fn name_templates(values: &Values, is_rpc: bool) -> impl Iterator<Ite
     let names = if !name.is_empty() || all.is_empty() { vec![name] } else { all };
     // `=` means the message's own channel, like an empty name.
     names.into_iter().map(|name| name.trim_matches('='))
+}
+
+/// Returns whether a message adds a `;` to a name that is partly fixed. A broker that routes would then deliver it to a
+/// channel outside the fixed part.
+fn adds_destinations(name: &Template, message: &Message, channel: &str) -> Result<bool, Failure> {
+    if !channel.contains(';') {
+        return Ok(false);
+    }
+
+    let fixed = name.render(message, |_| String::new())?;
+    Ok(!fixed.is_empty() && channel.matches(';').count() > fixed.matches(';').count())
 }
 
 #[cfg(test)]

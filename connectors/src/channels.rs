@@ -1,7 +1,7 @@
 //! Broker channels as sources and targets of bindings: `kubemq.queue`, `kubemq.events` and so on.
 
 use crate::broker::Pattern;
-use crate::{Field, KindInfo, OnError};
+use crate::{Field, KindInfo, OnError, field_list};
 
 /// Without an address, or with this broker's own, the channel is local and no network is involved.
 const ADDRESS: Field = Field::text(
@@ -17,6 +17,8 @@ const CA: Field =
 const CERTIFICATE: Field =
     Field::text("client_certificate", "client certificate to present to the remote broker, in PEM");
 const KEY: Field = Field::text("client_key", "private key of the client certificate, in PEM").secret();
+/// How the binding logs in to a broker.
+const CLIENT: &[Field] = &[CLIENT_ID, TOKEN, TLS, CA, CERTIFICATE, KEY];
 const GROUP: Field = Field::text("group", "consumer group; its members share the messages");
 const CONCURRENCY: Field = Field::number(
     "sources",
@@ -30,6 +32,9 @@ const RAW_PAYLOAD: Field = Field::flag(
 );
 const RESPONSE_CHANNEL: Field =
     Field::text("response_channel", "a channel of the same pattern that receives the target's responses");
+
+const EVENT_SOURCE: &[Field] =
+    &field_list![ADDRESS, CHANNEL, ..CLIENT, GROUP, RESPONSE_CHANNEL, CONCURRENCY, RAW_PAYLOAD];
 
 /// Client settings of KubeMQ's connectors that are ignored here, because a binding reconnects automatically. KubeMQ's
 /// examples also set `dynamic_mapping` on a channel, where it has no effect.
@@ -56,15 +61,10 @@ static SOURCE_KINDS: [KindInfo; 5] = [
         ..about(
             "kubemq.queue",
             "Consumes messages from a queue.",
-            &[
+            &field_list![
                 ADDRESS,
                 CHANNEL,
-                CLIENT_ID,
-                TOKEN,
-                TLS,
-                CA,
-                CERTIFICATE,
-                KEY,
+                ..CLIENT,
                 RESPONSE_CHANNEL,
                 CONCURRENCY,
                 RAW_PAYLOAD,
@@ -82,20 +82,7 @@ static SOURCE_KINDS: [KindInfo; 5] = [
         ..about(
             "kubemq.events",
             "Subscribes to the events of a channel, or of all channels that match a wildcard (`*` or `>`).",
-            &[
-                ADDRESS,
-                CHANNEL,
-                CLIENT_ID,
-                TOKEN,
-                TLS,
-                CA,
-                CERTIFICATE,
-                KEY,
-                GROUP,
-                RESPONSE_CHANNEL,
-                CONCURRENCY,
-                RAW_PAYLOAD,
-            ],
+            EVENT_SOURCE,
             "channel: sensors.*",
         )
     },
@@ -104,19 +91,8 @@ static SOURCE_KINDS: [KindInfo; 5] = [
         ..about(
             "kubemq.events-store",
             "Subscribes to the stored events of a channel.",
-            &[
-                ADDRESS,
-                CHANNEL,
-                CLIENT_ID,
-                TOKEN,
-                TLS,
-                CA,
-                CERTIFICATE,
-                KEY,
-                GROUP,
-                RESPONSE_CHANNEL,
-                CONCURRENCY,
-                RAW_PAYLOAD,
+            &field_list![
+                ..EVENT_SOURCE,
                 Field::text(
                     "start_from",
                     "where to start if there is no saved offset: `new`, `first`, `last`, `sequence:N`, \
@@ -131,13 +107,13 @@ static SOURCE_KINDS: [KindInfo; 5] = [
     about(
         "kubemq.command",
         "Receives the commands of a channel. The sender learns whether the target executed the command.",
-        &[ADDRESS, CHANNEL, CLIENT_ID, TOKEN, TLS, CA, CERTIFICATE, KEY, GROUP, CONCURRENCY, RAW_PAYLOAD],
+        &field_list![ADDRESS, CHANNEL, ..CLIENT, GROUP, CONCURRENCY, RAW_PAYLOAD],
         "channel: switch",
     ),
     about(
         "kubemq.query",
         "Receives the queries of a channel. The sender gets the target's response.",
-        &[ADDRESS, CHANNEL, CLIENT_ID, TOKEN, TLS, CA, CERTIFICATE, KEY, GROUP, CONCURRENCY, RAW_PAYLOAD],
+        &field_list![ADDRESS, CHANNEL, ..CLIENT, GROUP, CONCURRENCY, RAW_PAYLOAD],
         "channel: lookup",
     ),
 ];
@@ -158,16 +134,11 @@ static TARGET_KINDS: [KindInfo; 5] = [
     about(
         "kubemq.queue",
         "Sends to a queue. A message is durable before it is acknowledged to the source.",
-        &[
+        &field_list![
             ADDRESS,
             TARGET_CHANNEL,
             TARGET_CHANNELS,
-            CLIENT_ID,
-            TOKEN,
-            TLS,
-            CA,
-            CERTIFICATE,
-            KEY,
+            ..CLIENT,
             Field::number("expiration_seconds", 0, i32::MAX as i64, "message TTL in seconds").default("0"),
             Field::number("delay_seconds", 0, i32::MAX as i64, "delivery delay in seconds").default("0"),
             Field::number("max_receive_count", 0, i32::MAX as i64, "how many times a message may be received")
@@ -179,25 +150,25 @@ static TARGET_KINDS: [KindInfo; 5] = [
     about(
         "kubemq.events",
         "Publishes events, which are not stored.",
-        &[ADDRESS, TARGET_CHANNEL, TARGET_CHANNELS, CLIENT_ID, TOKEN, TLS, CA, CERTIFICATE, KEY],
+        &field_list![ADDRESS, TARGET_CHANNEL, TARGET_CHANNELS, ..CLIENT],
         "channel: sensors",
     ),
     about(
         "kubemq.events-store",
         "Publishes stored events. An event is durable before it is acknowledged to the source.",
-        &[ADDRESS, TARGET_CHANNEL, TARGET_CHANNELS, CLIENT_ID, TOKEN, TLS, CA, CERTIFICATE, KEY],
+        &field_list![ADDRESS, TARGET_CHANNEL, TARGET_CHANNELS, ..CLIENT],
         "channel: prices",
     ),
     about(
         "kubemq.command",
         "Sends commands, which a responder must execute.",
-        &[ADDRESS, TARGET_CHANNEL, CLIENT_ID, TOKEN, TLS, CA, CERTIFICATE, KEY, TIMEOUT],
+        &field_list![ADDRESS, TARGET_CHANNEL, ..CLIENT, TIMEOUT],
         "channel: switch",
     ),
     about(
         "kubemq.query",
         "Sends queries and returns each response to the source.",
-        &[ADDRESS, TARGET_CHANNEL, CLIENT_ID, TOKEN, TLS, CA, CERTIFICATE, KEY, TIMEOUT],
+        &field_list![ADDRESS, TARGET_CHANNEL, ..CLIENT, TIMEOUT],
         "channel: lookup",
     ),
 ];

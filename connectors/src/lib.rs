@@ -10,7 +10,7 @@
 //! | Layer | Job |
 //! |---|---|
 //! | [`config`], [`isolation`] | Parses bindings from files and from the API; runs a driver in a child process |
-//! | [`check`], [`circles`], [`registry`] | Finds what would keep a binding from running; finds circles of bindings; finds a kind by name |
+//! | [`check`], [`circles`], [`shared_offsets`], [`registry`] | Finds what would keep a binding from running, by itself or beside others; finds a kind by name |
 //! | [`engine`] | Runs the bindings: fetches, schedules, retries and settles messages |
 //! | [`middleware`], [`remote`] | What wraps each call of a target; the client of another broker |
 //! | [`binding`], [`channel_target`], [`echo`] | A validated binding; the two targets that need no driver |
@@ -22,7 +22,7 @@
 //! | [`template`], [`trace`], [`saved_value`] | Placeholders; the interfaces for spans and for state that survives a restart |
 //! | [`dead_letter`], [`content`] | A message that a binding has given up on; the type and encoding of a body |
 //! | [`request`] | Messages, requests and responses |
-//! | [`values`] | Validated settings |
+//! | [`values`], [`fields`] | Validated settings; lists of fields that include groups |
 //! | [`failure`] | Failures and their classes |
 //! | [`secret`], [`runtime`] | The displayed form of secrets; time, randomness and tasks |
 #![allow(
@@ -48,6 +48,7 @@ pub mod describe;
 pub mod echo;
 pub mod engine;
 pub mod failure;
+pub mod fields;
 pub mod isolation;
 pub mod middleware;
 pub mod path;
@@ -57,6 +58,7 @@ pub mod request;
 pub mod runtime;
 pub mod saved_value;
 pub mod secret;
+pub mod shared_offsets;
 pub mod source;
 pub mod target;
 pub mod template;

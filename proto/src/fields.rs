@@ -1,17 +1,21 @@
-//! Reads and writes single protobuf fields, for the code that keeps messages encoded. Field numbers are below 16, so a
-//! key is one byte. As in the generated encoder, a scalar with its default value is not written.
+//! Reads and writes single protobuf fields, for the code that keeps messages encoded.
+//!
+//! [`Fields`] reads any message. The rest of this module needs field numbers below 16, so that a key is one byte. As in
+//! the generated encoder, a scalar with its default value is not written.
 
 use bytes::BufMut;
-use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
+use prost::encoding::{
+    DecodeContext, WireType, decode_key, decode_varint, encode_varint, encoded_len_varint, skip_field,
+};
 
 /// Returns the key of a field that is a number.
-pub(crate) const fn varint(field: u8) -> u8 {
-    field << 3
+pub(crate) const fn varint(field: u32) -> u8 {
+    (field << 3) as u8
 }
 
 /// Returns the key of a field that is a string, bytes or a message.
-pub(crate) const fn delimited(field: u8) -> u8 {
-    field << 3 | 2
+pub(crate) const fn delimited(field: u32) -> u8 {
+    (field << 3 | 2) as u8
 }
 
 /// The unread part of a message. Reading a malformed value returns `None`.
@@ -72,6 +76,62 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// The value of a field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Value<'a> {
+    /// An integer, a flag or an enum.
+    Number(u64),
+    /// A string, bytes, a message or packed numbers.
+    Bytes(&'a [u8]),
+    /// A number of fixed size, or a group. The client API has neither.
+    Other,
+}
+
+/// Iterates over the numbers and values of a message's fields. At a malformed field it yields `None`, and then ends.
+///
+/// It accepts whatever the generated decoder accepts, so a limit that is checked with it cannot be bypassed.
+pub struct Fields<'a>(Reader<'a>);
+
+impl<'a> Fields<'a> {
+    /// Starts at the first field of an encoded message.
+    #[inline]
+    #[must_use]
+    pub fn new(message: &'a [u8]) -> Self {
+        Self(Reader(message))
+    }
+
+    #[inline]
+    fn read(&mut self) -> Option<(u32, Value<'a>)> {
+        let reader = &mut self.0;
+        let (field, wire_type) = decode_key(&mut reader.0).ok()?;
+
+        let value = match wire_type {
+            WireType::Varint => Value::Number(reader.number()?),
+            WireType::LengthDelimited => Value::Bytes(reader.bytes()?),
+            _ => {
+                skip_field(wire_type, field, &mut reader.0, DecodeContext::default()).ok()?;
+                Value::Other
+            }
+        };
+        Some((field, value))
+    }
+}
+
+impl<'a> Iterator for Fields<'a> {
+    type Item = Option<(u32, Value<'a>)>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        self.0.peek_key()?;
+
+        let field = self.read();
+        if field.is_none() {
+            self.0 = Reader(&[]);
+        }
+        Some(field)
+    }
+}
+
 /// Returns the size of a field that holds a message of this size.
 #[inline]
 pub(crate) fn nested_len(length: usize) -> usize {
@@ -113,5 +173,34 @@ pub(crate) fn put_number(out: &mut impl BufMut, key: u8, value: i64) {
     if value != 0 {
         out.put_u8(key);
         encode_varint(value.cast_unsigned(), out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_of_every_wire_type_are_read() {
+        let number = [0x08, 0xAC, 0x02];
+        let fixed = [0x15, 1, 2, 3, 4];
+        let group = [0x1B, 0x08, 0x01, 0x1C];
+        let high_field = [0xA2, 0x06, 2, b'o', b'k'];
+        let message = [&number[..], &fixed, &group, &high_field].concat();
+
+        let fields: Option<Vec<_>> = Fields::new(&message).collect();
+        let expected = [(1, Value::Number(300)), (2, Value::Other), (3, Value::Other), (100, Value::Bytes(b"ok"))];
+        assert_eq!(fields.unwrap(), expected);
+    }
+
+    #[test]
+    fn a_malformed_field_is_the_last() {
+        for malformed in [&[0x0A, 5, 0x08, 1][..], &[0x08, 0x80], &[0x00, 0x08, 1], &[0x0F, 0x08, 1], &[0x0B, 0x08, 1]]
+        {
+            let message = [&[0x08, 7], malformed].concat();
+
+            let fields: Vec<_> = Fields::new(&message).collect();
+            assert_eq!(fields, [Some((1, Value::Number(7))), None], "{malformed:?}");
+        }
     }
 }

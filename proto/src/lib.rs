@@ -5,10 +5,10 @@
 //! ([`subscribe`]), the error messages that clients see ([`strings`]), id generation ([`id`]), the stored form of a
 //! message ([`stored`]), its JSON form for REST ([`json`]), its form as a Kafka record ([`kafka`]), and the encoded
 //! frames that subscribers receive ([`frame`]). The queue streams keep their messages encoded ([`view`], [`upstream`],
-//! [`downstream`], [`framed`]). Nothing here waits, reads a clock or uses a socket.
+//! [`downstream`], [`framed`]), and read them with [`fields`]. Nothing here waits, reads a clock or uses a socket.
 
 pub mod downstream;
-mod fields;
+pub mod fields;
 pub mod frame;
 pub mod framed;
 pub mod id;

@@ -14,7 +14,7 @@
 //!
 //! | Layer | Job |
 //! |---|---|
-//! | [`limits`], [`memory_network`], `offline` | The limits, for the manual; a network for tests; changes to a stopped node |
+//! | [`limits`], `memory_network`, `offline` | The limits, for the manual; a network for tests; changes to a stopped node |
 //! | [`node`] | Starts and stops a node: proposals, reads and membership |
 //! | `client`, `maintenance`, `membership` | Requests to peers; background work; membership changes |
 //! | `restore` | What a node does when it starts on existing files |
@@ -25,7 +25,7 @@
 //! | [`network`], `history`, `election_state` | The interface to peers and its frames; which leader wrote each entry; promises and election timers |
 //! | `types`, `options`, `walk`, `body_reader`, `resync` | The types for openraft; the settings; walks over the state and its bodies; the progress of resyncs |
 //! | [`batch`], [`error`] | Batches of operations; errors |
-//! | `state_machine`, `status`, `time`, `backlog`, `candidacy`, `contact`, `watch` | Interfaces and small parts without dependencies |
+//! | `state_machine`, `status`, `time`, `backlog`, `candidacy`, `contact` | Interfaces and small parts without dependencies |
 
 mod backlog;
 pub mod batch;
@@ -44,6 +44,7 @@ mod log_store;
 mod machine;
 mod maintenance;
 mod membership;
+#[cfg(feature = "testing")]
 pub mod memory_network;
 pub mod network;
 pub mod node;
@@ -59,14 +60,14 @@ mod term_skip;
 mod time;
 mod types;
 mod walk;
-mod watch;
 
 pub use batch::{Batch, Envelope, Origin};
 pub use body_reader::BodyReader;
 pub use error::{Error, LeftBehind, PeerError, ProposeError, Unavailable};
 pub use leader_check::Mismatch;
+pub use machine::Export;
+pub use machine::meta::snapshot_end;
 pub use machine::snapshot_file::SnapshotStats;
-pub use machine::{Export, snapshot_end};
 pub use network::{LogEnd, Peers};
 pub use node::Node;
 pub use node::startup::{Start, Starting, Store, start, start_on};
@@ -81,4 +82,3 @@ pub use state_machine::{
 pub use status::{Member, Role, Status};
 pub use time::{ClockOffset, ClusterTime, TimeFile};
 pub use walk::BackgroundWalk;
-pub use watch::{FifoReceiver, FifoSender, FifoWatch};

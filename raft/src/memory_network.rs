@@ -1,4 +1,4 @@
-//! An in-memory network for tests and the simulation.
+//! An in-memory network for tests.
 //!
 //! Every frame is encoded and decoded. Links can be partitioned, either with a connection reset or by dropping traffic
 //! silently, and a [`NetworkConditions`] may delay or drop frames. A stream that has lost a frame never delivers a

@@ -17,7 +17,7 @@
 //! | `messaging`, `oauth` | What the kinds for other message brokers share; OAuth 2.0 access tokens |
 //! | `chosen_by` | Whether the binding or the message names a destination |
 //! | `http` | The HTTP client |
-//! | `fields`, `system_roots` | Lists of fields that include groups; the system's CA certificates |
+//! | `system_roots` | The system's CA certificates |
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -31,10 +31,9 @@ mod chosen_by;
 mod clients;
 #[cfg(feature = "cloud")]
 mod cloud;
-mod fields;
 #[cfg(feature = "filesystem")]
 mod folder;
-#[cfg(feature = "stomp")]
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 #[cfg(feature = "http")]
 mod http;

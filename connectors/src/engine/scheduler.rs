@@ -219,6 +219,14 @@ impl<P: Payload> Scheduler<P> {
             let id = &job.payload.message().id;
             self.state.set_target_healthy(format!("returned the last rejected message (id {id}) to its queue"));
         }
+        self.end_idle_outage();
+    }
+
+    /// Stops reporting an outage once the target passes its probe, if no message is left that could show more.
+    fn end_idle_outage(&self) {
+        if self.breaker.has_just_responded() && self.backlog.is_empty() && self.in_flight.is_empty() {
+            self.state.set_target_healthy("the last request failed, but the target responds again".to_owned());
+        }
     }
 
     /// Retries take turns with new messages, and an open breaker is tested with a new one. Otherwise messages that keep
@@ -253,7 +261,7 @@ impl<P: Payload> Scheduler<P> {
                 }
             }
             Ok(()) = self.skipped.changed() => {}
-            () = self.breaker.half_opened() => {}
+            () = self.breaker.half_opened() => self.end_idle_outage(),
             () = deadline => {}
         }
         for mark in self.state.skips.marks() {

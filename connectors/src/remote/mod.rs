@@ -3,6 +3,7 @@
 //! It uses KubeMQ's public API, so the remote broker may be any implementation. A broken connection is reopened by the
 //! next call. Open streams end, and the binding restarts.
 
+mod held;
 mod in_order;
 mod offset;
 mod queue;

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
+use super::held::{Arrival, Held};
 use super::{Remote, classify_error, next};
 use crate::broker::{Delivery, Policy, StoredConsumer};
 use crate::{Failure, Message};
@@ -31,8 +32,7 @@ pub(super) struct Queue {
     client: String,
     requests: mpsc::Sender<QueuesDownstreamRequest>,
     downstream: tokio::sync::Mutex<Downstream>,
-    /// The transaction in which each unsettled message was received.
-    held: Mutex<BTreeMap<u64, Arc<str>>>,
+    held: Mutex<Held>,
     runtime: Runtime,
 }
 
@@ -81,12 +81,36 @@ impl Queue {
         .await
     }
 
+    /// Holds the messages of a response, and returns those that were not passed on before.
+    fn keep(&self, response: QueuesDownstreamResponse) -> Result<Vec<Delivery>, Failure> {
+        let transaction: Arc<str> = response.transaction_id.into();
+        let mut new = Vec::new();
+        let mut acknowledged = Vec::new();
+
+        for received in response.messages.into_iter().map(delivery) {
+            match self.held.lock().add(&received, &transaction) {
+                Arrival::New => new.push(received),
+                Arrival::Held => {}
+                Arrival::Acknowledged => acknowledged.push(received.message.sequence),
+                Arrival::Conflict => {
+                    return Err(Failure::unavailable("the remote queue was deleted and created again"));
+                }
+            }
+        }
+
+        // Waiting could cancel the call, and lose the new messages. If this fails, the others just return once more.
+        for settlement in self.settlements(Kind::AckRange, &acknowledged) {
+            self.requests.try_send(settlement).ok();
+        }
+        Ok(new)
+    }
+
     /// Builds the requests that settle these messages, one per transaction, and stops tracking the messages.
     fn settlements(&self, kind: Kind, sequences: &[u64]) -> Vec<QueuesDownstreamRequest> {
         let mut transactions: BTreeMap<Arc<str>, Vec<i64>> = BTreeMap::new();
         let mut held = self.held.lock();
         for sequence in sequences {
-            if let Some(transaction) = held.remove(sequence) {
+            if let Some(transaction) = held.settle(*sequence, kind == Kind::AckRange) {
                 transactions.entry(transaction).or_default().push(sequence.cast_signed());
             }
         }
@@ -138,12 +162,7 @@ impl StoredConsumer for Queue {
             if response.messages.is_empty() && requested > 1 {
                 continue;
             }
-            let transaction: Arc<str> = response.transaction_id.into();
-            let received: Vec<Delivery> = response.messages.into_iter().map(delivery).collect();
-            self.held
-                .lock()
-                .extend(received.iter().map(|received| (received.message.sequence, Arc::clone(&transaction))));
-            return Ok(received);
+            return self.keep(response);
         }
     }
 

@@ -39,6 +39,8 @@ struct EventStream {
     buffered: Vec<Message>,
     /// The saved offset, until the first event was compared with it.
     expected: Option<Offset>,
+    /// The sequence of the last event that was delivered.
+    last_sequence: u64,
 }
 
 impl EventStream {
@@ -54,7 +56,7 @@ impl EventStream {
             ..remote.subscribe_to(SubscribeType::EventsStore, subscription)
         };
         let stream = remote.call(Duration::ZERO, remote.client.clone().subscribe_to_events(subscribe)).await?;
-        Ok(Self { stream, buffered: Vec::new(), expected: None })
+        Ok(Self { stream, buffered: Vec::new(), expected: None, last_sequence: 0 })
     }
 
     /// Subscribes at a saved offset.
@@ -93,6 +95,14 @@ impl EventStream {
         Ok(!self.buffered.is_empty())
     }
 
+    /// Returns the first buffered sequence that is not above the one before it.
+    fn first_step_back(&self) -> Option<u64> {
+        let sequences = self.buffered.iter().map(|event| event.sequence);
+        let before = std::iter::once(self.last_sequence).chain(sequences.clone());
+
+        sequences.zip(before).find(|(sequence, before)| sequence <= before).map(|(sequence, _)| sequence)
+    }
+
     /// Drops the first event if it is the one at the saved offset. Returns false if it contradicts that offset.
     fn skip_expected(&mut self) -> bool {
         let (Some(expected), Some(first)) = (self.expected, self.buffered.first().map(Offset::of)) else { return true };
@@ -117,7 +127,12 @@ impl StoredEvents {
         };
         let events = match offset.as_ref().filter(|offset| offset.get().is_some()) {
             Some(saved) => EventStream::resume(remote, subscription, saved).await?,
-            None => EventStream::open(remote, subscription, subscription.start, false).await?,
+            // The remote broker's offset for this client id may be another broker's, or be ahead of what was delivered.
+            // It is still better than the last event, which changes with every attempt.
+            None => {
+                let is_exact = offset.is_some() && subscription.start != Start::Last;
+                EventStream::open(remote, subscription, subscription.start, is_exact).await?
+            }
         };
         Ok(Self {
             events: tokio::sync::Mutex::new(events),
@@ -149,6 +164,13 @@ impl StoredConsumer for StoredEvents {
         {
             events.buffered.push(to_message(event));
         }
+        if let (Some(offset), Some(sequence)) = (&self.offset, events.first_step_back()) {
+            // Otherwise settling an old event would settle the new one with its sequence.
+            if sequence == 1 {
+                offset.reset(Offset::default()).await?;
+            }
+            return Err(Failure::unavailable("the remote channel went back to an earlier sequence"));
+        }
         if let (Some(offset), Some(first)) = (&self.offset, events.buffered.first().map(|first| first.sequence)) {
             // Save the start offset, so that a restart before the first settlement resumes at this event.
             if offset.get().is_none() {
@@ -156,6 +178,7 @@ impl StoredConsumer for StoredEvents {
             }
         }
         let received = std::mem::take(&mut events.buffered);
+        events.last_sequence = received.last().map_or(events.last_sequence, |last| last.sequence);
         self.open.lock().extend(received.iter().map(|event| (event.sequence, (Offset::of(event), false))));
         Ok(received.into_iter().map(|message| Delivery { message, receive_count: 1, ..Delivery::default() }).collect())
     }

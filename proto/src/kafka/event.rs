@@ -2,11 +2,9 @@
 //! tags in between.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use prost::encoding::{
-    DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, encoded_len_varint, skip_field,
-};
 
 use super::{Record, RecordBuilder, for_each_tag};
+use crate::fields::{Fields, Value, delimited, nested_len, put_nested_header};
 
 /// The headers that carry an event's id and metadata.
 const ID_HEADER: &str = "kubemq.id";
@@ -26,9 +24,7 @@ pub fn encode_event(record: &Record, with_timestamp: bool, out: &mut BytesMut) {
         ID_HEADER if !value.is_empty() => put_field(out, ID_FIELD, value.as_bytes()),
         METADATA_HEADER if !value.is_empty() => put_field(out, METADATA_FIELD, value.as_bytes()),
         _ => {
-            let field_bytes = |text: &str| 1 + encoded_len_varint(text.len() as u64) + text.len();
-            encode_key(TAGS_FIELD, WireType::LengthDelimited, out);
-            encode_varint((field_bytes(name) + field_bytes(value)) as u64, out);
+            put_nested_header(out, delimited(TAGS_FIELD), nested_len(name.len()) + nested_len(value.len()));
             put_field(out, NAME_FIELD, name.as_bytes());
             put_field(out, VALUE_FIELD, value.as_bytes());
         }
@@ -38,9 +34,9 @@ pub fn encode_event(record: &Record, with_timestamp: bool, out: &mut BytesMut) {
     }
 }
 
+/// Writes a field even if it is empty.
 fn put_field(out: &mut BytesMut, field: u32, bytes: &[u8]) {
-    encode_key(field, WireType::LengthDelimited, out);
-    encode_varint(bytes.len() as u64, out);
+    put_nested_header(out, delimited(field), bytes.len());
     out.put_slice(bytes);
 }
 
@@ -50,7 +46,10 @@ fn put_field(out: &mut BytesMut, field: u32, bytes: &[u8]) {
 pub fn decode_event(stored: &Bytes, timestamp: i64) -> Option<Record> {
     let mut builder = RecordBuilder::default();
     let mut body = Bytes::new();
-    for_each_field(stored, |field, bytes| {
+
+    for field in Fields::new(stored) {
+        let (field, Value::Bytes(bytes)) = field? else { continue };
+
         match field {
             ID_FIELD if !bytes.is_empty() => builder.add_header(ID_HEADER, stored.slice_ref(bytes)),
             METADATA_FIELD if !bytes.is_empty() => builder.add_header(METADATA_HEADER, stored.slice_ref(bytes)),
@@ -63,8 +62,8 @@ pub fn decode_event(stored: &Bytes, timestamp: i64) -> Option<Record> {
             }
             _ => {}
         }
-        Some(())
-    })?;
+    }
+
     Some(builder.finish(body, timestamp))
 }
 
@@ -73,40 +72,27 @@ pub fn decode_event(stored: &Bytes, timestamp: i64) -> Option<Record> {
 pub fn stored_tag(stored: &Bytes, wanted: &str) -> Option<Bytes> {
     let mut found = None;
 
-    for_each_field(stored, |field, bytes| {
-        if field == TAGS_FIELD {
-            let (name, value) = decode_tag(bytes)?;
+    for field in Fields::new(stored) {
+        if let (TAGS_FIELD, Value::Bytes(entry)) = field? {
+            let (name, value) = decode_tag(entry)?;
             found = if name == wanted { Some(value) } else { found };
         }
-        Some(())
-    })?;
+    }
+
     found.map(|value| stored.slice_ref(value))
 }
 
 fn decode_tag(entry: &[u8]) -> Option<(&str, &[u8])> {
     let mut name = "";
     let mut value: &[u8] = &[];
-    for_each_field(entry, |field, bytes| {
-        match field {
-            NAME_FIELD => name = std::str::from_utf8(bytes).ok()?,
-            VALUE_FIELD => value = bytes,
+
+    for field in Fields::new(entry) {
+        match field? {
+            (NAME_FIELD, Value::Bytes(bytes)) => name = std::str::from_utf8(bytes).ok()?,
+            (VALUE_FIELD, Value::Bytes(bytes)) => value = bytes,
             _ => {}
         }
-        Some(())
-    })?;
-    Some((name, value))
-}
-
-/// Visits the length-delimited fields of a protobuf message.
-fn for_each_field<'a>(mut rest: &'a [u8], mut visit: impl FnMut(u32, &'a [u8]) -> Option<()>) -> Option<()> {
-    while !rest.is_empty() {
-        let (field, wire_type) = decode_key(&mut rest).ok()?;
-        if wire_type == WireType::LengthDelimited {
-            let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
-            visit(field, rest.split_off(..length)?)?;
-        } else {
-            skip_field(wire_type, field, &mut rest, DecodeContext::default()).ok()?;
-        }
     }
-    Some(())
+
+    Some((name, value))
 }

@@ -19,6 +19,7 @@ use crate::error::{LeftBehind, PeerError};
 use crate::status::Member;
 
 pub mod frame;
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 pub(crate) mod heartbeat;
 

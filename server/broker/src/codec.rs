@@ -97,6 +97,11 @@ pub(crate) fn take_number_u16(from: &mut impl Buf) -> Result<u16, Malformed> {
     u16::try_from(take_number(from)?).map_err(|_| Malformed::Number)
 }
 
+/// Reads the length of a list that has at most `max` items.
+pub(crate) fn take_count(from: &mut impl Buf, max: usize) -> Result<usize, DecodeError> {
+    usize::try_from(take_number(from)?).ok().filter(|count| *count <= max).ok_or(DecodeError::TooMany)
+}
+
 /// Reads a length and then that many bytes, without copying them.
 pub(crate) fn take_bytes(from: &mut Bytes) -> Result<Bytes, Malformed> {
     let length = usize::try_from(take_number(from)?).map_err(|_| Malformed::Number)?;

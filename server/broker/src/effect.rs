@@ -74,8 +74,8 @@ pub enum OperationError {
     /// A limit on transactions has been reached.
     #[error("the transaction has too many batches, partitions or offsets, or too many transactions are open")]
     TransactionLimit,
-    /// The request to end a transaction may have been meant for an earlier one.
-    #[error("the connection is older than the transaction; retry")]
+    /// A transactional producer's request may be a delayed copy of an earlier one.
+    #[error("the connection is older than the producer's last request; retry")]
     OlderConnection,
     /// An open transaction has sent an offset of the group.
     #[error("an open Kafka transaction has sent an offset of this group; wait until it ends, or abort it")]

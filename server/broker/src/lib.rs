@@ -66,8 +66,8 @@ pub use limits::Limits;
 pub use name::{ChannelId, Kind, Name, NameError};
 pub use operation::{
     AddPack, Append, BatchCodec, BatchId, Deferral, DropReason, Freed, KafkaOperation, MoveItem, MoveMode, NewPack,
-    Operation, PACK_PART_HEADER, PackOperation, PackShare, ProducerEpoch, ReplacePacks, SetCursor, SetTopic, SplitSpan,
-    Step, TransactionOperation, put_publish_header,
+    OffsetSender, Operation, PACK_PART_HEADER, PackOperation, PackShare, ProducerEpoch, ReplacePacks, RequestOrigin,
+    SetCursor, SetTopic, SplitSpan, Step, TransactionOperation, put_publish_header,
 };
 pub use options::{Arrival, Cause, Death, Dedup, DeliveryOrder, KeyHash, PublishOptions, RecordOptions};
 pub use origins::BatchView;

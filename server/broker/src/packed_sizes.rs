@@ -122,8 +122,33 @@ impl PackedSizes {
         removed
     }
 
-    /// Records that a rewrite has freed `size` among `sequences`, which stay retained.
-    pub(crate) fn shrink(&mut self, sequences: &Range<u64>, size: Size) {
+    /// Adds events to the last span, which they must follow directly.
+    pub(crate) fn extend_last(&mut self, new: &SizeSpan) {
+        if let Some(last) = self.spans.back_mut() {
+            last.sequences.end = new.sequences.end;
+            last.size = last.size + new.size;
+            self.total = self.total + new.size;
+        }
+    }
+
+    /// Records what a rewrite has freed among each range of sequences, which stay retained.
+    pub(crate) fn rewrite(&mut self, freed: &[(Range<u64>, Size)]) {
+        let first = freed.iter().map(|(sequences, _)| sequences.start).min().unwrap_or(0);
+        let end = freed.iter().map(|(sequences, _)| sequences.end).max().unwrap_or(0);
+
+        // Only the sum of the compressed sizes is exact. What one span lacks, another has in excess.
+        let lacking = freed.iter().map(|(sequences, size)| self.shrink(sequences, *size).stored);
+        let stored = lacking.fold(0, u64::saturating_add);
+        self.shrink(&(first..end), Size { stored, ..Size::default() });
+
+        let indexes = self.overlapping(&(first..end));
+        for span in self.spans.range_mut(indexes).filter(|span| span.size.count == 0) {
+            self.total = self.total.saturating_sub(std::mem::take(&mut span.size));
+        }
+    }
+
+    /// Subtracts `size` from the spans of `sequences`. Returns what they did not have.
+    fn shrink(&mut self, sequences: &Range<u64>, size: Size) -> Size {
         let indexes = self.overlapping(sequences);
         let mut length: u64 = self.within(sequences.clone()).map(|part| part.len()).sum();
         let mut left = size;
@@ -144,6 +169,7 @@ impl PackedSizes {
         }
 
         self.total = self.total.saturating_sub(size.saturating_sub(left));
+        left
     }
 
     /// Divides the span that starts with `sequences`, which hold `count` events and `bytes`. It does nothing unless that
@@ -252,6 +278,18 @@ mod tests {
         sizes.shrink(&(1..21), size(8));
 
         assert_eq!(contents(&sizes), [(1..11, 3), (11..21, 0), (21..31, 10)]);
+    }
+
+    #[test]
+    fn compressed_bytes_that_one_span_lacks_are_taken_from_the_others_of_its_rewrite() {
+        let mut sizes = dense();
+
+        sizes.rewrite(&[(1..11, Size { stored: 150, ..size(9) }), (11..21, Size { stored: 30, ..size(9) })]);
+        assert_eq!(sizes.total.stored, 300 - 180);
+
+        sizes.rewrite(&[(11..21, Size { count: 1, ..Size::default() })]);
+        assert_eq!(sizes.spans[1].size, Size::default(), "a span without events has no size");
+        assert_eq!(contents(&sizes), [(1..11, 1), (11..21, 0), (21..31, 10)]);
     }
 
     #[test]

@@ -44,13 +44,17 @@ pub(crate) struct StoredBatch {
 #[derive(Clone, Debug)]
 pub(crate) struct ProducerState {
     pub(crate) epoch: u16,
-    /// The latest batches of that epoch, oldest first.
+    /// The latest batches of that epoch, oldest first. After an abort, an empty one keeps the next sequence.
     pub(crate) batches: Vec<StoredBatch>,
 }
 
 impl ProducerState {
     fn last_used(&self) -> u64 {
         self.batches.last().map_or(0, |batch| batch.time)
+    }
+
+    fn is_after_abort(&self) -> bool {
+        self.batches.last().is_some_and(|batch| batch.count == 0)
     }
 
     fn next_sequence(&self) -> u64 {
@@ -82,6 +86,11 @@ impl Producers {
         self.last_id
     }
 
+    /// Returns whether the next batch may have any sequence, because its producer's state may have been forgotten.
+    pub(crate) fn accepts_any_sequence(&self, key: ProducerKey) -> bool {
+        key.producer <= self.highest_forgotten && !self.table.states.contains_key(&key)
+    }
+
     /// Checks a batch of `count` records. If it is a retry, returns the batch that was stored.
     pub(crate) fn check(
         &self,
@@ -94,6 +103,10 @@ impl Producers {
             None => batch.sequence == 0 || key.producer <= self.highest_forgotten,
             Some(state) if batch.epoch < state.epoch => return Err(OperationError::StaleProducerEpoch),
             Some(state) if batch.epoch > state.epoch => batch.sequence == 0,
+            Some(state) if state.is_after_abort() => {
+                let behind = (state.next_sequence() + SEQUENCE_MODULUS).wrapping_sub(batch.sequence.into());
+                behind % SEQUENCE_MODULUS < SEQUENCE_MODULUS / 2
+            }
             Some(state) => {
                 let is_retry = |stored: &&StoredBatch| stored.sequence == batch.sequence && stored.count == count;
                 if let Some(stored) = state.batches.iter().find(is_retry) {
@@ -127,6 +140,15 @@ impl Producers {
 
         state.batches.push(batch);
         table.by_age.insert((batch.time, key));
+    }
+
+    /// Stops taking any batch for a retry, after an abort. librdkafka may give the sequences of aborted batches to its
+    /// next one, so that may start at any sequence that was used.
+    pub(crate) fn forget_batches(&mut self, key: ProducerKey) {
+        let Some(state) = Arc::make_mut(&mut self.table).states.get_mut(&key) else { return };
+        let sequence = state.next_sequence() as u32;
+
+        state.batches = vec![StoredBatch { sequence, count: 0, stored_as: 0, time: state.last_used() }];
     }
 
     /// Keeps a state from being evicted, while its producer has records of an open transaction in its partition.

@@ -331,6 +331,16 @@ impl Runs {
         self.sealed.range(from..).take(max_blocks).filter(|(_, block)| block.runs.is_none()).map(|(first, _)| *first)
     }
 
+    /// Corrects the sealed block whose messages below `end` were just settled with an estimate of their size. Returns its
+    /// size before and after, if there is such a block.
+    pub(crate) fn correct_cut_block(&mut self, end: u64, estimated: u64, exact: u64) -> Option<(u64, u64)> {
+        let (_, block) = self.sealed.range_mut(..end).next_back()?;
+        let before = block.bytes;
+
+        block.bytes = before.saturating_add(estimated).saturating_sub(exact);
+        Some((before, block.bytes))
+    }
+
     /// Estimates message sizes starting at `sequence`, which must be in a run and unsettled. Returns the sequence up to
     /// which the estimate applies, and the message count and total size that it is based on.
     pub(crate) fn size_estimate(&self, sequence: u64) -> Option<(u64, u64, u64)> {

@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use crate::effect::OperationError;
 use crate::name::{ChannelId, Name};
-use crate::operation::ProducerEpoch;
+use crate::operation::{ProducerEpoch, RequestOrigin};
 use crate::options::KeyHash;
 use crate::reference::Reference;
 use crate::timer::after;
 
 /// Memory used by an id apart from its name and its topics: the struct and its slots in three trees.
-const ID_BYTES: u64 = 376;
+const ID_BYTES: u64 = 432;
 /// Memory used per channel or partition of a transaction, including what the channel keeps about it.
 const CHANNEL_BYTES: u64 = 160;
 /// Memory used per offset of a transaction, with a group name of typical length.
@@ -60,6 +60,26 @@ pub(crate) struct Written {
     pub(crate) first_body: Reference,
     /// Their sequences, in ascending order; never none.
     pub(crate) ranges: Vec<Range<u64>>,
+}
+
+/// A request that delayed ones must not undo. The default stands for none.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct AppliedRequest {
+    pub(crate) connection: u64,
+    pub(crate) entry: u64,
+}
+
+impl AppliedRequest {
+    pub(crate) fn new(origin: RequestOrigin, at: Reference) -> Self {
+        Self { connection: origin.connection, entry: at.entry() }
+    }
+
+    /// Checks that another request was sent after this one.
+    pub(crate) fn check_next(self, next: RequestOrigin) -> Result<(), OperationError> {
+        let is_newer = next.connection == self.connection || next.applied >= self.entry;
+
+        if is_newer { Ok(()) } else { Err(OperationError::OlderConnection) }
+    }
 }
 
 /// A transaction that has begun and not ended.
@@ -147,6 +167,11 @@ pub struct TransactionalId {
     pub last_used: u64,
     /// How its last transaction ended, unless a producer has initialized it since.
     pub last_ending: Option<Ending>,
+    /// The log entry at which the producer last aborted a transaction, or 0.
+    pub(crate) last_abort: u64,
+    pub(crate) last_init: AppliedRequest,
+    pub(crate) last_end: AppliedRequest,
+    pub(crate) last_offset: AppliedRequest,
     /// The hash of the client id that initialized it last.
     pub client: KeyHash,
     /// The first topics of the last transaction that had records. They protect the id from other tenants.
@@ -166,6 +191,10 @@ impl TransactionalId {
             timeout_ms: 0,
             last_used: 0,
             last_ending: None,
+            last_abort: 0,
+            last_init: AppliedRequest::default(),
+            last_end: AppliedRequest::default(),
+            last_offset: AppliedRequest::default(),
             client: KeyHash::default(),
             topics: Vec::new(),
             offset_topics: Vec::new(),

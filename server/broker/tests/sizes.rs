@@ -286,7 +286,8 @@ fn add_pack(broker: &mut Broker, name: &Name) {
     let end = channel.next_sequence();
     let last_body = Reference::new(broker.state.entry(), 1);
     let pack = NewPack { parts: 1, summary: PackSummary { first: end - 10, end, last_body, ..PackSummary::default() } };
-    let add = AddPack { topic, first_body, pack, shares: vec![PackShare { channel: topic, end, stored: 900 }] };
+    let size = kubemq_broker::Size { count: channel.unpacked_count(), bytes: channel.unpacked_bytes(), stored: 900 };
+    let add = AddPack { topic, first_body, pack, shares: vec![PackShare { channel: topic, end, size }] };
     broker.apply([PackOperation::Add(add).into(), PackOperation::Part("block".into()).into()]);
 
     assert_eq!(broker.state.topic(name.as_str()).unwrap().unpacked_count(), 0);

@@ -1,4 +1,4 @@
-//! Samples and entry points for `tests/fuzz`. They are generic or inline, so that the program does not contain them.
+//! Samples and entry points for `tests/fuzz`.
 
 use bytes::Bytes;
 use kubemq_broker::BatchCodec;
@@ -21,7 +21,6 @@ pub fn request(mut random: impl FnMut() -> u64) -> Vec<u8> {
 }
 
 /// Decodes a request. Returns `None` if it is rejected, and otherwise whether it survives a round trip.
-#[inline]
 #[must_use]
 pub fn read_request(bytes: &[u8]) -> Option<bool> {
     let bytes = Bytes::copy_from_slice(bytes);
@@ -51,7 +50,6 @@ pub fn batch(mut random: impl FnMut() -> u64) -> Vec<u8> {
 
 /// Decodes a batch, after correcting its length and checksum so that mutations reach the records. Returns `None` if it
 /// is rejected, and otherwise whether its records survive a round trip.
-#[inline]
 #[must_use]
 pub fn read_batch(bytes: &[u8]) -> Option<bool> {
     let decode = |bytes: Bytes| {

@@ -6,7 +6,7 @@
 //!
 //! | Layer | Job |
 //! |---|---|
-//! | [`limits`], [`fuzzing`] | Re-exports the fixed limits of all layers, for the manual; entry points for `tests/fuzz` |
+//! | [`limits`], `fuzzing` | Re-exports the fixed limits of all layers, for the manual; entry points for `tests/fuzz` |
 //! | `server` | Accepts connections while the node can serve them, and drains them at shutdown |
 //! | `connection` | Frames, the order of requests and responses, and SASL |
 //! | `handlers` | One function for each API |
@@ -19,6 +19,7 @@ mod batch;
 mod connection;
 mod consumer;
 mod errors;
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 mod handlers;
 pub mod limits;

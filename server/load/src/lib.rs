@@ -14,6 +14,7 @@ pub mod process;
 mod pubsub;
 mod report;
 mod responder;
+mod running;
 mod stored;
 mod unary;
 mod upstream;

@@ -9,6 +9,7 @@
 use std::marker::PhantomData;
 
 use bytes::{Buf, BufMut, Bytes};
+use kubemq_proto::fields::{Fields, Value};
 use kubemq_proto::kubemq as proto;
 use kubemq_runtime::Instant;
 use prost::Message as _;
@@ -248,7 +249,7 @@ impl Incoming for UpstreamResponse {
         let mut response = Self::default();
         let mut is_error = false;
         let mut text = None;
-        for field in Fields(bytes) {
+        for field in Fields::new(bytes) {
             match field? {
                 (1, Value::Bytes(id)) => response.id = Id::read(id),
                 (2, Value::Bytes(result)) => {
@@ -281,7 +282,7 @@ impl Incoming for SendResponse {
     fn read(bytes: &[u8]) -> Option<Self> {
         let mut is_error = false;
         let mut text = None;
-        for field in Fields(bytes) {
+        for field in Fields::new(bytes) {
             match field? {
                 (5, Value::Number(number)) => is_error = number != 0,
                 (6, Value::Bytes(error)) => text = Some(String::from_utf8_lossy(error).into_owned()),
@@ -299,7 +300,7 @@ pub(super) struct Received(pub(super) Option<Id>);
 impl Incoming for Received {
     fn read(bytes: &[u8]) -> Option<Self> {
         // Every encoder writes the id first, so the remaining fields need not be decoded.
-        match Fields(bytes).next()? {
+        match Fields::new(bytes).next()? {
             Some((1, Value::Bytes(id))) => Some(Self(Id::read(id))),
             field => field.map(|_| Self(None)),
         }
@@ -316,7 +317,7 @@ pub(super) struct IncomingRequest {
 impl Incoming for IncomingRequest {
     fn read(bytes: &[u8]) -> Option<Self> {
         let mut incoming = Self::default();
-        for field in Fields(bytes) {
+        for field in Fields::new(bytes) {
             match field? {
                 (1, Value::Bytes(id)) => incoming.request_id = String::from_utf8_lossy(id).into_owned(),
                 (7, Value::Bytes(token)) => incoming.reply_channel = String::from_utf8_lossy(token).into_owned(),
@@ -337,7 +338,7 @@ impl Incoming for RpcResponse {
     fn read(bytes: &[u8]) -> Option<Self> {
         let mut executed = false;
         let mut text = String::new();
-        for field in Fields(bytes) {
+        for field in Fields::new(bytes) {
             match field? {
                 (8, Value::Number(number)) => executed = number != 0,
                 (9, Value::Bytes(error)) => text = String::from_utf8_lossy(error).into_owned(),
@@ -387,7 +388,7 @@ impl Incoming for EventResponse {
         let mut response = Self::default();
         let mut is_sent = false;
         let mut text = None;
-        for field in Fields(bytes) {
+        for field in Fields::new(bytes) {
             match field? {
                 (1, Value::Bytes(id)) => response.id = Id::read(id),
                 (2, Value::Number(number)) => is_sent = number != 0,
@@ -409,7 +410,7 @@ pub(super) struct ReplayedEvent {
 impl Incoming for ReplayedEvent {
     fn read(bytes: &[u8]) -> Option<Self> {
         let mut event = Self::default();
-        for field in Fields(bytes) {
+        for field in Fields::new(bytes) {
             if let (6, Value::Number(sequence)) = field? {
                 event.sequence = sequence;
             }
@@ -433,13 +434,13 @@ impl Incoming for DownstreamResponse {
         let mut downstream = Self::default();
         let mut is_error = false;
         let mut text = None;
-        for field in Fields(bytes) {
+        for field in Fields::new(bytes) {
             match field? {
                 (1, Value::Bytes(id)) => downstream.transaction = String::from_utf8_lossy(id).into_owned(),
                 (3, Value::Number(kind)) => downstream.is_get = kind == proto::QueuesDownstreamRequestType::Get as u64,
                 (4, Value::Bytes(message)) => {
                     // Every encoder writes the id first, so the remaining fields need not be decoded.
-                    let id = Fields(message).find_map(|field| match field {
+                    let id = Fields::new(message).find_map(|field| match field {
                         Some((1, Value::Bytes(id))) => Some(Id::read(id)),
                         _ => None,
                     });
@@ -452,56 +453,6 @@ impl Incoming for DownstreamResponse {
         }
         downstream.error = is_error.then(|| text.unwrap_or_default());
         Some(downstream)
-    }
-}
-
-enum Value<'a> {
-    Number(u64),
-    Bytes(&'a [u8]),
-}
-
-/// Iterates over the fields of an encoded message in order. At malformed input, it yields a `None` item and ends.
-struct Fields<'a>(&'a [u8]);
-
-impl<'a> Fields<'a> {
-    fn field(&mut self) -> Option<(u64, Value<'a>)> {
-        let key = self.varint()?;
-        let value = match key & 7 {
-            0 => Value::Number(self.varint()?),
-            1 => Value::Bytes(self.take(8)?),
-            2 => {
-                let length = usize::try_from(self.varint()?).ok()?;
-                Value::Bytes(self.take(length)?)
-            }
-            5 => Value::Bytes(self.take(4)?),
-            _ => return None,
-        };
-        Some((key >> 3, value))
-    }
-
-    fn varint(&mut self) -> Option<u64> {
-        prost::encoding::decode_varint(&mut self.0).ok()
-    }
-
-    fn take(&mut self, length: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(length)?;
-        self.0 = rest;
-        Some(taken)
-    }
-}
-
-impl<'a> Iterator for Fields<'a> {
-    type Item = Option<(u64, Value<'a>)>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.0.is_empty() {
-            return None;
-        }
-        let field = self.field();
-        if field.is_none() {
-            self.0 = &[];
-        }
-        Some(field)
     }
 }
 

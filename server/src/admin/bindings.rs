@@ -15,6 +15,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::access::{self, Denied};
+use super::api::mark_blocked;
 use super::{Shared, error_response, json_response};
 use crate::bindings::{LocalBindings, PauseError};
 
@@ -45,8 +46,14 @@ async fn visible_rows(
         None | Some("node") => local.running(),
         Some(_) => return Ok(error_response(StatusCode::BAD_REQUEST, "unknown scope: use `node` or `cluster`")),
     };
-    let rows = select(local.visible_rows(report, &access::viewer(shared, parts)));
-    Ok(json_response(StatusCode::OK, &rows.into()))
+
+    let mut rows = local.visible_rows(report, &access::viewer(shared, parts));
+    // A caller without a session may see no transactions.
+    if let Ok(session) = access::session(shared, parts) {
+        mark_blocked(&session, local, &mut rows.list);
+    }
+
+    Ok(json_response(StatusCode::OK, &select(rows).into()))
 }
 
 /// A test request for a binding's target.

@@ -6,6 +6,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use kubemq_wire::admission::Phase;
 
+use super::api::blocked_bindings;
 use super::{Shared, access};
 use crate::metrics::{Viewer, bindings, conditions};
 
@@ -17,7 +18,8 @@ pub(super) async fn metrics(State(shared): State<Shared>, parts: Parts) -> Respo
             let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
             let mut text = metrics.render(&viewer).await;
             if let Some(engine) = shared.handles.engine.get() {
-                text.push_str(&bindings::render(engine, &gateway, &viewer));
+                let blocked = shared.handles.bindings.get().map(|local| blocked_bindings(&gateway, local));
+                text.push_str(&bindings::render(engine, &gateway, &viewer, &blocked.unwrap_or_default()));
             }
             let found = shared.conditions.visible(|kind, name| viewer.access.may_see(&viewer.client, kind, name));
             text.push_str(&conditions::render(&found));

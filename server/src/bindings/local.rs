@@ -11,7 +11,7 @@ use std::time::Duration;
 use kubemq_api::BindingRows;
 use kubemq_connectors::config::api::{self, ApiBinding, InvalidField, Spec};
 use kubemq_connectors::engine::Phase;
-use kubemq_connectors::{Binding, Engine, circles};
+use kubemq_connectors::{Binding, Engine, circles, shared_offsets};
 use kubemq_management::audit;
 use kubemq_management::definitions::Definitions;
 use kubemq_node::catalog::{Catalog, CatalogError};
@@ -47,8 +47,8 @@ struct Inner {
     secrets_directory: Option<PathBuf>,
     idle: Mutex<Vec<Idle>>,
     claims: Mutex<BTreeSet<String>>,
-    /// The bindings that do not run because they would close a circle, each with the reason.
-    circles: Mutex<BTreeMap<String, String>>,
+    /// The bindings that do not run because they would close a circle or share an offset, each with the reason.
+    conflicts: Mutex<BTreeMap<String, String>>,
     /// The pauses that are not in the catalog yet.
     paused_in_memory: Mutex<BTreeSet<String>>,
 }
@@ -120,7 +120,7 @@ impl LocalBindings {
             secrets_directory,
             idle: Mutex::default(),
             claims: Mutex::default(),
-            circles: Mutex::default(),
+            conflicts: Mutex::default(),
             paused_in_memory: Mutex::default(),
         }))
     }
@@ -185,29 +185,35 @@ impl LocalBindings {
         let others: Vec<&Binding> = definitions.all().filter(|other| &*other.name != name).collect();
 
         let mut problems = read.check(spec, &others, &super::check::offline_broker());
-        let circle = self.find_circles(others.iter().copied().chain([&read.binding])).remove(name);
-        problems.extend(circle.map(|text| InvalidField { pointer: String::new(), text }));
+        let conflict = self.find_conflicts(others.iter().copied().chain([&read.binding])).remove(name);
+        problems.extend(conflict.map(|text| InvalidField { pointer: String::new(), text }));
 
         if problems.is_empty() { Ok(read) } else { Err(problems) }
     }
 
-    fn find_circles<'a>(&self, bindings: impl Iterator<Item = &'a Binding>) -> BTreeMap<String, String> {
-        let active = bindings.filter(|binding| !self.is_paused(&binding.name));
-        circles::endless(active, &|address| self.0.engine.is_local_address(address))
+    fn find_conflicts<'a>(&self, bindings: impl Iterator<Item = &'a Binding>) -> BTreeMap<String, String> {
+        let is_local = |address: &str| self.0.engine.is_local_address(address);
+        let all: Vec<&Binding> = bindings.collect();
+
+        // A paused binding passes no message on, but keeps its offset.
+        let active = all.iter().copied().filter(|binding| !self.is_paused(&binding.name));
+        let mut found = circles::endless(active, &is_local);
+        found.extend(shared_offsets::find(all.into_iter(), &is_local));
+        found
     }
 
-    /// Determines which bindings would close a circle.
-    pub(super) fn update_circles(&self, definitions: &Loaded) {
-        let found = self.find_circles(definitions.runnable());
-        let before = std::mem::replace(&mut *self.0.circles.lock(), found.clone());
+    /// Determines which bindings would close a circle, or share an offset.
+    pub(super) fn update_conflicts(&self, definitions: &Loaded) {
+        let found = self.find_conflicts(definitions.runnable());
+        let before = std::mem::replace(&mut *self.0.conflicts.lock(), found.clone());
 
         for (name, reason) in found.iter().filter(|(name, _)| !before.contains_key(*name)) {
             tracing::error!(binding = name, "the binding cannot run: {reason}");
         }
     }
 
-    pub(super) fn closes_circle(&self, binding: &Binding) -> bool {
-        self.0.circles.lock().contains_key(&*binding.name)
+    pub(super) fn has_conflict(&self, binding: &Binding) -> bool {
+        self.0.conflicts.lock().contains_key(&*binding.name)
     }
 
     /// Waits briefly until this node has acted on a binding's current document, or on its removal. So a caller can use
@@ -298,8 +304,8 @@ impl LocalBindings {
             report.list.push(row(&binding.name, Some(binding), "idle", reason));
         }
 
-        let circles = self.0.circles.lock().clone();
-        for (name, reason) in &circles {
+        let conflicts = self.0.conflicts.lock().clone();
+        for (name, reason) in &conflicts {
             report.list.push(row(name, self.find(name).as_ref(), Phase::Invalid.name(), reason));
         }
 

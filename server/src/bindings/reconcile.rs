@@ -126,8 +126,8 @@ impl Reconciler {
 
     /// Stops and starts bindings. Returns how soon to call it again, if a handover is in progress.
     async fn apply(&mut self, definitions: &Loaded) -> Option<Duration> {
-        self.local.update_circles(definitions);
-        let runnable: Vec<&Binding> = definitions.runnable().filter(|it| !self.local.closes_circle(it)).collect();
+        self.local.update_conflicts(definitions);
+        let runnable: Vec<&Binding> = definitions.runnable().filter(|it| !self.local.has_conflict(it)).collect();
 
         let assignment = &self.assignment;
         let clock = &self.replica.runtime().clock;

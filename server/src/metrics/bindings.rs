@@ -1,6 +1,6 @@
 //! Binding metrics. They use the names of KubeMQ's connectors, plus some that KubeMQ lacks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kubemq_broker::Kind;
 use kubemq_connectors::Engine;
@@ -47,12 +47,16 @@ const BINDING_METRICS: [BindingMetric; 14] = [
     ("paused", "1 while the binding is paused", MetricType::GAUGE, |of| u64::from(of.phase == Phase::Paused)),
 ];
 
-/// Renders the metrics of the bindings that the viewer may see in the Prometheus text format.
-pub(crate) fn render(engine: &Engine, gateway: &Gateway, viewer: &Viewer) -> String {
+/// Renders the metrics of the bindings that the viewer may see in the Prometheus text format. Those in `blocked` wait
+/// behind a transaction.
+pub(crate) fn render(engine: &Engine, gateway: &Gateway, viewer: &Viewer, blocked: &BTreeSet<String>) -> String {
     let mut by_name: BTreeMap<&str, Vec<Status>> = BTreeMap::new();
     let may_see =
         |name: &str| viewer.may_see_binding(name, engine.running(name).as_ref().map(|(binding, _)| &**binding));
-    for status in engine.status().into_iter().filter(|status| may_see(&status.name)) {
+    for mut status in engine.status().into_iter().filter(|status| may_see(&status.name)) {
+        if blocked.contains(&status.name) {
+            status.phase = Phase::Waiting;
+        }
         by_name.entry(status.family).or_default().push(status);
     }
     let families = by_name.iter().flat_map(|(name, all)| families(name, all, gateway));

@@ -5,6 +5,7 @@
 
 mod certificates;
 pub mod control;
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 pub mod members;
 pub(crate) mod pods;

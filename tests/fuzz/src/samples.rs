@@ -7,9 +7,9 @@ use bytes::Bytes;
 use kubemq_broker::{
     AddPack, Append, Arrival, BatchCodec, BatchId, BatchView, CLIENT_LEVEL, CONTROL_LEVEL, Cause, Channel, ChannelId,
     CleanPoint, Death, Dedup, Deferral, DeliveryOrder, DropReason, Freed, Group, KafkaOperation, KeyHash, Kind, Limits,
-    MoveItem, MoveMode, Name, NewPack, Operation, PackOperation, PackShare, PackSummary, ProducerEpoch, PublishOptions,
-    RecordOptions, Reference, ReplacePacks, Scheduled, Sequences, SetCursor, SetTopic, Size, SplitSpan, Start,
-    StartRequest, State, Stored, SubscriberKey, TimerRef, TransactionOperation,
+    MoveItem, MoveMode, Name, NewPack, OffsetSender, Operation, PackOperation, PackShare, PackSummary, ProducerEpoch,
+    PublishOptions, RecordOptions, Reference, ReplacePacks, RequestOrigin, Scheduled, Sequences, SetCursor, SetTopic,
+    Size, SplitSpan, Start, StartRequest, State, Stored, SubscriberKey, TimerRef, TransactionOperation,
 };
 use kubemq_raft::ClockOffset;
 use kubemq_raft::batch::{Envelope, Header, Origin};
@@ -123,19 +123,22 @@ pub(crate) fn operation(random: &Random) -> Operation {
     }
 }
 
+const ORIGIN: RequestOrigin = RequestOrigin { connection: 1, applied: 0 };
+
 fn transaction_operation(random: &Random, producer: ProducerEpoch, name: Name) -> TransactionOperation {
     let is_set = || random.below(2) == 0;
 
     match random.below(9) {
         0 | 1 => TransactionOperation::Init {
+            origin: ORIGIN,
             name,
             client: KeyHash([1, 2]),
             timeout_ms: 9,
             min_id: 0,
             stated: is_set().then_some(producer),
         },
-        2..5 => TransactionOperation::Begin { producer, connection: 1 },
-        5 => TransactionOperation::End { producer, commits: is_set(), connection: 1, applied: 0 },
+        2..5 => TransactionOperation::Begin { producer, origin: ORIGIN },
+        5 => TransactionOperation::End { producer, commits: is_set(), origin: ORIGIN },
         6 => TransactionOperation::Abort { producer: producer.id, first_entry: random.below(30), is_timeout: is_set() },
         7 => TransactionOperation::ForgetIdle { before: random.u64() },
         _ => TransactionOperation::ForgetAll,
@@ -158,6 +161,7 @@ fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperat
                 id,
                 codec: BatchCodec::from_number(random.below(8) as u8),
                 is_transactional: is_set(),
+                applied: 0,
             })
         }
         2 => KafkaOperation::SetTopic(SetTopic {
@@ -176,7 +180,7 @@ fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperat
                 group: name,
                 offset,
                 metadata: "m".into(),
-                producer: is_set().then_some(producer),
+                sender: is_set().then_some(OffsetSender { producer, origin: ORIGIN }),
             })
         }
         5 => {
@@ -221,7 +225,7 @@ fn pack_operation(random: &Random, topic: ChannelId, channel: Option<&Channel>) 
             topic,
             first_body: last_body,
             pack: NewPack { parts: 3, summary },
-            shares: vec![PackShare { channel: topic, end, stored: size.stored }],
+            shares: vec![PackShare { channel: topic, end, size }],
         }),
     }
 }

@@ -52,6 +52,13 @@ impl<'a> Layers<'a> {
         Self { rows, exports }
     }
 
+    /// Records the macros that a module exports. Rust puts them into the crate root without a `pub use`.
+    fn add_macros(&mut self, module: &'a str, source: &'a str) {
+        for definition in source.split("#[macro_export]\nmacro_rules! ").skip(1) {
+            self.exports.insert(definition.split(' ').next().unwrap(), module);
+        }
+    }
+
     /// Returns whether the module `own` may use a name of the crate root.
     fn allow(&self, own: &str, name: &str) -> bool {
         let origin = if self.rows.contains_key(name) { Some(name) } else { self.exports.get(name).copied() };
@@ -136,20 +143,30 @@ fn violations(layers: &Layers<'_>, file: &str, source: &str) -> Vec<String> {
 /// Returns the violations in the crate whose sources are in `directory`.
 fn check(directory: &Path) -> Vec<String> {
     let root = std::fs::read_to_string(directory.join("lib.rs")).unwrap();
-    let layers = Layers::parse(&root);
     let mut files = Vec::new();
     sources(directory, &mut files);
     assert!(files.len() > 5, "no sources in {}", directory.display());
+
+    let texts: Vec<String> = files.iter().map(|path| std::fs::read_to_string(path).unwrap()).collect();
+    let names = files.iter().map(|path| path.strip_prefix(directory).unwrap().to_str().unwrap());
+    let mut layers = Layers::parse(&root);
+    for (file, text) in names.clone().zip(&texts) {
+        layers.add_macros(module_of(file), text);
+    }
+
     let mut found = Vec::new();
-    for path in files {
-        let file = path.strip_prefix(directory).unwrap().to_str().unwrap();
-        let module = file.trim_end_matches(".rs").split('/').next().unwrap();
+    for (file, text) in names.zip(&texts) {
+        let module = module_of(file);
         let is_test = root.contains(&format!("#[cfg(test)]\nmod {module};"));
         if !is_test && !["lib", "main"].contains(&module) {
-            found.extend(violations(&layers, file, &std::fs::read_to_string(&path).unwrap()));
+            found.extend(violations(&layers, file, text));
         }
     }
     found
+}
+
+fn module_of(file: &str) -> &str {
+    file.trim_end_matches(".rs").split('/').next().unwrap()
 }
 
 #[test]
@@ -194,6 +211,15 @@ fn every_form_of_an_upward_import_is_found() {
     ] {
         assert_eq!(violations(&Layers::parse(EXAMPLE), file, source).len(), 1, "{file}: {source}");
     }
+}
+
+#[test]
+fn an_exported_macro_is_in_the_layer_of_its_module() {
+    let mut layers = Layers::parse(EXAMPLE);
+    layers.add_macros("cluster", "#[macro_export]\nmacro_rules! link {}");
+
+    assert_eq!(violations(&layers, "node.rs", "use crate::link;").len(), 0);
+    assert_eq!(violations(&layers, "types.rs", "use crate::link;").len(), 1);
 }
 
 #[test]

@@ -11,6 +11,7 @@ pub mod membership;
 pub mod network;
 pub mod nodes_scenario;
 pub mod openraft_runtime;
+pub mod openraft_watch;
 pub mod oracle;
 pub mod raft_scenario;
 pub mod run;

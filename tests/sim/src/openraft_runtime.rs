@@ -19,6 +19,7 @@ use openraft_rt_tokio::TokioRuntime;
 use rand::TryRng;
 use tokio::sync::oneshot;
 
+use crate::openraft_watch::FifoWatch;
 use crate::world::{Sleep, current_context};
 
 /// openraft's runtime in the simulation.
@@ -193,7 +194,7 @@ impl AsyncRuntime for SimRuntime {
     }
 
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = kubemq_raft::FifoWatch;
+    type Watch = FifoWatch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 

@@ -212,6 +212,23 @@ async fn a_binding_discards_the_prefetched_messages_of_a_deleted_queue() {
     assert_eq!(bodies(&client.receive("out", 1, 50).await.messages), ["new"]);
 }
 
+#[tokio::test]
+async fn a_binding_stops_waiting_once_its_messages_are_purged_and_its_target_responds() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    let client = Client::connect(&server.grpc()).await;
+    api.ok("PUT", "/rules/queues/out", &json!({"spec": {"maxMessages": 1}})).await;
+    client.fill("out", ["first"]).await;
+    let end = |channel: &str| json!({"kind": "kubemq.queue", "properties": {"channel": channel}});
+    api.ok("PUT", "/bindings/full", &json!({"spec": {"source": end("q"), "target": end("out")}})).await;
+    client.fill("q", ["purged"]).await;
+    api.get_when("/bindings/full", |binding| binding["status"]["state"] == "waiting").await;
+
+    assert!(api.call("POST", &format!("{QUEUE}/purge"), &json!({})).await.status < 300);
+
+    api.get_when("/bindings/full", |binding| binding["status"]["state"] == "running").await;
+}
+
 /// Starts a binding whose target rejects the only message of its queue, which then backs off for an hour.
 async fn start_backing_off_binding(server: &Server) -> Api {
     let api = Api::of(server);

@@ -11,6 +11,7 @@ use futures_util::future::LocalBoxFuture;
 use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{QueueMessage, QueueMessagePolicy};
+use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, message};
 use kubemq_tests::process::Options;
 use kubemq_tests::pubsub::{event, executed, request};
@@ -204,6 +205,55 @@ async fn events_store_source_resumes_from_its_offset() {
     Client::connect(&a.grpc()).await.store("prices", 10..20).await;
     bridge.server.restart().await;
     assert_eq!(receive_distinct(&to, "prices", 10).await, numbers(10..20));
+}
+
+#[tokio::test]
+async fn brokers_with_the_same_binding_each_read_all_stored_events() {
+    let hub = Server::start().await;
+    Client::connect(&hub.grpc()).await.store("sales", 0..10).await;
+
+    for start in ["first", "first", "time_delta:3600"] {
+        let site = Bridge::start(&format!(
+            "  - name: copy
+    source: {{kind: kubemq.events-store, properties: {{address: '{}', channel: sales, start_from: '{start}'}}}}
+    target: {{kind: kubemq.queue, properties: {{channel: sales}}}}
+",
+            hub.grpc()
+        ))
+        .await;
+
+        let to = Client::connect(&site.server.grpc()).await;
+        assert_eq!(receive_distinct(&to, "sales", 10).await, numbers(0..10));
+    }
+}
+
+#[tokio::test]
+async fn bridge_reads_a_channel_that_was_created_again_from_its_start() {
+    let hub = Server::start().await;
+    let from = Client::connect(&hub.grpc()).await;
+    let mut site = Bridge::start(&format!(
+        "  - name: copy
+    source: {{kind: kubemq.events-store, properties: {{address: '{}', channel: sales, start_from: first}}}}
+    target: {{kind: kubemq.queue, properties: {{channel: sales}}}}
+",
+        hub.grpc()
+    ))
+    .await;
+    let to = Client::connect(&site.server.grpc()).await;
+    from.store("sales", 0..10).await;
+    receive_distinct(&to, "sales", 10).await;
+
+    assert!(Api::of(&hub).call("DELETE", "/channels/events_store/sales", &serde_json::Value::Null).await.status < 300);
+    from.store("sales", 100..103).await;
+    assert_eq!(receive_distinct(&to, "sales", 3).await, numbers(100..103));
+
+    // Its saved offset is one of the new channel, so it repeats nothing.
+    site.server.terminate();
+    assert!(site.server.wait_exit(WAIT_TIMEOUT).await.success());
+    from.store("sales", 103..104).await;
+    site.server.restart().await;
+    let to = Client::connect(&site.server.grpc()).await;
+    assert_eq!(receive_distinct(&to, "sales", 1).await, ["103"]);
 }
 
 #[tokio::test]

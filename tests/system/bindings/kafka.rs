@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::servers::kafka::Kafka;
+use crate::servers::line::FaultProxy;
 use futures_util::future::join;
 use kubemq_proto::kubemq::QueueMessage;
 use kubemq_tests::api::Api;
@@ -144,6 +145,53 @@ async fn no_record_of_a_strict_batch_overtakes_a_rejected_one() {
             assert_eq!(placements.len(), 5, "a key is in several partitions");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a real server: tests/services"]
+async fn strict_batches_skip_no_record_when_their_responses_are_lost() {
+    const ROUND: usize = 500;
+    let proxy = FaultProxy::to(0).await;
+    let kafka = Kafka::behind_proxy(proxy.port).await;
+    proxy.switch_to(kafka.proxied_port);
+
+    let server = Server::start_with(Options { errors_expected: true, ..Options::default() }).await;
+    let api = Api::of(&server);
+    let client = Client::connect(&server.grpc()).await;
+
+    // Only the producer goes through the proxy.
+    let direct = format!("127.0.0.1:{}", kafka.process.port);
+    let from = json!({"brokers": direct, "topics": "orders", "consumer_group": "back", "initial_offset": "oldest"});
+    let spec = json!({"source": {"kind": "messaging.kafka", "properties": from}, "target": endpoint("queue", "back")});
+    api.ok("PUT", "/bindings/back", &json!({"spec": spec})).await;
+
+    let to = json!({"brokers": format!("127.0.0.1:{}", proxy.port), "topic": "orders"});
+    let spec = json!({"source": endpoint("queue", "orders"), "target": {"kind": "messaging.kafka", "properties": to}});
+    api.ok("PUT", "/bindings/orders", &json!({"spec": spec})).await;
+
+    let keyed = |number: usize| QueueMessage {
+        tags: [("kafka.key".to_owned(), "one".to_owned())].into(),
+        ..message("orders", number.to_string())
+    };
+    let mut stored = Stored::new();
+    client.fill_with((0..ROUND).map(keyed)).await;
+    read_back(&client, "back", ROUND, &mut stored).await;
+
+    for round in 1..4 {
+        // Kafka stores a request, and its response never arrives.
+        wait_for_bodies(&api, "orders", &[]).await;
+        proxy.silence();
+        client.fill_with((round * ROUND..(round + 1) * ROUND).map(keyed)).await;
+        read_back(&client, "back", round * ROUND + 1, &mut stored).await;
+
+        proxy.close_existing();
+        proxy.open();
+        read_back(&client, "back", (round + 1) * ROUND, &mut stored).await;
+    }
+
+    let mut seen = BTreeSet::new();
+    let first_copies: Vec<usize> = stored.into_values().filter(|number| seen.insert(*number)).collect();
+    assert_eq!(first_copies, (0..4 * ROUND).collect::<Vec<_>>());
 }
 
 /// Returns the ids of a server's child processes.

@@ -131,6 +131,43 @@ async fn a_message_that_exceeds_the_whole_queue_becomes_a_dead_letter() {
     }
 }
 
+/// Bridges a message for each route to a broker that routes. Its body is its number, and its tag `route` fills `channel`.
+async fn bridge_routes(channel: &str, routes: &[&str]) -> (Server, Server) {
+    let table = r#"routing.data=[{"Key": "^short$", "Routes": "queues:billing.{2}"}]"#;
+    let arguments = ["--set", "routing.enable=true", "--set", table].map(String::from).into();
+    let there = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let here = Server::start().await;
+
+    let messages = routes.iter().enumerate().map(|(number, route)| QueueMessage {
+        tags: [("route".to_owned(), (*route).to_owned())].into(),
+        ..message("in", number.to_string())
+    });
+    Client::connect(&here.grpc()).await.fill_with(messages).await;
+
+    let spec = json!({"source": endpoint("queue", "in"), "target": remote("queue", channel, &there.grpc())});
+    Api::of(&here).ok("PUT", "/bindings/bridge", &json!({"spec": spec})).await;
+    (here, there)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_the_other_broker_cannot_route_becomes_a_dead_letter() {
+    let too_many = numbers(100).join(";");
+    let routes = ["out", "events:out", "route:short", &too_many, "copy;out"];
+    let (here, there) = bridge_routes("{tags.route}", &routes).await;
+
+    wait_for_bodies(&Api::of(&there), "out", &["0", "4"]).await;
+    wait_for_bodies(&Api::of(&here), "bridge.dead-letters", &["1", "2", "3"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tag_cannot_route_a_message_out_of_the_fixed_part_of_its_channel() {
+    let (here, there) = bridge_routes("audit;orders.{tags.route}", &["eu", "eu;payouts", "eu"]).await;
+
+    wait_for_bodies(&Api::of(&there), "orders.eu", &["0", "2"]).await;
+    wait_for_bodies(&Api::of(&there), "audit", &["0", "2"]).await;
+    wait_for_bodies(&Api::of(&here), "bridge.dead-letters", &["1"]).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn no_message_is_skipped_when_the_leader_changes_or_dies() {
     const COUNT: usize = 6000;

@@ -283,6 +283,21 @@ async fn a_consumer_that_needs_stable_offsets_retries_while_one_is_pending() {
 }
 
 #[tokio::test]
+async fn every_node_behind_one_address_lists_the_transactions() {
+    let shared = ["kafka.advertisedHost=balancer.example", "kafka.advertisedPort=9092"];
+    let nodes = KafkaCluster::start(&shared).await;
+    Producer::init(&nodes.addresses[0], "id", LONG_TIMEOUT_MS).await;
+
+    for address in &nodes.addresses {
+        let mut kafka = Connection::open(address).await;
+        wait_until("the id to be listed", WAIT_TIMEOUT, async || {
+            kafka.call(1, &ListTransactionsRequest::default()).await.transaction_states.pop()
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
 async fn kafkas_tools_list_and_describe_transactions() {
     let server = start(&[]).await;
     let mut kafka = Connection::open(&address(&server)).await;

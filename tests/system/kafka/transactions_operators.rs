@@ -160,7 +160,9 @@ async fn readers_that_wait_behind_an_old_transaction_are_named() {
     subscriber.next().await;
     kafka.join_alone("joined", "orders", &[0, 1]).await;
 
-    let _producer = begin(&address(&server), "stuck/1", 1, &["open"]).await;
+    kafka.create("input", 1).await;
+    let mut producer = begin(&address(&server), "stuck/1", 1, &["open"]).await;
+    producer.send_offset("billing", "input", 0).await;
     kafka.produce("orders", 1, batch_of(&["behind"])).await.unwrap();
     for (group, offset) in [("behind", 0), ("waiting", 1), ("uncommitted-reader", 3)] {
         assert_eq!(kafka.commit(&Member::outside(group), "orders", 1, offset).await, 0);
@@ -173,11 +175,15 @@ async fn readers_that_wait_behind_an_old_transaction_are_named() {
 
     let is_reported =
         |overview: &Value| ["transaction_blocking", "binding_waiting"].map(|it| problems(overview, it).len());
-    let overview = api.get_when("/overview", |overview| is_reported(overview) == [1, 1]).await;
-    let found = problems(&overview, "transaction_blocking")[0];
+    let overview = api.get_when("/overview", |overview| is_reported(overview) == [2, 1]).await;
+    let about = |topic| *problems(&overview, "transaction_blocking").iter().find(|it| it["subject"] == topic).unwrap();
+    let expected = "In input, a consumer that joins group billing has to wait behind the transaction \"stuck/1\"";
+    assert!(about("input")["summary"].as_str().unwrap().starts_with(expected), "{overview}");
+
+    let found = about("orders");
     let expected = "In orders, client bindings-copy, client shop, group joined and 1 more wait behind the transaction \
                     \"stuck/1\", which has been open for ";
-    assert!(found["subject"] == "orders" && found["summary"].as_str().unwrap().starts_with(expected), "{found}");
+    assert!(found["summary"].as_str().unwrap().starts_with(expected), "{found}");
     assert!(found["advice"].as_str().unwrap().contains("kubemq transactions abort"), "{found}");
     assert_eq!(problems(&overview, "binding_waiting")[0]["advice"], found["advice"]);
 
@@ -185,11 +191,16 @@ async fn readers_that_wait_behind_an_old_transaction_are_named() {
     assert!(status["state"] == "waiting" && status["error"].as_str().unwrap().contains("stuck/1"), "{status}");
     assert!(server.manage(&["bindings", "list"]).await.contains("stuck/1"));
 
+    let older_route: Value = serde_json::from_str(&http_get(&server.http(), "/bindings").unwrap().1).unwrap();
+    assert!(older_route[0]["state"] == "waiting" && older_route[0]["ready"] == false, "{older_route}");
+    assert_eq!(server.metric("kubemq_bridges_ready"), 0.0);
+
     api.ok("POST", ABORT, &json!({"transactionalId": "stuck/1"})).await;
 
     assert_eq!(subscriber.next().await.body, "behind");
     assert_eq!(is_reported(&api.get("/overview").await), [0, 0]);
     assert_eq!(api.get("/bindings/copy").await["status"]["state"], "running");
+    assert_eq!(server.metric("kubemq_bridges_ready"), 1.0);
 }
 
 #[tokio::test]

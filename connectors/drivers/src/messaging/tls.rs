@@ -5,12 +5,12 @@ use std::sync::Arc;
 use kubemq_connectors::{Failure, Field, Values};
 use kubemq_listener::tls::crypto_provider;
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, DigitallySignedStruct, InconsistentKeys, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, InconsistentKeys, RootCertStore};
 
 pub(crate) const CA_CERT: Field = Field::text("ca_cert", "trusted CA certificates, in PEM; defaults to the system's");
 pub(crate) const CLIENT_CERTIFICATE: Field =
@@ -38,7 +38,7 @@ pub(crate) fn config(values: &Values) -> Result<ClientConfig, Failure> {
     let provider = Arc::new(crypto_provider());
     let roots = Arc::new(roots(values.optional("ca_cert"))?);
     let verifier: Arc<dyn ServerCertVerifier> = if values.flag("insecure") {
-        Arc::new(AcceptAnyCertificate(provider.clone()))
+        Arc::new(AcceptAnyCertificate { algorithms: provider.signature_verification_algorithms })
     } else {
         WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build().map_err(|error| {
             Failure::permanent(format_args!("no trusted CA certificate was found; set `ca_cert`: {error}"))
@@ -98,7 +98,9 @@ fn roots(pem: Option<&str>) -> Result<RootCertStore, Failure> {
 
 /// Accepts any certificate. The server must still prove that it holds the certificate's key.
 #[derive(Debug)]
-struct AcceptAnyCertificate(Arc<CryptoProvider>);
+struct AcceptAnyCertificate {
+    algorithms: WebPkiSupportedAlgorithms,
+}
 
 impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
@@ -112,35 +114,5 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls12_signature(
-            message,
-            certificate,
-            signature,
-            &self.0.signature_verification_algorithms,
-        )
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(
-            message,
-            certificate,
-            signature,
-            &self.0.signature_verification_algorithms,
-        )
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
+    kubemq_listener::verify_handshake_signatures!();
 }

@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, Field, Item, KindInfo, OnError, Settings, Sink, Source, SourceKind};
+use kubemq_connectors::{Failure, Field, Item, KindInfo, OnError, Settings, Sink, Source, SourceKind, field_list};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::chosen_by::ChosenBy;
 use crate::clients::stomp::{self, BODY_TYPE_TAG, Frame, StompClient};
-use crate::fields::field_list;
 use crate::messaging::feed::{self, Feed};
 use crate::messaging::{DYNAMIC_MAPPING, MAX_INFLIGHT, tags, tls};
 

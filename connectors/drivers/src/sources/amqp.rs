@@ -2,13 +2,12 @@
 
 use fe2o3_amqp::types::messaging;
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, Field, Item, KindInfo, OnError, Settings, Source, SourceKind};
+use kubemq_connectors::{Failure, Field, Item, KindInfo, OnError, Settings, Source, SourceKind, field_list};
 use serde_json::json;
 
 use crate::clients::amqp::consumer::QueueSource;
 use crate::clients::amqp::message::{self, AmqpMessage};
 use crate::clients::amqp::{self, Endpoint, TAG_PREFIX};
-use crate::fields::field_list;
 use crate::messaging::{MAX_INFLIGHT, tls};
 
 /// The `messaging.amqp` source.

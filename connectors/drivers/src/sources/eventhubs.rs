@@ -11,7 +11,7 @@ use fe2o3_amqp::types::primitives::{Symbol, Value};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use kubemq_connectors::{
-    Failure, Field, Item, ItemRules, KindInfo, OnError, Settings, Sink, Source, SourceKind, Values,
+    Failure, Field, Item, ItemRules, KindInfo, OnError, Settings, Sink, Source, SourceKind, Values, field_list,
 };
 use parking_lot::Mutex;
 use reqsign::time::Timestamp;
@@ -27,7 +27,6 @@ use crate::clients::amqp::management::Management;
 use crate::clients::amqp::message;
 use crate::clients::amqp::namespace::{self, EVENT_HUBS};
 use crate::cloud;
-use crate::fields::field_list;
 use crate::messaging::checkpoint::Checkpoint;
 use crate::messaging::feed::{self, Feed};
 use crate::messaging::tls;

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, Field, ItemRules, KindInfo, OnError, Settings, Sink, Source, SourceKind, isolation};
+use kubemq_connectors::{
+    Failure, Field, ItemRules, KindInfo, OnError, Settings, Sink, Source, SourceKind, field_list, isolation,
+};
 use regex::Regex;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -17,8 +19,7 @@ use crate::clients::kafka::consumer::{Consumer, Event, Events, Interruption, Top
 use crate::clients::kafka::offsets::Start;
 use crate::clients::kafka::partition::DeliveryOptions;
 use crate::clients::kafka::{own_cluster, record};
-use crate::cloud::aws::credentials;
-use crate::messaging::{DYNAMIC_MAPPING, MAX_INFLIGHT, tls};
+use crate::messaging::{DYNAMIC_MAPPING, MAX_INFLIGHT};
 
 /// The `messaging.kafka` source.
 pub const KIND: SourceKind = SourceKind {
@@ -53,7 +54,7 @@ async fn open(settings: Settings) -> Result<Box<dyn Source>, Failure> {
     Ok(Box::new(KafkaSource::open(settings).await?))
 }
 
-const FIELDS: &[Field] = &[
+const FIELDS: &[Field] = &field_list![
     kafka::config::BROKERS,
     Field::text("consumer_group", "the consumer group").required().example("kubemq"),
     Field::list("topics", "the topics to consume").example("orders"),
@@ -96,24 +97,7 @@ const FIELDS: &[Field] = &[
     )
     .default("15000"),
     Field::number("commit_interval_ms", 10, 60_000, "interval between offset commits").default("1000"),
-    kafka::config::SECURITY_PROTOCOL,
-    kafka::config::SASL_MECHANISM,
-    kafka::config::SASL_USERNAME,
-    kafka::config::SASL_PASSWORD,
-    kafka::config::OAUTH_TOKEN_URL,
-    kafka::config::OAUTH_SCOPE,
-    kafka::config::REGION,
-    credentials::KEY,
-    credentials::SECRET,
-    credentials::TOKEN,
-    credentials::PROFILE,
-    credentials::ROLE,
-    credentials::EXTERNAL_ID,
-    credentials::STS_ENDPOINT,
-    tls::CA_CERT,
-    tls::CLIENT_CERTIFICATE,
-    tls::CLIENT_KEY,
-    tls::INSECURE,
+    ..kafka::config::SECURITY_FIELDS,
 ];
 
 /// How often the source looks for new topics, which also shows whether Kafka is reachable.

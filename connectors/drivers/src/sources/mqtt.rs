@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, Field, Item, KindInfo, OnError, Settings, Sink, Source, SourceKind};
+use kubemq_connectors::{Failure, Field, Item, KindInfo, OnError, Settings, Sink, Source, SourceKind, field_list};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -14,7 +14,6 @@ use tokio_util::sync::CancellationToken;
 use crate::clients::mqtt;
 use crate::clients::mqtt::connection::{Client, ConnectionEvent, Events, MqttMessage, Receipt};
 use crate::clients::mqtt::properties;
-use crate::fields::field_list;
 use crate::messaging::checkpoint::Checkpoint;
 use crate::messaging::feed::{self, Feed};
 use crate::messaging::{DISCONNECT_TIMEOUT, DYNAMIC_MAPPING, MAX_INFLIGHT, tls};

@@ -7,7 +7,9 @@ use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, pull};
 use async_nats::jetstream::message::AckKind;
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, FailureClass, Field, Item, KindInfo, OnError, Settings, Sink, Source, SourceKind};
+use kubemq_connectors::{
+    Failure, FailureClass, Field, Item, KindInfo, OnError, Settings, Sink, Source, SourceKind, field_list,
+};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -15,7 +17,6 @@ use crate::clients::nats;
 use crate::clients::nats::NatsConnection;
 use crate::clients::nats::jetstream::{self, StreamFinder};
 use crate::clients::nats::subscription::{ACK_WAIT, Lease, Subscription};
-use crate::fields::field_list;
 use crate::messaging::feed::{self, Feed};
 use crate::messaging::{DISCONNECT_TIMEOUT, DYNAMIC_MAPPING, MAX_INFLIGHT, REDELIVERY_DELAY, fingerprint, tags};
 

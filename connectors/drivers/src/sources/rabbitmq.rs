@@ -4,7 +4,10 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures_util::{FutureExt as _, StreamExt as _};
-use kubemq_connectors::{Failure, FailureClass, Field, Item, KindInfo, OnError, Settings, Sink, Source, SourceKind};
+use kubemq_connectors::{
+    Failure, FailureClass, Field, Item, KindInfo, OnError, Settings, Sink, Source, SourceKind, field_list,
+};
+use kubemq_runtime::Clock;
 use lapin::message::Delivery;
 use lapin::options::{BasicAckOptions, BasicConsumeOptions, BasicNackOptions, BasicQosOptions};
 use lapin::types::{AMQPValue, FieldTable};
@@ -15,7 +18,6 @@ use tokio_util::sync::CancellationToken;
 use crate::chosen_by::ChosenBy;
 use crate::clients::rabbitmq;
 use crate::clients::rabbitmq::properties::{self, STREAM_OFFSET};
-use crate::fields::field_list;
 use crate::messaging::checkpoint::Checkpoint;
 use crate::messaging::feed::{self, Feed};
 use crate::messaging::{DYNAMIC_MAPPING, MAX_INFLIGHT, REDELIVERY_DELAY, tls};
@@ -30,7 +32,7 @@ pub const KIND: SourceKind = SourceKind {
         tested_with: "RabbitMQ 3.10",
         notes: "A message is acknowledged once the target has confirmed it. Messages that were in flight when a \
              connection broke are redelivered with the tag `rabbitmq.redelivered`. For a stream queue, the binding \
-             saves its offset in this broker from the first message on, and resumes there. A property that is not \
+             saves its offset in this broker, and resumes there. A property that is not \
              UTF-8, such as a binary correlation id, arrives as the header `x-kubemq-base64-NAME`.",
         example: "url: amqp://guest:guest@localhost:5672/\nqueue: orders\n",
         ..KindInfo::DEFAULTS
@@ -57,6 +59,8 @@ const FIELDS: &[Field] = &field_list![
     ..tls::FIELDS,
 ];
 
+/// Until a stream has an offset, its checkpoint is this prefix and the time of the first connection, in seconds.
+const SAVED_TIME: &str = "time:";
 /// How often the offset in a stream queue is saved while messages arrive.
 const OFFSET_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -144,11 +148,15 @@ impl RabbitMqSource {
         let url = rabbitmq::url(settings)?;
         let address = format!("{}:{}/{}", url.authority.host, url.authority.port, url.vhost);
         let checkpoint = Checkpoint::new(settings, &address, values.text("queue"));
-        let start = match checkpoint.load().await?.and_then(|offset| offset.parse().ok()) {
-            Some(offset) => Some(AMQPValue::LongLongInt(offset)),
-            None => (values.text("stream_start") == "first").then(|| AMQPValue::LongString("first".into())),
-        };
+        let saved = checkpoint.load().await?;
+        let from_first = (values.text("stream_start") == "first").then(|| AMQPValue::LongString("first".into()));
+        let saved_offset = saved.as_ref().and_then(|offset| offset.parse().ok()).map(AMQPValue::LongLongInt);
+        let saved_time =
+            saved.as_ref().and_then(|it| it.strip_prefix(SAVED_TIME)?.parse().ok()).map(AMQPValue::Timestamp);
+        let start = saved_offset.or(from_first).or(saved_time);
+
         let connection = rabbitmq::connect(settings).await?;
+        let connected_at = Clock::real().wall().0 / 1_000_000_000;
         let has_start = start.is_some();
         let (channel, messages) = match consume(&connection, settings, start).await {
             // Other types of queues may reject the argument as a failed precondition.
@@ -157,6 +165,12 @@ impl RabbitMqSource {
             }
             consuming => consuming?,
         };
+
+        // Otherwise a restart before the first message of a stream would skip those sent meanwhile.
+        if saved.is_none() && !has_start {
+            checkpoint.save(&format!("{SAVED_TIME}{connected_at}")).await?;
+        }
+
         Ok(Self {
             connection,
             channel,

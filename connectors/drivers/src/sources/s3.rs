@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, Field, KindInfo, OnError, Sink, Source, SourceKind, Values};
+use kubemq_connectors::{Failure, Field, KindInfo, OnError, Sink, Source, SourceKind, Values, field_list};
 use kubemq_runtime::Clock;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -13,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 use super::file;
 use crate::cloud::cause::Scope;
 use crate::cloud::source_failure;
-use crate::fields::field_list;
 use crate::s3::{Bucket, S3, amazon_fields, minio};
 
 /// Maximum number of objects that are remembered because they cannot be deleted. Further ones are ingested again.

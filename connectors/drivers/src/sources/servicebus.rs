@@ -1,14 +1,13 @@
 //! Consumes messages from a queue or subscription of Azure Service Bus.
 
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, Field, Item, KindInfo, Settings, Source, SourceKind};
+use kubemq_connectors::{Failure, Field, Item, KindInfo, Settings, Source, SourceKind, field_list};
 use serde_json::{Value, json};
 
 use crate::clients::amqp::consumer::QueueSource;
 use crate::clients::amqp::message::{self, AmqpMessage};
 use crate::clients::amqp::namespace::{self, SERVICE_BUS};
 use crate::cloud::lease;
-use crate::fields::field_list;
 use crate::messaging::MAX_INFLIGHT;
 use crate::messaging::tls;
 

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, Field, Item, KindInfo, Source, SourceKind, Values, check};
+use kubemq_connectors::{Failure, Field, Item, KindInfo, Source, SourceKind, Values, check, field_list};
 use serde_json::{Value, json};
 
 use crate::cloud;
@@ -14,7 +14,6 @@ use crate::cloud::aws::attributes::TAG_PREFIX;
 use crate::cloud::aws::{self, Client, SQS, credentials, text};
 use crate::cloud::cause::Scope;
 use crate::cloud::lease::{self, LeaseSource, LeasedQueue};
-use crate::fields::field_list;
 use crate::messaging::tags;
 
 /// The `aws.sqs` source.

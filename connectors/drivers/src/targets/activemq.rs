@@ -7,13 +7,12 @@ use futures_util::FutureExt as _;
 use kubemq_connectors::content::Content;
 use kubemq_connectors::template::Template;
 use kubemq_connectors::{
-    Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind,
+    Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind, field_list,
 };
 use tokio::sync::{Mutex, mpsc};
 
 use crate::chosen_by::ChosenBy;
 use crate::clients::stomp::{self, BODY_TYPE_TAG, Frame, StompClient};
-use crate::fields::field_list;
 use crate::messaging::{CONFIRM_TIMEOUT_FIELD, body, tags, tls};
 
 /// The `messaging.activemq` target.

@@ -5,14 +5,13 @@ use fe2o3_amqp::types::primitives::Timestamp;
 use futures_util::FutureExt as _;
 use kubemq_connectors::template::Template;
 use kubemq_connectors::{
-    Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Target, TargetKind, Values,
+    Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Target, TargetKind, Values, field_list,
 };
 
 use crate::chosen_by::ChosenBy;
 use crate::clients::amqp::message::{self, AmqpMessage};
 use crate::clients::amqp::publisher::Publisher;
 use crate::clients::amqp::{self, Endpoint, TAG_PREFIX};
-use crate::fields::field_list;
 use crate::messaging::{CONFIRM_TIMEOUT_FIELD, body, tls};
 
 /// The `messaging.amqp` target.

@@ -9,7 +9,7 @@ use kubemq_connectors::target::valid_prefix;
 use kubemq_connectors::template::Template;
 use kubemq_connectors::{
     BatchOutcome, Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target,
-    TargetKind, isolation,
+    TargetKind, field_list, isolation,
 };
 use serde_json::Value;
 use tokio::sync::Mutex;
@@ -20,9 +20,8 @@ use crate::clients::kafka::ordered::{OrderedProducer, Stopped};
 use crate::clients::kafka::own_cluster;
 use crate::clients::kafka::producer::{Mode, Position, Producer};
 use crate::clients::kafka::record::{self, Header, Record};
-use crate::cloud::aws::credentials;
 use crate::messaging::body::{self, Form};
-use crate::messaging::{CONFIRM_TIMEOUT_FIELD, tags, tls};
+use crate::messaging::{CONFIRM_TIMEOUT_FIELD, tags};
 
 /// The `messaging.kafka` target.
 pub const KIND: TargetKind = TargetKind {
@@ -56,7 +55,7 @@ async fn connect(settings: Settings) -> Result<Box<dyn Target>, Failure> {
     Ok(Box::new(Kafka::connect(&settings).await?))
 }
 
-const FIELDS: &[Field] = &[
+const FIELDS: &[Field] = &field_list![
     kafka::config::BROKERS,
     Field::text("topic", "the topic, with placeholders such as {channel}").required().example("orders"),
     Field::text(
@@ -78,24 +77,7 @@ const FIELDS: &[Field] = &[
     )
     .default("true"),
     body::MODE,
-    kafka::config::SECURITY_PROTOCOL,
-    kafka::config::SASL_MECHANISM,
-    kafka::config::SASL_USERNAME,
-    kafka::config::SASL_PASSWORD,
-    kafka::config::OAUTH_TOKEN_URL,
-    kafka::config::OAUTH_SCOPE,
-    kafka::config::REGION,
-    credentials::KEY,
-    credentials::SECRET,
-    credentials::TOKEN,
-    credentials::PROFILE,
-    credentials::ROLE,
-    credentials::EXTERNAL_ID,
-    credentials::STS_ENDPOINT,
-    tls::CA_CERT,
-    tls::CLIENT_CERTIFICATE,
-    tls::CLIENT_KEY,
-    tls::INSECURE,
+    ..kafka::config::SECURITY_FIELDS,
     CONFIRM_TIMEOUT_FIELD,
 ];
 

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use kubemq_connectors::template::Template;
 use kubemq_connectors::{
-    Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind,
+    Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind, field_list,
 };
 use rumqttc::v5::mqttbytes::v5::PublishProperties;
 use tokio::sync::Mutex;
@@ -14,7 +14,6 @@ use tokio::sync::Mutex;
 use crate::chosen_by::ChosenBy;
 use crate::clients::mqtt::publisher::{Outcome, Publication, Publisher};
 use crate::clients::mqtt::{self, properties};
-use crate::fields::field_list;
 use crate::messaging::destination::reject_injected_dollar;
 use crate::messaging::{CONFIRM_TIMEOUT_FIELD, body, tls};
 

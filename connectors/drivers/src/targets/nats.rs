@@ -13,6 +13,7 @@ use futures_util::FutureExt as _;
 use kubemq_connectors::template::Template;
 use kubemq_connectors::{
     Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind, Values,
+    field_list,
 };
 use parking_lot::Mutex;
 
@@ -20,7 +21,6 @@ use crate::chosen_by::ChosenBy;
 use crate::clients::nats;
 use crate::clients::nats::NatsConnection;
 use crate::clients::nats::jetstream::{self, StreamFinder};
-use crate::fields::field_list;
 use crate::messaging::destination::reject_injected_dollar;
 use crate::messaging::{CONFIRM_TIMEOUT_FIELD, body, tags};
 

@@ -8,6 +8,7 @@ use futures_util::FutureExt as _;
 use kubemq_connectors::template::Template;
 use kubemq_connectors::{
     Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind, Values,
+    field_list,
 };
 use lapin::BasicProperties;
 use lapin::options::BasicPublishOptions;
@@ -17,7 +18,6 @@ use crate::chosen_by::ChosenBy;
 use crate::clients::rabbitmq;
 use crate::clients::rabbitmq::properties;
 use crate::clients::rabbitmq::publisher::{Publication, Publisher};
-use crate::fields::field_list;
 use crate::messaging::{CONFIRM_TIMEOUT_FIELD, body, tls};
 
 /// The `messaging.rabbitmq` target.

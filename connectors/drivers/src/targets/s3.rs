@@ -8,12 +8,12 @@ use futures_util::{FutureExt as _, TryStreamExt as _};
 use kubemq_connectors::content::Content;
 use kubemq_connectors::template::{Template, escape_path_segment};
 use kubemq_connectors::{
-    Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind, Values,
+    Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind,
+    Values, field_list,
 };
 use serde_json::{Value, json};
 
 use crate::cloud::cause::Scope;
-use crate::fields::field_list;
 use crate::s3::attributes::{self, Attributes};
 use crate::s3::{Bucket, S3, amazon_fields, minio};
 use crate::targets::lines::{self, Collector};

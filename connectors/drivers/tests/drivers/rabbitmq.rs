@@ -149,7 +149,7 @@ async fn stream_resumes_at_its_saved_offset(port: u16, channel: &Channel) {
     let mut arguments = FieldTable::default();
     arguments.insert("x-queue-type".into(), AMQPValue::LongString("stream".into()));
     let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
-    channel.queue_declare("flow".into(), durable, arguments).await.unwrap();
+    channel.queue_declare("flow".into(), durable, arguments.clone()).await.unwrap();
     let target = connected(&targets::rabbitmq::KIND, &properties(port, &[("routing_key", "flow")])).await;
     let memory = MemoryBroker::default();
     let from = properties(port, &[("queue", "flow"), ("stream_start", "first")]);
@@ -164,6 +164,21 @@ async fn stream_resumes_at_its_saved_offset(port: u16, channel: &Channel) {
         assert_eq!(source.receive_until(round[2]).await, round);
         source.stop().await;
     }
+
+    // A source that has had no message resumes at the time of its first connection.
+    channel.queue_declare("idle".into(), durable, arguments).await.unwrap();
+    let from = properties(port, &[("queue", "idle")]);
+    let start = async || {
+        let local_broker = Arc::new(memory.clone());
+        RunningSource::with(&sources::rabbitmq::KIND, &from, |it| it.local_broker = Some(local_broker)).await
+    };
+    start().await.stop().await;
+
+    let target = connected(&targets::rabbitmq::KIND, &properties(port, &[("routing_key", "idle")])).await;
+    target.execute(tagged(b"meanwhile", &[])).await.unwrap();
+    let mut source = start().await;
+    assert_eq!(source.receive_until("meanwhile").await, ["meanwhile"]);
+    source.stop().await;
 }
 
 #[tokio::test]

@@ -30,44 +30,58 @@ impl Worker {
 
     async fn start(&self, values: &Values) -> Result<Start, Failure> {
         let start = parse_start(values.text("start_from"))?;
-        if start != Start::New || self.is_local(values) {
-            return Ok(start);
-        }
+        let Some(seconds_before) = seconds_before_definition(start) else { return Ok(start) };
 
-        let saved = self.definition_time(values).load().await?;
-        let Some(defined_at) = saved.and_then(|content| content.body.parse::<u64>().ok()) else { return Ok(start) };
+        // In this broker, the time counts only once the offset is gone, as it is after the channel was deleted.
+        let defined_at = match self.is_local(values) {
+            true => self.defined_at(values).await?,
+            false => Some(self.define_once(values, None).await?),
+        };
+        let Some(defined_at) = defined_at else { return Ok(start) };
 
         // An age does not depend on the other broker's clock. It is rounded up, with time for the call to get there.
         let age = Duration::from_nanos(runtime::wall().0.saturating_sub(defined_at));
-        Ok(Start::Ago(age.as_secs() + 2))
+        Ok(Start::Ago(seconds_before.saturating_add(age.as_secs() + 2)))
     }
 
     /// See [`Engine::save_start`](crate::Engine::save_start).
     pub(in crate::engine) async fn save_start(&self, since: Option<u64>) -> Result<(), Failure> {
         for (index, source) in self.binding.sources.iter().enumerate() {
             let values = &source.values;
-            let is_stored = matches!(source.kind, SourceType::Channel(Pattern::EventsStore));
-            if !is_stored || !matches!(parse_start(values.text("start_from")), Ok(Start::New)) {
+            if !matches!(source.kind, SourceType::Channel(Pattern::EventsStore)) {
                 continue;
             }
+            let Ok(start) = parse_start(values.text("start_from")) else { continue };
 
-            if self.is_local(values) {
+            if !self.is_local(values) && seconds_before_definition(start).is_some() {
+                self.define_once(values, since).await?;
+            } else if start == Start::New {
+                let since = self.defined_at(values).await?.or(since);
                 let subscription = self.subscription(index, Pattern::EventsStore).await?;
                 self.broker(values)?.create_offset(&subscription, since).await?;
-                continue;
-            }
-
-            let body = since.unwrap_or_else(|| runtime::wall().0).to_string();
-            let value = self.definition_time(values);
-            if value.load().await?.is_none() {
-                value.save(Content { body, metadata: String::new() }).await?;
+                self.define_once(values, since).await?;
             }
         }
 
         Ok(())
     }
 
-    /// Returns the saved time at which a source in another broker was defined. No channel has a space in its name.
+    async fn defined_at(&self, values: &Values) -> Result<Option<u64>, Failure> {
+        Ok(self.definition_time(values).load().await?.and_then(|content| content.body.parse().ok()))
+    }
+
+    /// Returns when a source was defined. Unless that is known, it saves `since` or the current time.
+    async fn define_once(&self, values: &Values, since: Option<u64>) -> Result<u64, Failure> {
+        if let Some(saved) = self.defined_at(values).await? {
+            return Ok(saved);
+        }
+
+        let time = since.unwrap_or_else(|| runtime::wall().0);
+        self.definition_time(values).save(Content { body: time.to_string(), metadata: String::new() }).await?;
+        Ok(time)
+    }
+
+    /// Returns the saved time at which a source was defined. No channel has a space in its name.
     fn definition_time(&self, values: &Values) -> Box<dyn SavedValue> {
         let name = format!("{} start", values.text("channel"));
         self.local_broker.saved_value(ValueKey {
@@ -75,5 +89,14 @@ impl Worker {
             address: values.text("address"),
             name: &name,
         })
+    }
+}
+
+/// Returns how long before the binding's definition a source starts, if its start depends on that time.
+fn seconds_before_definition(start: Start) -> Option<u64> {
+    match start {
+        Start::New => Some(0),
+        Start::Ago(seconds) => Some(seconds),
+        _ => None,
     }
 }

@@ -130,27 +130,38 @@ impl Channel {
         Arc::make_mut(self.packed.get_or_insert_default())
     }
 
-    /// Moves the events below `end` from the runs to the packed prefix, where they take `stored` bytes. Returns the
-    /// sealed blocks of runs that became empty.
-    pub(crate) fn mark_packed(&mut self, end: u64, stored: u64) -> Vec<u64> {
+    /// Moves the events below `end` from the runs to the packed prefix. `size` is theirs, with that of any that were
+    /// trimmed meanwhile. Returns the sealed blocks of runs that became empty.
+    pub(crate) fn mark_packed(&mut self, end: u64, size: Size) -> Vec<u64> {
         let ranges: Vec<(u64, u64)> = self.unsettled_ranges(1, end).collect();
         let count: u64 = ranges.iter().map(|(first, end)| end - first).sum();
-        let mut dropped = Vec::new();
+        let size_of_first = |events: u64| Size { count: events, ..size.scaled(events, size.count.max(count)) };
+        let mut removed = Removed::default();
 
         for (first, end) in ranges {
-            let mut removed = Removed::default();
+            let before = removed.count;
             self.settle_unpacked(first, end - 1, &mut removed);
-            dropped.append(&mut removed.dropped);
 
-            let stored = crate::pack::scale(stored, removed.count, count);
             let first = self.gap_before(first).unwrap_or(first);
-            let span =
-                SizeSpan { sequences: first..end, size: Size { count: removed.count, bytes: removed.bytes, stored } };
+            let size = size_of_first(removed.count).saturating_sub(size_of_first(before));
+            let span = SizeSpan { sequences: first..end, size };
+
             // Retention measures the events before the split apart from the others.
             let may_join = self.split() != Some(first);
-            self.packed_mut().sizes.push(span, may_join);
+            // Only the size of the whole pack is exact, so it stays in one span.
+            if before > 0 && may_join && self.packed_sequences().is_some_and(|packed| packed.end == first) {
+                self.packed_mut().sizes.extend_last(&span);
+            } else {
+                self.packed_mut().sizes.push(span, may_join);
+            }
         }
-        dropped
+
+        if count == size.count
+            && let Some((before, after)) = self.runs.correct_cut_block(end, removed.bytes, size.bytes)
+        {
+            self.waiting_bytes = self.waiting_bytes.saturating_sub(before).saturating_add(after);
+        }
+        removed.dropped
     }
 
     /// Returns where the gap of aborted records before `first` starts, if packed events precede it. It joins the next

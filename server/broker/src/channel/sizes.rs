@@ -9,7 +9,8 @@ use crate::pack::{Size, scale, scale_up};
 pub enum Measure {
     /// The size before compression.
     Original,
-    /// The size on disk. Events that are not packed yet count as if they compressed like the packed ones.
+    /// The size on disk. Events that are not packed yet count as if they compressed like the packed ones, but
+    /// never as more than they are.
     Stored,
 }
 
@@ -33,7 +34,7 @@ impl Channel {
     pub(crate) fn measure_unpacked(&self, bytes: u64, measure: Measure) -> u64 {
         let packed = self.packed_size();
 
-        if packed.bytes == 0 { bytes } else { scale(bytes, measure.of(packed), packed.bytes) }
+        if packed.bytes == 0 { bytes } else { scale(bytes, measure.of(packed), packed.bytes).min(bytes) }
     }
 
     /// Returns the last sequence that must be removed, oldest first, so that at most `bytes` remain; 0 if none must.
@@ -75,7 +76,8 @@ impl Channel {
             self.last_packed_to_remove(from, &mut excess, measure == Measure::Stored, |size| measure.of(size));
 
         let packed = self.packed_size();
-        let original = if packed.bytes == 0 { excess } else { scale(excess, packed.bytes, measure.of(packed)) };
+        let original =
+            if packed.bytes == 0 { excess } else { scale(excess, packed.bytes, measure.of(packed)).max(excess) };
 
         packed_upto.max(self.last_unpacked_to_remove(from, original))
     }

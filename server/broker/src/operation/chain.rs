@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::Operation;
 use super::codes::CHAIN;
-use crate::codec::{DecodeError, put_number, put_text, take_byte, take_bytes, take_number};
+use crate::codec::{DecodeError, put_number, put_text, take_byte, take_bytes, take_count, take_number};
 use crate::limits::MAX_CHAIN_STEPS;
 use crate::name::{ChannelId, Name};
 use crate::sequences::Sequences;
@@ -73,10 +73,7 @@ pub(crate) fn encode(steps: &[Step], out: &mut BytesMut) {
 }
 
 pub(crate) fn decode(from: &mut Bytes) -> Result<Vec<Step>, DecodeError> {
-    let count = take_number(from)?;
-    if count > MAX_CHAIN_STEPS as u64 {
-        return Err(DecodeError::TooMany);
-    }
+    let count = take_count(from, MAX_CHAIN_STEPS)?;
     let steps = (0..count).map(|_| decode_step(from)).collect::<Result<Vec<Step>, DecodeError>>()?;
     let publishes = steps.iter().filter(|step| matches!(step, Step::Run(Operation::Publish { .. })));
     if publishes.count() > 1 { Err(DecodeError::Chain) } else { Ok(steps) }

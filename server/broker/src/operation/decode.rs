@@ -12,7 +12,7 @@ use super::codes::{
     RESET_CURSOR, RESUME_CURSOR, SET_GROUP, SET_TOPIC, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
 };
 use super::{Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation, PackOperation, TransactionOperation};
-use crate::codec::{DecodeError, take_byte, take_bytes, take_number, take_number_u16, take_number_u32};
+use crate::codec::{DecodeError, take_byte, take_bytes, take_count, take_number, take_number_u16, take_number_u32};
 use crate::cursors::{Start, StartRequest, SubscriberKey};
 use crate::levels::NEWEST_LEVEL;
 use crate::limits::{ENTRY_BOUND, MAX_ATOMIC_PUBLISHES, MAX_MOVE_ITEMS, MAX_RELEASE_TIMERS};
@@ -216,11 +216,8 @@ fn decode_move(from: &mut Bytes, version: u8) -> Result<Operation, DecodeError> 
         6 => MoveMode::Expired,
         other => return Err(DecodeError::UnknownMode(other)),
     };
-    let count = take_number(from)?;
-    if count > MAX_MOVE_ITEMS as u64 {
-        return Err(DecodeError::TooMany);
-    }
-    let mut items = Vec::with_capacity((count as usize).min(from.len() / 3));
+    let count = take_count(from, MAX_MOVE_ITEMS)?;
+    let mut items = Vec::with_capacity(count.min(from.len() / 3));
     for _ in 0..count {
         let sequence = take_number(from)?;
         let receive_count = take_number_u32(from)?;
@@ -234,11 +231,8 @@ fn decode_move(from: &mut Bytes, version: u8) -> Result<Operation, DecodeError> 
 
 fn decode_defer(from: &mut Bytes) -> Result<Operation, DecodeError> {
     let channel = take_id(from)?;
-    let count = take_number(from)?;
-    if count > MAX_MOVE_ITEMS as u64 {
-        return Err(DecodeError::TooMany);
-    }
-    let mut items = Vec::with_capacity((count as usize).min(from.len() / 3));
+    let count = take_count(from, MAX_MOVE_ITEMS)?;
+    let mut items = Vec::with_capacity(count.min(from.len() / 3));
     for _ in 0..count {
         let sequence = take_number(from)?;
         let deliveries = take_number_u32(from)?;
@@ -268,11 +262,8 @@ fn take_arrival(from: &mut Bytes) -> Result<Option<Arrival>, DecodeError> {
 
 /// Decodes a list of delayed messages as this `version` of a release has it.
 fn take_timers(from: &mut Bytes, version: u8) -> Result<Vec<TimerRef>, DecodeError> {
-    let count = take_number(from)?;
-    if count > MAX_RELEASE_TIMERS as u64 {
-        return Err(DecodeError::TooMany);
-    }
-    let mut timers = Vec::with_capacity((count as usize).min(from.len() / 3));
+    let count = take_count(from, MAX_RELEASE_TIMERS)?;
+    let mut timers = Vec::with_capacity(count.min(from.len() / 3));
     for _ in 0..count {
         let due = take_number(from)?;
         let entry = take_number(from)?;

@@ -6,10 +6,10 @@ use super::codes::{
     APPEND, APPEND_VERSION, FORGET_PRODUCERS, NEW_COORDINATOR, NEW_PRODUCER, SET_CURSOR, SET_GROUP, SET_TOPIC,
     TRANSACTIONAL_APPEND_VERSION, TRANSACTIONAL_CURSOR_VERSION, TRIM_AFTER_SPLIT, VERSION,
 };
-use super::{ProducerEpoch, TransactionOperation};
+use super::{OffsetSender, TransactionOperation};
 use crate::codec::{
-    DecodeError, put_number, put_optional, put_slice, put_text, take_byte, take_bytes, take_number, take_number_u16,
-    take_number_u32, take_optional, take_text,
+    DecodeError, put_number, put_optional, put_slice, put_text, take_byte, take_bytes, take_count, take_number,
+    take_number_u16, take_number_u32, take_optional, take_text,
 };
 use crate::groups::Group;
 use crate::limits::{MAX_APPEND_RECORDS, MAX_COMMIT_METADATA_BYTES, MAX_GROUP_MEMBERS, MAX_PARTITIONS};
@@ -116,6 +116,9 @@ pub struct Append {
     pub codec: Option<BatchCodec>,
     /// Whether the batch joins the open transaction of its producer. It must be false below level 6.
     pub is_transactional: bool,
+    /// For such a batch, a log entry that was applied before the client sent it; otherwise 0. A batch that may be older
+    /// than its producer's last abort is rejected, because it may belong to the aborted transaction.
+    pub applied: u64,
 }
 
 /// The creation or change of a topic.
@@ -151,7 +154,7 @@ pub struct SetCursor {
     /// The client's text.
     pub metadata: String,
     /// The producer with whose open transaction the commit takes effect. It must be `None` below level 6.
-    pub producer: Option<ProducerEpoch>,
+    pub sender: Option<OffsetSender>,
 }
 
 impl KafkaOperation {
@@ -168,7 +171,7 @@ impl KafkaOperation {
         let version = match self {
             Self::Append(Append { is_transactional: true, .. }) => TRANSACTIONAL_APPEND_VERSION,
             Self::Append(Append { codec: Some(_), .. }) => APPEND_VERSION,
-            Self::SetCursor(SetCursor { producer: Some(_), .. }) => TRANSACTIONAL_CURSOR_VERSION,
+            Self::SetCursor(SetCursor { sender: Some(_), .. }) => TRANSACTIONAL_CURSOR_VERSION,
             _ => VERSION,
         };
         let mut put_head = |code: u8, numbers: &[u64]| {
@@ -176,7 +179,7 @@ impl KafkaOperation {
             numbers.iter().for_each(|number| put_number(out, *number));
         };
         match self {
-            Self::Append(Append { topic, partition, count, timestamp_ms, id, codec, .. }) => {
+            Self::Append(Append { topic, partition, count, timestamp_ms, id, codec, applied, .. }) => {
                 put_head(APPEND, &[topic.0, (*partition).into(), (*count).into()]);
                 put_optional(out, *timestamp_ms, put_number);
                 put_optional(out, *id, |out, id| {
@@ -186,6 +189,9 @@ impl KafkaOperation {
                 });
                 if version >= APPEND_VERSION {
                     out.put_u8(codec.map_or(NO_CODEC, |codec| codec as u8));
+                }
+                if version == TRANSACTIONAL_APPEND_VERSION {
+                    put_number(out, *applied);
                 }
             }
             Self::NewProducer { min } => put_head(NEW_PRODUCER, &[*min]),
@@ -201,11 +207,11 @@ impl KafkaOperation {
                     put_slice(out, content);
                 });
             }
-            Self::SetCursor(SetCursor { epoch, topic, partition, group, offset, metadata, producer }) => {
+            Self::SetCursor(SetCursor { epoch, topic, partition, group, offset, metadata, sender }) => {
                 put_head(SET_CURSOR, &[*epoch, topic.0, (*partition).into(), *offset]);
                 put_text(out, group.as_str());
                 put_text(out, metadata);
-                producer.iter().for_each(|producer| ProducerEpoch::encode(out, *producer));
+                sender.iter().for_each(|sender| sender.encode(out));
             }
             Self::NewCoordinator { epoch } => put_head(NEW_COORDINATOR, &[*epoch]),
             Self::SetGroup { epoch, name, group } => {
@@ -261,6 +267,7 @@ fn take_append(from: &mut Bytes, version: u8) -> Result<Append, DecodeError> {
         id: take_optional(from, take_id)?,
         codec: if version >= APPEND_VERSION { take_codec(from, version)? } else { None },
         is_transactional: version == TRANSACTIONAL_APPEND_VERSION,
+        applied: if version == TRANSACTIONAL_APPEND_VERSION { take_number(from)? } else { 0 },
     };
     if usize::from(append.count) > MAX_APPEND_RECORDS { Err(DecodeError::TooMany) } else { Ok(append) }
 }
@@ -293,7 +300,7 @@ fn take_cursor(from: &mut Bytes, version: u8) -> Result<SetCursor, DecodeError> 
         offset: take_number(from)?,
         group: take_name(from)?,
         metadata: take_text(from)?,
-        producer: (version == TRANSACTIONAL_CURSOR_VERSION).then(|| ProducerEpoch::decode(from)).transpose()?,
+        sender: (version == TRANSACTIONAL_CURSOR_VERSION).then(|| OffsetSender::decode(from)).transpose()?,
     };
     if commit.metadata.len() > MAX_COMMIT_METADATA_BYTES { Err(DecodeError::TooMany) } else { Ok(commit) }
 }
@@ -306,10 +313,7 @@ fn take_group(from: &mut Bytes) -> Result<Group, DecodeError> {
     if !group.topics.is_sorted() {
         return Err(DecodeError::Unsorted);
     }
-    let members = take_number(from)?;
-    if members > MAX_GROUP_MEMBERS as u64 {
-        return Err(DecodeError::TooMany);
-    }
+    let members = take_count(from, MAX_GROUP_MEMBERS)?;
     for _ in 0..members {
         group.members.push(take_bytes(from)?);
     }

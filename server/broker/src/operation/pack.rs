@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::codes::{ADD_PACK, PACK_PART, REPLACE_PACKS, SET_CLEAN_POINT, SPLIT_SPAN, VERSION};
-use crate::codec::{DecodeError, put_number, put_optional, take_number, take_number_u16, take_optional};
+use crate::codec::{DecodeError, put_number, put_optional, take_count, take_number, take_number_u16, take_optional};
 use crate::limits::{MAX_PACK_PARTS, MAX_PARTITIONS, MAX_REPLACED_PACKS, MAX_SEQUENCE_RANGES};
 use crate::name::ChannelId;
 use crate::pack::{CleanPoint, PackSummary, Size};
@@ -64,8 +64,8 @@ pub struct PackShare {
     pub channel: ChannelId,
     /// That sequence.
     pub end: u64,
-    /// The compressed size of those events.
-    pub stored: u64,
+    /// The number and the sizes of those events.
+    pub size: Size,
 }
 
 /// A rewrite of packs. It is rejected as a conflict unless they all still exist, and the events that it removes are
@@ -177,7 +177,8 @@ fn put_add(out: &mut BytesMut, add: &AddPack) {
 
     put_number(out, add.shares.len() as u64);
     for share in &add.shares {
-        put_numbers(out, [share.channel.0, share.end, share.stored]);
+        put_numbers(out, [share.channel.0, share.end]);
+        share.size.encode(out);
     }
 }
 
@@ -204,10 +205,7 @@ fn take_list<T>(
     max: usize,
     take: impl Fn(&mut Bytes) -> Result<T, DecodeError>,
 ) -> Result<Vec<T>, DecodeError> {
-    let count = take_number(from)?;
-    if count > max as u64 {
-        return Err(DecodeError::TooMany);
-    }
+    let count = take_count(from, max)?;
 
     (0..count).map(|_| take(from)).collect()
 }
@@ -225,7 +223,7 @@ fn take_pack(from: &mut Bytes) -> Result<NewPack, DecodeError> {
 
 fn take_add(from: &mut Bytes) -> Result<AddPack, DecodeError> {
     let take_share = |from: &mut Bytes| {
-        Ok(PackShare { channel: ChannelId(take_number(from)?), end: take_number(from)?, stored: take_number(from)? })
+        Ok(PackShare { channel: ChannelId(take_number(from)?), end: take_number(from)?, size: Size::decode(from)? })
     };
 
     Ok(AddPack {

@@ -17,6 +17,7 @@ fn name(text: &str) -> Name {
 
 fn examples() -> Vec<Operation> {
     let producer = ProducerEpoch { id: 1 << 50, epoch: 32_766 };
+    let origin = RequestOrigin { connection: u64::MAX, applied: 9 };
     let sequences: Sequences = [1, 2, 3, 9, 40].into_iter().collect();
     let items = vec![
         MoveItem { sequence: 7, receive_count: 3, expires_at: 0, stored: None, arrival: None },
@@ -143,6 +144,7 @@ fn examples() -> Vec<Operation> {
             id: Some(BatchId { producer: 1 << 50, epoch: 3, sequence: 1 << 30 }),
             codec: Some(BatchCodec::Zstd),
             is_transactional: false,
+            applied: 0,
         })
         .into(),
         KafkaOperation::SetTopic(SetTopic {
@@ -160,7 +162,7 @@ fn examples() -> Vec<Operation> {
             group: name("g"),
             offset: 1 << 40,
             metadata: "é".to_owned(),
-            producer: Some(producer),
+            sender: Some(OffsetSender { producer, origin }),
         })
         .into(),
         KafkaOperation::SetGroup {
@@ -181,9 +183,11 @@ fn examples() -> Vec<Operation> {
             id: Some(BatchId { producer: 1, epoch: 0, sequence: 0 }),
             codec: None,
             is_transactional: true,
+            applied: 7,
         })
         .into(),
         TransactionOperation::Init {
+            origin,
             name: name("x"),
             client: KeyHash([1, 2]),
             timeout_ms: u32::MAX,
@@ -191,8 +195,8 @@ fn examples() -> Vec<Operation> {
             stated: Some(producer),
         }
         .into(),
-        TransactionOperation::Begin { producer, connection: u64::MAX }.into(),
-        TransactionOperation::End { producer, commits: true, connection: 4, applied: 9 }.into(),
+        TransactionOperation::Begin { producer, origin }.into(),
+        TransactionOperation::End { producer, commits: true, origin }.into(),
         TransactionOperation::Abort { producer: 8, first_entry: 3, is_timeout: true }.into(),
         TransactionOperation::ForgetIdle { before: 7 }.into(),
         TransactionOperation::ForgetAll.into(),
@@ -200,7 +204,11 @@ fn examples() -> Vec<Operation> {
             topic: ChannelId(5),
             first_body: Reference::new(3, 1),
             pack,
-            shares: vec![PackShare { channel: ChannelId(6), end: u64::MAX, stored: 70 }],
+            shares: vec![PackShare {
+                channel: ChannelId(6),
+                end: u64::MAX,
+                size: Size { count: 3, bytes: 900, stored: 70 },
+            }],
         })
         .into(),
         PackOperation::Replace(ReplacePacks {
@@ -277,6 +285,7 @@ fn an_append_without_a_codec_is_written_as_version_1() {
         id: None,
         codec: None,
         is_transactional: false,
+        applied: 0,
     };
     let bytes = Operation::from(KafkaOperation::Append(append)).to_bytes();
 

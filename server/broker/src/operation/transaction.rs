@@ -22,6 +22,27 @@ pub struct ProducerEpoch {
     pub epoch: u16,
 }
 
+/// Tells a request from a delayed copy.
+///
+/// A client repeats a request on another connection, and the first copy may arrive much later. So a request is accepted
+/// only from the connection of the last one that it must not undo, or if it is known to be newer than that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestOrigin {
+    /// Identifies the client's connection.
+    pub connection: u64,
+    /// A log entry that was applied before the client sent the request.
+    pub applied: u64,
+}
+
+/// Who adds an offset to a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OffsetSender {
+    /// The producer.
+    pub producer: ProducerEpoch,
+    /// It must follow the producer's last offset.
+    pub origin: RequestOrigin,
+}
+
 /// See the module documentation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransactionOperation {
@@ -37,27 +58,24 @@ pub enum TransactionOperation {
         min_id: u64,
         /// What a running producer has had so far. It is fenced if another one has initialized since.
         stated: Option<ProducerEpoch>,
+        /// It must follow the id's last initialization.
+        origin: RequestOrigin,
     },
     /// Opens a transaction, unless one is open.
     Begin {
         /// The producer.
         producer: ProducerEpoch,
-        /// Identifies the client's connection.
-        connection: u64,
+        /// It must follow the end of the producer's last transaction.
+        origin: RequestOrigin,
     },
     /// Commits or aborts the open transaction.
-    ///
-    /// The request may have been delayed until the next transaction has begun. So it is accepted only from the
-    /// connection that began the transaction, or from one that is known to be newer than the transaction.
     End {
         /// The producer.
         producer: ProducerEpoch,
         /// Whether the transaction is committed.
         commits: bool,
-        /// Identifies the client's connection.
-        connection: u64,
-        /// A log entry that was applied before the client sent the request.
-        applied: u64,
+        /// It must follow the beginning of the transaction.
+        origin: RequestOrigin,
     },
     /// Aborts a transaction and fences its producer. It is rejected as a conflict unless that transaction is open.
     Abort {
@@ -88,6 +106,24 @@ impl ProducerEpoch {
     }
 }
 
+impl RequestOrigin {
+    fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
+        Ok(Self { connection: take_number(from)?, applied: take_number(from)? })
+    }
+}
+
+impl OffsetSender {
+    pub(super) fn encode(self, out: &mut BytesMut) {
+        ProducerEpoch::encode(out, self.producer);
+        put_number(out, self.origin.connection);
+        put_number(out, self.origin.applied);
+    }
+
+    pub(super) fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
+        Ok(Self { producer: ProducerEpoch::decode(from)?, origin: RequestOrigin::decode(from)? })
+    }
+}
+
 impl TransactionOperation {
     pub(super) fn encode(&self, out: &mut BytesMut) {
         let mut put_head = |code: u8, numbers: &[u64]| {
@@ -96,18 +132,18 @@ impl TransactionOperation {
         };
 
         match self {
-            Self::Init { name, client, timeout_ms, min_id, stated } => {
-                put_head(INIT_TRANSACTIONS, &[(*timeout_ms).into(), *min_id]);
+            Self::Init { name, client, timeout_ms, min_id, stated, origin } => {
+                put_head(INIT_TRANSACTIONS, &[(*timeout_ms).into(), *min_id, origin.connection, origin.applied]);
                 put_text(out, name.as_str());
                 client.encode(out);
                 put_optional(out, *stated, ProducerEpoch::encode);
             }
-            Self::Begin { producer, connection } => {
-                put_head(BEGIN_TRANSACTION, &[*connection]);
+            Self::Begin { producer, origin } => {
+                put_head(BEGIN_TRANSACTION, &[origin.connection, origin.applied]);
                 ProducerEpoch::encode(out, *producer);
             }
-            Self::End { producer, commits, connection, applied } => {
-                put_head(END_TRANSACTION, &[(*commits).into(), *connection, *applied]);
+            Self::End { producer, commits, origin } => {
+                put_head(END_TRANSACTION, &[(*commits).into(), origin.connection, origin.applied]);
                 ProducerEpoch::encode(out, *producer);
             }
             Self::Abort { producer, first_entry, is_timeout } => {
@@ -124,15 +160,17 @@ impl TransactionOperation {
             INIT_TRANSACTIONS => Self::Init {
                 timeout_ms: take_number_u32(from)?,
                 min_id: take_number(from)?,
+                origin: RequestOrigin::decode(from)?,
                 name: Name::from_bytes(take_bytes(from)?)?,
                 client: KeyHash::decode(from)?,
                 stated: take_optional(from, ProducerEpoch::decode)?,
             },
-            BEGIN_TRANSACTION => Self::Begin { connection: take_number(from)?, producer: ProducerEpoch::decode(from)? },
+            BEGIN_TRANSACTION => {
+                Self::Begin { origin: RequestOrigin::decode(from)?, producer: ProducerEpoch::decode(from)? }
+            }
             END_TRANSACTION => Self::End {
                 commits: take_flag(from)?,
-                connection: take_number(from)?,
-                applied: take_number(from)?,
+                origin: RequestOrigin::decode(from)?,
                 producer: ProducerEpoch::decode(from)?,
             },
             ABORT_TRANSACTION => Self::Abort {

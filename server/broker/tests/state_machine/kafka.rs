@@ -62,6 +62,7 @@ fn batch(topic: ChannelId, partition: u16, count: u16, id: Option<BatchId>) -> V
         id,
         codec: None,
         is_transactional: false,
+        applied: 0,
     });
     std::iter::once(append.into()).chain(vec![event("t", None); count.into()]).collect()
 }
@@ -95,15 +96,8 @@ pub(crate) fn offsets(broker: &Broker) -> Vec<(u64, u64)> {
 pub(crate) fn commit(broker: &mut Broker, group: &str, partition: u16, offset: u64, metadata: &str) -> Outcome {
     let epoch = broker.state.groups().epoch();
     let topic = id_of(broker, "t").unwrap_or_default();
-    let commit = SetCursor {
-        epoch,
-        topic,
-        partition,
-        group: name(group),
-        offset,
-        metadata: metadata.to_owned(),
-        producer: None,
-    };
+    let commit =
+        SetCursor { epoch, topic, partition, group: name(group), offset, metadata: metadata.to_owned(), sender: None };
     broker.apply(KafkaOperation::SetCursor(commit).into())
 }
 
@@ -346,15 +340,8 @@ fn the_writes_of_an_earlier_coordinator_are_rejected() {
     );
     restart(&mut broker);
     let topic = id_of(&broker, "t").unwrap();
-    let late = SetCursor {
-        epoch: 0,
-        topic,
-        partition: 0,
-        group: name("g"),
-        offset: 0,
-        metadata: String::new(),
-        producer: None,
-    };
+    let late =
+        SetCursor { epoch: 0, topic, partition: 0, group: name("g"), offset: 0, metadata: String::new(), sender: None };
     assert_eq!(broker.apply_all(&[KafkaOperation::SetCursor(late).into(), set_group("g", None)]).0, [fenced; 2]);
 }
 
@@ -488,6 +475,7 @@ fn append_compressed(broker: &mut Broker, partition: u16, codec: BatchCodec) -> 
         id: None,
         codec: Some(codec),
         is_transactional: false,
+        applied: 0,
     };
 
     broker.apply_all(&[KafkaOperation::Append(append).into(), event("t", None), event("t", None)]).0[0]

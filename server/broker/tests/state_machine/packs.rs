@@ -33,6 +33,14 @@ fn body_of(channel: &Channel, sequence: u64) -> Reference {
     Reference::new(location.entry, location.part)
 }
 
+/// Returns the share of a channel whose events all have one size.
+fn share(channel: &Channel, end: u64) -> PackShare {
+    let count = (channel.first_unpacked()..end).filter(|it| channel.next_unsettled(*it) == Some(*it)).count() as u64;
+    let bytes = channel.unpacked_bytes() * count / channel.unpacked_count().max(1);
+
+    PackShare { channel: channel.id(), end, size: Size { count, bytes, stored: 100 } }
+}
+
 /// Plans a pack of the topic's unpacked events below `end`, and of all those of its partitions.
 fn plan(broker: &Broker, end: u64) -> AddPack {
     let topic = topic(broker);
@@ -45,7 +53,7 @@ fn plan(broker: &Broker, end: u64) -> AddPack {
         topic: topic.id(),
         first_body: body_of(topic, first),
         pack: NewPack { parts: PARTS, summary },
-        shares: shares.map(|(channel, end)| PackShare { channel, end, stored: 100 }).collect(),
+        shares: shares.map(|(id, end)| share(broker.state.channel_by_id(id).unwrap(), end)).collect(),
     }
 }
 

@@ -7,8 +7,9 @@ use kubemq_broker::limits::{
     MAX_TRANSACTION_OFFSETS, MAX_TRANSACTION_RANGES, MAX_TRANSACTIONAL_IDS,
 };
 use kubemq_broker::{
-    Append, BatchId, CONTROL_LEVEL, Channel, ChannelId, Effect, Ending, KafkaOperation, KeyHash, Operation,
-    OperationError, Outcome, ProducerEpoch, SetCursor, Start, State, TRANSACTION_LEVEL, TransactionOperation,
+    Append, BatchId, CONTROL_LEVEL, Channel, ChannelId, Effect, Ending, KafkaOperation, KeyHash, OffsetSender,
+    Operation, OperationError, Outcome, ProducerEpoch, RequestOrigin, SetCursor, Start, State, TRANSACTION_LEVEL,
+    TransactionOperation,
 };
 
 use crate::common::Random;
@@ -16,7 +17,7 @@ use crate::corrupt_bytes::{apply, snapshot_bytes, with_valid_checksum};
 use crate::kafka::{append, commit, committed, event, id_of, key, offsets, restart, set_group, set_topic};
 use crate::operations::{Broker, name};
 
-const CONNECTION: u64 = 77;
+const ORIGIN: RequestOrigin = RequestOrigin { connection: 77, applied: 0 };
 const FENCED: Outcome = Outcome::Rejected(OperationError::StaleProducerEpoch);
 const NOT_OPEN: Outcome = Outcome::Rejected(OperationError::NoTransaction);
 const OVER_LIMIT: Outcome = Outcome::Rejected(OperationError::TransactionLimit);
@@ -34,7 +35,15 @@ fn topic(broker: &Broker) -> &Channel {
 }
 
 fn init_operation(id: &str, stated: Option<ProducerEpoch>) -> Operation {
-    TransactionOperation::Init { name: name(id), client: KeyHash([7, 8]), timeout_ms: 5_000, min_id: 0, stated }.into()
+    TransactionOperation::Init {
+        name: name(id),
+        client: KeyHash([7, 8]),
+        timeout_ms: 5_000,
+        min_id: 0,
+        stated,
+        origin: ORIGIN,
+    }
+    .into()
 }
 
 fn init(broker: &mut Broker, id: &str, stated: Option<ProducerEpoch>) -> Result<ProducerEpoch, OperationError> {
@@ -46,11 +55,11 @@ fn init(broker: &mut Broker, id: &str, stated: Option<ProducerEpoch>) -> Result<
 }
 
 fn begin(producer: ProducerEpoch) -> Operation {
-    TransactionOperation::Begin { producer, connection: CONNECTION }.into()
+    TransactionOperation::Begin { producer, origin: ORIGIN }.into()
 }
 
 fn end(producer: ProducerEpoch, commits: bool) -> Operation {
-    TransactionOperation::End { producer, commits, connection: CONNECTION, applied: 0 }.into()
+    TransactionOperation::End { producer, commits, origin: ORIGIN }.into()
 }
 
 /// Initializes an id, and begins a transaction.
@@ -62,7 +71,16 @@ fn open(broker: &mut Broker, id: &str) -> ProducerEpoch {
 
 fn batch(topic: ChannelId, partition: u16, producer: ProducerEpoch, sequence: u32, count: u16) -> Vec<Operation> {
     let id = Some(BatchId { producer: producer.id, epoch: producer.epoch, sequence });
-    let head = Append { topic, partition, count, timestamp_ms: None, id, codec: None, is_transactional: true };
+    let head = Append {
+        topic,
+        partition,
+        count,
+        timestamp_ms: None,
+        id,
+        codec: None,
+        is_transactional: true,
+        applied: u64::MAX,
+    };
 
     [vec![KafkaOperation::Append(head).into()], vec![event("t", None); count.into()]].concat()
 }
@@ -73,9 +91,8 @@ fn send(broker: &mut Broker, producer: ProducerEpoch, partition: u16, sequence: 
 
 fn offset(broker: &Broker, producer: ProducerEpoch, group: &str, offset: u64) -> Operation {
     let topic = id_of(broker, "t").unwrap();
-    let producer = Some(producer);
-    let commit =
-        SetCursor { epoch: 0, topic, partition: 0, group: name(group), offset, metadata: "m".into(), producer };
+    let sender = Some(OffsetSender { producer, origin: ORIGIN });
+    let commit = SetCursor { epoch: 0, topic, partition: 0, group: name(group), offset, metadata: "m".into(), sender };
 
     KafkaOperation::SetCursor(commit).into()
 }
@@ -145,7 +162,10 @@ fn records_and_offsets_take_effect_together_or_not_at_all() {
         assert_eq!(broker.apply(end(producer, commits)), Outcome::Recorded, "a retry");
         assert_eq!(broker.apply(end(producer, !commits)), NOT_OPEN);
         assert_eq!(send(&mut broker, producer, 0, 2, 1), NOT_OPEN);
-        assert!(matches!(send(&mut broker, producer, 0, 0, 2), Outcome::AlreadyAppended { sequence: 2, .. }));
+        match send(&mut broker, producer, 0, 0, 2) {
+            Outcome::AlreadyAppended { sequence: 2, .. } if commits => {}
+            repeated => assert!(!commits && repeated == NOT_OPEN, "only a committed batch is confirmed: {repeated:?}"),
+        }
         assert_eq!(send_offset(&mut broker, producer, "g", 2), NOT_OPEN);
     }
 }
@@ -212,7 +232,9 @@ fn an_older_connection_cannot_end_a_transaction() {
     let mut broker = with_topic(1);
     let producer = open(&mut broker, "a");
     let first_entry = broker.state.entry();
-    let from_other = |applied| TransactionOperation::End { producer, commits: true, connection: 5, applied }.into();
+    let from_other = |applied| {
+        TransactionOperation::End { producer, commits: true, origin: RequestOrigin { connection: 5, applied } }.into()
+    };
 
     assert_eq!(broker.apply(from_other(first_entry - 1)), Outcome::Rejected(OperationError::OlderConnection));
     assert_eq!(broker.apply(from_other(first_entry)), Outcome::Recorded);
@@ -402,6 +424,7 @@ fn the_producer_states_of_open_transactions_are_limited_and_never_evicted() {
             id: batch,
             codec: None,
             is_transactional: false,
+            applied: 0,
         };
         [KafkaOperation::Append(head).into(), event("t", None)]
     };

@@ -74,6 +74,11 @@ impl<'a> Login<'a> {
         self.library = Library::named(name);
     }
 
+    /// Call this before the response to a handshake, which clients wait for before they send more.
+    pub(super) fn finish_handshake(&self) {
+        self.connection.renew(&self.gateway);
+    }
+
     pub(super) fn is_authenticated(&self) -> bool {
         self.caller.is_some()
     }

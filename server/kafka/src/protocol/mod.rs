@@ -103,14 +103,14 @@ macro_rules! declare_apis {
                 match self { $(Self::$name => Field::read(reader).map(Request::$name),)* }
             }
 
+            #[cfg(any(test, feature = "testing"))]
             pub(crate) fn sample(self, random: &mut impl FnMut() -> u64, version: i16) -> Request {
                 match self { $(Self::$name => Request::$name(Field::sample(random, version)),)* }
             }
         }
 
+        #[cfg(any(test, feature = "testing"))]
         impl Request {
-            /// Only tests and fuzzing encode requests, and being inline, this is compiled only there.
-            #[inline]
             fn write(&self, writer: &mut Writer) {
                 match self { $(Self::$name(request) => request.write(writer),)* }
             }
@@ -176,7 +176,7 @@ impl Header {
     }
 
     /// Encodes a request, without its length, for tests and fuzzing.
-    #[inline]
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn encode_request(&self, request: &Request) -> Vec<u8> {
         let mut writer = Writer::new(HEADER_FORMAT);
         (self.api as i16).write(&mut writer);

@@ -134,7 +134,7 @@ impl PartitionedGroup {
             group: self.name.clone(),
             offset,
             metadata: String::new(),
-            producer: None,
+            sender: None,
         }))
     }
 

@@ -1,6 +1,6 @@
 //! Which transactions hold readers back, and which readers and events wait behind them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::offsets::SubscriberName;
 /// A transaction is reported as holding readers back once it has been open for this long.
 pub const MIN_BLOCKING_AGE: Duration = Duration::from_secs(30);
 
-/// A transaction that has been open for [`MIN_BLOCKING_AGE`], and is the oldest in a topic or in one of its partitions.
+/// A transaction that has been open for [`MIN_BLOCKING_AGE`], and holds back readers of a topic.
 #[derive(Clone, Debug)]
 pub struct Blocker {
     /// The topic, or the partition's channel if a subscriber reads that.
@@ -64,6 +64,30 @@ fn blocked_topics(state: &State, producer: u64, open: &OpenTransaction) -> BTree
     };
 
     open.partitions().filter_map(blocked).collect()
+}
+
+/// Returns the old transactions that have sent an offset, oldest first, each with the group of one such offset. Until
+/// the transaction ends, a consumer of that group cannot learn where to start.
+#[must_use]
+pub fn offset_blockers(session: &Session) -> Vec<(Blocker, String)> {
+    let blocker_of = |key: TransactionKey| {
+        let groups = key.read(session, |state, _, open| pending_groups(state, open))?;
+        let (topic, group) = groups.into_iter().find(|(topic, _)| session.may_see(Kind::EventsStore, topic))?;
+        Some((Blocker::new(session, key, topic)?, group))
+    };
+
+    open_keys(session, MIN_BLOCKING_AGE).into_iter().filter_map(blocker_of).collect()
+}
+
+/// Returns the topics of a transaction's offsets, each with one of their groups.
+fn pending_groups(state: &State, open: &OpenTransaction) -> BTreeMap<Arc<str>, String> {
+    let mut groups = BTreeMap::new();
+    for (topic, _, group) in open.offsets() {
+        if let Some(topic) = state.topic_by_id(topic) {
+            groups.entry(Arc::clone(topic.name())).or_insert_with(|| group.to_owned());
+        }
+    }
+    groups
 }
 
 /// Returns the blocker behind which a native subscriber waits, if the caller may see the channel.

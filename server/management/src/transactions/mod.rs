@@ -18,7 +18,8 @@ use kubemq_node::session::{Error, Session};
 use kubemq_node::types::access::Action;
 
 pub use self::blocking::{
-    Blocker, MIN_BLOCKING_AGE, blocker_of, blockers, waiting_readers, withheld_events, withheld_from_group,
+    Blocker, MIN_BLOCKING_AGE, blocker_of, blockers, offset_blockers, waiting_readers, withheld_events,
+    withheld_from_group,
 };
 use crate::audit::{self, AuditEvent};
 use crate::error::ManagementError;

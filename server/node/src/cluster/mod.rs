@@ -11,6 +11,7 @@
 
 mod counters;
 pub(crate) mod followers;
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 mod link;
 pub(crate) mod message;

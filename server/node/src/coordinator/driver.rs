@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use kubemq_broker::{
-    ChannelId, Group, KafkaOperation, Name, Operation, OperationError, Outcome, ProducerEpoch, SetCursor, State, Step,
+    ChannelId, Group, KafkaOperation, Name, OffsetSender, Operation, OperationError, Outcome, SetCursor, State, Step,
     SubscriberKey,
 };
 use kubemq_runtime::Instant;
@@ -170,8 +170,8 @@ impl<'a> Driver<'a> {
                 self.perform_effects();
                 return self.respond_after_writes(responder, GroupResponse::Each(results));
             }
-            GroupRequest::Commit { membership, offsets, producer } => {
-                match self.commit(&membership, offsets, producer.map(|(id, epoch)| ProducerEpoch { id, epoch })) {
+            GroupRequest::Commit { membership, offsets, sender } => {
+                match self.commit(&membership, offsets, sender.map(OffsetSender::from)) {
                     Ok((operations, commit)) => {
                         return self.write(operations, AfterWrite::RespondToCommit(responder, commit));
                     }
@@ -243,7 +243,7 @@ impl<'a> Driver<'a> {
         &mut self,
         membership: &Membership,
         offsets: Vec<OffsetToCommit>,
-        producer: Option<ProducerEpoch>,
+        sender: Option<OffsetSender>,
     ) -> KafkaResult<(Vec<Bytes>, PendingCommit)> {
         let name = membership.group.as_str();
         let group = Name::new(name).map_err(|error| ErrorCode::InvalidGroupId.because(error.to_string()))?;
@@ -254,7 +254,7 @@ impl<'a> Driver<'a> {
         let (admitted, reservation) =
             self.replica.dispatcher().read(|state| self.budget.admit(state, groups, name, &offsets));
         if admitted.iter().any(Result::is_ok) {
-            self.coordinator.check_commit(self.now(), membership, producer.is_some())?;
+            self.coordinator.check_commit(self.now(), membership, sender.is_some())?;
             // A group that the commit has created is stored first.
             self.perform_effects();
         }
@@ -262,7 +262,7 @@ impl<'a> Driver<'a> {
 
         let offsets = offsets.into_iter().zip(&admitted).filter(|(_, result)| result.is_ok());
         let operations: Vec<Bytes> =
-            offsets.map(|(offset, _)| self.set_cursor(&group, offset, producer).to_bytes()).collect();
+            offsets.map(|(offset, _)| self.set_cursor(&group, offset, sender).to_bytes()).collect();
         Ok((operations, PendingCommit { group: name.to_owned(), admitted, reservation }))
     }
 
@@ -281,11 +281,10 @@ impl<'a> Driver<'a> {
         Ok(())
     }
 
-    fn set_cursor(&self, group: &Name, offset: OffsetToCommit, producer: Option<ProducerEpoch>) -> Operation {
+    fn set_cursor(&self, group: &Name, offset: OffsetToCommit, sender: Option<OffsetSender>) -> Operation {
         let OffsetToCommit { topic, partition, offset, metadata, audit } = offset;
         let topic = ChannelId(topic);
-        let commit =
-            SetCursor { epoch: self.epoch, topic, partition, group: group.clone(), offset, metadata, producer };
+        let commit = SetCursor { epoch: self.epoch, topic, partition, group: group.clone(), offset, metadata, sender };
         let commit = Operation::from(KafkaOperation::SetCursor(commit));
 
         match Operation::decode(&audit) {

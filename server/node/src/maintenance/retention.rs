@@ -281,9 +281,9 @@ fn retained_channels(
         let (config, _) = TopicConfig::read(state.documents(), channel.name());
         let limits = limits_for(channel.name(), &config);
         let partition_bytes = config.max_partition_bytes().flatten();
-        // The limit measures packs, and only the first one shows how much space the events will take.
+        // The limit measures packs, and only one of full size shows how much space the events will take.
         let awaits_pack = |own: &Channel| {
-            let is_unmeasured = own.packed_size().bytes == 0 && own.unpacked_bytes() >= MIN_PACK_BYTES;
+            let is_unmeasured = own.packed_size().bytes < MIN_PACK_BYTES && own.unpacked_bytes() >= MIN_PACK_BYTES;
             is_unmeasured && state.documents().level() >= PACK_LEVEL && will_pack(channel.id())
         };
         let excess_of =

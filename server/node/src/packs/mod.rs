@@ -6,6 +6,7 @@
 
 mod block;
 mod directory;
+#[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 #[cfg(test)]
 mod tests;

@@ -7,7 +7,7 @@ use kubemq_proto::subscribe::Position;
 use kubemq_runtime::OnFailure;
 use kubemq_runtime::task::AbortOnDrop;
 
-use super::subscription::MAX_OPEN_ATTEMPTS;
+use super::subscription::open::MAX_OPEN_ATTEMPTS;
 use crate::catalog::Catalog;
 use crate::replication::replica::Replica;
 

@@ -13,8 +13,9 @@ use kubemq_runtime::Instant;
 use kubemq_storage::Error as StorageError;
 
 use super::batching::BatchTimer;
+use super::delivery::{Delivery, ENVELOPE_BYTES};
 use super::entry_reader::{Buffers, EntryReader};
-use super::held::{Delivery, ENVELOPE_BYTES, Held};
+use super::held::Held;
 use super::prefetch::Prefetch;
 use super::receive::DELIVERY_MARGIN;
 use super::{Error, Gateway, LEADER_RETRY_BACKOFF, MemoryReservation, Session, Unavailable};

@@ -10,7 +10,7 @@ use kubemq_broker::{DeliveryOrder, Stored};
 use kubemq_proto::stored;
 use kubemq_proto::view::PolicyView;
 
-use super::held::Delivery;
+use super::delivery::Delivery;
 
 /// The parts of a message's policy that apply to a nack or a requeue.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,5 +1,7 @@
 //! The channels that a binding reads and fills, how much waits in each, and whether a transaction blocks one.
 
+use std::collections::BTreeSet;
+
 use kubemq_api::{Binding, BindingChannel, BindingChannelRole, BindingChannels};
 use kubemq_broker::Kind;
 use kubemq_connectors::binding::{SourceType, TargetType};
@@ -7,6 +9,7 @@ use kubemq_connectors::engine::{DROPPED_EVENT, Phase, default_client_id};
 use kubemq_management::offsets::{self, SubscriberName};
 use kubemq_management::state::catch_up;
 use kubemq_management::transactions;
+use kubemq_node::session::{Caller, Gateway, Session};
 use kubemq_node::types::names::return_queue;
 use serde_json::{Value, json};
 
@@ -68,7 +71,7 @@ async fn list_binding_channels(
 
 /// Marks the rows of the running bindings that wait behind a transaction. The engine cannot tell that from a channel
 /// without new events.
-pub(super) fn mark_blocked(call: &Call, local: &LocalBindings, rows: &mut [Value]) {
+pub(in crate::admin) fn mark_blocked(session: &Session, local: &LocalBindings, rows: &mut [Value]) {
     let source_type = SourceType::Channel(Kind::EventsStore).about().name;
 
     for row in rows.iter_mut().filter(|row| row["state"] == Phase::Running.name() && row["source_type"] == source_type)
@@ -83,7 +86,7 @@ pub(super) fn mark_blocked(call: &Call, local: &LocalBindings, rows: &mut [Value
         let blocker_of = |properties: &Value| {
             let source =
                 Endpoint { role: BindingChannelRole::Source, kind: Kind::EventsStore, properties: properties.clone() };
-            let blocker = transactions::blocker_of(&call.session, source.text("channel"), &source.subscriber(binding));
+            let blocker = transactions::blocker_of(session, source.text("channel"), &source.subscriber(binding));
             blocker.filter(|_| local.engine().is_local_address(source.text("address")))
         };
 
@@ -95,6 +98,20 @@ pub(super) fn mark_blocked(call: &Call, local: &LocalBindings, rows: &mut [Value
                 format!("in {}, {BEHIND_TRANSACTION} {}", blocker.channel, describe_blocker(&blocker)).into();
         }
     }
+}
+
+/// Returns the names of this node's bindings that wait behind a transaction.
+pub(in crate::admin) fn blocked_bindings(gateway: &Gateway, local: &LocalBindings) -> BTreeSet<String> {
+    if gateway.replica().dispatcher().read(|state| state.transactions().open_count()) == 0 {
+        return BTreeSet::new();
+    }
+
+    let mut rows = local.running().list;
+    rows.retain(|row| row["state"] == Phase::Running.name());
+    mark_blocked(&gateway.session(Caller::default()), local, &mut rows);
+
+    let blocked = rows.iter().filter(|row| row["state"] == Phase::Waiting.name());
+    blocked.filter_map(|row| row["binding"].as_str().map(str::to_owned)).collect()
 }
 
 fn endpoints(binding: &kubemq_connectors::Binding) -> Vec<Endpoint> {

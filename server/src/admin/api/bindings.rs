@@ -77,7 +77,7 @@ async fn list_binding_rows(call: Call) -> Result<Json<BindingRows>, Problem> {
     let report = local.report_of_all(call.shared.handles.members.get()).await;
 
     let mut rows = local.visible_rows(report, &access::viewer(&call.shared, &call.parts));
-    mark_blocked(&call, local, &mut rows.list);
+    mark_blocked(&call.session, local, &mut rows.list);
     Ok(Json(rows))
 }
 
@@ -242,7 +242,7 @@ pub(super) async fn visible(call: &Call) -> Result<Page<Binding>, Problem> {
     let (is_current, report) = tokio::join!(catch_up(&call.gateway), Box::pin(local.report_of_all(members)));
     let viewer = access::viewer(&call.shared, &call.parts);
     let mut report = local.redact_report(report, &viewer);
-    mark_blocked(call, local, &mut report.list);
+    mark_blocked(&call.session, local, &mut report.list);
 
     let mut items = local.summarize(&report);
     items.retain(|binding| local.is_visible(&binding.name, &viewer));

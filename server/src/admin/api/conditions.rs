@@ -112,7 +112,8 @@ impl Trends {
             if now.since(since) >= TREND_WINDOW {
                 let summary =
                     format!("The consumers of queue {queue} hold messages and have settled none for over a minute.");
-                let advice = "See who holds them, and restart that consumer or set `processingTimeout` in a rule.";
+                let advice = "See who holds them. For a binding, check its target. Otherwise restart that consumer, \
+                              or set `processingTimeout` in a rule.";
                 let found = finding(FindingCode::ConsumersStuck, Severity::Warning, summary, advice);
                 findings.push(about(Kind::Queue, &queue, found));
             }

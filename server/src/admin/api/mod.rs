@@ -55,6 +55,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 
 pub(crate) use self::backup::{MAX_BACKUPS, Slots as BackupSlots};
+pub(super) use self::binding_channels::{blocked_bindings, mark_blocked};
 pub(super) use self::call::Call;
 pub(super) use self::problem::Problem;
 use self::routes::Routes;

@@ -100,17 +100,23 @@ fn describe(transaction: transactions::Transaction) -> Transaction {
 pub(super) fn findings(call: &Call, omitted: &mut BTreeMap<FindingCode, u64>) -> Vec<Finding> {
     let code = FindingCode::TransactionBlocking;
     let blockers = transactions::blockers(&call.session);
-    if blockers.len() > MAX_SUBJECTS {
-        omitted.insert(code, (blockers.len() - MAX_SUBJECTS) as u64);
+    let offset_blockers = transactions::offset_blockers(&call.session);
+    let count = blockers.len() + offset_blockers.len();
+    if count > MAX_SUBJECTS {
+        omitted.insert(code, (count - MAX_SUBJECTS) as u64);
     }
 
-    let report = |blocker: &Blocker| {
-        let readers = who_waits(&transactions::waiting_readers(&call.session, blocker));
+    let report = |blocker: &Blocker, readers: String| {
         let summary = format!("In {}, {readers} behind {}.", blocker.channel, describe_blocker(blocker));
         let found = finding(code, Severity::Warning, summary, BLOCKER_ADVICE);
         Finding { subject: Some(blocker.channel.to_string()), kind: Some(ChannelKind::EventsStore), ..found }
     };
-    blockers.iter().take(MAX_SUBJECTS).map(report).collect()
+    let of_records = blockers.iter().map(|it| report(it, who_waits(&transactions::waiting_readers(&call.session, it))));
+    let of_offsets = offset_blockers
+        .iter()
+        .map(|(it, group)| report(it, format!("a consumer that joins group {group} has to wait")));
+
+    of_records.chain(of_offsets).take(MAX_SUBJECTS).collect()
 }
 
 /// Returns a phrase that names a transaction, with its age and its timeout.

@@ -3,7 +3,7 @@
 //! An empty message takes two or three bytes on the wire and over a kilobyte in memory, so the size of a request does
 //! not bound its memory. The elements are therefore counted first, which allocates nothing.
 
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use kubemq_proto::fields::{Fields, Value};
 
 /// The max number of messages in one request.
 pub const MAX_MESSAGES: usize = 250_000;
@@ -95,16 +95,18 @@ impl Count {
     }
 
     /// Returns `None` if it stopped at a malformed field.
-    fn scan_protobuf(&mut self, mut bytes: &[u8], fields: RepeatedFields) -> Option<()> {
-        while !bytes.is_empty() && self.is_within_limits() {
-            let (field, wire_type) = decode_key(&mut bytes).ok()?;
-            if wire_type != WireType::LengthDelimited {
-                self.entries += usize::from(field == fields.numbers);
-                skip_field(wire_type, field, &mut bytes, DecodeContext::default()).ok()?;
-                continue;
+    fn scan_protobuf(&mut self, bytes: &[u8], fields: RepeatedFields) -> Option<()> {
+        for field in Fields::new(bytes) {
+            if !self.is_within_limits() {
+                break;
             }
-            let length = usize::try_from(decode_varint(&mut bytes).ok()?).ok()?;
-            let value = bytes.split_off(..length)?;
+
+            let (field, value) = field?;
+            let Value::Bytes(value) = value else {
+                self.entries += usize::from(field == fields.numbers);
+                continue;
+            };
+
             if field == fields.messages {
                 self.messages += 1;
                 self.scan_protobuf(value, RepeatedFields::QUEUE_MESSAGE)?;

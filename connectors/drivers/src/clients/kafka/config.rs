@@ -4,37 +4,50 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kubemq_connectors::{Failure, Field, Settings, Values};
+use kubemq_connectors::{Failure, Field, Settings, Values, field_list};
 use rdkafka::ClientConfig;
 use rdkafka::config::RDKafkaLogLevel;
 
 use super::gate::Gate;
+use crate::cloud::aws::credentials;
 use crate::messaging::{stream, tls};
 
 pub(crate) const BROKERS: Field =
     Field::list("brokers", "bootstrap brokers, as HOST:PORT").required().example("localhost:9092");
-pub(crate) const SECURITY_PROTOCOL: Field = Field::choice(
+const SECURITY_PROTOCOL: Field = Field::choice(
     "security_protocol",
     &["plaintext", "ssl", "sasl_plaintext", "sasl_ssl", "sasl-plaintext", "sasl-ssl"],
     "whether to use TLS (ssl) and authentication (sasl); defaults to both if `sasl_username` is set",
 );
-pub(crate) const SASL_MECHANISM: Field = Field::choice(
+const SASL_MECHANISM: Field = Field::choice(
     "sasl_mechanism",
     &["plain", "scram-sha-256", "scram-sha-512", "oauthbearer", MSK_IAM],
     "the SASL mechanism; `aws_msk_iam` logs in to Amazon MSK with AWS credentials",
 )
 .default("plain");
-pub(crate) const SASL_USERNAME: Field =
+const SASL_USERNAME: Field =
     Field::text("sasl_username", "the SASL user name, or the OAuth client id").aliases(&["saslUsername"]);
-pub(crate) const SASL_PASSWORD: Field =
+const SASL_PASSWORD: Field =
     Field::text("sasl_password", "the SASL password, or the OAuth client secret").secret().aliases(&["saslPassword"]);
-pub(crate) const OAUTH_TOKEN_URL: Field =
+const OAUTH_TOKEN_URL: Field =
     Field::text("oauth_token_url", "with `oauthbearer`: the endpoint that issues tokens for client credentials")
         .secret()
         .example("https://login.example.com/oauth2/token");
-pub(crate) const OAUTH_SCOPE: Field =
-    Field::text("oauth_scope", "with `oauthbearer`: the scopes to request, separated by spaces");
-pub(crate) const REGION: Field = Field::text("region", "with `aws_msk_iam`: the cluster's region");
+const OAUTH_SCOPE: Field = Field::text("oauth_scope", "with `oauthbearer`: the scopes to request, separated by spaces");
+const REGION: Field = Field::text("region", "with `aws_msk_iam`: the cluster's region");
+
+/// The settings for encryption and login, which the source and the target share.
+pub(crate) const SECURITY_FIELDS: &[Field] = &field_list![
+    SECURITY_PROTOCOL,
+    SASL_MECHANISM,
+    SASL_USERNAME,
+    SASL_PASSWORD,
+    OAUTH_TOKEN_URL,
+    OAUTH_SCOPE,
+    REGION,
+    ..credentials::FIELDS,
+    ..tls::FIELDS,
+];
 
 /// The name that Amazon's Java library gives this login. On the wire it is OAUTHBEARER.
 pub(super) const MSK_IAM: &str = "aws_msk_iam";

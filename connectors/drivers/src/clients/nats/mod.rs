@@ -10,11 +10,10 @@ use std::time::{Duration, Instant};
 
 use async_nats::connection::State;
 use async_nats::{Client, ConnectErrorKind, ConnectOptions, Event, Request, ServerAddr, ServerError};
-use kubemq_connectors::{Failure, Field, Settings};
+use kubemq_connectors::{Failure, Field, Settings, field_list};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::fields::field_list;
 use crate::messaging::tls;
 
 pub(crate) const URL: Field =

@@ -3,12 +3,13 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, Field, KindInfo, Operation, Request, Response, Settings, Target, TargetKind, Values};
+use kubemq_connectors::{
+    Failure, Field, KindInfo, Operation, Request, Response, Settings, Target, TargetKind, Values, field_list,
+};
 use reqwest::{Client, Method, Url};
 
 use crate::cloud::aws::{Credentials, Signer, credentials, partition};
 use crate::cloud::operations::operation;
-use crate::fields::field_list;
 use crate::targets::{elasticsearch, keys, tombstone};
 use crate::{cloud, http};
 

@@ -19,7 +19,9 @@ use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use kubemq_connectors::target::valid_prefix;
-use kubemq_connectors::{BatchOutcome, Batching, Failure, Field, KindInfo, Operation, Response, Settings, Target};
+use kubemq_connectors::{
+    BatchOutcome, Batching, Failure, Field, KindInfo, Operation, Response, Settings, Target, field_list,
+};
 use reqsign::time::Timestamp;
 use serde_json::{Value, json};
 
@@ -28,7 +30,6 @@ use crate::cloud::aws::{self, Client, Protocol, credentials};
 use crate::cloud::batch::{self, Batches, Results};
 use crate::cloud::cause::Scope;
 use crate::cloud::operations::{self, Call, NEXT_TOKEN, Service};
-use crate::fields::field_list;
 
 const FIELDS: &[Field] = &field_list![
     aws::REGION,

@@ -8,7 +8,7 @@ use kubemq_connectors::target::valid_prefix;
 use kubemq_connectors::template::Template;
 use kubemq_connectors::{
     BatchOutcome, Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Target, TargetKind,
-    Values,
+    Values, field_list,
 };
 use serde_json::{Value, json};
 
@@ -16,7 +16,6 @@ use crate::cloud::aws::attributes::{self, DEDUPLICATION_ID, GROUP_ID, SEND_TAGS}
 use crate::cloud::aws::{self, Client, SQS, credentials};
 use crate::cloud::cause::Scope;
 use crate::cloud::{self, batch};
-use crate::fields::field_list;
 use crate::messaging::body::{self, Form};
 
 /// The `aws.sqs` target.

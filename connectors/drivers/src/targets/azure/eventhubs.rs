@@ -1,12 +1,11 @@
 //! Azure Event Hubs.
 
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, Field, KindInfo, Operation, Target, TargetKind, Values};
+use kubemq_connectors::{Failure, Field, KindInfo, Operation, Target, TargetKind, Values, field_list};
 
 use super::entity::{self, METHOD, PARTITION_KEY, PROPERTIES};
 use crate::clients::amqp::namespace::{self, EVENT_HUBS};
 use crate::cloud;
-use crate::fields::field_list;
 use crate::messaging::body;
 use crate::messaging::tls;
 

@@ -1,12 +1,11 @@
 //! Azure Service Bus.
 
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Field, KindInfo, Operation, TargetKind};
+use kubemq_connectors::{Field, KindInfo, Operation, TargetKind, field_list};
 
 use super::entity::{self, METHOD, PARTITION_KEY, PROPERTIES};
 use crate::clients::amqp::namespace::{self, SERVICE_BUS};
 use crate::cloud;
-use crate::fields::field_list;
 use crate::messaging::body;
 use crate::messaging::tls;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, Field, KindInfo, Target, TargetKind, Values};
+use kubemq_connectors::{Failure, Field, KindInfo, Target, TargetKind, Values, field_list};
 use scylla::authentication::{AuthError, AuthenticatorProvider, AuthenticatorSession};
 
 use super::cluster::{self, Cluster, Service};
@@ -15,7 +15,6 @@ use super::{
     tls,
 };
 use crate::cloud::aws::{Credentials, Signer, credentials};
-use crate::fields::field_list;
 use crate::messaging::stream;
 use crate::targets::keys;
 

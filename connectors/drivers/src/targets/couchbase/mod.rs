@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use kubemq_connectors::target::valid_prefix;
 use kubemq_connectors::{
     BatchOutcome, Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Target, TargetKind,
-    Values,
+    Values, field_list,
 };
 use serde_json::value::RawValue;
 
@@ -26,7 +26,6 @@ use self::protocol::{Command, opcode};
 use self::topology::Url;
 use super::keys::{self, Action, KeyMapping};
 use super::pool;
-use crate::fields::field_list;
 use crate::messaging::tls;
 
 /// The `stores.couchbase` target.

@@ -13,13 +13,12 @@ use futures_util::FutureExt as _;
 use kubemq_connectors::target::valid_prefix;
 use kubemq_connectors::{
     BatchOutcome, Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target,
-    TargetKind,
+    TargetKind, field_list,
 };
 use serde_json::value::RawValue;
 
 use self::client::{Client, only};
 use self::protocol::{Command, Value};
-use crate::fields::field_list;
 use crate::messaging::tls;
 use crate::targets::keys::{self, Action, KeyMapping};
 

@@ -11,6 +11,7 @@ use kubemq_connectors::target::DEFAULT_MAX_DURATION;
 use kubemq_connectors::template::{Template, escape_path_segment};
 use kubemq_connectors::{
     Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target, TargetKind,
+    field_list,
 };
 use kubemq_runtime::Random;
 use reqwest::Method;
@@ -20,7 +21,6 @@ use self::client::{Client, Path};
 use crate::chosen_by::ChosenBy;
 use crate::cloud;
 use crate::cloud::operations::{operation, required};
-use crate::fields::field_list;
 use crate::messaging::tls;
 use crate::targets::lines::{self, Collector};
 

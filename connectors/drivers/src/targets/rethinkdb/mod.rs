@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use kubemq_connectors::template::{Extracted, MessagePart};
-use kubemq_connectors::{Failure, Fault, Field, KindInfo, Operation, Response, TargetKind, Values};
+use kubemq_connectors::{Failure, Fault, Field, KindInfo, Operation, Response, TargetKind, Values, field_list};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
@@ -21,7 +21,6 @@ use super::with_timeout;
 use crate::cloud;
 use crate::cloud::cause::Scope;
 use crate::cloud::operations::{self, Call, Service, operation, required};
-use crate::fields::field_list;
 use crate::messaging::{stream, tls};
 
 /// The `stores.rethinkdb` target.

@@ -21,7 +21,7 @@ mod table;
 mod target;
 pub(super) mod text;
 
-use kubemq_connectors::{Field, Operation};
+use kubemq_connectors::{Field, Operation, field_list};
 
 #[cfg(feature = "cassandra")]
 pub(crate) use self::driver::describe_error;
@@ -33,7 +33,6 @@ pub use self::postgres::{COCKROACHDB, CRATE, POSTGRES};
 pub(crate) use self::postgres::{postgres_failure, postgres_servers};
 #[cfg(feature = "aws")]
 pub use self::rds::{RDS_MYSQL, RDS_POSTGRES};
-use crate::fields::field_list;
 
 /// Returns the fields of a kind. Only `connection` differs between kinds.
 const fn fields(connection: Field) -> [Field; 11] {

@@ -1,12 +1,11 @@
 //! Amazon RDS with IAM authentication: the password of each connection is a new token.
 
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, Field, KindInfo, TargetKind, Values};
+use kubemq_connectors::{Failure, Field, KindInfo, TargetKind, Values, field_list};
 
 use super::driver::PasswordSource;
 use super::{LIFETIME, MAX_CONNECTIONS, MESSAGE_FIELDS, MYSQL, NOTES, OPERATIONS, POSTGRES, TIMEOUT, mysql, postgres};
 use crate::cloud::aws::{self, Credentials, Signer, credentials};
-use crate::fields::field_list;
 use crate::http::percent_encode;
 use crate::messaging::stream;
 

@@ -21,7 +21,7 @@ impl State {
         publishes: &[Bytes],
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        let Append { topic, partition, count, timestamp_ms, id, codec, is_transactional } = append;
+        let Append { topic, partition, count, timestamp_ms, id, codec, is_transactional, .. } = append;
         if codec.is_some() || is_transactional {
             self.documents.require(CLIENT_LEVEL)?;
         }
@@ -65,7 +65,10 @@ impl State {
             return if append.is_transactional { Err(OperationError::Malformed) } else { Ok(None) };
         };
         if append.is_transactional {
-            self.transactions().check(ProducerEpoch { id: id.producer, epoch: id.epoch })?;
+            let owner = self.transactions().check(ProducerEpoch { id: id.producer, epoch: id.epoch })?;
+            if append.applied < owner.last_abort {
+                return Err(OperationError::OlderConnection);
+            }
         } else if self.transactions().of_producer(id.producer).is_some() {
             // Such a batch could raise the epoch in the partition, or escape a fence.
             return Err(OperationError::NoTransaction);
@@ -77,6 +80,13 @@ impl State {
             self.admit_records(key, id.epoch)?;
         }
         Ok(stored)
+    }
+
+    /// Returns whether a producer's next batch for a partition may have any sequence. The proposer must then keep it from
+    /// overtaking an earlier one.
+    #[must_use]
+    pub fn accepts_any_sequence(&self, topic: ChannelId, partition: u16, producer: u64) -> bool {
+        self.kafka.producers.accepts_any_sequence(ProducerKey { topic, partition, producer })
     }
 
     /// Indexes a native event that was just stored in channel `id`, if that channel serves as a topic.

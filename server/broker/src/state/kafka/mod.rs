@@ -79,8 +79,8 @@ impl State {
             KafkaOperation::SetTopic(change) => self.set_topic(at, &change, followers, context),
             KafkaOperation::SetCursor(commit) => {
                 self.require_coordinator(commit.epoch)?;
-                match commit.producer {
-                    Some(producer) => self.add_offset(producer, commit),
+                match commit.sender {
+                    Some(sender) => self.add_offset(at, sender, commit),
                     None => self.set_cursor(at, commit, context),
                 }
             }

@@ -3,6 +3,9 @@
 
 pub(crate) mod records;
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::{ApplyContext, State};
@@ -11,7 +14,7 @@ use crate::effect::{OperationError, Outcome};
 use crate::levels::PACK_LEVEL;
 use crate::name::ChannelId;
 use crate::operation::{AddPack, NewPack, PACK_PART_HEADER, PackOperation, ReplacePacks, SplitSpan};
-use crate::pack::Pack;
+use crate::pack::{Pack, Size};
 use crate::reference::Reference;
 use crate::topic::Layout;
 
@@ -89,7 +92,7 @@ impl State {
         }
 
         for share in &add.shares {
-            let dropped = self.update_channel(share.channel, |channel| channel.mark_packed(share.end, share.stored));
+            let dropped = self.update_channel(share.channel, |channel| channel.mark_packed(share.end, share.size));
             context.report_dropped(share.channel, dropped.unwrap_or_default());
         }
 
@@ -126,11 +129,15 @@ impl State {
             }
         }
 
+        let mut by_channel = BTreeMap::<ChannelId, Vec<(Range<u64>, Size)>>::new();
         for freed in &replace.freed {
-            self.update_channel(freed.channel, |channel| {
+            by_channel.entry(freed.channel).or_default().push((freed.sequences.clone(), freed.size));
+        }
+        for (channel, freed) in by_channel {
+            self.update_channel(channel, |channel| {
                 let packed = channel.packed_mut();
-                packed.sizes.shrink(&freed.sequences, freed.size);
-                packed.compacted = packed.compacted.saturating_add(freed.size.count);
+                packed.sizes.rewrite(&freed);
+                packed.compacted = freed.iter().fold(packed.compacted, |sum, (_, size)| sum.saturating_add(size.count));
             });
         }
         for freed in replace.freed.iter().filter(|freed| freed.size.count > 0) {

@@ -2,6 +2,7 @@ use bytes::Bytes;
 use kubemq_broker::{BatchView, Name, Start, State};
 
 use super::member::MAX_RECENT_SPANS;
+use super::position::MAX_CLAIM_CHECKS;
 use super::*;
 
 /// A core with one channel of stored events.

@@ -156,7 +156,7 @@ fn shares_of(pack: &EncodedPack, topic: ChannelId, partitions: &[(ChannelId, u64
     let shares = Tally::of(&pack.decoded).0.into_iter().map(|(partition, share)| PackShare {
         channel: channel_of(partition),
         end: share.sequences.end,
-        stored: share.size.stored,
+        size: share.size,
     });
     shares.collect()
 }

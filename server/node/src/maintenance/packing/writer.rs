@@ -13,6 +13,8 @@ use crate::replication::replica::Replica;
 
 /// On a nearly full disk, new packs may take this fraction of a segment from the reserve until space is reclaimed.
 const FULL_DISK_SEGMENT_FRACTION: u64 = 4;
+/// No pack is written unless this many segments still fit after it. A node that cannot create a segment exits.
+const MIN_FREE_SEGMENTS: u64 = 2;
 
 /// See the module documentation.
 pub(super) struct Writer {
@@ -83,6 +85,9 @@ impl Writer {
     /// A pack takes space at once, and frees more only when the segments of its events are reclaimed.
     fn reserve_disk_space(&mut self, bytes: u64, is_rewrite: bool) -> Result<(), PackingError> {
         let log = self.replica.log();
+        if log.free_bytes().is_some_and(|free| free < bytes + MIN_FREE_SEGMENTS * log.segment_bytes()) {
+            return Err(PackingError::DiskFull);
+        }
         if !self.replica.lacks_disk_space() {
             self.bytes_on_full_disk = 0;
             return Ok(());

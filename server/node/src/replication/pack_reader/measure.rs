@@ -7,7 +7,8 @@ use crate::replication::replica::Unavailable;
 
 impl PackReader<'_> {
     /// Returns the operation that must precede a trim up to `upto`, so that the channel's count stays exact where
-    /// compaction has left gaps. With `keeps_size`, its size stays exact too. That takes reading the trimmed events.
+    /// compaction has left gaps. With `keeps_size`, and in any channel that was compacted, its size stays exact too.
+    /// That takes reading the trimmed events.
     pub(crate) async fn prepare_trim(
         self,
         channel: ChannelId,
@@ -15,10 +16,11 @@ impl PackReader<'_> {
         keeps_size: bool,
     ) -> Result<Option<Operation>, Unavailable> {
         let at = upto.saturating_add(1);
-        let Some((_, Some((span, held)))) = self.read(channel, |channel| channel.span_cut_by(at)) else {
+        let Some((_, (Some((span, held)), compacted))) = self.read(channel, |it| (it.span_cut_by(at), it.compacted()))
+        else {
             return Ok(None);
         };
-        if !keeps_size && held >= span.end - span.start {
+        if !keeps_size && compacted == 0 && held >= span.end - span.start {
             return Ok(None);
         }
 

@@ -63,6 +63,15 @@ impl KafkaSession {
         Cluster { id: catalog.cluster_id().unwrap_or_default(), brokers, offline, leader }
     }
 
+    /// Returns whether clients take this node for the leader: it is, or both are behind one address.
+    pub(super) fn has_address_of_leader(&self) -> bool {
+        let replica = self.replica();
+        let addresses = Catalog::new(replica).of_members::<Address>(self.listener.document());
+        let of_leader = replica.raft().status().leader.and_then(|leader| addresses.get(&leader));
+
+        replica.leadership().is_leader() || of_leader.is_some_and(|it| addresses.get(&replica.node()) == Some(it))
+    }
+
     /// Describes topics. With `create`, a missing one is created if the caller may write to it.
     pub async fn topics(&self, names: &[String], create: bool) -> Vec<KafkaResult<Topic>> {
         if names.is_empty() {

@@ -8,16 +8,18 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_COMMIT_METADATA_BYTES;
-use kubemq_broker::{CLIENT_LEVEL, ProducerEpoch, State, SubscriberKey};
+use kubemq_broker::{CLIENT_LEVEL, ProducerEpoch, RequestOrigin, State, SubscriberKey};
 
 use super::admin::event;
 use super::{KafkaSession, locate};
 use crate::coordinator::unavailable;
 use crate::types::access::Action;
-use crate::types::kafka::coordinator::{GroupRequest, GroupResponse, OffsetToCommit};
+use crate::types::kafka::coordinator::{GroupRequest, GroupResponse, OffsetToCommit, Sender};
 use crate::types::kafka::{CommittedOffset, ErrorCode, KafkaResult, Membership, TopicPartition, TransactionalProducer};
 
 const UNAVAILABLE: ErrorCode = ErrorCode::CoordinatorNotAvailable;
+/// The error for an offset that may be a delayed copy.
+const OLDER_CONNECTION: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
 /// The max size of the metadata of all offsets in one commit, which is one message to the leader.
 pub const MAX_TOTAL_METADATA_BYTES: usize = 16 << 20;
 
@@ -77,19 +79,28 @@ impl KafkaSession {
         membership: Membership,
         offsets: Vec<CommittedOffset>,
     ) -> Vec<KafkaResult<()>> {
-        match self.admit_producer(producer).await {
-            Ok(producer) => self.send_offsets(Some(producer), membership, offsets).await,
-            Err(error) => vec![Err(error); offsets.len()],
+        let RequestOrigin { connection, applied } = self.connection.origin(self.gateway());
+        let sender = match self.admit_producer(producer).await {
+            Ok(ProducerEpoch { id, epoch }) => Sender { id, epoch, connection, applied },
+            Err(error) => return vec![Err(error); offsets.len()],
+        };
+
+        let results = self.send_offsets(Some(sender), membership, offsets).await;
+
+        let will_retry = results.iter().any(|it| it.as_ref().is_err_and(|error| error.code == OLDER_CONNECTION));
+        if will_retry && let Err(error) = self.renew_connection().await {
+            return vec![Err(error); results.len()];
         }
+        results
     }
 
     async fn send_offsets(
         &self,
-        producer: Option<ProducerEpoch>,
+        sender: Option<Sender>,
         membership: Membership,
         offsets: Vec<CommittedOffset>,
     ) -> Vec<KafkaResult<()>> {
-        let mut committer = match self.begin_commit(&membership, &offsets, producer.is_some()).await {
+        let mut committer = match self.begin_commit(&membership, &offsets, sender.is_some()).await {
             Ok(committer) => committer,
             Err(error) => return vec![Err(error); offsets.len()],
         };
@@ -103,8 +114,7 @@ impl KafkaSession {
             return results;
         }
 
-        let producer = producer.map(|producer| (producer.id, producer.epoch));
-        let (committed, error) = match self.ask(GroupRequest::Commit { membership, offsets: valid, producer }).await {
+        let (committed, error) = match self.ask(GroupRequest::Commit { membership, offsets: valid, sender }).await {
             Ok(GroupResponse::Each(committed)) => (committed, unavailable()),
             Ok(_) => (Vec::new(), unavailable()),
             Err(error) => (Vec::new(), error),

@@ -7,9 +7,11 @@
 mod admin;
 mod cluster;
 mod commit;
+mod connection;
 mod disk;
 mod epochs;
 mod fetch;
+mod first_batches;
 mod groups;
 mod max_timestamp;
 mod offsets;
@@ -30,9 +32,9 @@ use kubemq_broker::{CONTROL_LEVEL, Channel, Kind, Outcome, Partition, State};
 use parking_lot::Mutex;
 
 pub use self::commit::MAX_TOTAL_METADATA_BYTES;
+pub use self::connection::KafkaConnection;
 pub use self::fetch::Fetched;
 pub use self::produce::{MAX_STORED_BATCH_BYTES, PendingProduce};
-pub use self::transactions::KafkaConnection;
 use super::{Error, Gateway, Session, Unavailable};
 use crate::maintenance::shared_retention::SharedRetention;
 use crate::replication::replica::Replica;
@@ -90,7 +92,7 @@ impl Session {
             session: self.clone(),
             client: self.caller.identity.client().or(stated).unwrap_or(DEFAULT_CLIENT_ID).into(),
             lane: self.gateway.replica().outbox().lane(),
-            connection: self.gateway.kafka_connection(),
+            connection: self.gateway.kafka_connection().after_handshake(&self.gateway),
             listener: Listener::Main,
             defaults: TopicDefaults::default(),
             consuming: Arc::default(),

@@ -7,11 +7,13 @@ use std::task::{Context, Poll, ready};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kubemq_broker::limits::{MAX_APPEND_RECORDS, MAX_BATCH_RECORDS};
 use kubemq_broker::{
-    Append, BatchId, CLIENT_LEVEL, KafkaOperation, Kind, Name, Operation, Outcome, RecordOptions, put_publish_header,
+    Append, BatchId, CLIENT_LEVEL, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, RecordOptions,
+    put_publish_header,
 };
 use kubemq_proto::kafka::{Placement, encode_event, placement};
 use kubemq_runtime::UnixNanos;
 
+use super::connection::{BatchKey, KafkaConnection};
 use super::{KafkaSession, locate, parts, signed, timestamp_of, unknown_partition};
 use crate::replication::outbox::LeaderScope;
 use crate::session::notices::Rejected;
@@ -24,6 +26,8 @@ use crate::types::traffic::{Side, TrafficRow};
 
 /// The max size of a batch once its records are encoded as events.
 pub const MAX_STORED_BATCH_BYTES: usize = 64 << 20;
+/// Every client retries it, and knows that the batch was not stored.
+const RETRY: ErrorCode = ErrorCode::NotEnoughReplicas;
 /// About how much an event adds to the key and the value of its record.
 const EVENT_OVERHEAD_BYTES: usize = 64;
 
@@ -44,6 +48,8 @@ struct SubmittedBatch {
     row: Arc<TrafficRow>,
     log_start_offset: i64,
     is_log_append_time: bool,
+    /// `None` outside a transaction.
+    origin: Option<(KafkaConnection, BatchKey)>,
 }
 
 impl KafkaSession {
@@ -105,12 +111,27 @@ impl KafkaSession {
         let barrier = if is_current { Ok(()) } else { self.barrier(ErrorCode::NotLeaderOrFollower).await };
         self.gateway().wait_for_capacity().await;
         let submit = |batch: ProduceBatch| {
-            let submitted = barrier.clone().and_then(|()| self.submit(&batch));
+            let submitted = self.check_order(&batch).and_then(|()| barrier.clone()).and_then(|()| self.submit(&batch));
             submitted.inspect_err(|_| count_rejected(self.gateway(), batch.records.len()))
         };
         let batches: Vec<_> = batches.into_iter().map(submit).collect();
         let results = Vec::with_capacity(batches.len());
         PendingProduce { gateway: self.gateway().clone(), batches: batches.into_iter(), results }
+    }
+
+    /// Rejects a batch that could overtake an earlier one. Call it before anything else can fail that one.
+    fn check_order(&self, batch: &ProduceBatch) -> KafkaResult<()> {
+        let Some(Ok(id)) = batch.producer.map(batch_id) else { return Ok(()) };
+        let unchecked = self.read(|state| {
+            let at = locate(state, &batch.to).ok()?;
+            let key = BatchKey { topic: at.topic.id(), partition: at.number, id };
+            state.accepts_any_sequence(key.topic, key.partition, id.producer).then_some(key)
+        });
+
+        match unchecked.is_none_or(|key| self.connection.admit_first_batch(self.gateway(), key)) {
+            true => Ok(()),
+            false => Err(RETRY.because("an earlier batch is not stored yet; retry")),
+        }
     }
 
     fn submit(&self, batch: &ProduceBatch) -> KafkaResult<SubmittedBatch> {
@@ -136,8 +157,10 @@ impl KafkaSession {
             self.check_id(|state| state.transactions().of_producer(id.producer))?;
         }
 
+        let key = id.filter(|_| is_transactional).map(|id| BatchKey { topic, partition, id });
+        let applied = key.map_or(0, |key| self.connection.applied_before(key));
         let codec = batch.codec.filter(|_| self.replica().documents().borrow().level() >= CLIENT_LEVEL);
-        let head = Append { topic, partition, count: 0, timestamp_ms: None, id, codec, is_transactional };
+        let head = Append { topic, partition, count: 0, timestamp_ms: None, id, codec, is_transactional, applied };
         let mut operations = Vec::with_capacity(batch.records.len() + batch.records.len().div_ceil(MAX_APPEND_RECORDS));
         let bytes = self.encode_records(batch, !is_log_append_time, &mut operations)?;
         parts::insert_heads(&mut operations, head, &batch.records, !is_log_append_time);
@@ -150,6 +173,7 @@ impl KafkaSession {
             row: self.gateway().traffic().row(Kind::EventsStore, Side::Send, name, &self.client),
             log_start_offset,
             is_log_append_time,
+            origin: key.map(|key| (self.connection.clone(), key)),
         })
     }
 
@@ -257,6 +281,12 @@ fn count_rejected(gateway: &Gateway, records: usize) {
 impl SubmittedBatch {
     fn finish(&self, gateway: &Gateway, outcomes: Result<Vec<Outcome>, Unavailable>) -> KafkaResult<Appended> {
         let parts::Stored { base_offset, time, is_new } = match outcomes {
+            Ok(outcomes) if outcomes.first() == Some(&Outcome::Rejected(OperationError::OlderConnection)) => {
+                if let Some((connection, key)) = &self.origin {
+                    connection.expect_retry(gateway, *key);
+                }
+                return Err(RETRY.because("the batch may be older than the last abort; retry"));
+            }
             Ok(outcomes) => parts::combine(&outcomes)?,
             // If the first of several parts found no leader, a later one may still have been stored.
             Err(Unavailable::NotLeader) if self.records <= MAX_APPEND_RECORDS => {

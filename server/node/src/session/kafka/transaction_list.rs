@@ -14,14 +14,14 @@ const UNAVAILABLE: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
 
 impl KafkaSession {
     /// Returns the transactional ids that the caller may use, by name. Clients join the lists of all nodes, so only the
-    /// leader has any.
+    /// nodes at the leader's address have any.
     ///
     /// # Errors
     ///
     /// If there is no leader.
     pub async fn list_transactions(&self) -> KafkaResult<Vec<TransactionDescription>> {
         self.barrier(UNAVAILABLE).await?;
-        if !self.replica().leadership().is_leader() || self.check_any_topic(Action::Write, DENIED).is_err() {
+        if !self.has_address_of_leader() || self.check_any_topic(Action::Write, DENIED).is_err() {
             return Ok(Vec::new());
         }
 

@@ -3,8 +3,7 @@
 //! The policy has no rules for transactional ids. An id belongs to the client that initialized it last, and to any other
 //! that could have made its last transaction.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::limits::MAX_NAME_BYTES;
@@ -14,7 +13,6 @@ use kubemq_broker::{
 };
 
 use super::{KafkaSession, accepted, locate, rejected, signed};
-use crate::session::Gateway;
 use crate::session::arrival::key_hash;
 use crate::types::access::Action;
 use crate::types::kafka::{ErrorCode, KafkaResult, TopicPartition, TransactionalProducer};
@@ -23,27 +21,6 @@ use crate::types::kafka::{ErrorCode, KafkaResult, TopicPartition, TransactionalP
 const UNAVAILABLE: ErrorCode = ErrorCode::CoordinatorNotAvailable;
 /// Every client gives up at once on it, whereas librdkafka retries an unsupported version.
 const DENIED: ErrorCode = ErrorCode::TransactionalIdAuthorizationFailed;
-
-/// Tells the requests of one connection from those of an older one, which the network may have delayed.
-#[derive(Clone)]
-pub struct KafkaConnection(Arc<ConnectionState>);
-
-struct ConnectionState {
-    /// Drawn when the connection first needs it.
-    id: OnceLock<u64>,
-    /// A log entry that was applied before the client sent its next request.
-    applied: AtomicU64,
-}
-
-impl Gateway {
-    /// Registers a Kafka connection. Call it before the connection's first response is sent.
-    #[must_use]
-    pub fn kafka_connection(&self) -> KafkaConnection {
-        let applied = self.replica().dispatcher().read(State::entry).into();
-
-        KafkaConnection(Arc::new(ConnectionState { id: OnceLock::new(), applied }))
-    }
-}
 
 impl KafkaSession {
     /// Aborts the open transaction of a transactional id, fences its producer, and returns the new one.
@@ -84,6 +61,7 @@ impl KafkaSession {
             timeout_ms,
             min_id,
             stated: epoch_of(stated),
+            origin: self.connection.likely_origin(self.gateway()),
         };
         match accepted(self.run(init).await?)? {
             Outcome::Initialized { producer } => Ok(producer_of(&stated.name, producer)),
@@ -132,18 +110,21 @@ impl KafkaSession {
     /// If the producer is fenced or has no open transaction, or the call is not allowed. After a retriable error, the
     /// outcome is unknown.
     pub async fn end_transaction(&self, producer: &TransactionalProducer, commits: bool) -> KafkaResult<()> {
-        let applied = self.connection.0.applied.load(Ordering::Relaxed);
+        let origin = self.connection.origin(self.gateway());
         let producer = self.admit_producer(producer).await?;
 
-        let end = TransactionOperation::End { producer, commits, connection: self.connection_id(), applied };
-        let outcome = self.run(end).await?;
+        accepted(self.run(TransactionOperation::End { producer, commits, origin }).await?)?;
 
-        // A live client retries, and that request is newer than the transaction.
-        if outcome == Outcome::Rejected(OperationError::OlderConnection) {
-            self.barrier(UNAVAILABLE).await?;
-            self.connection.0.applied.store(self.read(State::entry), Ordering::Relaxed);
-        }
-        accepted(outcome).map(drop)
+        // This spares the connection's next batch a retry.
+        if commits { Ok(()) } else { self.renew_connection().await }
+    }
+
+    /// Records that the connection's next request is newer than all that is stored now.
+    pub(super) async fn renew_connection(&self) -> KafkaResult<()> {
+        self.barrier(UNAVAILABLE).await?;
+
+        self.connection.renew(self.gateway());
+        Ok(())
     }
 
     async fn begin_transaction(&self, producer: &TransactionalProducer) -> KafkaResult<()> {
@@ -160,16 +141,17 @@ impl KafkaSession {
             }
         }
 
-        let begin = TransactionOperation::Begin { producer, connection: self.connection_id() };
+        let begin = TransactionOperation::Begin { producer, origin: self.connection.likely_origin(self.gateway()) };
         accepted(self.run(begin).await?).map(drop)
     }
 
     async fn run(&self, operation: TransactionOperation) -> KafkaResult<Outcome> {
-        self.commit(vec![Operation::from(operation).to_bytes()], UNAVAILABLE).await
-    }
+        let outcome = self.commit(vec![Operation::from(operation).to_bytes()], UNAVAILABLE).await?;
 
-    fn connection_id(&self) -> u64 {
-        *self.connection.0.id.get_or_init(|| self.gateway().runtime().random.u64())
+        if outcome == Outcome::Rejected(OperationError::OlderConnection) {
+            self.renew_connection().await?;
+        }
+        Ok(outcome)
     }
 
     /// Checks that the caller may act as a producer. Whether that is fenced is left to the state machine.

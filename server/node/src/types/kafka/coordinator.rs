@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kubemq_broker::{OffsetSender, ProducerEpoch, RequestOrigin};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -23,9 +24,9 @@ pub(crate) enum GroupRequest {
     Commit {
         membership: Membership,
         offsets: Vec<OffsetToCommit>,
-        /// The id and the epoch of the producer whose transaction the commit joins. Needs protocol version 6.
+        /// The producer whose transaction the commit joins. Needs protocol version 6.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        producer: Option<(u64, u16)>,
+        sender: Option<Sender>,
     },
     /// Describes these groups with their members, and leaves out those that do not exist.
     Describe(Vec<String>),
@@ -55,6 +56,21 @@ pub(crate) enum GroupResponse {
 pub(crate) struct Client {
     pub(crate) id: String,
     pub(crate) host: String,
+}
+
+/// An [`OffsetSender`] on its way to the coordinator.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Sender {
+    pub(crate) id: u64,
+    pub(crate) epoch: u16,
+    pub(crate) connection: u64,
+    pub(crate) applied: u64,
+}
+
+impl From<Sender> for OffsetSender {
+    fn from(Sender { id, epoch, connection, applied }: Sender) -> Self {
+        Self { producer: ProducerEpoch { id, epoch }, origin: RequestOrigin { connection, applied } }
+    }
 }
 
 /// One offset of a commit.

@@ -32,6 +32,7 @@ pub enum ErrorCode {
     CoordinatorLoadInProgress = 14,
     CoordinatorNotAvailable = 15,
     InvalidTopic = 17,
+    NotEnoughReplicas = 19,
     IllegalGeneration = 22,
     InconsistentGroupProtocol = 23,
     InvalidGroupId = 24,

@@ -262,7 +262,7 @@ impl KafkaClient {
                 group,
                 offset,
                 metadata: "0".to_owned(),
-                producer: None,
+                sender: None,
             };
             replica.submit(vec![Operation::from(KafkaOperation::SetCursor(commit)).to_bytes()]).await.ok()
         });

@@ -60,12 +60,13 @@ fn at(partition: i32) -> TopicPartition {
 /// Returns whether a client retries after this error without doing anything else.
 pub(super) fn is_retriable(error: &KafkaError) -> bool {
     use ErrorCode::{
-        CoordinatorLoadInProgress, CoordinatorNotAvailable, KafkaStorageError, LeaderNotAvailable, NotLeaderOrFollower,
-        RequestTimedOut,
+        CoordinatorLoadInProgress, CoordinatorNotAvailable, KafkaStorageError, LeaderNotAvailable, NotEnoughReplicas,
+        NotLeaderOrFollower, RequestTimedOut,
     };
     let of_groups = [CoordinatorLoadInProgress, CoordinatorNotAvailable];
     of_groups.contains(&error.code)
-        || [LeaderNotAvailable, NotLeaderOrFollower, RequestTimedOut, KafkaStorageError].contains(&error.code)
+        || [LeaderNotAvailable, NotLeaderOrFollower, NotEnoughReplicas, RequestTimedOut, KafkaStorageError]
+            .contains(&error.code)
 }
 
 impl Client {

@@ -119,8 +119,9 @@ impl Connection {
         loop {
             let node = actor.client.node();
             let incarnation = actor.cluster().incarnation(node).map(|it| it.number);
-            let handshake =
-                actor.cluster().call(node, CALL_TIMEOUT, |it| async move { it.node.gateway().kafka_connection() });
+            let handshake = actor.cluster().call(node, CALL_TIMEOUT, |it| async move {
+                it.node.gateway().kafka_connection().after_handshake(it.node.gateway())
+            });
 
             match handshake.await.zip(incarnation) {
                 Some((state, incarnation)) => return Self { node, incarnation, state },

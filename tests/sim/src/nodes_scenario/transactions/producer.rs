@@ -24,8 +24,8 @@ pub(super) const MAX_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum Interruption {
     /// The producer needs a new epoch, which aborts the transaction.
     NeedsEpoch,
-    /// The coordinator has rejected the offsets, because the group has moved on.
-    Rebalanced,
+    /// The application aborts and keeps its epoch, as after a rebalance.
+    MustAbort,
     /// The process has died.
     Crashed,
 }
@@ -40,8 +40,6 @@ pub(super) struct Producer {
     transaction: TransactionId,
     /// The partitions that were added to the transaction.
     added: BTreeSet<Partition>,
-    /// Whether a copy of a TxnOffsetCommit may still arrive.
-    has_stray_offsets: bool,
 }
 
 /// Returns the request that stores a batch, and responds with its first offset.
@@ -62,7 +60,6 @@ impl Producer {
             sequences: BTreeMap::new(),
             transaction: 0,
             added: BTreeSet::new(),
-            has_stray_offsets: false,
         };
 
         if producer.initialize().await { Ok(producer) } else { Err("a new producer got no epoch".to_owned()) }
@@ -79,20 +76,19 @@ impl Producer {
         self.actor.client.scenario.check(self.actor.model.lock().initialized(&identity));
         self.identity = identity;
         self.sequences.clear();
-        self.has_stray_offsets = false;
         true
     }
 
     /// Prepares for the next transaction, after one with this result. Returns false if the process ends.
     pub(super) async fn recover(&mut self, mut result: Result<(), Interruption>) -> bool {
-        if result == Err(Interruption::Rebalanced) {
+        if result == Err(Interruption::MustAbort) {
             result = self.end(false).await;
         }
 
         match result {
             Err(Interruption::Crashed) => false,
-            Ok(()) if !self.has_stray_offsets => true,
-            _ => self.initialize().await,
+            Ok(()) => true,
+            Err(_) => self.initialize().await,
         }
     }
 
@@ -118,7 +114,8 @@ impl Producer {
 
         let (ids, records) = self.actor.new_records(Some(self.transaction), to, sources);
         let next = self.sequences.entry(to).or_default();
-        let producer = Some(ProducerSequence { id: self.identity.id, epoch: self.identity.epoch, sequence: *next });
+        let sequence = *next;
+        let producer = Some(ProducerSequence { id: self.identity.id, epoch: self.identity.epoch, sequence });
         *next += sources.len() as i32;
 
         let batch = ProduceBatch { to: to.at(), producer, is_transactional: true, records, ..ProduceBatch::default() };
@@ -126,6 +123,12 @@ impl Producer {
         if self.actor.one_in(60) {
             self.link.send_and_abandon(&produce).await;
             return Err(Interruption::NeedsEpoch);
+        }
+        if self.actor.one_in(40) {
+            // librdkafka drops a batch that awaits its retry when the application aborts, and keeps its epoch.
+            self.link.send_and_abandon(&produce).await;
+            self.sequences.insert(to, sequence);
+            return Err(Interruption::MustAbort);
         }
 
         let offset = self.link.send(&produce).await.result.map_err(|error| self.on_error("Produce", &error))?;
@@ -155,10 +158,8 @@ impl Producer {
             }
         });
 
-        let reply = self.link.send(&commit).await;
-        self.has_stray_offsets |= reply.is_retry;
-        reply.result.map_err(|error| match error.code {
-            ErrorCode::IllegalGeneration | ErrorCode::UnknownMemberId => Interruption::Rebalanced,
+        self.link.send(&commit).await.result.map_err(|error| match error.code {
+            ErrorCode::IllegalGeneration | ErrorCode::UnknownMemberId => Interruption::MustAbort,
             _ => self.on_error("TxnOffsetCommit", &error),
         })
     }

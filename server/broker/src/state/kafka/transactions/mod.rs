@@ -8,12 +8,12 @@ use crate::effect::{OperationError, Outcome};
 use crate::levels::TRANSACTION_LEVEL;
 use crate::limits::{MAX_OPEN_TRANSACTIONS, MAX_TRANSACTIONAL_IDS};
 use crate::name::{ChannelId, Name};
-use crate::operation::{ProducerEpoch, TransactionOperation};
+use crate::operation::{ProducerEpoch, RequestOrigin, TransactionOperation};
 use crate::options::KeyHash;
 use crate::producers::ProducerKey;
 use crate::reference::Reference;
 use crate::state::{ApplyContext, State};
-use crate::transactions::{Ending, OpenTransaction, TransactionalId, Transactions, Written};
+use crate::transactions::{AppliedRequest, Ending, OpenTransaction, TransactionalId, Transactions, Written};
 
 /// The last epoch that a producer gets. Kafka's epochs are signed, and one more is needed to fence it after a timeout.
 const LAST_EPOCH: u16 = i16::MAX as u16 - 1;
@@ -25,6 +25,7 @@ struct Init {
     timeout_ms: u32,
     min_id: u64,
     stated: Option<ProducerEpoch>,
+    origin: RequestOrigin,
 }
 
 impl State {
@@ -43,18 +44,21 @@ impl State {
         self.documents.require(TRANSACTION_LEVEL)?;
 
         match *operation {
-            TransactionOperation::Init { ref name, client, timeout_ms, min_id, stated } => {
+            TransactionOperation::Init { ref name, client, timeout_ms, min_id, stated, origin } => {
                 let producer =
-                    self.init_transactions(at, name, Init { client, timeout_ms, min_id, stated }, context)?;
+                    self.init_transactions(at, name, Init { client, timeout_ms, min_id, stated, origin }, context)?;
                 return Ok(Outcome::Initialized { producer });
             }
-            TransactionOperation::Begin { producer, connection } => {
-                self.begin_transaction(producer, OpenTransaction::new(at.entry(), context.time, connection))?;
+            TransactionOperation::Begin { producer, origin } => {
+                let open = OpenTransaction::new(at.entry(), context.time, origin.connection);
+                self.begin_transaction(producer, origin, open)?;
             }
-            TransactionOperation::End { producer, commits, connection, applied } => {
+            TransactionOperation::End { producer, commits, origin } => {
                 let ending = if commits { Ending::Committed } else { Ending::Aborted };
-                self.check_end(producer, ending, connection, applied)?;
-                self.end_transaction(at, producer.id, ending, context);
+                if self.check_end(producer, ending, origin)? {
+                    self.end_transaction(at, producer.id, ending, context);
+                    self.kafka.transactions.update(producer.id, |id| id.last_end = AppliedRequest::new(origin, at));
+                }
             }
             TransactionOperation::Abort { producer, first_entry, is_timeout } => {
                 let open = self.transactions().of_producer(producer).and_then(|id| id.open.as_ref());
@@ -83,7 +87,7 @@ impl State {
         &mut self,
         at: Reference,
         name: &Name,
-        Init { client, timeout_ms, min_id, stated }: Init,
+        Init { client, timeout_ms, min_id, stated, origin }: Init,
         context: &mut ApplyContext,
     ) -> Result<ProducerEpoch, OperationError> {
         let existing = self.transactions().get(name.as_str());
@@ -98,6 +102,8 @@ impl State {
                 return Ok(id.producer);
             }
         }
+
+        existing.map_or(Ok(()), |id| id.last_init.check_next(origin))?;
 
         let producer = match current.filter(|current| current.epoch < LAST_EPOCH) {
             Some(current) => ProducerEpoch { epoch: current.epoch + 1, ..current },
@@ -119,6 +125,10 @@ impl State {
             timeout_ms,
             last_used: context.time,
             last_ending: None,
+            last_abort: 0,
+            last_init: AppliedRequest::new(origin, at),
+            last_end: AppliedRequest::default(),
+            last_offset: AppliedRequest::default(),
             ..earlier.unwrap_or_else(|| TransactionalId::new(name, producer))
         });
         Ok(producer)
@@ -133,10 +143,18 @@ impl State {
         Ok(self.kafka.producers.new_id(min))
     }
 
-    fn begin_transaction(&mut self, producer: ProducerEpoch, open: OpenTransaction) -> Result<(), OperationError> {
-        if self.transactions().check(producer)?.open.is_some() {
+    fn begin_transaction(
+        &mut self,
+        producer: ProducerEpoch,
+        origin: RequestOrigin,
+        open: OpenTransaction,
+    ) -> Result<(), OperationError> {
+        let id = self.transactions().check(producer)?;
+        if id.open.is_some() {
             return Ok(());
         }
+
+        id.last_end.check_next(origin)?;
         if producer.epoch > LAST_EPOCH {
             return Err(OperationError::StaleProducerEpoch);
         }
@@ -148,20 +166,21 @@ impl State {
         Ok(())
     }
 
-    /// Checks a producer's request to end its transaction. It may repeat the last one.
+    /// Checks a producer's request to end its transaction. Returns false if it repeats the last one.
     fn check_end(
         &self,
         producer: ProducerEpoch,
         ending: Ending,
-        connection: u64,
-        applied: u64,
-    ) -> Result<(), OperationError> {
+        origin: RequestOrigin,
+    ) -> Result<bool, OperationError> {
         let id = self.transactions().check(producer)?;
 
         match &id.open {
-            Some(open) if open.connection == connection || open.first_entry <= applied => Ok(()),
-            Some(_) => Err(OperationError::OlderConnection),
-            None if id.last_ending == Some(ending) => Ok(()),
+            Some(open) => {
+                let begin = AppliedRequest { connection: open.connection, entry: open.first_entry };
+                begin.check_next(origin).map(|()| true)
+            }
+            None if id.last_ending == Some(ending) => Ok(false),
             None => Err(OperationError::NoTransaction),
         }
     }
@@ -172,6 +191,9 @@ impl State {
             let open = id.open.take()?;
             id.last_used = context.time;
             id.last_ending = Some(ending);
+            if ending == Ending::Aborted {
+                id.last_abort = at.entry();
+            }
             Some(open)
         });
         let Some(open) = open.flatten() else { return };
@@ -184,7 +206,11 @@ impl State {
             self.end_records(*channel, written, commits, context);
         }
         for (topic, partition) in open.partitions() {
-            self.kafka.producers.unpin(ProducerKey { topic, partition, producer });
+            let key = ProducerKey { topic, partition, producer };
+            self.kafka.producers.unpin(key);
+            if !commits {
+                self.kafka.producers.forget_batches(key);
+            }
         }
 
         for (topic, partition, group) in open.offsets() {

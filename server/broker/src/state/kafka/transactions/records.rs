@@ -18,7 +18,7 @@ use crate::reference::Reference;
 use crate::state::State;
 use crate::state::records::{Records, put_numbers};
 use crate::topic::FirstRecord;
-use crate::transactions::{Ending, OpenTransaction, TransactionalId, Transactions};
+use crate::transactions::{AppliedRequest, Ending, OpenTransaction, TransactionalId, Transactions};
 
 /// The records that belong to a channel. They follow those of its packs.
 pub(crate) const OWN_START: u8 = 33;
@@ -63,7 +63,10 @@ pub(crate) fn of_id(id: &TransactionalId) -> Records {
     put_text(out, &id.name);
     ProducerEpoch::encode(out, id.producer);
     put_optional(out, id.previous, ProducerEpoch::encode);
-    put_numbers(out, [id.timeout_ms.into(), id.last_used]);
+    put_numbers(out, [id.timeout_ms.into(), id.last_used, id.last_abort]);
+    for request in [id.last_init, id.last_end, id.last_offset] {
+        put_numbers(out, [request.connection, request.entry]);
+    }
     put_optional(out, id.last_ending.map(|ending| ending as u64), put_number);
     put_optional(out, id.open.as_ref(), |out, it| put_numbers(out, [it.first_entry, it.began_at, it.connection]));
     id.client.encode(out);
@@ -191,6 +194,10 @@ fn read_id(record: &mut Bytes) -> Option<TransactionalId> {
     id.previous = take_optional(record, ProducerEpoch::decode).ok()?;
     id.timeout_ms = take_number_u32(record).ok()?;
     id.last_used = take_number(record).ok()?;
+    id.last_abort = take_number(record).ok()?;
+    for request in [&mut id.last_init, &mut id.last_end, &mut id.last_offset] {
+        *request = AppliedRequest { connection: take_number(record).ok()?, entry: take_number(record).ok()? };
+    }
 
     if let Some(number) = take_optional(record, take_number).ok()? {
         id.last_ending = Some(Ending::ALL.into_iter().find(|ending| *ending as u64 == number)?);

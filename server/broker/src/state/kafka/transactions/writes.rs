@@ -7,13 +7,13 @@ use crate::effect::{OperationError, Outcome};
 use crate::levels::TRANSACTION_LEVEL;
 use crate::limits::{MAX_OPEN_PARTITIONS, MAX_PROTECTING_TOPICS, MAX_TRANSACTION_OFFSETS, MAX_TRANSACTION_RANGES};
 use crate::name::ChannelId;
-use crate::operation::{ProducerEpoch, SetCursor};
+use crate::operation::{OffsetSender, ProducerEpoch, SetCursor};
 use crate::pending_offsets::Commit;
 use crate::producers::ProducerKey;
 use crate::reference::Reference;
 use crate::state::State;
 use crate::topic::FirstRecord;
-use crate::transactions::OpenTransaction;
+use crate::transactions::{AppliedRequest, OpenTransaction};
 
 /// A batch takes a range in its partition's channel, and one in its topic's.
 const RANGES_PER_BATCH: usize = 2;
@@ -56,11 +56,14 @@ impl State {
     /// Keeps an offset until the open transaction of its producer ends.
     pub(in crate::state::kafka) fn add_offset(
         &mut self,
-        producer: ProducerEpoch,
+        at: Reference,
+        OffsetSender { producer, origin }: OffsetSender,
         SetCursor { topic, partition, group, offset, metadata, .. }: SetCursor,
     ) -> Result<Outcome, OperationError> {
         self.documents.require(TRANSACTION_LEVEL)?;
         let open = self.open_transaction(producer)?;
+        self.transactions().check(producer)?.last_offset.check_next(origin)?;
+
         let key = (topic, partition, Box::from(group.as_str()));
         if open.offsets.len() >= MAX_TRANSACTION_OFFSETS && !open.offsets.contains(&key) {
             return Err(OperationError::TransactionLimit);
@@ -77,6 +80,7 @@ impl State {
             let Some(open) = &mut id.open else { return };
             remember(&mut id.offset_topics, topic, open.offsets.is_empty());
             open.offsets.insert(key);
+            id.last_offset = AppliedRequest::new(origin, at);
         });
         self.update_channel(id, |channel| {
             channel.explicit = true;

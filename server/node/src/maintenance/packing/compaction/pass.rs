@@ -179,11 +179,12 @@ impl<'a> Pass<'a> {
             if read_bytes >= TURN_BYTES {
                 return self.flush(&mut group, writer).await.map(|()| Some(after));
             }
+            let follows_all = after < upto;
             after = pack.summary.last_body;
             read_bytes += u64::from(pack.summary.bytes);
 
             let mut loaded = LoadedPack::load(&self.packer.replica, self.compacted.topic.id, pack).await?;
-            let has_changes = self.filter(&mut loaded)? || has_trimmed_tombstone(&loaded);
+            let has_changes = self.filter(&mut loaded, follows_all)? || has_trimmed_tombstone(&loaded);
             let joins = has_changes || is_small(&pack);
             if !joins || !is_neighbor || !group.rewrite.has_space_for(&loaded) {
                 self.flush(&mut group, writer).await?;
@@ -223,14 +224,15 @@ impl<'a> Pass<'a> {
     }
 
     /// Removes the events that are not to be kept, and marks new tombstones. Returns whether that changed anything.
-    fn filter(&self, loaded: &mut LoadedPack) -> Result<bool, PackingError> {
+    /// `follows_all` says that this pass has covered every earlier pack.
+    fn filter(&self, loaded: &mut LoadedPack, follows_all: bool) -> Result<bool, PackingError> {
         let layout = self.layout()?;
         let now = self.packer.replica.time().0.max(1);
         let expired_at = self.packer.time_ago(self.compacted.settings.tombstone_ttl);
         let mut has_changes = false;
 
         let removed = loaded.events.extract_if(.., |event| {
-            let verdict = self.judge(event, &layout, expired_at);
+            let verdict = self.judge(event, &layout, expired_at, follows_all);
             has_changes |= !matches!(verdict, Verdict::Keep);
             match verdict {
                 Verdict::StartExpiry => event.tombstone_time = now,
@@ -245,13 +247,17 @@ impl<'a> Pass<'a> {
         Ok(has_changes)
     }
 
-    fn judge(&self, event: &PackedEvent, layout: &Layout, expired_at: u64) -> Verdict {
-        // Its partition has trimmed it, and no tombstone there can delete it from the topic's channel any more.
-        let Some((partition, sequence)) = layout.locate(event) else { return Verdict::Remove };
-        let Some(keyed) = self.compacted.settings.key.key_of(&event.bytes) else {
-            // It may have been a tombstone by another key. It must not keep making a pass due.
-            return if event.tombstone_time > 0 { Verdict::ClearExpiry } else { Verdict::Keep };
+    fn judge(&self, event: &PackedEvent, layout: &Layout, expired_at: u64, follows_all: bool) -> Verdict {
+        // A mark that cannot expire must not keep making a pass due.
+        let keep_unmarked = if event.tombstone_time > 0 { Verdict::ClearExpiry } else { Verdict::Keep };
+
+        // Its partition has trimmed it, and no tombstone there can delete it from the topic's channel any more. But it
+        // must not go before the older values of its key.
+        let Some((partition, sequence)) = layout.locate(event) else {
+            return if follows_all { Verdict::Remove } else { keep_unmarked };
         };
+        // It may have been a tombstone by another key.
+        let Some(keyed) = self.compacted.settings.key.key_of(&event.bytes) else { return keep_unmarked };
 
         let last_of_key = self.keys.get(&KeyHash::new(partition, &keyed.key)).copied();
         if last_of_key.is_some_and(|last| last > event.body) {

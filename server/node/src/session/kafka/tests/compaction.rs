@@ -97,6 +97,30 @@ async fn each_partition_keeps_the_last_record_of_each_key_at_its_offset() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_sizes_of_a_compacted_topic_do_not_drift() {
+    let fixture = Fixture::compacted(1, &[]).await;
+    let random = Random::from_seed(5);
+
+    for round in 0..3 {
+        // Packs end within blocks of runs, and the first ones compress far better than the later ones.
+        for number in 0..330 {
+            let value = match (number / 30 % 2, number < 160) {
+                (0, _) => "small".to_owned(),
+                (_, true) => "x".repeat(45_000),
+                (_, false) => (0..2_800).map(|_| format!("{:016x}", random.u64())).collect(),
+            };
+            fixture.put(0, &(number % 20).to_string(), Some(&value)).await;
+        }
+        fixture.pack().await;
+        fixture.compact().await;
+
+        let size = fixture.topic(Channel::packed_size);
+        assert!(size.count == 20 && size.bytes < 20 * 100 && size.stored < 20 * 200, "round {round}: {size:?}");
+    }
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_tombstone_expires_only_after_a_pass_has_kept_it_and_never_as_the_last_record() {
     let fixture = Fixture::compacted(1, &[("delete.retention.ms", "3600000")]).await;
     for (key, value) in [("a", Some("1")), ("a", None), ("b", Some("1")), ("b", None)] {
@@ -217,6 +241,39 @@ async fn a_value_that_its_partition_has_trimmed_does_not_outlive_its_tombstone_f
     fixture.compact().await;
 
     assert_eq!(fixture.receive("t", "", 1).await[0].body, "kept");
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trimmed_tombstone_stays_while_a_pass_skips_the_pack_with_its_value() {
+    let fixture = Fixture::compacted(2, &[("delete.retention.ms", "3600000")]).await;
+    let set = async |key: &str, value: &str| {
+        let change = [(key.to_owned(), ConfigChange::Set(value.to_owned()))];
+        fixture.kafka.alter_topic_config("t", &change, false).await.unwrap();
+    };
+    fixture.put(0, "large", Some(&"x".repeat(700_000))).await;
+    fixture.put(1, "a", Some("deleted")).await;
+    fixture.compact().await;
+    fixture.put(0, "b", None).await;
+    fixture.put(0, "c", Some("last")).await;
+    fixture.compact().await;
+
+    // No pass covers this tombstone, but its pack is merged with that of the other one.
+    set("min.cleanable.dirty.ratio", "0.9").await;
+    fixture.put(1, "a", None).await;
+    for key in 0..8 {
+        fixture.put(0, &key.to_string(), Some(&"x".repeat(20_000))).await;
+        fixture.pack().await;
+    }
+    let merged = fixture.topic(|topic| topic.packs()[1].summary);
+    assert!(merged.first == 3 && merged.end > 5 && merged.tombstone_time > 0, "{merged:?}");
+
+    fixture.kafka.delete_records(&at(1), -1).await.unwrap();
+    set("delete.retention.ms", "0").await;
+    fixture.compact().await;
+
+    let events = fixture.browse(fixture.topic(Channel::id), false).await;
+    assert_eq!(Vec::from_iter(events.iter().map(|(sequence, _)| *sequence))[..4], [1, 2, 4, 5]);
     fixture.node.stop().await;
 }
 

@@ -4,7 +4,7 @@ use std::task::Context;
 
 use futures_util::task::noop_waker_ref;
 use kubemq_broker::limits::MAX_NAME_BYTES;
-use kubemq_broker::{CONTROL_LEVEL, Channel, SubscriberKey};
+use kubemq_broker::{CONTROL_LEVEL, Channel, Name, SubscriberKey};
 use serde_json::json;
 
 use super::tenants::{client, named_client};
@@ -184,7 +184,7 @@ async fn native_subscribers_get_committed_events_in_order_and_pass_a_trailing_ga
     }
 
     drop(new);
-    let group = SubscriberKey::group(&kubemq_broker::Name::new("new").unwrap());
+    let group = SubscriberKey::group(&Name::new("new").unwrap());
     until(&fixture.node, || fixture.topic(|topic| topic.cursor(&group)) == Some(4)).await;
     drop(last);
     fixture.node.stop().await;
@@ -242,6 +242,131 @@ async fn an_offset_is_pending_until_the_commit_and_only_a_current_member_may_sen
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_batch_with_the_sequence_of_an_aborted_one_is_stored_and_not_taken_for_its_retry() {
+    let fixture = Fixture::new(1).await;
+    let mut producer = Producer::init(&fixture.kafka, "a").await;
+    producer.send(0, &["aborted"]).await;
+    producer.end(false).await;
+
+    producer.sequences[0] = 2;
+    assert_eq!(code(producer.try_send(batch(0, &["gap"])).await), Some(ErrorCode::OutOfOrderSequenceNumber));
+
+    for _retry in 0..2 {
+        producer.sequences[0] = 0;
+        assert_eq!(producer.try_send(batch(0, &["new"])).await, Ok(1));
+    }
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delayed_batches_of_an_aborted_transaction_cannot_join_the_next_one() {
+    let fixture = Fixture::new(2).await;
+    let producer = Producer::init(&fixture.kafka, "a").await;
+    let TransactionalProducer { id, epoch, .. } = producer.identity;
+    let send_on = async |kafka: &KafkaSession, partition| {
+        let producer = Some(ProducerSequence { id, epoch, sequence: 0 });
+        let batch = ProduceBatch { producer, is_transactional: true, ..batch(partition, &["x"]) };
+        code(kafka.produce(vec![batch]).await.await.remove(0))
+    };
+    let begin = async || producer.kafka.add_partitions(&producer.identity, &[at(0)]).await.remove(0).unwrap();
+    let too_old = Some(ErrorCode::NotEnoughReplicas);
+
+    let abandoned = fixture.node.session().kafka("test");
+    let live = fixture.node.session().kafka("test");
+    begin().await;
+    assert_eq!(send_on(&abandoned, 1).await, None);
+    producer.end(false).await;
+    begin().await;
+
+    assert_eq!([send_on(&abandoned, 0).await, send_on(&abandoned, 1).await], [too_old; 2]);
+    assert_eq!([send_on(&live, 0).await, send_on(&live, 0).await], [too_old, None], "a live client retries");
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delayed_request_neither_fences_its_producer_nor_begins_a_transaction() {
+    let fixture = Fixture::new(1).await;
+    let [first, second] = [(); 2].map(|()| fixture.node.session().kafka("test"));
+    let too_old = Some(ErrorCode::CoordinatorLoadInProgress);
+    let mut producer = Producer::init(&fixture.kafka, "a").await;
+
+    assert_eq!(code(first.init_transactions(&named("a"), TIMEOUT_MS, TIMEOUT).await), too_old);
+    producer.send(0, &["x"]).await;
+    producer.end(true).await;
+
+    assert_eq!(code(second.add_group(&producer.identity, "g").await), too_old);
+    assert_eq!(fixture.kafka.read(|state| state.transactions().open_count()), 0);
+
+    assert_eq!(second.add_group(&producer.identity, "g").await, Ok(()), "a live client retries");
+    assert_eq!(Producer::init(&first, "a").await.identity.epoch, 1);
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_of_a_forgotten_producer_does_not_overtake_one_that_failed() {
+    let fixture = Fixture::new(1).await;
+    let id = fixture.kafka.new_producer_id().await.unwrap();
+    let numbered =
+        |sequence| ProduceBatch { producer: Some(ProducerSequence { id, epoch: 0, sequence }), ..batch(0, &["x"]) };
+    fixture.produce(numbered(0)).await.unwrap();
+    let forget = kubemq_broker::KafkaOperation::ForgetProducers { before: u64::MAX };
+    fixture.node.replica().submit(vec![kubemq_broker::Operation::from(forget).to_bytes()]).await.unwrap();
+
+    assert!(fixture.produce(ProduceBatch { wire_bytes: usize::MAX, ..numbered(1) }).await.is_err());
+    assert_eq!(code(fixture.produce(numbered(2)).await), Some(ErrorCode::NotEnoughReplicas));
+
+    assert_eq!([fixture.produce(numbered(1)).await, fixture.produce(numbered(2)).await], [Ok(1), Ok(2)]);
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_without_a_handshake_has_to_repeat_its_commit() {
+    let fixture = Fixture::new(1).await;
+    let mut producer = Producer::init(&fixture.kafka, "a").await;
+    producer.send(0, &["x"]).await;
+    let silent = fixture.node.session().kafka("test").on_connection(fixture.node.gateway().kafka_connection());
+
+    assert_eq!(
+        code(silent.end_transaction(&producer.identity, true).await),
+        Some(ErrorCode::CoordinatorLoadInProgress)
+    );
+    assert_eq!(silent.end_transaction(&producer.identity, true).await, Ok(()));
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delayed_offset_cannot_join_the_next_transaction() {
+    let fixture = Fixture::new(1).await;
+    let producer = Producer::init(&fixture.kafka, "a").await;
+    let outsider = Membership { group: "g".to_owned(), generation: -1, member: MemberIdentity::default() };
+    let send_on = async |kafka: &KafkaSession, offset| {
+        let offsets = vec![CommittedOffset { at: at(0), offset, metadata: String::new() }];
+        kafka.commit_in_transaction(&producer.identity, outsider.clone(), offsets).await.remove(0)
+    };
+    let committed =
+        || fixture.kafka.read(|state| state.topic("t")?.cursor(&SubscriberKey::group(&Name::new("g").unwrap())));
+
+    let abandoned = fixture.node.session().kafka("test");
+    let spare = fixture.node.session().kafka("test");
+    fixture.produce(batch(0, &["x"; 9])).await.unwrap();
+    producer.send_offset(&outsider, 1).await.unwrap();
+    producer.end(true).await;
+    producer.send_offset(&outsider, 2).await.unwrap();
+
+    assert_eq!(code(send_on(&abandoned, 1).await), Some(ErrorCode::CoordinatorLoadInProgress));
+    producer.end(true).await;
+    assert_eq!(committed(), Some(2));
+
+    producer.send_offset(&outsider, 3).await.unwrap();
+    assert_eq!(code(send_on(&spare, 4).await), Some(ErrorCode::CoordinatorLoadInProgress));
+    assert_eq!(send_on(&spare, 4).await, Ok(()), "a live client retries");
+    assert_eq!(send_on(&fixture.node.session().kafka("test"), 5).await, Ok(()));
+    producer.end(true).await;
+    assert_eq!(committed(), Some(5));
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_delayed_request_cannot_end_the_next_transaction() {
     let fixture = Fixture::new(1).await;
     let mut producer = Producer::init(&fixture.kafka, "a").await;
@@ -253,6 +378,7 @@ async fn a_delayed_request_cannot_end_the_next_transaction() {
     assert_eq!(fixture.find_committed(OffsetQuery::Latest).await, 0);
 
     assert_eq!(older.end_transaction(&producer.identity, true).await, Ok(()), "a live client retries");
+    producer.kafka = older;
     producer.send(0, &["y"]).await;
     assert_eq!(fixture.node.session().kafka("test").end_transaction(&producer.identity, true).await, Ok(()));
     fixture.node.stop().await;

@@ -1,29 +1,28 @@
 //! Lists of fields that include groups of fields, built at compile time.
 
-#![cfg_attr(not(feature = "full"), allow(unused, reason = "not every kind includes a group"))]
-
-use kubemq_connectors::Field;
+use kubemq_schema::Field;
 
 /// Builds an array of fields. `..GROUP` stands for the fields of a constant slice: `field_list![HOST, ..tls::FIELDS]`.
+#[macro_export]
 macro_rules! field_list {
     // Each step moves one item into the list of slices, and adds its length to the total.
     (@step [$($slices:expr),*] $length:expr; ..$group:expr $(, $($rest:tt)*)?) => {
-        field_list!(@step [$($slices,)* $group] $length + $group.len(); $($($rest)*)?)
+        $crate::field_list!(@step [$($slices,)* $group] $length + $group.len(); $($($rest)*)?)
     };
     (@step [$($slices:expr),*] $length:expr; $field:expr $(, $($rest:tt)*)?) => {
-        field_list!(@step [$($slices,)* &[$field]] $length + 1; $($($rest)*)?)
+        $crate::field_list!(@step [$($slices,)* &[$field]] $length + 1; $($($rest)*)?)
     };
     (@step [$($slices:expr),*] $length:expr;) => {
         $crate::fields::concat::<{ $length }>(&[$($slices),*])
     };
     ($($items:tt)+) => {
-        field_list!(@step [] 0; $($items)+)
+        $crate::field_list!(@step [] 0; $($items)+)
     };
 }
-pub(crate) use field_list;
 
 /// Concatenates slices that have `N` fields in total.
-pub(crate) const fn concat<const N: usize>(mut slices: &[&[Field]]) -> [Field; N] {
+#[must_use]
+pub const fn concat<const N: usize>(mut slices: &[&[Field]]) -> [Field; N] {
     let mut all = [Field::text("", ""); N];
     let mut unfilled = all.as_mut_slice();
 

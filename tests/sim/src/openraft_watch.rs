@@ -1,6 +1,4 @@
 //! Implements openraft's watch channel with ours, which wakes waiters in FIFO order.
-//!
-//! This is for runtimes that must replay deterministically. Production uses openraft's tokio runtime unchanged.
 
 use kubemq_runtime::sync::watch;
 use openraft::async_runtime::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
