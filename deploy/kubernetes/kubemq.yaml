@@ -6,7 +6,7 @@ metadata:
   name: kubemq
   labels: {app: kubemq}
   annotations:
-    checksum/pod: "6e67f7e8c263f7933d67d410750857a610b5fddc7e05339996c0347b444d1a2b"
+    checksum/pod: "90c669aaf571ab075a6c7f5bf3177139e42ce41e49184f4c692e10c30af6452f"
 spec:
   serviceName: kubemq
   replicas: 3
@@ -47,7 +47,7 @@ spec:
             weight: 100
       containers:
         - name: kubemq
-          image: kubemq:0.4.0
+          image: kubemq:0.5.0
           imagePullPolicy: IfNotPresent
           envFrom:
             - secretRef: {name: kubemq}
@@ -63,6 +63,8 @@ spec:
             - {name: KUBEMQ_TERMINATION_GRACE_PERIOD_SECONDS, value: "30"}
             # Commands in this container are admins through this socket. An emptyDir for it would block `kubectl drain`.
             - {name: KUBEMQ_API_SOCKET, value: /dev/shm/kubemq.sock}
+            # The root file system is read-only, and the MongoDB driver needs its `ca_cert` in a file.
+            - {name: TMPDIR, value: /dev/shm}
             - {name: CONNECTORS_SKIP_INVALID, value: "true"}
           ports:
             - {name: grpc-port, containerPort: 50000}

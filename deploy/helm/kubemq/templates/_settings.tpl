@@ -8,6 +8,9 @@
 {{- if lt $grace 1 }}
   {{- fail "terminationGracePeriodSeconds must exceed shutdownDelaySeconds by more than 10" }}
 {{- end }}
+{{- if and (gt (int .Values.replicas) 1) (eq (((.Values.config).cluster).enable | toString | lower) "false") }}
+  {{- fail "with config.cluster.enable=false, each pod would be a separate broker: remove it, or set replicas=1" }}
+{{- end }}
 envFrom:
   {{- if not $peers }}
   - secretRef: {name: {{ .Values.cluster.secretName | default $name }}}
@@ -32,6 +35,8 @@ env:
   - {name: KUBEMQ_TERMINATION_GRACE_PERIOD_SECONDS, value: "{{ min $grace 600 }}"}
   # Commands in this container are admins through this socket. An emptyDir for it would block `kubectl drain`.
   - {name: KUBEMQ_API_SOCKET, value: /dev/shm/kubemq.sock}
+  # The root file system is read-only, and the MongoDB driver needs its `ca_cert` in a file.
+  - {name: TMPDIR, value: /dev/shm}
   - {name: CONNECTORS_SKIP_INVALID, value: "true"}
   {{- if .Values.config }}
   - {name: CONFIG, value: /etc/kubemq/config.yaml}

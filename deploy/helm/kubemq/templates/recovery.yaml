@@ -68,15 +68,48 @@ spec:
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           {{- include "kubemq.containerSecurity" . | nindent 10 }}
+          env:
+            - {name: TMPDIR, value: /tmp}
           volumeMounts:
             - {name: store, mountPath: /kubemq/store}
+            - {name: scratch, mountPath: /tmp}
             {{- if and $isRestore (not $isUpload) }}
             - {name: backups, mountPath: /backups, readOnly: true}
             {{- end }}
       volumes:
         - {name: store, persistentVolumeClaim: {claimName: {{ $claim }}}}
+        - {name: scratch, emptyDir: {}}
         {{- if and $isRestore (not $isUpload) }}
         - {name: backups, persistentVolumeClaim: {claimName: {{ .Values.backup.claimName }}, readOnly: true}}
         {{- end }}
+{{- end }}
+{{- if has $recovery.action (list "restore" "recover") }}
+---
+# A rollback to this revision would run its Job again, on a working cluster. This hook always fails, and so rejects it.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-no-rollback
+  labels: {app: {{ $name }}}
+  annotations:
+    helm.sh/hook: pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  template:
+    metadata:
+      labels: {app: {{ $name }}-recovery}
+    spec:
+      restartPolicy: Never
+      {{- include "kubemq.pod" . | nindent 6 }}
+      containers:
+        - name: reject
+          {{- include "kubemq.image" . | nindent 10 }}
+          # The program prints this as an unknown command.
+          args: ["this revision would {{ $recovery.action }} the cluster again: roll back to another one"]
+          resources:
+            {{- toYaml .Values.resources | nindent 12 }}
+          {{- include "kubemq.containerSecurity" . | nindent 10 }}
 {{- end }}
 {{- end }}
