@@ -59,6 +59,17 @@ impl EventStream {
         Ok(Self { stream, buffered: Vec::new(), expected: None, last_sequence: 0 })
     }
 
+    /// Subscribes at the last event and saves that offset, because a later attempt would find another last event.
+    async fn start_at_last(remote: &Remote, subscription: &Subscription, saved: &SavedOffset) -> Result<Self, Failure> {
+        let mut events = Self::open(remote, subscription, Start::Last, true).await?;
+        events.wait(&remote.runtime.clock, REPLAY_TIMEOUT).await?;
+
+        // An empty channel is read from its start.
+        let sequence = events.buffered.first().map_or(0, |last| last.sequence.saturating_sub(1));
+        saved.reset(Offset { sequence, fingerprint: None }).await?;
+        Ok(events)
+    }
+
     /// Subscribes at a saved offset.
     async fn resume(remote: &Remote, subscription: &Subscription, saved: &SavedOffset) -> Result<Self, Failure> {
         let clock = &remote.runtime.clock;
@@ -125,14 +136,13 @@ impl StoredEvents {
         } else {
             None
         };
-        let events = match offset.as_ref().filter(|offset| offset.get().is_some()) {
-            Some(saved) => EventStream::resume(remote, subscription, saved).await?,
-            // The remote broker's offset for this client id may be another broker's, or be ahead of what was delivered.
-            // It is still better than the last event, which changes with every attempt.
-            None => {
-                let is_exact = offset.is_some() && subscription.start != Start::Last;
-                EventStream::open(remote, subscription, subscription.start, is_exact).await?
+        let events = match &offset {
+            Some(saved) if saved.get().is_some() => EventStream::resume(remote, subscription, saved).await?,
+            Some(saved) if subscription.start == Start::Last => {
+                EventStream::start_at_last(remote, subscription, saved).await?
             }
+            // The remote broker's offset for this client id may be another broker's, or be ahead of what was delivered.
+            _ => EventStream::open(remote, subscription, subscription.start, offset.is_some()).await?,
         };
         Ok(Self {
             events: tokio::sync::Mutex::new(events),

@@ -228,6 +228,30 @@ async fn brokers_with_the_same_binding_each_read_all_stored_events() {
 }
 
 #[tokio::test]
+async fn bridges_that_start_at_the_last_event_skip_none_that_another_one_has_read() {
+    let hub = Server::start().await;
+    let binding = format!(
+        "  - name: copy
+    source: {{kind: kubemq.events-store, properties: {{address: '{}', channel: sales, start_from: last}}}}
+    target: {{kind: kubemq.queue, properties: {{channel: sales}}}}
+",
+        hub.grpc()
+    );
+
+    // The first one finds the channel empty, and is down when the events arrive.
+    let mut first = Bridge::start(&binding).await;
+    Api::of(&first.server).get_when("/bindings/copy", |binding| binding["status"]["state"] == "running").await;
+    first.server.kill();
+    Client::connect(&hub.grpc()).await.store("sales", 0..10).await;
+
+    let second = Bridge::start(&binding).await;
+    assert_eq!(receive_distinct(&Client::connect(&second.server.grpc()).await, "sales", 1).await, ["9"]);
+
+    first.server.restart().await;
+    assert_eq!(receive_distinct(&Client::connect(&first.server.grpc()).await, "sales", 10).await, numbers(0..10));
+}
+
+#[tokio::test]
 async fn bridge_reads_a_channel_that_was_created_again_from_its_start() {
     let hub = Server::start().await;
     let from = Client::connect(&hub.grpc()).await;
