@@ -53,7 +53,7 @@ mod topic;
 mod transactions;
 
 pub use catalog::{Document, Documents, TOPIC_PREFIX};
-pub use channel::{Channel, Location, Lookup, Measure, MessageRange, Totals};
+pub use channel::{Channel, CutBlock, Location, Lookup, Measure, MessageRange, SizeCut, Totals};
 pub use codec::DecodeError;
 pub use copies::MessageCopy;
 pub use cursors::{CursorInfo, Start, StartRequest, SubscriberKey};

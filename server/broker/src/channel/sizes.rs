@@ -23,6 +23,32 @@ impl Measure {
     }
 }
 
+/// What a size limit removes from a channel.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SizeCut {
+    /// The last sequence to remove if the messages of a block all have its average size; 0 to remove none.
+    pub upto: u64,
+    /// Where that estimate may be wrong.
+    pub block: Option<CutBlock>,
+}
+
+/// The unpacked messages among which a size limit is reached. The state knows only their average size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CutBlock {
+    /// The sequence of the first one.
+    pub first: u64,
+    /// The sequence after the last one.
+    pub end: u64,
+    /// The max size of those that stay.
+    pub max_bytes: u64,
+}
+
+impl SizeCut {
+    pub(crate) fn at_most(self, upto: u64) -> Self {
+        Self { upto: self.upto.min(upto), ..self }
+    }
+}
+
 impl Channel {
     /// Returns the size of all messages.
     #[must_use]
@@ -37,10 +63,10 @@ impl Channel {
         if packed.bytes == 0 { bytes } else { scale(bytes, measure.of(packed), packed.bytes).min(bytes) }
     }
 
-    /// Returns the last sequence that must be removed, oldest first, so that at most `bytes` remain; 0 if none must.
+    /// Returns what must be removed, oldest first, so that at most `bytes` remain.
     /// It stops before a packed span that it would have to cut, because the sizes in there may differ widely.
     #[must_use]
-    pub fn excess_over(&self, bytes: u64) -> u64 {
+    pub fn excess_over(&self, bytes: u64) -> SizeCut {
         self.last_to_remove(1, self.waiting_bytes().saturating_sub(bytes), Measure::Original)
     }
 
@@ -70,16 +96,35 @@ impl Channel {
         packed.fold(unpacked, u64::saturating_add)
     }
 
-    /// Returns the last sequence that must be removed, starting at `from`, to free `excess` bytes; 0 if none must.
-    pub(crate) fn last_to_remove(&self, from: u64, mut excess: u64, measure: Measure) -> u64 {
-        let packed_upto =
-            self.last_packed_to_remove(from, &mut excess, measure == Measure::Stored, |size| measure.of(size));
+    /// Returns what must be removed, starting at `from`, to free `excess` bytes. It cuts no packed span.
+    pub(crate) fn last_to_remove(&self, from: u64, mut excess: u64, measure: Measure) -> SizeCut {
+        let packed_upto = self.last_packed_to_remove(from, &mut excess, false, |size| measure.of(size));
 
         let packed = self.packed_size();
         let original =
             if packed.bytes == 0 { excess } else { scale(excess, packed.bytes, measure.of(packed)).max(excess) };
 
-        packed_upto.max(self.last_unpacked_to_remove(from, original))
+        let upto = packed_upto.max(self.last_unpacked_to_remove(from, original));
+        SizeCut { upto, block: self.cut_block(from, original) }
+    }
+
+    /// Returns the sealed block or the open run in which the unpacked messages from `from` on reach `excess` bytes.
+    fn cut_block(&self, mut from: u64, mut excess: u64) -> Option<CutBlock> {
+        while excess > 0 {
+            let first = self.next_unsettled(from)?;
+            let (end, count, bytes) = self.runs.size_estimate(first)?;
+            let end = end.min(self.next);
+
+            let unsettled: u64 = self.unsettled_ranges(first, end).map(|(first, end)| end - first).sum();
+            let size = scale(bytes, unsettled, count);
+            if size >= excess {
+                return Some(CutBlock { first, end, max_bytes: size - excess });
+            }
+
+            excess -= size;
+            from = end;
+        }
+        None
     }
 
     /// Like [`Channel::last_to_remove`] among the packed events, for any figure. Lowers `excess` by what they hold.

@@ -4,17 +4,18 @@
 //! [`topic_retention`](super::topic_retention).
 //!
 //! The leader checks every ten seconds and proposes what to trim. It removes whole ranges, oldest first, and reads the
-//! log only to find the age of events.
+//! log only to find the age of events, and [their sizes](super::size_cuts) where a limit cuts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{Channel, ChannelId, KafkaOperation, Kind, Operation, PACK_LEVEL, State, TopicExcess};
+use kubemq_broker::{Channel, ChannelId, KafkaOperation, Kind, Operation, PACK_LEVEL, SizeCut, State, TopicExcess};
 use serde::{Deserialize, Serialize};
 
 use super::packing::MIN_PACK_BYTES;
 use super::shared_retention::{MemberSettings, SharedRetention};
+use super::size_cuts::SizeCuts;
 use super::topic_retention::{PartitionedTopic, follow_topic, producer_expiry};
 use crate::catalog::Catalog;
 use crate::replication::entry_times::EntryTimes;
@@ -111,11 +112,12 @@ struct RetainedChannel {
     first: u64,
     /// Whether that event is packed.
     is_packed: bool,
-    /// The last sequence that the count and size limits remove.
-    upto: u64,
-    /// What those limits must remove beyond `upto`, among packed events that only their packs can locate.
+    /// The last sequence that the count limit removes.
+    by_count: u64,
+    by_size: SizeCut,
+    /// What those two limits must remove beyond that, among packed events that only their packs can locate.
     rest: Option<PackedExcess>,
-    /// What the topic's `retention.bytes` removes. Unlike `upto`, partitions do not follow it.
+    /// What the topic's `retention.bytes` removes. Partitions follow the other limits, but not this one.
     excess: TopicExcess,
     age: Option<Duration>,
     has_size_limit: bool,
@@ -147,18 +149,18 @@ impl PackedExcess {
 impl RetainedChannel {
     fn new(channel: &Channel, limits: RetentionLimits, excess: Option<TopicExcess>) -> Option<Self> {
         let first = channel.first_sequence()?;
-        let by_number = limits.events.map_or(0, |events| channel.excess_over_count(events));
-        let by_size = limits.bytes.map_or(0, |bytes| channel.excess_over(bytes));
+        let by_count = limits.events.map_or(0, |events| channel.excess_over_count(events));
+        let by_size = limits.bytes.map(|bytes| channel.excess_over(bytes)).unwrap_or_default();
         let excess = excess.unwrap_or_default();
         let is_packed = first < channel.first_unpacked();
-        let upto = by_number.max(by_size);
-        let rest = PackedExcess::after(channel, limits, upto);
+        let rest = PackedExcess::after(channel, limits, by_count.max(by_size.upto));
 
         Some(Self {
             id: channel.id(),
             first,
             is_packed,
-            upto,
+            by_count,
+            by_size,
             rest,
             excess,
             age: limits.age,
@@ -168,11 +170,12 @@ impl RetainedChannel {
 
     /// Returns the last sequence that the count and size limits remove. In doubt, it removes less.
     async fn last_over_limits(&self, replica: &Replica) -> u64 {
-        let Some(PackedExcess { count, bytes, compacted }) = self.rest else { return self.upto };
-        let exact = Box::pin(replica.packs().last_to_remove(self.id, self.upto, count, bytes)).await;
+        let upto = self.by_count.max(self.by_size.upto);
+        let Some(PackedExcess { count, bytes, compacted }) = self.rest else { return upto };
+        let exact = Box::pin(replica.packs().last_to_remove(self.id, upto, count, bytes)).await;
 
         let compacted_now = replica.dispatcher().read(|state| state.channel_by_id(self.id).map(Channel::compacted));
-        exact.ok().filter(|_| compacted_now == Some(compacted)).unwrap_or(self.upto)
+        exact.ok().filter(|_| compacted_now == Some(compacted)).unwrap_or(upto)
     }
 }
 
@@ -195,8 +198,9 @@ pub(crate) async fn enforce_retention(replica: Replica, mut shared: SharedRetent
 pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, oldest: &mut OldestEvents) {
     let limits_for = |name: &str, config: &TopicConfig| retention.topic_limits(name, config);
     let will_pack = |topic: ChannelId| replica.packing().will_pack(topic);
-    let retained = replica.dispatcher().read(|state| retained_channels(state, limits_for, will_pack));
+    let mut retained = replica.dispatcher().read(|state| retained_channels(state, limits_for, will_pack));
     oldest.retain_only(&retained);
+    Box::pin(oldest.correct_size_cuts(replica, &mut retained)).await;
 
     let mut trims = Vec::new();
     for channel in &retained {
@@ -204,7 +208,7 @@ pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, 
             tracing::warn!(channel = channel.id.0, %error, "could not read the age of stored events; age-based retention of this channel will be retried");
             0
         });
-        let mut upto = channel.excess.from_start.max(by_age);
+        let mut upto = channel.excess.from_start.upto.max(by_age);
         let over_limits = channel.last_over_limits(replica).await;
         // If the index cannot be read, the topic keeps its events too, so that the next check finds them again.
         if over_limits >= channel.first
@@ -255,9 +259,9 @@ async fn trim_operations(replica: &Replica, trims: Vec<(ChannelId, u64)>, retain
     }
 
     let from_start = furthest.into_iter().map(|(channel, upto)| (channel, upto, Operation::Trim { channel, upto }));
-    let after_split = retained.iter().filter(|it| it.excess.after_split > 0).map(|it| {
-        let upto = it.excess.after_split;
-        (it.id, upto, KafkaOperation::TrimAfterSplit { topic: it.id, upto }.into())
+    let after_split = retained.iter().filter_map(|it| {
+        let upto = it.excess.last_after_split()?;
+        Some((it.id, upto, KafkaOperation::TrimAfterSplit { topic: it.id, upto }.into()))
     });
     let all: Vec<(ChannelId, u64, Operation)> = from_start.chain(after_split).collect();
 
@@ -323,6 +327,7 @@ pub(crate) struct OldestEvents {
     /// The last result of [`PartitionedTopic::last_unheld`] for each topic.
     unheld: BTreeMap<ChannelId, (PartitionedTopic, u64)>,
     times: EntryTimes,
+    size_cuts: SizeCuts,
 }
 
 impl OldestEvents {
@@ -330,6 +335,16 @@ impl OldestEvents {
         let ids: BTreeSet<ChannelId> = retained.iter().map(|channel| channel.id).collect();
         self.entries.retain(|id, _| ids.contains(id));
         self.packed_times.retain(|id, _| ids.contains(id));
+    }
+
+    async fn correct_size_cuts(&mut self, replica: &Replica, retained: &mut [RetainedChannel]) {
+        self.size_cuts.begin_check();
+
+        for channel in retained {
+            for cut in [&mut channel.by_size, &mut channel.excess.from_start, &mut channel.excess.after_split] {
+                self.size_cuts.correct(replica, channel.id, cut).await;
+            }
+        }
     }
 
     /// Returns the sequence of the last event that is too old, or 0 if there is none.
@@ -421,7 +436,7 @@ mod tests {
         let _applied = state.apply(1, 1, &[batch]);
         let defaults = RetentionLimits { age: None, events: Some(1), bytes: None };
         let retained = retained_channels(&state, |_, _| defaults, |_| false);
-        assert_eq!((retained[0].upto, retained[0].age), (2, Some(AUDIT_RETENTION)));
+        assert_eq!((retained[0].by_size.upto, retained[0].age), (2, Some(AUDIT_RETENTION)));
     }
 
     fn subscribe(client: &str, from: EventsStoreType) -> Subscribe {

@@ -3,20 +3,30 @@
 //! The records from before the split belong to partition 0, but only the topic's channel indexes them. They count
 //! against the limit of that partition alone. While they remain, the channel is trimmed after them, which leaves a gap.
 
-use crate::channel::{Channel, Measure, Removed};
+use crate::channel::{Channel, Measure, Removed, SizeCut};
 use crate::effect::{OperationError, Outcome};
 use crate::levels::CLIENT_LEVEL;
 use crate::name::ChannelId;
 use crate::state::{ApplyContext, State};
 use crate::topic::Layout;
 
-/// The last sequences that a size limit removes from a topic's channel; 0 where it removes nothing.
+/// What a size limit removes from a topic's channel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TopicExcess {
     /// For an [`Operation::Trim`](crate::Operation::Trim).
-    pub from_start: u64,
+    pub from_start: SizeCut,
     /// For a [`KafkaOperation::TrimAfterSplit`](crate::KafkaOperation::TrimAfterSplit).
-    pub after_split: u64,
+    pub after_split: SizeCut,
+    /// The first event that it would remove, if it is possible at all.
+    first_after_split: Option<u64>,
+}
+
+impl TopicExcess {
+    /// Returns the last sequence to remove after the split, unless there is nothing to remove.
+    #[must_use]
+    pub fn last_after_split(&self) -> Option<u64> {
+        (self.first_after_split? <= self.after_split.upto).then_some(self.after_split.upto)
+    }
 }
 
 /// The size of the records from before the split.
@@ -56,19 +66,19 @@ impl State {
         let with_unsplit = self.partition(topic, 0).filter(|partition| partition.extents().count() > 1);
         let (Some(partition), Layout::Partitioned { split, .. }) = (with_unsplit, topic.layout()) else {
             let excess = topic.measure(Measure::Stored).saturating_sub(combined_bytes);
-            return TopicExcess { from_start: last_to_remove(1, excess), after_split: 0 };
+            return TopicExcess { from_start: last_to_remove(1, excess), ..TopicExcess::default() };
         };
 
         let unsplit = UnsplitSize::of(topic, *split);
         let allowed = partition_bytes.saturating_sub(partition.channel().measure(Measure::Stored));
-        let from_start = last_to_remove(1, unsplit.certain.saturating_sub(allowed)).min(split - 1);
+        let from_start = last_to_remove(1, unsplit.certain.saturating_sub(allowed)).at_most(split - 1);
 
         let later_bytes = topic.measure(Measure::Stored).saturating_sub(unsplit.estimated);
-        let upto = last_to_remove(*split, later_bytes.saturating_sub(combined_bytes)).min(max_gap_end(topic));
-        let removes_any = topic.next_retained(*split).is_some_and(|first| first <= upto);
-        let is_supported = self.documents.level() >= CLIENT_LEVEL;
+        let after_split =
+            last_to_remove(*split, later_bytes.saturating_sub(combined_bytes)).at_most(max_gap_end(topic));
+        let first_after_split = topic.next_retained(*split).filter(|_| self.documents.level() >= CLIENT_LEVEL);
 
-        TopicExcess { from_start, after_split: if removes_any && is_supported { upto } else { 0 } }
+        TopicExcess { from_start, after_split, first_after_split }
     }
 
     pub(super) fn trim_after_split(

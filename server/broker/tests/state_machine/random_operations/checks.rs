@@ -180,7 +180,7 @@ fn check_reading(channel: &kubemq_broker::Channel, expected: &model::Channel) {
             remaining -= message.size;
             upto = message.sequence;
         }
-        assert_eq!(channel.excess_over(bytes), upto, "excess over {bytes} of {all}");
+        assert_eq!(channel.excess_over(bytes).upto, upto, "excess over {bytes} of {all}");
     }
     let is_contiguous = expected.messages.iter().zip(1..).all(|(message, offset)| {
         message.copy.is_none() && message.sequence == expected.stored + offset - expected.messages.len() as u64

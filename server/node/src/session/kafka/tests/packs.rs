@@ -289,9 +289,12 @@ async fn the_byte_limit_of_a_topic_measures_packs_and_a_native_one_measures_even
     assert_eq!(fixture.enforce_retention().await, 4_000, "the unpacked ones count as if they compressed alike");
 
     fixture.pack().await;
-    let half = fixture.topic(|topic| topic.packed_size().stored) / 2;
-    fixture.kafka.replace_topic_config("t", &pairs(&[("retention.bytes", &half.to_string())]), false).await.unwrap();
-    assert!((1_900..=2_000).contains(&fixture.enforce_retention().await));
+    let quarter = fixture.topic(|topic| topic.packed_size().stored) / 4;
+    for (limit, kept) in [(3 * quarter, 4_000), (quarter, 2_000)] {
+        let config = pairs(&[("retention.bytes", &limit.to_string())]);
+        fixture.kafka.replace_topic_config("t", &config, false).await.unwrap();
+        assert_eq!(fixture.enforce_retention().await, kept, "only packs that are wholly beyond the limit go");
+    }
 
     let bytes = fixture.topic(|topic| topic.waiting_bytes() / topic.waiting()) * 500;
     fixture.node.replica().rules().set_file_rules(vec![rule("t", &serde_json::json!({"maxBytes": bytes}))]);

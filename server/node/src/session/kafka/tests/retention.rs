@@ -94,6 +94,28 @@ async fn the_byte_limit_applies_to_each_partition_and_the_topic_follows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_size_limit_removes_no_small_events_for_the_large_ones_before_them() {
+    let large = "x".repeat(20_000);
+    let values = [vec![large.as_str(); 4], vec!["small"; 96]].concat();
+
+    // One batch is one run. Single records fill a block of runs.
+    for (batch_size, is_rule) in [(100, true), (1, true), (100, false), (1, false)] {
+        let rules = Vec::from_iter(is_rule.then(|| rule("t", &json!({"maxBytes": 30_000}))));
+        let config = Vec::from_iter((!is_rule).then_some(("retention.bytes", "30000")));
+        let fixture = Fixture::with(Options { rules, pack_after: None, ..options() }, 1, &config).await;
+        for values in values.chunks(batch_size) {
+            fixture.produce(batch(0, values)).await.unwrap();
+        }
+        assert_eq!(fixture.enforce_retention().await, 1 + 96, "batches of {batch_size}, rule: {is_rule}");
+
+        fixture.produce(batch(0, &[&large])).await.unwrap();
+        assert_eq!(fixture.enforce_retention().await, 96 + 1, "batches of {batch_size}, rule: {is_rule}");
+        assert_eq!(fixture.contents(0).await[0], "small");
+        fixture.node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_pattern_that_matches_a_topic_applies_to_its_partitions() {
     // `*.b` matches `a.b`, but not the name `a.b~1`.
     let rules = vec![rule("*.b", &json!({"maxMessages": 2, "filters": {"g": {"tags.order": "wanted"}}}))];
