@@ -8,7 +8,7 @@
 {{- if lt $grace 1 }}
   {{- fail "terminationGracePeriodSeconds must exceed shutdownDelaySeconds by more than 10" }}
 {{- end }}
-{{- if and (gt (int .Values.replicas) 1) (eq (((.Values.config).cluster).enable | toString | lower) "false") }}
+{{- if and (gt (int .Values.replicas) 1) (has (((.Values.config).cluster).enable | toString | trim | lower) (list "false" "f" "0" "no" "off")) }}
   {{- fail "with config.cluster.enable=false, each pod would be a separate broker: remove it, or set replicas=1" }}
 {{- end }}
 envFrom:

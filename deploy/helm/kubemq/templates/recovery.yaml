@@ -99,7 +99,7 @@ spec:
   backoffLimit: 0
   template:
     metadata:
-      labels: {app: {{ $name }}-recovery}
+      labels: {app: {{ $name }}-no-rollback}
     spec:
       restartPolicy: Never
       {{- include "kubemq.pod" . | nindent 6 }}
