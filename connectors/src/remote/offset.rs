@@ -14,6 +14,8 @@ use crate::{Failure, Message};
 const SAVE_INTERVAL: Duration = Duration::from_millis(250);
 /// How much of an event's body goes into its fingerprint.
 const FINGERPRINT_BODY_BYTES: usize = 256;
+/// Marks a saved fingerprint as that of the next event. Earlier releases then ignore it.
+const NEXT_PREFIX: &str = "next:";
 
 /// The last processed event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,6 +24,8 @@ pub(super) struct Offset {
     pub(super) sequence: u64,
     /// Tells it from the event with the same sequence in a broker that was set up again; `None` if it is unknown.
     pub(super) fingerprint: Option<u64>,
+    /// Until an event is processed, the fingerprint of the first one to process.
+    pub(super) next_fingerprint: Option<u64>,
 }
 
 impl Offset {
@@ -31,7 +35,19 @@ impl Offset {
         // FNV-1a, because the value is stored and the standard hasher may change.
         let hash = bytes
             .fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3));
-        Self { sequence: event.sequence, fingerprint: Some(hash) }
+        Self { sequence: event.sequence, fingerprint: Some(hash), next_fingerprint: None }
+    }
+
+    /// Returns the offset at which this event is the first to process.
+    pub(super) fn before(event: &Message) -> Self {
+        let next_fingerprint = Self::of(event).fingerprint;
+
+        Self { sequence: event.sequence.saturating_sub(1), fingerprint: None, next_fingerprint }
+    }
+
+    /// Returns the sequence of the event that shows whether the channel is still the same.
+    pub(super) fn known_sequence(self) -> u64 {
+        self.sequence + u64::from(self.next_fingerprint.is_some())
     }
 }
 
@@ -49,7 +65,8 @@ pub(super) struct SavedOffset {
 impl SavedOffset {
     pub(super) async fn load(value: Box<dyn SavedValue>) -> Result<Self, Failure> {
         let offset = value.load().await?.and_then(|Content { body, metadata }| {
-            Some(Offset { sequence: body.parse().ok()?, fingerprint: metadata.parse().ok() })
+            let next_fingerprint = metadata.strip_prefix(NEXT_PREFIX).and_then(|it| it.parse().ok());
+            Some(Offset { sequence: body.parse().ok()?, fingerprint: metadata.parse().ok(), next_fingerprint })
         });
         Ok(Self { value, current: Mutex::new(offset), saved: offset.into(), next_save: Instant::now().into() })
     }
@@ -84,7 +101,8 @@ impl SavedOffset {
     pub(super) async fn flush(&self) -> Result<(), Failure> {
         let mut saved = self.saved.lock().await;
         let Some(offset) = self.get().filter(|offset| Some(*offset) != *saved) else { return Ok(()) };
-        let metadata = offset.fingerprint.map(|fingerprint| fingerprint.to_string()).unwrap_or_default();
+        let next = offset.next_fingerprint.map(|fingerprint| format!("{NEXT_PREFIX}{fingerprint}"));
+        let metadata = offset.fingerprint.map(|fingerprint| fingerprint.to_string()).or(next).unwrap_or_default();
         self.value.save(Content { body: offset.sequence.to_string(), metadata }).await?;
         *saved = Some(offset);
         Ok(())
@@ -107,7 +125,7 @@ mod tests {
     }
 
     fn at(sequence: u64) -> Offset {
-        Offset { sequence, fingerprint: Some(9) }
+        Offset { sequence, fingerprint: Some(9), next_fingerprint: None }
     }
 
     #[tokio::test(start_paused = true)]

@@ -65,8 +65,7 @@ impl EventStream {
         events.wait(&remote.runtime.clock, REPLAY_TIMEOUT).await?;
 
         // An empty channel is read from its start.
-        let sequence = events.buffered.first().map_or(0, |last| last.sequence.saturating_sub(1));
-        saved.reset(Offset { sequence, fingerprint: None }).await?;
+        saved.reset(events.buffered.first().map(Offset::before).unwrap_or_default()).await?;
         Ok(events)
     }
 
@@ -74,7 +73,7 @@ impl EventStream {
     async fn resume(remote: &Remote, subscription: &Subscription, saved: &SavedOffset) -> Result<Self, Failure> {
         let clock = &remote.runtime.clock;
         if let Some(offset) = saved.get().filter(|offset| offset.sequence > 0) {
-            let mut events = Self::open(remote, subscription, Start::Sequence(offset.sequence), true).await?;
+            let mut events = Self::open(remote, subscription, Start::Sequence(offset.known_sequence()), true).await?;
             events.expected = Some(offset);
             let is_same_broker = if events.wait(clock, REPLAY_TIMEOUT).await? {
                 events.skip_expected()
@@ -82,7 +81,7 @@ impl EventStream {
                 // The event has expired, or the broker has not got that far. Its last event tells which.
                 let mut last = Self::open(remote, subscription, Start::Last, true).await?;
                 last.wait(clock, REPLAY_TIMEOUT).await?;
-                last.buffered.first().is_none_or(|last| last.sequence >= offset.sequence)
+                last.buffered.first().is_none_or(|last| last.sequence >= offset.known_sequence())
             };
             if is_same_broker {
                 return Ok(events);
@@ -116,13 +115,15 @@ impl EventStream {
 
     /// Drops the first event if it is the one at the saved offset. Returns false if it contradicts that offset.
     fn skip_expected(&mut self) -> bool {
-        let (Some(expected), Some(first)) = (self.expected, self.buffered.first().map(Offset::of)) else { return true };
-        let is_expected = first == expected || first.sequence == expected.sequence && expected.fingerprint.is_none();
-        if is_expected {
+        let (Some(expected), Some(first)) = (self.expected, self.buffered.first()) else { return true };
+        let has_fingerprint = expected.fingerprint.or(expected.next_fingerprint).is_some();
+
+        if Offset::of(first) == expected || first.sequence == expected.sequence && !has_fingerprint {
             self.buffered.remove(0);
-        } else if first.sequence <= expected.sequence {
+        } else if first.sequence <= expected.known_sequence() && Offset::before(first) != expected {
             return false;
         }
+
         self.expected = None;
         true
     }
@@ -181,11 +182,12 @@ impl StoredConsumer for StoredEvents {
             }
             return Err(Failure::unavailable("the remote channel went back to an earlier sequence"));
         }
-        if let (Some(offset), Some(first)) = (&self.offset, events.buffered.first().map(|first| first.sequence)) {
-            // Save the start offset, so that a restart before the first settlement resumes at this event.
-            if offset.get().is_none() {
-                offset.reset(Offset { sequence: first.saturating_sub(1), fingerprint: None }).await?;
-            }
+        // Save the start offset, so that a restart before the first settlement resumes at this event.
+        if let (Some(offset), Some(first)) = (&self.offset, events.buffered.first().map(Offset::before))
+            && events.last_sequence == 0
+            && offset.get().is_none_or(|saved| saved.sequence == 0)
+        {
+            offset.reset(first).await?;
         }
         let received = std::mem::take(&mut events.buffered);
         events.last_sequence = received.last().map_or(events.last_sequence, |last| last.sequence);

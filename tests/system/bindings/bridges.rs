@@ -18,8 +18,10 @@ use kubemq_tests::pubsub::{event, executed, request};
 use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, sleep, wait_until};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use super::wait_for_bodies;
 use crate::servers::line::FaultProxy;
 
 const PATTERNS: [&str; 5] = ["queue", "events", "events-store", "command", "query"];
@@ -252,6 +254,37 @@ async fn bridges_that_start_at_the_last_event_skip_none_that_another_one_has_rea
 }
 
 #[tokio::test]
+async fn bridge_that_has_delivered_nothing_notices_whether_its_channel_was_created_again() {
+    for is_created_again in [false, true] {
+        let hub = Server::start().await;
+        let from = Client::connect(&hub.grpc()).await;
+        from.store("sales", 0..10).await;
+
+        let mut site = Server::start().await;
+        let api = Api::of(&site);
+        api.ok("PUT", "/rules/queues/out", &json!({"spec": {"maxMessages": 1}})).await;
+        site.fill("out", &["full"]).await;
+
+        let properties = json!({"address": hub.grpc(), "channel": "sales", "start_from": "last"});
+        let source = json!({"kind": "kubemq.events-store", "properties": properties});
+        let target = json!({"kind": "kubemq.queue", "properties": {"channel": "out"}});
+        api.ok("PUT", "/bindings/copy", &json!({"spec": {"source": source, "target": target}})).await;
+        api.get_when("/bindings/copy", |binding| binding["status"]["state"] == "waiting").await;
+        site.kill();
+
+        if is_created_again {
+            assert!(Api::of(&hub).call("DELETE", "/channels/events_store/sales", &Value::Null).await.status < 300);
+        }
+        from.store("sales", 100..120).await;
+        site.restart().await;
+        Api::of(&site).ok("PUT", "/rules/queues/out", &json!({"spec": {"maxMessages": 2}})).await;
+
+        let first = if is_created_again { "100" } else { "9" };
+        wait_for_bodies(&Api::of(&site), "out", &["full", first]).await;
+    }
+}
+
+#[tokio::test]
 async fn bridge_reads_a_channel_that_was_created_again_from_its_start() {
     let hub = Server::start().await;
     let from = Client::connect(&hub.grpc()).await;
@@ -267,7 +300,7 @@ async fn bridge_reads_a_channel_that_was_created_again_from_its_start() {
     from.store("sales", 0..10).await;
     receive_distinct(&to, "sales", 10).await;
 
-    assert!(Api::of(&hub).call("DELETE", "/channels/events_store/sales", &serde_json::Value::Null).await.status < 300);
+    assert!(Api::of(&hub).call("DELETE", "/channels/events_store/sales", &Value::Null).await.status < 300);
     from.store("sales", 100..103).await;
     assert_eq!(receive_distinct(&to, "sales", 3).await, numbers(100..103));
 
