@@ -30,6 +30,8 @@ pub struct SizeCut {
     pub upto: u64,
     /// Where that estimate may be wrong.
     pub block: Option<CutBlock>,
+    /// The last sequence that may be removed, whatever the sizes are.
+    max_upto: u64,
 }
 
 /// The unpacked messages among which a size limit is reached. The state knows only their average size.
@@ -44,8 +46,13 @@ pub struct CutBlock {
 }
 
 impl SizeCut {
-    pub(crate) fn at_most(self, upto: u64) -> Self {
-        Self { upto: self.upto.min(upto), ..self }
+    /// Replaces the estimate, once the messages of the block are measured.
+    pub fn correct(&mut self, upto: u64) {
+        self.upto = upto.min(self.max_upto);
+    }
+
+    pub(crate) fn at_most(self, max_upto: u64) -> Self {
+        Self { upto: self.upto.min(max_upto), max_upto, ..self }
     }
 }
 
@@ -57,7 +64,8 @@ impl Channel {
     }
 
     /// Returns what unpacked messages with a size of `bytes` count.
-    pub(crate) fn measure_unpacked(&self, bytes: u64, measure: Measure) -> u64 {
+    #[must_use]
+    pub fn measure_unpacked(&self, bytes: u64, measure: Measure) -> u64 {
         let packed = self.packed_size();
 
         if packed.bytes == 0 { bytes } else { scale(bytes, measure.of(packed), packed.bytes).min(bytes) }
@@ -105,26 +113,32 @@ impl Channel {
             if packed.bytes == 0 { excess } else { scale(excess, packed.bytes, measure.of(packed)).max(excess) };
 
         let upto = packed_upto.max(self.last_unpacked_to_remove(from, original));
-        SizeCut { upto, block: self.cut_block(from, original) }
+        SizeCut { upto, block: self.cut_block(from, original), max_upto: u64::MAX }
     }
 
     /// Returns the sealed block or the open run in which the unpacked messages from `from` on reach `excess` bytes.
     fn cut_block(&self, mut from: u64, mut excess: u64) -> Option<CutBlock> {
         while excess > 0 {
-            let first = self.next_unsettled(from)?;
-            let (end, count, bytes) = self.runs.size_estimate(first)?;
-            let end = end.min(self.next);
-
-            let unsettled: u64 = self.unsettled_ranges(first, end).map(|(first, end)| end - first).sum();
-            let size = scale(bytes, unsettled, count);
-            if size >= excess {
-                return Some(CutBlock { first, end, max_bytes: size - excess });
+            let block = self.unpacked_block(from)?;
+            if block.max_bytes >= excess {
+                return Some(CutBlock { max_bytes: block.max_bytes - excess, ..block });
             }
 
-            excess -= size;
-            from = end;
+            excess -= block.max_bytes;
+            from = block.end;
         }
         None
+    }
+
+    /// Returns the first sealed block or open run from `from` on, with its estimated size.
+    #[must_use]
+    pub fn unpacked_block(&self, from: u64) -> Option<CutBlock> {
+        let first = self.next_unsettled(from)?;
+        let (end, count, bytes) = self.runs.size_estimate(first)?;
+        let end = end.min(self.next);
+
+        let unsettled: u64 = self.unsettled_ranges(first, end).map(|(first, end)| end - first).sum();
+        Some(CutBlock { first, end, max_bytes: scale(bytes, unsettled, count) })
     }
 
     /// Like [`Channel::last_to_remove`] among the packed events, for any figure. Lowers `excess` by what they hold.

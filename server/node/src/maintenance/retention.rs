@@ -10,12 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{Channel, ChannelId, KafkaOperation, Kind, Operation, PACK_LEVEL, SizeCut, State, TopicExcess};
+use kubemq_broker::{
+    Channel, ChannelId, CutBlock, KafkaOperation, Kind, Measure, Operation, PACK_LEVEL, SizeCut, State, TopicExcess,
+};
 use serde::{Deserialize, Serialize};
 
 use super::packing::MIN_PACK_BYTES;
 use super::shared_retention::{MemberSettings, SharedRetention};
-use super::size_cuts::SizeCuts;
+use super::size_cuts::{SizeCuts, block_after_packs};
 use super::topic_retention::{PartitionedTopic, follow_topic, producer_expiry};
 use crate::catalog::Catalog;
 use crate::replication::entry_times::EntryTimes;
@@ -27,6 +29,9 @@ use crate::types::wildcard;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The backoff while a member has not published its settings.
 const UNKNOWN_SETTINGS_BACKOFF: Duration = Duration::from_millis(500);
+
+/// So many bytes of unpacked events do not count toward `retention.bytes`, because their compressed size is unknown.
+const MAX_UNCOUNTED_BYTES: u64 = 64 << 20;
 
 /// How long the records of the audit trail are kept.
 const AUDIT_RETENTION: Duration = Duration::from_secs(90 * 24 * 3600);
@@ -120,7 +125,8 @@ struct RetainedChannel {
     /// What the topic's `retention.bytes` removes. Partitions follow the other limits, but not this one.
     excess: TopicExcess,
     age: Option<Duration>,
-    has_size_limit: bool,
+    /// What must be measured before the size limit removes packed events.
+    block_after_packs: Option<CutBlock>,
 }
 
 struct PackedExcess {
@@ -147,8 +153,12 @@ impl PackedExcess {
 }
 
 impl RetainedChannel {
-    fn new(channel: &Channel, limits: RetentionLimits, excess: Option<TopicExcess>) -> Option<Self> {
+    fn new(channel: &Channel, limits: RetentionLimits, excess: Option<TopicExcess>, cuts: &SizeCuts) -> Option<Self> {
         let first = channel.first_sequence()?;
+        let block_after_packs = limits.bytes.and_then(|limit| block_after_packs(channel, limit));
+        let limits =
+            RetentionLimits { bytes: limits.bytes.map(|limit| cuts.corrected_limit(channel, limit)), ..limits };
+
         let by_count = limits.events.map_or(0, |events| channel.excess_over_count(events));
         let by_size = limits.bytes.map(|bytes| channel.excess_over(bytes)).unwrap_or_default();
         let excess = excess.unwrap_or_default();
@@ -164,7 +174,7 @@ impl RetainedChannel {
             rest,
             excess,
             age: limits.age,
-            has_size_limit: limits.bytes.is_some(),
+            block_after_packs,
         })
     }
 
@@ -196,11 +206,8 @@ pub(crate) async fn enforce_retention(replica: Replica, mut shared: SharedRetent
 
 /// Removes what has exceeded its limits by now.
 pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, oldest: &mut OldestEvents) {
-    let limits_for = |name: &str, config: &TopicConfig| retention.topic_limits(name, config);
-    let will_pack = |topic: ChannelId| replica.packing().will_pack(topic);
-    let mut retained = replica.dispatcher().read(|state| retained_channels(state, limits_for, will_pack));
+    let retained = Box::pin(measure_channels(replica, retention, &mut oldest.size_cuts)).await;
     oldest.retain_only(&retained);
-    Box::pin(oldest.correct_size_cuts(replica, &mut retained)).await;
 
     let mut trims = Vec::new();
     for channel in &retained {
@@ -251,6 +258,33 @@ pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, 
     }
 }
 
+/// Returns what each channel must drop, by the measured sizes of its events.
+async fn measure_channels(replica: &Replica, retention: &MemberSettings, cuts: &mut SizeCuts) -> Vec<RetainedChannel> {
+    let limits_for = |name: &str, config: &TopicConfig| retention.topic_limits(name, config);
+    let will_pack = |topic: ChannelId| replica.packing().will_pack(topic);
+    let read =
+        |cuts: &SizeCuts| replica.dispatcher().read(|state| retained_channels(state, limits_for, will_pack, cuts));
+
+    cuts.begin_check();
+    let mut retained = read(cuts);
+
+    let blocks: Vec<(ChannelId, CutBlock)> =
+        retained.iter().filter_map(|it| Some((it.id, it.block_after_packs?))).collect();
+    if !blocks.is_empty() {
+        for (channel, block) in blocks {
+            cuts.measure(replica, channel, block).await;
+        }
+        retained = read(cuts);
+    }
+
+    for channel in &mut retained {
+        for cut in [&mut channel.by_size, &mut channel.excess.from_start, &mut channel.excess.after_split] {
+            cuts.correct(replica, channel.id, cut).await;
+        }
+    }
+    retained
+}
+
 /// Returns the operations that trim each channel once. A channel whose packs cannot be read now is left for the next check.
 async fn trim_operations(replica: &Replica, trims: Vec<(ChannelId, u64)>, retained: &[RetainedChannel]) -> Vec<Bytes> {
     let mut furthest = BTreeMap::new();
@@ -265,10 +299,9 @@ async fn trim_operations(replica: &Replica, trims: Vec<(ChannelId, u64)>, retain
     });
     let all: Vec<(ChannelId, u64, Operation)> = from_start.chain(after_split).collect();
 
-    let sized: BTreeSet<ChannelId> = retained.iter().filter(|it| it.has_size_limit).map(|it| it.id).collect();
     let mut operations = Vec::new();
     for (channel, upto, trim) in all {
-        if let Ok(preparation) = Box::pin(replica.packs().prepare_trim(channel, upto, sized.contains(&channel))).await {
+        if let Ok(preparation) = Box::pin(replica.packs().prepare_trim(channel, upto)).await {
             operations.extend(preparation.into_iter().chain([trim]).map(|operation| operation.to_bytes()));
         }
     }
@@ -279,29 +312,40 @@ fn retained_channels(
     state: &State,
     limits_for: impl Fn(&str, &TopicConfig) -> RetentionLimits,
     will_pack: impl Fn(ChannelId) -> bool,
+    cuts: &SizeCuts,
 ) -> Vec<RetainedChannel> {
     let mut retained = Vec::new();
     for channel in state.channels(Kind::EventsStore) {
         let (config, _) = TopicConfig::read(state.documents(), channel.name());
         let limits = limits_for(channel.name(), &config);
         let partition_bytes = config.max_partition_bytes().flatten();
-        // The limit measures packs, and only one of full size shows how much space the events will take.
-        let awaits_pack = |own: &Channel| {
-            let is_unmeasured = own.packed_size().bytes < MIN_PACK_BYTES && own.unpacked_bytes() >= MIN_PACK_BYTES;
-            is_unmeasured && state.documents().level() >= PACK_LEVEL && will_pack(channel.id())
-        };
-        let excess_of =
-            |own: &Channel| partition_bytes.filter(|_| !awaits_pack(own)).map(|bytes| state.topic_excess(own, bytes));
-        retained.extend(RetainedChannel::new(channel, limits, excess_of(channel)));
+        let will_pack = || state.documents().level() >= PACK_LEVEL && will_pack(channel.id());
+        let excess_of = |own: &Channel| partition_bytes.map(|limit| topic_excess(state, own, limit, will_pack()));
+        retained.extend(RetainedChannel::new(channel, limits, excess_of(channel), cuts));
 
         let by_age = RetentionLimits { age: limits.age, ..RetentionLimits::default() };
         let partitions = state.partition_channels(channel);
-        retained
-            .extend(partitions.filter_map(|partition| RetainedChannel::new(partition, by_age, excess_of(partition))));
+        retained.extend(
+            partitions.filter_map(|partition| RetainedChannel::new(partition, by_age, excess_of(partition), cuts)),
+        );
     }
 
-    retained.extend(state.audit_trail().and_then(|trail| RetainedChannel::new(trail, AUDIT_LIMITS, None)));
+    retained.extend(state.audit_trail().and_then(|trail| RetainedChannel::new(trail, AUDIT_LIMITS, None, cuts)));
     retained
+}
+
+/// Returns what `retention.bytes` removes from the channel of a topic or of a partition.
+fn topic_excess(state: &State, channel: &Channel, limit: u64, will_pack: bool) -> TopicExcess {
+    let fills_a_pack = channel.unpacked_bytes() >= MIN_PACK_BYTES;
+
+    // The limit measures packs, and only one of full size shows how much space the events will take.
+    if will_pack && fills_a_pack && channel.packed_size().bytes < MIN_PACK_BYTES {
+        return TopicExcess::default();
+    }
+
+    let is_estimated = fills_a_pack && channel.packed_sequences().is_some();
+    let uncounted = if is_estimated { channel.unpacked_bytes().min(MAX_UNCOUNTED_BYTES) } else { 0 };
+    state.topic_excess(channel, limit.saturating_add(channel.measure_unpacked(uncounted, Measure::Stored)))
 }
 
 /// Returns the operations that remove stale subscriber offsets.
@@ -335,16 +379,6 @@ impl OldestEvents {
         let ids: BTreeSet<ChannelId> = retained.iter().map(|channel| channel.id).collect();
         self.entries.retain(|id, _| ids.contains(id));
         self.packed_times.retain(|id, _| ids.contains(id));
-    }
-
-    async fn correct_size_cuts(&mut self, replica: &Replica, retained: &mut [RetainedChannel]) {
-        self.size_cuts.begin_check();
-
-        for channel in retained {
-            for cut in [&mut channel.by_size, &mut channel.excess.from_start, &mut channel.excess.after_split] {
-                self.size_cuts.correct(replica, channel.id, cut).await;
-            }
-        }
     }
 
     /// Returns the sequence of the last event that is too old, or 0 if there is none.
@@ -435,7 +469,7 @@ mod tests {
         let mut state = State::default();
         let _applied = state.apply(1, 1, &[batch]);
         let defaults = RetentionLimits { age: None, events: Some(1), bytes: None };
-        let retained = retained_channels(&state, |_, _| defaults, |_| false);
+        let retained = retained_channels(&state, |_, _| defaults, |_| false, &SizeCuts::default());
         assert_eq!((retained[0].by_size.upto, retained[0].age), (2, Some(AUDIT_RETENTION)));
     }
 

@@ -381,7 +381,8 @@ fn ranges_of(channel: &Channel, mut sequences: Range<u64>, mut bytes: u64) -> Lo
         let count = u64::from(range.count).min(sequences.end - range.first_sequence).min(bytes.div_ceil(each));
         sequences.start = range.first_sequence + count;
         bytes = bytes.saturating_sub(count * each);
-        ranges.push(MessageRange { count: u16::try_from(count).unwrap_or(range.count), bytes: count * each, ..range });
+        let size = range.bytes.min(count * each);
+        ranges.push(MessageRange { count: u16::try_from(count).unwrap_or(range.count), bytes: size, ..range });
     }
     Lookup::Found(ranges)
 }

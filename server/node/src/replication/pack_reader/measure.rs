@@ -7,20 +7,16 @@ use crate::replication::replica::Unavailable;
 
 impl PackReader<'_> {
     /// Returns the operation that must precede a trim up to `upto`, so that the channel's count stays exact where
-    /// compaction has left gaps. With `keeps_size`, and in any channel that was compacted, its size stays exact too.
-    /// That takes reading the trimmed events.
-    pub(crate) async fn prepare_trim(
-        self,
-        channel: ChannelId,
-        upto: u64,
-        keeps_size: bool,
-    ) -> Result<Option<Operation>, Unavailable> {
+    /// compaction has left gaps. Its size stays exact too, which takes reading the trimmed events.
+    pub(crate) async fn prepare_trim(self, channel: ChannelId, upto: u64) -> Result<Option<Operation>, Unavailable> {
         let at = upto.saturating_add(1);
-        let Some((_, (Some((span, held)), compacted))) = self.read(channel, |it| (it.span_cut_by(at), it.compacted()))
+        let Some((owner, (Some((span, held)), compacted))) =
+            self.read(channel, |it| (it.span_cut_by(at), it.compacted()))
         else {
             return Ok(None);
         };
-        if !keeps_size && compacted == 0 && held >= span.end - span.start {
+        // The size limit of a partition removes only whole spans, so it does not depend on the size of the first one.
+        if owner.partition.is_some() && compacted == 0 && held >= span.end - span.start {
             return Ok(None);
         }
 

@@ -103,7 +103,7 @@ impl KafkaSession {
 
         let mut trims = Vec::new();
         for (channel, upto) in ends {
-            let preparation = Box::pin(self.replica().packs().prepare_trim(channel, upto, false)).await;
+            let preparation = Box::pin(self.replica().packs().prepare_trim(channel, upto)).await;
             trims.extend(preparation.map_err(|error| super::storage_error(&error))?);
             trims.push(Operation::Trim { channel, upto });
         }

@@ -286,7 +286,9 @@ async fn the_byte_limit_of_a_topic_measures_packs_and_a_native_one_measures_even
     assert_eq!(fixture.enforce_retention().await, 2_000, "it waits for the first pack");
     fixture.pack().await;
     fixture.fill(0, 2_000).await;
-    assert_eq!(fixture.enforce_retention().await, 4_000, "the unpacked ones count as if they compressed alike");
+    let small = pairs(&[("retention.bytes", "100")]);
+    fixture.kafka.replace_topic_config("t", &small, false).await.unwrap();
+    assert_eq!(fixture.enforce_retention().await, 4_000, "the unpacked ones may compress far better");
 
     fixture.pack().await;
     let quarter = fixture.topic(|topic| topic.packed_size().stored) / 4;

@@ -116,6 +116,30 @@ async fn a_size_limit_removes_no_small_events_for_the_large_ones_before_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_size_limit_removes_all_the_large_events_that_exceed_it() {
+    let rules = vec![rule("t", &json!({"maxBytes": 30_000}))];
+    let fixture = Fixture::with(Options { rules, pack_after: None, ..options() }, 1, &[]).await;
+    let large = "x".repeat(20_000);
+
+    fixture.produce(batch(0, &[vec!["small"; 96], vec![large.as_str(); 4]].concat())).await.unwrap();
+    assert_eq!(fixture.enforce_retention().await, 1);
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_events_do_not_count_toward_a_size_limit_on_packed_ones() {
+    let fixture = Fixture::new(1).await;
+    let large = "x".repeat(100_000);
+    fixture.produce(batch(0, &[vec![large.as_str(); 4], vec!["small"; 96]].concat())).await.unwrap();
+    fixture.pack().await;
+    fixture.kafka.delete_records(&at(0), 4).await.unwrap();
+
+    fixture.node.replica().rules().set_file_rules(vec![rule("t", &json!({"maxBytes": 30_000}))]);
+    assert_eq!(fixture.enforce_retention().await, 96);
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_pattern_that_matches_a_topic_applies_to_its_partitions() {
     // `*.b` matches `a.b`, but not the name `a.b~1`.
     let rules = vec![rule("*.b", &json!({"maxMessages": 2, "filters": {"g": {"tags.order": "wanted"}}}))];
