@@ -86,9 +86,9 @@ impl Producers {
         self.last_id
     }
 
-    /// Returns whether the next batch may have any sequence, because its producer's state may have been forgotten.
+    /// Returns whether the next batch may skip sequences: after an abort, or if its producer may have been forgotten.
     pub(crate) fn accepts_any_sequence(&self, key: ProducerKey) -> bool {
-        key.producer <= self.highest_forgotten && !self.table.states.contains_key(&key)
+        self.table.states.get(&key).map_or(key.producer <= self.highest_forgotten, ProducerState::is_after_abort)
     }
 
     /// Checks a batch of `count` records. If it is a retry, returns the batch that was stored.

@@ -39,7 +39,7 @@ pub struct RequestOrigin {
 pub struct OffsetSender {
     /// The producer.
     pub producer: ProducerEpoch,
-    /// It must follow the producer's last offset.
+    /// It must follow the producer's last offset and its last abort.
     pub origin: RequestOrigin,
 }
 

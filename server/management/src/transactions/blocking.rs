@@ -82,8 +82,11 @@ pub fn offset_blockers(session: &Session) -> Vec<(Blocker, String)> {
 /// Returns the topics of a transaction's offsets, each with one of their groups.
 fn pending_groups(state: &State, open: &OpenTransaction) -> BTreeMap<Arc<str>, String> {
     let mut groups = BTreeMap::new();
-    for (topic, _, group) in open.offsets() {
-        if let Some(topic) = state.topic_by_id(topic) {
+    for (topic, partition, group) in open.offsets() {
+        // An ordinary commit replaces a pending offset.
+        if let Some(topic) = state.topic_by_id(topic)
+            && state.partition(topic, partition).is_some_and(|it| it.channel().has_pending_offset(group))
+        {
             groups.entry(Arc::clone(topic.name())).or_insert_with(|| group.to_owned());
         }
     }

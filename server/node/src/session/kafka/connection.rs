@@ -7,17 +7,12 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use kubemq_broker::{BatchId, ChannelId, RequestOrigin, State};
-use kubemq_runtime::Instant;
+use kubemq_broker::{RequestOrigin, State};
 use parking_lot::Mutex;
 
-use super::first_batches::FirstBatches;
+use super::unconfirmed::{BatchKey, Unconfirmed};
 use crate::session::Gateway;
-
-/// A rejected batch that has not been retried for this long gives way to another one.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What is known about the age of a connection's requests.
 #[derive(Clone)]
@@ -31,23 +26,7 @@ struct ConnectionState {
     accepted: u64,
     /// A log entry that was applied before the client sent its next request.
     applied: AtomicU64,
-    rejected: Mutex<Option<RejectedBatch>>,
-    first_batches: Mutex<FirstBatches>,
-}
-
-/// A batch of an idempotent producer, and where it goes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct BatchKey {
-    pub(super) topic: ChannelId,
-    pub(super) partition: u16,
-    pub(super) id: BatchId,
-}
-
-struct RejectedBatch {
-    key: BatchKey,
-    /// The last log entry that was applied before the response.
-    applied: u64,
-    time: Instant,
+    unconfirmed: Mutex<Unconfirmed>,
 }
 
 impl Gateway {
@@ -58,8 +37,7 @@ impl Gateway {
             id: OnceLock::new(),
             accepted: last_applied(self),
             applied: AtomicU64::new(0),
-            rejected: Mutex::default(),
-            first_batches: Mutex::default(),
+            unconfirmed: Mutex::default(),
         }))
     }
 }
@@ -87,35 +65,38 @@ impl KafkaConnection {
         RequestOrigin { applied: origin.applied.max(self.0.accepted), ..origin }
     }
 
-    /// See [`FirstBatches::admit`].
-    pub(super) fn admit_first_batch(&self, gateway: &Gateway, key: BatchKey) -> bool {
-        self.0.first_batches.lock().admit(key, gateway.runtime().clock.now())
-    }
-
     /// Call this before a response that the client waits for before it sends more.
     pub fn renew(&self, gateway: &Gateway) {
         self.0.applied.fetch_max(last_applied(gateway), Ordering::Relaxed);
     }
 
-    /// Call this before a batch is rejected as too old. Clients pipeline batches, so only the retry of this batch is known
-    /// to be newer than the response.
-    pub(super) fn expect_retry(&self, gateway: &Gateway, key: BatchKey) {
-        let applied = last_applied(gateway);
-        let time = gateway.runtime().clock.now();
+    /// Registers a batch that has arrived. Returns whether no earlier one is unconfirmed.
+    pub(super) fn add_batch(&self, gateway: &Gateway, key: BatchKey) -> bool {
+        let now = gateway.runtime().clock.now();
+        let mut unconfirmed = self.0.unconfirmed.lock();
 
-        let mut rejected = self.0.rejected.lock();
-        if rejected.as_ref().is_none_or(|earlier| time.since(earlier.time) >= RETRY_TIMEOUT) {
-            *rejected = Some(RejectedBatch { key, applied, time });
+        if let Some(applied) = unconfirmed.add(key, now) {
+            self.0.applied.fetch_max(applied, Ordering::Relaxed);
         }
+        unconfirmed.is_first(key, now)
     }
 
-    /// Returns a log entry that was applied before the client sent a batch, which may be the expected retry.
-    pub(super) fn applied_before(&self, key: BatchKey) -> u64 {
-        if let Some(retried) = self.0.rejected.lock().take_if(|rejected| rejected.key == key) {
-            self.0.applied.fetch_max(retried.applied, Ordering::Relaxed);
-        }
+    /// Call this before the client is asked to retry a batch. Clients pipeline batches, so only the retry of this batch is
+    /// known to be newer than the response.
+    pub(super) fn expect_retry(&self, gateway: &Gateway, key: BatchKey) {
+        let applied = last_applied(gateway);
 
-        self.0.applied.load(Ordering::Relaxed)
+        self.0.unconfirmed.lock().reject(key, applied);
+    }
+
+    /// See [`Unconfirmed::follows_rejected`].
+    pub(super) fn follows_rejected(&self, gateway: &Gateway, key: BatchKey) -> bool {
+        self.0.unconfirmed.lock().follows_rejected(key, gateway.runtime().clock.now())
+    }
+
+    /// See [`Unconfirmed::confirm`].
+    pub(super) fn confirm(&self, key: BatchKey) {
+        self.0.unconfirmed.lock().confirm(key);
     }
 }
 

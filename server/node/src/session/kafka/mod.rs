@@ -11,7 +11,6 @@ mod connection;
 mod disk;
 mod epochs;
 mod fetch;
-mod first_batches;
 mod groups;
 mod max_timestamp;
 mod offsets;
@@ -23,6 +22,7 @@ mod search;
 mod tests;
 mod transaction_list;
 mod transactions;
+mod unconfirmed;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

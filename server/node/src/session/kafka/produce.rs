@@ -13,7 +13,8 @@ use kubemq_broker::{
 use kubemq_proto::kafka::{Placement, encode_event, placement};
 use kubemq_runtime::UnixNanos;
 
-use super::connection::{BatchKey, KafkaConnection};
+use super::connection::KafkaConnection;
+use super::unconfirmed::BatchKey;
 use super::{KafkaSession, locate, parts, signed, timestamp_of, unknown_partition};
 use crate::replication::outbox::LeaderScope;
 use crate::session::notices::Rejected;
@@ -28,6 +29,7 @@ use crate::types::traffic::{Side, TrafficRow};
 pub const MAX_STORED_BATCH_BYTES: usize = 64 << 20;
 /// Every client retries it, and knows that the batch was not stored.
 const RETRY: ErrorCode = ErrorCode::NotEnoughReplicas;
+const EARLIER_BATCH_MISSING: &str = "an earlier batch is not stored yet; retry";
 /// About how much an event adds to the key and the value of its record.
 const EVENT_OVERHEAD_BYTES: usize = 64;
 
@@ -48,7 +50,7 @@ struct SubmittedBatch {
     row: Arc<TrafficRow>,
     log_start_offset: i64,
     is_log_append_time: bool,
-    /// `None` outside a transaction.
+    /// `None` unless the producer is idempotent.
     origin: Option<(KafkaConnection, BatchKey)>,
 }
 
@@ -122,16 +124,18 @@ impl KafkaSession {
     /// Rejects a batch that could overtake an earlier one. Call it before anything else can fail that one.
     fn check_order(&self, batch: &ProduceBatch) -> KafkaResult<()> {
         let Some(Ok(id)) = batch.producer.map(batch_id) else { return Ok(()) };
-        let unchecked = self.read(|state| {
-            let at = locate(state, &batch.to).ok()?;
-            let key = BatchKey { topic: at.topic.id(), partition: at.number, id };
-            state.accepts_any_sequence(key.topic, key.partition, id.producer).then_some(key)
-        });
+        let located = self.read(|state| locate(state, &batch.to).map(|at| (at.topic.id(), at.number)));
+        let Ok((topic, partition)) = located else { return Ok(()) };
 
-        match unchecked.is_none_or(|key| self.connection.admit_first_batch(self.gateway(), key)) {
-            true => Ok(()),
-            false => Err(RETRY.because("an earlier batch is not stored yet; retry")),
+        // Every batch is registered, because this node may learn only later of an abort that came before it.
+        let key = BatchKey::new(topic, partition, id);
+        let is_first = self.connection.add_batch(self.gateway(), key);
+        if is_first || !self.read(|state| state.accepts_any_sequence(topic, partition, id.producer)) {
+            return Ok(());
         }
+
+        self.connection.expect_retry(self.gateway(), key);
+        Err(RETRY.because(EARLIER_BATCH_MISSING))
     }
 
     fn submit(&self, batch: &ProduceBatch) -> KafkaResult<SubmittedBatch> {
@@ -157,8 +161,8 @@ impl KafkaSession {
             self.check_id(|state| state.transactions().of_producer(id.producer))?;
         }
 
-        let key = id.filter(|_| is_transactional).map(|id| BatchKey { topic, partition, id });
-        let applied = key.map_or(0, |key| self.connection.applied_before(key));
+        let key = id.map(|id| BatchKey::new(topic, partition, id));
+        let applied = if is_transactional { self.connection.origin(self.gateway()).applied } else { 0 };
         let codec = batch.codec.filter(|_| self.replica().documents().borrow().level() >= CLIENT_LEVEL);
         let head = Append { topic, partition, count: 0, timestamp_ms: None, id, codec, is_transactional, applied };
         let mut operations = Vec::with_capacity(batch.records.len() + batch.records.len().div_ceil(MAX_APPEND_RECORDS));
@@ -279,15 +283,28 @@ fn count_rejected(gateway: &Gateway, records: usize) {
 }
 
 impl SubmittedBatch {
+    /// Fails with [`RETRY`] if the batch was rejected for a reason that its retry removes.
+    fn check_retry(&self, gateway: &Gateway, outcomes: &[Outcome]) -> KafkaResult<()> {
+        let Some((connection, key)) = &self.origin else { return Ok(()) };
+        let Some(Outcome::Rejected(error)) = outcomes.first() else { return Ok(()) };
+
+        let reason = match error {
+            OperationError::OlderConnection => "the batch may be older than the last abort; retry",
+            // librdkafka would fail the transaction for a gap that this node has caused.
+            OperationError::OutOfOrderSequence if connection.follows_rejected(gateway, *key) => EARLIER_BATCH_MISSING,
+            _ => return Ok(()),
+        };
+
+        connection.expect_retry(gateway, *key);
+        Err(RETRY.because(reason))
+    }
+
     fn finish(&self, gateway: &Gateway, outcomes: Result<Vec<Outcome>, Unavailable>) -> KafkaResult<Appended> {
         let parts::Stored { base_offset, time, is_new } = match outcomes {
-            Ok(outcomes) if outcomes.first() == Some(&Outcome::Rejected(OperationError::OlderConnection)) => {
-                if let Some((connection, key)) = &self.origin {
-                    connection.expect_retry(gateway, *key);
-                }
-                return Err(RETRY.because("the batch may be older than the last abort; retry"));
+            Ok(outcomes) => {
+                self.check_retry(gateway, &outcomes)?;
+                parts::combine(&outcomes)?
             }
-            Ok(outcomes) => parts::combine(&outcomes)?,
             // If the first of several parts found no leader, a later one may still have been stored.
             Err(Unavailable::NotLeader) if self.records <= MAX_APPEND_RECORDS => {
                 return Err(ErrorCode::NotLeaderOrFollower.because("the cluster has no leader"));
@@ -295,6 +312,9 @@ impl SubmittedBatch {
             Err(_) => return Err(ErrorCode::RequestTimedOut.because(Unavailable::Unknown.to_string())),
         };
 
+        if let Some((connection, key)) = &self.origin {
+            connection.confirm(*key);
+        }
         if is_new {
             let stored_at = UnixNanos(gateway.replica().offset().to_wall_time(time));
             self.row.add(self.records as u64, self.bytes as u64, stored_at);

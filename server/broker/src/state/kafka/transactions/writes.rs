@@ -62,7 +62,12 @@ impl State {
     ) -> Result<Outcome, OperationError> {
         self.documents.require(TRANSACTION_LEVEL)?;
         let open = self.open_transaction(producer)?;
-        self.transactions().check(producer)?.last_offset.check_next(origin)?;
+        let owner = self.transactions().check(producer)?;
+        owner.last_offset.check_next(origin)?;
+        // A producer may abort while its offset is still on the way.
+        if origin.applied < owner.last_abort {
+            owner.last_end.check_next(origin)?;
+        }
 
         let key = (topic, partition, Box::from(group.as_str()));
         if open.offsets.len() >= MAX_TRANSACTION_OFFSETS && !open.offsets.contains(&key) {

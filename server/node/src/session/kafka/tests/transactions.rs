@@ -284,6 +284,56 @@ async fn delayed_batches_of_an_aborted_transaction_cannot_join_the_next_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_batch_after_an_abort_overtakes_one_that_has_to_be_retried() {
+    let fixture = Fixture::new(3).await;
+    let older = fixture.node.session().kafka("test");
+    let mut producer = Producer::init(&fixture.kafka, "a").await;
+    producer.send(0, &["aborted"; 5]).await;
+    producer.end(false).await;
+    producer.kafka.add_partitions(&producer.identity, &[at(0)]).await.remove(0).unwrap();
+
+    let TransactionalProducer { id, epoch, .. } = producer.identity;
+    let send = async |partition, sequence| {
+        let producer = Some(ProducerSequence { id, epoch, sequence });
+        let batch = ProduceBatch { producer, is_transactional: true, ..batch(partition, &["x"]) };
+        code(older.produce(vec![batch]).await.await.remove(0))
+    };
+    let retry = Some(ErrorCode::NotEnoughReplicas);
+
+    assert_eq!([send(0, 0).await, send(1, 0).await, send(2, 0).await], [retry; 3]);
+    assert_eq!(send(2, 0).await, None, "the retry of any batch shows that the client is live");
+
+    // Partition 0 would accept any aborted sequence, and partition 1 would report a gap.
+    for partition in [0, 1] {
+        assert_eq!(send(partition, 1).await, retry);
+        assert_eq!([send(partition, 0).await, send(partition, 1).await], [None; 2]);
+        assert_eq!(send(partition, 9).await, Some(ErrorCode::OutOfOrderSequenceNumber));
+    }
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn packed_events_do_not_give_way_to_the_overstated_rest_of_their_block() {
+    let fixture = Fixture::new(1).await;
+    let large = "x".repeat(200_000);
+    fixture.produce(batch(0, &[large.as_str(); 4])).await.unwrap();
+    fixture.fill(0, 100).await;
+
+    // The transaction makes the pack end within a sealed block.
+    let mut producer = Producer::init(&fixture.kafka, "a").await;
+    for _ in 0..70 {
+        producer.send(0, &["small"]).await;
+    }
+    fixture.node.replica().rules().set_file_rules(vec![rule("t", &json!({"maxBytes": 100_000}))]);
+    assert_eq!(fixture.enforce_retention().await, 170);
+
+    fixture.pack().await;
+    assert_eq!(fixture.topic(Channel::unpacked_count), 70);
+    assert_eq!(fixture.enforce_retention().await, 170);
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_delayed_request_neither_fences_its_producer_nor_begins_a_transaction() {
     let fixture = Fixture::new(1).await;
     let [first, second] = [(); 2].map(|()| fixture.node.session().kafka("test"));
@@ -361,6 +411,15 @@ async fn a_delayed_offset_cannot_join_the_next_transaction() {
     assert_eq!(code(send_on(&spare, 4).await), Some(ErrorCode::CoordinatorLoadInProgress));
     assert_eq!(send_on(&spare, 4).await, Ok(()), "a live client retries");
     assert_eq!(send_on(&fixture.node.session().kafka("test"), 5).await, Ok(()));
+    producer.end(true).await;
+    assert_eq!(committed(), Some(5));
+
+    // The producer aborts before any copy of its offset has arrived.
+    let slow = fixture.node.session().kafka("test");
+    producer.kafka.add_group(&producer.identity, "g").await.unwrap();
+    producer.end(false).await;
+    producer.kafka.add_group(&producer.identity, "g").await.unwrap();
+    assert_eq!(code(send_on(&slow, 9).await), Some(ErrorCode::CoordinatorLoadInProgress));
     producer.end(true).await;
     assert_eq!(committed(), Some(5));
     fixture.node.stop().await;
