@@ -37,6 +37,10 @@ type Api = KubemqClient<Channel>;
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of leadership changes.
 const ELECTIONS: u64 = 30;
+/// How long a transfer may take before it is retried.
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Longer than the interval of the health checks. If they find node 1 without a leader for 5 s, its receives fail.
+const LONG_TERM: Duration = Duration::from_millis(700);
 
 async fn start(id: u64, network: &MemoryNetwork) -> Node {
     let runtime = Runtime::real();
@@ -100,6 +104,8 @@ fn timeout_for(elections: u64) -> Duration {
 async fn try_to_move_leadership(nodes: [&Node; 2], runtime: &Runtime, times: u64) {
     let clock = &runtime.clock;
     let from = nodes[0].raft().status().term;
+    let mut long_term_due = clock.now();
+
     loop {
         let [first, second] = nodes.map(|node| node.raft().status());
         if first.term >= from + times && first.is_leader() {
@@ -111,9 +117,14 @@ async fn try_to_move_leadership(nodes: [&Node; 2], runtime: &Runtime, times: u64
         }
         // A failed transfer is retried, but only after it has had time to complete.
         let mut status = to.raft().watch();
-        clock.timeout(Duration::from_secs(2), status.wait_for(|status| status.is_leader())).await.ok();
+        clock.timeout(TRANSFER_TIMEOUT, status.wait_for(|status| status.is_leader())).await.ok();
         // Long enough for waiting operations to complete between transfers.
         clock.sleep(Duration::from_millis(if to.id() == 1 { 100 } else { 20 })).await;
+
+        if clock.now() >= long_term_due && nodes[0].raft().status().is_leader() {
+            clock.sleep(LONG_TERM).await;
+            long_term_due = clock.now() + LONG_TERM;
+        }
     }
 }
 
@@ -464,7 +475,7 @@ async fn read_pubsub(mut api: Api, subscribed: mpsc::Sender<()>, mut last: watch
     while last.borrow().is_none_or(|last| expected < last) {
         let event = tokio::select! {
             biased;
-            _ = last.changed() => continue,
+            Ok(()) = last.changed() => continue,
             event = next(&mut events, "the subscription to events") => event,
         };
         assert_eq!(number(&event.body), expected, "pub/sub events need no leader");
@@ -482,7 +493,7 @@ async fn read_stored(mut api: Api, mut wanted: watch::Receiver<Option<BTreeSet<u
     while !wanted.borrow().as_ref().is_some_and(|wanted| wanted.iter().all(|number| read.contains_key(number))) {
         let event = tokio::select! {
             biased;
-            _ = wanted.changed() => continue,
+            Ok(()) = wanted.changed() => continue,
             event = next(&mut events, "the subscription to stored events") => event,
         };
         let this = (event.sequence, number(&event.body));

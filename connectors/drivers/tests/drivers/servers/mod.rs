@@ -103,15 +103,30 @@ impl Process {
 
     /// Makes the server read its configuration again, with SIGHUP. Returns once it has logged `confirmation`.
     pub async fn reload(&self, confirmation: &str) {
-        let count = || std::fs::read_to_string(&self.log).expect("the log is readable").matches(confirmation).count();
-        let before = count();
+        let before = self.count_in_log(confirmation);
         let child = self.child.as_ref().expect("the server is running");
-        run(Command::new("kill").args(["-HUP", &child.id().to_string()]));
         let deadline = Instant::now() + START_TIMEOUT;
-        while count() == before {
+
+        // A server may drop a signal that arrives while it is still handling the one before.
+        while self.count_in_log(confirmation) == before {
             assert!(Instant::now() < deadline, "the server has not logged `{confirmation}`");
+            run(Command::new("kill").args(["-HUP", &child.id().to_string()]));
+            sleep(Duration::from_millis(500)).await;
+        }
+    }
+
+    /// Waits until the server has logged this text.
+    pub async fn wait_for_log(&self, text: &str) {
+        let deadline = Instant::now() + START_TIMEOUT;
+
+        while self.count_in_log(text) == 0 {
+            assert!(Instant::now() < deadline, "the server has not logged `{text}`");
             sleep(Duration::from_millis(20)).await;
         }
+    }
+
+    fn count_in_log(&self, text: &str) -> usize {
+        std::fs::read_to_string(&self.log).expect("the log is readable").matches(text).count()
     }
 
     /// Creates or removes a file in the server's folder, which the Java brokers take as the switch of a fault.

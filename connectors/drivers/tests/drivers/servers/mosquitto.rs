@@ -56,6 +56,9 @@ impl Mosquitto {
     /// Takes from `tester` the right to publish, or gives it back.
     pub async fn set_read_only(&self, is_read_only: bool) {
         Self::write_rights(self.folder.path(), if is_read_only { "read" } else { "readwrite" });
+
+        // It listens before it handles signals.
+        self.process.wait_for_log(" running").await;
         self.process.reload("Reloading config").await;
     }
 
