@@ -299,6 +299,12 @@ pub trait Broker: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Returns the id of a channel of stored events, which changes when the channel is deleted and created again. Only the
+    /// local broker knows it.
+    fn events_store_id(&self, _channel: &str) -> Option<u64> {
+        None
+    }
+
     /// Like [`send`](Broker::send), with the `Idempotency-Key` of the HTTP request that became the message, or an
     /// empty key. Returns whether the channel's `dedupBy` rule took it for a duplicate, which only the local broker reports.
     ///

@@ -372,6 +372,9 @@ impl Worker {
         match pattern {
             Pattern::Queue | Pattern::EventsStore => {
                 let consumer: Arc<dyn StoredConsumer> = broker.open(pattern, &subscription).await?.into();
+                if pattern == Pattern::EventsStore {
+                    self.save_channel_id(values).await?;
+                }
                 self.state.source_opened();
                 let fetching = match pattern {
                     Pattern::Queue => Fetching {

@@ -38,18 +38,29 @@ async fn a_paused_binding_gets_the_events_of_a_channel_that_was_created_again() 
     let server = Server::start().await;
     let api = Api::of(&server);
     let client = Client::connect(&server.grpc()).await;
-    let spec = json!({"source": endpoint("events-store", "orders"), "target": endpoint("queue", "copies")});
-    api.ok("PUT", "/bindings/copy", &json!({"spec": spec})).await;
-    client.store("orders", [1]).await;
-    wait_for_bodies(&api, "copies", &["1"]).await;
 
-    server.manage(&["bindings", "pause", "copy"]).await;
-    api.get_when("/bindings/copy", |binding| binding["status"]["state"] == "paused").await;
-    assert!(api.call("DELETE", "/channels/events_store/orders", &Value::Null).await.status < 300);
-    client.store("orders", [2]).await;
-    server.manage(&["bindings", "resume", "copy"]).await;
+    for (name, start_from) in [("new", "new"), ("last", "last"), ("sequence", "sequence:2")] {
+        let path = format!("/bindings/{name}");
+        let source = json!({"kind": "kubemq.events-store", "properties": {"channel": name, "start_from": start_from}});
+        client.store(name, [0]).await;
+        api.ok("PUT", &path, &json!({"spec": {"source": source, "target": endpoint("queue", name)}})).await;
+        if name == "last" {
+            wait_for_bodies(&api, name, &["0"]).await;
+        }
 
-    wait_for_bodies(&api, "copies", &["1", "2"]).await;
+        let mut expected = if name == "last" { vec!["0", "1"] } else { vec!["1"] };
+        client.store(name, [1]).await;
+        wait_for_bodies(&api, name, &expected).await;
+
+        server.manage(&["bindings", "pause", name]).await;
+        api.get_when(&path, |binding| binding["status"]["state"] == "paused").await;
+        assert!(api.call("DELETE", &format!("/channels/events_store/{name}"), &Value::Null).await.status < 300);
+        client.store(name, [2, 3]).await;
+        server.manage(&["bindings", "resume", name]).await;
+
+        expected.extend(["2", "3"]);
+        wait_for_bodies(&api, name, &expected).await;
+    }
 }
 
 #[tokio::test]

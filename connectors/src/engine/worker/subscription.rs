@@ -8,6 +8,10 @@ use crate::broker::{Pattern, Start, Subscription};
 use crate::saved_value::{Content, SavedValue, ValueKey};
 use crate::{Failure, Values, runtime};
 
+/// The suffixes of the names of a source's saved values.
+const DEFINITION_TIME: &str = "start";
+const CHANNEL_ID: &str = "id";
+
 impl Worker {
     /// Returns the subscription of the source with this index.
     pub(super) async fn subscription(&self, index: usize, pattern: Pattern) -> Result<Subscription, Failure> {
@@ -30,6 +34,9 @@ impl Worker {
 
     async fn start(&self, values: &Values) -> Result<Start, Failure> {
         let start = parse_start(values.text("start_from"))?;
+        if self.is_local(values) && is_within_channel(start) && self.is_channel_replaced(values).await? {
+            return Ok(Start::First);
+        }
         let Some(seconds_before) = seconds_before_definition(start) else { return Ok(start) };
 
         // In this broker, the time counts only once the offset is gone, as it is after the channel was deleted.
@@ -42,6 +49,31 @@ impl Worker {
         // An age does not depend on the other broker's clock. It is rounded up, with time for the call to get there.
         let age = Duration::from_nanos(runtime::wall().0.saturating_sub(defined_at));
         Ok(Start::Ago(seconds_before.saturating_add(age.as_secs() + 2)))
+    }
+
+    /// Returns whether the channel in which this `start_from` was applied has been deleted. All events of its successor
+    /// are new to the binding.
+    async fn is_channel_replaced(&self, values: &Values) -> Result<bool, Failure> {
+        let Some(saved) = self.saved(values, CHANNEL_ID).load().await? else { return Ok(false) };
+        let id = self.local_client().events_store_id(values.text("channel"));
+
+        Ok(saved.metadata == values.text("start_from") && saved.body.parse().ok() != id)
+    }
+
+    /// Saves in which channel a source of stored events has applied its `start_from`.
+    pub(super) async fn save_channel_id(&self, values: &Values) -> Result<(), Failure> {
+        let start_from = values.text("start_from");
+        if !self.is_local(values) || !is_within_channel(parse_start(start_from)?) {
+            return Ok(());
+        }
+        let Some(id) = self.local_client().events_store_id(values.text("channel")) else { return Ok(()) };
+
+        let saved = self.saved(values, CHANNEL_ID);
+        let content = Content { body: id.to_string(), metadata: start_from.to_owned() };
+        if saved.load().await?.as_ref() != Some(&content) {
+            saved.save(content).await?;
+        }
+        Ok(())
     }
 
     /// See [`Engine::save_start`](crate::Engine::save_start).
@@ -67,7 +99,7 @@ impl Worker {
     }
 
     async fn defined_at(&self, values: &Values) -> Result<Option<u64>, Failure> {
-        Ok(self.definition_time(values).load().await?.and_then(|content| content.body.parse().ok()))
+        Ok(self.saved(values, DEFINITION_TIME).load().await?.and_then(|content| content.body.parse().ok()))
     }
 
     /// Returns when a source was defined. Unless that is known, it saves `since` or the current time.
@@ -77,19 +109,24 @@ impl Worker {
         }
 
         let time = since.unwrap_or_else(|| runtime::wall().0);
-        self.definition_time(values).save(Content { body: time.to_string(), metadata: String::new() }).await?;
+        self.saved(values, DEFINITION_TIME).save(Content { body: time.to_string(), metadata: String::new() }).await?;
         Ok(time)
     }
 
-    /// Returns the saved time at which a source was defined. No channel has a space in its name.
-    fn definition_time(&self, values: &Values) -> Box<dyn SavedValue> {
-        let name = format!("{} start", values.text("channel"));
+    /// Returns one of a source's saved values. No channel has a space in its name.
+    fn saved(&self, values: &Values, suffix: &str) -> Box<dyn SavedValue> {
+        let name = format!("{} {suffix}", values.text("channel"));
         self.local_broker.saved_value(ValueKey {
             binding: &self.binding.name,
             address: values.text("address"),
             name: &name,
         })
     }
+}
+
+/// Returns whether a start is a position in the channel as the first subscription found it.
+fn is_within_channel(start: Start) -> bool {
+    matches!(start, Start::Last | Start::Sequence(_) | Start::Ago(_))
 }
 
 /// Returns how long before the binding's definition a source starts, if its start depends on that time.

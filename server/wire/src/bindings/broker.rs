@@ -286,6 +286,11 @@ impl Broker for Client {
         self.session.create_offset(&self.subscriber(subscription), position).await.map_err(classify_stored)
     }
 
+    fn events_store_id(&self, channel: &str) -> Option<u64> {
+        let dispatcher = self.session.gateway().replica().dispatcher();
+        dispatcher.read(|state| Some(state.channel(Pattern::EventsStore, channel)?.id().0))
+    }
+
     async fn subscribe(
         &self,
         pattern: Pattern,
