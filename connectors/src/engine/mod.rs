@@ -108,7 +108,8 @@ impl Engine {
     }
 
     /// Saves where a binding's sources with `start_from: new` start, unless that is known already: now, or at `since`, in
-    /// nanoseconds since the Unix epoch. The binding need not run here.
+    /// nanoseconds since the Unix epoch. For the other starts, it saves which channel they refer to. The binding need not
+    /// run here.
     pub fn save_start(&self, binding: &Binding, since: Option<u64>) -> BoxFuture<'static, Result<(), crate::Failure>> {
         let worker = Worker::new(binding.clone(), Arc::clone(&self.local_broker));
         Box::pin(async move { worker.save_start(since).await })

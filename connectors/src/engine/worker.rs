@@ -372,9 +372,7 @@ impl Worker {
         match pattern {
             Pattern::Queue | Pattern::EventsStore => {
                 let consumer: Arc<dyn StoredConsumer> = broker.open(pattern, &subscription).await?.into();
-                if pattern == Pattern::EventsStore {
-                    self.save_channel_id(values).await?;
-                }
+                self.record_subscription(index).await;
                 self.state.source_opened();
                 let fetching = match pattern {
                     Pattern::Queue => Fetching {

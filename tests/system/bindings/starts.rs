@@ -64,6 +64,33 @@ async fn a_paused_binding_gets_the_events_of_a_channel_that_was_created_again() 
 }
 
 #[tokio::test]
+async fn sources_that_were_changed_during_a_pause_get_the_events_of_a_channel_that_was_created_again() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    let client = Client::connect(&server.grpc()).await;
+    let target = endpoint("queue", "copies");
+    let spec = json!({"source": endpoint("events-store", "orders"), "target": target});
+    api.ok("PUT", "/bindings/copy", &json!({"spec": spec})).await;
+    client.store("orders", [1]).await;
+    wait_for_bodies(&api, "copies", &["1"]).await;
+
+    server.manage(&["bindings", "pause", "copy"]).await;
+    api.get_when("/bindings/copy", |binding| binding["status"]["state"] == "paused").await;
+    let connections = json!([
+        {"channel": "orders", "group": "a", "start_from": "last"},
+        {"channel": "orders", "group": "b", "start_from": "sequence:2"},
+    ]);
+    let spec = json!({"sources": {"kind": "kubemq.events-store", "connections": connections}, "target": target});
+    api.ok("PUT", "/bindings/copy", &json!({"spec": spec})).await;
+
+    assert!(api.call("DELETE", "/channels/events_store/orders", &Value::Null).await.status < 300);
+    client.store("orders", [2, 2]).await;
+    server.manage(&["bindings", "resume", "copy"]).await;
+
+    wait_for_bodies(&api, "copies", &["1", "2", "2", "2", "2"]).await;
+}
+
+#[tokio::test]
 async fn a_configured_binding_gets_the_events_from_before_its_target_connects() {
     let root = tempfile::tempdir().unwrap();
     let remote = Server::start().await;

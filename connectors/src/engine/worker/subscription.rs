@@ -8,9 +8,8 @@ use crate::broker::{Pattern, Start, Subscription};
 use crate::saved_value::{Content, SavedValue, ValueKey};
 use crate::{Failure, Values, runtime};
 
-/// The suffixes of the names of a source's saved values.
+/// The suffix of the saved value that says when a source was defined.
 const DEFINITION_TIME: &str = "start";
-const CHANNEL_ID: &str = "id";
 
 impl Worker {
     /// Returns the subscription of the source with this index.
@@ -21,7 +20,7 @@ impl Worker {
             _ if self.binding.shares_requests() && values.text("group").is_empty() => self.own_group(index),
             _ => values.text("group").to_owned(),
         };
-        let start = if pattern == Pattern::EventsStore { self.start(values).await? } else { Start::New };
+        let start = if pattern == Pattern::EventsStore { self.start(index).await? } else { Start::New };
 
         Ok(Subscription { channel: values.text("channel").to_owned(), group, start })
     }
@@ -32,11 +31,13 @@ impl Worker {
         format!("bindings-{}-{index}-{cluster}", self.binding.name).replace(char::is_whitespace, "_")
     }
 
-    async fn start(&self, values: &Values) -> Result<Start, Failure> {
-        let start = parse_start(values.text("start_from"))?;
-        if self.is_local(values) && is_within_channel(start) && self.is_channel_replaced(values).await? {
+    async fn start(&self, index: usize) -> Result<Start, Failure> {
+        if self.starts_within_channel(index) && self.is_channel_replaced(index).await? {
             return Ok(Start::First);
         }
+
+        let values = &self.binding.sources[index].values;
+        let start = parse_start(values.text("start_from"))?;
         let Some(seconds_before) = seconds_before_definition(start) else { return Ok(start) };
 
         // In this broker, the time counts only once the offset is gone, as it is after the channel was deleted.
@@ -51,29 +52,57 @@ impl Worker {
         Ok(Start::Ago(seconds_before.saturating_add(age.as_secs() + 2)))
     }
 
-    /// Returns whether the channel in which this `start_from` was applied has been deleted. All events of its successor
+    /// Returns whether the channel for which this `start_from` was given has been deleted. All events of its successor
     /// are new to the binding.
-    async fn is_channel_replaced(&self, values: &Values) -> Result<bool, Failure> {
-        let Some(saved) = self.saved(values, CHANNEL_ID).load().await? else { return Ok(false) };
-        let id = self.local_client().events_store_id(values.text("channel"));
+    async fn is_channel_replaced(&self, index: usize) -> Result<bool, Failure> {
+        let saved = self.load_channel_id(index).await?;
 
-        Ok(saved.metadata == values.text("start_from") && saved.body.parse().ok() != id)
+        Ok(saved.is_some() && saved != self.channel_id(index))
     }
 
-    /// Saves in which channel a source of stored events has applied its `start_from`.
-    pub(super) async fn save_channel_id(&self, values: &Values) -> Result<(), Failure> {
-        let start_from = values.text("start_from");
-        if !self.is_local(values) || !is_within_channel(parse_start(start_from)?) {
+    /// Records the channel in which a source has just subscribed. Without that, the binding can still run.
+    pub(super) async fn record_subscription(&self, index: usize) {
+        if self.starts_within_channel(index)
+            && let Err(error) = self.save_channel_id(index).await
+        {
+            tracing::warn!(binding = &*self.binding.name, %error, "could not save the id of the source channel");
+        }
+    }
+
+    /// Returns whether a source starts at a position that has no meaning once its local channel is deleted.
+    fn starts_within_channel(&self, index: usize) -> bool {
+        let source = &self.binding.sources[index];
+        let start = || parse_start(source.values.text("start_from"));
+
+        matches!(source.kind, SourceType::Channel(Pattern::EventsStore))
+            && self.is_local(&source.values)
+            && matches!(start(), Ok(Start::Last | Start::Sequence(_) | Start::Ago(_)))
+    }
+
+    fn channel_id(&self, index: usize) -> Option<u64> {
+        self.local_client().events_store_id(self.binding.sources[index].values.text("channel"))
+    }
+
+    /// Returns the channel id that was saved with the source's current `start_from`.
+    async fn load_channel_id(&self, index: usize) -> Result<Option<u64>, Failure> {
+        let start_from = self.binding.sources[index].values.text("start_from");
+        let saved = self.saved_channel_id(index).load().await?;
+
+        Ok(saved.filter(|content| content.metadata == start_from).and_then(|content| content.body.parse().ok()))
+    }
+
+    async fn save_channel_id(&self, index: usize) -> Result<(), Failure> {
+        let Some(id) = self.channel_id(index) else { return Ok(()) };
+        if self.load_channel_id(index).await? == Some(id) {
             return Ok(());
         }
-        let Some(id) = self.local_client().events_store_id(values.text("channel")) else { return Ok(()) };
 
-        let saved = self.saved(values, CHANNEL_ID);
-        let content = Content { body: id.to_string(), metadata: start_from.to_owned() };
-        if saved.load().await?.as_ref() != Some(&content) {
-            saved.save(content).await?;
-        }
-        Ok(())
+        let metadata = self.binding.sources[index].values.text("start_from").to_owned();
+        self.saved_channel_id(index).save(Content { body: id.to_string(), metadata }).await
+    }
+
+    fn saved_channel_id(&self, index: usize) -> Box<dyn SavedValue> {
+        self.saved(&self.binding.sources[index].values, &format!("id {index}"))
     }
 
     /// See [`Engine::save_start`](crate::Engine::save_start).
@@ -92,6 +121,8 @@ impl Worker {
                 let subscription = self.subscription(index, Pattern::EventsStore).await?;
                 self.broker(values)?.create_offset(&subscription, since).await?;
                 self.define_once(values, since).await?;
+            } else if self.starts_within_channel(index) && self.load_channel_id(index).await?.is_none() {
+                self.save_channel_id(index).await?;
             }
         }
 
@@ -122,11 +153,6 @@ impl Worker {
             name: &name,
         })
     }
-}
-
-/// Returns whether a start is a position in the channel as the first subscription found it.
-fn is_within_channel(start: Start) -> bool {
-    matches!(start, Start::Last | Start::Sequence(_) | Start::Ago(_))
 }
 
 /// Returns how long before the binding's definition a source starts, if its start depends on that time.
