@@ -114,6 +114,11 @@ def check_bindings():
         call(name, "copy")
 
 
+def check_transactions():
+    assert call("list_transactions").items == []
+    rejected(404, "abort_transaction", api.TransactionAbort(transactional_id="billing"))
+
+
 def check_broker():
     assert call("get_cluster").standalone
     rejected(409, "change_cluster", "snapshot", example("change_cluster"))
@@ -126,6 +131,7 @@ check_queues()
 check_events()
 check_rules_and_schedules()
 check_bindings()
+check_transactions()
 check_broker()
 
 assert not uncalled, f"these operations were not called: {sorted(uncalled)}"
