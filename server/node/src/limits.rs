@@ -156,5 +156,5 @@ pub mod transactions {
 
 /// When a node sends its clients away.
 pub mod service {
-    pub use crate::health::service::{FAILOVER_TIMEOUT, OUT_OF_SERVICE_TIMEOUT};
+    pub use crate::health::service::{CATCH_UP_TIMEOUT, FAILOVER_TIMEOUT, OUT_OF_SERVICE_TIMEOUT};
 }

@@ -124,7 +124,13 @@ impl Monitor {
 
     fn update_service(&mut self, health: &ClusterHealth, status: &Status) {
         let is_removed = self.membership.as_ref().is_some_and(Membership::is_removed);
-        let seen = Observation { node: status.node, health, has_leader: self.replica.has_leader(), is_removed };
+        let seen = Observation {
+            node: status.node,
+            health,
+            has_leader: self.replica.has_leader(),
+            reaches_leader: self.replica.reaches_leader(),
+            is_removed,
+        };
         let service = self.service.update(&seen, |timeout| self.replica.raft().stretch(timeout));
 
         // The only voter keeps its clients, because no other node could serve them.
@@ -135,8 +141,12 @@ impl Monitor {
 
         let has_changed = self.replica.leadership().service() != service;
         self.replica.leadership().set_service(service);
-        if has_changed && service == ServiceState::OutOfService(Outage::NoLeader) {
-            self.replica.outbox().give_up();
+        match service {
+            ServiceState::CatchingUp => self.replica.outbox().restart_timeouts(),
+            ServiceState::OutOfService(Outage::NoLeader | Outage::CatchingUp) if has_changed => {
+                self.replica.outbox().give_up()
+            }
+            _ => {}
         }
     }
 

@@ -13,7 +13,10 @@ use crate::types::service::{Outage, ServiceState};
 pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node keeps its clients while it has no leader or repairs its files.
 pub const OUT_OF_SERVICE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The part of both timeouts that grows with the election timeout.
+/// How long a node keeps its clients while it catches up with a new leader. At 10 Mbit/s, the largest message takes
+/// four minutes to the leader and on to two followers.
+pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
+/// The part of these timeouts that grows with the election timeout.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
 /// How long the leader must keep reporting a follower's lag. The report is outdated when a node has just caught up.
 const LAG_CONFIRMATION_TIME: Duration = Duration::from_secs(3);
@@ -24,6 +27,8 @@ pub(super) struct Observation<'a> {
     pub(super) health: &'a ClusterHealth,
     /// Whether the node works with a leader that has a quorum.
     pub(super) has_leader: bool,
+    /// Whether it is connected to such a leader, even if it does not work with it yet.
+    pub(super) reaches_leader: bool,
     /// Whether the node was removed from its cluster, so that waiting for a leader is futile.
     pub(super) is_removed: bool,
 }
@@ -32,6 +37,9 @@ pub(super) struct Observation<'a> {
 #[derive(Default)]
 pub(super) struct ServiceRule {
     has_had_leader: bool,
+    /// The time since the node last worked with a leader.
+    failover_for: Duration,
+    /// The part of that time in which it was not catching up with a new one.
     leaderless_for: Duration,
     lagging_for: Duration,
     corrupt_for: Duration,
@@ -40,17 +48,24 @@ pub(super) struct ServiceRule {
 impl ServiceRule {
     /// Records one check and returns its conclusion. `stretch` adapts a timeout to the cluster's network.
     pub(super) fn update(&mut self, seen: &Observation<'_>, stretch: impl Fn(Duration) -> Duration) -> ServiceState {
-        let Observation { node, health, has_leader, is_removed } = *seen;
+        let Observation { node, health, has_leader, reaches_leader, is_removed } = *seen;
         let own = health.reports.get(&node).cloned().unwrap_or_default();
         let extend = |time: Duration, lasts: bool| if lasts { time + CHECK_INTERVAL } else { Duration::ZERO };
 
+        // A node that lags would make its clients wait for what the other nodes already have.
+        let lags = health.leader_report().is_some_and(|leader| leader.lagging.contains(&node));
+        let is_catching_up = self.has_had_leader && reaches_leader && !has_leader && !lags;
+        if !is_catching_up {
+            self.leaderless_for = extend(self.leaderless_for, !has_leader);
+        }
+
         self.has_had_leader |= has_leader;
-        self.leaderless_for = extend(self.leaderless_for, !has_leader);
+        self.failover_for = extend(self.failover_for, !has_leader);
         self.corrupt_for = extend(self.corrupt_for, own.is_corrupt);
         // On a congested link some of the leader's reports time out, which says nothing about the lag.
-        if let Some(leader) = health.leader_report() {
+        if health.leader_report().is_some() {
             let counts = has_leader || !self.lagging_for.is_zero();
-            self.lagging_for = extend(self.lagging_for, counts && leader.lagging.contains(&node));
+            self.lagging_for = extend(self.lagging_for, counts && lags);
         }
 
         let extra_time = stretch(ELECTION_TIME).saturating_sub(ELECTION_TIME);
@@ -59,14 +74,18 @@ impl ServiceRule {
             ServiceState::OutOfService(Outage::DiskStalled)
         } else if self.leaderless_for > OUT_OF_SERVICE_TIMEOUT + extra_time || (is_removed && !has_leader) {
             ServiceState::OutOfService(Outage::NoLeader)
+        } else if self.failover_for > CATCH_UP_TIMEOUT + extra_time {
+            ServiceState::OutOfService(Outage::CatchingUp)
         } else if self.lagging_for > LAG_CONFIRMATION_TIME && has_substitute {
             ServiceState::OutOfService(Outage::Lagging)
         } else if self.corrupt_for > OUT_OF_SERVICE_TIMEOUT && has_substitute {
             ServiceState::OutOfService(Outage::Corrupt)
         } else if has_leader && health.lacks_peer_connection(node) && has_substitute {
             ServiceState::OutOfService(Outage::NoPeerConnection)
-        } else if self.leaderless_for > FAILOVER_TIMEOUT + extra_time {
+        } else if self.leaderless_for > FAILOVER_TIMEOUT + extra_time && !is_catching_up {
             ServiceState::Leaderless
+        } else if self.failover_for > FAILOVER_TIMEOUT + extra_time {
+            ServiceState::CatchingUp
         } else if self.has_had_leader {
             ServiceState::Serving
         } else {
@@ -98,7 +117,7 @@ mod tests {
         [1, 2, 3].map(|node| {
             observe(
                 &mut ServiceRule::default(),
-                &Observation { node, health, has_leader: true, is_removed: false },
+                &Observation { node, health, has_leader: true, reaches_leader: true, is_removed: false },
                 minute,
             )
         })
@@ -109,7 +128,11 @@ mod tests {
         let health = &cluster(|_| HealthReport::default());
         let mut rule = ServiceRule::default();
         let mut after = |has_leader, time| {
-            observe(&mut rule, &Observation { node: 2, health, has_leader, is_removed: false }, time)
+            observe(
+                &mut rule,
+                &Observation { node: 2, health, has_leader, reaches_leader: has_leader, is_removed: false },
+                time,
+            )
         };
 
         assert_eq!(after(false, CHECK_INTERVAL), ServiceState::Starting);
@@ -124,10 +147,42 @@ mod tests {
         assert_eq!(after(true, CHECK_INTERVAL), ServiceState::Serving);
     }
 
+    fn after_a_failover(health: &ClusterHealth, election: Duration, catch_up: Duration) -> ServiceState {
+        let seen =
+            |has_leader, reaches_leader| Observation { node: 2, health, has_leader, reaches_leader, is_removed: false };
+        let mut rule = ServiceRule::default();
+
+        observe(&mut rule, &seen(true, true), CHECK_INTERVAL);
+        observe(&mut rule, &seen(false, false), election);
+        observe(&mut rule, &seen(false, true), catch_up)
+    }
+
+    #[test]
+    fn a_node_keeps_its_clients_while_it_catches_up_with_a_new_leader() {
+        let health = &cluster(|_| HealthReport::default());
+        let after = |time| after_a_failover(health, ELECTION_TIME, time - ELECTION_TIME);
+
+        assert_eq!(after(FAILOVER_TIMEOUT), ServiceState::Serving);
+        assert_eq!(after(FAILOVER_TIMEOUT + CHECK_INTERVAL), ServiceState::CatchingUp);
+        assert_eq!(after(CATCH_UP_TIMEOUT), ServiceState::CatchingUp);
+        assert_eq!(after(CATCH_UP_TIMEOUT + CHECK_INTERVAL), ServiceState::OutOfService(Outage::CatchingUp));
+    }
+
+    #[test]
+    fn a_node_that_lags_or_is_out_of_service_gets_no_time_to_catch_up() {
+        let healthy = &cluster(|_| HealthReport::default());
+        let lagging = &cluster(|_| HealthReport { lagging: vec![2], ..HealthReport::default() });
+        let out = ServiceState::OutOfService(Outage::NoLeader);
+
+        assert_eq!(after_a_failover(lagging, CHECK_INTERVAL, OUT_OF_SERVICE_TIMEOUT), out);
+        assert_eq!(after_a_failover(healthy, OUT_OF_SERVICE_TIMEOUT + CHECK_INTERVAL, CHECK_INTERVAL), out);
+    }
+
     #[test]
     fn a_removed_node_is_out_of_service_from_the_first_check_until_it_has_a_leader() {
         let health = &cluster(|_| HealthReport::default());
-        let seen = |has_leader| Observation { node: 2, health, has_leader, is_removed: true };
+        let seen =
+            |has_leader| Observation { node: 2, health, has_leader, reaches_leader: has_leader, is_removed: true };
         let mut rule = ServiceRule::default();
 
         assert_eq!(observe(&mut rule, &seen(false), CHECK_INTERVAL), ServiceState::OutOfService(Outage::NoLeader));
@@ -137,7 +192,7 @@ mod tests {
     #[test]
     fn a_long_election_timeout_adds_only_the_time_of_an_election() {
         let health = &cluster(|_| HealthReport::default());
-        let seen = Observation { node: 2, health, has_leader: false, is_removed: false };
+        let seen = Observation { node: 2, health, has_leader: false, reaches_leader: false, is_removed: false };
         let mut rule = ServiceRule::default();
 
         let is_out = |_: &u32| matches!(rule.update(&seen, |timeout| timeout * 20), ServiceState::OutOfService(_));
@@ -181,11 +236,11 @@ mod tests {
         let mut rule = ServiceRule::default();
         observe(
             &mut rule,
-            &Observation { node: 2, health, has_leader: false, is_removed: false },
+            &Observation { node: 2, health, has_leader: false, reaches_leader: false, is_removed: false },
             Duration::from_secs(60),
         );
 
-        let caught_up = Observation { node: 2, health, has_leader: true, is_removed: false };
+        let caught_up = Observation { node: 2, health, has_leader: true, reaches_leader: true, is_removed: false };
         assert_eq!(observe(&mut rule, &caught_up, LAG_CONFIRMATION_TIME), ServiceState::Serving);
     }
 }

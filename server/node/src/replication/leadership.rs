@@ -125,8 +125,8 @@ impl Leadership {
     ///
     /// # Errors
     ///
-    /// [`Unavailable::NotLeader`] or [`Unavailable::DiskStalled`] when it cannot within ten seconds, or goes out of
-    /// service meanwhile.
+    /// [`Unavailable::NotLeader`] or [`Unavailable::DiskStalled`] when it has no leader within ten seconds, or goes
+    /// out of service meanwhile.
     pub async fn available(&self) -> Result<(), Unavailable> {
         if self.is_serving() {
             return Ok(());
@@ -140,9 +140,15 @@ impl Leadership {
         // A client must learn that nothing was done before its connection is closed. Calls that start during an outage
         // come from this process, and wait so that their retries do not spin.
         let was_in_service = !matches!(self.service(), ServiceState::OutOfService(_));
+        let timeout = async {
+            self.clock.sleep(LEADER_TIMEOUT).await;
+            self.service.subscribe().wait_for(|service| *service != ServiceState::CatchingUp).await.ok();
+        };
+
         tokio::select! {
             biased;
-            serving = self.clock.timeout(LEADER_TIMEOUT, self.wait_until_serving()) => serving.is_ok(),
+            () = self.wait_until_serving() => true,
+            () = timeout => false,
             () = self.wait_for_outage(), if was_in_service => false,
         }
     }
@@ -208,10 +214,11 @@ impl Leadership {
     ///
     /// [`Unavailable`] if no leader confirms the read.
     pub async fn barrier(&self) -> Result<(), Unavailable> {
+        self.available().await?;
+
         let clock = &self.clock;
         let deadline = clock.now() + LEADER_TIMEOUT;
         loop {
-            self.available().await?;
             let passed = clock.timeout_at(deadline, self.raft.read_barrier()).await;
             let Err(error) = passed.map_err(|_| self.why_unavailable())? else { return Ok(()) };
             tracing::debug!(%error, "read barrier failed");
@@ -220,6 +227,7 @@ impl Leadership {
             }
             // The leader is lost, but this node has not noticed yet.
             clock.sleep(LEADER_RETRY_BACKOFF).await;
+            self.available().await?;
         }
     }
 

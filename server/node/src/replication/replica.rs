@@ -63,7 +63,7 @@ impl From<Outage> for Unavailable {
         match outage {
             Outage::NoLeader => Self::NotLeader,
             Outage::DiskStalled => Self::DiskStalled,
-            Outage::Lagging | Outage::Corrupt | Outage::NoPeerConnection => Self::CatchingUp,
+            Outage::CatchingUp | Outage::Lagging | Outage::Corrupt | Outage::NoPeerConnection => Self::CatchingUp,
         }
     }
 }
@@ -290,7 +290,7 @@ impl Replica {
         match self.service() {
             ServiceState::Starting => self.is_ready(),
             ServiceState::Serving => !self.0.corruption.repairs().is_corrupt && !self.is_disk_stalled(),
-            ServiceState::Leaderless | ServiceState::OutOfService(_) => false,
+            ServiceState::Leaderless | ServiceState::CatchingUp | ServiceState::OutOfService(_) => false,
         }
     }
 
@@ -307,6 +307,7 @@ impl Replica {
         match self.service() {
             ServiceState::Starting | ServiceState::Serving => None,
             ServiceState::Leaderless => Some(Outage::NoLeader),
+            ServiceState::CatchingUp => Some(Outage::CatchingUp),
             ServiceState::OutOfService(outage) => Some(outage),
         }
     }
@@ -314,7 +315,11 @@ impl Replica {
     fn service(&self) -> ServiceState {
         match self.0.leadership.service() {
             // A node serves as soon as it has a leader, without waiting for the next health check.
-            ServiceState::Leaderless | ServiceState::OutOfService(Outage::NoLeader) if self.has_leader() => {
+            ServiceState::Leaderless
+            | ServiceState::CatchingUp
+            | ServiceState::OutOfService(Outage::NoLeader | Outage::CatchingUp)
+                if self.has_leader() =>
+            {
                 ServiceState::Serving
             }
             service => service,
@@ -323,10 +328,17 @@ impl Replica {
 
     /// Returns whether this node works with a leader that has a quorum, which may be itself.
     pub(crate) fn has_leader(&self) -> bool {
-        if !self.0.leadership.is_serving() {
-            return false;
-        }
+        self.0.leadership.is_serving() && self.hears_leader()
+    }
 
+    /// Returns whether this node is connected both ways to a leader that has a quorum, or is one. It may not serve yet.
+    pub(crate) fn reaches_leader(&self) -> bool {
+        let is_linked = |leader: u64| leader == self.0.node || self.links().is_open(leader);
+
+        self.0.raft.status().leader.is_some_and(is_linked) && self.hears_leader()
+    }
+
+    fn hears_leader(&self) -> bool {
         let raft = &self.0.raft;
         let status = raft.status();
         if status.is_leader() {

@@ -13,6 +13,9 @@ pub(crate) enum ServiceState {
     Serving,
     /// It has had no leader for longer than a failover takes. It is not ready, but calls still wait for a leader.
     Leaderless,
+    /// A failover has elected a leader, and waits for the writes that were in flight. The node is not ready, and calls
+    /// wait beyond their usual timeout.
+    CatchingUp,
     /// It rejects calls and closes its client connections.
     OutOfService(Outage),
 }
@@ -22,6 +25,8 @@ pub(crate) enum ServiceState {
 pub enum Outage {
     /// The cluster has no leader, or this node is cut off from it or was removed.
     NoLeader,
+    /// It has a new leader, but the writes that were in flight are not applied yet.
+    CatchingUp,
     /// A write or a read of its log does not return.
     DiskStalled,
     /// It is far behind the leader.
@@ -36,6 +41,7 @@ impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoLeader => "it has no leader",
+            Self::CatchingUp => "it is catching up after a leader change",
             Self::DiskStalled => HealthProblem::DiskStalled.description(),
             Self::Lagging => HealthProblem::Lagging.description(),
             Self::NoPeerConnection => HealthProblem::NoPeerConnection.description(),

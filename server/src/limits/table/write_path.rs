@@ -73,6 +73,13 @@ pub(super) static LIMITS: &[Limit] = &[
         test: "a_node_without_a_leader_becomes_unready_and_then_goes_out_of_service",
     },
     Limit {
+        value: Fixed(Time(node::service::CATCH_UP_TIMEOUT)),
+        what: "time for which a node keeps its clients while it catches up with a new leader",
+        reached: "it rejects calls and closes its client connections",
+        metric: "kubemq_ready",
+        test: "a_node_keeps_its_clients_while_it_catches_up_with_a_new_leader",
+    },
+    Limit {
         value: Fixed(Time(node::take::FAILOVER_GRACE_PERIOD)),
         what: "time that a receive with a shorter timeout waits for a leader; other receives wait for their own timeout",
         reached: "the response is empty",

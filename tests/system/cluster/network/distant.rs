@@ -116,6 +116,33 @@ async fn mixed_traffic_with_large_messages_survives_ten_leader_kills() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root and a private network namespace: tests/run all"]
+async fn no_send_fails_in_a_failover_that_waits_for_a_large_message() {
+    let mut network = Network::start().await;
+    network.set("link 10 20");
+
+    // The message takes 16 s to the leader. The kills meet it on its way there, and on its way back.
+    for seconds in [3, 25] {
+        let leader = wait_for_agreement(&network).await.leader;
+        let first = network.client((leader + 1) % 3).await;
+        let second = network.client((leader + 2) % 3).await;
+        let kill = async {
+            sleep(Duration::from_secs(seconds)).await;
+            network.nodes[leader].kill();
+        };
+        let failover = async {
+            tokio::join!(pass_large_message(&first, &second, 20_000_000), kill);
+        };
+
+        let (count, _) = send_until(&first, Box::pin(failover)).await;
+
+        take_sent(&second, count).await;
+        second.assert_empty("large").await;
+        network.nodes[leader].restart().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and a private network namespace: tests/run all"]
 async fn the_largest_message_replicates_at_ten_megabits_without_an_election() {
     let mut network = Network::start().await;
     network.set("link 10 20");

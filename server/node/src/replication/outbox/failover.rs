@@ -68,6 +68,15 @@ impl Outbox {
         self.work.notify_one();
     }
 
+    /// Restarts the timeouts for finding a leader, because there is one and this node is catching up with it.
+    pub(crate) fn restart_timeouts(&self) {
+        let deadline = Some(self.clock.now() + LEADER_TIMEOUT);
+        let mut inner = self.inner.lock();
+
+        inner.unconfirmed.iter_mut().for_each(|batch| batch.deadline = batch.deadline.and(deadline));
+        inner.pending.iter_mut().for_each(|waiting| waiting.deadline = waiting.deadline.and(deadline));
+    }
+
     /// Fails the submissions that timed out waiting for a leader. Returns the next deadline, or `None` if there is a
     /// leader or nothing is waiting.
     pub(super) fn expire_waiting(&self) -> Option<Instant> {

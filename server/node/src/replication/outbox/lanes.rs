@@ -47,6 +47,11 @@ impl<T> Lanes<T> {
         self.waiting.values().flatten().map(|(_, item)| item)
     }
 
+    /// Like [`Self::iter`], for changing the items.
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.waiting.values_mut().flatten().map(|(_, item)| item)
+    }
+
     /// Removes and returns the items that satisfy the predicate, in order within each lane.
     pub(super) fn take(&mut self, mut predicate: impl FnMut(&mut T) -> bool) -> Vec<T> {
         let mut taken = Vec::new();
