@@ -57,7 +57,9 @@ pub(super) async fn receive(
     session.caller.reports_writes = true;
     let (response, reservation, deferred_ack) = session.kubemq().receive(request).await?;
     Ok(match deferred_ack {
-        Some(deferred_ack) => ok_settling(response, |text| SettlingBody::new(text, reservation, deferred_ack, flushes)),
+        Some(deferred_ack) => ok_settling(response, |text| {
+            SettlingBody::new(text, reservation, deferred_ack, flushes, session.runtime().clock.clone())
+        }),
         None => ok_with_reservation(response, reservation),
     })
 }

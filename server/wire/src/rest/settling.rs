@@ -7,17 +7,21 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use axum::body::{Bytes, HttpBody};
 use futures_util::future::BoxFuture;
 use http_body::Frame;
+use kubemq_node::limits::leadership::LEADER_TIMEOUT;
 use kubemq_node::session::{DeferredAck, MemoryReservation, Unavailable};
+use kubemq_runtime::Clock;
 
 use super::flushes::FlushCounter;
 
 /// The body of such a response.
 pub(super) struct SettlingBody {
     flushes: FlushCounter,
+    clock: Clock,
     stage: Stage,
 }
 
@@ -36,8 +40,9 @@ impl SettlingBody {
         reservation: MemoryReservation,
         deferred_ack: DeferredAck,
         flushes: FlushCounter,
+        clock: Clock,
     ) -> Self {
-        Self { flushes, stage: Stage::Text(text, reservation, deferred_ack) }
+        Self { flushes, clock, stage: Stage::Text(text, reservation, deferred_ack) }
     }
 }
 
@@ -62,13 +67,8 @@ impl HttpBody for SettlingBody {
                         self.stage = Stage::Sending(written, deferred_ack);
                         return Poll::Pending;
                     }
-                    let settled = deferred_ack.settle();
-                    self.stage = Stage::Acking(Box::pin(async move {
-                        match settled {
-                            Some(settled) => settled.await.map(drop),
-                            None => Ok(()),
-                        }
-                    }));
+                    let Some(ack) = deferred_ack.settle() else { return Poll::Ready(None) };
+                    self.stage = Stage::Acking(Box::pin(wait_for_ack(ack, self.clock.clone(), LEADER_TIMEOUT)));
                 }
                 Stage::Acking(mut settled) => match settled.as_mut().poll(cx) {
                     Poll::Ready(Ok(())) => return Poll::Ready(None),
@@ -82,6 +82,19 @@ impl HttpBody for SettlingBody {
                 Stage::Ended => return Poll::Ready(None),
             }
         }
+    }
+}
+
+/// Fails only if the messages are known to stay in their queue. While the ack may still remove them, the client needs a
+/// complete response, and needs it before it gives up.
+async fn wait_for_ack<T>(
+    ack: impl Future<Output = Result<T, Unavailable>>,
+    clock: Clock,
+    timeout: Duration,
+) -> Result<(), Unavailable> {
+    match clock.timeout(timeout, ack).await {
+        Ok(Ok(_) | Err(Unavailable::Unknown)) | Err(_) => Ok(()),
+        Ok(Err(unavailable)) => Err(unavailable),
     }
 }
 
@@ -114,5 +127,21 @@ impl AsRef<[u8]> for ResponseBytes {
 impl Drop for ResponseBytes {
     fn drop(&mut self) {
         self.written.flushes_at_drop.store(self.written.flushes.count(), Ordering::Release);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_response_is_aborted_only_if_its_messages_stay_in_the_queue() {
+        let failed = |error| wait_for_ack::<()>(ready(Err(error)), Clock::real(), LEADER_TIMEOUT);
+
+        assert_eq!(failed(Unavailable::NotLeader).await, Err(Unavailable::NotLeader));
+        assert_eq!(failed(Unavailable::Unknown).await, Ok(()));
+        assert_eq!(wait_for_ack::<()>(pending(), Clock::real(), Duration::ZERO).await, Ok(()));
     }
 }
