@@ -115,6 +115,7 @@ impl Monitor {
             is_corrupt: self.replica.corruption().repairs().is_corrupt,
             is_disk_nearly_full: log.is_nearly_full(),
             lacks_quorum: status.is_leader() && !status.quorum_contact,
+            is_catching_up: self.replica.why_not_serving() == Some(Outage::CatchingUp),
             unreachable: self.peers.unreachable(),
             connected: self.peers.connected(),
             lagging: self.lag.update(status, self.replica.runtime().clock.now()),

@@ -41,6 +41,8 @@ pub(super) struct ServiceRule {
     failover_for: Duration,
     /// The part of that time in which it was not catching up with a new one.
     leaderless_for: Duration,
+    /// Whether the failover has timed out. That holds even if the timeout grows later, as it does on a congested link.
+    is_failover_overdue: bool,
     lagging_for: Duration,
     corrupt_for: Duration,
 }
@@ -69,6 +71,9 @@ impl ServiceRule {
         }
 
         let extra_time = stretch(ELECTION_TIME).saturating_sub(ELECTION_TIME);
+        self.is_failover_overdue =
+            !has_leader && (self.is_failover_overdue || self.failover_for > FAILOVER_TIMEOUT + extra_time);
+
         let has_substitute = health.has_healthy_member_besides(node);
         if own.is_disk_stalled || (own.are_reads_stalled && has_substitute) {
             ServiceState::OutOfService(Outage::DiskStalled)
@@ -84,7 +89,7 @@ impl ServiceRule {
             ServiceState::OutOfService(Outage::NoPeerConnection)
         } else if self.leaderless_for > FAILOVER_TIMEOUT + extra_time && !is_catching_up {
             ServiceState::Leaderless
-        } else if self.failover_for > FAILOVER_TIMEOUT + extra_time {
+        } else if self.is_failover_overdue {
             ServiceState::CatchingUp
         } else if self.has_had_leader {
             ServiceState::Serving
@@ -176,6 +181,18 @@ mod tests {
 
         assert_eq!(after_a_failover(lagging, CHECK_INTERVAL, OUT_OF_SERVICE_TIMEOUT), out);
         assert_eq!(after_a_failover(healthy, OUT_OF_SERVICE_TIMEOUT + CHECK_INTERVAL, CHECK_INTERVAL), out);
+    }
+
+    #[test]
+    fn a_node_does_not_become_ready_again_because_its_timeouts_grow() {
+        let health = &cluster(|_| HealthReport::default());
+        let seen = |has_leader| Observation { node: 2, health, has_leader, reaches_leader: true, is_removed: false };
+        let mut rule = ServiceRule::default();
+
+        observe(&mut rule, &seen(true), CHECK_INTERVAL);
+        observe(&mut rule, &seen(false), FAILOVER_TIMEOUT + CHECK_INTERVAL);
+
+        assert_eq!(rule.update(&seen(false), |timeout| timeout * 4), ServiceState::CatchingUp);
     }
 
     #[test]

@@ -355,8 +355,14 @@ impl Replica {
     /// Describes a member's problem for the cluster's status, if this node knows of one.
     #[must_use]
     pub fn describe_problem_of(&self, member: u64) -> Option<String> {
-        let own = || self.why_not_serving().filter(|_| member == self.0.node).map(|outage| outage.to_string());
-        self.health().problem_of(member).map(|problem| problem.to_string()).or_else(own)
+        let health = self.health();
+        let outage = if member == self.0.node {
+            self.why_not_serving()
+        } else {
+            health.reports.get(&member).filter(|report| report.is_catching_up).map(|_| Outage::CatchingUp)
+        };
+
+        health.problem_of(member).map(|problem| problem.to_string()).or_else(|| Some(outage?.to_string()))
     }
 
     /// Returns the name by which logs call a member.

@@ -27,6 +27,8 @@ pub(crate) struct HealthReport {
     pub(crate) is_disk_nearly_full: bool,
     /// Whether it takes itself for the leader, but no majority confirms that.
     pub(crate) lacks_quorum: bool,
+    /// Whether it is still catching up, long after a leader change.
+    pub(crate) is_catching_up: bool,
     /// The members with which its connections work both ways.
     pub(crate) connected: Vec<u64>,
     /// The members that it cannot connect to.
