@@ -33,6 +33,8 @@ pub struct Workload {
     pub history: History,
     /// The clients' random number generator.
     pub random: Random,
+    /// Whether a failover may take so long that receives fail, because their node is catching up.
+    pub has_slow_failovers: bool,
     next: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
 }
@@ -41,7 +43,13 @@ impl Workload {
     /// Returns a state with an empty history.
     #[must_use]
     pub fn new(random: Random) -> Self {
-        Self { history: History::default(), random, next: Arc::default(), stop: Arc::default() }
+        Self {
+            history: History::default(),
+            random,
+            has_slow_failovers: false,
+            next: Arc::default(),
+            stop: Arc::default(),
+        }
     }
 
     /// Stops all clients, or lets them run again.
@@ -162,8 +170,12 @@ async fn receive(workload: &Workload, client: Client, receiver: u64, channel: &'
             Ok(Some(response)) => response,
             other => return workload.log_early_exit("receiving", &other),
         };
+        assert_eq!(response.ref_request_id, id, "{response:?}");
+        if workload.has_slow_failovers && response.error == Rejection::CatchingUp.to_string() {
+            continue;
+        }
+
         assert!(!response.is_error, "{response:?}");
-        assert_eq!(response.ref_request_id, id);
         workload.history.record(Event::Confirmed { receiver });
         workload.history.delivered(receiver, channel, &response.messages);
         let mut held = sequences(&response.messages);

@@ -69,7 +69,8 @@ async fn exchange_queries(workload: &Workload, sender: &Client, responder: &Clie
 async fn mixed_traffic_with_large_messages_survives_ten_leader_kills() {
     let mut network = Network::start().await;
     network.set("link 100 100");
-    let workload = Workload::new(Random::from_seed(SEED));
+    let mut workload = Workload::new(Random::from_seed(SEED));
+    workload.has_slow_failovers = true;
     let stored = Cell::new(0);
     for round in 0..LEADER_KILLS {
         let leader = wait_for_agreement(&network).await.leader;
