@@ -299,9 +299,19 @@ pub trait Broker: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Moves a subscription's saved offset before the first event. Only the local broker does that.
+    async fn rewind_offset(&self, _subscription: &Subscription) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// Returns the id of a channel of stored events, which changes when the channel is deleted and created again. Only the
     /// local broker knows it.
     fn events_store_id(&self, _channel: &str) -> Option<u64> {
+        None
+    }
+
+    /// Like [`events_store_id`](Broker::events_store_id), but only if the subscription has an offset in that channel.
+    fn subscribed_events_store_id(&self, _subscription: &Subscription) -> Option<u64> {
         None
     }
 

@@ -371,8 +371,8 @@ impl Worker {
         let subscription = self.subscription(index, pattern).await?;
         match pattern {
             Pattern::Queue | Pattern::EventsStore => {
-                let consumer: Arc<dyn StoredConsumer> = broker.open(pattern, &subscription).await?.into();
-                self.record_subscription(index).await;
+                let consumer: Arc<dyn StoredConsumer> =
+                    self.open_stored(index, pattern, &*broker, &subscription).await?.into();
                 self.state.source_opened();
                 let fetching = match pattern {
                     Pattern::Queue => Fetching {
@@ -383,7 +383,11 @@ impl Worker {
                     _ => DEFAULT_FETCHING,
                 };
                 let accept = |delivery| StoredMessage::with_retry_rule(&context, &consumer, delivery);
-                stored::forward(&context, &consumer, fetching, &accept, stop).await
+                tokio::select! {
+                    biased;
+                    result = stored::forward(&context, &consumer, fetching, &accept, stop) => result,
+                    never = self.track_channel(index, &*broker, &subscription) => match never {},
+                }
             }
             _ => {
                 let subscriber = broker.subscribe(pattern, &subscription).await?;

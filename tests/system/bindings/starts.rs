@@ -1,11 +1,12 @@
 //! Guarantee: a binding gets the events since it was defined, and starts as soon as it has the targets that it needs.
 
 use std::path::Path;
+use std::time::Duration;
 
 use kubemq_tests::api::Api;
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, wait_until};
+use kubemq_tests::{Client, Options, Server, sleep, wait_until};
 use serde_json::{Value, json};
 
 use super::{endpoint, wait_for_bodies};
@@ -79,15 +80,70 @@ async fn sources_that_were_changed_during_a_pause_get_the_events_of_a_channel_th
     let connections = json!([
         {"channel": "orders", "group": "a", "start_from": "last"},
         {"channel": "orders", "group": "b", "start_from": "sequence:2"},
+        {"channel": "orders", "group": "c", "start_from": "time_delta:1"},
     ]);
     let spec = json!({"sources": {"kind": "kubemq.events-store", "connections": connections}, "target": target});
     api.ok("PUT", "/bindings/copy", &json!({"spec": spec})).await;
 
     assert!(api.call("DELETE", "/channels/events_store/orders", &Value::Null).await.status < 300);
     client.store("orders", [2, 2]).await;
+    // The events become older than the time delta.
+    sleep(Duration::from_millis(1100)).await;
     server.manage(&["bindings", "resume", "copy"]).await;
 
-    wait_for_bodies(&api, "copies", &["1", "2", "2", "2", "2"]).await;
+    wait_for_bodies(&api, "copies", &["1", "2", "2", "2", "2", "2", "2"]).await;
+}
+
+#[tokio::test]
+async fn a_source_with_a_client_id_gets_the_events_of_a_channel_that_was_created_again() {
+    let properties = json!({"channel": "orders", "client_id": "mine", "start_from": "last"});
+    let source = json!({"kind": "kubemq.events-store", "properties": properties});
+    let binding = json!({"name": "copy", "source": source, "target": endpoint("queue", "copies")});
+    let environment = [("KUBEMQ_BINDINGS".to_owned(), json!([binding]).to_string())].into();
+    let server = Server::start_with(Options { environment, ..Options::default() }).await;
+    let api = Api::of(&server);
+    let client = Client::connect(&server.grpc()).await;
+
+    api.get_when("/bindings/copy", |binding| binding["status"]["state"] == "running").await;
+    server.manage(&["bindings", "pause", "copy"]).await;
+    api.get_when("/bindings/copy", |binding| binding["status"]["state"] == "paused").await;
+
+    assert!(api.call("DELETE", "/channels/events_store/orders", &Value::Null).await.status < 300);
+    client.store("orders", [1, 2]).await;
+    server.manage(&["bindings", "resume", "copy"]).await;
+
+    wait_for_bodies(&api, "copies", &["1", "2"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_channel_that_is_deleted_during_the_first_subscription_is_read_from_its_first_event() {
+    let cluster = Cluster::start().await;
+    cluster.id().await;
+    let api = Api::of(&cluster.nodes[0]);
+    let client = Client::connect(&cluster.nodes[0].grpc()).await;
+
+    for delay in 0..10 {
+        let name = format!("orders-{delay}");
+        let path = format!("/bindings/{name}");
+        let spec = |source| json!({"spec": {"source": source, "target": endpoint("queue", &name)}});
+        api.ok("PUT", &path, &spec(endpoint("events-store", "other"))).await;
+        api.ok("POST", &format!("{path}/pause"), &Value::Null).await;
+        api.get_when(&path, |binding| binding["status"]["state"] == "paused").await;
+
+        client.store(&name, [0]).await;
+        let properties = json!({"channel": name, "start_from": "sequence:2"});
+        api.ok("PUT", &path, &spec(json!({"kind": "kubemq.events-store", "properties": properties}))).await;
+
+        let resume = async { api.ok("POST", &format!("{path}/resume"), &Value::Null).await };
+        let recreate = async {
+            sleep(Duration::from_millis(delay)).await;
+            assert!(api.call("DELETE", &format!("/channels/events_store/{name}"), &Value::Null).await.status < 300);
+            client.store(&name, [1, 2]).await;
+        };
+        tokio::join!(resume, recreate);
+
+        wait_for_bodies(&api, &name, &["1", "2"]).await;
+    }
 }
 
 #[tokio::test]

@@ -1,15 +1,18 @@
 //! How a binding subscribes to a channel: in which group, and from where.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use super::{Worker, parse_start};
 use crate::binding::SourceType;
-use crate::broker::{Pattern, Start, Subscription};
+use crate::broker::{Broker, Pattern, Start, StoredConsumer, Subscription};
 use crate::saved_value::{Content, SavedValue, ValueKey};
 use crate::{Failure, Values, runtime};
 
 /// The suffix of the saved value that says when a source was defined.
 const DEFINITION_TIME: &str = "start";
+/// How often a source checks whether its subscription has moved to a channel that was created again.
+const CHANNEL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Worker {
     /// Returns the subscription of the source with this index.
@@ -20,9 +23,12 @@ impl Worker {
             _ if self.binding.shares_requests() && values.text("group").is_empty() => self.own_group(index),
             _ => values.text("group").to_owned(),
         };
-        let start = if pattern == Pattern::EventsStore { self.start(index).await? } else { Start::New };
+        let mut subscription = Subscription { channel: values.text("channel").to_owned(), group, start: Start::New };
+        if pattern == Pattern::EventsStore {
+            subscription.start = self.start(index, &subscription).await?;
+        }
 
-        Ok(Subscription { channel: values.text("channel").to_owned(), group, start })
+        Ok(subscription)
     }
 
     /// Returns the group in which the nodes share a source's requests. Another cluster may have a binding of this name.
@@ -31,8 +37,8 @@ impl Worker {
         format!("bindings-{}-{index}-{cluster}", self.binding.name).replace(char::is_whitespace, "_")
     }
 
-    async fn start(&self, index: usize) -> Result<Start, Failure> {
-        if self.starts_within_channel(index) && self.is_channel_replaced(index).await? {
+    async fn start(&self, index: usize, subscription: &Subscription) -> Result<Start, Failure> {
+        if self.starts_within_channel(index) && self.is_start_obsolete(index, subscription).await? {
             return Ok(Start::First);
         }
 
@@ -52,18 +58,69 @@ impl Worker {
         Ok(Start::Ago(seconds_before.saturating_add(age.as_secs() + 2)))
     }
 
-    /// Returns whether the channel for which this `start_from` was given has been deleted. All events of its successor
-    /// are new to the binding.
-    async fn is_channel_replaced(&self, index: usize) -> Result<bool, Failure> {
+    /// Returns whether `start_from` could only apply to a successor of the channel for which it was given. All events of
+    /// that one are new to the binding.
+    async fn is_start_obsolete(&self, index: usize, subscription: &Subscription) -> Result<bool, Failure> {
         let saved = self.load_channel_id(index).await?;
+        // An offset wins over any start, unless its channel is deleted before the subscription opens.
+        let has_offset =
+            self.broker(&self.binding.sources[index].values)?.subscribed_events_store_id(subscription).is_some();
 
-        Ok(saved.is_some() && saved != self.channel_id(index))
+        Ok(has_offset || saved.is_some() && saved != self.channel_id(index))
     }
 
-    /// Records the channel in which a source has just subscribed. Without that, the binding can still run.
-    pub(super) async fn record_subscription(&self, index: usize) {
-        if self.starts_within_channel(index)
-            && let Err(error) = self.save_channel_id(index).await
+    /// Opens a source that is a queue or stored events.
+    pub(super) async fn open_stored(
+        &self,
+        index: usize,
+        pattern: Pattern,
+        broker: &dyn Broker,
+        subscription: &Subscription,
+    ) -> Result<Box<dyn StoredConsumer>, Failure> {
+        if !self.starts_within_channel(index) {
+            return broker.open(pattern, subscription).await;
+        }
+
+        let expected = self.load_channel_id(index).await?.filter(|_| subscription.start != Start::First);
+        let mut consumer = broker.open(pattern, subscription).await?;
+
+        // The channel was deleted meanwhile, so the start may have been applied to its successor.
+        if expected.is_some() && expected != self.channel_id(index) {
+            drop(consumer);
+            broker.rewind_offset(subscription).await?;
+            consumer = broker.open(pattern, &Subscription { start: Start::First, ..subscription.clone() }).await?;
+        }
+
+        self.record_channel(index, broker.subscribed_events_store_id(subscription)).await;
+        Ok(consumer)
+    }
+
+    /// Records each channel to which an open subscription moves.
+    pub(super) async fn track_channel(
+        &self,
+        index: usize,
+        broker: &dyn Broker,
+        subscription: &Subscription,
+    ) -> Infallible {
+        if !self.starts_within_channel(index) {
+            return std::future::pending().await;
+        }
+
+        let mut recorded = None;
+        loop {
+            runtime::sleep(CHANNEL_CHECK_INTERVAL).await;
+
+            let id = broker.subscribed_events_store_id(subscription);
+            if std::mem::replace(&mut recorded, id) != id {
+                self.record_channel(index, id).await;
+            }
+        }
+    }
+
+    /// Records the channel in which a source has its offset. Without that, the binding can still run.
+    async fn record_channel(&self, index: usize, id: Option<u64>) {
+        if let Some(id) = id
+            && let Err(error) = self.save_channel_id(index, id).await
         {
             tracing::warn!(binding = &*self.binding.name, %error, "could not save the id of the source channel");
         }
@@ -91,8 +148,7 @@ impl Worker {
         Ok(saved.filter(|content| content.metadata == start_from).and_then(|content| content.body.parse().ok()))
     }
 
-    async fn save_channel_id(&self, index: usize) -> Result<(), Failure> {
-        let Some(id) = self.channel_id(index) else { return Ok(()) };
+    async fn save_channel_id(&self, index: usize, id: u64) -> Result<(), Failure> {
         if self.load_channel_id(index).await? == Some(id) {
             return Ok(());
         }
@@ -121,8 +177,11 @@ impl Worker {
                 let subscription = self.subscription(index, Pattern::EventsStore).await?;
                 self.broker(values)?.create_offset(&subscription, since).await?;
                 self.define_once(values, since).await?;
-            } else if self.starts_within_channel(index) && self.load_channel_id(index).await?.is_none() {
-                self.save_channel_id(index).await?;
+            } else if self.starts_within_channel(index)
+                && self.load_channel_id(index).await?.is_none()
+                && let Some(id) = self.channel_id(index)
+            {
+                self.save_channel_id(index, id).await?;
             }
         }
 

@@ -286,9 +286,17 @@ impl Broker for Client {
         self.session.create_offset(&self.subscriber(subscription), position).await.map_err(classify_stored)
     }
 
+    async fn rewind_offset(&self, subscription: &Subscription) -> Result<(), Failure> {
+        self.session.rewind_offset(&self.subscriber(subscription)).await.map_err(classify_stored)
+    }
+
     fn events_store_id(&self, channel: &str) -> Option<u64> {
         let dispatcher = self.session.gateway().replica().dispatcher();
         dispatcher.read(|state| Some(state.channel(Pattern::EventsStore, channel)?.id().0))
+    }
+
+    fn subscribed_events_store_id(&self, subscription: &Subscription) -> Option<u64> {
+        Some(self.session.channel_with_offset(&self.subscriber(subscription))?.0)
     }
 
     async fn subscribe(

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::{
-    AUDIT_CHANNEL, CLIENT_LEVEL, Channel, Kind, Name, Operation, Outcome, Start, StartRequest, SubscriberKey,
+    AUDIT_CHANNEL, CATALOG_LEVEL, CLIENT_LEVEL, Channel, ChannelId, Kind, Name, Operation, Outcome, Start,
+    StartRequest, SubscriberKey,
 };
 use kubemq_proto::subscribe::{self, CompatibilityMode, Position};
 
@@ -69,7 +70,39 @@ impl Session {
 
         let start = self.gateway.start(&key, position, false).await?;
         let open = Operation::OpenCursor { channel, subscriber: key.subscriber, start };
-        match self.gateway.replica().submit(vec![open.to_bytes()]).await?.first() {
+        self.submit_offset_change(&open).await
+    }
+
+    /// Returns the subscriber's channel, if it has a saved offset there.
+    #[must_use]
+    pub fn channel_with_offset(&self, subscriber: &Subscriber) -> Option<ChannelId> {
+        let (_, key) = subscription_key(subscriber).ok()?;
+
+        self.gateway.replica().dispatcher().read(|state| {
+            let channel = state.channel(Kind::EventsStore, &key.channel)?;
+            channel.cursor(&key.subscriber).map(|_| channel.id())
+        })
+    }
+
+    /// Moves the subscriber's saved offset, if it has one, before the first event. Below [`CATALOG_LEVEL`] it stays.
+    ///
+    /// # Errors
+    ///
+    /// If the subscriber may not read the channel, or the offset may not have moved.
+    pub async fn rewind_offset(&self, subscriber: &Subscriber) -> Result<(), Error> {
+        self.check(&subscriber.client, Kind::EventsStore, &subscriber.channel, Action::Read)?;
+        let (_, key) = subscription_key(subscriber)?;
+        let Some(channel) = self.channel_with_offset(subscriber) else { return Ok(()) };
+        if self.gateway.replica().documents().borrow().level() < CATALOG_LEVEL {
+            return Ok(());
+        }
+
+        let reset = Operation::ResetCursor { channel, subscriber: key.subscriber, to: Some(Start::First) };
+        self.submit_offset_change(&reset).await
+    }
+
+    async fn submit_offset_change(&self, change: &Operation) -> Result<(), Error> {
+        match self.gateway.replica().submit(vec![change.to_bytes()]).await?.first() {
             Some(Outcome::Rejected(reason)) => Err((*reason).into()),
             _ => Ok(()),
         }
