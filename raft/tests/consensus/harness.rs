@@ -265,6 +265,10 @@ impl Cluster {
         let cluster = Self::start(count, tune).await;
         let members = (1..=count).map(|id| (id, Member { address: format!("memory:{id}") })).collect();
         cluster.running[&1].node.initialize(members).await.unwrap();
+
+        // A node learns of the leader from a heartbeat, but can replace it only once it has the first entry.
+        let has_formed = || cluster.running.values().all(|voter| !voter.node.status().voters.is_empty());
+        cluster.until("the members on every node", || has_formed().then_some(())).await;
         cluster
     }
 

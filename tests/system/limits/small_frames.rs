@@ -14,19 +14,22 @@ const ONE_PER_FRAME: Raw = Raw { one_per_frame: true };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_event_per_frame_is_accepted_at_full_speed() {
-    const EVENTS: usize = 300_000;
+    // Each part ends with an event that is received, so that the timeout limits a stall and not the whole transfer.
+    const PARTS: usize = 30;
+    const EVENTS_PER_PART: usize = 10_000;
+
     let (_server, client) = connected().await;
     let mut last = client.events("small.last", "").await;
     let small = kubemq_proto::kubemq::Event { event_id: "e".into(), ..event("small", "b") };
     let small = Bytes::from(small.encode_to_vec());
     let end = Bytes::from(event("small.last", "end").encode_to_vec());
-    let all = (0..EVENTS).map(move |_| small.clone()).chain([end]);
+    let all = (0..PARTS).flat_map(move |_| std::iter::repeat_n(small.clone(), EVENTS_PER_PART).chain([end.clone()]));
     let requests = futures_util::StreamExt::chain(tokio_stream::iter(all), futures_util::stream::pending());
     let mut grpc = tonic::client::Grpc::new(client.channel().clone());
     grpc.ready().await.unwrap();
     let path = PathAndQuery::from_static("/kubemq.kubemq/SendEventsStream");
     let _results = grpc.streaming(tonic::Request::new(requests), path, ONE_PER_FRAME).await.unwrap();
-    assert_eq!(texts(&last.take(1).await), ["end"]);
+    assert_eq!(texts(&last.take(PARTS).await), ["end"; PARTS]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

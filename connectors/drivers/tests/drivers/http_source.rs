@@ -213,8 +213,19 @@ async fn rate_limited_request_gets_retry_after() {
     let settings = with(&[("rate_per_second", "1"), ("rate_burst", "2"), ("rate_key", "header:X-Shop")]);
     let binding = Binding::start(free_port(), &settings).await;
     let from = async |shop: &str| binding.post("/orders/1", &[("X-Shop", shop)], "").await;
+    let clock = kubemq_runtime::Clock::real();
+    let started = clock.now();
     assert_eq!((from("a").await.status().as_u16(), from("a").await.status().as_u16()), (200, 200));
-    let rejected = from("a").await;
+
+    // Each second that has passed allows one more request.
+    let mut rejected = from("a").await;
+    for seconds in 1..60 {
+        if rejected.status() != 200 || clock.now().since(started).as_secs() < seconds {
+            break;
+        }
+        rejected = from("a").await;
+    }
+
     assert_eq!((rejected.status().as_u16(), rejected.headers()["retry-after"].to_str().unwrap()), (429, "1"));
     assert_eq!(rejected.headers()["ratelimit-limit"], "1");
     assert_eq!(from("b").await.status(), 200);
