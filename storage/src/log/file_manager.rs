@@ -17,6 +17,7 @@ use kubemq_runtime::sync::oneshot;
 
 use super::bodies::file::UnsealedFile;
 use super::bodies::writer::BodyWriter;
+use super::disk_status::DiskStatus;
 use super::page_cache::FileRange;
 use super::segment::{self, FOOTER_RESERVE_BYTES, SegmentKind};
 use super::shared::{Segment, Shared};
@@ -59,6 +60,20 @@ pub(crate) struct SpareSegment {
     pub(crate) len: u64,
     /// The file is recycled from another segment.
     pub(crate) reused: bool,
+}
+
+/// One measurement of the disk.
+struct Space {
+    free: u64,
+    reserve: u64,
+    lacks_bytes: bool,
+    inodes: Inodes,
+}
+
+impl Space {
+    fn is_nearly_full(&self) -> bool {
+        self.lacks_bytes || self.inodes == Inodes::Exhausted
+    }
 }
 
 pub(crate) struct FileManager {
@@ -240,33 +255,25 @@ impl FileManager {
 
     /// Checks whether the disk is nearly full, and logs when that changes.
     async fn check_free_space(&mut self) {
-        let Shared { disk, dir, options, nearly_full, free_bytes, .. } = &*self.shared;
-        if options.reserve_bytes == 0 {
-            return;
+        let was_full = self.shared.nearly_full.load(Ordering::Relaxed);
+        let mut space = self.measure_space(was_full).await;
+
+        // Files that are only kept for recycling must not cause a rejection.
+        if !was_full && !self.recyclable.is_empty() && space.as_ref().is_some_and(Space::is_nearly_full) {
+            self.remove_recyclable(Duration::ZERO).await;
+            space = self.measure_space(was_full).await;
         }
-        let (free, total) = match (disk.free_space(dir).await, disk.total_space(dir).await) {
-            (Ok(free), Ok(total)) => (free, total),
-            (Err(error), _) | (_, Err(error)) => {
-                tracing::warn!(error = %kubemq_runtime::chain(&error), "failed to check the free disk space");
-                return;
-            }
-        };
-        free_bytes.store(free, Ordering::Relaxed);
-        let reserve = options.reserve_for(total);
-        let was_full = nearly_full.load(Ordering::Relaxed);
-        // Use hysteresis, or the state would flip with every segment.
-        let lacks_bytes = free < if was_full { reserve + reserve / 8 } else { reserve };
+        let Some(space) = space else { return };
 
-        // A disk without free bytes may fail to create files too, which says nothing about its inodes.
-        let inodes = if lacks_bytes { Inodes::Enough } else { disk.check_inodes(dir).await };
-        *self.shared.disk_status.lock() = super::disk_status::DiskStatus { reserve, inodes };
+        let is_full = space.is_nearly_full();
+        let Space { free, reserve, lacks_bytes, inodes } = space;
+        self.shared.free_bytes.store(free, Ordering::Relaxed);
+        *self.shared.disk_status.lock() = DiskStatus { reserve, inodes };
+        self.shared.nearly_full.store(is_full, Ordering::Relaxed);
 
-        let is_full = lacks_bytes || inodes == Inodes::Exhausted;
-        nearly_full.store(is_full, Ordering::Relaxed);
         match (was_full, is_full) {
             (false, true) if !lacks_bytes => {
                 tracing::error!("the disk has no inodes left; new messages are rejected until files are deleted");
-                self.remove_recyclable(Duration::ZERO).await;
             }
             (false, true) => {
                 tracing::error!(
@@ -274,11 +281,33 @@ impl FileManager {
                     reserve,
                     "the disk is nearly full; new messages are rejected until space is freed"
                 );
-                self.remove_recyclable(Duration::ZERO).await;
             }
             (true, false) => tracing::warn!(free, reserve, "the disk has enough free space again"),
             _ => {}
         }
+    }
+
+    /// Returns `None` if no reserve is configured or the disk cannot be queried.
+    async fn measure_space(&self, was_full: bool) -> Option<Space> {
+        let Shared { disk, dir, options, .. } = &*self.shared;
+        if options.reserve_bytes == 0 {
+            return None;
+        }
+        let (free, total) = match (disk.free_space(dir).await, disk.total_space(dir).await) {
+            (Ok(free), Ok(total)) => (free, total),
+            (Err(error), _) | (_, Err(error)) => {
+                tracing::warn!(error = %kubemq_runtime::chain(&error), "failed to check the free disk space");
+                return None;
+            }
+        };
+
+        let reserve = options.reserve_for(total);
+        // Use hysteresis, or the state would flip with every segment.
+        let lacks_bytes = free < if was_full { reserve + reserve / 8 } else { reserve };
+
+        // A disk without free bytes may fail to create files too, which says nothing about its inodes.
+        let inodes = if lacks_bytes { Inodes::Enough } else { disk.check_inodes(dir).await };
+        Some(Space { free, reserve, lacks_bytes, inodes })
     }
 
     /// Removes the recyclable files that have waited for `min_age`. Any that cannot be removed now are removed by the

@@ -276,6 +276,26 @@ fn a_quickly_filling_disk_is_detected_without_periodic_checks() {
 }
 
 #[test]
+fn recyclable_files_do_not_make_the_disk_nearly_full() {
+    let reserve_bytes = 1 << 20;
+    let disk = MemoryDisk::new();
+    disk.set_capacity(40 << 20);
+    let fixture = Fixture::on(disk, Options { reserve_bytes, ..small() });
+    fixture.run(fixture.log.append_synced(entries(1, 1..200, 200))).unwrap();
+    purge_and_remove(&fixture, 199);
+    fixture.executor.run_until_idle();
+
+    let free = fixture.run(Disk::free_space(&fixture.disk, &dir())).unwrap();
+    let other = fixture.run(Disk::create(&fixture.disk, &PathBuf::from("other"))).unwrap();
+    fixture.run(other.allocate(free - reserve_bytes + 1)).unwrap();
+    fixture.log.check_disk_space();
+    fixture.executor.run_until_idle();
+
+    assert!(!fixture.log.is_nearly_full());
+    assert!(fixture.log.free_bytes().unwrap() > reserve_bytes);
+}
+
+#[test]
 fn a_nearly_full_disk_is_detected_and_so_is_freed_space() {
     let options = Options { reserve_bytes: 1 << 20, ..small() };
     let disk = MemoryDisk::new();
