@@ -6,6 +6,7 @@ mod cause;
 mod deletion;
 mod driver;
 pub(super) mod form;
+mod logins;
 mod managed;
 #[cfg(feature = "mssql")]
 mod mssql;

@@ -13,7 +13,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::driver::{Database, cause, describe_error};
-use super::session::{Session, no_response};
+use super::logins::Logins;
+use super::session::Session;
 use crate::targets::pool;
 
 /// How long a connection is assumed to be alive without a ping.
@@ -30,6 +31,7 @@ const MAX_EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) struct Pool {
     pub(super) database: Box<dyn Database>,
     sessions: Arc<pool::Pool<Session>>,
+    logins: Logins,
     lifetime: Duration,
     timeout: Duration,
     /// Closes expired connections until the pool is dropped.
@@ -49,7 +51,11 @@ impl Pool {
         let lifetime = values.seconds("connection_max_lifetime_seconds");
         let mut expiry = JoinSet::new();
         expiry.spawn(close_expired(Arc::clone(&sessions), lifetime));
-        Self { database, sessions, lifetime, timeout: values.seconds("timeout_seconds"), _expiry: expiry }
+
+        let timeout = values.seconds("timeout_seconds");
+        let connect_timeout = CONNECT_TIMEOUT.min(timeout).saturating_mul(database.server_count());
+        let logins = Logins::new(connect_timeout, timeout);
+        Self { database, sessions, logins, lifetime, timeout, _expiry: expiry }
     }
 
     /// Waits for a connection. Requests take turns in the order in which they arrive.
@@ -62,18 +68,16 @@ impl Pool {
             )));
         };
         let timeout = CONNECT_TIMEOUT.min(self.timeout);
-        let connect_timeout = timeout.saturating_mul(self.database.server_count());
         let mut first_rejection = None;
         let error = loop {
             if let Some(session) = self.take_idle(timeout).await {
                 return Ok(Lease { session, _permit: permit });
             }
-            let error = match tokio::time::timeout(connect_timeout, self.database.connect(self.timeout)).await {
-                Ok(Ok(connection)) => {
+            let error = match self.logins.run(self.database.connect(self.timeout)).await {
+                Ok(connection) => {
                     return Ok(Lease { session: Session::new(connection, self.timeout), _permit: permit });
                 }
-                Ok(Err(error)) => error,
-                Err(_) => no_response(connect_timeout),
+                Err(error) => error,
             };
             let is_transient = error.as_database_error().is_some_and(|error| error.is_transient_in_connect_phase());
             if !is_transient || first_rejection.get_or_insert_with(Instant::now).elapsed() > timeout {
