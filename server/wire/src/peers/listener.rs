@@ -10,7 +10,7 @@ use kubemq_listener::open_files::FDS_RESERVED_FROM_PEERS;
 use kubemq_node::membership::{JoinRequest, Membership, Report};
 use kubemq_node::node::Endpoint;
 use kubemq_raft::PeerError;
-use kubemq_raft::network::{Frame, StreamKind};
+use kubemq_raft::network::StreamKind;
 use kubemq_runtime::Runtime;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
@@ -160,10 +160,7 @@ async fn serve_calls(mut reader: Reader, mut writer: Writer, node: &Endpoint) ->
         };
         match result {
             Ok(frame) => wire::write(&mut writer, TAG_FRAME, &frame).await?,
-            Err(error) => {
-                let reason = Frame { head: error.to_string().into(), bodies: Vec::new() };
-                wire::write(&mut writer, TAG_ERROR, &reason).await?;
-            }
+            Err(error) => wire::write(&mut writer, TAG_ERROR, &wire::error_frame(error)).await?,
         }
         writer.flush().await?;
     }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use kubemq_node::cluster::request::RequestError;
@@ -398,8 +397,7 @@ pub(super) async fn send(
         match next {
             Some(Ok(frame)) => wire::write(&mut writer, TAG_FRAME, &frame).await?,
             Some(Err(error)) => {
-                let reason = Frame { head: Bytes::from(error.to_string()), bodies: Vec::new() };
-                wire::write(&mut writer, wire::TAG_ERROR, &reason).await?;
+                wire::write(&mut writer, wire::TAG_ERROR, &wire::error_frame(error)).await?;
                 return writer.shutdown().await;
             }
             None => return writer.shutdown().await,

@@ -7,6 +7,7 @@ use std::io;
 
 use bytes::BytesMut;
 use kubemq_node::membership::{ClusterId, JoinRequest};
+use kubemq_raft::PeerError;
 use kubemq_raft::network::Frame;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,15 @@ const INITIAL_BUFFER_BYTES: usize = 1 << 20;
 pub(super) const TAG_FRAME: u8 = 0;
 /// The tag of a final error message. The frame's head contains the reason.
 pub(super) const TAG_ERROR: u8 = 1;
+
+/// Returns the frame of an error message. Its receiver reports every such message as a rejection.
+pub(super) fn error_frame(error: PeerError) -> Frame {
+    let reason = match error {
+        PeerError::Rejected(reason) => reason,
+        other => other.to_string(),
+    };
+    Frame { head: reason.into(), bodies: Vec::new() }
+}
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
