@@ -44,7 +44,6 @@ mod log_store;
 mod machine;
 mod maintenance;
 mod membership;
-#[cfg(feature = "testing")]
 pub mod memory_network;
 pub mod network;
 pub mod node;

@@ -16,7 +16,7 @@
 //! | [`config`], [`metrics`] | The settings; the Prometheus metrics |
 //! | [`peers`] | The credentials and the administration of a cluster |
 //! | [`auth`], [`data_dir`] | Loads certificates, keys and the policy; locks and checks the data directory |
-//! | `allocator`, `permissions`, `power`, `quantity` | Small helpers |
+//! | `allocator`, `host`, `permissions`, `power`, `quantity` | Small helpers |
 
 pub mod admin;
 mod allocator;
@@ -25,6 +25,7 @@ pub mod bindings;
 pub mod commands;
 pub mod config;
 pub mod data_dir;
+mod host;
 pub mod limits;
 pub mod metrics;
 pub mod peers;

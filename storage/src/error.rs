@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 
+use crate::platform::CORRUPTION_ERRORS;
+
 /// An I/O error, corrupt data, or a request that the storage cannot serve.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
@@ -111,7 +113,7 @@ impl Error {
     /// Wraps the operating system error `source` from a read at `offset`. Data that the disk cannot return, as from a
     /// bad sector, or that fails the file system's own checks, is corrupt.
     pub(crate) fn read(path: &Path, offset: u64, source: io::Error) -> Self {
-        if matches!(Errno::from_io_error(&source), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN)) {
+        if Errno::from_io_error(&source).is_some_and(|number| CORRUPTION_ERRORS.contains(&number)) {
             return Self::Unreadable { path: path.to_owned(), offset, source: Arc::new(source) };
         }
         Self::disk("read", path, source)

@@ -16,12 +16,14 @@
 //! | [`log`], [`snapshot`], [`index`] | The log, snapshot files, and the index blocks that have left memory |
 //! | [`fs`] | The disk interface |
 //! | [`error`] | The error type |
+//! | `platform` | What differs between Linux and macOS |
 
 pub mod error;
 pub mod fs;
 pub mod index;
 pub mod limits;
 pub mod log;
+mod platform;
 pub mod snapshot;
 
 pub use error::Error;

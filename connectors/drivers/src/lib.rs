@@ -33,7 +33,7 @@ mod clients;
 mod cloud;
 #[cfg(feature = "filesystem")]
 mod folder;
-#[cfg(feature = "testing")]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 #[cfg(feature = "http")]
 mod http;

@@ -19,7 +19,7 @@ use crate::error::{LeftBehind, PeerError};
 use crate::status::Member;
 
 pub mod frame;
-#[cfg(feature = "testing")]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub(crate) mod heartbeat;
 

@@ -19,7 +19,7 @@ mod batch;
 mod connection;
 mod consumer;
 mod errors;
-#[cfg(feature = "testing")]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod handlers;
 pub mod limits;

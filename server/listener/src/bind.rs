@@ -1,10 +1,12 @@
 //! Binds ports, with errors that say what to do.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
+
+use crate::platform::{BINDS_OVERLAPPING_ADDRESSES, ephemeral_ports, overlapping_addresses};
 
 /// The max number of connections waiting to be accepted.
 const BACKLOG: u32 = 1024;
@@ -29,6 +31,10 @@ pub fn listen(
     address: SocketAddr,
     flag: &'static str,
 ) -> Result<(TcpListener, SocketAddr), BindError> {
+    if BINDS_OVERLAPPING_ADDRESSES && is_overlapped(address) {
+        return Err(bind_error(interface, address, flag, &io::ErrorKind::AddrInUse.into()));
+    }
+
     let listen = |address| {
         let listener = bind(address, false)?.listen(BACKLOG)?;
         let bound = listener.local_addr()?;
@@ -61,6 +67,15 @@ fn bind(address: SocketAddr, only_v6: bool) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
+fn is_taken(address: SocketAddr) -> bool {
+    bind(address, true).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+}
+
+/// Returns whether another socket has the port under an address that overlaps with this one.
+fn is_overlapped(address: SocketAddr) -> bool {
+    overlapping_addresses(address.ip()).into_iter().any(|ip| is_taken((ip, address.port()).into()))
+}
+
 /// Returns whether other machines can reach the address.
 #[must_use]
 pub fn is_reachable_remotely(address: SocketAddr) -> bool {
@@ -81,13 +96,17 @@ fn bind_error(interface: &'static str, address: SocketAddr, flag: &str, error: &
 
 /// If the port is in use for only one address family, returns a phrase that names it and follows "in use".
 fn busy_family(address: SocketAddr) -> &'static str {
-    let is_taken = |address| bind(address, true).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
-    let port = address.port();
-    let families = [(Ipv4Addr::UNSPECIFIED, port).into(), (Ipv6Addr::UNSPECIFIED, port).into()];
-    match families.map(is_taken) {
-        _ if address.ip() != Ipv6Addr::UNSPECIFIED => "",
-        [true, false] => " on IPv4",
-        [false, true] => " on IPv6",
+    if address.ip() != Ipv6Addr::UNSPECIFIED {
+        return "";
+    }
+
+    let is_busy = |ip: IpAddr| is_taken((ip, address.port()).into());
+    let on_ipv4 = is_busy(Ipv4Addr::UNSPECIFIED.into()) || is_busy(Ipv4Addr::LOCALHOST.into());
+    let on_ipv6 = is_busy(Ipv6Addr::UNSPECIFIED.into()) || is_busy(Ipv6Addr::LOCALHOST.into());
+
+    match (on_ipv4, on_ipv6) {
+        (true, false) => " on IPv4",
+        (false, true) => " on IPv6",
         _ => "",
     }
 }
@@ -101,13 +120,6 @@ fn in_use_message(port: u16, family: &str, flag: &str, ephemeral: Option<(u16, u
         );
     }
     text + &format!("; stop that process, try again, or choose another port with {flag}")
-}
-
-/// Returns the ephemeral port range, which the system uses for outgoing connections.
-fn ephemeral_ports() -> Option<(u16, u16)> {
-    let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
-    let mut ports = range.split_whitespace().map(str::parse);
-    Some((ports.next()?.ok()?, ports.next()?.ok()?))
 }
 
 #[cfg(test)]
@@ -158,6 +170,18 @@ mod tests {
                 message.contains(&format!("port {} is in use on {family} by another", address.port())),
                 "{message}"
             );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_port_is_not_shared_between_loopback_and_a_wildcard() {
+        for (first, second) in [("127.0.0.1", "::"), ("127.0.0.1", "0.0.0.0"), ("0.0.0.0", "127.0.0.1")] {
+            let (_listener, taken) = listen("HTTP", SocketAddr::new(first.parse().unwrap(), 0), "--http-port").unwrap();
+            let address = SocketAddr::new(second.parse().unwrap(), taken.port());
+
+            assert!(is_overlapped(address), "{first} and {second}");
+            let message = listen("gRPC", address, "--grpc-port").err().unwrap().to_string();
+            assert!(message.contains("is in use"), "{message}");
         }
     }
 

@@ -15,6 +15,7 @@ pub mod disconnect;
 pub mod http;
 pub mod ingest;
 pub mod open_files;
+mod platform;
 mod stream;
 pub mod tls;
 

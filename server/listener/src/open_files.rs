@@ -5,6 +5,8 @@ use std::os::fd::AsRawFd;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::platform::MAX_OPEN_FILES;
+
 /// The descriptors that client connections must leave free.
 pub const FDS_RESERVED_FROM_CLIENTS: u64 = 64;
 /// The descriptors that management connections must leave free. It is lower, so that operators can still connect when
@@ -21,14 +23,17 @@ pub fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Raises the soft limit on open files to the hard limit, and warns if that is low.
+/// Raises the soft limit on open files as far as the system allows, and warns if that is low.
 pub fn raise_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if current != maximum
-        && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
+    // `None` means unlimited.
+    let wanted = maximum.into_iter().chain(MAX_OPEN_FILES).min();
+    if current.unwrap_or(u64::MAX) < wanted.unwrap_or(u64::MAX)
+        && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum })
     {
         tracing::warn!(%error, "could not raise the limit on open files");
     }
+
     let limit = limit();
     if limit < MIN_RECOMMENDED_LIMIT {
         tracing::warn!(limit, "the limit on open files is low, and each connection uses one: raise it (`ulimit -n`)");

@@ -12,7 +12,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::clock_gettime;
+
+use crate::platform;
 
 /// A point in monotonic time: nanoseconds since the clock was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -203,7 +205,7 @@ impl SystemTime {
 
 /// Returns the host's uptime. The standard library's monotonic clock stops during a suspend.
 fn since_boot() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
+    Duration::try_from(clock_gettime(platform::UPTIME_CLOCK)).unwrap_or_default()
 }
 
 impl TimeSource for SystemTime {
@@ -223,8 +225,7 @@ impl TimeSource for SystemTime {
     }
 
     fn boot(&self) -> Option<Boot> {
-        let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        let id = id.trim().to_owned();
+        let id = platform::boot_id()?.trim().to_owned();
         (!id.is_empty()).then_some(Boot { id, uptime: self.start })
     }
 }

@@ -12,6 +12,7 @@ pub mod chain;
 pub mod clock;
 pub mod hash;
 pub mod latency;
+mod platform;
 pub mod random;
 pub mod sync;
 pub mod task;

@@ -108,10 +108,9 @@ impl CreateCertificates {
     /// Returns this machine's names plus those from the command line.
     fn hosts(&self) -> Vec<String> {
         let mut hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
-        let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        for host in [machine.trim()].into_iter().chain(self.host.iter().map(String::as_str)) {
-            if !host.is_empty() && !hosts.iter().any(|known| known == host) {
-                hosts.push(host.to_owned());
+        for host in crate::host::name().iter().chain(&self.host) {
+            if !host.is_empty() && !hosts.contains(host) {
+                hosts.push(host.clone());
             }
         }
         hosts

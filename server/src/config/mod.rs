@@ -324,9 +324,8 @@ impl Sources {
 
 /// Returns the kernel's host name.
 fn host_name(sources: &Sources) -> String {
-    let kernel = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
     let variable = || sources.environment.get("HOSTNAME").cloned();
-    let name = kernel.or_else(variable).map(|name| name.trim().to_owned());
+    let name = crate::host::name().or_else(variable).map(|name| name.trim().to_owned());
     name.filter(|name| !name.is_empty()).unwrap_or_else(|| "kubemq".to_owned())
 }
 

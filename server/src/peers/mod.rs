@@ -5,7 +5,7 @@
 
 mod certificates;
 pub mod control;
-#[cfg(feature = "testing")]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod members;
 pub(crate) mod pods;

@@ -16,6 +16,7 @@
 //! | [`grpc`] | The client API over gRPC |
 //! | [`admission`], [`peers`] | Admits each call of a client; the transport between nodes |
 //! | [`auth`], [`metrics`], [`telemetry`] | Checks credentials; reads the statistics of channels; writes logs and spans |
+//! | `platform` | What differs between Linux and macOS |
 
 pub mod admission;
 pub mod auth;
@@ -24,5 +25,6 @@ pub mod grpc;
 pub mod limits;
 pub mod metrics;
 pub mod peers;
+mod platform;
 pub mod rest;
 pub mod telemetry;

@@ -12,20 +12,15 @@ use bytes::Bytes;
 
 use crate::Error;
 
-#[cfg(any(test, feature = "testing"))]
 pub mod faulty;
-#[cfg(any(test, feature = "testing"))]
 pub mod memory;
-#[cfg(any(test, feature = "testing"))]
 mod pages;
 pub mod real;
 pub mod small;
 pub mod spare_inodes;
 pub(crate) mod tolerant;
 
-#[cfg(any(test, feature = "testing"))]
 pub use faulty::FaultyDisk;
-#[cfg(any(test, feature = "testing"))]
 pub use memory::MemoryDisk;
 pub use real::RealDisk;
 pub use spare_inodes::SpareInodes;

@@ -4,27 +4,25 @@
 
 use std::fs;
 use std::io::{self, IoSlice};
-use std::num::NonZeroU64;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use rustix::fs::{Advice, AtFlags, FallocateFlags, SeekFrom, Timespec, Timestamps, UTIME_NOW};
+use rustix::fs::{AtFlags, SeekFrom, Timespec, Timestamps, UTIME_NOW};
 
 use super::{DirLock, Disk, File, Inodes};
-use crate::Error;
+use crate::{Error, platform};
 
-/// Max buffers per vectored write, which is Linux's limit.
+/// Max buffers per vectored write, which is the limit of Linux and macOS.
 const MAX_BUFFERS_PER_WRITE: usize = 1024;
 
 /// One page of zeros.
 static ZERO_PAGE: [u8; 4096] = [0; 4096];
 
-/// The max size of a folio in the page cache. The kernel evicts only whole folios, so one that straddles the end of a
-/// range is evicted with the next range.
-const MAX_FOLIO_BYTES: u64 = 2 << 20;
+/// The errors of a call that the file system lacks. They are one number on Linux, and two on macOS.
+const UNSUPPORTED: [rustix::io::Errno; 2] = [rustix::io::Errno::OPNOTSUPP, rustix::io::Errno::NOTSUP];
 
 /// Fewer free inodes than this are low, if they are also less than a tenth of all.
 const LOW_INODES: u64 = 10_000;
@@ -215,11 +213,11 @@ impl RealFile {
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
         loop {
-            match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, len) {
+            match platform::preallocate(&self.file, len) {
                 Ok(()) => return Ok(()),
                 Err(rustix::io::Errno::INTR) => {}
                 // Some file systems cannot preallocate. Use a sparse file instead; a full disk is then detected later.
-                Err(rustix::io::Errno::OPNOTSUPP) => {
+                Err(error) if UNSUPPORTED.contains(&error) => {
                     if self.file.metadata()?.len() < len {
                         self.file.set_len(len)?;
                     }
@@ -273,16 +271,13 @@ impl File for RealFile {
             // There is no more data before the end of the file.
             Err(rustix::io::Errno::NXIO) => self.len().await.map(|len| len.max(offset)),
             // Not every file system can report holes.
-            Err(rustix::io::Errno::INVAL | rustix::io::Errno::OPNOTSUPP) => Ok(offset),
+            Err(error) if error == rustix::io::Errno::INVAL || UNSUPPORTED.contains(&error) => Ok(offset),
             Err(error) => Err(Error::disk("search", &self.path, error.into())),
         }
     }
 
     async fn evict_from_cache(&self, range: Range<u64>) {
-        let from = range.start.saturating_sub(MAX_FOLIO_BYTES);
-        let Some(length) = range.end.checked_sub(from).and_then(NonZeroU64::new) else { return };
-        // This is only a hint, so it does not matter if the kernel ignores it.
-        rustix::fs::fadvise(&self.file, from, Some(length), Advice::DontNeed).ok();
+        platform::evict_from_cache(&self.file, range);
     }
 
     async fn sync_data(&self) -> Result<(), Error> {
@@ -310,6 +305,8 @@ mod tests {
         assert!(file.read_at(50_000, 10).await.unwrap().is_empty());
         file.allocate(20_000).await.unwrap();
         assert_eq!(file.len().await.unwrap(), 20_000);
+        file.allocate(100).await.unwrap();
+        assert_eq!(file.len().await.unwrap(), 20_000, "allocating never shortens a file");
         file.set_len(11).await.unwrap();
         file.sync_data().await.unwrap();
         assert_eq!(RealDisk.open(&path).await.unwrap().len().await.unwrap(), 11);

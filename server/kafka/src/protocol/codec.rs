@@ -158,7 +158,7 @@ pub(crate) trait Field: Sized {
     fn write(&self, writer: &mut Writer);
 
     /// Makes up a value for tests and fuzzing.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, feature = "fuzzing"))]
     fn sample(random: &mut impl FnMut() -> u64, version: i16) -> Self;
 }
 
@@ -173,7 +173,7 @@ macro_rules! integers {
                 writer.current.put_slice(&self.to_be_bytes());
             }
 
-            #[cfg(any(test, feature = "testing"))]
+            #[cfg(any(test, feature = "fuzzing"))]
             fn sample(random: &mut impl FnMut() -> u64, _: i16) -> Self {
                 random() as Self
             }
@@ -193,7 +193,7 @@ impl Field for bool {
         i8::from(*self).write(writer);
     }
 
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, feature = "fuzzing"))]
     fn sample(random: &mut impl FnMut() -> u64, _: i16) -> Self {
         random().is_multiple_of(2)
     }
@@ -212,7 +212,7 @@ impl Field for Null {
         writer.current.put_i8(-1);
     }
 
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, feature = "fuzzing"))]
     fn sample(_: &mut impl FnMut() -> u64, _: i16) -> Self {
         Self
     }
@@ -226,7 +226,7 @@ pub(crate) trait Prefixed: Sized {
 
     fn write_prefixed(&self, writer: &mut Writer);
 
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, feature = "fuzzing"))]
     fn sample_contents(random: &mut impl FnMut() -> u64, version: i16) -> Self;
 }
 
@@ -247,7 +247,7 @@ impl Prefixed for String {
         writer.current.put_slice(text.as_bytes());
     }
 
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, feature = "fuzzing"))]
     fn sample_contents(random: &mut impl FnMut() -> u64, _: i16) -> Self {
         format!("s{}", random() % 100_000)
     }
@@ -269,7 +269,7 @@ impl Prefixed for Bytes {
         }
     }
 
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, feature = "fuzzing"))]
     fn sample_contents(random: &mut impl FnMut() -> u64, version: i16) -> Self {
         String::sample_contents(random, version).into()
     }
@@ -292,7 +292,7 @@ impl<T: Field> Prefixed for Vec<T> {
         self.iter().for_each(|item| item.write(writer));
     }
 
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, feature = "fuzzing"))]
     fn sample_contents(random: &mut impl FnMut() -> u64, version: i16) -> Self {
         (0..random() % 3).map(|_| T::sample(random, version)).collect()
     }
@@ -307,7 +307,7 @@ impl<T: Prefixed> Field for T {
         self.write_prefixed(writer);
     }
 
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, feature = "fuzzing"))]
     fn sample(random: &mut impl FnMut() -> u64, version: i16) -> Self {
         T::sample_contents(random, version)
     }
@@ -325,7 +325,7 @@ impl<T: Prefixed> Field for Option<T> {
         }
     }
 
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, feature = "fuzzing"))]
     fn sample(random: &mut impl FnMut() -> u64, version: i16) -> Self {
         (!random().is_multiple_of(4)).then(|| T::sample_contents(random, version))
     }
@@ -365,7 +365,7 @@ macro_rules! structures {
                 writer.no_tagged_fields();
             }
 
-            #[cfg(any(test, feature = "testing"))]
+            #[cfg(any(test, feature = "fuzzing"))]
             fn sample(random: &mut impl FnMut() -> u64, version: i16) -> Self {
                 let mut value = Self::default();
                 $(if structures!(@has version $(, $versions)?) {

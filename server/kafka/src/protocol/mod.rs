@@ -103,13 +103,13 @@ macro_rules! declare_apis {
                 match self { $(Self::$name => Field::read(reader).map(Request::$name),)* }
             }
 
-            #[cfg(any(test, feature = "testing"))]
+            #[cfg(any(test, feature = "fuzzing"))]
             pub(crate) fn sample(self, random: &mut impl FnMut() -> u64, version: i16) -> Request {
                 match self { $(Self::$name => Request::$name(Field::sample(random, version)),)* }
             }
         }
 
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(any(test, feature = "fuzzing"))]
         impl Request {
             fn write(&self, writer: &mut Writer) {
                 match self { $(Self::$name(request) => request.write(writer),)* }
@@ -176,7 +176,7 @@ impl Header {
     }
 
     /// Encodes a request, without its length, for tests and fuzzing.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn encode_request(&self, request: &Request) -> Vec<u8> {
         let mut writer = Writer::new(HEADER_FORMAT);
         (self.api as i16).write(&mut writer);

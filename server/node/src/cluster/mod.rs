@@ -11,7 +11,7 @@
 
 mod counters;
 pub(crate) mod followers;
-#[cfg(feature = "testing")]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod link;
 pub(crate) mod message;

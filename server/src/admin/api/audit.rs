@@ -14,7 +14,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Lists audit records, the newest first. A search may return a short or empty page that has a `next`.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/audit",
     tag = "audit",

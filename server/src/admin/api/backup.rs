@@ -34,7 +34,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Streams a backup of the cluster, as `kubemq backup save` writes it.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/backup",
     tag = "cluster",

@@ -37,7 +37,7 @@ struct Endpoint {
 }
 
 /// Lists the channels of this broker that a binding reads and writes, with its backlog and its dead letters.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/bindings/{name}/channels",
     tag = "bindings",

@@ -20,7 +20,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Runs a binding's transform, or another program, on a sample message. Nothing is sent.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/bindings/{name}/transform",
     tag = "bindings",

@@ -42,14 +42,14 @@ pub(super) fn routes() -> Routes {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 pub(super) struct BindingPath {
     /// The name of the binding, percent-encoded.
     pub(super) name: String,
 }
 
 /// Lists the bindings of all nodes, by name.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/bindings",
     tag = "bindings",
@@ -65,7 +65,7 @@ async fn list_bindings(call: Call, Query(query): Query<PageQuery>) -> Result<Jso
 }
 
 /// Lists each binding once for every node that has it, with its state and counters there.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/binding-rows",
     tag = "bindings",
@@ -82,7 +82,7 @@ async fn list_binding_rows(call: Call) -> Result<Json<BindingRows>, Problem> {
 }
 
 /// Returns a binding.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/bindings/{name}",
     tag = "bindings",
@@ -95,7 +95,7 @@ async fn get_binding(call: Call, Path(BindingPath { name }): Path<BindingPath>) 
 }
 
 /// Creates or replaces a binding. A changed binding restarts. One that a file defines is not changed: 409.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     put,
     path = "/bindings/{name}",
     tag = "bindings",
@@ -134,7 +134,7 @@ async fn put_binding(
 }
 
 /// Deletes a binding that the API has defined, also if a file shadows it. Its channels and offsets stay.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     delete,
     path = "/bindings/{name}",
     tag = "bindings",
@@ -155,7 +155,7 @@ async fn delete_binding(
 }
 
 /// Pauses a binding on all nodes, also across restarts. It finishes the messages in flight.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/bindings/{name}/pause",
     tag = "bindings",
@@ -168,7 +168,7 @@ async fn pause_binding(call: Call, Path(BindingPath { name }): Path<BindingPath>
 }
 
 /// Resumes a paused binding.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/bindings/{name}/resume",
     tag = "bindings",
@@ -181,7 +181,7 @@ async fn resume_binding(call: Call, Path(BindingPath { name }): Path<BindingPath
 }
 
 /// Dead-letters the message that blocks a binding, whatever its `on_error` says. If there is none: 409.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/bindings/{name}/skip",
     tag = "bindings",
@@ -203,7 +203,7 @@ async fn skip_binding_message(
 }
 
 /// Executes one request on a binding's target. This is no dry run. If no node runs the binding: 409.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/bindings/{name}/try",
     tag = "bindings",

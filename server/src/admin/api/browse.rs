@@ -25,7 +25,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Searches a queue or stored events. It changes nothing, and includes the messages that are in flight.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/channels/{kind}/{name}/browse",
     tag = "messages",
@@ -52,7 +52,7 @@ async fn browse_messages(
 }
 
 /// Counts the matches of a search in a queue by origin and cause. It changes nothing.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/channels/{kind}/{name}/causes",
     tag = "messages",
@@ -106,10 +106,10 @@ pub(super) fn search(request: Browse) -> Result<browse::Browse, Problem> {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 pub(super) struct MessagePath {
     /// The kind of the channel.
-    #[cfg_attr(test, param(inline))]
+    #[cfg_attr(all(test, feature = "openapi"), param(inline))]
     pub(super) kind: ChannelKind,
     /// The name of the channel, percent-encoded.
     pub(super) name: String,
@@ -118,7 +118,7 @@ pub(super) struct MessagePath {
 }
 
 /// Returns one message with its whole body.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/channels/{kind}/{name}/messages/{sequence}",
     tag = "messages",

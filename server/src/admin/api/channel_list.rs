@@ -28,7 +28,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Lists the channels that the caller may see.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/channels",
     tag = "channels",

@@ -35,7 +35,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Returns a channel's figures, limits, consumers and history.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/channels/{kind}/{name}",
     tag = "channels",
@@ -92,7 +92,7 @@ async fn consumers(call: &Call, kind: Kind, name: &str) -> Vec<ChannelClient> {
 }
 
 /// Returns the settings of a channel, each with the rule or key that sets it on this node. The channel need not exist.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/channels/{kind}/{name}/settings",
     tag = "channels",
@@ -201,7 +201,7 @@ fn limits(call: &Call, kind: Kind, name: &str, compact_by: Option<&ChannelSettin
 }
 
 /// Returns the work that is left in a channel, for autoscalers. An unknown channel has none.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/channels/{kind}/{name}/backlog",
     tag = "channels",
@@ -227,7 +227,7 @@ async fn get_backlog(
 }
 
 /// Creates a channel unless it exists. Unlike one that a send creates, it is never removed for being idle.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     put,
     path = "/channels/{kind}/{name}",
     tag = "channels",
@@ -241,7 +241,7 @@ async fn create_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Sta
 }
 
 /// Deletes a channel with its messages and offsets. The count is that of its messages just before.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     delete,
     path = "/channels/{kind}/{name}",
     tag = "channels",
@@ -258,7 +258,7 @@ async fn delete_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Jso
 }
 
 /// Removes the messages that wait in a queue. Those that are in flight or delayed stay.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/channels/{kind}/{name}/purge",
     tag = "channels",

@@ -15,7 +15,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Lists the connected clients that have sent or are receiving, by client id.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/clients",
     tag = "cluster",

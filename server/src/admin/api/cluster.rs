@@ -29,7 +29,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Returns the members and their health.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/cluster",
     tag = "cluster",
@@ -120,15 +120,15 @@ fn local_status(call: &Call, reports: &Reports) -> ClusterStatus {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 struct ChangePath {
     /// What to do.
-    #[cfg_attr(test, param(inline))]
+    #[cfg_attr(all(test, feature = "openapi"), param(inline))]
     change: Change,
 }
 
 #[derive(Clone, Copy, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 enum Change {
     Snapshot,
@@ -139,7 +139,7 @@ enum Change {
 }
 
 /// Writes a snapshot, transfers the leadership, adds or removes a member, or ends the hold after a restore.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/cluster/{change}",
     tag = "cluster",

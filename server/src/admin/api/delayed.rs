@@ -14,10 +14,10 @@ pub(super) fn routes() -> Routes {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 struct DelayedPath {
     /// The kind of the channel, which must be `queues`.
-    #[cfg_attr(test, param(inline))]
+    #[cfg_attr(all(test, feature = "openapi"), param(inline))]
     kind: ChannelKind,
     /// The name of the queue, percent-encoded.
     name: String,
@@ -25,7 +25,7 @@ struct DelayedPath {
 
 /// The key is not in the path, because clients remove the segments `.` and `..` from it.
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct DelayedQuery {
     /// The value of the tag that the queue's `delayKey` rule names.
@@ -33,7 +33,7 @@ struct DelayedQuery {
 }
 
 /// Cancels the delayed message that has this key.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     delete,
     path = "/channels/{kind}/{name}/delayed",
     tag = "messages",

@@ -100,10 +100,10 @@ fn parameters<T: DeserializeOwned>(encoded: &str) -> Result<T, Problem> {
 
 /// The channel in the path of a route.
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 pub(super) struct ChannelPath {
     /// The kind of the channel.
-    #[cfg_attr(test, param(inline))]
+    #[cfg_attr(all(test, feature = "openapi"), param(inline))]
     pub(super) kind: ChannelKind,
     /// The name of the channel, percent-encoded.
     pub(super) name: String,

@@ -21,7 +21,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Lists the running jobs and the last 100 that ended, the newest first.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/jobs",
     tag = "jobs",
@@ -39,7 +39,7 @@ async fn list_jobs(call: Call, Query(query): Query<PageQuery>) -> Result<Json<Pa
 }
 
 /// Starts a job, or with `dryRun` counts the messages that it would take. A queue has at most one job at a time.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/jobs",
     tag = "jobs",
@@ -71,14 +71,14 @@ async fn start_job(call: Call, Query(query): Query<DryRunQuery>, Json(new): Json
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 struct JobPath {
     /// The id of the job.
     id: String,
 }
 
 /// Returns a job and its progress.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/jobs/{id}",
     tag = "jobs",
@@ -91,7 +91,7 @@ async fn get_job(call: Call, Path(path): Path<JobPath>) -> Result<Json<Job>, Pro
 }
 
 /// Cancels a job and returns its final counts. What it has done stays done. A job that has ended is unchanged.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     delete,
     path = "/jobs/{id}",
     tag = "jobs",

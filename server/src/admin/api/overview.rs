@@ -17,7 +17,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Returns what needs attention, the totals of all channels, and their history.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/overview",
     tag = "broker",

@@ -17,7 +17,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Stops the deliveries of a queue, also across restarts. Sends go on, and messages in flight can still be settled.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/channels/{kind}/{name}/pause",
     tag = "channels",
@@ -30,7 +30,7 @@ async fn pause_queue(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<C
 }
 
 /// Lets a paused queue deliver again.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/channels/{kind}/{name}/resume",
     tag = "channels",

@@ -1,5 +1,5 @@
-//! Registers the handlers of one subject. In tests it also collects their descriptions, which the program does not
-//! contain.
+//! Registers the handlers of one subject. For the test that generates `openapi.json`, it also collects their
+//! descriptions.
 
 use axum::Router;
 
@@ -9,17 +9,17 @@ use crate::admin::Shared;
 pub(super) struct Routes {
     pub(super) router: Router<Shared>,
     /// The method, path and handler of each route in `router`.
-    #[cfg(test)]
+    #[cfg(all(test, feature = "openapi"))]
     pub(super) registered: Vec<[&'static str; 3]>,
     /// What the handlers' `utoipa::path` attributes say.
-    #[cfg(test)]
+    #[cfg(all(test, feature = "openapi"))]
     pub(super) description: utoipa::openapi::OpenApi,
 }
 
 impl Routes {
     pub(super) fn merge(mut self, other: Self) -> Self {
         self.router = self.router.merge(other.router);
-        #[cfg(test)]
+        #[cfg(all(test, feature = "openapi"))]
         {
             self.registered.extend(other.registered);
             self.description.merge(other.description);
@@ -31,16 +31,16 @@ impl Routes {
 /// Returns the [`Routes`] for lines of the form `get "/path" => handler,`.
 macro_rules! routes {
     ($($method:ident $path:literal => $handler:ident,)+) => {{
-        #[cfg(test)]
+        #[cfg(all(test, feature = "openapi"))]
         #[derive(utoipa::OpenApi)]
         #[openapi(paths($($handler),+))]
         struct Description;
 
         Routes {
             router: axum::Router::new()$(.route($path, axum::routing::$method($handler)))+,
-            #[cfg(test)]
+            #[cfg(all(test, feature = "openapi"))]
             registered: vec![$([stringify!($method), $path, stringify!($handler)]),+],
-            #[cfg(test)]
+            #[cfg(all(test, feature = "openapi"))]
             description: <Description as utoipa::OpenApi>::openapi(),
         }
     }};

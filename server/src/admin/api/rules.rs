@@ -27,10 +27,10 @@ pub(super) fn routes() -> Routes {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 struct RulePath {
     /// The kind of the rule's channels: `queues`, `events_store` or `events`.
-    #[cfg_attr(test, param(inline))]
+    #[cfg_attr(all(test, feature = "openapi"), param(inline))]
     kind: ChannelKind,
     /// The rule's pattern, percent-encoded.
     pattern: String,
@@ -43,7 +43,7 @@ impl RulePath {
 }
 
 /// Lists the rules of all nodes, by kind and pattern.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/rules",
     tag = "rules",
@@ -63,7 +63,7 @@ async fn list_rules(call: Call, Query(query): Query<RuleQuery>) -> Result<Json<P
 }
 
 /// Returns a rule.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/rules/{kind}/{pattern}",
     tag = "rules",
@@ -76,7 +76,7 @@ async fn get_rule(call: Call, Path(path): Path<RulePath>) -> Result<Response, Pr
 }
 
 /// Creates or replaces a rule. All reachable nodes apply it before the response. One from a file is not changed: 409.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     put,
     path = "/rules/{kind}/{pattern}",
     tag = "rules",
@@ -103,7 +103,7 @@ async fn put_rule(
 }
 
 /// Deletes a rule that the API has defined, also if a file shadows it. Stored messages keep their keys and priorities.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     delete,
     path = "/rules/{kind}/{pattern}",
     tag = "rules",

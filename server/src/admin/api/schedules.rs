@@ -33,14 +33,14 @@ pub(super) fn routes() -> Routes {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 struct SchedulePath {
     /// The name of the schedule.
     name: String,
 }
 
 /// Lists the schedules by name. A message is shown only to a caller that may read its channel.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/schedules",
     tag = "schedules",
@@ -56,7 +56,7 @@ async fn list_schedules(call: Call, Query(query): Query<PageQuery>) -> Result<Js
 }
 
 /// Returns a schedule.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/schedules/{name}",
     tag = "schedules",
@@ -69,7 +69,7 @@ async fn get_schedule(call: Call, Path(SchedulePath { name }): Path<SchedulePath
 }
 
 /// Creates or replaces a schedule. It never fires for the past. One that a file defines is not changed: 409.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     put,
     path = "/schedules/{name}",
     tag = "schedules",
@@ -98,7 +98,7 @@ async fn put_schedule(
 }
 
 /// Deletes a schedule that the API has defined, also if a file shadows it. The messages that it has sent stay.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     delete,
     path = "/schedules/{name}",
     tag = "schedules",
@@ -119,7 +119,7 @@ async fn delete_schedule(
 }
 
 /// Pauses a schedule, also across restarts. The ticks during the pause are not sent later.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/schedules/{name}/pause",
     tag = "schedules",
@@ -136,7 +136,7 @@ async fn pause_schedule(
 }
 
 /// Resumes a paused schedule. If its definition says `paused`: 409.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/schedules/{name}/resume",
     tag = "schedules",
@@ -153,7 +153,7 @@ async fn resume_schedule(
 }
 
 /// Sends a schedule's message now, even if the schedule is paused. Its ticks come as they would have.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/schedules/{name}/fire",
     tag = "schedules",

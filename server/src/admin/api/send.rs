@@ -25,7 +25,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Sends a message to a queue, or an event.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/channels/{kind}/{name}/messages",
     tag = "messages",
@@ -76,7 +76,7 @@ async fn send_message(
 
 /// Returns a changed dead letter to work and removes the original, both or neither. It keeps its id and its policy, and
 /// is never a duplicate.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/channels/{kind}/{name}/messages/{sequence}/correct",
     tag = "messages",

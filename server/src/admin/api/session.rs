@@ -19,7 +19,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Returns who the caller is and how to sign in. It needs no credentials.
-#[cfg_attr(test, utoipa::path(get, path = "/session", tag = "broker", responses((status = OK, body = SessionInfo))))]
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = "/session", tag = "broker", responses((status = OK, body = SessionInfo))))]
 async fn get_session(State(shared): State<Shared>, parts: Parts) -> Json<SessionInfo> {
     let security = &shared.admission.security;
     let oidc = security.login().map(|login| OidcLogin {
@@ -48,7 +48,7 @@ async fn get_session(State(shared): State<Shared>, parts: Parts) -> Json<Session
 }
 
 /// Lists the effective settings of the node that responds, all in one page. Secrets are masked.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/config",
     tag = "broker",

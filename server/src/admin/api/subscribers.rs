@@ -19,7 +19,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Lists the clients and consumer groups that have an offset in a channel of stored events.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/channels/{kind}/{name}/subscribers",
     tag = "subscribers",
@@ -55,16 +55,16 @@ async fn list_subscribers(
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Path))]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 struct SubscriberPath {
     /// The kind of the channel, which must be `events_store`.
-    #[cfg_attr(test, param(inline))]
+    #[cfg_attr(all(test, feature = "openapi"), param(inline))]
     kind: ChannelKind,
     /// The name of the channel, percent-encoded.
     name: String,
     /// Whether the subscriber is a client or a consumer group.
     #[serde(rename = "type")]
-    #[cfg_attr(test, param(inline))]
+    #[cfg_attr(all(test, feature = "openapi"), param(inline))]
     subscriber_type: SubscriberType,
     /// The client id or the name of the group, percent-encoded.
     subscriber: String,
@@ -82,7 +82,7 @@ impl SubscriberPath {
 }
 
 /// Moves a subscriber's offset. Its open subscriptions end with a retryable status, and resume at the new offset.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     put,
     path = "/channels/{kind}/{name}/subscribers/{type}/{subscriber}",
     tag = "subscribers",
@@ -113,7 +113,7 @@ async fn reset_subscriber(
 }
 
 /// Deletes a subscriber's offset and returns it. The subscriber's next subscription starts where it asks to.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     delete,
     path = "/channels/{kind}/{name}/subscribers/{type}/{subscriber}",
     tag = "subscribers",

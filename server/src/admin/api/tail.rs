@@ -33,7 +33,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Streams the new events of `events` or `events_store`, with one update on each line. It consumes nothing.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/channels/{kind}/{name}/tail",
     tag = "messages",

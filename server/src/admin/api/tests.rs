@@ -29,7 +29,7 @@ struct Operation {
 }
 
 fn operations() -> Vec<Operation> {
-    let api = openapi::generate();
+    let api: Value = serde_json::from_str(openapi::DESCRIPTION).unwrap();
     let mut operations = Vec::new();
     for (template, methods) in api["paths"].as_object().unwrap() {
         let kind = if template.contains("/subscribers") || template.ends_with("/partitions") {

@@ -14,7 +14,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Returns the partitions of a channel of stored events, and its Kafka consumer groups with their members and lag.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/channels/{kind}/{name}/partitions",
     tag = "subscribers",

@@ -32,7 +32,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Lists the open transactions of Kafka producers, the oldest first.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
     path = "/transactions",
     tag = "transactions",
@@ -56,7 +56,7 @@ async fn list_transactions(
 }
 
 /// Aborts an open transaction: its records and offsets are discarded, and its producer cannot commit it.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/transactions/abort",
     tag = "transactions",

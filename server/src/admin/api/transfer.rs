@@ -51,7 +51,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Returns the matches of a search whole, up to 1000 or 4 MiB at a time. It changes nothing.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/channels/{kind}/{name}/export",
     tag = "messages",
@@ -135,7 +135,7 @@ pub(in crate::admin) fn body_limits(shared: &Shared, parts: &Parts) -> BodyLimit
 }
 
 /// Sends exported messages to a queue, or stores them as events. The channel's rules apply as for any other sender.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/channels/{kind}/{name}/import",
     tag = "messages",

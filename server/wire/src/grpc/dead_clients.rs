@@ -14,13 +14,13 @@ use kubemq_node::types::connection::Connection;
 use kubemq_runtime::sync::Mutex;
 use kubemq_runtime::{Instant, Runtime};
 
+use crate::platform::TCP_TABLES;
+
 /// A client counts as dead after this many unacknowledged TCP retransmissions. The backoff between them starts at 200
 /// ms and doubles.
 const MAX_RETRANSMITS: u32 = 4;
 /// How long the kernel's table is cached, because many connections may check at once.
 const TABLE_CACHE_TTL: Duration = Duration::from_secs(1);
-/// The kernel's connection tables for IPv4 and IPv6. Where they do not exist, only pings detect dead clients.
-const TCP_TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
 
 /// The local and remote addresses of a connection.
 pub(super) type Endpoints = (SocketAddr, SocketAddr);

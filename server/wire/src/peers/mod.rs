@@ -62,6 +62,6 @@ fn configure_socket(connection: &TcpStream, user_timeout: Duration) -> std::io::
     let socket = socket2::SockRef::from(connection);
     // Keepalive probes are sent only on an idle connection. The kernel would retransmit data in flight for 15 minutes,
     // and for that long a leader would hold messages for the clients of a dead node.
-    socket.set_tcp_user_timeout(Some(user_timeout))?;
+    crate::platform::set_user_timeout(&socket, user_timeout)?;
     socket.set_tcp_keepalive(&keepalive)
 }
