@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use kubemq_runtime::sync::{mpsc, oneshot, watch};
+use kubemq_runtime::sync::{SyncArc, mpsc, oneshot, watch};
 use kubemq_runtime::task::{AbortOnDrop, abort_all};
 use kubemq_runtime::{Instant, OnFailure, Runtime};
 use kubemq_storage::snapshot::OpenSnapshot;
@@ -52,7 +52,7 @@ const SNAPSHOT_REPLY_CAPACITY: usize = 4;
 
 /// One node of the group. Cheap to clone.
 #[derive(Clone)]
-pub struct Node(Arc<NodeInner>);
+pub struct Node(SyncArc<NodeInner>);
 
 struct NodeInner {
     engine: Arc<dyn Engine>,

@@ -1,6 +1,5 @@
 //! Linearizable reads: a node gets the commit index from a confirmed leader, and waits until it has applied it.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_runtime::OnFailure;
@@ -44,7 +43,7 @@ impl Node {
             !std::mem::replace(&mut barrier.running, true)
         };
         if starts {
-            let inner = Arc::clone(&self.0);
+            let inner = self.0.clone();
             let barriers = async move { inner.run_read_barriers().await };
             self.0.runtime.tasks.spawn("read-barrier", OnFailure::StopNode, barriers);
         }

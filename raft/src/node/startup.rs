@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use kubemq_runtime::sync::{mpsc, watch};
+use kubemq_runtime::sync::{SyncArc, mpsc, watch};
 use kubemq_runtime::task::AbortOnDrop;
 use kubemq_runtime::{OnFailure, Runtime, chain};
 use kubemq_storage::LogId;
@@ -279,7 +279,7 @@ fn assemble(parts: NodeParts) -> Node {
         runtime.tasks.spawn("raft-status", OnFailure::StopNode, status_publisher).abort_on_drop(),
         runtime.tasks.spawn("raft-maintenance", OnFailure::StopNode, maintenance.run()).abort_on_drop(),
     ];
-    Node(Arc::new(NodeInner {
+    Node(SyncArc::new(NodeInner {
         engine,
         shared,
         batcher,

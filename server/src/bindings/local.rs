@@ -17,7 +17,7 @@ use kubemq_management::definitions::Definitions;
 use kubemq_node::catalog::{Catalog, CatalogError};
 use kubemq_node::replication::replica::Replica;
 use kubemq_node::session::Session;
-use kubemq_runtime::sync::watch;
+use kubemq_runtime::sync::{SyncArc, watch};
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
@@ -35,7 +35,7 @@ const EFFECT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// See the module documentation. Clones share state.
 #[derive(Clone)]
-pub struct LocalBindings(Arc<Inner>);
+pub struct LocalBindings(SyncArc<Inner>);
 
 struct Inner {
     engine: Arc<Engine>,
@@ -110,7 +110,7 @@ impl LocalBindings {
     ) -> Self {
         let current = file.clone();
         let names = move || current.borrow().iter().map(|binding| &*binding.name).collect();
-        Self(Arc::new(Inner {
+        Self(SyncArc::new(Inner {
             engine,
             catalog: Catalog::new(&replica),
             definitions: Definitions::new(&BINDINGS, &replica, names),

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use kubemq_runtime::sync::{oneshot, watch};
+use kubemq_runtime::sync::{SyncArc, oneshot, watch};
 use kubemq_runtime::{OnFailure, Runtime};
 use parking_lot::Mutex;
 
@@ -87,7 +87,7 @@ const SEGMENTS_PER_LOCK: usize = 256;
 
 /// A handle to a log. Clones share the same log, whose tasks exit when the last clone is dropped.
 #[derive(Clone)]
-pub struct Log(Arc<Handle>);
+pub struct Log(SyncArc<Handle>);
 
 struct Handle {
     shared: Arc<Shared>,
@@ -639,5 +639,5 @@ async fn start(
     let file_manager = FileManager::new(Arc::clone(&shared), recovered.unsealed);
     drop(runtime.tasks.spawn_thread("log-keeper", OnFailure::StopNode, file_manager.run()));
     let writer = LogWriter::new(Arc::clone(&shared), (state, recovered.sequence, recovered.active, recovered.newest));
-    Ok((Log(Arc::new(Handle { shared })), writer))
+    Ok((Log(SyncArc::new(Handle { shared })), writer))
 }

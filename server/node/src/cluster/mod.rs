@@ -29,7 +29,7 @@ use futures_util::StreamExt as _;
 use kubemq_raft::network::{Peer, Peers, Replies, StreamKind};
 use kubemq_raft::{Node as Raft, PeerError, Status};
 use kubemq_runtime::Backoff;
-use kubemq_runtime::sync::watch;
+use kubemq_runtime::sync::{SyncArc, watch};
 use kubemq_runtime::task::AbortOnDrop;
 use kubemq_runtime::{Clock, OnFailure, Runtime};
 use kubemq_storage::log::PartRead;
@@ -76,7 +76,7 @@ pub(crate) trait LinkObserver: Send + Sync {
 
 /// The links that this node has opened. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Links(Arc<LinksInner>);
+pub(crate) struct Links(SyncArc<LinksInner>);
 
 struct LinksInner {
     own: Hello,
@@ -105,7 +105,7 @@ impl Links {
     ) -> Self {
         let open = watch::channel(BTreeMap::new()).0;
         let incarnations = watch::channel(BTreeMap::new()).0;
-        Self(Arc::new(LinksInner {
+        Self(SyncArc::new(LinksInner {
             own,
             peers,
             raft,

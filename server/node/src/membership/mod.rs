@@ -24,7 +24,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kubemq_raft::{PeerError, Status};
 use kubemq_runtime::Runtime;
-use kubemq_runtime::sync::{Mutex, watch};
+use kubemq_runtime::sync::{Mutex, SyncArc, watch};
 
 pub use self::changes::ChangeError;
 pub use self::contents::Contents;
@@ -130,7 +130,7 @@ impl Standing {
 
 /// A node's membership in its cluster. Clones share it.
 #[derive(Clone)]
-pub struct Membership(Arc<Inner>);
+pub struct Membership(SyncArc<Inner>);
 
 struct Inner {
     replica: Replica,
@@ -155,7 +155,7 @@ impl Membership {
         let ClusterSetup { topology, discovery, identity } = setup;
         replica.links().set_configured_names(topology.nodes.clone());
 
-        Self(Arc::new(Inner {
+        Self(SyncArc::new(Inner {
             replica,
             topology,
             discovery,

@@ -24,6 +24,7 @@ use bytes::Bytes;
 use kubemq_broker::Kind;
 use kubemq_proto::frame::Frame;
 use kubemq_proto::kubemq::{Event, Request, Response, Subscribe};
+use kubemq_runtime::sync::SyncArc;
 use kubemq_runtime::{Instant, Runtime};
 use prost::Message as _;
 
@@ -139,7 +140,7 @@ pub struct Totals {
 
 /// The events, commands and queries of a node. Clones share them.
 #[derive(Clone)]
-pub struct PubSub(Arc<PubSubInner>);
+pub struct PubSub(SyncArc<PubSubInner>);
 
 struct PubSubInner {
     runtime: Runtime,
@@ -162,7 +163,7 @@ impl PubSub {
         let budget = Budget::new(limits.subscribers_bytes);
         let traffic = Traffic::new(limits.named_clients);
         let routes = |pattern: Pattern| Routes::new(pattern, runtime, &budget, &traffic);
-        Self(Arc::new(PubSubInner {
+        Self(SyncArc::new(PubSubInner {
             events: routes(Pattern::Events),
             commands: routes(Pattern::Commands),
             queries: routes(Pattern::Queries),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_broker::{ChannelId, Documents, State};
 use kubemq_raft::{ClockOffset, Node};
-use kubemq_runtime::sync::watch;
+use kubemq_runtime::sync::{SyncArc, watch};
 use kubemq_runtime::{Runtime, UnixNanos};
 use kubemq_storage::log::{Log, PartRead};
 use parking_lot::Mutex;
@@ -77,7 +77,7 @@ impl Unavailable {
 
 /// See the module documentation. Clones share the replica.
 #[derive(Clone)]
-pub struct Replica(Arc<ReplicaParts>);
+pub struct Replica(SyncArc<ReplicaParts>);
 
 /// The components of a replica.
 pub(crate) struct ReplicaParts {
@@ -105,7 +105,7 @@ pub(crate) struct ReplicaParts {
 
 impl Replica {
     pub(crate) fn new(parts: ReplicaParts) -> Self {
-        Self(Arc::new(parts))
+        Self(SyncArc::new(parts))
     }
 
     /// Returns this node's runtime: time, randomness and tasks.

@@ -67,7 +67,7 @@ pub use kubemq_proto::subscribe::Position;
 use kubemq_proto::validate::QueueLimits;
 use kubemq_runtime::Runtime;
 use kubemq_runtime::latency::Latency;
-use kubemq_runtime::sync::Semaphore;
+use kubemq_runtime::sync::{Semaphore, SyncArc};
 
 use crate::coordinator::GroupCoordinator;
 use crate::maintenance::shared_retention::SharedRetention;
@@ -114,7 +114,7 @@ use transaction_table::Transactions;
 
 /// The state that all sessions of this node share. Clones refer to the same gateway.
 #[derive(Clone)]
-pub struct Gateway(Arc<GatewayInner>);
+pub struct Gateway(SyncArc<GatewayInner>);
 
 struct GatewayInner {
     replica: Replica,
@@ -160,7 +160,7 @@ impl Gateway {
     pub(crate) fn new(replica: Replica, pubsub: PubSub, settings: Settings) -> Self {
         let Settings { limits, routing, subscriptions, compatibility, retention } = settings;
         let response_budget = ResponseBudget::new(limits.response_budget_bytes);
-        Self(Arc::new(GatewayInner {
+        Self(SyncArc::new(GatewayInner {
             notices: Notices::new(replica.runtime().clock.clone()),
             coordinator: GroupCoordinator::new(replica.clone()),
             replica,

@@ -5,4 +5,7 @@
 
 pub use tokio::sync::{Mutex, MutexGuard, Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
+mod sync_arc;
 pub mod watch;
+
+pub use self::sync_arc::SyncArc;
