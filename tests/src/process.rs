@@ -443,7 +443,12 @@ pub fn free_port() -> (TcpSocket, u16) {
     socket.set_reuseaddr(true).expect("to set SO_REUSEADDR");
     socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
     let port = socket.local_addr().expect("the socket's address").port();
-    (socket, port)
+    (keep_reserved(socket), port)
+}
+
+/// Only Linux lets the server bind a reserved port. Elsewhere the port is released, and another process may take it.
+fn keep_reserved(socket: TcpSocket) -> TcpSocket {
+    if cfg!(target_os = "linux") { socket } else { TcpSocket::new_v4().expect("a socket") }
 }
 
 /// Reserves three consecutive ports and returns the first.
@@ -458,7 +463,7 @@ pub fn consecutive_ports() -> ([TcpSocket; 3], u16) {
         socket.bind(([127, 0, 0, 1], port).into()).ok()?;
         // Only now, so that a port that another test has reserved is rejected.
         socket.set_reuseaddr(true).ok()?;
-        Some(socket)
+        Some(keep_reserved(socket))
     };
     let attempt = |_| {
         let (socket, first) = free_port();

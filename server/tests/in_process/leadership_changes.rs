@@ -122,8 +122,18 @@ async fn try_to_move_leadership(nodes: [&Node; 2], runtime: &Runtime, times: u64
         clock.sleep(Duration::from_millis(if to.id() == 1 { 100 } else { 20 })).await;
 
         if clock.now() >= long_term_due && nodes[0].raft().status().is_leader() {
+            wait_until_caught_up(nodes[0], runtime).await;
             clock.sleep(LONG_TERM).await;
             long_term_due = clock.now() + LONG_TERM;
+        }
+    }
+}
+
+/// Waits until a new leader serves, or has lost leadership. On a busy machine its backlog outlasts a term of fixed length.
+async fn wait_until_caught_up(leader: &Node, runtime: &Runtime) {
+    while leader.raft().status().is_leader() {
+        if runtime.clock.timeout(TRANSFER_TIMEOUT, leader.ready()).await.is_ok() {
+            return;
         }
     }
 }

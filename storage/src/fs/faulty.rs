@@ -76,11 +76,16 @@ pub enum Fault {
     Short,
     /// The call succeeds after a delay.
     Delay(Duration),
+    /// The call waits for as long as the callback keeps choosing this, and then succeeds.
+    Hang,
     /// Flips this bit, modulo the length, in the data that is read or written. Other calls are unaffected.
     FlipBit(u64),
     /// A file or directory sync reports success without syncing. Other calls are unaffected.
     SkipSync,
 }
+
+/// How often a hanging call asks the callback again.
+const HANG_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 type FaultPolicy = Arc<dyn Fn(&Call<'_>) -> Fault + Send + Sync>;
 
@@ -110,7 +115,9 @@ enum Effect {
 impl Faults {
     async fn inject(&self, operation: Operation, path: &Path) -> Result<Effect, Error> {
         let number = self.calls.fetch_add(1, Ordering::Relaxed);
-        match (self.decide)(&Call { number, operation, path }) {
+        let call = Call { number, operation, path };
+
+        match (self.decide)(&call) {
             Fault::None => Ok(Effect::Normal),
             Fault::Fail(kind) => Err(Error::disk("reach", path, io::Error::new(kind, "an injected fault"))),
             Fault::BadSector => Err(Error::read(path, 0, Errno::IO.into())),
@@ -120,6 +127,12 @@ impl Faults {
             Fault::SkipSync => Ok(Effect::SkipSync),
             Fault::Delay(wait) => {
                 self.clock.sleep(wait).await;
+                Ok(Effect::Normal)
+            }
+            Fault::Hang => {
+                while (self.decide)(&call) == Fault::Hang {
+                    self.clock.sleep(HANG_POLL_INTERVAL).await;
+                }
                 Ok(Effect::Normal)
             }
         }

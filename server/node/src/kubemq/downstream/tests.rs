@@ -20,21 +20,26 @@ fn decode((framed, _): (Framed, MemoryReservation)) -> Response {
     framed.decode().unwrap().remove(0)
 }
 
-/// Returns a disk whose syncs take five seconds while `is_slow` is set.
-fn slow_disk(runtime: &Runtime, is_slow: &Arc<AtomicBool>) -> Arc<dyn Disk> {
+/// Returns a disk whose syncs have `fault` while `is_slow` is set.
+fn disk_with(fault: Fault, runtime: &Runtime, is_slow: &Arc<AtomicBool>) -> Arc<dyn Disk> {
     let is_slow = Arc::clone(is_slow);
     let decide = move |call: &Call<'_>| match call.operation {
-        Operation::Sync if is_slow.load(Ordering::Relaxed) => Fault::Delay(Duration::from_secs(5)),
+        Operation::Sync if is_slow.load(Ordering::Relaxed) => fault,
         _ => Fault::None,
     };
     Arc::new(FaultyDisk::new(Arc::new(MemoryDisk::default()), runtime.clock.clone(), decide))
+}
+
+/// Returns a disk whose syncs take five seconds while `is_slow` is set.
+fn slow_disk(runtime: &Runtime, is_slow: &Arc<AtomicBool>) -> Arc<dyn Disk> {
+    disk_with(Fault::Delay(Duration::from_secs(5)), runtime, is_slow)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reading_stops_at_the_limit_of_pending_settlements() {
     let runtime = Runtime::real();
     let is_slow = Arc::new(AtomicBool::new(false));
-    let node = start_on(options(), slow_disk(&runtime, &is_slow)).await;
+    let node = start_on(options(), disk_with(Fault::Hang, &runtime, &is_slow)).await;
     let session = node.session();
     let count = MAX_PENDING_SETTLEMENTS + 100;
     let message =
@@ -62,16 +67,22 @@ async fn reading_stops_at_the_limit_of_pending_settlements() {
             let ack = QueuesDownstreamRequest { ref_transaction_id, sequence_range, ..request(Type::AckRange) };
             requests.try_send(Ok(ack)).unwrap();
         }
-        // Wait until reading has stalled for a while.
-        let mut read = (0, 0);
-        while read.0 == 0 || read.1 < 50 {
-            runtime.clock.sleep(LEADER_RETRY_BACKOFF).await;
-            let now = count - (requests.max_capacity() - requests.capacity());
-            read = if now == read.0 { (now, read.1 + 1) } else { (now, 0) };
-        }
+
+        let count_read = || count - (requests.max_capacity() - requests.capacity());
+        let reaches_limit = async {
+            while count_read() < MAX_PENDING_SETTLEMENTS {
+                runtime.clock.sleep(LEADER_RETRY_BACKOFF).await;
+            }
+        };
+        runtime.clock.timeout(TEST_TIMEOUT, reaches_limit).await.unwrap();
+
+        // Give the stream time to read past the limit.
+        runtime.clock.sleep(50 * LEADER_RETRY_BACKOFF).await;
+        let read = count_read();
+
         is_slow.store(false, Ordering::Relaxed);
         drop(requests);
-        read.0
+        read
     };
     let served = serve(&session, ReceiverStream::new(receiver), responses, Arc::default());
     let (served, read) = tokio::join!(served, settle);

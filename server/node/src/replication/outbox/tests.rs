@@ -35,6 +35,9 @@ async fn publishers_get_backpressure() {
         (vec![publish(1); MAX_OPERATIONS], DEEP_WINDOW, MAX_PENDING_OPERATIONS / MAX_OPERATIONS),
         (vec![publish(16 << 20)], WINDOW, MAX_PENDING_BYTES / (16 << 20)),
     ] {
+        // A batch of the node's own maintenance would take a part of the window.
+        clock.timeout(TIMEOUT, outbox.idle()).await.unwrap();
+
         let mut submitted = Vec::new();
         for _ in 0..in_flight + batches {
             assert!(outbox.wait_for_capacity().now_or_never().is_some(), "after {}", submitted.len());
