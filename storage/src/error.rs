@@ -36,6 +36,12 @@ pub enum Error {
         /// The directory.
         path: PathBuf,
     },
+    /// A file or directory that is in use is no longer at its path.
+    #[error("{} was deleted, moved or replaced while it was in use", path.display())]
+    Displaced {
+        /// The path.
+        path: PathBuf,
+    },
     /// The file has a format version that this program does not support.
     #[error("{} has format version {found}, but this program supports version {supported}", path.display())]
     UnknownVersion {

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use crate::Error;
 
+mod anchor;
 pub mod faulty;
 pub mod memory;
 mod pages;
@@ -20,6 +21,7 @@ pub mod small;
 pub mod spare_inodes;
 pub(crate) mod tolerant;
 
+pub use anchor::Anchor;
 pub use faulty::FaultyDisk;
 pub use memory::MemoryDisk;
 pub use real::RealDisk;
@@ -50,6 +52,10 @@ pub trait Disk: Send + Sync + 'static {
     async fn remove(&self, path: &Path) -> Result<(), Error>;
     /// Returns the names of the files in `dir`, sorted.
     async fn list(&self, dir: &Path) -> Result<Vec<String>, Error>;
+    /// Returns the names of the directories in `dir`. A simulated disk returns none.
+    async fn list_dirs(&self, _dir: &Path) -> Result<Vec<String>, Error> {
+        Ok(Vec::new())
+    }
     /// Durably creates `dir` and its parents. Does nothing if it exists.
     async fn create_dir_all(&self, dir: &Path) -> Result<(), Error>;
     /// Makes the creations, renames and removals in `dir` durable.
@@ -93,6 +99,10 @@ pub trait File: Send + Sync + 'static {
     /// Advises the kernel that the synced part of `range` will not be read soon and may be evicted from the page cache.
     /// This is only a hint: the file's content does not change, and failures are ignored.
     async fn evict_from_cache(&self, range: Range<u64>);
+    /// Fails with [`Error::Displaced`] if the file's directory was deleted, moved or replaced since it was opened.
+    fn check_directory(&self) -> Result<(), Error> {
+        Ok(())
+    }
     /// Makes the content and the length durable (fdatasync).
     async fn sync_data(&self) -> Result<(), Error>;
 }

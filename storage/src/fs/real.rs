@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use rustix::fs::{AtFlags, SeekFrom, Timespec, Timestamps, UTIME_NOW};
 
-use super::{DirLock, Disk, File, Inodes};
+use super::{Anchor, DirLock, Disk, File, Inodes};
 use crate::{Error, platform};
 
 /// Max buffers per vectored write, which is the limit of Linux and macOS.
@@ -28,7 +28,7 @@ const UNSUPPORTED: [rustix::io::Errno; 2] = [rustix::io::Errno::OPNOTSUPP, rusti
 const LOW_INODES: u64 = 10_000;
 
 /// The name of the file that is locked in order to lock its directory.
-const LOCK_FILE_NAME: &str = "lock";
+pub const LOCK_FILE_NAME: &str = "lock";
 
 /// The host's file system. Every call blocks the calling thread.
 #[derive(Clone, Copy, Debug, Default)]
@@ -55,17 +55,11 @@ impl Disk for RealDisk {
     }
 
     async fn list(&self, dir: &Path) -> Result<Vec<String>, Error> {
-        let failed = |error| Error::disk("list", dir, error);
-        let mut names = Vec::new();
-        for entry in fs::read_dir(dir).map_err(failed)? {
-            let entry = entry.map_err(failed)?;
-            if entry.file_type().map_err(failed)?.is_file() {
-                // A name that is not valid UTF-8 is not one of our files.
-                names.extend(entry.file_name().into_string());
-            }
-        }
-        names.sort_unstable();
-        Ok(names)
+        list(dir, fs::FileType::is_file)
+    }
+
+    async fn list_dirs(&self, dir: &Path) -> Result<Vec<String>, Error> {
+        list(dir, fs::FileType::is_dir)
     }
 
     async fn create_dir_all(&self, dir: &Path) -> Result<(), Error> {
@@ -125,6 +119,20 @@ impl Disk for RealDisk {
     }
 }
 
+fn list(dir: &Path, is_wanted: fn(&fs::FileType) -> bool) -> Result<Vec<String>, Error> {
+    let failed = |error| Error::disk("list", dir, error);
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir).map_err(failed)? {
+        let entry = entry.map_err(failed)?;
+        if is_wanted(&entry.file_type().map_err(failed)?) {
+            // A name that is not valid UTF-8 is not one of our files.
+            names.extend(entry.file_name().into_string());
+        }
+    }
+    names.sort_unstable();
+    Ok(names)
+}
+
 fn sync_directory(dir: &Path) -> Result<(), Error> {
     let opened = fs::File::open(dir).map_err(|error| Error::disk("open", dir, error))?;
     opened.sync_all().map_err(|error| Error::disk("sync", dir, error))
@@ -151,6 +159,8 @@ impl DirLock for RealLock {}
 
 struct RealFile {
     file: fs::File,
+    /// The directory is checked rather than the file. After a `stat`, Linux updates a file's inode with its next write.
+    directory: Option<Anchor>,
     path: PathBuf,
     /// Whether an fsync may depend on a journal.
     has_journal: bool,
@@ -158,7 +168,8 @@ struct RealFile {
 
 impl RealFile {
     fn new(file: fs::File, path: &Path) -> Self {
-        Self { has_journal: has_journal(), file, path: path.into() }
+        let directory = path.parent().and_then(|directory| Anchor::new(directory).ok());
+        Self { has_journal: has_journal(), file, directory, path: path.into() }
     }
 
     fn read(&self, offset: u64, len: usize) -> io::Result<Bytes> {
@@ -278,6 +289,10 @@ impl File for RealFile {
 
     async fn evict_from_cache(&self, range: Range<u64>) {
         platform::evict_from_cache(&self.file, range);
+    }
+
+    fn check_directory(&self) -> Result<(), Error> {
+        self.directory.as_ref().map_or(Ok(()), Anchor::check)
     }
 
     async fn sync_data(&self) -> Result<(), Error> {

@@ -107,6 +107,10 @@ impl Disk for SpareInodes {
         self.inner.list(dir).await
     }
 
+    async fn list_dirs(&self, dir: &Path) -> Result<Vec<String>, Error> {
+        self.inner.list_dirs(dir).await
+    }
+
     async fn create_dir_all(&self, dir: &Path) -> Result<(), Error> {
         self.inner.create_dir_all(dir).await
     }

@@ -279,7 +279,8 @@ impl FileManager {
                 tracing::error!(
                     free,
                     reserve,
-                    "the disk is nearly full; new messages are rejected until space is freed"
+                    "the disk is nearly full; new messages are rejected until space is freed. The reserve is at least \
+                     four segments, so lower store.segmentSize on a small disk"
                 );
             }
             (true, false) => tracing::warn!(free, reserve, "the disk has enough free space again"),

@@ -231,6 +231,7 @@ impl LogWriter {
 
     /// Writes one group of queued items. Returns whether the log is now closed.
     async fn write_next_group(&mut self) -> Result<bool, Error> {
+        self.check_directory()?;
         if let Some(size) = self.first_size() {
             self.ensure_capacity(size).await?;
         }
@@ -254,6 +255,16 @@ impl LogWriter {
         self.reject_all(&Error::Closed);
         close(Ok(()));
         Ok(true)
+    }
+
+    /// Fails if the next start would not find what is written now.
+    fn check_directory(&mut self) -> Result<(), Error> {
+        let checked = self.active.as_ref().map_or(Ok(()), |active| active.file.check_directory());
+        if checked.is_err() {
+            // Write no failure marker: it would truncate another log that has this path now.
+            self.active = None;
+        }
+        checked
     }
 
     fn prepare_next_segment(&mut self) -> Result<(), Error> {
