@@ -1,6 +1,8 @@
 //! The command-line client, and the commands that the manual shows.
 
 mod contexts;
+#[cfg(target_os = "linux")]
+mod default_ports;
 mod jobs;
 mod management;
 mod manual;

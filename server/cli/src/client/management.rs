@@ -27,8 +27,6 @@ mod discovery;
 
 /// The timeout for finding the management port of the broker at a gRPC address.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The default address of the management port.
-const DEFAULT_ADDRESS: &str = "localhost:8080";
 /// The environment variable that gives the server its admin socket.
 const SOCKET_VARIABLE: &str = "KUBEMQ_API_SOCKET";
 /// The start of an address that is the path of such a socket.
@@ -226,26 +224,35 @@ impl Management {
         };
         let connection = &self.connection;
         let context = self.connection.context()?;
-        let default = [default_address()];
-        let (addresses, is_direct) = match (&context.management[..], &context.addresses[..]) {
-            ([], []) => (&default[..], true),
-            ([], addresses) => (addresses, false),
-            (addresses, _) => (addresses, true),
+        let direct = match (&context.management[..], &context.addresses[..]) {
+            ([], []) => Vec::from_iter(client::variable(SOCKET_VARIABLE).map(|path| format!("{SOCKET_SCHEME}{path}"))),
+            (addresses, _) => addresses.to_vec(),
         };
+        let is_direct = !direct.is_empty();
+        let addresses = if is_direct { direct } else { connection.addresses()? };
         let connect = async |address: &str| {
-            let address = if is_direct {
-                address.to_owned()
-            } else {
-                let found = discovery::management_address(connection, address);
-                let found = self.runtime.clock.timeout(DISCOVERY_TIMEOUT, Box::pin(found)).await;
-                found.unwrap_or_else(|_| Err(discovery::failure(address, "there was no response in time")))?
-            };
+            let address = if is_direct { address.to_owned() } else { self.discover(address).await? };
             let channel = client::connect(&endpoint(connection, &address)?, &address).await?;
             Ok((address, channel))
         };
-        let (first, connected) = failover::first_to_connect(&self.runtime.clock, addresses, first, connect).await?;
+        let (first, connected) = failover::first_to_connect(&self.runtime.clock, &addresses, first, connect).await?;
         *self.state.lock() = State { connected: Some(connected.clone()), first };
         Ok(connected)
+    }
+
+    /// Returns the address of the management port of the broker at a gRPC address.
+    async fn discover(&self, address: &str) -> Result<String, Failure> {
+        let Self { connection, runtime, .. } = self;
+        let finding = async {
+            if connection.context()?.addresses.is_empty() {
+                discovery::default_management_address(connection, address, &runtime.clock).await
+            } else {
+                discovery::management_address(connection, address).await
+            }
+        };
+
+        let found = runtime.clock.timeout(DISCOVERY_TIMEOUT, Box::pin(finding)).await;
+        found.unwrap_or_else(|_| Err(discovery::failure(address, "there was no response in time")))
     }
 
     /// Sends a request and returns the body of a successful response.
@@ -293,11 +300,6 @@ impl Management {
             Problem { status: status.as_u16(), detail, ..Problem::default() }
         })))
     }
-}
-
-fn default_address() -> String {
-    client::variable(SOCKET_VARIABLE)
-        .map_or_else(|| DEFAULT_ADDRESS.to_owned(), |path| format!("{SOCKET_SCHEME}{path}"))
 }
 
 fn endpoint(connection: &Connection, address: &str) -> Result<Endpoint, Failure> {

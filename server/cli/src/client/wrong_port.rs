@@ -11,7 +11,7 @@ use tonic::transport::Uri;
 /// Timeout of the probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// A path of the gRPC API. A broker's HTTP ports respond to it with their gRPC port.
-const PROBE_PATH: &str = "/kubemq.kubemq/Ping";
+pub(super) const PROBE_PATH: &str = "/kubemq.kubemq/Ping";
 /// How much of the response is read. This covers the headers of any response from our server.
 const MAX_PROBE_BYTES: usize = 1024;
 
@@ -45,7 +45,7 @@ fn advice(head: &str, host: &str, port: u16) -> Option<String> {
     lines.next().filter(|line| line.starts_with("HTTP/1."))?;
     // A broker announces its gRPC port in the standard Alt-Svc header.
     let services = lines.filter_map(|line| line.split_once(':')).find(|(name, _)| name.eq_ignore_ascii_case("alt-svc"));
-    let grpc = services.and_then(|(_, value)| value.trim().strip_prefix("h2c=\":")?.strip_suffix('"'));
+    let grpc = services.and_then(|(_, value)| announced_grpc_port(value));
     Some(match grpc {
         Some(grpc) => {
             format!(
@@ -56,6 +56,11 @@ fn advice(head: &str, host: &str, port: u16) -> Option<String> {
             format!("{host}:{port} speaks HTTP, not gRPC; the default gRPC port of a broker is {}", super::DEFAULT_PORT)
         }
     })
+}
+
+/// Returns the port in the value of a broker's Alt-Svc header.
+pub(super) fn announced_grpc_port(service: &str) -> Option<u16> {
+    service.trim().strip_prefix("h2c=\":")?.strip_suffix('"')?.parse().ok()
 }
 
 #[cfg(test)]
