@@ -5,8 +5,12 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
-use kubemq_storage::fs::{DirLock, Disk, small};
+use bytes::Bytes;
+use kubemq_runtime::Runtime;
+use kubemq_storage::fs::real::LOCK_FILE_NAME;
+use kubemq_storage::fs::{Anchor, DirLock, Disk, small};
 use kubemq_storage::snapshot::Reserve;
 
 /// The format version that this program writes.
@@ -26,6 +30,10 @@ pub(crate) const RESTORING_FILE: &str = "RESTORING";
 const FORMAT_PREFIX: &str = "kubemq data directory, format ";
 /// Subdirectories that hold durable state.
 const DURABLE_DIRS: [&str; 2] = ["log", "snapshots"];
+/// The other subdirectories that a node or a new file system creates.
+const OTHER_DIRS: [&str; 3] = ["index", "inodes", "lost+found"];
+/// How often an idle node checks that its directory is still there. The log checks before each write.
+const PRESENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a data directory cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -96,6 +104,8 @@ pub enum DataDirError {
 /// A data directory, locked for this process until this value is dropped.
 pub struct DataDir {
     _lock: Box<dyn DirLock>,
+    /// The lock file, if a node runs on the directory and the disk is a real one.
+    anchor: Option<Anchor>,
     /// Whether the directory was just initialized.
     pub is_new: bool,
 }
@@ -118,6 +128,9 @@ impl DataDir {
         let lock = lock(&*disk, &dir).await?;
         // Read again under the lock, because another process may have just written the format.
         let found = read_format(&*disk, &dir).await?;
+        if found.is_none() {
+            ignore_in_git(&*disk, &dir).await;
+        }
         if found != Some(FORMAT_VERSION) {
             write_format(&*disk, &dir).await.map_err(failed)?;
         }
@@ -125,7 +138,20 @@ impl DataDir {
             tracing::info!(from = older, to = FORMAT_VERSION, "upgraded the data directory format");
         }
         let is_new = found.is_none();
-        Ok(Self { _lock: lock, is_new })
+        Ok(Self { _lock: lock, anchor: Anchor::new(&dir.join(LOCK_FILE_NAME)).ok(), is_new })
+    }
+
+    /// Waits until the directory has been deleted, emptied, moved or replaced.
+    pub(crate) async fn displaced(&self, runtime: &Runtime) -> kubemq_storage::Error {
+        let Some(anchor) = &self.anchor else { return std::future::pending().await };
+
+        loop {
+            runtime.clock.sleep(PRESENCE_CHECK_INTERVAL).await;
+            let anchor = anchor.clone();
+            if let Ok(Err(error)) = runtime.tasks.spawn_blocking("data-directory", move || anchor.check()).await {
+                return error;
+            }
+        }
     }
 
     /// Locks an existing data directory for inspection, without changing it.
@@ -137,7 +163,7 @@ impl DataDir {
         if read_format(&*disk, &dir).await?.is_none() {
             return Err(DataDirError::Foreign { dir, reason: "it has no FORMAT file".to_owned() });
         }
-        Ok(Self { _lock: lock(&*disk, &dir).await?, is_new: false })
+        Ok(Self { _lock: lock(&*disk, &dir).await?, anchor: None, is_new: false })
     }
 
     /// Locks a directory whose `FORMAT` file is unreadable, so that its data can be exported. Nothing in it is changed.
@@ -146,7 +172,7 @@ impl DataDir {
     ///
     /// [`DataDirError::InUse`], or an I/O error.
     pub async fn open_without_format(disk: Arc<dyn Disk>, dir: PathBuf) -> Result<Self, DataDirError> {
-        Ok(Self { _lock: lock(&*disk, &dir).await?, is_new: false })
+        Ok(Self { _lock: lock(&*disk, &dir).await?, anchor: None, is_new: false })
     }
 }
 
@@ -269,8 +295,10 @@ async fn reject_foreign_files(disk: &dyn Disk, dir: &Path) -> Result<(), DataDir
         return Err(DataDirError::PartlyRestored { dir: dir.to_owned() });
     }
     // An interrupted first start leaves the lock file, and perhaps a temporary format file.
-    let ours = |name: &str| name == FORMAT_TEMP_FILE || name.eq_ignore_ascii_case("lock");
-    if let Some(name) = names.iter().find(|name| !ours(name)) {
+    let ours = |name: &str| name == FORMAT_TEMP_FILE || name.eq_ignore_ascii_case(LOCK_FILE_NAME);
+    // Hidden files beside other directories are the sign of a project or a home directory.
+    let allows_hidden = !has_foreign_dirs(disk, dir).await;
+    if let Some(name) = names.iter().find(|name| !(ours(name) || allows_hidden && is_hidden(name))) {
         return foreign(format!("it contains the file {name} but no FORMAT file"));
     }
     for part in DURABLE_DIRS {
@@ -280,6 +308,31 @@ async fn reject_foreign_files(disk: &dyn Disk, dir: &Path) -> Result<(), DataDir
         }
     }
     Ok(())
+}
+
+/// Returns whether a name is that of a hidden file, such as `.gitkeep` or `.DS_Store`.
+pub(crate) fn is_hidden(name: &str) -> bool {
+    name.starts_with('.')
+}
+
+/// Returns whether the directory is a git repository, or has visible subdirectories that are not a node's.
+async fn has_foreign_dirs(disk: &dyn Disk, dir: &Path) -> bool {
+    let is_ours = |name: &str| DURABLE_DIRS.contains(&name) || OTHER_DIRS.contains(&name);
+    let is_foreign = |name: &String| name == ".git" || !(is_hidden(name) || is_ours(name));
+
+    disk.list_dirs(dir).await.is_ok_and(|names| names.iter().any(is_foreign))
+}
+
+/// Makes git ignore a new data directory, unless it has a `.gitignore` or holds something else too.
+pub(crate) async fn ignore_in_git(disk: &dyn Disk, dir: &Path) {
+    if has_foreign_dirs(disk, dir).await {
+        return;
+    }
+
+    // The node does not need the file, so it is not synced, and a failure does not count.
+    if let Ok(file) = disk.create(&dir.join(".gitignore")).await {
+        file.write_at(0, &[Bytes::from_static(b"*\n")]).await.ok();
+    }
 }
 
 pub(crate) async fn write_format(disk: &dyn Disk, dir: &Path) -> Result<(), kubemq_storage::Error> {
@@ -300,7 +353,6 @@ pub(crate) async fn write_format(disk: &dyn Disk, dir: &Path) -> Result<(), kube
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
     use kubemq_runtime::Random;
     use kubemq_storage::fs::memory::Observer;
     use kubemq_storage::fs::{MemoryDisk, RealDisk};

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | [`commands`] | The command line and the operator commands |
 //! | [`serve`], [`reference`](mod@reference) | What a process needs around a node; the reference pages of the manual |
-//! | [`limits`], `quarantine` | The list of all limits; setting aside the files of a node that resyncs |
+//! | [`limits`], `quarantine`, `temporary_dir` | The list of all limits; setting aside the files of a node that resyncs; the directory of a temporary broker |
 //! | [`admin`] | The management port: probes, metrics, the API and the dashboard |
 //! | [`bindings`] | Decides which bindings run on this node |
 //! | [`config`], [`metrics`] | The settings; the Prometheus metrics |
@@ -35,3 +35,4 @@ pub mod quantity;
 mod quarantine;
 pub mod reference;
 pub mod serve;
+mod temporary_dir;

@@ -3,6 +3,7 @@
 //! [`bind`] opens a port, and [`accept`] is their one accept loop: it applies the connection limits and does the [`tls`]
 //! handshake. On top of it, [`http`] is the only HTTP server. Requests reserve their memory from one [`ingest`] budget,
 //! and [`browser`] keeps foreign web pages out. [`disconnect`] ends the connections of a node that cannot serve.
+//! [`loopback`] keeps the bindings of a temporary broker off the network.
 //!
 //! Start reading at [`accept`].
 #![expect(clippy::disallowed_types, reason = "this crate owns the sockets")]
@@ -14,6 +15,7 @@ pub mod browser;
 pub mod disconnect;
 pub mod http;
 pub mod ingest;
+pub mod loopback;
 pub mod open_files;
 mod platform;
 mod stream;

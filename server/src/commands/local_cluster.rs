@@ -3,13 +3,13 @@
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
-use std::process::{ExitCode, ExitStatus};
+use std::process::{ExitCode, ExitStatus, Stdio};
 use std::time::Duration;
 
 use futures_util::future::select_all;
 use kubemq_cli::output;
 use kubemq_runtime::Clock;
-use tokio::process::{Child, Command};
+use tokio::process::{Child, ChildStdin, Command};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The node names.
@@ -75,7 +75,7 @@ async fn serve(data: &Path, ports: Ports) -> Result<(), DevClusterError> {
         _ = terminate.recv() => Ok(()),
         (failure, ..) = select_all(supervisors) => Err(failure),
     };
-    let mut processes: Vec<Child> = nodes.into_iter().filter_map(|node| node.process).collect();
+    let mut processes: Vec<Child> = nodes.iter_mut().filter_map(|node| node.process.take()).collect();
     for process in &processes {
         // If the signal came from a terminal, the nodes have already received it too.
         if let Some(id) = process.id().and_then(|id| i32::try_from(id).ok()).and_then(rustix::process::Pid::from_raw) {
@@ -108,6 +108,8 @@ fn nodes(data: &Path, ports: Ports) -> Result<Vec<DevNode>, DevClusterError> {
             .arg(data.join(name))
             .args(["--grpc-port", &grpc[number].to_string(), "--http-port", &http[number].to_string()])
             .args(["--set", "grpc.bindAddress=127.0.0.1", "--set", "api.bindAddress=127.0.0.1"])
+            .arg("--stop-on-stdin-close")
+            .stdin(Stdio::piped())
             .kill_on_drop(true);
         match rest {
             Some(rest) => command.args(["--rest-port", &rest[number].to_string()]),
@@ -116,7 +118,7 @@ fn nodes(data: &Path, ports: Ports) -> Result<Vec<DevNode>, DevClusterError> {
         if let Some(kafka) = kafka {
             command.args(["--set", "kafka.enable=true", "--set", &format!("kafka.port={}", kafka[number])]);
         }
-        DevNode { name, command, process: None }
+        DevNode { name, command, process: None, stdin: None }
     };
     Ok(NODES.into_iter().enumerate().map(node).collect())
 }
@@ -143,6 +145,8 @@ struct DevNode {
     name: &'static str,
     command: Command,
     process: Option<Child>,
+    /// The system closes this pipe however our process ends, and the node then stops.
+    stdin: Option<ChildStdin>,
 }
 
 impl DevNode {
@@ -166,7 +170,10 @@ impl DevNode {
     }
 
     async fn run_once(&mut self) -> io::Result<ExitStatus> {
-        self.process.insert(self.command.spawn()?).wait().await
+        let process = self.process.insert(self.command.spawn()?);
+        // Waiting would close it.
+        self.stdin = process.stdin.take();
+        process.wait().await
     }
 }
 
@@ -189,7 +196,7 @@ mod tests {
         for (code, starts) in [(70, MAX_QUICK_FAILURES as usize), (EXIT_REJECTED, 1)] {
             let mut command = Command::new("sh");
             command.args(["-c", &format!("echo >> {code}; exit {code}")]).current_dir(directory.path());
-            let failure = DevNode { name: "a", command, process: None }.supervise(&Clock::real()).await;
+            let failure = DevNode { name: "a", command, process: None, stdin: None }.supervise(&Clock::real()).await;
             assert_eq!(matches!(failure, DevClusterError::KeepsFailing("a")), starts > 1, "{failure}");
             assert_eq!(std::fs::read(directory.path().join(code.to_string())).unwrap().len(), starts);
         }

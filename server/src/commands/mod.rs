@@ -26,6 +26,10 @@ use kubemq_cli::{
     transactions,
 };
 
+/// What the server and `bench` say first in a build of the profile `dev`.
+const DEBUG_BUILD_NOTICE: &str =
+    "this is an unoptimized debug build, which is many times slower than one from `cargo install` or `--release`";
+
 /// A message broker with durable queues, events, commands and queries in one binary
 #[derive(Debug, clap::Parser)]
 #[command(
@@ -141,7 +145,12 @@ impl Cli {
             Command::Cluster(cluster) => cluster.run(),
             Command::Backup(backup) => backup.run(),
             Command::Ping(ping) => ping.run(),
-            Command::Bench(bench) => bench.run(),
+            Command::Bench(bench) => {
+                if cfg!(debug_assertions) {
+                    output::note(format_args!("warning: {DEBUG_BUILD_NOTICE}"));
+                }
+                bench.run()
+            }
             Command::Config(config) => config.run(),
             Command::Doctor(doctor) => doctor.run(),
             Command::Tls(tls) => tls.run(),

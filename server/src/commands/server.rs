@@ -5,15 +5,18 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
 use kubemq_cli::output;
+use kubemq_listener::{bind, loopback};
 use kubemq_runtime::{Runtime, chain};
 use kubemq_wire::telemetry;
 use kubemq_wire::telemetry::lines::{LogBuffer, LogWriterThread};
 
+use super::DEBUG_BUILD_NOTICE;
 use super::driver::Driver;
 use super::settings::{self, Settings};
 use crate::config::Config;
 use crate::permissions;
 use crate::serve::{self, Ended, ServerError};
+use crate::temporary_dir::TemporaryDir;
 
 /// The exit code when the node's stored state or disk has failed.
 const EXIT_STATE_FAILED: u8 = 70;
@@ -26,6 +29,7 @@ const EXIT_INTERRUPTED: u8 = 130;
   kubemq server
   kubemq server --data /var/lib/kubemq --grpc-port 50001
   kubemq server --config kubemq.yaml --set queue.maxDelaySeconds=86400
+  kubemq server --temporary --grpc-port 0 --rest-port 0 --http-port 0
 
 When the broker is ready, it prints one line with its addresses to standard
 output. Logs go to standard error. SIGTERM, SIGINT and SIGQUIT stop it after
@@ -37,6 +41,13 @@ directory is in use, or the directory does not fit the peers, 2 usage error,
 70 the data directory cannot be opened or the disk failed, 130 stopped by a
 second signal.")]
 pub struct Server {
+    /// Run a broker for tests: it listens on loopback, keeps a small store in a temporary directory that is removed on
+    /// exit, and reads only a file that --config names and variables that start with KUBEMQ_
+    #[arg(long, conflicts_with_all = ["data", "peers"])]
+    temporary: bool,
+    /// Also stop when standard input is closed; with a pipe, the broker ends with the process that started it
+    #[arg(long)]
+    stop_on_stdin_close: bool,
     #[command(flatten)]
     settings: Settings,
 }
@@ -45,13 +56,32 @@ impl Server {
     /// Runs the server until it receives a stop signal, and returns the exit code of the process.
     #[must_use]
     pub fn run(self) -> ExitCode {
-        let config = match self.settings.load() {
+        let temporary_dir = match self.temporary.then(TemporaryDir::create).transpose() {
+            Ok(temporary_dir) => temporary_dir,
+            Err(error) => {
+                output::note(format_args!(
+                    "error: cannot create a directory in {}: {error}; set TMPDIR to a writable directory",
+                    std::env::temp_dir().display()
+                ));
+                return ExitCode::from(EXIT_STATE_FAILED);
+            }
+        };
+        let loaded = match &temporary_dir {
+            Some(temporary_dir) => self.settings.load_temporary(temporary_dir.path()),
+            None => self.settings.load(),
+        };
+        let config = match loaded {
             Ok(config) => config,
             Err(invalid) => {
                 settings::print_errors(&invalid);
                 return ExitCode::FAILURE;
             }
         };
+
+        Self::run_with(config, self.stop_on_stdin_close)
+    }
+
+    fn run_with(config: Config, stops_with_stdin: bool) -> ExitCode {
         let workers = config.worker_threads.map_or_else(default_worker_threads, NonZeroUsize::get);
         let mut executor = tokio::runtime::Builder::new_multi_thread();
         let executor = executor.enable_all().worker_threads(workers).thread_name("kubemq").build();
@@ -65,7 +95,7 @@ impl Server {
         let ended = executor.block_on(async {
             let runtime = Runtime::real();
             let log_writer = LogWriterThread::start(&runtime);
-            let ended = Box::pin(Self::serve(config, &runtime, log_writer.lines())).await;
+            let ended = Box::pin(Self::serve(config, stops_with_stdin, &runtime, log_writer.lines())).await;
             log_writer.finish(&runtime.clock).await;
             ended
         });
@@ -82,19 +112,30 @@ impl Server {
     }
 
     /// Runs the server, and logs the cause if it stops without being asked to.
-    async fn serve(config: Config, runtime: &Runtime, lines: &LogBuffer) -> Result<Ended, ExitCode> {
+    async fn serve(
+        config: Config,
+        stops_with_stdin: bool,
+        runtime: &Runtime,
+        lines: &LogBuffer,
+    ) -> Result<Ended, ExitCode> {
         telemetry::start(&config.log, lines);
+        if cfg!(debug_assertions) {
+            tracing::info!("{DEBUG_BUILD_NOTICE}");
+        }
+        if config.is_temporary && !bind::is_reachable_remotely(config.grpc.address) {
+            loopback::enforce();
+        }
         Driver::enable(&config.log);
         kubemq_listener::open_files::raise_limit();
         crate::allocator::release_periodically(runtime);
         permissions::restrict_umask(&config.data);
-        let stopped = match serve::run(config, runtime.clone(), lines).await {
+        let stopped = match serve::run(config, stops_with_stdin, runtime.clone(), lines).await {
             Ok(ended) => return Ok(ended),
             Err(stopped) => stopped,
         };
         lines.write_line(format_args!("error: {}", chain(&stopped)));
-        if matches!(stopped, ServerError::Start(_)) && !stopped.is_rejection() {
-            lines.write_line("run `kubemq doctor` to diagnose the files and export their messages");
+        if let Some(advice) = stopped.advice() {
+            lines.write_line(advice);
         }
         Err(exit_code(&stopped))
     }

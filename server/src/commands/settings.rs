@@ -1,11 +1,11 @@
 //! The server's configuration flags, shared by every command that needs a configuration.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
 
-use crate::config::{Config, InvalidConfig, Sources, keys};
+use crate::config::{self, Config, InvalidConfig, Sources, keys};
 
 /// Server configuration
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -67,7 +67,19 @@ impl Settings {
     ///
     /// All errors found in the configuration.
     pub fn load(self) -> Result<Config, InvalidConfig> {
-        let mut sources = Sources::from_process();
+        self.load_from(Sources::from_process())
+    }
+
+    /// Loads the configuration of a temporary broker with the data directory `data`. No file is searched for.
+    pub(super) fn load_temporary(self, data: &Path) -> Result<Config, InvalidConfig> {
+        self.load_from(Sources {
+            temporary_dir: Some(data.to_owned()),
+            directories: Vec::new(),
+            ..Sources::from_process()
+        })
+    }
+
+    fn load_from(self, mut sources: Sources) -> Result<Config, InvalidConfig> {
         sources.file = self.config;
         sources.flag(&keys::DATA, "--data", self.data);
         sources.flag(&keys::HOST, "--name", self.name);
@@ -87,7 +99,7 @@ impl Settings {
             Ok(config) if problems.is_empty() => Ok(config),
             Ok(_) => Err(InvalidConfig { problems }),
             Err(invalid) => {
-                problems.extend(invalid.problems);
+                problems.extend(config::advise(&sources, invalid).problems);
                 Err(InvalidConfig { problems })
             }
         }

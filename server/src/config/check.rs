@@ -117,6 +117,7 @@ impl Checked {
         Config {
             host,
             data,
+            is_temporary: false,
             segment_bytes: self.number(&keys::SEGMENT),
             snapshot_idle: Duration::from_secs(self.number(&keys::SNAPSHOT_IDLE)),
             pack_after: keys::pack_after(&self.text(&keys::PACK_AFTER)).unwrap_or_default(),

@@ -9,7 +9,7 @@ use super::legacy;
 use super::load::CONFIG_VARIABLE;
 
 /// The prefix of variables that can only be meant for this program.
-const PREFIX: &str = "KUBEMQ_";
+pub(super) const PREFIX: &str = "KUBEMQ_";
 
 type Environment = BTreeMap<String, String>;
 
@@ -65,6 +65,12 @@ pub(super) fn misspelled(environment: &Environment) -> Vec<String> {
         }
     });
     warnings.collect()
+}
+
+/// Returns the variables that are set and that a server reads, but whose names other programs may use too.
+pub(super) fn shared_names(environment: &Environment) -> Vec<&'static str> {
+    let read = keys::all().flat_map(|key| key.env.iter().copied()).chain([CONFIG_VARIABLE]);
+    read.filter(|name| !name.starts_with(PREFIX) && environment.contains_key(*name)).collect()
 }
 
 /// Returns the names of all known variables.

@@ -15,7 +15,7 @@ use kubemq_schema::spelling::{self, similarity};
 use kubemq_schema::{Entry, Resolver, Tree, file};
 
 use super::key::{Key, Kind};
-use super::{environment, keys, legacy, near_miss};
+use super::{environment, keys, legacy, near_miss, temporary};
 
 /// The files that are searched for when none is specified.
 const DEFAULT_FILES: [&str; 3] = ["config.yaml", "config.yml", "config.toml"];
@@ -76,6 +76,8 @@ pub struct Sources {
     pub directories: Vec<PathBuf>,
     /// The memory available to the process, which some defaults follow.
     pub available_memory: Option<u64>,
+    /// The data directory, if the broker is a temporary one.
+    pub temporary_dir: Option<PathBuf>,
 }
 
 /// The raw value of a key, with its origin.
@@ -103,7 +105,10 @@ pub(super) struct RawConfig {
 /// Collects the raw values from all sources.
 pub(super) fn load(sources: &Sources) -> RawConfig {
     let mut raw = RawConfig::default();
-    let environment = environment::without_service_links(&sources.environment, &mut raw.warnings);
+    let mut environment = environment::without_service_links(&sources.environment, &mut raw.warnings);
+    if sources.temporary_dir.is_some() {
+        environment = temporary::own_variables(environment, &mut raw.warnings);
+    }
     raw.warnings.extend(environment::misspelled(&environment));
     match find_file(sources, &environment, &mut raw.warnings) {
         Ok(Some((name, tree))) => {
@@ -121,6 +126,9 @@ pub(super) fn load(sources: &Sources) -> RawConfig {
             key.name,
             RawValue { tree: Tree::Value(text.clone()), origin: Origin::Flag(flag.clone()), line: None },
         );
+    }
+    if let Some(data) = &sources.temporary_dir {
+        temporary::apply(&mut raw, data);
     }
     raw
 }

@@ -35,6 +35,7 @@ pub mod bindings;
 mod check;
 mod cluster;
 mod environment;
+mod foreign;
 mod kafka;
 pub mod key;
 pub mod keys;
@@ -51,9 +52,11 @@ mod rules;
 mod schedules;
 mod security;
 mod show;
+mod temporary;
 mod traces;
 pub(crate) mod watched;
 
+pub use foreign::advise;
 pub use kafka::{KafkaEndpoint, KafkaListener};
 pub use load::{Origin, Problem, Sources};
 pub use routing::RoutingOptions;
@@ -66,6 +69,8 @@ pub struct Config {
     pub host: String,
     /// The data directory.
     pub data: PathBuf,
+    /// Whether that directory is removed on exit.
+    pub is_temporary: bool,
     /// The size of one log segment.
     pub segment_bytes: u64,
     /// The idle time after the last write before a snapshot is written.
@@ -236,6 +241,7 @@ impl Config {
         let rules = FileList::read(sources, &raw);
         let schedules = FileList::read(sources, &raw);
         let mut config = check::check(raw, &host_name(sources), sources.available_memory)?;
+        config.is_temporary = sources.temporary_dir.is_some();
         config.rules = rules?;
         config.schedules = schedules?;
         config.warnings.extend(config.schedules.items.iter().filter_map(schedules::warning));
@@ -275,7 +281,7 @@ impl Sources {
             .collect();
         let program = std::env::current_exe().ok().and_then(|path| path.parent().map(PathBuf::from));
         let directories = program.into_iter().chain([PathBuf::from(".")]).collect();
-        Self { flags: Vec::new(), environment, file: None, directories, available_memory: memory::available() }
+        Self { environment, directories, available_memory: memory::available(), ..Self::default() }
     }
 
     /// Adds a value that was given on the command line.

@@ -1,5 +1,6 @@
 //! Why the server failed to start, or stopped serving.
 
+use std::error::Error as _;
 use std::io;
 
 use kubemq_listener::bind::BindError;
@@ -45,6 +46,9 @@ pub enum ServerError {
     /// The log can no longer be written.
     #[error("the log failed; no more writes are acknowledged")]
     Log(#[source] StorageError),
+    /// The data directory is no longer at its path.
+    #[error("the data directory is gone; no more writes are acknowledged")]
+    DataDirGone(#[source] StorageError),
     /// A critical task ended.
     #[error("the task {task} failed; no more writes are acknowledged; the log lines above give the cause")]
     Task {
@@ -57,6 +61,27 @@ pub enum ServerError {
 }
 
 impl ServerError {
+    /// Returns what to do, if the error's own text does not say.
+    #[must_use]
+    pub fn advice(&self) -> Option<&'static str> {
+        let mut causes = std::iter::successors(self.source(), |&cause| cause.source());
+
+        match causes.find_map(|cause| cause.downcast_ref::<StorageError>()) {
+            Some(StorageError::DiskFull { .. }) => Some(
+                "free some disk space or use another disk. The log needs space for six segments, so on a small disk use \
+                 `--set store.segmentSize=2MiB`",
+            ),
+            Some(StorageError::Displaced { .. }) => Some(
+                "put the directory back and start the server again, or start it without one to begin empty. Stop the \
+                 server before you delete or move its directory",
+            ),
+            _ if matches!(self, Self::Start(_)) && !self.is_rejection() => {
+                Some("run `kubemq doctor` to diagnose the files and export their messages")
+            }
+            _ => None,
+        }
+    }
+
     /// Returns whether only this attempt to start was rejected, and the stored data is intact.
     #[must_use]
     pub fn is_rejection(&self) -> bool {

@@ -54,13 +54,18 @@ pub enum Ended {
     NeedsRestart,
 }
 
-/// Runs a node on real files and sockets until a signal stops it.
+/// Runs a node on real files and sockets until a signal stops it, or with `stops_with_stdin` the end of standard input.
 ///
 /// # Errors
 ///
 /// [`ServerError`] if the node failed to start or stopped unexpectedly.
-pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Result<Ended, ServerError> {
-    let mut signals = Signals::install(runtime.clock.clone()).map_err(ServerError::Signals)?;
+pub async fn run(
+    mut config: Config,
+    stops_with_stdin: bool,
+    runtime: Runtime,
+    lines: &LogBuffer,
+) -> Result<Ended, ServerError> {
+    let mut signals = Signals::install(&runtime, stops_with_stdin).map_err(ServerError::Signals)?;
     log_configuration(&config);
     install_crypto_provider();
     let environment = NodeEnvironment::new(&config, runtime.clone());
@@ -84,7 +89,12 @@ pub async fn run(mut config: Config, runtime: Runtime, lines: &LogBuffer) -> Res
     };
     let traces = attach(&process, &node, management, member.as_ref(), &mut config, lines);
 
-    let reason = match process.serve(&node, member.as_ref(), &mut signals, config.shutdown_delay).await {
+    let served = tokio::select! {
+        biased;
+        served = process.serve(&node, member.as_ref(), &mut signals, config.shutdown_delay) => served,
+        error = data_dir.displaced(&runtime) => Err(ServerError::DataDirGone(error)),
+    };
+    let reason = match served {
         Ok(reason) => reason,
         Err(error) => {
             process.phase.send(Phase::Failed);
@@ -177,6 +187,7 @@ fn install_crypto_provider() {
 fn log_configuration(config: &Config) {
     match &config.file {
         Some(file) => tracing::info!("loaded configuration from {file}"),
+        None if config.is_temporary => {}
         None => tracing::info!("no configuration file found, using defaults"),
     }
     for warning in &config.warnings {

@@ -21,6 +21,9 @@ use crate::data_dir::DataDir;
 use crate::peers::Cluster;
 use crate::power::RunningMarker;
 
+/// A temporary broker writes a snapshot, which lets it reclaim disk space, whenever this many segments have filled up.
+const TEMPORARY_SNAPSHOT_SEGMENTS: u64 = 2;
+
 /// A running node, and what it holds on its data directory.
 pub(super) struct StartedNode {
     pub(super) node: Node,
@@ -87,6 +90,9 @@ fn options(config: &Config, election_timeout: Option<Duration>, data: PathBuf) -
     let mut raft = kubemq_raft::Options { snapshot_idle: config.snapshot_idle, ..kubemq_raft::Options::new(0) };
     if let Some(timeout) = election_timeout {
         raft.set_election_timeout(timeout);
+    }
+    if config.is_temporary {
+        raft.snapshot_bytes = TEMPORARY_SNAPSHOT_SEGMENTS * config.segment_bytes;
     }
 
     Options {

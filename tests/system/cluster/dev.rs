@@ -1,6 +1,6 @@
-//! `kubemq cluster dev` serves REST and Kafka, and survives the death of a node.
+//! `kubemq cluster dev` serves REST and Kafka, survives the death of a node, and takes its nodes with it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use kubemq_tests::cluster::take_all;
@@ -50,10 +50,7 @@ fn signal(name: &str, id: &str) {
     assert!(Command::new("kill").args([name, id]).status().unwrap().success());
 }
 
-#[tokio::test]
-async fn a_killed_node_is_restarted_and_loses_nothing() {
-    let directory = tempfile::tempdir().unwrap();
-    let (_reserved_ports, peer_port) = consecutive_ports();
+fn start(directory: &Path, peer_port: u16) -> DevCluster {
     let mut command = Command::new("sh");
     command.args(["-c", r#"exec "$@" > output 2> log"#, "sh"]).arg(binary()).args(["cluster", "dev"]);
     command.args([
@@ -68,8 +65,33 @@ async fn a_killed_node_is_restarted_and_loses_nothing() {
         "--cluster-port",
         &peer_port.to_string(),
     ]);
-    command.current_dir(directory.path()).env("STORE_SEGMENT_SIZE", "1MiB");
-    let mut cluster = DevCluster { process: command.spawn().unwrap(), output: directory.path().join("output") };
+    command.current_dir(directory).env("STORE_SEGMENT_SIZE", "1MiB");
+    DevCluster { process: command.spawn().unwrap(), output: directory.join("output") }
+}
+
+#[tokio::test]
+async fn the_nodes_stop_when_the_command_is_killed() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_reserved_ports, peer_port) = consecutive_ports();
+    let mut cluster = start(directory.path(), peer_port);
+    for node in ["a", "b", "c"] {
+        cluster.address(node, 1, "grpc").await;
+    }
+
+    cluster.process.kill().unwrap();
+
+    wait_until("all nodes to stop", WAIT_TIMEOUT, async || {
+        let log = std::fs::read_to_string(directory.path().join("log")).unwrap();
+        (log.matches("shutdown completed").count() == 3).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_killed_node_is_restarted_and_loses_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_reserved_ports, peer_port) = consecutive_ports();
+    let mut cluster = start(directory.path(), peer_port);
     for node in ["a", "b", "c"] {
         let rest = cluster.address(node, 1, "rest").await;
         assert!(rest.starts_with("127.0.0.1:"), "{rest}");

@@ -7,6 +7,7 @@ mod full_disk;
 mod interval_sync;
 mod kill_events_store;
 mod kill_queues;
+mod lost_directory;
 pub(crate) mod older_formats;
 mod scrub;
 mod timers;

@@ -3,8 +3,10 @@
 mod backup;
 mod blocked_log;
 mod doctor;
+mod first_start;
 mod metrics;
 mod process;
 mod queue_ages;
+mod temporary;
 mod traces;
 mod volumes;

@@ -1,5 +1,6 @@
 //! Unmodified official SDKs against the server. `tests/run sdk` runs these.
 
+mod fixtures;
 mod recipes;
 mod scenarios;
 mod tls_and_tokens;

@@ -17,7 +17,7 @@ use super::{failed, open, show};
 use crate::commands::offline::{self, failure};
 use crate::data_dir::{self, DataDir, FORMAT_FILE, RESTORING_FILE};
 
-/// What an empty directory may contain: our lock file, and what a new file system comes with.
+/// What an empty directory may contain besides hidden files: our lock file, and what a new file system comes with.
 const IGNORED_NAMES: [&str; 2] = ["lock", "lost+found"];
 
 pub(super) async fn run(file: PathBuf, directory: Directory, format: Format) -> Result<(), Failure> {
@@ -51,6 +51,7 @@ async fn restore(file: PathBuf, directory: Directory) -> Result<(Summary, Cluste
         remove_contents(data).map_err(|error| failed(data, &error))?;
         small::write(&**disk, data, RESTORING_FILE, String::new()).await.map_err(failure)?;
         let restored = backup::restore(&mut input, &directory).await.map_err(|error| failed(&file, &error))?;
+        data_dir::ignore_in_git(&**disk, data).await;
         data_dir::write_format(&**disk, data).await.map_err(failure)?;
         small::remove(&**disk, &data.join(RESTORING_FILE)).await.map_err(failure)?;
         Ok(restored)
@@ -65,8 +66,8 @@ async fn restore(file: PathBuf, directory: Directory) -> Result<(Summary, Cluste
 fn contents(data: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = fs::read_dir(data)?.collect::<io::Result<Vec<_>>>()?.into_iter();
     let is_ignored =
-        |entry: &fs::DirEntry| IGNORED_NAMES.iter().any(|name| entry.file_name().eq_ignore_ascii_case(name));
-    Ok(entries.filter(|entry| !is_ignored(entry)).map(|entry| entry.path()).collect())
+        |name: &str| data_dir::is_hidden(name) || IGNORED_NAMES.iter().any(|it| name.eq_ignore_ascii_case(it));
+    Ok(entries.filter(|entry| !is_ignored(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect())
 }
 
 /// Fails unless the directory is empty or holds only the files of an interrupted restore.

@@ -41,7 +41,7 @@ pub(super) fn advice(
     if let Some(FreeSpace { bytes, reserve }) = free.filter(|free| free.bytes < free.reserve) {
         advice.push(format!(
             "Only {} MiB are free. Below {} MiB a server rejects new messages until space is freed; stored messages \
-             can still be received and settled.",
+             can still be received and settled. On a small disk, lower store.segmentSize.",
             bytes >> 20,
             reserve >> 20
         ));

@@ -12,6 +12,7 @@ use futures_util::FutureExt as _;
 use kubemq_connectors::describe::Placement;
 use kubemq_connectors::{Failure, Field, KindInfo, Settings, Sink, Source, SourceKind, Values};
 use kubemq_listener::bind::is_reachable_remotely;
+use kubemq_listener::loopback;
 use tokio_util::sync::CancellationToken;
 
 use self::caller::Auth;
@@ -187,7 +188,7 @@ struct HttpSource {
 impl HttpSource {
     fn new(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
-        let address = listen_address(values)?;
+        let address = loopback::confine(listen_address(values)?);
         let tls = Tls::read(values)?;
         let auth = Auth::read(settings)?;
         if matches!(auth, Auth::Certificate) && !tls.as_ref().is_some_and(Tls::requests_client_certificates) {
